@@ -341,7 +341,8 @@ fn settled_counters(client: &mut Client) -> io::Result<BTreeMap<String, i64>> {
         let settled = counters.as_ref().map_or(true, |c| c.get("watchers") == Some(&0));
         settled.then_some(counters)
     });
-    settled.unwrap_or_else(|| Err(io::Error::other("watchers of an earlier case are still counted")))
+    settled
+        .unwrap_or_else(|| Err(io::Error::other("watchers of an earlier case are still counted")))
 }
 
 fn counters(response: &Response) -> BTreeMap<String, i64> {
