@@ -17,9 +17,8 @@ use aws_lc_rs::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-use crate::storage::backup::BackupTarget;
+use crate::storage::backup::{BackupTarget, archive::ENCRYPTED as HEAD};
 
-const HEAD: &[u8] = b"callboard encrypted 1\n";
 const SALT_LEN: usize = 32;
 const KEY_LEN: usize = 32;
 const PART_LEN: usize = 64 << 10;
@@ -91,8 +90,9 @@ impl BackupTarget for EncryptedTarget {
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         let mut content = self.inner.get(name)?;
-        let mut head = [0; HEAD.len() + SALT_LEN];
-        let is_complete = content.read_exact(&mut head).is_ok();
+        let mut head = Vec::new();
+        let len = HEAD.len() + SALT_LEN;
+        let is_complete = content.by_ref().take(len as u64).read_to_end(&mut head)? == len;
         if !is_complete || !head.starts_with(HEAD) {
             return Err(damaged("it is not encrypted; leave out the key"));
         }

@@ -94,9 +94,12 @@ impl Bucket {
                 builder.with_allow_http(endpoint.starts_with("http://")).with_endpoint(endpoint);
         }
         if env::var_os("AWS_ACCESS_KEY_ID").is_none()
-            && let Some((id, secret)) = keys_from_file()
+            && let Some(Keys { id, secret, token }) = keys_from_file()
         {
             builder = builder.with_access_key_id(id).with_secret_access_key(secret);
+            if let Some(token) = token {
+                builder = builder.with_token(token);
+            }
         }
         let store = Box::new(builder.build()?);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
@@ -132,15 +135,9 @@ impl BackupTarget for Bucket {
             }
             let upload = self.store.put_multipart(&path).await?;
             let mut writer = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
-            let mut part = first;
-            while !part.is_empty() {
-                writer.wait_for_capacity(PARTS_AT_ONCE).await?;
-                writer.put(Bytes::from(part));
-                part = Vec::new();
-                if let Err(error) = content.take(PART_BYTES as u64).read_to_end(&mut part) {
-                    _ = writer.abort().await; // else its parts stay, and cost money
-                    return Err(error);
-                }
+            if let Err(error) = send_parts(&mut writer, first, content).await {
+                _ = writer.abort().await; // else its parts stay, and cost money
+                return Err(error);
             }
             writer.finish().await?;
             Ok(())
@@ -163,6 +160,20 @@ impl BackupTarget for Bucket {
     }
 }
 
+/// Sends `part`, and then the rest of the content.
+async fn send_parts(
+    writer: &mut WriteMultipart,
+    mut part: Vec<u8>,
+    rest: &mut dyn Read,
+) -> io::Result<()> {
+    while !part.is_empty() {
+        writer.wait_for_capacity(PARTS_AT_ONCE).await?;
+        writer.put(Bytes::from(std::mem::take(&mut part)));
+        rest.take(PART_BYTES as u64).read_to_end(&mut part)?;
+    }
+    Ok(())
+}
+
 /// Reads a file of a bucket.
 struct ObjectReader<'a> {
     runtime: &'a Runtime,
@@ -182,30 +193,40 @@ impl Read for ObjectReader<'_> {
     }
 }
 
+/// The keys of a profile.
+#[derive(PartialEq)]
+struct Keys {
+    id: String,
+    secret: String,
+    /// Only temporary keys have one.
+    token: Option<String>,
+}
+
 /// Reads the keys of the profile that `AWS_PROFILE` names, or of `default`.
-fn keys_from_file() -> Option<(String, String)> {
+fn keys_from_file() -> Option<Keys> {
     let path = env::var_os("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
     let path = path.or_else(|| Some(env::home_dir()?.join(".aws/credentials")))?;
     let profile = env::var("AWS_PROFILE").unwrap_or_else(|_| "default".to_owned());
     keys_of(&fs::read_to_string(path).ok()?, &profile)
 }
 
-fn keys_of(text: &str, profile: &str) -> Option<(String, String)> {
-    let lines = text.lines().map(str::trim);
+fn keys_of(text: &str, profile: &str) -> Option<Keys> {
+    let lines = text.trim_start_matches('\u{feff}').lines().map(str::trim);
     let section = lines.skip_while(|line| {
         line.strip_prefix('[').and_then(|line| line.strip_suffix(']')).map(str::trim)
             != Some(profile)
     });
-    let (mut id, mut secret) = (None, None);
+    let (mut id, mut secret, mut token) = (None, None, None);
     for line in section.skip(1).take_while(|line| !line.starts_with('[')) {
         let Some((name, value)) = line.split_once('=') else { continue };
-        match name.trim() {
+        match name.trim().to_ascii_lowercase().as_str() {
             "aws_access_key_id" => id = Some(value.trim().to_owned()),
             "aws_secret_access_key" => secret = Some(value.trim().to_owned()),
+            "aws_session_token" => token = Some(value.trim().to_owned()),
             _ => {}
         }
     }
-    id.zip(secret)
+    Some(Keys { id: id?, secret: secret?, token })
 }
 
 #[cfg(test)]
@@ -216,10 +237,12 @@ mod tests {
     fn keys_are_read_from_the_profile() {
         let text = "[other]\naws_access_key_id=x\n\r\n[ default ]\r\n# a comment\r\naws_access_key_id = a\r\n\
                     aws_secret_access_key = b=c\r\n[last]\naws_secret_access_key = z\n";
-        let keys = |id: &str, secret: &str| Some((id.to_owned(), secret.to_owned()));
-        assert_eq!(keys_of(text, "default"), keys("a", "b=c"));
-        assert_eq!(keys_of(text, "other"), None);
-        assert_eq!(keys_of(text, "none"), None);
+        let keys = |token| Some(Keys { id: "a".into(), secret: "b=c".into(), token });
+        assert!(keys_of(text, "default") == keys(None));
+        assert!(keys_of(text, "other").is_none() && keys_of(text, "none").is_none());
+        let text =
+            "\u{feff}[p]\nAWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b=c\naws_session_token=t";
+        assert!(keys_of(text, "p") == keys(Some("t".into())));
     }
 
     #[test]

@@ -55,9 +55,20 @@ pub(super) fn command() -> Command {
         .value_name("ID")
         .value_parser(|text: &str| u64::from_str_radix(text, 16).map(ClusterId))
         .help("The id of the cluster, if the place has backups of several");
-    let to = Arg::new("to").long("to").value_name("MOMENT").help(
-        "A revision, or a time like 14:30, 2026-01-31T14:30:00Z or 10m (before now) [default: the newest]",
-    );
+    let moments = [
+        Arg::new("time")
+            .long("time")
+            .value_name("TIME")
+            .conflicts_with_all(["revision", "to"])
+            .help("A time like 14:30, 2026-01-31T14:30:00Z or 10m (before now) [default: the newest moment]"),
+        Arg::new("revision")
+            .long("revision")
+            .value_name("N")
+            .value_parser(value_parser!(u64).range(1..))
+            .conflicts_with("to")
+            .help("A revision"),
+        Arg::new("to").long("to").value_name("MOMENT").help("A time or a revision"),
+    ];
     // The client has this command: see `run_with`.
     let now = Command::new("now").about("Store a full copy now").after_help(
         "It takes the options of all client commands: `callboard help status` lists them",
@@ -72,18 +83,18 @@ pub(super) fn command() -> Command {
         .arg(from.clone())
         .arg(key.clone())
         .arg(cluster.clone())
-        .arg(to.clone())
+        .args(moments.clone())
         .arg(Arg::new("copy").long("copy").value_name("FILE").hide(true));
     let restore = Command::new("restore")
         .about("Create a data directory with the state of a moment, or put back one folder of keys")
         .after_help(
-            "Examples:\n  callboard backup restore --from /mnt/backup --to 14:30 --data-dir /var/lib/callboard\n  \
-             callboard backup restore --from /mnt/backup --to 10m --only /app/",
+            "Examples:\n  callboard backup restore --from /mnt/backup --time 14:30 --data-dir /var/lib/callboard\n  \
+             callboard backup restore --from /mnt/backup --time 10m --only /app/",
         )
         .arg(from)
         .arg(key)
         .arg(cluster)
-        .arg(to)
+        .args(moments)
         .arg(
             Arg::new("data-dir")
                 .long("data-dir")
@@ -305,8 +316,15 @@ fn eprint_line(text: &str) {
 }
 
 fn moment(args: &ArgMatches) -> Result<Moment, String> {
-    let Some(text) = args.get_one::<String>("to") else { return Ok(Moment::Newest) };
-    Ok(match revision_times::Moment::parse(text).map_err(|error| format!("--to: {error}"))? {
+    if let Some(revision) = args.get_one::<u64>("revision") {
+        return Ok(Moment::Revision(Revision(*revision)));
+    }
+    let flag = if args.contains_id("time") { "time" } else { "to" };
+    let Some(text) = args.get_one::<String>(flag) else { return Ok(Moment::Newest) };
+    Ok(match revision_times::Moment::parse(text).map_err(|error| format!("--{flag}: {error}"))? {
+        revision_times::Moment::Revision(_) if flag == "time" => {
+            return Err(format!("--time: {text} is no time; for a revision use --revision"));
+        }
         revision_times::Moment::Revision(revision) => Moment::Revision(Revision(revision as u64)),
         revision_times::Moment::Time(time) => {
             Moment::Time(UnixNanos(u64::try_from(time.as_nanosecond()).unwrap_or_default()))

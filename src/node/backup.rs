@@ -17,6 +17,7 @@ use crate::{
             actor::{self, StoreLog},
             changes::{ChangeDeps, ChangeWriter, LogReader, StoredLog},
             copies::{CopyDeps, CopyWriter},
+            lag::{BackupStatus, LagTimer},
         },
         raft_node::actor::RaftNode,
     },
@@ -64,11 +65,13 @@ impl BackupHandle {
             let target = backup_place::open(&settings.to, key.transpose()?, identity.member_id);
             target.map_err(io::Error::other)
         };
+        let status = BackupStatus::default();
         let changes = ChangeWriter::new(ChangeDeps {
             cluster: identity.cluster_id,
             target: open()?,
             state: leading_state(published),
             log: log_reader(raft_node),
+            status: status.clone(),
             metrics: Arc::clone(metrics),
         });
         let (log, log_inbox) = crossbeam_channel::bounded(8);
@@ -88,6 +91,7 @@ impl BackupHandle {
             disk: Arc::clone(disk),
             scratch: data_dir.backup_scratch(&**disk).map_err(io::Error::other)?,
             copy_interval: settings.copy_interval,
+            status: status.clone(),
             retention: Retention {
                 every_moment: settings.every_moment,
                 copies: settings.copies.clone(),
@@ -97,6 +101,8 @@ impl BackupHandle {
         actor::spawn_changes(changes, log_inbox, settings.interval, wall_clock)?;
         let (copy_requests, copy_inbox) = crossbeam_channel::bounded(8);
         actor::spawn_copies(copies, copy_inbox, settings.interval, wall_clock)?;
+        let timer = LagTimer::new(settings.interval);
+        tokio::spawn(measure_lag(timer, status, leading_state(published), Arc::clone(metrics)));
         Ok(BackupHandle { log, copies: copy_requests })
     }
 
@@ -115,9 +121,28 @@ impl BackupHandle {
     }
 }
 
+/// Sets the metric of the lag every second.
+async fn measure_lag(
+    mut timer: LagTimer,
+    status: BackupStatus,
+    state: LeadingState,
+    metrics: Arc<Metrics>,
+) {
+    let mut seconds = tokio::time::interval(Duration::from_secs(1));
+    loop {
+        seconds.tick().await;
+        let lag = timer.tick(state().map(|state| state.applied_index), status.restorable());
+        metrics.backup.lag_seconds.set(lag as i64);
+    }
+}
+
+/// A new leader counts once it has applied an entry of its term, and so all entries of earlier leaders.
 fn leading_state(published: &Arc<PublishedState>) -> LeadingState {
     let published = Arc::clone(published);
-    Box::new(move || published.is_leader().then(|| published.state.load_full()))
+    Box::new(move || {
+        let state = published.state.load_full();
+        (published.is_leader() && state.applied_term == published.raft.term()).then_some(state)
+    })
 }
 
 /// Asks the thread that stores the log. `None` if it has stopped.

@@ -92,7 +92,7 @@ fn any_revision_is_restored_from_a_folder() {
     assert!(text(&output).contains("revision 8"), "{}", text(&output));
 
     let restored = folder.path().join("data").display().to_string();
-    let args = ["restore", "--from", &place, "--to", "5", "--data-dir", &restored];
+    let args = ["restore", "--from", &place, "--revision", "5", "--data-dir", &restored];
     let output = backup(&with_key(&args, &key), &[]);
     assert!(output.status.success(), "{}", text(&output));
     let server = start_restored(Path::new(&restored));
@@ -105,15 +105,23 @@ fn any_revision_is_restored_from_a_folder() {
     for (args, expected) in [
         (&["list"][..], "where is the backup?"),
         (&["list", "--from", "/nowhere"], "/nowhere has no backup"),
-        (&["verify", "--from", &place], "it is of another type or version"),
+        (&["verify", "--from", &place], "it is encrypted; name the key"),
         (&["verify", "--from", &place, "--to", "900"], "does not reach that moment"),
         (&["verify", "--from", &place, "--to", "soon"], "--to: allowed: a revision"),
+        (&["verify", "--from", &place, "--time", "5"], "for a revision use --revision"),
+        (&["verify", "--from", &place, "--time", "1h"], "does not reach that moment"),
         (&["restore", "--from", &place], "--data-dir DIR or --only FOLDER"),
         (&with_key(&["restore", "--from", &place, "--data-dir", &occupied], &key), "is locked by"),
     ] {
         let output = backup(args, &[]);
         assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
     }
+}
+
+fn lag_seconds(server: &Server) -> u64 {
+    let metrics = Client::new(server.client_addr()).get("/metrics").unwrap().text();
+    let lag = metrics.lines().find_map(|line| line.strip_prefix("callboard_backup_lag_seconds "));
+    lag.unwrap().parse().unwrap()
 }
 
 fn wait_for_any(place: &str) {
@@ -130,13 +138,17 @@ fn a_bucket_that_fails_for_a_while_misses_nothing() {
     server.spawn_with_variables(&variables);
     server.wait_ready();
     put(&server, "a", "1");
-    poll(WAIT, || (!bucket.names().is_empty()).then_some(())).expect("a full copy");
+    let is_verified = || bucket.names().into_iter().find(|name| name.ends_with(".verified"));
+    poll(WAIT, is_verified).expect("a verified full copy");
     bucket.set_failing(true);
     for value in 2..30 {
         put(&server, "a", &value.to_string());
     }
+    // The lag grows while the member is still in its first call of the bucket, which it repeats.
+    poll(WAIT, || (lag_seconds(&server) > 0).then_some(())).expect("the lag grows");
     bucket.set_failing(false);
     wait_for("s3://b/backups", &variables, 30);
+    poll(WAIT, || (lag_seconds(&server) == 0).then_some(())).expect("the lag ends");
     let output = backup(&["verify", "--from", "s3://b/backups", "--to", "17"], &variables);
     assert!(text(&output).contains("revision 17"), "{}", text(&output));
     assert!(bucket.names().iter().all(|name| name.starts_with("backups/")));

@@ -77,7 +77,7 @@ pub fn spawn_copies(
     spawn("backup-copies", move || {
         let (mut writer, mut failures) = (writer, FailureLog::default());
         loop {
-            match inbox.recv_timeout(interval) {
+            match inbox.recv_timeout(writer.pause(interval)) {
                 Err(RecvTimeoutError::Timeout) => _ = failures.note(writer.step(clock(), false)),
                 Ok(StoreCopy(response)) => {
                     let copy = failures.note(writer.step(clock(), true));

@@ -4,13 +4,20 @@
 //! [`ChangeWriter::store`] stores the files that this makes. Those that the target has not taken are stored first the next time, in
 //! the same order.
 
-use std::{collections::VecDeque, sync::Arc};
+use std::{collections::VecDeque, sync::Arc, time::Duration};
 
-use super::{LeadingState, list, name_of, put};
+use super::{
+    LeadingState,
+    files::{list, name_of, put},
+    lag::BackupStatus,
+};
 use crate::{
     metrics::Metrics,
     storage::{
-        backup::{BackupError, BackupTarget, FileName, archive::LogEncoder},
+        backup::{
+            BackupError, BackupTarget, Chain, FileName,
+            archive::{LogEncoder, decode_log},
+        },
         mvcc::State,
         wal::Entry,
     },
@@ -26,13 +33,25 @@ const WAITING_BYTES_MAX: usize = 64 << 20;
 /// A file of this size is stored without waiting for the next interval.
 const FILE_BYTES: usize = 8 << 20;
 
+/// How often the files are listed, to notice that some have disappeared.
+const CHECK_INTERVAL: Duration = Duration::from_mins(5);
+
 /// The part of the log that is stored without a gap.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredLog {
+    /// The generation of its files.
+    pub generation: u64,
     /// The first entry. Earlier ones may be stored, too.
     pub first: Index,
     /// The last entry; the one before `first` if there is none.
     pub last: Index,
+}
+
+impl StoredLog {
+    /// Whether it continues a full copy without a gap.
+    pub fn follows(&self, copy: &FileName) -> bool {
+        self.generation == copy.generation && self.first <= copy.last.next()
+    }
 }
 
 /// What [`ChangeWriter`] uses.
@@ -45,7 +64,9 @@ pub struct ChangeDeps {
     pub state: LeadingState,
     /// The log of this member.
     pub log: LogReader,
-    /// Tells how current the backup is.
+    /// Receives what is stored.
+    pub status: BackupStatus,
+    /// Counts bytes and failures.
     pub metrics: Arc<Metrics>,
 }
 
@@ -54,8 +75,8 @@ pub struct ChangeWriter {
     deps: ChangeDeps,
     /// `None`: this member does not lead and has stored all, or it has not read the names of the files yet.
     progress: Option<Progress>,
-    /// Since when there are changes that are not stored.
-    behind_since: Option<UnixNanos>,
+    /// When the files were last listed.
+    checked_at: UnixNanos,
 }
 
 struct Progress {
@@ -72,9 +93,9 @@ impl Progress {
     }
 
     /// Begins after this state, of whose log nothing is stored.
-    fn after(state: &State) -> Progress {
+    fn after(state: &State, generation: u64) -> Progress {
         let (first, last) = (state.applied_index.next(), state.applied_index);
-        Progress::new(StoredLog { first, last })
+        Progress::new(StoredLog { generation, first, last })
     }
 
     /// Returns the last entry that was collected.
@@ -92,7 +113,7 @@ impl Progress {
 impl ChangeWriter {
     /// Creates it.
     pub fn new(deps: ChangeDeps) -> ChangeWriter {
-        ChangeWriter { deps, progress: None, behind_since: None }
+        ChangeWriter { deps, progress: None, checked_at: UnixNanos(0) }
     }
 
     /// Returns what is stored. `None` while this member does not lead.
@@ -116,16 +137,34 @@ impl ChangeWriter {
     /// Stores all that was committed until now. A member that no longer leads stores what it has collected, because RaftNode
     /// need not have that any more if it leads again.
     pub fn store(&mut self, now: UnixNanos) -> Result<(), BackupError> {
-        let Some(state) = (self.deps.state)() else {
-            self.put_files().inspect_err(|_| self.deps.metrics.backup.failures.inc())?;
-            self.progress = None;
-            self.behind_since = None;
-            self.deps.metrics.backup.lag_seconds.set(0);
-            return Ok(());
-        };
-        let result = self.store_until(&state, now);
-        self.measure(&state, now, result.is_err());
+        let result = self.try_store(now);
+        self.deps.status.set_log(self.stored());
+        let metrics = &self.deps.metrics.backup;
+        if result.is_err() {
+            metrics.failures.inc();
+        } else if self.deps.status.restorable().is_some() {
+            metrics.last_success.set((now.0 / 1_000_000_000) as i64);
+        }
         result
+    }
+
+    fn try_store(&mut self, now: UnixNanos) -> Result<(), BackupError> {
+        if (self.deps.state)().is_none() {
+            self.put_files()?;
+            self.progress = None;
+            return Ok(());
+        }
+        if self.progress.is_none() {
+            self.progress = self.find_end()?;
+            self.checked_at = now;
+        }
+        self.collect(now);
+        self.put_files()?;
+        if Duration::from_nanos(now.0.abs_diff(self.checked_at.0)) >= CHECK_INTERVAL {
+            self.check_files()?;
+            self.checked_at = now;
+        }
+        Ok(())
     }
 
     fn collect_until(&mut self, state: &State, now: UnixNanos) {
@@ -142,7 +181,7 @@ impl ChangeWriter {
                 "too much was changed since the last backup: a new full copy begins, and moments between the two cannot be \
                  restored"
             );
-            *progress = Progress::after(state);
+            *progress = Progress::after(state, progress.stored.generation);
             return;
         };
         let open = progress.open.take();
@@ -153,15 +192,8 @@ impl ChangeWriter {
         for entry in &entries {
             encoder.add(entry);
         }
-        progress.open = Some((name_of(state, self.deps.cluster, first, now), encoder));
-    }
-
-    fn store_until(&mut self, state: &State, now: UnixNanos) -> Result<(), BackupError> {
-        if self.progress.is_none() {
-            self.progress = Some(self.find_end(state)?);
-        }
-        self.collect_until(state, now);
-        self.put_files()
+        let name = name_of(state, self.deps.cluster, progress.stored.generation, now);
+        progress.open = Some((FileName { first, ..name }, encoder));
     }
 
     /// Stores the files that wait, and the open one.
@@ -178,35 +210,71 @@ impl ChangeWriter {
         Ok(())
     }
 
-    /// Finds where the last leader has stopped.
-    fn find_end(&mut self, state: &State) -> Result<Progress, BackupError> {
+    /// Finds where the last leader has stopped. `None` if this member no longer leads.
+    fn find_end(&mut self) -> Result<Option<Progress>, BackupError> {
         let catalog = list(&mut *self.deps.target, self.deps.cluster)?;
-        let chains = catalog.chains.iter();
-        let newest = chains.max_by_key(|chain| (chain.end().last, chain.full.last));
-        // A backup with entries that this member lacks belongs to a cluster that lost its majority and was started again
-        // from older data.
-        let newest = newest.filter(|chain| chain.end().last <= state.applied_index);
-        Ok(newest.map_or_else(
-            || Progress::after(state),
-            |chain| {
+        // Read after the list, the state of a leader has all entries that other leaders have stored.
+        let Some(state) = (self.deps.state)() else { return Ok(None) };
+        let Some(end) = catalog.files.last() else { return Ok(Some(Progress::after(&state, 0))) };
+        let generation = end.generation;
+        if !self.matches_log(end, &state)? {
+            tracing::warn!(
+                file = %end,
+                "the backup does not match this member's log, as after a start from older data: a new full copy begins"
+            );
+            return Ok(Some(Progress::after(&state, generation.saturating_add(1))));
+        }
+        Ok(Some(match catalog.chains.last().filter(|chain| chain.full.generation == generation) {
+            Some(chain) => {
                 let (first, last) = (chain.full.last.next(), chain.end().last);
-                Progress::new(StoredLog { first, last })
-            },
-        ))
+                Progress::new(StoredLog { generation, first, last })
+            }
+            None => Progress::after(&state, generation),
+        }))
     }
 
-    /// Measures how old the oldest change is that is not stored.
-    fn measure(&mut self, state: &State, now: UnixNanos, has_failed: bool) {
-        let is_behind =
-            has_failed || self.stored().is_none_or(|stored| stored.last < state.applied_index);
-        self.behind_since = if is_behind { self.behind_since.or(Some(now)) } else { None };
-        let since = self.behind_since.unwrap_or(now);
-        let metrics = &self.deps.metrics.backup;
-        metrics.lag_seconds.set((now.0.saturating_sub(since.0) / 1_000_000_000) as i64);
-        if has_failed {
-            metrics.failures.inc();
-        } else {
-            metrics.last_success.set((now.0 / 1_000_000_000) as i64);
+    /// Whether a file ends with an entry of this member's log, as far as that is in memory.
+    fn matches_log(&mut self, file: &FileName, state: &State) -> Result<bool, BackupError> {
+        if file.last > state.applied_index
+            || file.term > state.applied_term
+            || file.revision > state.revision
+        {
+            return Ok(false);
         }
+        let own = (self.deps.log)(file.last, file.last).and_then(|mut entries| entries.pop());
+        let Some(own) = own else { return Ok(true) };
+        if file.is_full() {
+            return Ok(own.term == file.term);
+        }
+        let (name, mut stored) = (file.to_string(), None);
+        let read = self.deps.target.get(&name).and_then(|content| {
+            decode_log(content, |entry| {
+                stored = Some(entry);
+                Ok(())
+            })
+        });
+        match read.map_err(BackupError::of(&name)) {
+            Err(BackupError::Damaged(..)) => Ok(false),
+            read => read.map(|()| stored == Some(own)),
+        }
+    }
+
+    /// Begins a new generation if the files no longer lead to what was stored.
+    fn check_files(&mut self) -> Result<(), BackupError> {
+        self.deps.status.set_log(self.stored());
+        let Some((stored, last)) = self.stored().zip(self.deps.status.restorable()) else {
+            return Ok(()); // a full copy is due anyway
+        };
+        let catalog = list(&mut *self.deps.target, self.deps.cluster)?;
+        let end = catalog.chains.last().map(Chain::end);
+        let is_whole =
+            end.is_some_and(|end| end.generation == stored.generation && end.last >= last);
+        if !is_whole && let Some(state) = (self.deps.state)() {
+            tracing::warn!("files of the backup have disappeared: a new full copy begins");
+            let newest = catalog.files.last().map_or(0, |name| name.generation);
+            let generation = newest.max(stored.generation).saturating_add(1);
+            self.progress = Some(Progress::after(&state, generation));
+        }
+        Ok(())
     }
 }

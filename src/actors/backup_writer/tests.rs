@@ -3,6 +3,7 @@
 
 use std::{
     collections::BTreeMap,
+    io::{self, Read},
     path::Path,
     sync::{Mutex, MutexGuard, PoisonError},
     time::Duration,
@@ -11,24 +12,28 @@ use std::{
 use super::{
     changes::{ChangeDeps, ChangeWriter, LogReader},
     copies::{CopyDeps, CopyWriter},
+    lag::BackupStatus,
     *,
 };
 use crate::{
     command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
     metrics::Metrics,
     storage::{
-        backup::{FolderTarget, Moment, restore, retention::Retention},
+        backup::{
+            BackupError, BackupTarget, Catalog, FileName, FolderTarget, Moment, restore,
+            retention::Retention,
+        },
         disk::Disk,
         mvcc::codec,
         sim_disk::{Crash, InjectedFault, SimDisk},
     },
-    types::{MemberId, Revision, Term},
+    types::{ClusterId, MemberId, Revision, Term, UnixNanos},
 };
 
 const SECOND: u64 = 1_000_000_000;
 
 /// A cluster: all committed entries, and the state after each.
-#[derive(Default)]
+#[derive(Clone, Default)]
 struct Cluster {
     entries: Vec<Entry>,
     states: BTreeMap<Revision, u32>,
@@ -36,6 +41,8 @@ struct Cluster {
     /// How many of the last entries are in memory.
     in_memory: usize,
     has_lost_lead: bool,
+    /// Applies to the files with this ending.
+    put_fault: Option<(&'static str, PutFault)>,
 }
 
 impl Cluster {
@@ -94,18 +101,60 @@ fn scratch_disk() -> Arc<dyn Disk> {
     Arc::new(disk)
 }
 
+/// What a target does with a file instead of storing it.
+#[derive(Clone, Copy, Debug)]
+enum PutFault {
+    Refuse,
+    Drop,
+    Cut,
+    FlipBit,
+}
+
+/// A folder with the cluster's `put_fault`.
+struct FaultyTarget(FolderTarget, SharedCluster);
+
+impl BackupTarget for FaultyTarget {
+    fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        content.read_to_end(&mut bytes)?;
+        match lock(&self.1).put_fault.filter(|(ending, _)| name.ends_with(ending)) {
+            Some((_, PutFault::Refuse)) => return Err(io::ErrorKind::StorageFull.into()),
+            Some((_, PutFault::Drop)) => return Ok(()),
+            Some((_, PutFault::Cut)) => bytes.truncate(40),
+            Some((_, PutFault::FlipBit)) => bytes[40] ^= 1,
+            None => {}
+        }
+        self.0.put(name, &mut &bytes[..])
+    }
+
+    fn list(&mut self) -> io::Result<Vec<String>> {
+        self.0.list()
+    }
+
+    fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
+        self.0.get(name)
+    }
+
+    fn delete(&mut self, name: &str) -> io::Result<()> {
+        self.0.delete(name)
+    }
+}
+
 /// Both parts of BackupWriter. Production runs each on its thread.
 struct Writer {
     changes: Arc<Mutex<ChangeWriter>>,
     copies: CopyWriter,
+    status: BackupStatus,
     now: Arc<Mutex<UnixNanos>>,
 }
 
 impl Writer {
     fn new(cluster: &SharedCluster, target: &SimDisk) -> Writer {
+        let status = BackupStatus::default();
         let changes = Arc::new(Mutex::new(ChangeWriter::new(ChangeDeps {
             cluster: ClusterId(7),
-            target: Box::new(open(target, 1)),
+            target: Box::new(FaultyTarget(open(target, 1), Arc::clone(cluster))),
+            status: status.clone(),
             state: leading_state(cluster),
             log: log_reader(cluster),
             metrics: Metrics::new(),
@@ -114,7 +163,8 @@ impl Writer {
         let copies = CopyWriter::new(CopyDeps {
             cluster: ClusterId(7),
             member: MemberId(1),
-            target: Box::new(open(target, 1)),
+            target: Box::new(FaultyTarget(open(target, 1), Arc::clone(cluster))),
+            status: status.clone(),
             state: leading_state(cluster),
             store_log: Box::new({
                 let (changes, now) = (Arc::clone(&changes), Arc::clone(&now));
@@ -136,7 +186,7 @@ impl Writer {
             retention: Retention { every_moment: Duration::from_secs(25), copies: Vec::new() },
             metrics: Metrics::new(),
         });
-        Writer { changes, copies, now }
+        Writer { changes, copies, status, now }
     }
 
     fn step(&mut self, now: UnixNanos, wants_copy: bool) -> Result<Option<FileName>, BackupError> {
@@ -209,11 +259,17 @@ fn whatever_is_offered_restores_exactly() {
     assert!(faults > 30 && restored > 500, "{faults} faults, {restored} restored moments");
 }
 
+fn catalog(target: &SimDisk) -> Catalog {
+    files::list(&mut open(target, 0), ClusterId(7)).unwrap()
+}
+
 /// Returns the first and last revision of each stretch without a gap.
 fn ranges(target: &SimDisk) -> Vec<(u64, u64)> {
-    let names = open(target, 0).list().unwrap();
-    let catalog = Catalog::by_cluster(names).remove(&ClusterId(7)).unwrap();
-    catalog.chains.iter().map(|chain| (chain.full.revision.0, chain.end().revision.0)).collect()
+    catalog(target)
+        .chains
+        .iter()
+        .map(|chain| (chain.full.revision.0, chain.end().revision.0))
+        .collect()
 }
 
 #[test]
@@ -256,4 +312,136 @@ fn a_member_that_leads_again_goes_on_without_a_gap() {
         assert_eq!(ranges(&target), [(2, 6)]);
         assert_eq!(check_all(&target, &lock(&cluster)), 5);
     }
+}
+
+/// A cluster with its backup.
+struct Fixture {
+    cluster: SharedCluster,
+    target: SimDisk,
+    writer: Writer,
+}
+
+impl Fixture {
+    fn new() -> Fixture {
+        let cluster =
+            SharedCluster::new(Mutex::new(Cluster { in_memory: 99, ..Cluster::default() }));
+        let target = SimDisk::new();
+        Fixture { writer: Writer::new(&cluster, &target), cluster, target }
+    }
+
+    /// Commits entries at a time, and lets the writer do what is due. Returns whether it succeeded.
+    fn commit(&mut self, entries: usize, second: u64) -> bool {
+        let now = UnixNanos(second * SECOND);
+        (0..entries).for_each(|_| lock(&self.cluster).put(now));
+        self.writer.step(now, false).is_ok()
+    }
+
+    fn change_leader(&mut self) {
+        self.writer = Writer::new(&self.cluster, &self.target);
+    }
+
+    fn restored_moments(&self) -> usize {
+        check_all(&self.target, &lock(&self.cluster))
+    }
+}
+
+#[test]
+fn a_file_that_the_target_only_claims_to_have_is_stored_again() {
+    for ending in [".log", ".full"] {
+        for fault in [PutFault::Drop, PutFault::Cut, PutFault::FlipBit] {
+            let mut backup = Fixture::new();
+            assert!(backup.commit(1, 1));
+            lock(&backup.cluster).put_fault = Some((ending, fault));
+            assert!(!backup.commit(3, 11), "{ending} {fault:?}");
+            assert_eq!(ranges(&backup.target), [(2, if ending == ".log" { 2 } else { 5 })]);
+            lock(&backup.cluster).put_fault = None;
+            assert!(backup.commit(1, 12));
+            assert_eq!(backup.restored_moments(), 5);
+        }
+    }
+}
+
+#[test]
+fn a_log_without_a_full_copy_does_not_count_and_copies_are_tried_less_often() {
+    let (mut backup, interval) = (Fixture::new(), Duration::from_secs(100));
+    lock(&backup.cluster).put_fault = Some((".full", PutFault::Refuse));
+    for pause in [200, 400, 600, 600] {
+        assert!(!backup.commit(1, 1));
+        assert_eq!(backup.writer.status.restorable(), None);
+        assert_eq!(backup.writer.copies.pause(interval).as_secs(), pause);
+    }
+    lock(&backup.cluster).put_fault = None;
+    assert!(backup.commit(1, 1));
+    assert_eq!(backup.writer.status.restorable(), Some(Index(5)));
+    assert_eq!(backup.writer.copies.pause(interval), interval);
+}
+
+#[test]
+fn a_file_that_disappears_is_noticed() {
+    for lost in 0..3 {
+        let mut backup = Fixture::new();
+        assert!((1..=3).all(|second| backup.commit(1, second)));
+        let name = catalog(&backup.target).files[lost].to_string();
+        let check =
+            |second| backup.writer.changes.lock().unwrap().store(UnixNanos(second * SECOND));
+        check(400).unwrap();
+        assert_eq!(backup.writer.status.restorable(), Some(Index(3)));
+        open(&backup.target, 0).delete(&name).unwrap();
+        check(800).unwrap();
+        assert_eq!(backup.writer.status.restorable(), None);
+        assert!(backup.commit(1, 4), "at this time no copy is due by its age");
+        assert_eq!(ranges(&backup.target).last(), Some(&(5, 5)));
+    }
+}
+
+#[test]
+fn a_cluster_that_was_set_back_does_not_continue_its_lost_log() {
+    // Before it is first stored again, the new log is shorter than the lost one, as long, or longer.
+    for entries in [1, 4, 6] {
+        let mut backup = Fixture::new();
+        assert!(backup.commit(1, 1));
+        let older = lock(&backup.cluster).clone();
+        assert!(backup.commit(4, 2));
+        *lock(&backup.cluster) = older;
+        backup.change_leader();
+        assert!(backup.commit(entries, 3) && backup.commit(1, 4));
+        backup.change_leader();
+        assert!(backup.commit(8, 5));
+        let first = 2 + entries as u64;
+        assert_eq!(ranges(&backup.target), [(2, 6), (first, first + 9)]);
+        lock(&backup.cluster).states.retain(|revision, _| revision.0 >= first);
+        assert_eq!(backup.restored_moments(), 10);
+    }
+}
+
+#[test]
+fn the_next_leader_verifies_a_copy_if_the_last_one_did_not() {
+    let mut backup = Fixture::new();
+    assert!(backup.commit(1, 1));
+    let (copy, mut folder) = (catalog(&backup.target).files[0], open(&backup.target, 0));
+    folder.put(&copy.to_string(), &mut &b"damaged"[..]).unwrap();
+    backup.change_leader();
+    assert!(backup.commit(1, 2), "it is not read again");
+    folder.delete(&copy.verified_mark()).unwrap();
+    backup.change_leader();
+    assert!(!backup.commit(1, 3));
+    assert_eq!(backup.writer.status.restorable(), None);
+}
+
+#[test]
+fn an_earlier_copy_replaces_a_damaged_one() {
+    let mut backup = Fixture::new();
+    assert!([1, 11, 12].into_iter().all(|second| backup.commit(1, second)));
+    let newest = catalog(&backup.target).chains[1].full.to_string();
+    open(&backup.target, 0).put(&newest, &mut &b"damaged"[..]).unwrap();
+    assert_eq!(backup.restored_moments(), 3);
+}
+
+#[test]
+fn a_clock_that_jumps_ahead_removes_nothing_recent_and_stops_no_copies() {
+    let mut backup = Fixture::new();
+    assert!(backup.commit(1, 1) && backup.commit(1, 11) && backup.commit(1, 1_000_000));
+    assert_eq!(backup.restored_moments(), 3);
+    assert!(backup.commit(1, 13));
+    assert_eq!(ranges(&backup.target).last(), Some(&(5, 5)));
 }

@@ -14,6 +14,8 @@ use crate::storage::wal::Entry;
 
 const FULL: &[u8] = b"callboard backup 1, full\n";
 const LOG: &[u8] = b"callboard backup 1, log\n";
+/// The first line of an encrypted file.
+pub const ENCRYPTED: &[u8] = b"callboard encrypted 1\n";
 const HASH_LEN: usize = 32;
 /// The longest encoded entry. Proposals are much shorter; a longer one is damage that no checksum has noticed.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
@@ -157,6 +159,9 @@ impl<R: Read> Decoder<R> {
             io::ErrorKind::UnexpectedEof => damaged("it is too short"),
             _ => error,
         })?;
+        if found.starts_with(ENCRYPTED) {
+            return Err(damaged("it is encrypted; name the key with --key-file"));
+        }
         if found != head {
             return Err(damaged("it is of another type or version"));
         }

@@ -40,11 +40,16 @@ impl Chain {
         self.logs.last().unwrap_or(&self.full)
     }
 
+    /// Whether the state of a later full copy can be restored from here.
+    pub fn leads_to(&self, copy: &FileName) -> bool {
+        self.full < *copy && copy.position() <= self.end().position()
+    }
+
     /// Whether the state at a moment can be restored from here. `is_newest` is whether nothing later is known: then the
     /// last state also holds for all times after it.
     fn reaches(&self, moment: Moment, is_newest: bool) -> bool {
         match moment {
-            Moment::Newest => true,
+            Moment::Newest => is_newest,
             Moment::Revision(revision) => {
                 (self.full.revision..=self.end().revision).contains(&revision)
             }
@@ -69,16 +74,22 @@ impl Catalog {
         let mut logs: Vec<&FileName> = files.iter().filter(|name| !name.is_full()).collect();
         logs.sort_by_key(|name| name.first);
         let fulls = files.iter().filter(|name| name.is_full());
-        let chains = fulls.map(|full| Chain { full: *full, logs: logs_after(&logs, full.last) });
+        let chains = fulls.map(|full| Chain { full: *full, logs: logs_after(&logs, full) });
         Catalog { chains: chains.collect(), files }
+    }
+
+    /// Returns the chains that reach a moment, the one that needs the least work first.
+    pub fn chains_to(&self, moment: Moment) -> impl Iterator<Item = &Chain> {
+        let newest = self.chains.last().map(|chain| chain.end().position());
+        let chains = self.chains.iter().rev();
+        chains.filter(move |chain| chain.reaches(moment, Some(chain.end().position()) == newest))
     }
 
     /// Returns the chain from which a moment is restored with the least work.
     pub fn find(&self, moment: Moment) -> Result<&Chain, BackupError> {
-        let newest = self.chains.iter().map(|chain| chain.end().last).max();
-        let is_newest = |chain: &Chain| Some(chain.end().last) == newest;
-        let mut chains = self.chains.iter().rev();
-        let found = chains.find(|chain| chain.reaches(moment, is_newest(chain)));
+        // Times are shown in whole seconds, and the one that is shown for a full copy must find it.
+        let is_shown_so = |chain: &&Chain| matches!(moment, Moment::Time(time) if shown_time(time) == shown_time(chain.full.time));
+        let found = self.chains_to(moment).next().or_else(|| self.chains.iter().find(is_shown_so));
         found.ok_or_else(|| {
             if self.chains.is_empty() {
                 BackupError::Missing(String::new())
@@ -95,23 +106,23 @@ impl Catalog {
             _ => name.revision.to_string(),
         };
         let mut ranges: Vec<String> = Vec::new();
-        let mut end = Index(0);
+        let mut end = (0, Index(0));
         for chain in &self.chains {
             // A chain that the one before it reaches adds nothing.
-            if chain.full.last > end {
+            if chain.full.position() > end {
                 ranges.push(format!("{} to {}", describe(&chain.full), describe(chain.end())));
             }
-            end = end.max(chain.end().last);
+            end = end.max(chain.end().position());
         }
         ranges.join(", ")
     }
 }
 
-/// Returns the parts of the log that lead on from an index without a gap, as few as possible. `logs` is sorted by the
+/// Returns the parts of the log that lead on from a full copy without a gap, as few as possible. `logs` is sorted by the
 /// first entry.
-fn logs_after(logs: &[&FileName], index: Index) -> Vec<FileName> {
-    let (mut chain, mut end) = (Vec::new(), index);
-    let mut rest = logs.iter().peekable();
+fn logs_after(logs: &[&FileName], full: &FileName) -> Vec<FileName> {
+    let (mut chain, mut end) = (Vec::new(), full.last);
+    let mut rest = logs.iter().filter(|log| log.generation == full.generation).peekable();
     loop {
         let mut furthest: Option<&FileName> = None;
         while let Some(next) = rest.next_if(|next| next.first <= Some(end.next())) {
@@ -146,6 +157,7 @@ mod tests {
         let last: u64 = last.parse().unwrap();
         FileName {
             cluster: ClusterId(1),
+            generation: 0,
             last: Index(last),
             first,
             term: Term(1),
@@ -180,6 +192,14 @@ mod tests {
             });
             assert_eq!(shown.collect::<Vec<_>>(), expected, "{files}");
         }
+    }
+
+    #[test]
+    fn a_full_copy_is_found_by_its_shown_time() {
+        let copy = FileName { time: UnixNanos(3_500_000_000), ..file("3") };
+        let catalog = Catalog::new(vec![copy, file("20")]);
+        assert_eq!(catalog.find(Moment::Time(UnixNanos(3_000_000_000))).unwrap().full, copy);
+        assert!(catalog.find(Moment::Time(UnixNanos(2_999_000_000))).is_err());
     }
 
     #[test]

@@ -69,8 +69,10 @@ impl BackupTarget for FolderTarget {
         }
         let mut names = Vec::new();
         for folder in self.disk.list(&self.root).map_err(to_io)? {
-            // The folder can have other things, which need not be folders.
-            let Ok(files) = self.disk.list(&self.root.join(&folder)) else { continue };
+            if folder.len() != 16 || u64::from_str_radix(&folder, 16).is_err() {
+                continue; // not the id of a cluster
+            }
+            let files = self.disk.list(&self.root.join(&folder)).map_err(to_io)?;
             let files = files.into_iter().filter(|file| !file.starts_with(TEMPORARY));
             names.extend(files.map(|file| format!("{folder}/{file}")));
         }

@@ -53,8 +53,8 @@ pub enum BackupError {
         /// The error of the target.
         source: io::Error,
     },
-    /// The file is not what was written.
-    #[error("{0} is damaged: {1}")]
+    /// The file is not what was written, or the key is another.
+    #[error("{0} cannot be used: {1}")]
     Damaged(String, String),
     /// There is no backup, or none of this cluster.
     #[error("there is no backup{0}")]

@@ -12,6 +12,9 @@ const NANOS_PER_MILLI: u64 = 1_000_000;
 pub struct FileName {
     /// The cluster.
     pub cluster: ClusterId,
+    /// Only files of one generation continue each other. The next begins when the backup no longer matches the cluster, as
+    /// after a start from older data: the same indexes then have other entries.
+    pub generation: u64,
     /// The last entry of the log that the file includes.
     pub last: Index,
     /// The first entry, if the file is a part of the log. `None`: it is a full copy of the state.
@@ -43,6 +46,7 @@ impl FileName {
             term: Term(hex(parts.next()?)?),
             revision: Revision(parts.next()?.parse().ok()?),
             time: UnixNanos(parts.next()?.parse::<u64>().ok()?.checked_mul(NANOS_PER_MILLI)?),
+            generation: parts.next().map_or(Some(0), |text| text.parse().ok())?,
         };
         (name.to_string() == text).then_some(name)
     }
@@ -58,6 +62,16 @@ impl FileName {
         self.first.is_none()
     }
 
+    /// Returns the generation and the last entry, by which files are ordered.
+    pub fn position(&self) -> (u64, Index) {
+        (self.generation, self.last)
+    }
+
+    /// Returns the name of the empty file that says that this full copy was verified.
+    pub fn verified_mark(&self) -> String {
+        format!("{self}.verified")
+    }
+
     /// Returns the name of the snapshot in a full copy.
     pub fn snapshot(&self) -> SnapshotName {
         SnapshotName { index: self.last, term: self.term }
@@ -71,8 +85,11 @@ impl std::fmt::Display for FileName {
             write!(f, "{:016x}-", first.0)?;
         }
         let (term, revision, millis) = (self.term.0, self.revision, self.time.0 / NANOS_PER_MILLI);
-        let suffix = if self.is_full() { "full" } else { "log" };
-        write!(f, "{term:x}-{revision}-{millis}.{suffix}")
+        write!(f, "{term:x}-{revision}-{millis}")?;
+        if self.generation > 0 {
+            write!(f, "-{}", self.generation)?;
+        }
+        f.write_str(if self.is_full() { ".full" } else { ".log" })
     }
 }
 
@@ -84,6 +101,7 @@ mod tests {
     fn names_are_read_as_they_are_written() {
         let full = FileName {
             cluster: ClusterId(0xab),
+            generation: 0,
             last: Index(0x1f),
             first: None,
             term: Term(10),
@@ -93,6 +111,10 @@ mod tests {
         let log = FileName { first: Some(Index(3)), ..full };
         for (name, text) in [
             (full, "00000000000000ab/000000000000001f-a-12-1766000000123.full"),
+            (
+                FileName { generation: 2, ..full },
+                "00000000000000ab/000000000000001f-a-12-1766000000123-2.full",
+            ),
             (log, "00000000000000ab/000000000000001f-0000000000000003-a-12-1766000000123.log"),
         ] {
             assert_eq!(name.to_string(), text);

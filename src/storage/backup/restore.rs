@@ -33,7 +33,8 @@ pub struct Restored {
     pub last_change: Option<UnixNanos>,
 }
 
-/// Restores a moment. `scratch` is an existing folder for a temporary file, which is removed.
+/// Restores a moment. `scratch` is an existing folder for a temporary file, which is removed. If a full copy is damaged, an
+/// earlier one that also leads to the moment is used.
 pub fn restore(
     target: &mut dyn BackupTarget,
     catalog: &Catalog,
@@ -41,8 +42,15 @@ pub fn restore(
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<Restored, BackupError> {
-    let chain = catalog.find(moment)?;
-    let (state, meta) = load_full(target, &chain.full, disk, scratch)?;
+    let best = catalog.find(moment)?;
+    let mut earlier = catalog.chains_to(moment).skip(1).filter(|chain| chain.leads_to(&best.full));
+    let mut chain = best;
+    let (state, meta) = loop {
+        match load_full(target, &chain.full, disk, scratch) {
+            Err(error @ BackupError::Damaged(..)) => chain = earlier.next().ok_or(error)?,
+            loaded => break loaded?,
+        }
+    };
     let mut replay = Replay { state, moment, last_change: None, is_done: false };
     replay.is_done = replay.is_after(Revision(replay.state.revision.0 + 1), None);
     for log in &chain.logs {
@@ -64,10 +72,7 @@ pub fn verify_copy(
 ) -> Result<(), BackupError> {
     let names = target.list().map_err(BackupError::of("the list of files"))?;
     let catalog = Catalog::by_cluster(names).remove(&copy.cluster).unwrap_or_default();
-    let leads_there = |chain: &&Chain| {
-        chain.full.last < copy.last && chain.end().last >= copy.last && chain.full != *copy
-    };
-    match catalog.chains.iter().rev().find(leads_there) {
+    match catalog.chains.iter().rfind(|chain| chain.leads_to(copy)) {
         Some(chain) => verify(target, chain, copy, disk, scratch),
         None => load_full(target, copy, disk, scratch).map(drop),
     }
@@ -88,6 +93,9 @@ fn verify(
     let moment = Moment::Newest;
     let mut replay = Replay { state, moment, last_change: None, is_done: false };
     for log in &chain.logs {
+        if replay.state.applied_index == expected.last {
+            break;
+        }
         replay.apply_until(target, log, expected.last)?;
     }
     if replay.state.applied_index != expected.last

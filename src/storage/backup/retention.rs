@@ -34,7 +34,10 @@ impl Retention {
             }
         }
         let is_needed = |name: &FileName| {
-            name.last > start.last || name == start || Some(name) == newest || kept.contains(&name)
+            name.position() > start.position()
+                || name == start
+                || Some(name) == newest
+                || kept.contains(&name)
         };
         catalog.files.iter().filter(|name| !is_needed(name)).copied().collect()
     }
@@ -50,6 +53,7 @@ mod tests {
     fn file(hour: u64, is_full: bool) -> FileName {
         FileName {
             cluster: ClusterId(1),
+            generation: 0,
             last: Index(hour * 10),
             first: (!is_full).then(|| Index(hour.saturating_sub(1) * 10 + 1)),
             term: Term(1),

@@ -1,0 +1,121 @@
+//! Measures how much would be lost with all members. It runs apart from the threads that store, which may hang in a call
+//! of the target.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use super::changes::StoredLog;
+use crate::{storage::backup::FileName, types::Index};
+
+/// The most samples. Later ones are joined with the last, which makes the lag seem greater, never less.
+const SAMPLES_MAX: usize = 3600;
+/// How much the lag may exceed `backup-interval` before the first warning.
+const TOLERATED_SECONDS: u64 = 60;
+
+/// The files that both threads know to be stored. Clones share it.
+#[derive(Clone, Debug, Default)]
+pub struct BackupStatus(Arc<Mutex<StoredFiles>>);
+
+#[derive(Debug, Default)]
+struct StoredFiles {
+    log: Option<StoredLog>,
+    verified_copy: Option<FileName>,
+}
+
+impl BackupStatus {
+    /// Returns the last entry that can be restored. `None` if no verified copy leads to the stored log.
+    pub fn restorable(&self) -> Option<Index> {
+        let files = self.lock();
+        let (log, copy) = files.log.zip(files.verified_copy)?;
+        log.follows(&copy).then_some(log.last)
+    }
+
+    pub(super) fn set_log(&self, log: Option<StoredLog>) {
+        self.lock().log = log;
+    }
+
+    pub(super) fn set_verified_copy(&self, copy: Option<FileName>) {
+        self.lock().verified_copy = copy;
+    }
+
+    fn lock(&self) -> MutexGuard<'_, StoredFiles> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+}
+
+/// Tracks the age of the oldest change that cannot be restored.
+#[derive(Debug)]
+pub struct LagTimer {
+    now_seconds: u64,
+    /// Applied entries that cannot be restored, each with the second in which it was first seen.
+    samples: VecDeque<(Index, u64)>,
+    tolerated_seconds: u64,
+    warn_at_seconds: u64,
+}
+
+impl LagTimer {
+    /// Creates a timer for a backup that stores the log after each `interval`.
+    pub fn new(interval: Duration) -> LagTimer {
+        let tolerated_seconds = interval.as_secs() + TOLERATED_SECONDS;
+        LagTimer {
+            now_seconds: 0,
+            samples: VecDeque::new(),
+            tolerated_seconds,
+            warn_at_seconds: tolerated_seconds,
+        }
+    }
+
+    /// Lets a second pass, and returns the lag in seconds. Warns when it is too great, and again each time it has doubled.
+    /// `applied` is `None` while this member does not lead.
+    pub fn tick(&mut self, applied: Option<Index>, restorable: Option<Index>) -> u64 {
+        self.now_seconds += 1;
+        match applied {
+            None => self.samples.clear(),
+            Some(applied) if self.samples.len() == SAMPLES_MAX => {
+                self.samples[SAMPLES_MAX - 1].0 = applied;
+            }
+            Some(applied) => self.samples.push_back((applied, self.now_seconds)),
+        }
+        self.samples.retain(|(index, _)| Some(*index) > restorable);
+        let lag_seconds = self.samples.front().map_or(0, |(_, seen)| self.now_seconds - seen);
+        if lag_seconds >= self.warn_at_seconds {
+            tracing::warn!(
+                lag_seconds,
+                "the backup is behind: the latest changes cannot be restored from it"
+            );
+            self.warn_at_seconds = 2 * lag_seconds;
+        } else if lag_seconds < self.tolerated_seconds {
+            self.warn_at_seconds = self.tolerated_seconds;
+        }
+        lag_seconds
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lag_is_the_age_of_the_oldest_missing_entry() {
+        let mut timer = LagTimer::new(Duration::from_secs(10));
+        for (applied, restorable, expected) in [
+            (Some(5), None, 0),
+            (Some(5), None, 1),
+            (Some(7), Some(4), 2),
+            (Some(9), Some(5), 1),
+            (Some(9), Some(9), 0),
+            (Some(10), Some(9), 0),
+            (Some(10), Some(9), 1),
+            (None, Some(9), 0),
+        ] {
+            assert_eq!(timer.tick(applied.map(Index), restorable.map(Index)), expected);
+        }
+        for second in 0..SAMPLES_MAX as u64 + 10 {
+            assert_eq!(timer.tick(Some(Index(second)), None), second);
+        }
+        assert_eq!(timer.samples.len(), SAMPLES_MAX);
+    }
+}
