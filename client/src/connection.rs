@@ -28,6 +28,7 @@ use tower_service::Service as _;
 use crate::{
     api::{Rpc, StreamRpc, etcdserverpb::AuthenticateRequest},
     error::RpcError,
+    refusal::Refusal,
     settings::GlobalArgs,
     whole_requests::WholeRequests,
 };
@@ -201,13 +202,9 @@ impl Client {
 
     /// Whether the server no longer accepts the token, as after its restart or a change of users.
     fn is_outdated_token<T>(&self, response: &Result<T, RpcError>) -> bool {
-        let Err(RpcError::Refused { code, message, .. }) = response else {
-            return false;
-        };
-        // The last two are of a change of users, in the words of different versions.
-        let is_refused = *code == Code::Unauthenticated
-            || message == "auth: revision in header is old"
-            || message == "etcdserver: revision of auth store is old";
+        let Err(error) = response else { return false };
+        let is_refused =
+            error.code() == Some(Code::Unauthenticated) || error.is(Refusal::OutdatedToken);
         is_refused && self.token.borrow().is_some()
     }
 
@@ -305,11 +302,7 @@ impl Client {
                 Ok(Some(token))
             }
             // Credentials are not needed, so they do no harm.
-            Err(RpcError::Refused { message, .. })
-                if message == "etcdserver: authentication is not enabled" =>
-            {
-                Ok(None)
-            }
+            Err(error) if error.is(Refusal::AuthNotEnabled) => Ok(None),
             Err(RpcError::Refused { endpoint, code, message }) if code != Code::Unavailable => {
                 Err(RpcError::Login { endpoint, message })
             }

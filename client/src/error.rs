@@ -4,6 +4,8 @@ use std::{fmt, io, time::Duration};
 
 use tonic::Code;
 
+use crate::refusal::Refusal;
+
 /// The exit status of a command. The numbers are etcdctl's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitStatus {
@@ -36,17 +38,30 @@ pub struct CommandError {
     pub explanation: Option<String>,
     /// The exit status of a program that the command ran. The process has the same one.
     pub program_status: Option<u8>,
+    /// Why a server has refused, if that is the cause.
+    pub refusal: Option<Refusal>,
 }
 
 impl CommandError {
     /// Creates an error with one message for people and scripts.
     pub fn new(status: ExitStatus, message: impl Into<String>) -> CommandError {
-        CommandError { status, message: message.into(), explanation: None, program_status: None }
+        CommandError {
+            status,
+            message: message.into(),
+            explanation: None,
+            program_status: None,
+            refusal: None,
+        }
     }
 
     /// Creates an error with exit status 1.
     pub fn failure(message: impl Into<String>) -> CommandError {
         CommandError::new(ExitStatus::Error, message)
+    }
+
+    /// Creates an error for a watch that the server has ended for this reason.
+    pub fn watch_ended(reason: String) -> CommandError {
+        CommandError { refusal: Refusal::parse(&reason), ..CommandError::failure(reason) }
     }
 
     /// Creates an error for missing or contradictory arguments.
@@ -144,6 +159,19 @@ fn go_message(code: Code, message: &str) -> String {
 }
 
 impl RpcError {
+    /// Returns why a server has refused, if that is known.
+    pub fn refusal(&self) -> Option<Refusal> {
+        match self {
+            RpcError::Refused { message, .. } => Refusal::parse(message),
+            _ => None,
+        }
+    }
+
+    /// Whether a server has refused for this reason.
+    pub fn is(&self, refusal: Refusal) -> bool {
+        self.refusal() == Some(refusal)
+    }
+
     /// Returns the gRPC code of a refusal.
     pub fn code(&self) -> Option<Code> {
         match self {
@@ -194,6 +222,7 @@ impl From<RpcError> for CommandError {
             )),
             RpcError::Settings(_) => None,
         };
-        CommandError { status, message: error.to_string(), explanation, program_status: None }
+        let refusal = error.refusal();
+        CommandError { explanation, refusal, ..CommandError::new(status, error.to_string()) }
     }
 }

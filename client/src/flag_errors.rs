@@ -5,7 +5,7 @@ use std::error::Error as _;
 use callboard_common::go_values;
 use clap::error::{ContextKind, ErrorKind};
 
-use crate::{arguments::parse_number, output::go_quoted};
+use crate::{arguments::parse_number, output::go_quoted, settings::InvalidValue};
 
 /// Returns the message for arguments that clap has refused.
 pub fn message(error: &clap::Error) -> String {
@@ -27,9 +27,7 @@ pub fn message(error: &clap::Error) -> String {
         (ErrorKind::InvalidValue, _) if value.is_empty() => {
             format!("flag needs an argument: {flag}")
         }
-        (ErrorKind::InvalidValue, _) if flag == "--write-out" => {
-            "unsupported output format".to_owned()
-        }
+        _ if is_unknown_format(error) => "unsupported output format".to_owned(),
         (ErrorKind::InvalidValue | ErrorKind::ValueValidation, _) => {
             let cause = cause(error, &value);
             format!("invalid argument {} for \"{flag}\" flag: {cause}", go_quoted(value.as_bytes()))
@@ -38,14 +36,22 @@ pub fn message(error: &clap::Error) -> String {
     }
 }
 
-/// Returns what is wrong with a value. Its type is known from the message of the function that parses it.
+/// Whether `--write-out` has a value that does not exist.
+pub fn is_unknown_format(error: &clap::Error) -> bool {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    error.kind() == ErrorKind::InvalidValue
+        && context(ContextKind::InvalidArg).starts_with("--write-out")
+        && !context(ContextKind::InvalidValue).is_empty()
+}
+
+/// Returns what is wrong with a value.
 fn cause(error: &clap::Error, value: &str) -> String {
     let quoted = go_quoted(value.as_bytes());
-    let message = error.source().map(ToString::to_string).unwrap_or_default();
-    if message == crate::settings::EXPECTED_BOOLEAN {
+    let invalid = error.source().and_then(|source| source.downcast_ref());
+    if invalid == Some(&InvalidValue::Boolean) {
         return format!("strconv.ParseBool: parsing {quoted}: invalid syntax");
     }
-    if message == crate::settings::EXPECTED_DURATION {
+    if invalid == Some(&InvalidValue::Duration) {
         let is_number = go_values::parse_duration(&format!("{value}s")).is_some();
         let problem = if is_number && !value.is_empty() {
             "missing unit in duration"

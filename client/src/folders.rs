@@ -10,6 +10,7 @@ use crate::{
     error::CommandError,
     output::without_control_characters,
     range::prefix_end,
+    refusal::Refusal,
 };
 
 /// The number of entries among which a similar name is searched.
@@ -94,7 +95,7 @@ pub async fn missing(context: &Context, name: &Bytes) -> CommandError {
 
 /// Adds to the error of a user who may not read all keys that a folder can be named.
 pub fn explain_refusal(error: CommandError, folder: &[u8]) -> CommandError {
-    if folder.is_empty() && error.message.contains("permission denied") {
+    if folder.is_empty() && error.refusal == Some(Refusal::PermissionDenied) {
         return error.with_hint("or name a folder whose keys you may read");
     }
     error

@@ -15,6 +15,7 @@ use crate::{
     difference::Difference,
     error::CommandError,
     folders::{self, Place, range_of},
+    refusal::Refusal,
     transactions::{OPERATIONS_MAX, read_keys},
     watcher::Watcher,
 };
@@ -25,9 +26,6 @@ const QUIET_TIME: Duration = Duration::from_secs(2);
 const ETCD_BATCH_REVISIONS: usize = 1000;
 /// The longest pause between two questions for the progress of a watch.
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_millis(200);
-
-const COMPACTED: &str = "required revision has been compacted";
-const FUTURE: &str = "required revision is a future revision";
 
 /// A key or a folder with a history.
 #[derive(Clone, Debug, PartialEq)]
@@ -71,7 +69,7 @@ impl Subject {
 
 /// Whether a request failed because its revision is older than the history.
 pub fn is_compacted(error: &CommandError) -> bool {
-    error.message.contains(COMPACTED)
+    error.refusal == Some(Refusal::Compacted)
 }
 
 /// Returns an error that tells which revisions there are, if the server does not have the wanted one.
@@ -83,7 +81,7 @@ pub async fn explain(context: &Context, error: CommandError) -> CommandError {
             let message = format!("the history begins at revision {oldest}, after a compaction");
             return CommandError::failure(message);
         }
-    } else if error.message.contains(FUTURE) {
+    } else if error.refusal == Some(Refusal::FutureRevision) {
         let request = RangeRequest { count_only: true, ..range_of(&Bytes::from_static(b"/")) };
         if let Ok(response) = context.call(request).await {
             let revision = response.header.map_or(0, |header| header.revision);
@@ -272,7 +270,7 @@ async fn read_events(
         };
         if response.canceled {
             return match response.compact_revision {
-                0 => Err(CommandError::failure(response.cancel_reason)),
+                0 => Err(CommandError::watch_ended(response.cancel_reason)),
                 oldest => Ok(Some(oldest)),
             };
         }

@@ -32,6 +32,7 @@ pub mod programs;
 pub mod progress;
 pub mod quoting;
 pub mod range;
+pub mod refusal;
 pub mod responses;
 pub mod revision_times;
 mod saved_contexts;
@@ -213,8 +214,7 @@ fn print_usage_as_etcdctl(error: &clap::Error) -> u8 {
     }
     let message = flag_errors::message(error);
     _ = writeln!(io::stderr(), "Error: {message}");
-    let is_format = message == "unsupported output format";
-    if is_format { ExitStatus::BadFeature as u8 } else { 1 }
+    if flag_errors::is_unknown_format(error) { ExitStatus::BadFeature as u8 } else { 1 }
 }
 
 fn print_error(program: Program, error: &CommandError) {

@@ -36,7 +36,10 @@ pub enum ProgramError {
     /// The program ended with a status that is not 0.
     #[error("exit status {0}")]
     Exited(u8),
-    /// A signal ended the program.
+    /// SIGINT ended the program.
+    #[error("signal: interrupt")]
+    Interrupted,
+    /// Another signal ended the program.
     #[error("signal: {0}")]
     Killed(String),
 }
@@ -47,7 +50,7 @@ impl ProgramError {
         match self {
             ProgramError::NotStarted(_) => 1,
             ProgramError::Exited(status) => *status,
-            ProgramError::Killed(_) => 255,
+            ProgramError::Interrupted | ProgramError::Killed(_) => 255,
         }
     }
 }
@@ -135,6 +138,9 @@ fn failed(status: ExitStatus) -> ProgramError {
     if let Some(code) = status.code() {
         return ProgramError::Exited(code as u8);
     }
+    if status.signal() == Some(rustix::process::Signal::INT.as_raw()) {
+        return ProgramError::Interrupted;
+    }
     let name = signal_name(status.signal().unwrap_or_default());
     ProgramError::Killed(if status.core_dumped() { format!("{name} (core dumped)") } else { name })
 }
@@ -143,7 +149,6 @@ fn failed(status: ExitStatus) -> ProgramError {
 fn signal_name(signal: i32) -> String {
     let name = match signal {
         1 => "hangup",
-        2 => "interrupt",
         3 => "quit",
         4 => "illegal instruction",
         6 => "aborted",

@@ -218,13 +218,13 @@ impl SavedContext {
         }
         let invalid = |name: &str, cause| CommandError::input(format!("{name}: {cause}"));
         if let (false, Some(timeout)) = (given.contains("dial-timeout"), &self.dial_timeout) {
-            global.dial_timeout =
-                parse_duration(timeout).map_err(|error| invalid("dial-timeout", error))?;
+            global.dial_timeout = parse_duration(timeout)
+                .map_err(|error| invalid("dial-timeout", error.to_string()))?;
         }
         if let (false, Some(timeout)) = (given.contains("command-timeout"), &self.command_timeout) {
             let timeout = parse_duration(timeout);
             global.command_timeout =
-                Some(timeout.map_err(|error| invalid("command-timeout", error))?);
+                Some(timeout.map_err(|error| invalid("command-timeout", error.to_string()))?);
         }
         if has_own_endpoints && !given.contains("user") {
             global.user.clone_from(&self.user);

@@ -109,20 +109,26 @@ impl GlobalArgs {
     }
 }
 
-/// Why a duration is refused.
-pub const EXPECTED_DURATION: &str = "a duration has a unit: 500ms, 5s, 1m30s";
-/// Why a boolean is refused.
-pub const EXPECTED_BOOLEAN: &str = "allowed: true, false";
+/// Why the value of an option is refused.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidValue {
+    /// It is no duration.
+    #[error("a duration has a unit: 500ms, 5s, 1m30s")]
+    Duration,
+    /// It is no boolean.
+    #[error("allowed: true, false")]
+    Boolean,
+}
 
 /// Parses a duration in Go's notation, like `5s` or `1m30s`.
-pub fn parse_duration(text: &str) -> Result<Duration, String> {
+pub fn parse_duration(text: &str) -> Result<Duration, InvalidValue> {
     let duration = go_values::parse_duration(text.trim());
-    duration.ok_or_else(|| EXPECTED_DURATION.to_owned())
+    duration.ok_or(InvalidValue::Duration)
 }
 
 /// Parses a boolean in Go's notation.
-fn parse_bool(text: &str) -> Result<bool, String> {
-    go_values::parse_bool(text).ok_or_else(|| EXPECTED_BOOLEAN.to_owned())
+fn parse_bool(text: &str) -> Result<bool, InvalidValue> {
+    go_values::parse_bool(text).ok_or(InvalidValue::Boolean)
 }
 
 /// Lets the options of `command` take all values that etcdctl's take: the boolean ones as in `--prefix=true`, and the

@@ -66,7 +66,7 @@ impl<'a> WatchedRanges<'a> {
         let response = response?;
         // A compaction counts as a change: the caller reads the keys again.
         if response.canceled && response.compact_revision == 0 {
-            return Err(CommandError::failure(response.cancel_reason));
+            return Err(CommandError::watch_ended(response.cancel_reason));
         }
         Ok(())
     }

@@ -14,6 +14,7 @@ use crate::{
     connection::Client,
     context::Context,
     error::RpcError,
+    refusal::Refusal,
 };
 
 /// How long to wait after all endpoints failed. Doubles up to `RETRY_DELAY_MAX`.
@@ -138,7 +139,7 @@ impl<'a> Watcher<'a> {
 
     /// Turns to the next endpoint. Fails if none would act differently.
     async fn recover(&mut self, endpoint: &str, error: RpcError) -> Result<(), RpcError> {
-        let has_no_leader = error.to_string() == "etcdserver: no leader";
+        let has_no_leader = error.is(Refusal::NoLeader);
         if !is_temporary(&error) || (has_no_leader && self.needs_leader) {
             return Err(error);
         }

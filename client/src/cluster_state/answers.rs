@@ -16,6 +16,7 @@ use crate::{
     api::etcdserverpb::{MemberListResponse, StatusResponse},
     error::RpcError,
     metrics::Metrics,
+    refusal::Refusal,
 };
 
 /// What one endpoint answered.
@@ -166,9 +167,7 @@ pub(super) fn combine(
             None if !is_listed => state.other_endpoints.push(endpoint),
             None => {}
         }
-        if let Err(RpcError::Refused { message, .. }) = &answer.status
-            && message.ends_with("user name is empty")
-        {
+        if answer.status.as_ref().is_err_and(|error| error.is(Refusal::NoUser)) {
             state.is_auth_enabled = Some(true);
         }
         if let Ok(status) = answer.status.as_ref()

@@ -11,12 +11,10 @@ use crate::{
     },
     arguments::exactly,
     context::Context,
-    error::{CommandError, RpcError},
+    error::CommandError,
     output::{Colour, Report, Text, to_json},
+    refusal::Refusal,
 };
-
-const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
-const ROLE_EXISTS: &str = "etcdserver: role name already exists";
 
 /// Turn access control on and off
 #[derive(clap::Args, Debug)]
@@ -72,10 +70,10 @@ async fn enable(context: &Context) -> Result<(), CommandError> {
     let client = context.client().await?;
     let timeout = context.global.command_timeout();
     match client.call(AuthEnableRequest {}, timeout).await {
-        Err(RpcError::Refused { message, .. }) if message == NO_ROOT_ROLE => {}
+        Err(error) if error.is(Refusal::NoRootRole) => {}
         response => {
             return response.map(drop).map_err(|error| {
-                let needs_root = error.to_string() == "etcdserver: root user does not exist";
+                let needs_root = error.is(Refusal::NoRootUser);
                 let error = CommandError::from(error);
                 if needs_root {
                     error.with_hint("`callboard user add root` adds it")
@@ -87,7 +85,7 @@ async fn enable(context: &Context) -> Result<(), CommandError> {
     }
     let root = || "root".to_owned();
     match client.call(AuthRoleAddRequest { name: root() }, timeout).await {
-        Err(RpcError::Refused { message, .. }) if message == ROLE_EXISTS => {}
+        Err(error) if error.is(Refusal::Exists) => {}
         response => drop(response?),
     }
     client.call(AuthUserGrantRoleRequest { user: root(), role: root() }, timeout).await?;

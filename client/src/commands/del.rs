@@ -10,6 +10,7 @@ use crate::{
     error::CommandError,
     output::{Report, Text, to_json, without_control_characters},
     range,
+    refusal::Refusal,
     responses::{header_fields, key_value_fields, key_value_lines},
 };
 
@@ -74,7 +75,7 @@ async fn confirm(context: &Context, request: &DeleteRangeRequest) -> Result<bool
     };
     let counted = match context.call(range.clone()).await {
         // Some users may write and not read.
-        Err(error) if error.message == "etcdserver: permission denied" => {
+        Err(error) if error.refusal == Some(Refusal::PermissionDenied) => {
             return context.confirm("Delete all keys in this range?");
         }
         counted => counted?,

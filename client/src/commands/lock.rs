@@ -135,7 +135,7 @@ async fn run_program(
 /// message, or has sent the signal.
 fn program_failed(error: &ProgramError, program: Program) -> CommandError {
     let mut message = error.to_string();
-    let is_known = matches!(error, ProgramError::Exited(_)) || message == "signal: interrupt";
+    let is_known = matches!(error, ProgramError::Exited(_) | ProgramError::Interrupted);
     if program == Program::Callboard && is_known {
         message.clear();
     }

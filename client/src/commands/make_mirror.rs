@@ -233,7 +233,7 @@ impl Mirror<'_> {
                 return Err(error.with_hint("without --rev all keys are copied again"));
             }
             if response.canceled {
-                return Err(CommandError::failure(response.cancel_reason));
+                return Err(CommandError::watch_ended(response.cancel_reason));
             }
             let mut events = response.events.into_iter().peekable();
             while let Some(revision) = events.peek().map(revision_of) {

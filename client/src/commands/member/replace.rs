@@ -22,6 +22,7 @@ use crate::{
     members,
     progress::Progress,
     quoting::shell_quoted,
+    refusal::Refusal,
 };
 
 /// How long to wait for the response of a single member.
@@ -30,10 +31,6 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// How long a change of the members is tried. Members refuse it until all have been connected for some seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
-
-const NOT_IN_SYNC: &str =
-    "etcdserver: can only promote a learner member which is in sync with leader";
-const NOT_A_LEARNER: &str = "etcdserver: can only promote a learner member";
 
 /// Replace a member whose machine or data is lost
 #[derive(clap::Args, Debug)]
@@ -300,8 +297,8 @@ impl Replacement<'_> {
         let timeout = self.context.global.command_timeout();
         match self.client.call(MemberPromoteRequest { id }, timeout).await {
             Ok(_) => Ok(true),
-            Err(RpcError::Refused { message, .. }) if message == NOT_IN_SYNC => Ok(false),
-            Err(RpcError::Refused { message, .. }) if message == NOT_A_LEARNER => Ok(true),
+            Err(error) if error.is(Refusal::LearnerBehind) => Ok(false),
+            Err(error) if error.is(Refusal::NotLearner) => Ok(true),
             Err(error) if is_temporary(&error) => Ok(false),
             Err(error) => Err(error),
         }

@@ -24,6 +24,7 @@ use crate::{
     context::Context,
     error::RpcError,
     range::NO_END,
+    refusal::Refusal,
 };
 
 /// The key at the target that says up to which revision of the source it has all changes. Each transaction writes it.
@@ -34,9 +35,6 @@ pub const MERGED_KEY: Bytes = Bytes::from_static(b"callboard/migration/merged");
 const ABSENT_KEY: Bytes = Bytes::from_static(b"callboard/migration/absent");
 /// The first key of all.
 pub const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
-
-/// The error of a write after [`Cluster::set_read_only`].
-pub const READ_ONLY_MESSAGE: &str = "etcdserver: corrupt cluster";
 
 /// How long to wait for a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
@@ -287,9 +285,9 @@ pub fn revision_of(response: &TxnResponse) -> i64 {
 /// Whether the same request may succeed later, or at another member.
 pub fn is_temporary(error: &RpcError) -> bool {
     match error {
-        RpcError::Refused { code, message, .. } => {
+        RpcError::Refused { code, .. } => {
             matches!(code, Code::Unavailable | Code::Cancelled)
-                || message == "etcdserver: too many requests"
+                || error.is(Refusal::TooManyRequests)
         }
         RpcError::Interrupted { .. } | RpcError::Unreachable { .. } | RpcError::Timeout { .. } => {
             true
@@ -300,10 +298,10 @@ pub fn is_temporary(error: &RpcError) -> bool {
 
 /// Whether a revision is no longer in the history.
 pub fn is_compacted(error: &RpcError) -> bool {
-    error.to_string().ends_with("required revision has been compacted")
+    error.is(Refusal::Compacted)
 }
 
 /// Whether a cluster refuses writes because of [`Cluster::set_read_only`].
 pub fn is_refused_as_read_only(error: &RpcError) -> bool {
-    error.to_string() == READ_ONLY_MESSAGE
+    error.is(Refusal::Corrupt)
 }

@@ -17,6 +17,7 @@ use crate::api::{
     etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, request_op::Request},
     mvccpb::KeyValue,
 };
+use crate::refusal::Refusal;
 
 /// The number of transactions that are sent at the same time.
 const PARALLEL_TRANSACTIONS: usize = 8;
@@ -166,7 +167,7 @@ pub fn leases_of(operations: &[RequestOp]) -> impl Iterator<Item = i64> {
 
 /// Whether a lease of the request is not at the server.
 pub fn is_lease_missing(error: &crate::error::RpcError) -> bool {
-    error.to_string().ends_with("requested lease not found")
+    error.is(Refusal::LeaseNotFound)
 }
 
 /// Returns the operation that writes a key as it is.

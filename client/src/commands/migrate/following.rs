@@ -23,6 +23,7 @@ use crate::{
         TxnResponse, WatchResponse, request_op::Request,
     },
     error::{CommandError, RpcError},
+    refusal::Refusal,
 };
 
 /// The most transactions that are sent before the first is answered.
@@ -186,13 +187,13 @@ impl<'a> Follower<'a> {
             }
             Err(error) => {
                 let name = target.name();
-                Err(match error.to_string().as_str() {
-                    "etcdserver: request is too large" => {
+                Err(match error.refusal() {
+                    Some(Refusal::RequestTooLarge) => {
                         Interruption::Failed(CommandError::from(error).with_hint(format!(
                             "start the members of {name} with a higher --max-request-bytes"
                         )))
                     }
-                    "etcdserver: too many operations in txn request" => Interruption::Failed(
+                    Some(Refusal::TooManyOperations) => Interruption::Failed(
                         CommandError::from(error).with_hint("choose a lower --max-txn-ops"),
                     ),
                     _ => error.into(),
@@ -322,10 +323,11 @@ fn check_response(response: &WatchResponse) -> Result<(), Interruption> {
     }
     if response.canceled {
         let reason = &response.cancel_reason;
-        if reason.contains("compacted") {
+        let refusal = Refusal::parse(reason);
+        if refusal == Some(Refusal::Compacted) {
             return Err(Interruption::Compacted);
         }
-        if reason.contains("permission denied") {
+        if refusal == Some(Refusal::PermissionDenied) {
             return Err(Interruption::Failed(
                 CommandError::failure("the user may not read all keys of the source")
                     .with_hint("--from-user=root names the user who may"),

@@ -21,6 +21,7 @@ use crate::{
         LeaseTimeToLiveRequest,
     },
     error::RpcError,
+    refusal::Refusal,
 };
 
 /// How often the leases of both clusters are compared.
@@ -98,7 +99,7 @@ impl<'a> LeaseKeeper<'a> {
         };
         match self.target.call(LeaseGrantRequest { id, ttl }).await {
             Ok(_) => {}
-            Err(error) if error.to_string().ends_with("lease already exists") => {}
+            Err(error) if error.is(Refusal::Exists) => {}
             Err(error) => return Err(error),
         }
         // A lease that exists may be about to expire: it is renewed in the next round.

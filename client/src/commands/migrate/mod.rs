@@ -15,9 +15,7 @@ mod verification;
 use std::{cell::Cell, convert::Infallible, fmt::Write as _, path::PathBuf, time::Duration};
 
 use self::{
-    cluster::{
-        Cluster, READ_ONLY_MESSAGE, Writes, is_compacted, is_refused_as_read_only, is_temporary,
-    },
+    cluster::{Cluster, Writes, is_compacted, is_refused_as_read_only, is_temporary},
     following::{Follower, WINDOW_MAX},
     leases::LeaseKeeper,
     start::Start,
@@ -35,6 +33,7 @@ use crate::{
     http_client::HttpClient,
     password,
     quoting::shell_quoted,
+    refusal::Refusal,
     saved_contexts,
     settings::{GivenOptions, GlobalArgs},
     signals::StopSignals,
@@ -344,8 +343,8 @@ impl Migration<'_> {
         self.leases.may_grant.set(true);
         if !self.passwords.is_done.get() {
             let copied = users::copy(self.context, self.source, self.target, &self.passwords).await;
-            copied.map_err(|error| match error.message.as_str() {
-                READ_ONLY_MESSAGE => Interruption::ReadOnly,
+            copied.map_err(|error| match error.refusal {
+                Some(Refusal::Corrupt) => Interruption::ReadOnly,
                 _ => Interruption::Failed(error),
             })?;
         }

@@ -26,6 +26,7 @@ use crate::{
     atomic_file,
     context::Context,
     error::{CommandError, RpcError},
+    refusal::Refusal,
 };
 
 /// The number of random bytes in a password that is made.
@@ -48,7 +49,7 @@ impl Accounts {
     pub async fn read(cluster: &Cluster<'_>) -> Result<Option<Accounts>, RpcError> {
         match Self::read_all(cluster).await {
             Err(error) if error.code() == Some(Code::PermissionDenied) => Ok(None),
-            Err(error) if error.to_string().contains("user name is empty") => Ok(None),
+            Err(error) if error.is(Refusal::NoUser) => Ok(None),
             accounts => accounts.map(Some),
         }
     }
@@ -250,13 +251,10 @@ async fn copy_roles(
 /// Accepts the errors of a request that was repeated, after it had succeeded.
 fn repeatable<T>(response: Result<T, RpcError>) -> Result<(), RpcError> {
     match response {
-        Err(error) => {
-            let message = error.to_string();
-            let is_done = ["already exists", "is not granted", "already granted"]
-                .iter()
-                .any(|text| message.contains(text));
-            if is_done { Ok(()) } else { Err(error) }
-        }
+        Err(error) => match error.refusal() {
+            Some(Refusal::Exists | Refusal::NotGranted | Refusal::AlreadyGranted) => Ok(()),
+            _ => Err(error),
+        },
         Ok(_) => Ok(()),
     }
 }

@@ -85,10 +85,11 @@ fn parse_line(context: &Context, variables: &Variables, line: &[u8]) -> Result<L
             }
             let has_separator = args.last().is_some_and(|last| last == b"--");
             let args = parse_args(args.iter().cloned().map(OsString::from_vec))?;
+            let has_end_and_prefix = args.has_end_and_prefix(variables);
             match Watch::new(context, args, variables, has_separator) {
                 Ok(watch) => Ok(Line::Watch(watch)),
                 // etcdctl goes on after this error alone.
-                Err(error) if error.message.starts_with("`range_end`") => invalid(&error.message),
+                Err(error) if has_end_and_prefix && !has_separator => invalid(&error.message),
                 Err(error) => Err(error),
             }
         }

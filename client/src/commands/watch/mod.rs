@@ -19,7 +19,9 @@ use crate::{
     context::{Context, Program},
     error::{CommandError, ExitStatus, RpcError},
     output::go_quoted,
-    range, settings,
+    range,
+    refusal::Refusal,
+    settings,
     watcher::{Watcher, is_progress},
 };
 
@@ -93,6 +95,17 @@ struct Watch {
     program: Vec<OsString>,
 }
 
+impl WatchArgs {
+    /// Whether both the end of a range and `--prefix` are given.
+    fn has_end_and_prefix(&self, variables: &Variables) -> bool {
+        let has_end = match variables.key {
+            Some(_) => self.keys.is_empty() && variables.range_end.is_some(),
+            None => self.keys.len() == 2,
+        };
+        has_end && self.prefix
+    }
+}
+
 impl Watch {
     /// `has_separator` says whether the last argument is `--`.
     fn new(
@@ -109,6 +122,7 @@ impl Watch {
             let message = "bad number of arguments (found separator --, but no commands)";
             return refused(message, "write the program that is to run for each change after --");
         }
+        let has_end_and_prefix = args.has_end_and_prefix(variables);
         let keys: Vec<OsString> = match &variables.key {
             Some(_) if !args.keys.is_empty() => {
                 let message = "bad number of arguments (found conflicting environment key)";
@@ -120,7 +134,7 @@ impl Watch {
         if keys.is_empty() {
             return refused("bad number of arguments", "name a key, or a folder like /app/");
         }
-        if keys.len() == 2 && args.prefix {
+        if has_end_and_prefix {
             return refused(
                 "`range_end` and `--prefix` are mutually exclusive",
                 "--prefix needs one key\nwrite -- before a program that is to run for each change",
@@ -234,15 +248,16 @@ fn print_end(
             (error.to_string(), response)
         }
     };
+    let refusal = Refusal::parse(&cause);
     let explanation = match response.compact_revision {
-        0 if cause.contains("watcher range is empty") => {
+        0 if refusal == Some(Refusal::EmptyWatchRange) => {
             "the end of the range is before its start\n\
              write -- before a program that is to run for each change"
                 .to_owned()
         }
         0 => {
             let cause = cause.rsplit(" desc = ").next().unwrap_or_default();
-            let is_denied = cause.ends_with("permission denied");
+            let is_denied = refusal == Some(Refusal::PermissionDenied);
             let next_step =
                 if is_denied { "\nname a user who may do this with --user" } else { "" };
             format!("the server ended the watch: {cause}{next_step}")
