@@ -18,6 +18,7 @@ pub mod json;
 pub mod log_level;
 pub mod path;
 pub mod peer;
+pub mod pieces;
 pub mod probes;
 pub mod response;
 pub mod rest;

@@ -19,6 +19,9 @@ use super::json;
 /// A response of an HTTP API.
 pub type ApiResponse = Response<ApiBody>;
 
+/// The content type of JSON.
+pub const JSON: &str = "application/json";
+
 /// The longest chunk in which a body is passed to the connection.
 const CHUNK_BYTES: usize = 64 * 1024;
 
@@ -26,6 +29,8 @@ const CHUNK_BYTES: usize = 64 * 1024;
 pub enum ApiBody {
     /// A complete body. The response has its length.
     Whole(Bytes),
+    /// A body of this length, which is encoded while it is sent.
+    Pieces(u64, Pin<Box<dyn Stream<Item = Bytes>>>),
     /// A long poll: at most one chunk, when an event comes. `None` after that.
     Once(Option<Pin<Box<dyn Future<Output = Option<Bytes>>>>>),
     /// A stream of chunks.
@@ -33,9 +38,9 @@ pub enum ApiBody {
 }
 
 impl ApiBody {
-    /// Whether the body is complete, so that its length is known.
+    /// Whether the body waits for no event, so that its length is known.
     pub fn is_whole(&self) -> bool {
-        matches!(self, ApiBody::Whole(_))
+        matches!(self, ApiBody::Whole(_) | ApiBody::Pieces(..))
     }
 }
 
@@ -45,6 +50,7 @@ impl MessageBody for ApiBody {
     fn size(&self) -> BodySize {
         match self {
             ApiBody::Whole(bytes) => BodySize::Sized(bytes.len() as u64),
+            ApiBody::Pieces(len, _) => BodySize::Sized(*len),
             ApiBody::Once(_) | ApiBody::Stream(_) => BodySize::Stream,
         }
     }
@@ -64,7 +70,7 @@ impl MessageBody for ApiBody {
                 *poll = None;
                 chunk
             }
-            ApiBody::Stream(stream) => {
+            ApiBody::Stream(stream) | ApiBody::Pieces(_, stream) => {
                 let Poll::Ready(chunk) = stream.as_mut().poll_next(cx) else {
                     return Poll::Pending;
                 };
@@ -108,7 +114,7 @@ pub fn empty(status: StatusCode) -> ApiResponse {
 
 /// Builds a response with JSON.
 pub fn json(status: StatusCode, body: impl Into<Bytes>) -> ApiResponse {
-    whole(status, "application/json", body)
+    whole(status, JSON, body)
 }
 
 /// Builds a response with plain text.

@@ -209,3 +209,32 @@ fn every_kind_of_stream_is_limited_and_frees_its_permit() {
     grpc.unary::<_, pb::PutResponse>(PUT, &put("after", 1)).unwrap();
     wait_for_queue(0);
 }
+
+#[test]
+fn a_response_in_pieces_arrives_whole_and_frees_its_permit() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    let (mut http, value) = (Client::new(addr), "v".repeat(100_000));
+    for number in 10..30 {
+        assert_eq!(http.put(&format!("/d/{number}"), &[("value", &value)]).unwrap().status(), 201);
+    }
+    let (all, encoded) = (r#""key":"AA==","range_end":"AA==""#, STANDARD.encode(&value));
+    let post = |rpc: &str, body: String| Request::new("POST", &format!("/v3/kv/{rpc}")).body(body);
+    for (request, list, expected) in [
+        (Request::new("GET", "/v2/keys/?recursive=true"), "/node/nodes/0/nodes", &value),
+        (post("range", format!("{{{all}}}")), "/kvs", &encoded),
+        (
+            post("txn", format!(r#"{{"success":[{{"request_range":{{{all}}}}}]}}"#)),
+            "/responses/0/response_range/kvs",
+            &encoded,
+        ),
+        (post("deleterange", format!(r#"{{{all},"prev_kv":true}}"#)), "/prev_kvs", &encoded),
+    ] {
+        let response = http.send(&request).unwrap();
+        assert!(response.header("Content-Length").is_some(), "{list}");
+        let json: serde_json::Value = serde_json::from_str(&response.text()).unwrap();
+        let keys = json.pointer(list).unwrap().as_array().unwrap();
+        assert!(keys.len() == 20 && keys.iter().all(|key| key["value"] == *expected), "{list}");
+        wait_for_metric(addr, "callboard_response_bytes", 0);
+    }
+}

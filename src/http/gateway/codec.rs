@@ -4,9 +4,14 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 use serde::{Serialize, de::DeserializeOwned};
 
-use crate::http::v3::{
-    error::{Code, RpcError},
-    methods::Codec,
+use crate::http::{
+    pieces::{EncodedResponse, Pieces},
+    v3::{
+        error::{Code, RpcError},
+        long_response::LongResponse,
+        methods::Codec,
+        pb::etcdserverpb::response_op::Response,
+    },
 };
 
 /// The error for a response without a JSON form, such as one with an unknown enum number.
@@ -46,6 +51,13 @@ impl Codec for Json {
             out.extend_from_slice(b"}\n");
         }
         Bytes::from(out)
+    }
+
+    fn encode_long(self, response: Response, len: usize) -> EncodedResponse {
+        let Ok(response) = LongResponse::json(response) else { return Bytes::new().into() };
+        let mut pieces = Pieces::measure(response);
+        pieces.message_len = len;
+        pieces.into()
     }
 }
 

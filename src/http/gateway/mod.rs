@@ -21,6 +21,7 @@ use self::codec::Json;
 use super::{
     body::{self, BodyError},
     grpc::{metadata, methods::Method},
+    pieces::EncodedResponse,
     response::{self, ApiResponse},
     v3::{
         Services,
@@ -152,9 +153,14 @@ async fn run_unary(
     metrics.received(request.len());
     require_leader(&api, caller)?;
     let response = rpc.call(&Services::new(api), caller, Json::Unary, request).await?;
-    let (len, response) = codec::split_len(response.into_bytes())?;
+    let (len, response) = match response {
+        EncodedResponse::Whole(bytes) => {
+            codec::split_len(bytes).map(|(len, json)| (len, json.into()))?
+        }
+        EncodedResponse::Pieces(ref pieces) => (pieces.message_len, response),
+    };
     metrics.sent(1, len);
-    Ok(response::json(StatusCode::OK, response))
+    Ok(response::with_body(StatusCode::OK, response::JSON, response.into_body()))
 }
 
 /// Reads a body with one request message.

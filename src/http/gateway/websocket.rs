@@ -88,6 +88,7 @@ pub(super) fn handle(api: &Arc<ApiContext>, rpc: Rpc, request: &mut Request) -> 
         pending: Some(Box::pin(pending)),
         body: None,
         line: BytesMut::new(),
+        is_fragmented: false,
         is_closed: false,
     };
     let frames = stream::unfold(session, async |mut session| {
@@ -208,6 +209,8 @@ struct WebSocketSession {
     body: Option<ApiBody>,
     /// The beginning of an incomplete line.
     line: BytesMut,
+    /// Whether the first fragment of a long response was sent.
+    is_fragmented: bool,
     is_closed: bool,
 }
 
@@ -228,7 +231,7 @@ impl WebSocketSession {
         self.is_closed = reader.is_closed;
         match lines {
             Poll::Ready(Some(lines)) if !self.is_closed => {
-                messages.extend(lines.into_iter().map(|line| Message::Text(line.into())));
+                messages.extend(lines);
             }
             Poll::Ready(None) if !self.is_closed => {
                 messages.push(Message::Close(Some(CloseCode::Normal.into())));
@@ -248,15 +251,28 @@ impl WebSocketSession {
         }
     }
 
-    /// Returns the next lines of the response, at least one. `None` at its end.
-    fn poll_lines(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<String>>> {
+    /// Returns the next lines of the response, at least one, or a fragment of a long one. `None` at its end.
+    fn poll_lines(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<Message>>> {
         loop {
             if let Some(pending) = &mut self.pending {
                 let (_, body) = ready!(pending.as_mut().poll(cx)).into_parts();
                 (self.pending, self.body) = (None, Some(body));
             }
             let Some(body) = &mut self.body else { return Poll::Ready(None) };
+            let is_in_pieces = matches!(body, ApiBody::Pieces(..));
             match ready!(Pin::new(body).poll_next(cx)) {
+                Some(Ok(piece)) if is_in_pieces => {
+                    let is_first = !mem::replace(&mut self.is_fragmented, true);
+                    let item =
+                        if is_first { Item::FirstText(piece) } else { Item::Continue(piece) };
+                    return Poll::Ready(Some(vec![Message::Continuation(item)]));
+                }
+                None if self.is_fragmented => {
+                    self.body = None;
+                    return Poll::Ready(Some(vec![Message::Continuation(
+                        Item::Last(Bytes::new()),
+                    )]));
+                }
                 Some(Ok(chunk)) => {
                     let last_break = chunk.iter().rposition(|&byte| byte == b'\n');
                     let line_len = self.line.len();
@@ -278,7 +294,7 @@ impl WebSocketSession {
     }
 }
 
-fn split_lines(lines: &[u8]) -> Vec<String> {
+fn split_lines(lines: &[u8]) -> Vec<Message> {
     let lines = lines.split(|&byte| byte == b'\n').filter(|line| !line.is_empty());
-    lines.map(|line| String::from_utf8_lossy(line).into_owned()).collect()
+    lines.map(|line| Message::Text(String::from_utf8_lossy(line).into_owned().into())).collect()
 }

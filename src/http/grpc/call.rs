@@ -25,9 +25,9 @@ use super::{
     zero_copy::TrackedBytes,
 };
 use crate::{
-    http::v3::{
-        encoded::EncodedResponse,
-        error::{Code, NO_LEADER, RpcError},
+    http::{
+        pieces::EncodedResponse,
+        v3::error::{Code, NO_LEADER, RpcError},
     },
     service::{auth::certificate::ClientInfo, limits::SHORT_BYTES},
 };
@@ -140,7 +140,7 @@ async fn send_long(
 ) -> Result<(), ClientGone> {
     match response {
         EncodedResponse::Whole(frame) => responder.send(frame, 1, is_late).await,
-        EncodedResponse::Range(pieces) => {
+        EncodedResponse::Pieces(pieces) => {
             for (at, piece) in pieces.enumerate() {
                 responder.send(piece, usize::from(at == 0), &mut is_late).await?;
             }

@@ -2,15 +2,17 @@
 //! byte is copied again.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
-use prost::Message as _;
 use serde::{Serialize, de::DeserializeOwned};
 
 use super::framing::HEAD_BYTES;
-use crate::http::v3::{
-    encoded::{EncodedResponse, RangePieces},
-    error::{Code, RpcError},
-    methods::{Codec, FrameHead},
-    pb::etcdserverpb::RangeResponse,
+use crate::http::{
+    pieces::{EncodedResponse, Pieces},
+    v3::{
+        error::{Code, RpcError},
+        long_response::LongResponse,
+        methods::{Codec, FrameHead},
+        pb::etcdserverpb::response_op::Response,
+    },
 };
 
 /// The longest message that is sent: Go's clients accept no longer one.
@@ -49,14 +51,13 @@ impl Codec for Proto {
         frame(message)
     }
 
-    fn encode_range(self, response: RangeResponse) -> EncodedResponse {
-        let len = response.encoded_len();
+    fn encode_long(self, response: Response, len: usize) -> EncodedResponse {
         if len > SENT_BYTES_MAX {
             return Bytes::new().into();
         }
         let mut head = BytesMut::new();
         put_head(&mut head, len);
-        EncodedResponse::Range(Box::new(RangePieces::new(head, response)))
+        Pieces::new(LongResponse::protobuf(head.into(), response), HEAD_BYTES + len).into()
     }
 
     fn frame_head(self) -> Option<FrameHead> {

@@ -25,10 +25,7 @@ use crate::http::{
     response::{self, ApiBody, ApiResponse},
     v3::{
         ResponseStream,
-        error::{
-            AUTH_OLD_REVISION, COMPACTED, Code, INVALID_AUTH_TOKEN, PERMISSION_DENIED, RpcError,
-            STOPPED, USER_EMPTY,
-        },
+        error::{COMPACTED, RpcError, STOPPED},
         methods::EncodedMessages,
         pb::{
             Event,
@@ -135,7 +132,7 @@ impl RestRequest {
         &self,
         since: Option<i64>,
         list: bool,
-        encode: impl FnMut(&WatchResponse) -> Result<Bytes, RpcError> + 'static,
+        mut encode: impl FnMut(&WatchResponse) -> Bytes + 'static,
     ) -> Result<(ResponseStream<EncodedMessages>, mpsc::Sender<WatchRequest>), RestError> {
         let (key, range_end) = self.range();
         let create = WatchCreateRequest {
@@ -152,6 +149,12 @@ impl RestRequest {
             Some((Ok(request), receiver))
         });
         let requests = stream::iter([Ok(create)]).chain(later_requests);
+        // The stream has one watch, and ends with it.
+        let encode = move |response: &WatchResponse, cause: Option<&RpcError>| match cause {
+            Some(error) => Err(error.clone()),
+            None if response.compact_revision > 0 => Err(COMPACTED),
+            None => Ok(encode(response)),
+        };
         let responses = self.services.watch(&self.caller, Box::pin(requests), encode, None)?;
         Ok((responses, sender))
     }
@@ -165,21 +168,6 @@ async fn next_text(responses: &mut ResponseStream<EncodedMessages>) -> Result<By
             return Ok(text);
         }
     }
-}
-
-/// Returns an error if the response ends the watch.
-fn check_canceled(response: &WatchResponse) -> Result<(), RpcError> {
-    if !response.canceled {
-        return Ok(());
-    }
-    if response.compact_revision > 0 {
-        return Err(COMPACTED);
-    }
-    // Only the text says why: "rpc error: code = PermissionDenied desc = …".
-    let reason = &response.cancel_reason;
-    let known_error = [PERMISSION_DENIED, USER_EMPTY, INVALID_AUTH_TOKEN, AUTH_OLD_REVISION];
-    let known_error = known_error.into_iter().find(|error| reason.ends_with(&*error.message));
-    Err(known_error.unwrap_or_else(|| RpcError::with_text(Code::Unknown, reason.clone())))
 }
 
 /// A stream of server-sent events.
@@ -231,8 +219,7 @@ struct SseEncoder {
 }
 
 impl SseEncoder {
-    fn encode(&mut self, response: &WatchResponse) -> Result<Bytes, RpcError> {
-        check_canceled(response)?;
+    fn encode(&mut self, response: &WatchResponse) -> Bytes {
         let mut text = Vec::new();
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if self.is_reset && response.created {
@@ -264,14 +251,13 @@ impl SseEncoder {
                 format!("event: synced\nid: {revision}\ndata: {{\"revision\":{revision}}}\n\n");
             text.extend_from_slice(synced.as_bytes());
         }
-        Ok(Bytes::from(text))
+        Bytes::from(text)
     }
 }
 
 /// Encodes the first response with events as the body of a long poll; the others are empty.
-fn long_poll_json(response: &WatchResponse) -> Result<Bytes, RpcError> {
-    check_canceled(response)?;
-    let Some(revision) = response.events.first().map(revision_of) else { return Ok(Bytes::new()) };
+fn long_poll_json(response: &WatchResponse) -> Bytes {
+    let Some(revision) = response.events.first().map(revision_of) else { return Bytes::new() };
     let mut body = br#"{"revision":"#.to_vec();
     json::push_i64(&mut body, revision);
     body.extend_from_slice(br#","events":["#);
@@ -284,7 +270,7 @@ fn long_poll_json(response: &WatchResponse) -> Result<Bytes, RpcError> {
         body.push(b'}');
     }
     body.extend_from_slice(b"]}\n");
-    Ok(Bytes::from(body))
+    Bytes::from(body)
 }
 
 fn revision_of(event: &Event) -> i64 {
@@ -308,7 +294,7 @@ mod tests {
     use crate::http::v3::pb::{KeyValue, KeyValueMessage, etcdserverpb::ResponseHeader};
 
     fn encode(encoder: &mut SseEncoder, response: &WatchResponse) -> String {
-        String::from_utf8(encoder.encode(response).unwrap().to_vec()).unwrap()
+        String::from_utf8(encoder.encode(response).to_vec()).unwrap()
     }
 
     fn encoder(list: bool) -> SseEncoder {
@@ -382,7 +368,7 @@ mod tests {
             r#"{"type":"delete","key":"/b","mod_revision":2}]}"#,
             "\n",
         );
-        assert_eq!(long_poll_json(&response), Ok(first.into()), "only the first revision");
+        assert_eq!(long_poll_json(&response), first, "only the first revision");
     }
 
     #[test]

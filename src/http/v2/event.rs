@@ -6,7 +6,10 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    http::json::{push_i64, push_string, push_time, push_u64},
+    http::{
+        json::{push_i64, push_string, push_time, push_u64},
+        pieces::{EncodedResponse, Pieces, StepEncoder, WHOLE_BYTES_MAX},
+    },
     storage::{
         mvcc::{record::Action, watch::SharedEvent},
         v2_tree::{V2Event, V2Kind, V2Node, node::ttl_left},
@@ -14,19 +17,69 @@ use crate::{
     types::UnixNanos,
 };
 
+const GET_START: &[u8] = br#"{"action":"get","node":"#;
+
 /// Encodes the response to a GET. `ttl` is counted from `now`.
-pub fn node_json(node: &V2Node, now: UnixNanos) -> Vec<u8> {
-    let mut out = Vec::with_capacity(128 + size_hint(node));
-    out.extend_from_slice(br#"{"action":"get","node":"#);
-    push_node(&mut out, node, now);
+pub fn node_json(node: V2Node, now: UnixNanos) -> EncodedResponse {
+    let hint = size_hint(&node);
+    if hint > WHOLE_BYTES_MAX && !children_of(&node).is_empty() {
+        return Pieces::measure(Listing { root: node, now, open_dirs: None }).into();
+    }
+    let mut out = Vec::with_capacity(64 + hint);
+    out.extend_from_slice(GET_START);
+    push_node(&mut out, &node, now);
     out.extend_from_slice(b"}\n");
-    out
+    Bytes::from(out).into()
+}
+
+/// The response to a GET of a large directory.
+struct Listing {
+    root: V2Node,
+    now: UnixNanos,
+    /// For each directory that is begun and not ended, from the root on, the number of begun children. `None` at the start.
+    open_dirs: Option<Vec<usize>>,
+}
+
+impl StepEncoder for Listing {
+    fn encode_next(&mut self, out: &mut Vec<u8>) -> bool {
+        let Some(open_dirs) = &mut self.open_dirs else {
+            out.extend_from_slice(GET_START);
+            push_node_start(out, &self.root, self.now);
+            self.open_dirs = Some(vec![0]);
+            return true;
+        };
+        let Some((begun, parents)) = open_dirs.split_last_mut() else { return false };
+        let dir = parents.iter().fold(&self.root, |dir, begun| &children_of(dir)[begun - 1]);
+        let Some(child) = children_of(dir).get(*begun) else {
+            push_node_end(out, dir);
+            if parents.is_empty() {
+                out.extend_from_slice(b"}\n");
+            }
+            open_dirs.pop();
+            return true;
+        };
+        if *begun > 0 {
+            out.push(b',');
+        }
+        *begun += 1;
+        push_node_start(out, child, self.now);
+        if children_of(child).is_empty() {
+            push_node_end(out, child);
+        } else {
+            open_dirs.push(0);
+        }
+        true
+    }
+
+    fn rewind(&mut self) {
+        self.open_dirs = None;
+    }
 }
 
 /// Encodes the response to a write, or an event for watchers.
 pub fn event_json(event: &V2Event) -> Vec<u8> {
     let hint = size_hint(&event.node) + event.prev_node.as_ref().map_or(0, size_hint);
-    let mut out = Vec::with_capacity(256 + hint);
+    let mut out = Vec::with_capacity(96 + hint);
     out.extend_from_slice(br#"{"action":""#);
     out.extend_from_slice(event.action.name().as_bytes());
     out.extend_from_slice(br#"","node":"#);
@@ -51,30 +104,47 @@ pub fn shared_event_json(event: &Arc<SharedEvent>) -> Bytes {
 }
 
 fn size_hint(node: &V2Node) -> usize {
+    /// The names of the members, and the indexes.
+    const OVERHEAD_BYTES: usize = 80;
+    OVERHEAD_BYTES
+        + match &node.kind {
+            V2Kind::File(record) => record.len(),
+            _ => node.key.len() + children_of(node).iter().map(size_hint).sum::<usize>(),
+        }
+}
+
+fn children_of(node: &V2Node) -> &[V2Node] {
     match &node.kind {
-        V2Kind::File(record) => record.len(),
-        V2Kind::Deleted | V2Kind::Dir(None) => node.key.len(),
-        V2Kind::Dir(Some(children)) => children.len() * 128,
+        V2Kind::Dir(Some(children)) => children,
+        _ => &[],
     }
 }
 
 fn push_node(out: &mut Vec<u8>, node: &V2Node, now: UnixNanos) {
+    push_node_start(out, node, now);
+    for (at, child) in children_of(node).iter().enumerate() {
+        if at > 0 {
+            out.push(b',');
+        }
+        push_node(out, child, now);
+    }
+    push_node_end(out, node);
+}
+
+/// Appends all that comes before the first child.
+fn push_node_start(out: &mut Vec<u8>, node: &V2Node, now: UnixNanos) {
     let start = out.len();
     if !node.key.is_empty() {
         out.extend_from_slice(br#","key":"#);
         push_string(out, &node.key);
     }
-    let mut children: &[V2Node] = &[];
     match &node.kind {
         V2Kind::File(record) => {
             out.extend_from_slice(br#","value":"#);
             push_string(out, record.value());
         }
         V2Kind::Deleted => {}
-        V2Kind::Dir(below) => {
-            out.extend_from_slice(br#","dir":true"#);
-            children = below.as_deref().unwrap_or_default();
-        }
+        V2Kind::Dir(_) => out.extend_from_slice(br#","dir":true"#),
     }
     if let Some(mut expires) = node.expires {
         if let Some(ttl) = node.v3_lease_ttl.filter(|_| expires <= now) {
@@ -90,14 +160,15 @@ fn push_node(out: &mut Vec<u8>, node: &V2Node, now: UnixNanos) {
             push_i64(out, ttl);
         }
     }
-    if !children.is_empty() {
+    if !children_of(node).is_empty() {
         out.extend_from_slice(br#","nodes":["#);
-        for (at, child) in children.iter().enumerate() {
-            if at > 0 {
-                out.push(b',');
-            }
-            push_node(out, child, now);
-        }
+    }
+    out[start] = b'{'; // every member began with a comma, and each node has `key` or `dir`
+}
+
+/// Appends all that comes after the last child.
+fn push_node_end(out: &mut Vec<u8>, node: &V2Node) {
+    if !children_of(node).is_empty() {
         out.push(b']');
     }
     for (name, revision) in
@@ -107,10 +178,6 @@ fn push_node(out: &mut Vec<u8>, node: &V2Node, now: UnixNanos) {
             out.extend_from_slice(name);
             push_u64(out, revision.0);
         }
-    }
-    match out.get_mut(start) {
-        Some(comma) => *comma = b'{', // every member began with a comma
-        None => out.push(b'{'),
     }
     out.push(b'}');
 }
@@ -186,10 +253,26 @@ mod tests {
                 ),
             ),
         ] {
-            let got = node_json(&node, UnixNanos(10 * SECOND));
+            let now = UnixNanos(10 * SECOND);
+            let EncodedResponse::Whole(got) = node_json(node, now) else { panic!("it is short") };
             let expected = format!("{{\"action\":\"get\",\"node\":{expected}}}\n");
             assert_eq!(String::from_utf8_lossy(&got), expected);
         }
+    }
+
+    #[test]
+    fn a_large_directory_is_the_same_in_pieces() {
+        let files = || Some(vec![file(b"/f", &[b'v'; 1000], 0); 600]);
+        let inner = vec![dir("/a", files()), dir("/b", Some(Vec::new())), dir("/c", files())];
+        let node = root(Some(vec![dir("/d", Some(inner)), file(b"/t", b"<", SECOND)]));
+        let mut expected = GET_START.to_vec();
+        push_node(&mut expected, &node, UnixNanos(0));
+        expected.extend_from_slice(b"}\n");
+        let EncodedResponse::Pieces(pieces) = node_json(node, UnixNanos(0)) else {
+            panic!("it is long")
+        };
+        assert_eq!(pieces.message_len, expected.len());
+        assert!(pieces.collect::<Vec<_>>().concat() == expected);
     }
 
     #[test]

@@ -19,6 +19,7 @@ use crate::{
         body::{self, BodyError},
         credentials::v2_credentials,
         path::{COMPONENTS_MAX, is_too_deep},
+        pieces::EncodedResponse,
         response::{self, ApiResponse, RouteOutcome},
     },
     metrics::V2RequestKind,
@@ -287,7 +288,7 @@ async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGran
 }
 
 fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> ApiResponse {
-    let body = read::get(state, key, recursive).map(|node| event::node_json(&node, wall_clock()));
+    let body = read::get(state, key, recursive).map(|node| event::node_json(node, wall_clock()));
     read_response(api, state.revision, body)
 }
 
@@ -310,7 +311,7 @@ async fn read_on_blocking_pool(
             return Err(V2Error::Unauthorized);
         }
         let body =
-            read::get(&state, &key, recursive).map(|node| event::node_json(&node, wall_clock()));
+            read::get(&state, &key, recursive).map(|node| event::node_json(node, wall_clock()));
         Ok((state.revision, body))
     });
     match result.await {
@@ -323,14 +324,15 @@ async fn read_on_blocking_pool(
 fn read_response(
     api: &ApiContext,
     revision: Revision,
-    body: Result<Vec<u8>, V2StoreError>,
+    body: Result<EncodedResponse, V2StoreError>,
 ) -> ApiResponse {
     api.stats.gets.count(body.is_ok());
-    let body = body.map(|body| api.limits.track_response(body.into()));
+    let body = body.map(|body| body.track(&api.limits, true));
     match body {
         Ok(Err(error)) => error_response(api, &error.into()),
         Ok(Ok(body)) => {
-            let mut response = response::json(StatusCode::OK, body);
+            let mut response =
+                response::with_body(StatusCode::OK, response::JSON, body.into_body());
             set_indexes(&mut response, api, revision.0);
             count(api, V2RequestKind::Read, response)
         }

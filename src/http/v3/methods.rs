@@ -11,16 +11,16 @@ use tokio::time::Instant;
 use super::{
     RequestStream, ResponseStream, Services,
     audit::{Auditable, StreamAudit},
-    encoded::EncodedResponse,
     error::RpcError,
     offload::{self, Encoded, HandlerOutput as _},
     pb::{
-        etcdserverpb::{RangeRequest, RangeResponse, SnapshotRequest, WatchResponse},
+        etcdserverpb::{RangeRequest, SnapshotRequest, WatchResponse, response_op::Response},
         v3electionpb::LeaderRequest,
     },
 };
 use crate::{
     audit_log::AuditedOperation,
+    http::pieces::EncodedResponse,
     service::{
         caller::RequestContext,
         limits::{Permit, RequestClass},
@@ -36,10 +36,8 @@ pub trait Codec: Copy + Send + 'static {
     ) -> Result<M, RpcError>;
     /// Encodes a response, with the framing that the API needs.
     fn encode<M: prost::Message + Serialize>(self, message: &M) -> Bytes;
-    /// Encodes the response of a large range. A format that allows it does so in pieces.
-    fn encode_range(self, response: RangeResponse) -> EncodedResponse {
-        self.encode(&response).into()
-    }
+    /// Prepares the pieces of a long response, which has `len` bytes in Protobuf.
+    fn encode_long(self, response: Response, len: usize) -> EncodedResponse;
     /// Returns the function that frames Protobuf messages, of which several may be sent as one buffer. `None` if
     /// the format is another.
     fn frame_head(self) -> Option<FrameHead> {
@@ -294,7 +292,9 @@ impl Streaming {
         match self {
             Streaming::Watch => {
                 // `watch` takes the permit itself, as it does for `/kv`.
-                let encode = move |response: &WatchResponse| Ok(codec.encode(response));
+                let encode = move |response: &WatchResponse, _: Option<&RpcError>| {
+                    Ok(codec.encode(response))
+                };
                 let requests = decoded(codec, requests);
                 let started_stream = services.watch(caller, requests, encode, codec.frame_head());
                 let audit = services.audit_stream(caller, &started_stream, || {

@@ -28,13 +28,13 @@ mod cluster;
 mod contender;
 mod convert;
 mod election;
-pub mod encoded;
 pub mod error;
 pub mod hash;
 #[allow(clippy::unused_async, reason = "the RPC table awaits all methods")]
 mod kv;
 mod lease;
 mod lock;
+pub mod long_response;
 mod maintenance;
 pub mod methods;
 mod offload;

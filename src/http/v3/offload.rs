@@ -8,13 +8,15 @@ use prost::Message as _;
 use serde::Serialize;
 
 use super::{
-    encoded::EncodedResponse,
     error::{RpcError, STOPPED},
     methods::Codec,
     pb::etcdserverpb::{DeleteRangeResponse, RangeResponse, TxnResponse, response_op::Response},
 };
 use crate::{
-    http::blocking::run_blocking,
+    http::{
+        blocking::run_blocking,
+        pieces::{EncodedResponse, WHOLE_BYTES_MAX},
+    },
     service::limits::{Limits, Permit, RequestClass},
     storage::v3::V3Error,
 };
@@ -107,9 +109,8 @@ where
 {
     let WithPermit { message, permit } = outcome.into_with_permit();
     if keys_in(&message) <= INLINE_WORK_MAX && message.encoded_len() <= INLINE_BYTES_MAX {
-        return Encoded::Now(
-            EncodedResponse::from(codec.encode(&message)).track(limits, only_read),
-        );
+        let encoded = EncodedResponse::from(codec.encode(&message));
+        return Encoded::Now(encoded.track(limits, only_read).map_err(RpcError::from));
     }
     let encode = Box::new(move || encode_long(codec, message));
     Encoded::Later(Box::pin(encode_elsewhere(limits, permit, only_read, encode)))
@@ -127,18 +128,31 @@ async fn encode_elsewhere(
         taken => taken,
     };
     let encoded = run_blocking(encode).await.ok_or(STOPPED)?;
-    encoded.track(limits, only_read)
+    Ok(encoded.track(limits, only_read)?)
 }
 
 fn encode_long<C: Codec, M>(codec: C, mut message: M) -> EncodedResponse
 where
     M: prost::Message + Serialize + 'static,
 {
-    let any_message: &mut dyn Any = &mut message;
-    match any_message.downcast_mut::<RangeResponse>() {
-        Some(range) => codec.encode_range(mem::take(range)),
-        None => codec.encode(&message).into(),
+    let len = message.encoded_len();
+    if len > WHOLE_BYTES_MAX
+        && let Some(response) = take_with_keys(&mut message)
+    {
+        return codec.encode_long(response, len);
     }
+    codec.encode(&message).into()
+}
+
+/// Takes a response of a type that has lists of keys.
+fn take_with_keys(message: &mut dyn Any) -> Option<Response> {
+    if let Some(range) = message.downcast_mut() {
+        return Some(Response::ResponseRange(mem::take(range)));
+    }
+    if let Some(delete) = message.downcast_mut() {
+        return Some(Response::ResponseDeleteRange(mem::take(delete)));
+    }
+    message.downcast_mut().map(|txn| Response::ResponseTxn(mem::take(txn)))
 }
 
 /// Returns the number of keys in a response. Long ones are recognized by it, because computing their encoded
@@ -191,6 +205,10 @@ mod tests {
         fn encode<M: prost::Message + serde::Serialize>(self, message: &M) -> Bytes {
             message.encode_to_vec().into()
         }
+
+        fn encode_long(self, _: Response, _: usize) -> EncodedResponse {
+            unreachable!("no response of these tests has keys")
+        }
     }
 
     async fn encoded(
@@ -203,7 +221,10 @@ mod tests {
             Encoded::Now(encoded) => encoded,
             Encoded::Later(future) => future.await,
         }
-        .map(|response| response.into_bytes().len())
+        .map(|response| match response {
+            EncodedResponse::Whole(bytes) => bytes.len(),
+            EncodedResponse::Pieces(pieces) => pieces.message_len,
+        })
     }
 
     fn response(len: usize) -> AuthenticateResponse {

@@ -51,14 +51,16 @@ use super::{
 use crate::service::{caller::RequestContext, limits::RequestClass};
 
 impl Services {
-    /// Serves a stream of watches. `encode` encodes a response for the client's API, and its error ends the
-    /// stream. With `frame_head`, events are sent in the Protobuf form that all watches share instead, and an
+    /// Serves a stream of watches. `encode` encodes a response for the client's API; with one that cancels a watch it
+    /// also gets the cause. Its error ends the stream.
+    ///
+    /// With `frame_head`, events are sent in the Protobuf form that all watches share instead, and an
     /// item may hold several responses.
     pub fn watch(
         &self,
         caller: &RequestContext,
         requests: RequestStream<WatchRequest>,
-        encode: impl FnMut(&WatchResponse) -> Result<Bytes, RpcError> + 'static,
+        encode: impl FnMut(&WatchResponse, Option<&RpcError>) -> Result<Bytes, RpcError> + 'static,
         frame_head: Option<FrameHead>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
         let permit = self.api.limits.acquire(RequestClass::Held)?;

@@ -1,6 +1,6 @@
 //! Reads of the v2 API.
 
-use std::{collections::BTreeMap, ops::Bound};
+use std::{collections::BTreeSet, ops::Bound};
 
 use bytes::Bytes;
 
@@ -107,9 +107,7 @@ pub(super) fn missing(state: &State, path: &[u8]) -> V2StoreError {
 
 /// Returns the visible children of `dir`, in byte order of their keys.
 fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
-    // Sorted by name. In the keyspace, a directory is sorted by its slash, after names like `name-` and
-    // `name.`.
-    let mut nodes: BTreeMap<Bytes, V2Node> = BTreeMap::new();
+    let (mut nodes, mut dirs) = (Vec::new(), BTreeSet::new());
     let (from, to) = bounds_below(dir);
     let mut next = from.clone();
     loop {
@@ -120,8 +118,7 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
                 None => {
                     if !rest.starts_with(b"_") {
                         // The iterator continues after a file. Only a directory needs a jump.
-                        let file = V2Node::current(state, record);
-                        nodes.insert(Bytes::copy_from_slice(record.key()), file);
+                        nodes.push(V2Node::current(state, record));
                     }
                     None
                 }
@@ -135,7 +132,7 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
             break;
         };
         if is_visible {
-            add_dir(state, &mut nodes, &key, recursive);
+            dirs.insert(key.clone());
         }
         next = bounds_below(&key).1; // skip everything below this child
     }
@@ -146,7 +143,7 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
             + rest.iter().position(|&b| b == b'/').unwrap_or(rest.len());
         let path = marker.path[..end].to_vec();
         if !rest.starts_with(b"_") {
-            add_dir(state, &mut nodes, &path, recursive);
+            dirs.insert(path.clone());
         }
         next = if marker.path.len() == end {
             [&path[..], b"\0"].concat() // the marker is the directory itself, and the next one may be its sibling
@@ -154,18 +151,18 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
             bounds_below(&path).1
         };
     }
-    nodes.into_values().collect()
-}
-
-fn add_dir(state: &State, nodes: &mut BTreeMap<Bytes, V2Node>, path: &[u8], recursive: bool) {
-    if nodes.contains_key(path) {
-        return; // added already, or a file with the same name, which wins (only v3 can create both)
+    // A file hides a directory with the same name. Only v3 can create both.
+    for path in dirs.iter().filter(|path| state.key(path).is_none()) {
+        let Some(mut node) = dir_node(state, path) else { continue };
+        if recursive {
+            node.kind = V2Kind::Dir(Some(children(state, path, true)));
+        }
+        nodes.push(node);
     }
-    let Some(mut node) = dir_node(state, path) else { return };
-    if recursive {
-        node.kind = V2Kind::Dir(Some(children(state, path, true)));
+    if !dirs.is_empty() {
+        nodes.sort_by(|one, other| one.key.cmp(&other.key));
     }
-    nodes.insert(node.key.clone(), node);
+    nodes
 }
 
 #[cfg(test)]

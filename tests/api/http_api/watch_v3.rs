@@ -36,7 +36,9 @@ impl Client {
     /// Creates a client that gets each response separately, as at the JSON gateway.
     pub fn new(member: &Member) -> Client {
         Client::with(member, |services, requests| {
-            let encode = |response: &WatchResponse| Ok(response.encode_to_vec().into());
+            let encode = |response: &WatchResponse, _: Option<&RpcError>| {
+                Ok(response.encode_to_vec().into())
+            };
             let responses =
                 services.watch(&RequestContext::default(), requests, encode, None).unwrap();
             Box::pin(responses.map(|item| Ok(WatchResponse::decode(item?.bytes).unwrap())))
@@ -47,7 +49,8 @@ impl Client {
     pub fn new_grpc(member: &Member) -> Client {
         Client::with(member, |services, requests| {
             let codec = Proto { streamed: true };
-            let encode = move |response: &WatchResponse| Ok(codec.encode(response));
+            let encode =
+                move |response: &WatchResponse, _: Option<&RpcError>| Ok(codec.encode(response));
             let chunks = services
                 .watch(&RequestContext::default(), requests, encode, codec.frame_head())
                 .unwrap();

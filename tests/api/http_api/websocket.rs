@@ -35,8 +35,11 @@ impl Socket {
     async fn open(to: SocketAddr, target: &str) -> Socket {
         let mut stream = TcpStream::connect(to).await.unwrap();
         stream.write_all(handshake(target, "").as_bytes()).await.unwrap();
-        let mut socket =
-            Socket { stream, codec: Codec::new().client_mode(), read: BytesMut::new() };
+        let mut socket = Socket {
+            stream,
+            codec: Codec::new().max_size(1 << 20).client_mode(),
+            read: BytesMut::new(),
+        };
         let head = loop {
             if let Some(rest) = socket.read.windows(4).position(|bytes| bytes == b"\r\n\r\n") {
                 break socket.read.split_to(rest + 4);
@@ -144,4 +147,26 @@ async fn invalid_handshakes_and_frames_close_the_connection() {
         let ended = timeout(Duration::from_secs(10), socket.stream.read_to_end(&mut rest)).await;
         ended.expect("the connection closes without waiting for more").unwrap();
     }
+}
+
+#[actix_rt::test]
+async fn a_long_response_is_one_message_in_fragments() {
+    let member = Member::start(Limits::default()).await;
+    let value = STANDARD.encode(vec![7; 50_000]);
+    for number in 0..25 {
+        let mut socket = Socket::open(member.clients, "/v3/kv/put").await;
+        socket.send_json(&json!({ "key": STANDARD.encode([1, number]), "value": value })).await;
+        socket.next_json().await;
+    }
+    let mut socket = Socket::open(member.clients, "/v3/kv/range").await;
+    socket.send_json(&json!({ "key": "AA==", "range_end": "AA==" })).await;
+    let mut text = Vec::new();
+    loop {
+        match socket.next_frame().await {
+            Frame::Continuation(Item::FirstText(part) | Item::Continue(part)) => text.extend(part),
+            Frame::Continuation(Item::Last(part)) => break text.extend(part),
+            other => panic!("{other:?} is no fragment"),
+        }
+    }
+    assert_eq!(serde_json::from_slice::<Value>(&text).unwrap()["kvs"][24]["value"], value);
 }

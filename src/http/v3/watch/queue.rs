@@ -13,7 +13,10 @@ use std::{
 
 use futures_util::Stream;
 
-use super::response_buffer::{Changes, ResponseBuffer};
+use super::{
+    response_buffer::{Changes, ResponseBuffer},
+    responses::cancel_reason,
+};
 use crate::http::v3::{error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse};
 
 /// The future's access to the buffer.
@@ -22,7 +25,19 @@ pub struct ResponseSender(Rc<RefCell<ResponseBuffer>>);
 impl ResponseSender {
     /// Pushes a response, and waits while the buffer is full.
     pub async fn send(&self, response: &WatchResponse) -> Result<(), RpcError> {
-        self.0.borrow_mut().push(response)?;
+        self.0.borrow_mut().push(response, None)?;
+        self.wait_for_room().await;
+        Ok(())
+    }
+
+    /// Like [`Self::send`], for a response that cancels a watch because of an error.
+    pub async fn send_canceled(
+        &self,
+        response: WatchResponse,
+        cause: &RpcError,
+    ) -> Result<(), RpcError> {
+        let response = WatchResponse { cancel_reason: cancel_reason(cause), ..response };
+        self.0.borrow_mut().push(&response, Some(cause))?;
         self.wait_for_room().await;
         Ok(())
     }
@@ -111,8 +126,9 @@ mod tests {
 
     /// Creates a buffer in which every response has the longest length that is short.
     fn buffer(frame_head: Option<FrameHead>) -> ResponseBuffer {
-        let encode =
-            |response: &WatchResponse| Ok(Bytes::from(vec![response.watch_id as u8; SHORT_BYTES]));
+        let encode = |response: &WatchResponse, _: Option<&RpcError>| {
+            Ok(Bytes::from(vec![response.watch_id as u8; SHORT_BYTES]))
+        };
         ResponseBuffer::new(Box::new(encode), frame_head, Limiter::new(1))
     }
 

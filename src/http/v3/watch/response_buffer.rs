@@ -25,7 +25,7 @@ const JOINED_BYTES_MAX: usize = 16 << 20;
 const FRAME_HEAD_BYTES: usize = 5;
 
 /// Encodes a response for the client's API. An error ends the stream.
-type EncodeResponse = Box<dyn FnMut(&WatchResponse) -> Result<Bytes, RpcError>>;
+type EncodeResponse = Box<dyn FnMut(&WatchResponse, Option<&RpcError>) -> Result<Bytes, RpcError>>;
 
 /// The encoded parts of a response with events for one watch.
 pub struct Changes<'a> {
@@ -123,9 +123,13 @@ impl ResponseBuffer {
         }
     }
 
-    /// Adds a response.
-    pub fn push(&mut self, response: &WatchResponse) -> Result<(), RpcError> {
-        let bytes = (self.encode)(response)?;
+    /// Adds a response, with the cause if it cancels a watch.
+    pub fn push(
+        &mut self,
+        response: &WatchResponse,
+        cause: Option<&RpcError>,
+    ) -> Result<(), RpcError> {
+        let bytes = (self.encode)(response, cause)?;
         if self.frame_head.is_some() && (1..=SHORT_BYTES).contains(&bytes.len()) {
             self.reserve_batch(bytes.len());
             self.encode_run();
@@ -139,7 +143,7 @@ impl ResponseBuffer {
     pub fn push_changes(&mut self, changes: &Changes<'_>) -> Result<(), RpcError> {
         let len = changes.len();
         let Some(put_head) = self.frame_head.filter(|_| len <= JOINED_BYTES_MAX) else {
-            return self.push(&changes.to_message());
+            return self.push(&changes.to_message(), None);
         };
         let framed_len = len + FRAME_HEAD_BYTES;
         if framed_len <= SHORT_BYTES {

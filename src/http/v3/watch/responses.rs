@@ -3,7 +3,7 @@
 use prost::Message as _;
 
 use crate::http::v3::{
-    error::RpcError,
+    error::{Code, RpcError},
     pb::{
         Event,
         etcdserverpb::{ResponseHeader, WatchResponse},
@@ -22,8 +22,8 @@ pub fn created(header: Header, watch_id: i64) -> WatchResponse {
 }
 
 /// Refuses to create a watch.
-pub fn refused(header: Header, cancel_reason: String) -> WatchResponse {
-    WatchResponse { canceled: true, cancel_reason, ..created(header, NO_WATCH) }
+pub fn refused(header: Header) -> WatchResponse {
+    WatchResponse { canceled: true, ..created(header, NO_WATCH) }
 }
 
 /// Confirms that a watch has ended at its client's request.
@@ -75,9 +75,12 @@ fn encoded_event_len(event: &Event) -> usize {
     1 + prost::length_delimiter_len(len) + len
 }
 
-/// Formats an error like Go's gRPC library.
-pub fn grpc_error_text(error: &RpcError) -> String {
-    format!("rpc error: code = {:?} desc = {}", error.code, error.message)
+/// Returns the text for a watch that an error ends. etcd formats errors of authorization like Go's gRPC library.
+pub fn cancel_reason(error: &RpcError) -> String {
+    match error.code {
+        Code::Unknown | Code::OutOfRange | Code::ResourceExhausted => error.message.to_string(),
+        code => format!("rpc error: code = {code:?} desc = {}", error.message),
+    }
 }
 
 #[cfg(test)]

@@ -28,7 +28,7 @@ use crate::{
     http::v3::{
         RequestStream, Services,
         audit::Auditable as _,
-        error::{COMPACTED, RpcError, STOPPED, TOO_MANY_REQUESTS},
+        error::{COMPACTED, Code, RpcError, STOPPED, TOO_MANY_REQUESTS},
         pb::etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
             watch_request::RequestUnion,
@@ -46,8 +46,9 @@ const KEY_BYTES_MAX: usize = 64 << 20;
 /// Bytes that a response may have beyond `--max-request-bytes`, as with etcd.
 const OVERHEAD_BYTES: usize = 512 << 10;
 
-const DUPLICATE_ID: &str = "mvcc: duplicate watch ID provided on the WatchStream";
-const EMPTY_RANGE: &str = "mvcc: watcher range is empty";
+const DUPLICATE_ID: RpcError =
+    RpcError::new(Code::Unknown, "mvcc: duplicate watch ID provided on the WatchStream");
+const EMPTY_RANGE: RpcError = RpcError::new(Code::Unknown, "mvcc: watcher range is empty");
 
 /// The state of one Watch RPC.
 ///
@@ -248,7 +249,9 @@ impl WatchStream {
         let user = self.services.api.stream_user(&self.caller);
         let (watch_id, permit) = match self.check_create(request, &keys) {
             Ok(accepted) => accepted,
-            Err(reason) => return self.send(responses::refused(header, reason)).await,
+            Err(error) => {
+                return self.sender.send_canceled(responses::refused(header), &error).await;
+            }
         };
         let mut start = Revision(request.start_revision.unsigned_abs());
         self.send(responses::created(header, watch_id)).await?;
@@ -296,32 +299,28 @@ impl WatchStream {
         &mut self,
         request: &WatchCreateRequest,
         keys: &crate::command::KeyRange,
-    ) -> Result<(i64, Option<Permit>), String> {
+    ) -> Result<(i64, Option<Permit>), RpcError> {
         let authorized =
             self.services.api.authorize_read(&self.caller, keys).map_err(RpcError::from);
         if let Err(error) = &authorized {
             self.services.audit_refused_watch(&self.caller, error, || request.operation());
         }
-        authorized.map_err(|error| responses::grpc_error_text(&error))?;
+        authorized?;
         if request.start_revision < 0 {
-            return Err(COMPACTED.message.into_owned());
+            return Err(COMPACTED);
         }
         if keys.bounds().is_none() {
-            return Err(EMPTY_RANGE.to_owned());
+            return Err(EMPTY_RANGE);
         }
         let bytes = self.key_bytes.saturating_add(keys.key.len() + keys.range_end.len());
         if self.watches.len() >= WATCHES_MAX || bytes > KEY_BYTES_MAX {
-            return Err(TOO_MANY_REQUESTS.message.into_owned());
+            return Err(TOO_MANY_REQUESTS);
         }
         let permit = self.caller.watches.as_ref().map(|watches| watches.acquire(1)).transpose();
-        let permit = permit.map_err(|_| TOO_MANY_REQUESTS.message.into_owned())?;
+        let permit = permit.map_err(|_| TOO_MANY_REQUESTS)?;
         if request.watch_id != 0 {
             let taken = self.tags.contains_key(&request.watch_id);
-            return if taken {
-                Err(DUPLICATE_ID.to_owned())
-            } else {
-                Ok((request.watch_id, permit))
-            };
+            return if taken { Err(DUPLICATE_ID) } else { Ok((request.watch_id, permit)) };
         }
         while self.tags.contains_key(&self.next_id) {
             self.next_id += 1;
@@ -392,8 +391,7 @@ impl WatchStream {
         self.services.audit_refused_watch(&self.caller, &error, || operation);
         let canceled = responses::canceled(self.services.header_now(), watch.watch_id);
         self.remove(tag);
-        let cancel_reason = responses::grpc_error_text(&error);
-        self.send(WatchResponse { cancel_reason, ..canceled }).await?;
+        self.sender.send_canceled(canceled, &error).await?;
         Ok(false)
     }
 
