@@ -1,4 +1,4 @@
-//! Compares a single member with a single-member etcd through the v3 API, over gRPC. Both run in turn on the same disk under
+//! Compares Callboard with etcd through the v3 API, over gRPC. Both run in turn on the same disk under
 //! the same load, and every response is checked.
 //!
 //! `cargo bench --bench v3_beside_etcd`, with these environment variables:
@@ -6,6 +6,7 @@
 //!   measured.
 //! - `BENCH_SECONDS`: how long each workload runs in each round (3)
 //! - `BENCH_ROUNDS`: how often each server is started afresh (3). The table shows medians.
+//! - `BENCH_KEYS`: the number of keys in the large workloads (1000000; 0 skips them)
 //! - `BENCH_ONLY`: parts of workload names, separated by commas. Only matching workloads are run.
 //! - `BENCH_PROGRAM`: the program to measure, by default that of this build
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
@@ -22,14 +23,16 @@ use bytes::Bytes;
 use callboard::http::v3::pb::{
     KeyValue,
     etcdserverpb::{
-        Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseKeepAliveRequest,
-        LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp,
-        TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+        CompactionRequest, CompactionResponse, Compare, LeaseGrantRequest, LeaseGrantResponse,
+        LeaseKeepAliveRequest, LeaseKeepAliveResponse, PutRequest, PutResponse, RangeRequest,
+        RangeResponse, RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+        WatchResponse,
         compare::{CompareResult, CompareTarget, TargetUnion},
         request_op::Request,
         watch_request::RequestUnion,
     },
 };
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::{
     sync::Notify,
     task::{JoinHandle, LocalSet, spawn_local},
@@ -40,7 +43,7 @@ mod support;
 use support::{
     Random,
     comparison::{Table, order_of_round},
-    grpc::Channel,
+    grpc::{Call, Channel},
     is_wanted,
     load::{COLUMNS, LoadStats},
     now,
@@ -51,6 +54,7 @@ use support::{
 const KEYS: usize = 10_000;
 const VALUE: Bytes = Bytes::from_static(&[b'v'; 256]);
 const WATCHES: usize = 1000;
+const IDLE_WATCHES: usize = 10_000;
 const WATCH_STREAMS: usize = 10;
 
 const PUT: &str = "/etcdserverpb.KV/Put";
@@ -71,12 +75,16 @@ enum Op {
     KeepAlive,
 }
 
+const GET: Op = Op::Get { is_serializable: false };
+
 /// The name, the number of clients and connections, and what each client does.
-const WORKLOADS: [(&str, usize, usize, Op); 8] = [
+type Workload = (&'static str, usize, usize, Op);
+
+const WORKLOADS: [Workload; 8] = [
     ("put, 64 clients", 64, 8, Op::Put),
     ("put, 1,000 clients", 1000, 100, Op::Put),
     ("put, 1 client", 1, 1, Op::Put),
-    ("get, 64 clients", 64, 8, Op::Get { is_serializable: false }),
+    ("get, 64 clients", 64, 8, GET),
     ("serializable get, 64 clients", 64, 8, Op::Get { is_serializable: true }),
     ("range of 100 keys, 64 clients", 64, 8, Op::Range),
     ("update in a transaction, 64 clients", 64, 8, Op::Update),
@@ -97,44 +105,101 @@ fn main() {
     let mut table = Table::default();
     for round in 0..setting("BENCH_ROUNDS", 3) as usize {
         for program in order_of_round(&programs, round) {
-            let server = Server::start(program, parent);
-            let all = run_all(&server, &program.name, time, &mut table);
-            runtime.block_on(LocalSet::new().run_until(all));
+            let mut run = Run { program, time, keys: KEYS, table: &mut table };
+            runtime.block_on(LocalSet::new().run_until(run.all(parent))).expect("no request fails");
         }
     }
     table.print(&programs);
 }
 
-async fn run_all(server: &Server, name: &str, time: Duration, table: &mut Table) {
-    let channel = Channel::open(server.address()).await.expect("a connection to the server");
-    for number in 0..KEYS {
-        put(&channel, key(number)).await.expect("the key is put");
+/// One round of a program.
+struct Run<'a> {
+    program: &'a Program,
+    time: Duration,
+    /// The number of keys that clients use.
+    keys: usize,
+    table: &'a mut Table,
+}
+
+impl Run<'_> {
+    async fn all(&mut self, parent: &Path) -> Result<(), String> {
+        self.small(&Server::start(self.program, parent)).await?;
+        if is_wanted("3 members") {
+            let leader = Server::start_cluster(self.program, parent, 3);
+            self.fill(&leader).await?;
+            self.measure(&leader, ("3 members: put, 64 clients", 64, 8, Op::Put)).await?;
+            self.measure(&leader, ("3 members: put, 1 client", 1, 1, Op::Put)).await?;
+            self.measure(&leader, ("3 members: get, 64 clients", 64, 8, GET)).await?;
+        }
+        self.keys = setting("BENCH_KEYS", 1_000_000) as usize;
+        if is_wanted("large") && self.keys > 0 {
+            self.large(&Server::start(self.program, parent)).await?;
+        }
+        Ok(())
     }
-    for (workload, clients, connections, op) in WORKLOADS.into_iter().filter(|w| is_wanted(w.0)) {
-        let stats = Rc::new(LoadStats::default());
+
+    async fn small(&mut self, server: &Server) -> Result<(), String> {
+        let channel = self.fill(server).await?;
+        for workload in WORKLOADS.into_iter().filter(|workload| is_wanted(workload.0)) {
+            self.measure(server, workload).await?;
+        }
+        if is_wanted("watches") {
+            let stats = Rc::new(LoadStats::default());
+            let tasks = watches_of_one_key(&channel, &stats).await?;
+            let values = stats.measure(server, self.time).await;
+            stats.finish(tasks).await;
+            self.table.add("1,000 watches of a key: event", &self.program.name, &COLUMNS, values);
+            let _idle = watch(&channel, (KEYS..KEYS + IDLE_WATCHES).map(key)).await?;
+            self.measure(server, ("put beside 10,000 idle watches", 64, 8, Op::Put)).await?;
+        }
+        Ok(())
+    }
+
+    async fn large(&mut self, server: &Server) -> Result<(), String> {
+        let channel = self.fill(server).await?;
+        self.measure(server, ("large: put, 64 clients", 64, 8, Op::Put)).await?;
+        self.measure(server, ("large: get, 64 clients", 64, 8, GET)).await?;
+        self.measure(server, ("large: put, 1 client", 1, 1, Op::Put)).await?;
+        put(&channel, key(0)).await?;
+        let request =
+            CompactionRequest { revision: range(&channel, 0, 1, false).await?, physical: false };
+        let _: CompactionResponse = channel.call("/etcdserverpb.KV/Compact", &request).await?;
+        self.measure(server, ("large: the same, with a compaction", 1, 1, Op::Put)).await?;
+        if !self.program.is_etcd() {
+            server.request_snapshot();
+            self.measure(server, ("large: the same, with a snapshot", 1, 1, Op::Put)).await?;
+        }
+        Ok(())
+    }
+
+    /// Puts all keys. Returns its connection.
+    async fn fill(&self, server: &Server) -> Result<Channel, String> {
+        let channel = Channel::open(server.address()).await?;
+        let puts = stream::iter(0..self.keys).map(|number| put(&channel, key(number)));
+        puts.buffer_unordered(200).try_collect::<()>().await?;
+        Ok(channel)
+    }
+
+    async fn measure(&mut self, server: &Server, workload: Workload) -> Result<(), String> {
+        let (name, clients, connections, op) = workload;
+        let (stats, keys) = (Rc::new(LoadStats::default()), self.keys);
         let mut channels = Vec::new();
         for _ in 0..connections {
-            channels.push(Channel::open(server.address()).await.expect("a connection"));
+            channels.push(Channel::open(server.address()).await?);
         }
         let client = |number: usize| {
             let (channel, stats) = (channels[number % connections].clone(), Rc::clone(&stats));
             spawn_local(async move {
-                if let Err(error) = run_client(&channel, &stats, number, op).await {
+                if let Err(error) = run_client(&channel, &stats, number, op, keys).await {
                     stats.record(now(), Err(error));
                 }
             })
         };
         let tasks = (0..clients).map(client).collect();
-        let values = stats.measure(server, time).await;
+        let values = stats.measure(server, self.time).await;
         stats.finish(tasks).await;
-        table.add(workload, name, &COLUMNS, values);
-    }
-    if is_wanted("watches") {
-        let stats = Rc::new(LoadStats::default());
-        let tasks = watches_of_one_key(&channel, &stats).await.expect("the watches are created");
-        let values = stats.measure(server, time).await;
-        stats.finish(tasks).await;
-        table.add("1,000 watches of a key: event", name, &COLUMNS, values);
+        self.table.add(name, &self.program.name, &COLUMNS, values);
+        Ok(())
     }
 }
 
@@ -175,6 +240,7 @@ async fn run_client(
     stats: &LoadStats,
     client: usize,
     op: Op,
+    keys: usize,
 ) -> Result<(), String> {
     let mut random = Random::new(client as u64 + 1);
     let mut revision = match op {
@@ -188,11 +254,11 @@ async fn run_client(
     while !stats.is_stopped() {
         let started = now();
         match op {
-            Op::Put => put(channel, key(random.below(KEYS))).await?,
+            Op::Put => put(channel, key(random.below(keys))).await?,
             Op::Get { is_serializable } => {
-                range(channel, random.below(KEYS), 1, is_serializable).await?;
+                range(channel, random.below(keys), 1, is_serializable).await?;
             }
-            Op::Range => _ = range(channel, random.below(KEYS - 100), 100, false).await?,
+            Op::Range => _ = range(channel, random.below(keys - 100), 100, false).await?,
             Op::Update => revision = update(channel, client, revision).await?,
             Op::KeepAlive => {
                 if let Some(lease) = &mut lease {
@@ -232,7 +298,7 @@ async fn update(channel: &Channel, client: usize, revision: i64) -> Result<i64, 
 
 struct Lease {
     id: i64,
-    stream: support::grpc::Call,
+    stream: Call,
 }
 
 impl Lease {
@@ -252,6 +318,23 @@ impl Lease {
     }
 }
 
+/// Opens a stream with a watch for each key.
+async fn watch(channel: &Channel, keys: impl Iterator<Item = Bytes>) -> Result<Call, String> {
+    let mut stream = channel.start("/etcdserverpb.Watch/Watch").await?;
+    for key in keys {
+        let create = RequestUnion::CreateRequest(WatchCreateRequest {
+            key,
+            ..WatchCreateRequest::default()
+        });
+        stream.send(&WatchRequest { request_union: Some(create) }, false)?;
+        let created = stream.receive::<WatchResponse>().await?;
+        if !created.is_some_and(|response| response.created) {
+            return Err("a watch is not created".to_owned());
+        }
+    }
+    Ok(stream)
+}
+
 /// Starts watches that all see one key, on a few streams. The key is put again when all have seen the last put.
 async fn watches_of_one_key(
     channel: &Channel,
@@ -261,16 +344,8 @@ async fn watches_of_one_key(
     let all_seen = Rc::new(Notify::new());
     let mut tasks = Vec::new();
     for _ in 0..WATCH_STREAMS {
-        let mut stream = channel.start("/etcdserverpb.Watch/Watch").await?;
-        for _ in 0..WATCHES / WATCH_STREAMS {
-            let create = WatchCreateRequest { key: key(0), ..WatchCreateRequest::default() };
-            let create = RequestUnion::CreateRequest(create);
-            stream.send(&WatchRequest { request_union: Some(create) }, false)?;
-            let created = stream.receive::<WatchResponse>().await?;
-            if !created.is_some_and(|response| response.created) {
-                return Err("a watch is not created".to_owned());
-            }
-        }
+        let mut stream =
+            watch(channel, std::iter::repeat_n(key(0), WATCHES / WATCH_STREAMS)).await?;
         let (stats, put_at) = (Rc::clone(stats), Rc::clone(&put_at));
         let (events, all_seen) = (Rc::clone(&events), Rc::clone(&all_seen));
         tasks.push(spawn_local(async move {

@@ -15,7 +15,7 @@ use super::{
     Random,
     http::Connection,
     now,
-    process::{cpu, own_cpu},
+    process::own_cpu,
     server::Server,
     stats::percentile,
     v2::{Op, Requests},
@@ -76,11 +76,11 @@ impl LoadStats {
         tokio::time::sleep(WARM_UP).await;
         let syncs = fsyncs(server);
         self.writes.set(0);
-        let (server_cpu, client_cpu, started) = (cpu(server.pid()), own_cpu(), now());
+        let (server_cpu, client_cpu, started) = (server.cpu(), own_cpu(), now());
         self.since.set(Some(started));
         tokio::time::sleep(time).await;
         self.since.set(None);
-        let (server_cpu, client_cpu) = (cpu(server.pid()) - server_cpu, own_cpu() - client_cpu);
+        let (server_cpu, client_cpu) = (server.cpu() - server_cpu, own_cpu() - client_cpu);
         let elapsed = started.elapsed();
         let (syncs, writes) = (fsyncs(server) - syncs, self.writes.get() as f64);
         let counted = self.counted.get() as f64;
@@ -171,7 +171,7 @@ pub async fn fill(server: &Server, keys: usize) -> (f64, f64) {
     const STRIDE: usize = 1_000_003; // a prime, so that every key is visited once
     let stats = Rc::new(LoadStats::default());
     let next = Rc::new(Cell::new(0));
-    let (started, server_cpu) = (now(), cpu(server.pid()));
+    let (started, server_cpu) = (now(), server.cpu());
     let client = |_| {
         let (stats, next, address) = (Rc::clone(&stats), Rc::clone(&next), server.address());
         spawn_local(async move {
@@ -197,6 +197,6 @@ pub async fn fill(server: &Server, keys: usize) -> (f64, f64) {
     let all = (0..64).map(client).collect();
     stats.finish(all).await;
     let elapsed = started.elapsed().as_secs_f64();
-    let server_cpu = cpu(server.pid()) - server_cpu;
+    let server_cpu = server.cpu() - server_cpu;
     (keys as f64 / elapsed, server_cpu * 1e6 / keys as f64)
 }

@@ -54,6 +54,10 @@ pub struct Server {
     peer: SocketAddr,
     child: Option<Child>,
     pid: u32,
+    /// The peer addresses of all members.
+    cluster: Vec<SocketAddr>,
+    /// The other members of its cluster.
+    followers: Vec<Server>,
 }
 
 /// The longest time a start may take.
@@ -62,18 +66,41 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 impl Server {
     /// Starts the server with an empty directory below `parent` and waits until it answers requests.
     pub fn start(program: &Program, parent: &Path) -> Server {
-        let [client, peer] = free_addresses();
-        let dir = tempfile::tempdir_in(parent).expect("a temporary directory");
-        let mut server =
-            Server { program: program.clone(), dir, client, peer, child: None, pid: 0 };
-        server.restart(&[]);
-        server
+        Server::start_cluster(program, parent, 1)
+    }
+
+    /// Starts several members. Returns the leader, whose CPU time and memory include those of the others.
+    pub fn start_cluster(program: &Program, parent: &Path, size: usize) -> Server {
+        let addresses = free_addresses(2 * size);
+        let (clients, cluster) = addresses.split_at(size);
+        let mut members = Vec::new();
+        for (&client, &peer) in clients.iter().zip(cluster) {
+            let dir = tempfile::tempdir_in(parent).expect("a temporary directory");
+            let (program, cluster, followers) = (program.clone(), cluster.to_vec(), Vec::new());
+            let mut member =
+                Server { program, dir, client, peer, child: None, pid: 0, cluster, followers };
+            member.spawn(&[]);
+            members.push(member);
+        }
+        members.iter_mut().for_each(Server::wait_until_serving);
+        let leader = members.iter().position(|member| member.metric("etcd_server_is_leader") > 0.0);
+        let mut leader = members.remove(leader.expect("a leader"));
+        leader.followers = members;
+        leader
     }
 
     /// Starts the server again after [`Server::kill`], with more flags. Returns the time until it
     /// answered a linearizable read.
     pub fn restart(&mut self, flags: &[&str]) -> Duration {
+        let started = now();
+        self.spawn(flags);
+        self.wait_until_serving();
+        started.elapsed()
+    }
+
+    fn spawn(&mut self, flags: &[&str]) {
         let (client, peer) = (self.client, self.peer);
+        let cluster = self.cluster.iter().map(|peer| format!("n{}=http://{peer}", peer.port()));
         let log_path = self.dir.path().join("log");
         let log = OpenOptions::new().create(true).append(true).open(&log_path).expect("a log");
         let mut command = Command::new(&self.program.path);
@@ -83,13 +110,13 @@ impl Server {
             command.arg("serve");
         }
         command
-            .arg("--name=n1")
+            .arg(format!("--name=n{}", peer.port()))
             .arg(format!("--data-dir={}", self.dir.path().join("data").display()))
             .arg(format!("--listen-client-urls=http://{client}"))
             .arg(format!("--advertise-client-urls=http://{client}"))
             .arg(format!("--listen-peer-urls=http://{peer}"))
             .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
-            .arg(format!("--initial-cluster=n1=http://{peer}"))
+            .arg(format!("--initial-cluster={}", cluster.collect::<Vec<_>>().join(",")))
             .args(flags)
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a log"))
@@ -100,10 +127,14 @@ impl Server {
                 command.env_remove(name);
             }
         }
-        let started = now();
         let child = self.child.insert(command.spawn().expect("the program starts"));
         self.pid = child.id();
-        while !is_serving(client) {
+    }
+
+    fn wait_until_serving(&mut self) {
+        let (started, log_path) = (now(), self.dir.path().join("log"));
+        let child = self.child.as_mut().expect("it was started");
+        while !is_serving(self.client) {
             if let Some(status) = child.try_wait().expect("the status of our child") {
                 let log = std::fs::read_to_string(&log_path).unwrap_or_default();
                 panic!("{} ended before it answered requests: {status}\n{log}", self.program.name);
@@ -115,9 +146,7 @@ impl Server {
             );
             pause(Duration::from_millis(2));
         }
-        let elapsed = started.elapsed();
         self.pid = process::innermost(self.pid);
-        elapsed
     }
 
     /// The address for clients.
@@ -125,14 +154,15 @@ impl Server {
         self.client
     }
 
-    /// The process ID.
-    pub fn pid(&self) -> u32 {
-        self.pid
+    /// CPU seconds so far.
+    pub fn cpu(&self) -> f64 {
+        process::cpu(self.pid) + self.followers.iter().map(Server::cpu).sum::<f64>()
     }
 
     /// Resident memory in bytes.
     pub fn resident(&self) -> u64 {
         process::resident(&self.pid.to_string())
+            + self.followers.iter().map(Server::resident).sum::<u64>()
     }
 
     /// The sum of all samples of a metric, or 0 if it does not exist.
@@ -168,6 +198,13 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
+        // A program that `packaging/train` has built writes its counters when it ends by itself.
+        if std::env::var_os("LLVM_PROFILE_FILE").is_some()
+            && let Some(mut child) = self.child.take()
+        {
+            self.signal(Signal::TERM);
+            child.wait().expect("the status of our child");
+        }
         self.kill();
     }
 }
@@ -188,8 +225,9 @@ fn get(address: SocketAddr, target: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// Two unused loopback addresses.
-fn free_addresses() -> [SocketAddr; 2] {
-    let listeners = [(); 2].map(|()| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port"));
-    listeners.map(|listener| listener.local_addr().expect("the address of a bound socket"))
+/// Unused loopback addresses.
+fn free_addresses(count: usize) -> Vec<SocketAddr> {
+    let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
+    let listeners: Vec<_> = (0..count).map(bind).collect();
+    listeners.iter().map(|listener| listener.local_addr().expect("its address")).collect()
 }
