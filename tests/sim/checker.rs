@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use callboard::storage::mvcc::record::{Action, Change, KeyHead, KeyRecord, RevisionRecord};
-use callboard::storage::v2_tree::{V2Code, V2StoreError};
-use callboard::storage::v3::{OpOutcome, TxnOutcome, V3Applied, V3Error, V3Outcome};
-use callboard::types::{LeaseId, Revision, UnixNanos};
-use callboard::{
+use callboard_core::storage::mvcc::record::{Action, Change, KeyHead, KeyRecord, RevisionRecord};
+use callboard_core::storage::v2_tree::{V2Code, V2StoreError};
+use callboard_core::storage::v3::{OpOutcome, TxnOutcome, V3Applied, V3Error, V3Outcome};
+use callboard_core::types::{LeaseId, Revision, UnixNanos};
+use callboard_core::{
     command::{
         CompareResult, CompareTarget, KeyRange, V3Compare, V3DeleteRange, V3Op, V3Put, V3RequestOp,
         V3Txn,
@@ -15,11 +15,11 @@ use callboard::{
 };
 use smallvec::smallvec;
 
-use crate::sim::client_operations::everything;
-use crate::sim::clients::{Ended, Kind};
-use crate::sim::invariants::reads::Seen;
-use crate::sim::linearizable::{Call, Verdict, check};
-use crate::sim::model::{Model, What, step};
+use callboard_sim::client_operations::everything;
+use callboard_sim::clients::{Ended, Kind};
+use callboard_sim::invariants::reads::Seen;
+use callboard_sim::linearizable::{Call, Verdict, check};
+use callboard_sim::model::{Model, What, step};
 
 /// An operation: its time, key, kind and outcome.
 type Told = ((u64, u64), &'static str, Kind, Ended);

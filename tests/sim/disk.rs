@@ -1,8 +1,8 @@
 //! When WalWriter and Snapshotter run, and what becomes of a process whose disk fails.
 
-use callboard::actors::raft_node::engine::RaftInput;
-use callboard::actors::snapshotter::SnapshotterCommand;
-use callboard::storage::wal::WalError;
+use callboard_core::actors::raft_node::engine::RaftInput;
+use callboard_core::actors::snapshotter::SnapshotterCommand;
+use callboard_core::storage::wal::WalError;
 
 use super::invariants::Invariant;
 use super::member::Running;

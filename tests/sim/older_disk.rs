@@ -7,8 +7,8 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard::actors::raft_node::engine::RaftInput;
-use callboard::storage::sim_disk::{Crash, SimDisk};
+use callboard_core::actors::raft_node::engine::RaftInput;
+use callboard_core::storage::sim_disk::{Crash, SimDisk};
 
 use super::invariants::durability::LogRecord;
 use super::plan::{Fault, Stop};

@@ -59,7 +59,7 @@ pub fn report(options: &Options, ran: &Ran) -> String {
     let traced = run(&Options { trace: true, ..small.clone() });
     let plan = small.plan.clone().unwrap_or_default();
     let mut text = format!(
-        "{broken}\nagain: cargo run --release --example simulate -- --seed {}\n",
+        "{broken}\nagain: cargo run --release -p callboard-sim -- --seed {}\n",
         options.seed
     );
     let limits = |what: &str, limit: Option<u64>| limit.map(|n| format!("{n} {what}"));

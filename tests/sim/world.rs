@@ -4,11 +4,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use callboard::actors::lease_keeper::engine::LeaseKeeperInput;
-use callboard::actors::snapshotter::SnapshotterCommand;
-use callboard::metrics::Metrics;
-use callboard::storage::mvcc::Member as MemberRecord;
-use callboard::types::MemberId;
+use callboard_core::actors::lease_keeper::engine::LeaseKeeperInput;
+use callboard_core::actors::snapshotter::SnapshotterCommand;
+use callboard_core::metrics::Metrics;
+use callboard_core::storage::mvcc::Member as MemberRecord;
+use callboard_core::types::MemberId;
 
 use super::client_operations::Client;
 use super::clients::{Op, Response};

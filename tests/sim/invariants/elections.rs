@@ -3,9 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::{Broken, Invariant};
-use crate::sim::ledger::Ledger;
-use crate::sim::member::Running;
-use crate::sim::world::World;
+use crate::ledger::Ledger;
+use crate::member::Running;
+use crate::world::World;
 
 /// The leader of each term.
 #[derive(Debug, Default)]

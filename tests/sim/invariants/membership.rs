@@ -1,10 +1,10 @@
 //! The membership is the same in RaftNode, in the state and in the `raft` crate, and removed members stay out.
 
-use callboard::storage::mvcc::Membership;
+use callboard_core::storage::mvcc::Membership;
 
 use super::{Broken, Invariant};
-use crate::sim::member::Running;
-use crate::sim::world::World;
+use crate::member::Running;
+use crate::world::World;
 
 impl World {
     pub fn membership_agrees(&self, m: usize, run: &Running) -> Result<(), Broken> {

@@ -1,9 +1,9 @@
 //! All members have the same state after the same entry, and the same users and roles.
 
-use callboard::storage::mvcc::{State, codec};
+use callboard_core::storage::mvcc::{State, codec};
 
 use super::Invariant;
-use crate::sim::world::World;
+use crate::world::World;
 
 /// Every so many entries the whole states are compared, otherwise a few numbers and the users.
 const WHOLE_STATE_ENTRIES: u64 = 16;

@@ -4,31 +4,32 @@
 //! starts and stops them, `disk` decides when those with a thread run, `outputs` carries their messages, and `replies`
 //! waits for theirs. `network`, `clients`, `watchers`, `streams`, `operator`, `faults` and `older_disk` surround them.
 //! `ledger` is the truth that `invariants` compare with. docs/simulation.md tells how to use it.
+#![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
 
-pub mod boot;
+mod boot;
 pub mod client_operations;
 pub mod clients;
-pub mod disk;
-pub mod end;
-pub mod faults;
-pub mod histories;
+mod disk;
+mod end;
+mod faults;
+mod histories;
 pub mod invariants;
-pub mod ledger;
+mod ledger;
 pub mod linearizable;
-pub mod member;
+mod member;
 pub mod model;
-pub mod network;
-pub mod older_disk;
-pub mod operator;
-pub mod outputs;
-pub mod plan;
-pub mod random;
-pub mod replies;
+mod network;
+mod older_disk;
+mod operator;
+mod outputs;
+mod plan;
+mod random;
+mod replies;
 pub mod runner;
 pub mod settings;
-pub mod shrink;
-pub mod streams;
-pub mod trace;
-pub mod users;
-pub mod watchers;
-pub mod world;
+mod shrink;
+mod streams;
+mod trace;
+mod users;
+mod watchers;
+mod world;

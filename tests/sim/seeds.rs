@@ -2,13 +2,10 @@
 //! checker.
 
 mod checker;
-#[path = "sim.rs"]
-#[allow(dead_code, reason = "examples/simulate.rs uses the rest")]
-mod sim;
 
-use sim::invariants::Invariant;
-use sim::runner;
-use sim::settings::{Options, Planted};
+use callboard_sim::invariants::Invariant;
+use callboard_sim::runner;
+use callboard_sim::settings::{Options, Planted};
 
 const THREADS: usize = 2;
 

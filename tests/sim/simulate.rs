@@ -1,16 +1,12 @@
 //! Runs the cluster simulator with many seeds, or repeats the run of one seed.
 //!
-//! `cargo run --release --example simulate -- --seeds 1000`, or `-- --seed 17`.
-
-#[path = "../tests/sim/sim.rs"]
-#[allow(dead_code, reason = "the rest is used by the tests")]
-mod sim;
+//! `cargo run --release -p callboard-sim -- --seeds 1000`, or `-- --seed 17`.
 
 use std::process::ExitCode;
 
+use callboard_sim::runner;
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
-use sim::runner;
 
 /// Simulates clusters, each run determined by its seed
 #[derive(Parser)]
