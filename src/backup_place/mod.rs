@@ -115,7 +115,7 @@ impl BackupTarget for Bucket {
     fn list(&mut self) -> io::Result<Vec<String>> {
         let prefix = ObjectPath::from(self.prefix.as_str());
         let files = self.store.list(Some(&prefix).filter(|_| !self.prefix.is_empty()));
-        let files: Vec<_> = self.runtime.block_on(files.try_collect())?;
+        let files: Vec<_> = self.runtime.block_on(files.try_collect()).map_err(without_keys)?;
         let names = files.into_iter().filter_map(|file| {
             let path = file.location.to_string();
             let name = path.strip_prefix(&self.prefix)?.trim_start_matches('/');
@@ -130,23 +130,23 @@ impl BackupTarget for Bucket {
         content.take(PART_BYTES as u64).read_to_end(&mut first)?;
         self.runtime.block_on(async {
             if first.len() < PART_BYTES {
-                self.store.put(&path, first.into()).await?;
+                self.store.put(&path, first.into()).await.map_err(without_keys)?;
                 return Ok(());
             }
-            let upload = self.store.put_multipart(&path).await?;
+            let upload = self.store.put_multipart(&path).await.map_err(without_keys)?;
             let mut writer = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
             if let Err(error) = send_parts(&mut writer, first, content).await {
                 _ = writer.abort().await; // else its parts stay, and cost money
                 return Err(error);
             }
-            writer.finish().await?;
+            writer.finish().await.map_err(without_keys)?;
             Ok(())
         })
     }
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         let path = self.path(name);
-        let file = self.runtime.block_on(self.store.get(&path))?;
+        let file = self.runtime.block_on(self.store.get(&path)).map_err(without_keys)?;
         let stream = file.into_stream();
         Ok(Box::new(ObjectReader { runtime: &self.runtime, stream, part: Bytes::new() }))
     }
@@ -155,9 +155,18 @@ impl BackupTarget for Bucket {
         let path = self.path(name);
         match self.runtime.block_on(self.store.delete(&path)) {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
-            result => Ok(result?),
+            result => result.map_err(without_keys),
         }
     }
+}
+
+/// Converts an error of a bucket. Of its XML only code and message stay: S3 repeats the key's id and token in the rest.
+fn without_keys(error: object_store::Error) -> io::Error {
+    let text = error.to_string();
+    let element = |name: &str| Some(text.split_once(name)?.1.split_once('<')?.0);
+    let details: Vec<&str> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
+    let start = text.split('<').next().unwrap_or_default();
+    io::Error::other(format!("{start}{}", details.join(": ")))
 }
 
 /// Sends `part`, and then the rest of the content.
@@ -167,7 +176,7 @@ async fn send_parts(
     rest: &mut dyn Read,
 ) -> io::Result<()> {
     while !part.is_empty() {
-        writer.wait_for_capacity(PARTS_AT_ONCE).await?;
+        writer.wait_for_capacity(PARTS_AT_ONCE).await.map_err(without_keys)?;
         writer.put(Bytes::from(std::mem::take(&mut part)));
         rest.take(PART_BYTES as u64).read_to_end(&mut part)?;
     }
@@ -185,7 +194,7 @@ impl Read for ObjectReader<'_> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.part.is_empty() {
             let Some(part) = self.runtime.block_on(self.stream.next()) else { return Ok(0) };
-            self.part = part?;
+            self.part = part.map_err(without_keys)?;
         }
         let len = buffer.len().min(self.part.len());
         buffer[..len].copy_from_slice(&self.part.split_to(len));
@@ -243,6 +252,13 @@ mod tests {
         let text =
             "\u{feff}[p]\nAWS_ACCESS_KEY_ID=a\nAWS_SECRET_ACCESS_KEY=b=c\naws_session_token=t";
         assert!(keys_of(text, "p") == keys(Some("t".into())));
+    }
+
+    #[test]
+    fn errors_have_no_keys() {
+        let body = "400: <Error><Code>ExpiredToken</Code><Token-0>secret</Token-0><Message>Old.</Message></Error>";
+        let error = without_keys(object_store::Error::Generic { store: "S3", source: body.into() });
+        assert_eq!(error.to_string(), "Generic S3 error: 400: ExpiredToken: Old.");
     }
 
     #[test]

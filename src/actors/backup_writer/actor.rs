@@ -78,9 +78,9 @@ pub fn spawn_copies(
         let (mut writer, mut failures) = (writer, FailureLog::default());
         loop {
             match inbox.recv_timeout(writer.pause(interval)) {
-                Err(RecvTimeoutError::Timeout) => _ = failures.note(writer.step(clock(), false)),
+                Err(RecvTimeoutError::Timeout) => _ = failures.note(writer.step(clock, false)),
                 Ok(StoreCopy(response)) => {
-                    let copy = failures.note(writer.step(clock(), true));
+                    let copy = failures.note(writer.step(clock, true));
                     _ = response.send(copy.and_then(named));
                 }
                 Err(RecvTimeoutError::Disconnected) => return,

@@ -105,7 +105,7 @@ impl CopyWriter {
     /// does not lead.
     pub fn step(
         &mut self,
-        now: UnixNanos,
+        clock: impl Fn() -> UnixNanos,
         wants_copy: bool,
     ) -> Result<Option<FileName>, BackupError> {
         if (self.deps.state)().is_none() {
@@ -113,13 +113,18 @@ impl CopyWriter {
             self.deps.status.set_verified_copy(None);
             return Ok(None);
         }
-        self.work(now, wants_copy).inspect_err(|_| self.deps.metrics.backup.failures.inc())
+        self.work(clock, wants_copy).inspect_err(|_| self.deps.metrics.backup.failures.inc())
     }
 
-    fn work(&mut self, now: UnixNanos, wants_copy: bool) -> Result<Option<FileName>, BackupError> {
+    fn work(
+        &mut self,
+        clock: impl Fn() -> UnixNanos,
+        wants_copy: bool,
+    ) -> Result<Option<FileName>, BackupError> {
         let stored = self.store_log(Index(0))?;
         // Read after the stored log, the state is not older than its beginning.
         let Some(state) = (self.deps.state)() else { return Ok(None) };
+        let now = clock(); // the time of this state: the wait for the log may have been long
         if self.newest.is_none() {
             self.newest = self.find_newest()?;
         }

@@ -192,7 +192,7 @@ impl Writer {
     fn step(&mut self, now: UnixNanos, wants_copy: bool) -> Result<Option<FileName>, BackupError> {
         *self.now.lock().unwrap() = now;
         self.changes.lock().unwrap().store(now)?;
-        self.copies.step(now, wants_copy)
+        self.copies.step(|| now, wants_copy)
     }
 }
 
