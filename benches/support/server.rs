@@ -107,7 +107,7 @@ impl Server {
         if self.program.is_etcd {
             command.args(["--enable-v2=true", "--logger=zap", "--log-level=error"]);
         } else {
-            command.arg("serve");
+            command.args(["serve", "--max-connections-per-address=0"]); // all clients have the same address
         }
         command
             .arg(format!("--name=n{}", peer.port()))
