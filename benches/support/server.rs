@@ -225,7 +225,7 @@ fn get(address: SocketAddr, target: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// Unused loopback addresses.
+/// Returns loopback addresses whose ports are not in use.
 fn free_addresses(count: usize) -> Vec<SocketAddr> {
     let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
     let listeners: Vec<_> = (0..count).map(bind).collect();

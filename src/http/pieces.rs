@@ -20,16 +20,16 @@ pub trait StepEncoder: Send + 'static {
     /// Appends the next part, with at most one key. Returns false if there is none.
     fn encode_next(&mut self, out: &mut Vec<u8>) -> bool;
 
-    /// Begins again.
+    /// Returns to the start of the response.
     fn rewind(&mut self);
 }
 
-/// An encoded response.
+/// A response that is ready to be sent, as a whole or in pieces.
 #[derive(Debug)]
 pub enum EncodedResponse {
     /// All of it. Empty if it cannot be sent.
     Whole(Bytes),
-    /// A long one.
+    /// A long response, which is encoded while it is sent.
     Pieces(Box<Pieces>),
 }
 
