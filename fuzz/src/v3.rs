@@ -13,8 +13,9 @@ use callboard::http::{
     },
     grpc::{codec::Proto, framing::GrpcFrameDecoder},
     v3::{
+        codec::{Codec, decode},
         is_sound,
-        methods::{Codec as _, Streaming, Unary},
+        methods::{Streaming, Unary},
         pb::etcdserverpb::{
             Compare, LeaseKeepAliveRequest, PutRequest, RangeRequest, RequestOp, SnapshotRequest,
             TxnRequest, WatchCreateRequest, WatchRequest, compare::TargetUnion,
@@ -34,17 +35,16 @@ const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
 /// Decodes the request of the RPC at index `number` of the table, and the messages of the streaming
 /// RPCs.
-fn read(codec: Proto, number: u8, request: &[u8]) {
+fn read(codec: &'static dyn Codec, number: u8, request: &[u8]) {
     let request = Bytes::copy_from_slice(request);
     if let Some((rpc, ..)) = Unary::ALL.get(usize::from(number)) {
         _ = rpc.read(codec, request.clone());
     }
-    _ = codec
-        .decode::<WatchRequest>(request.clone())
+    _ = decode::<WatchRequest>(codec, request.clone())
         .map(|read| check_json_round_trip(WATCH, &read));
-    _ = codec.decode::<LeaseKeepAliveRequest>(request.clone());
-    _ = codec.decode::<SnapshotRequest>(request.clone());
-    if let Ok(txn) = codec.decode::<TxnRequest>(request) {
+    _ = decode::<LeaseKeepAliveRequest>(codec, request.clone());
+    _ = decode::<SnapshotRequest>(codec, request.clone());
+    if let Ok(txn) = decode::<TxnRequest>(codec, request) {
         _ = is_sound(&txn, MAX_OPS);
         check_json_round_trip(TXN, &txn);
     }
@@ -55,7 +55,7 @@ fn read(codec: Proto, number: u8, request: &[u8]) {
 fn read_json(number: u8, json: &[u8]) {
     if let Some((rpc, path, _)) = Unary::ALL.get(usize::from(number))
         && let Ok(request) = to_protobuf(path, json)
-        && let Err(error) = rpc.read(Json::Unary, request)
+        && let Err(error) = rpc.read(&Json::Unary, request)
     {
         assert!(error.message.contains("recursion limit"), "{error}");
     }
@@ -65,12 +65,10 @@ fn read_json(number: u8, json: &[u8]) {
     for (path, is_txn) in [(TXN, true), (WATCH, false)] {
         let Ok(request) = to_protobuf(path, json) else { continue };
         if is_txn {
-            _ = Json::Unary
-                .decode::<TxnRequest>(request)
+            _ = decode::<TxnRequest>(&Json::Unary, request)
                 .map(|read| check_json_round_trip(path, &read));
         } else {
-            _ = Json::Unary
-                .decode::<WatchRequest>(request)
+            _ = decode::<WatchRequest>(&Json::Unary, request)
                 .map(|read| check_json_round_trip(path, &read));
         }
     }
@@ -80,17 +78,13 @@ fn read_json(number: u8, json: &[u8]) {
 /// without a name cannot be written as JSON.
 fn check_json_round_trip<M>(path: &str, message: &M)
 where
-    M: prost::Message
-        + Default
-        + PartialEq
-        + Debug
-        + serde::Serialize
-        + serde::de::DeserializeOwned,
+    M: prost::Message + Default + PartialEq + Debug + serde::Serialize + 'static,
 {
     if let Ok((_, text)) = split_len(Json::Unary.encode(message))
         && depth(&text) < 120
     {
-        let decoded = to_protobuf(path, &text).and_then(|decoded| Json::Unary.decode::<M>(decoded));
+        let decoded =
+            to_protobuf(path, &text).and_then(|decoded| decode::<M>(&Json::Unary, decoded));
         assert_eq!(decoded.as_ref(), Ok(message), "{}", String::from_utf8_lossy(&text));
     }
 }
@@ -113,7 +107,7 @@ fn depth(text: &[u8]) -> usize {
 pub fn protobuf(data: &[u8]) {
     let mut input = Input(data);
     let number = input.byte();
-    read(Proto { streamed: number % 2 == 0 }, number, input.0);
+    read(if number % 2 == 0 { &Proto::Streamed } else { &Proto::Unary }, number, input.0);
 }
 
 fn requests() -> (TxnRequest, WatchRequest) {
@@ -221,7 +215,7 @@ pub fn framing(data: &[u8]) {
 
 pub fn framing_seeds() -> Vec<Vec<u8>> {
     let (txn, _) = requests();
-    let frame = Proto { streamed: false }.encode(&txn);
+    let frame = Proto::Unary.encode(&txn);
     vec![
         [&frame[..], &frame].concat(),
         vec![0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 7],

@@ -2,14 +2,13 @@
 //! bytes in base64, default values left out. Requests arrive here as Protobuf: [`super::request`] converts them.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
-use serde::{Serialize, de::DeserializeOwned};
 
 use crate::http::{
     pieces::{EncodedResponse, Pieces},
     v3::{
+        codec::{Codec, Encode},
         error::{Code, RpcError},
         long_response::LongResponse,
-        methods::Codec,
         pb::etcdserverpb::response_op::Response,
     },
 };
@@ -28,23 +27,19 @@ pub enum Json {
 }
 
 impl Codec for Json {
-    fn decode<M: prost::Message + Default + DeserializeOwned>(
-        self,
-        bytes: Bytes,
-    ) -> Result<M, RpcError> {
-        M::decode(bytes)
-            .map_err(|error| RpcError::with_text(Code::InvalidArgument, error.to_string()))
+    fn malformed(&self, error: prost::DecodeError) -> RpcError {
+        RpcError::with_text(Code::InvalidArgument, error.to_string())
     }
 
     /// The result begins with the message's length in Protobuf, for metrics; [`split_len`] removes it. It is
     /// empty if the message has no JSON form.
-    fn encode<M: prost::Message + Serialize>(self, message: &M) -> Bytes {
+    fn encode(&self, message: &dyn Encode) -> Bytes {
         let mut out = Vec::with_capacity(256);
-        out.put_u64(message.encoded_len() as u64);
+        out.put_u64(message.protobuf_len() as u64);
         if let Json::Lines = self {
             out.extend_from_slice(br#"{"result":"#);
         }
-        if serde_json::to_writer(&mut out, message).is_err() {
+        if message.write_json(&mut out).is_err() {
             return Bytes::new();
         }
         if let Json::Lines = self {
@@ -53,7 +48,7 @@ impl Codec for Json {
         Bytes::from(out)
     }
 
-    fn encode_long(self, response: Response, len: usize) -> EncodedResponse {
+    fn encode_long(&self, response: Response, len: usize) -> EncodedResponse {
         let Ok(response) = LongResponse::json(response) else { return Bytes::new().into() };
         let mut pieces = Pieces::measure(response);
         pieces.message_len = len;

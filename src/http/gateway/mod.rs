@@ -152,7 +152,7 @@ async fn run_unary(
     let request = request::to_protobuf(rpc.grpc_path(), &request)?;
     metrics.received(request.len());
     require_leader(&api, caller)?;
-    let response = rpc.call(&Services::new(api), caller, Json::Unary, request).await?;
+    let response = rpc.call(&Services::new(api), caller, &Json::Unary, request).await?;
     let (len, response) = match response {
         EncodedResponse::Whole(bytes) => {
             codec::split_len(bytes).map(|(len, json)| (len, json.into()))?

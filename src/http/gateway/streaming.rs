@@ -104,7 +104,7 @@ async fn start(
         grpc_metrics.received(method.index(), request.len());
         Ok(request)
     });
-    let mut responses = rpc.call(&services, caller, Json::Lines, Box::pin(requests)).await?;
+    let mut responses = rpc.call(&services, caller, &Json::Lines, Box::pin(requests)).await?;
     let first = match tokio::time::timeout(FIRST_WAIT, responses.next()).await {
         Err(_) => None,
         Ok(None) => Some(Line::default()),

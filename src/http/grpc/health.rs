@@ -17,6 +17,7 @@ use super::codec::{Proto, frame};
 use crate::{
     http::v3::{
         ResponseStream,
+        codec::decode,
         error::{Code, RpcError},
         methods::EncodedMessages,
         pb::grpc::health::v1::{
@@ -41,7 +42,7 @@ fn response(status: ServingStatus) -> Bytes {
 
 /// `Check`: the current status.
 pub fn check(api: &ApiContext, request: Bytes) -> Result<Bytes, RpcError> {
-    let request: HealthCheckRequest = Proto { streamed: false }.read(request)?;
+    let request: HealthCheckRequest = decode(&Proto::Unary, request)?;
     if request.service.is_empty() { Ok(response(status(api))) } else { Err(UNKNOWN) }
 }
 
@@ -50,7 +51,7 @@ pub fn watch(
     api: &Arc<ApiContext>,
     request: Bytes,
 ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
-    let request: HealthCheckRequest = Proto { streamed: false }.read(request)?;
+    let request: HealthCheckRequest = decode(&Proto::Unary, request)?;
     let api = request.service.is_empty().then(|| Arc::clone(api));
     let mut ticks = interval(POLL_INTERVAL);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);

@@ -10,6 +10,7 @@ use super::{
 };
 use crate::http::v3::{
     RequestStream, ResponseStream,
+    codec::decode,
     error::Code,
     methods::EncodedMessages,
     pb::{
@@ -25,7 +26,7 @@ use crate::http::v3::{
 /// Responds to each request of the stream.
 pub fn handle(requests: RequestStream<Bytes>) -> ResponseStream<EncodedMessages> {
     Box::pin(requests.map(|request| {
-        let request: ServerReflectionRequest = Proto { streamed: true }.read(request?)?;
+        let request: ServerReflectionRequest = decode(&Proto::Streamed, request?)?;
         Ok(frame(&response(request)).into())
     }))
 }

@@ -133,7 +133,7 @@ async fn start_rpc(
 ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
     match method {
         Method::Streaming(rpc) => {
-            let codec = Proto { streamed: method.takes_stream() };
+            let codec = if method.takes_stream() { &Proto::Streamed } else { &Proto::Unary };
             rpc.call(&context.services, &metadata.caller, codec, Box::pin(incoming)).await
         }
         Method::HealthWatch => {

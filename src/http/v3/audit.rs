@@ -26,19 +26,19 @@ pub trait Auditable {
 }
 
 /// Logs a unary RPC when it ends, or as abandoned if it is dropped before.
-pub struct RpcAuditGuard<'a, R: Auditable> {
+pub struct RpcAuditGuard<'a> {
     services: &'a Services,
     caller: &'a RequestContext,
-    subject: AuditSubject<R>,
+    subject: AuditSubject,
     is_finished: bool,
 }
 
 /// What to log about a request.
-enum AuditSubject<R> {
+enum AuditSubject {
     /// The operation and the user, determined before the call, because the call may change users.
     Ready(AuditedOperation, String),
     /// The request of a read, which is described only if it is refused.
-    Deferred(R),
+    Deferred(Box<dyn Auditable>),
 }
 
 /// Logs a stream that is refused after it has started.
@@ -61,18 +61,26 @@ impl StreamAudit {
 
 impl Services {
     /// Starts logging a request. Returns `None` without an audit log.
-    pub(super) fn audit<'a, R: Auditable + Clone>(
+    pub(super) fn audit<'a, R: Auditable + Clone + 'static>(
         &'a self,
         caller: &'a RequestContext,
         request: &R,
-    ) -> Option<Box<RpcAuditGuard<'a, R>>> {
+    ) -> Option<Box<RpcAuditGuard<'a>>> {
         self.api.audit.as_ref()?;
+        Some(self.start_audit(caller, Box::new(request.clone())))
+    }
+
+    fn start_audit<'a>(
+        &'a self,
+        caller: &'a RequestContext,
+        request: Box<dyn Auditable>,
+    ) -> Box<RpcAuditGuard<'a>> {
         let subject = if request.only_reads() {
-            AuditSubject::Deferred(request.clone())
+            AuditSubject::Deferred(request)
         } else {
             AuditSubject::Ready(request.operation(), self.api.name_of(caller))
         };
-        Some(Box::new(RpcAuditGuard { services: self, caller, subject, is_finished: false }))
+        Box::new(RpcAuditGuard { services: self, caller, subject, is_finished: false })
     }
 
     /// Logs the start of a stream: every refusal, and successes if `is_logged` is set for the operation.
@@ -142,7 +150,7 @@ impl Services {
     }
 }
 
-impl<R: Auditable> RpcAuditGuard<'_, R> {
+impl RpcAuditGuard<'_> {
     /// Logs that the RPC succeeded.
     pub fn succeeded(&mut self, header: Option<ResponseHeader>, response: &dyn Any) {
         if let AuditSubject::Ready(operation, user) = &self.subject {
@@ -174,7 +182,7 @@ impl<R: Auditable> RpcAuditGuard<'_, R> {
     }
 }
 
-impl<R: Auditable> Drop for RpcAuditGuard<'_, R> {
+impl Drop for RpcAuditGuard<'_> {
     fn drop(&mut self) {
         if let (AuditSubject::Ready(operation, user), false) = (&self.subject, self.is_finished)
             && operation.is_logged

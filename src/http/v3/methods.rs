@@ -3,18 +3,18 @@
 
 use std::sync::Arc;
 
-use bytes::{Bytes, BytesMut};
-use futures_util::StreamExt as _;
-use serde::{Serialize, de::DeserializeOwned};
+use bytes::Bytes;
+use futures_util::{StreamExt as _, future::LocalBoxFuture};
 use tokio::time::Instant;
 
 use super::{
     RequestStream, ResponseStream, Services,
-    audit::{Auditable, StreamAudit},
+    audit::{Auditable, RpcAuditGuard, StreamAudit},
+    codec::{Codec, Encode, decode},
     error::RpcError,
-    offload::{self, Encoded, HandlerOutput as _},
+    offload::{self, HandlerOutput as _, WithPermit},
     pb::{
-        etcdserverpb::{RangeRequest, SnapshotRequest, WatchResponse, response_op::Response},
+        etcdserverpb::{RangeRequest, ResponseHeader, SnapshotRequest, WatchResponse},
         v3electionpb::LeaderRequest,
     },
 };
@@ -26,27 +26,6 @@ use crate::{
         limits::{Permit, RequestClass},
     },
 };
-
-/// Decodes requests and encodes responses in the format of one API.
-pub trait Codec: Copy + Send + 'static {
-    /// Decodes a request.
-    fn decode<M: prost::Message + Default + DeserializeOwned>(
-        self,
-        bytes: Bytes,
-    ) -> Result<M, RpcError>;
-    /// Encodes a response, with the framing that the API needs.
-    fn encode<M: prost::Message + Serialize>(self, message: &M) -> Bytes;
-    /// Prepares the pieces of a long response, which has `len` bytes in Protobuf.
-    fn encode_long(self, response: Response, len: usize) -> EncodedResponse;
-    /// Returns the function that frames Protobuf messages, of which several may be sent as one buffer. `None` if
-    /// the format is another.
-    fn frame_head(self) -> Option<FrameHead> {
-        None
-    }
-}
-
-/// Writes the head of a frame with a Protobuf message of this length, which the caller appends.
-pub type FrameHead = fn(&mut BytesMut, usize);
 
 /// A buffer to send: one encoded response, several short ones, or a part of one.
 #[derive(Debug, Default)]
@@ -96,10 +75,10 @@ macro_rules! unary {
 
             /// Decodes a request like [`Unary::call`], and drops it.
             #[doc(hidden)]
-            pub fn read<C: Codec>(self, codec: C, request: Bytes) -> Result<(), RpcError> {
+            pub fn read(self, codec: &'static dyn Codec, request: Bytes) -> Result<(), RpcError> {
                 match self {
                     $(Unary::$name => {
-                        let request = codec.decode(request)?;
+                        let request = decode(codec, request)?;
                         // Never called. It lets the compiler infer the type of the request.
                         let _call = move |services: &Services, caller: &RequestContext| {
                             drop(services.$call(caller, request));
@@ -109,58 +88,50 @@ macro_rules! unary {
                 Ok(())
             }
 
-            async fn call_handler<C: Codec>(
+            /// Decodes a request and starts its handler.
+            fn start<'a>(
                 self,
-                services: &Services,
-                caller: &RequestContext,
-                codec: C,
+                services: &'a Services,
+                caller: &'a RequestContext,
+                codec: &dyn Codec,
                 request: Bytes,
-            ) -> Result<EncodedResponse, RpcError> {
-                if !matches!(self, Unary::Range | Unary::Status) {
-                    services.refuse_learner()?; // `range` checks: serializable is allowed
-                }
-                services.api.wait_for_token(caller).await;
-                // Boxed, because otherwise the future of every call would have room for the variables of all
-                // arms.
+            ) -> Result<UnaryCall<'a>, RpcError> {
                 match self {
-                    $(Unary::$name => Box::pin(async move {
-                        let request = codec.decode(request)?;
-                        let only_reads = Auditable::only_reads(&request);
-                        let mut audit = services.audit(caller, &request);
-                        let result = services.$call(caller, request).await;
-                        if let Some(audit) = &mut audit {
-                            match &result {
-                                Ok(response) => {
-                                    let response = response.message();
-                                    audit.succeeded(response.header, response);
-                                }
-                                Err(error) => audit.failed(error),
-                            }
-                        }
-                        let limits = &services.api.limits;
-                        let encoded = match offload::encode(limits, codec, result?, only_reads) {
-                            Encoded::Now(encoded) => encoded,
-                            Encoded::Later(encoding) => encoding.await,
-                        };
-                        if let (Some(audit), Err(error)) = (&mut audit, &encoded) {
-                            audit.failed(error); // only reads fail here; a write is logged already
-                        }
-                        encoded
-                    }).await,)*
+                    $(Unary::$name => {
+                        let request = decode(codec, request)?;
+                        Ok(UnaryCall {
+                            only_reads: Auditable::only_reads(&request),
+                            audit: services.audit(caller, &request),
+                            handler: Box::pin(async move {
+                                let output = services.$call(caller, request).await?;
+                                Ok((output.message().header, output.boxed()))
+                            }),
+                        })
+                    })*
                 }
             }
         }
     };
 }
 
+/// The response of any unary RPC, with a copy of its header.
+type UnaryResponse = (Option<ResponseHeader>, WithPermit<Box<dyn Encode>>);
+
+/// A call whose request is decoded.
+struct UnaryCall<'a> {
+    only_reads: bool,
+    audit: Option<Box<RpcAuditGuard<'a>>>,
+    handler: LocalBoxFuture<'a, Result<UnaryResponse, RpcError>>,
+}
+
 impl Unary {
     /// Handles an encoded request, and returns the encoded response. Logs a warning if it took longer than
     /// `slow_request`.
-    pub async fn call<C: Codec>(
+    pub async fn call(
         self,
         services: &Services,
         caller: &RequestContext,
-        codec: C,
+        codec: &'static dyn Codec,
         request: Bytes,
     ) -> Result<EncodedResponse, RpcError> {
         let started = Instant::now();
@@ -174,6 +145,34 @@ impl Unary {
             tracing::warn!(method = self.grpc_path(), took = ?elapsed, error, "slow request");
         }
         result
+    }
+
+    async fn call_handler(
+        self,
+        services: &Services,
+        caller: &RequestContext,
+        codec: &'static dyn Codec,
+        request: Bytes,
+    ) -> Result<EncodedResponse, RpcError> {
+        if !matches!(self, Unary::Range | Unary::Status) {
+            services.refuse_learner()?; // `range` checks: serializable is allowed
+        }
+        services.api.wait_for_token(caller).await;
+        let UnaryCall { only_reads, mut audit, handler } =
+            self.start(services, caller, codec, request)?;
+        let encoded = match handler.await {
+            Ok((header, response)) => {
+                if let Some(audit) = &mut audit {
+                    audit.succeeded(header, &*response.message);
+                }
+                offload::encode(&services.api.limits, codec, response, only_reads).await
+            }
+            Err(error) => Err(error),
+        };
+        if let (Some(audit), Err(error)) = (&mut audit, &encoded) {
+            audit.failed(error);
+        }
+        encoded
     }
 }
 
@@ -277,11 +276,11 @@ impl Streaming {
 
     /// Handles encoded requests, and returns the encoded responses. If the client sends only one request,
     /// `requests` has one item.
-    pub async fn call<C: Codec>(
+    pub async fn call(
         self,
         services: &Services,
         caller: &RequestContext,
-        codec: C,
+        codec: &'static dyn Codec,
         requests: RequestStream<Bytes>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
         if self != Streaming::Snapshot {
@@ -318,7 +317,7 @@ impl Streaming {
                 Ok(encoded(services, codec, started_stream?, audit))
             }
             Streaming::RangeStream => {
-                let request: RangeRequest = codec.decode(single_request(requests).await?)?;
+                let request: RangeRequest = decode(codec, single_request(requests).await?)?;
                 let keys = (request.key.clone(), request.range_end.clone());
                 let call = async {
                     let permit = enter(RequestClass::Held)?;
@@ -330,7 +329,7 @@ impl Streaming {
                 Ok(encoded(services, codec, started_stream?, audit))
             }
             Streaming::Snapshot => {
-                let request: SnapshotRequest = codec.decode(single_request(requests).await?)?;
+                let request: SnapshotRequest = decode(codec, single_request(requests).await?)?;
                 let started_stream = enter(RequestClass::Held)
                     .map_err(RpcError::from)
                     .and_then(|permit| Ok((services.snapshot(caller, request)?, permit)));
@@ -338,7 +337,7 @@ impl Streaming {
                 Ok(encoded(services, codec, started_stream?, audit))
             }
             Streaming::Observe => {
-                let request: LeaderRequest = codec.decode(single_request(requests).await?)?;
+                let request: LeaderRequest = decode(codec, single_request(requests).await?)?;
                 let name = request.name.clone();
                 let started_stream = enter(RequestClass::Held)
                     .map_err(RpcError::from)
@@ -356,23 +355,23 @@ async fn single_request(mut requests: RequestStream<Bytes>) -> Result<Bytes, Rpc
     requests.next().await.unwrap_or(Ok(Bytes::new()))
 }
 
-fn decoded<C: Codec, M>(codec: C, requests: RequestStream<Bytes>) -> RequestStream<M>
+fn decoded<M>(codec: &'static dyn Codec, requests: RequestStream<Bytes>) -> RequestStream<M>
 where
-    M: prost::Message + Default + DeserializeOwned + 'static,
+    M: prost::Message + Default + 'static,
 {
-    Box::pin(requests.map(move |request| codec.decode(request?)))
+    Box::pin(requests.map(move |request| decode(codec, request?)))
 }
 
 /// Encodes each response when the transport asks for it. Holds the permit until the stream ends. A response
 /// that exceeds `--max-response-bytes` ends the stream with an error.
-fn encoded<C: Codec, M>(
+fn encoded<M>(
     services: &Services,
-    codec: C,
+    codec: &'static dyn Codec,
     (responses, permit): (ResponseStream<M>, Option<Permit>),
     audit: Option<Box<StreamAudit>>,
 ) -> ResponseStream<EncodedMessages>
 where
-    M: prost::Message + Serialize + 'static,
+    M: Encode,
 {
     let api = Arc::clone(&services.api);
     Box::pin(responses.map(move |response| {

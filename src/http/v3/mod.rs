@@ -25,6 +25,7 @@ mod auth;
 mod backup;
 mod check;
 mod cluster;
+pub mod codec;
 mod contender;
 mod convert;
 mod election;

@@ -3,13 +3,9 @@
 
 use std::{any::Any, mem};
 
-use futures_util::future::LocalBoxFuture;
-use prost::Message as _;
-use serde::Serialize;
-
 use super::{
+    codec::{Codec, Encode},
     error::{RpcError, STOPPED},
-    methods::Codec,
     pb::etcdserverpb::{DeleteRangeResponse, RangeResponse, TxnResponse, response_op::Response},
 };
 use crate::{
@@ -47,30 +43,30 @@ pub trait HandlerOutput: Sized {
     /// Returns the response.
     fn message(&self) -> &Self::Message;
     /// Converts the output for encoding.
-    fn into_with_permit(self) -> WithPermit<Self::Message>;
+    fn boxed(self) -> WithPermit<Box<dyn Encode>>;
 }
 
-impl<M: prost::Message> HandlerOutput for M {
+impl<M: Encode> HandlerOutput for M {
     type Message = M;
 
     fn message(&self) -> &M {
         self
     }
 
-    fn into_with_permit(self) -> WithPermit<M> {
-        self.into()
+    fn boxed(self) -> WithPermit<Box<dyn Encode>> {
+        WithPermit { message: Box::new(self), permit: None }
     }
 }
 
-impl<M> HandlerOutput for WithPermit<M> {
+impl<M: Encode> HandlerOutput for WithPermit<M> {
     type Message = M;
 
     fn message(&self) -> &M {
         &self.message
     }
 
-    fn into_with_permit(self) -> WithPermit<M> {
-        self
+    fn boxed(self) -> WithPermit<Box<dyn Encode>> {
+        WithPermit { message: Box::new(self.message), permit: self.permit }
     }
 }
 
@@ -92,56 +88,33 @@ pub async fn run_read<T: Send + 'static>(
     .await
 }
 
-/// An encoded response, or the future that encodes it.
-pub enum Encoded<'a> {
-    /// The response was short and is encoded.
-    Now(Result<EncodedResponse, RpcError>),
-    /// The response is being encoded on the blocking pool.
-    Later(LocalBoxFuture<'a, Result<EncodedResponse, RpcError>>),
-}
-
 /// Encodes a response. A read fails if a limit is exceeded. The response to a write is always sent, because
 /// the client must know that it was applied.
-pub fn encode<C: Codec, O>(limits: &Limits, codec: C, outcome: O, only_read: bool) -> Encoded<'_>
-where
-    O: HandlerOutput,
-    O::Message: prost::Message + Serialize + 'static,
-{
-    let WithPermit { message, permit } = outcome.into_with_permit();
-    if keys_in(&message) <= INLINE_WORK_MAX && message.encoded_len() <= INLINE_BYTES_MAX {
-        let encoded = EncodedResponse::from(codec.encode(&message));
-        return Encoded::Now(encoded.track(limits, only_read).map_err(RpcError::from));
-    }
-    let encode = Box::new(move || encode_long(codec, message));
-    Encoded::Later(Box::pin(encode_elsewhere(limits, permit, only_read, encode)))
-}
-
-/// Encodes a long response on the blocking pool. It is not generic, or it would be compiled for each message.
-async fn encode_elsewhere(
+pub async fn encode(
     limits: &Limits,
-    permit: Option<Permit>,
+    codec: &'static dyn Codec,
+    WithPermit { message, permit }: WithPermit<Box<dyn Encode>>,
     only_read: bool,
-    encode: Box<dyn FnOnce() -> EncodedResponse + Send>,
 ) -> Result<EncodedResponse, RpcError> {
+    if keys_in(&*message) <= INLINE_WORK_MAX && message.protobuf_len() <= INLINE_BYTES_MAX {
+        return Ok(EncodedResponse::from(codec.encode(&*message)).track(limits, only_read)?);
+    }
     let _permit = match permit {
         None if only_read => Some(limits.acquire(RequestClass::Large)?),
         taken => taken,
     };
-    let encoded = run_blocking(encode).await.ok_or(STOPPED)?;
+    let encoded = run_blocking(move || encode_long(codec, message)).await.ok_or(STOPPED)?;
     Ok(encoded.track(limits, only_read)?)
 }
 
-fn encode_long<C: Codec, M>(codec: C, mut message: M) -> EncodedResponse
-where
-    M: prost::Message + Serialize + 'static,
-{
-    let len = message.encoded_len();
+fn encode_long(codec: &dyn Codec, mut message: Box<dyn Encode>) -> EncodedResponse {
+    let len = message.protobuf_len();
     if len > WHOLE_BYTES_MAX
-        && let Some(response) = take_with_keys(&mut message)
+        && let Some(response) = take_with_keys(&mut *message)
     {
         return codec.encode_long(response, len);
     }
-    codec.encode(&message).into()
+    codec.encode(&*message).into()
 }
 
 /// Takes a response of a type that has lists of keys.
@@ -157,9 +130,7 @@ fn take_with_keys(message: &mut dyn Any) -> Option<Response> {
 
 /// Returns the number of keys in a response. Long ones are recognized by it, because computing their encoded
 /// size takes long.
-#[inline]
-fn keys_in<M: Any>(message: &M) -> usize {
-    let message: &dyn Any = message; // the type is known at compile time, so the unused branches are removed
+fn keys_in(message: &dyn Any) -> usize {
     if let Some(range) = message.downcast_ref::<RangeResponse>() {
         return range.kvs.len();
     }
@@ -182,7 +153,7 @@ fn keys_in_txn(txn: &TxnResponse) -> usize {
 
 #[cfg(test)]
 mod tests {
-    use bytes::Bytes;
+    use bytes::{Bytes, BytesMut};
 
     use super::*;
     use crate::{
@@ -195,18 +166,17 @@ mod tests {
     struct Protobuf;
 
     impl Codec for Protobuf {
-        fn decode<M: prost::Message + Default + serde::de::DeserializeOwned>(
-            self,
-            bytes: Bytes,
-        ) -> Result<M, RpcError> {
-            Ok(M::decode(bytes).expect("a valid message"))
+        fn malformed(&self, _: prost::DecodeError) -> RpcError {
+            unreachable!("these tests have no requests")
         }
 
-        fn encode<M: prost::Message + serde::Serialize>(self, message: &M) -> Bytes {
-            message.encode_to_vec().into()
+        fn encode(&self, message: &dyn Encode) -> Bytes {
+            let mut out = BytesMut::new();
+            message.write_protobuf(&mut out);
+            out.freeze()
         }
 
-        fn encode_long(self, _: Response, _: usize) -> EncodedResponse {
+        fn encode_long(&self, _: Response, _: usize) -> EncodedResponse {
             unreachable!("no response of these tests has keys")
         }
     }
@@ -216,14 +186,11 @@ mod tests {
         outcome: impl Into<WithPermit<AuthenticateResponse>>,
         only_read: bool,
     ) -> Result<usize, RpcError> {
-        let codec = Protobuf;
-        match encode(limits, codec, outcome.into(), only_read) {
-            Encoded::Now(encoded) => encoded,
-            Encoded::Later(future) => future.await,
-        }
-        .map(|response| match response {
-            EncodedResponse::Whole(bytes) => bytes.len(),
-            EncodedResponse::Pieces(pieces) => pieces.message_len,
+        encode(limits, &Protobuf, outcome.into().boxed(), only_read).await.map(|response| {
+            match response {
+                EncodedResponse::Whole(bytes) => bytes.len(),
+                EncodedResponse::Pieces(pieces) => pieces.message_len,
+            }
         })
     }
 

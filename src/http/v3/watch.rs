@@ -44,8 +44,9 @@ use bytes::Bytes;
 use self::{response_buffer::ResponseBuffer, stream::WatchStream};
 use super::{
     RequestStream, ResponseStream, Services,
+    codec::FrameHead,
     error::RpcError,
-    methods::{EncodedMessages, FrameHead},
+    methods::EncodedMessages,
     pb::etcdserverpb::{WatchRequest, WatchResponse},
 };
 use crate::service::{caller::RequestContext, limits::RequestClass};

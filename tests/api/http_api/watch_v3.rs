@@ -8,8 +8,8 @@ use callboard::{
         grpc::codec::Proto,
         v3::{
             RequestStream, ResponseStream, Services,
+            codec::Codec as _,
             error::{RpcError, STOPPED},
-            methods::Codec as _,
             pb::etcdserverpb::{
                 CompactionRequest, DeleteRangeRequest, PutRequest, WatchCancelRequest,
                 WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
@@ -48,7 +48,7 @@ impl Client {
     /// Creates a client that receives Protobuf, as over gRPC.
     pub fn new_grpc(member: &Member) -> Client {
         Client::with(member, |services, requests| {
-            let codec = Proto { streamed: true };
+            let codec = Proto::Streamed;
             let encode =
                 move |response: &WatchResponse, _: Option<&RpcError>| Ok(codec.encode(response));
             let chunks = services

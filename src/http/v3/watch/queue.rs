@@ -120,7 +120,7 @@ mod tests {
 
     use super::*;
     use crate::{
-        http::v3::{error::STOPPED, methods::FrameHead},
+        http::v3::{codec::FrameHead, error::STOPPED},
         service::limits::{Limiter, SHORT_BYTES},
     };
 

@@ -10,8 +10,9 @@ use smallvec::SmallVec;
 use super::shared_encoding::ResponseRun;
 use crate::{
     http::v3::{
+        codec::FrameHead,
         error::RpcError,
-        methods::{EncodedMessages, FrameHead},
+        methods::EncodedMessages,
         pb::etcdserverpb::{ResponseHeader, WatchResponse},
     },
     service::limits::{Limiter, SHORT_BYTES},

@@ -9,7 +9,7 @@ use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
 use super::response_buffer::Changes;
-use crate::http::v3::methods::FrameHead;
+use crate::http::v3::codec::FrameHead;
 
 /// The batches that a thread remembers. A stream sends a few before the next one runs.
 const RECENT_RUNS_MAX: usize = 8;
