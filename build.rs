@@ -13,7 +13,7 @@ use std::{
 
 use prost::Message as _;
 use prost_types::{
-    DescriptorProto, FileDescriptorProto,
+    DescriptorProto, EnumDescriptorProto, FileDescriptorProto,
     field_descriptor_proto::{Label, Type},
 };
 
@@ -55,35 +55,91 @@ fn main() -> Result<(), Box<dyn Error>> {
     for (name, by_hand) in BY_HAND {
         messages.extern_path(name, by_hand);
     }
+    // gRPC's own services have no JSON.
+    let with_json: Vec<_> =
+        descriptors.file.iter().filter(|file| !file.package().starts_with("grpc.")).collect();
+    fs::write(out.join("enums.rs"), derive_json(&mut messages, &with_json))?;
     messages
         .bytes(["."])
         .skip_debug(SECRETS)
         .include_file("messages.rs")
         .compile_fds(descriptors.clone())?;
 
-    let mut json = pbjson_build::Builder::new();
-    for file in &descriptors.file {
-        json.register_file_descriptor(file.clone());
-    }
-    for (name, by_hand) in BY_HAND {
-        json.extern_path(name, by_hand);
-    }
-    json.preserve_proto_field_names()
-        .ignore_unknown_fields()
-        .exclude(BY_HAND.map(|(name, _)| name))
-        .build(&[".authpb", ".etcdserverpb", ".v3lockpb", ".v3electionpb", ".callboardpb"])?;
-
     fs::write(out.join("reflection.rs"), reflection(&out, &descriptors.file)?)?;
-    fs::write(out.join("gateway.rs"), gateway(&descriptors.file))?;
+    fs::write(out.join("gateway.rs"), gateway(&with_json))?;
     fs::write(out.join("ui.rs"), dashboard()?)?;
     Ok(())
 }
 
+/// The names and numbers of the values of each enum, by its full name.
+fn enums<'a>(files: &[&'a FileDescriptorProto]) -> BTreeMap<String, Vec<(&'a str, i32)>> {
+    let mut enums = BTreeMap::new();
+    let mut add = |scope: &str, declared: &'a [EnumDescriptorProto]| {
+        for each in declared {
+            let values = each.value.iter().map(|value| (value.name(), value.number()));
+            enums.insert(format!(".{scope}.{}", each.name()), values.collect());
+        }
+    };
+    for file in files {
+        add(file.package(), &file.enum_type);
+        for message in &file.message_type {
+            add(&format!("{}.{}", file.package(), message.name()), &message.enum_type);
+        }
+    }
+    enums
+}
+
+/// Lets messages derive their JSON form, with the functions of `src/http/v3/pb/json.rs`. Returns its table of enums.
+fn derive_json(config: &mut prost_build::Config, files: &[&FileDescriptorProto]) -> String {
+    const DERIVE: &str = "#[derive(serde::Serialize)]";
+    const JSON: &str = "crate::http::v3::pb::json";
+    let enums = enums(files);
+    for (file, message) in files.iter().flat_map(|f| f.message_type.iter().map(move |m| (f, m))) {
+        // With a dot in front, a path would also match everything below it.
+        let path = format!("{}.{}", file.package(), message.name());
+        config.message_attribute(&path, DERIVE);
+        for oneof in &message.oneof_decl {
+            let path = format!("{path}.{}", oneof.name());
+            config.enum_attribute(&path, DERIVE).field_attribute(&path, "#[serde(flatten)]");
+        }
+        for field in &message.field {
+            let (name, is_list) = (field.name(), field.label() == Label::Repeated);
+            let list = if is_list { "_list" } else { "" };
+            let function = match field.r#type() {
+                Type::Int64 | Type::Uint64 => Some(format!("quoted{list}")),
+                Type::Bytes => Some(format!("base64{list}")),
+                Type::Enum => {
+                    let index = enums.keys().position(|name| name == field.type_name());
+                    index.map(|index| format!("enum_name{list}::<{index}, _>"))
+                }
+                _ => None,
+            };
+            let mut options = format!("rename = {name:?}");
+            if let Some(function) = function {
+                _ = write!(options, ", serialize_with = \"{JSON}::{function}\"");
+            }
+            let path = if let Some(oneof) = field.oneof_index {
+                format!("{path}.{}.{name}", message.oneof_decl[oneof as usize].name())
+            } else {
+                let is_default = match field.r#type() {
+                    _ if is_list => "Vec::is_empty",
+                    Type::Message => "Option::is_none",
+                    _ => &format!("{JSON}::is_default"),
+                };
+                _ = write!(options, ", skip_serializing_if = {is_default:?}");
+                format!("{path}.{name}")
+            };
+            config.field_attribute(path, format!("#[serde({options})]"));
+        }
+    }
+    let rows: Vec<_> = enums.values().map(|values| format!("&{values:?}")).collect();
+    format!("&[{}]", rows.join(",\n"))
+}
+
 /// Tables for the JSON gateway: the fields of every message, and which message each RPC takes.
-fn gateway(files: &[FileDescriptorProto]) -> String {
-    // gRPC's own services have no JSON.
-    let files = || files.iter().filter(|file| !file.package().starts_with("grpc."));
-    let messages: Vec<(String, &DescriptorProto)> = files()
+fn gateway(files: &[&FileDescriptorProto]) -> String {
+    let messages: Vec<(String, &DescriptorProto)> = files
+        .iter()
         .flat_map(|file| {
             let messages = file.message_type.iter();
             messages.map(|message| (format!(".{}.{}", file.package(), message.name()), message))
@@ -93,16 +149,7 @@ fn gateway(files: &[FileDescriptorProto]) -> String {
         let found = messages.iter().position(|(message, _)| message == name);
         found.unwrap_or_else(|| panic!("{name} is not defined at the top of a file"))
     };
-    let mut enums = BTreeMap::new();
-    for file in files() {
-        let package = format!(".{}", file.package());
-        enums.extend(file.enum_type.iter().map(|e| (format!("{package}.{}", e.name()), e)));
-        for message in &file.message_type {
-            let nested = message.enum_type.iter();
-            let name = message.name();
-            enums.extend(nested.map(|e| (format!("{package}.{name}.{}", e.name()), e)));
-        }
-    }
+    let enums = enums(files);
     let mut out = String::from("/// All messages.\npub const MESSAGES: &[Message] = &[\n");
     for (_, message) in &messages {
         out.push_str("Message { fields: &[\n");
@@ -116,11 +163,7 @@ fn gateway(files: &[FileDescriptorProto]) -> String {
                 Type::String => "String".to_owned(),
                 Type::Bytes => "Bytes".to_owned(),
                 Type::Message => format!("Message({})", index(field.type_name())),
-                Type::Enum => {
-                    let values = enums[field.type_name()].value.iter();
-                    let values: Vec<_> = values.map(|v| (v.name(), v.number())).collect();
-                    format!("Enum(&{values:?})")
-                }
+                Type::Enum => format!("Enum(&{:?})", enums[field.type_name()]),
                 other => panic!("the gateway reads no {other:?} yet: {}", field.name()),
             };
             let (name, json_name, number) = (field.name(), field.json_name(), field.number());
@@ -135,7 +178,7 @@ fn gateway(files: &[FileDescriptorProto]) -> String {
     }
     out.push_str("];\n");
     let mut requests = BTreeMap::new();
-    for file in files() {
+    for file in files {
         for service in &file.service {
             for method in &service.method {
                 let path = format!("/{}.{}/{}", file.package(), service.name(), method.name());

@@ -3,9 +3,10 @@
 
 use std::fmt::Write as _;
 
+use crate::support::grpc::Grpc;
 use crate::support::http::{Client, Request, StreamingResponse, TIMEOUT};
 use crate::support::server::Server;
-use callboard::http::v3::pb::etcdserverpb::{PutResponse, RangeResponse};
+use callboard::http::v3::pb::etcdserverpb::{PutRequest, PutResponse, RangeRequest, RangeResponse};
 use prost::Message as _;
 
 /// A server with its gateway, and the constant parts of the response header.
@@ -268,18 +269,21 @@ fn sent_and_received_bytes_are_counted_like_grpc_bytes() {
             count.parse::<usize>().expect(direction)
         })
     };
+    let grpc = Grpc::connect(gateway.server.client_addr());
+    let put = PutRequest { key: "foo".into(), value: "bar".into(), ..PutRequest::default() };
+    let put_response: PutResponse = grpc.unary("/etcdserverpb.KV/Put", &put).unwrap();
+    let range = RangeRequest { key: put.key, ..RangeRequest::default() };
+    let range_response: RangeResponse = grpc.unary("/etcdserverpb.KV/Range", &range).unwrap();
     let mut before = bytes();
     let mut check = |received: usize, sent: usize| {
         let now = bytes();
         assert_eq!([now[0] - before[0], now[1] - before[1]], [received, sent]);
         before = now;
     };
-    let (_, response) = gateway.post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
-    let response: PutResponse = serde_json::from_str(&response).expect("a response");
-    check(10, response.encoded_len());
-    let (_, response) = gateway.post("/v3/kv/range", r#"{"key":"Zm9v"}"#);
-    let response: RangeResponse = serde_json::from_str(&response).expect("a response");
-    check(5, response.encoded_len());
+    gateway.post("/v3/kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#);
+    check(10, put_response.encoded_len());
+    gateway.post("/v3/kv/range", r#"{"key":"Zm9v"}"#);
+    check(5, range_response.encoded_len());
     gateway.post("/v3/kv/range", "{}"); // refused, so not counted
     gateway.post("/v3/kv/put", r#"{"key":"!"}"#);
     check(0, 0);

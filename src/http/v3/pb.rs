@@ -9,35 +9,13 @@
 )]
 
 mod event;
+mod json;
 mod key_value;
 
 pub use event::Event;
 pub use key_value::{Fields, KeyValue, KeyValueMessage};
 
 include!(concat!(env!("OUT_DIR"), "/messages.rs"));
-
-mod json {
-    mod callboardpb {
-        use super::super::callboardpb::*;
-        include!(concat!(env!("OUT_DIR"), "/callboardpb.serde.rs"));
-    }
-    mod authpb {
-        use super::super::authpb::*;
-        include!(concat!(env!("OUT_DIR"), "/authpb.serde.rs"));
-    }
-    mod etcdserverpb {
-        use super::super::etcdserverpb::*;
-        include!(concat!(env!("OUT_DIR"), "/etcdserverpb.serde.rs"));
-    }
-    mod v3lockpb {
-        use super::super::v3lockpb::*;
-        include!(concat!(env!("OUT_DIR"), "/v3lockpb.serde.rs"));
-    }
-    mod v3electionpb {
-        use super::super::v3electionpb::*;
-        include!(concat!(env!("OUT_DIR"), "/v3electionpb.serde.rs"));
-    }
-}
 
 /// The `Debug` output of messages with passwords or tokens is only their name.
 macro_rules! secret {

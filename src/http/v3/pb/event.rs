@@ -2,7 +2,7 @@
 
 use bytes::{Bytes, BytesMut};
 use prost::{Message, encoding};
-use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeStruct as _};
+use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 
 use super::KeyValue;
 use crate::storage::mvcc::{
@@ -103,26 +103,6 @@ impl Serialize for Event {
     }
 }
 
-/// No request has this field, but the generated types that contain it need the trait.
-impl<'de> Deserialize<'de> for Event {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize, Default)]
-        #[serde(default)]
-        struct Json {
-            r#type: String,
-            kv: Option<KeyValue>,
-            prev_kv: Option<KeyValue>,
-        }
-        let Json { r#type, kv, prev_kv } = Json::deserialize(deserializer)?;
-        let r#type = match r#type.as_str() {
-            "" | "PUT" => PUT,
-            "DELETE" => DELETE,
-            other => return Err(serde::de::Error::unknown_variant(other, &["PUT", "DELETE"])),
-        };
-        Ok(Event { r#type, kv, prev_kv })
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
@@ -176,8 +156,10 @@ mod tests {
                 assert_eq!(response.encode_to_vec()[2..], bytes, "behind tag and length");
                 assert_eq!(response.events, [event.clone()]);
                 assert_eq!(Event::decode(&bytes[..]).unwrap(), event);
-                let json = serde_json::to_string(&event).unwrap();
-                assert_eq!(serde_json::from_str::<Event>(&json).unwrap(), event, "{json}");
+                let json = serde_json::to_value(&event).unwrap();
+                assert_eq!(json["type"].as_str(), event.is_delete().then_some("DELETE"));
+                assert_eq!(json["kv"], serde_json::to_value(&event.kv).unwrap());
+                assert_eq!(json["prev_kv"], serde_json::to_value(&expected).unwrap());
             }
         }
     }

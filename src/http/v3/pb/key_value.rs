@@ -9,7 +9,7 @@ use prost::{
     DecodeError, Message,
     encoding::{self, DecodeContext, WireType},
 };
-use serde::{Deserialize, Deserializer, Serialize, Serializer, ser::SerializeStruct as _};
+use serde::{Serialize, Serializer, ser::SerializeStruct as _};
 
 use crate::{storage::mvcc::record::KeyRecord, types::Revision};
 
@@ -225,36 +225,6 @@ impl Serialize for KeyValue {
     }
 }
 
-/// No request has this field, but the generated types that contain it need the trait.
-impl<'de> Deserialize<'de> for KeyValue {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        #[derive(Deserialize, Default)]
-        #[serde(default)]
-        struct Json {
-            key: String,
-            create_revision: String,
-            mod_revision: String,
-            version: String,
-            value: String,
-            lease: String,
-        }
-        let json = Json::deserialize(deserializer)?;
-        let number = |text: &str| {
-            if text.is_empty() { Ok(0) } else { text.parse().map_err(serde::de::Error::custom) }
-        };
-        let bytes =
-            |text: &str| STANDARD.decode(text).map(Bytes::from).map_err(serde::de::Error::custom);
-        Ok(KeyValue::Decoded(Box::new(KeyValueMessage {
-            key: bytes(&json.key)?,
-            create_revision: number(&json.create_revision)?,
-            mod_revision: number(&json.mod_revision)?,
-            version: number(&json.version)?,
-            value: bytes(&json.value)?,
-            lease: number(&json.lease)?,
-        })))
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -270,20 +240,25 @@ mod tests {
             ..KeyHead::default()
         };
         let record = KeyRecord::new(b"key", b"value", head);
-        for value in [
-            KeyValue::Stored(record.clone()),
-            KeyValue::KeyOnly(record.clone()),
-            KeyValue::Deleted(record, Revision(301)),
-            KeyValue::default(),
+        let start = r#""key":"a2V5","create_revision":"2","mod_revision":"300","version":"4""#;
+        for (value, fields) in [
+            (
+                KeyValue::Stored(record.clone()),
+                format!(r#"{start},"value":"dmFsdWU=","lease":"-1""#),
+            ),
+            (KeyValue::KeyOnly(record.clone()), format!(r#"{start},"lease":"-1""#)),
+            (
+                KeyValue::Deleted(record, Revision(301)),
+                r#""key":"a2V5","mod_revision":"301""#.into(),
+            ),
+            (KeyValue::default(), String::new()),
         ] {
             let encoded = value.encode_to_vec();
             assert_eq!(encoded, value.to_message().encode_to_vec(), "{value:?}");
             assert_eq!(encoded.len(), value.encoded_len(), "{value:?}");
             let read = KeyValue::decode(&encoded[..]).unwrap();
             assert_eq!(read.to_message(), value.to_message());
-            let json = serde_json::to_string(&value).unwrap();
-            let read: KeyValue = serde_json::from_str(&json).unwrap();
-            assert_eq!(read.to_message(), value.to_message(), "{json}");
+            assert_eq!(serde_json::to_string(&value).unwrap(), format!("{{{fields}}}"));
         }
     }
 }
