@@ -12,7 +12,7 @@ use std::{
 };
 
 use callboard_common::tls::{Dialer, FileSetting, MaybeTlsStream, PeerAddress, TlsConfig};
-use futures_util::Stream;
+use futures_util::{FutureExt as _, Stream};
 use http::{Uri, uri::PathAndQuery};
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout_at;
@@ -26,7 +26,11 @@ use tonic_prost::ProstCodec;
 use tower_service::Service as _;
 
 use crate::{
-    api::{Rpc, StreamRpc, etcdserverpb::AuthenticateRequest},
+    api::{
+        Rpc, StreamRpc,
+        etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
+    },
+    encoded_call::{BytesCodec, EncodedRequest, EncodedResponse},
     error::RpcError,
     refusal::Refusal,
     settings::GlobalArgs,
@@ -132,16 +136,27 @@ impl Client {
     /// Sends a request and returns the response. Endpoints that cannot be reached are skipped; if there is no other,
     /// all are tried again until `limit` has passed.
     pub async fn call<R: Rpc>(&self, request: R, limit: Duration) -> Result<R::Response, RpcError> {
+        // Boxed, so that the future of each command does not contain all of these.
+        self.call_any(&EncodedRequest::new(request), limit).boxed_local().await?.decode()
+    }
+
+    async fn call_any(
+        &self,
+        request: &EncodedRequest,
+        limit: Duration,
+    ) -> Result<EncodedResponse, RpcError> {
         let deadline = Instant::now() + limit;
         let mut attempts: Vec<(String, String)> = Vec::new();
         for attempt in 1.. {
             let endpoint = self.current_endpoint().to_owned();
-            let response = self.call_until(&endpoint, request.clone(), deadline, limit).await;
+            let response = self.call_until(&endpoint, request, deadline, limit).await;
             let cause = match response {
                 Err(RpcError::Unreachable { attempts }) => {
                     attempts.into_iter().map(|(_, cause)| cause).next_back().unwrap_or_default()
                 }
-                Err(RpcError::Refused { code: Code::Unavailable, message, .. }) if R::IS_READ => {
+                Err(RpcError::Refused { code: Code::Unavailable, message, .. })
+                    if request.is_read =>
+                {
                     message
                 }
                 Err(RpcError::Timeout { .. }) => {
@@ -170,19 +185,20 @@ impl Client {
         request: R,
         limit: Duration,
     ) -> Result<R::Response, RpcError> {
-        self.call_until(endpoint, request, Instant::now() + limit, limit).await
+        let (request, deadline) = (EncodedRequest::new(request), Instant::now() + limit);
+        self.call_until(endpoint, &request, deadline, limit).boxed_local().await?.decode()
     }
 
-    async fn call_until<R: Rpc>(
+    async fn call_until(
         &self,
         endpoint: &str,
-        request: R,
+        request: &EncodedRequest,
         deadline: Instant,
         limit: Duration,
-    ) -> Result<R::Response, RpcError> {
+    ) -> Result<EncodedResponse, RpcError> {
         let started = Instant::now();
         let response = timeout_at(deadline.into(), async {
-            let response = self.send(endpoint, request.clone()).await;
+            let response = self.send(endpoint, request).await;
             if !self.is_outdated_token(&response) {
                 return response;
             }
@@ -195,7 +211,7 @@ impl Client {
         });
         if self.debug {
             let outcome = response.as_ref().err().map_or("ok".to_owned(), ToString::to_string);
-            eprintln!("{endpoint} {} {:?}: {outcome}", R::PATH, started.elapsed());
+            eprintln!("{endpoint} {} {:?}: {outcome}", request.path, started.elapsed());
         }
         response
     }
@@ -208,32 +224,38 @@ impl Client {
         is_refused && self.token.borrow().is_some()
     }
 
-    async fn send<R: Rpc>(&self, endpoint: &str, request: R) -> Result<R::Response, RpcError> {
+    async fn send(
+        &self,
+        endpoint: &str,
+        request: &EncodedRequest,
+    ) -> Result<EncodedResponse, RpcError> {
         let token = self.token(endpoint).await?;
         self.send_with_token(endpoint, request, token).await
     }
 
-    async fn send_with_token<R: Rpc>(
+    async fn send_with_token(
         &self,
         endpoint: &str,
-        request: R,
+        request: &EncodedRequest,
         token: Option<MetadataValue<Ascii>>,
-    ) -> Result<R::Response, RpcError> {
+    ) -> Result<EncodedResponse, RpcError> {
         let channel = WholeRequests(self.channel(endpoint).await?);
         let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
-        let path = PathAndQuery::from_static(R::PATH);
-        let codec = ProstCodec::<R, R::Response>::default();
-        let response = grpc.unary(with_token(request, token), path, codec).await;
-        response.map(tonic::Response::into_inner).map_err(|status| {
-            match self.failed(endpoint, &status) {
+        let path = PathAndQuery::from_static(request.path);
+        match grpc.unary(with_token(request.message.clone(), token), path, BytesCodec).await {
+            Ok(response) => Ok(EncodedResponse {
+                endpoint: endpoint.to_owned(),
+                message: response.into_inner(),
+            }),
+            Err(status) => Err(match self.failed(endpoint, &status) {
                 // The server may have got the request: it must not be sent again.
-                RpcError::Unreachable { mut attempts } if !R::IS_READ => {
+                RpcError::Unreachable { mut attempts } if !request.is_read => {
                     let (endpoint, cause) = attempts.pop().unwrap_or_default();
                     RpcError::Interrupted { endpoint, cause }
                 }
                 error => error,
-            }
-        })
+            }),
+        }
     }
 
     /// Opens a stream of responses at the endpoint in use, or at the next one that can be reached.
@@ -293,8 +315,9 @@ impl Client {
         if let Some(token) = self.token.borrow().clone() {
             return Ok(Some(token));
         }
-        let request = AuthenticateRequest { name, password };
-        match self.send_with_token(endpoint, request, None).await {
+        let request = EncodedRequest::new(AuthenticateRequest { name, password });
+        let response = self.send_with_token(endpoint, &request, None).await;
+        match response.and_then(EncodedResponse::decode::<AuthenticateResponse>) {
             Ok(response) => {
                 let invalid = |_| RpcError::Settings("the server sent an invalid token".to_owned());
                 let token: MetadataValue<Ascii> = response.token.parse().map_err(invalid)?;

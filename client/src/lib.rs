@@ -15,6 +15,7 @@ pub mod cursor;
 pub mod difference;
 pub mod discovery;
 pub mod documents;
+mod encoded_call;
 pub mod error;
 pub mod etcdutl;
 mod flag_errors;

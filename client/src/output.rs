@@ -209,6 +209,11 @@ impl Text {
 
     /// Adds a table for a person. `colour_of` gets the heading of a column and the content of a cell.
     pub fn table(&mut self, table: &Table, colour_of: impl Fn(&str, &str) -> Option<Colour>) {
+        self.add_table(table, &colour_of);
+    }
+
+    /// Not generic, or it would be compiled for each command.
+    fn add_table(&mut self, table: &Table, colour_of: &dyn Fn(&str, &str) -> Option<Colour>) {
         let mut shown = comfy_table::Table::new();
         shown.load_style(presets::NOTHING);
         if shown.width().is_some_and(|width| width >= WRAPPED_WIDTH_MIN) {
