@@ -1,6 +1,6 @@
 //! Finds the endpoints of a cluster by DNS records.
 
-use callboard_common::dns::{srv_targets, system_resolver};
+use callboard_common::dns::{lookup_srv, srv_targets, system_resolver};
 
 /// Returns the URLs that the DNS records of `domain` name, those with TLS first. `name` is a suffix of the service name.
 /// The error is the cause.
@@ -17,7 +17,7 @@ pub async fn client_endpoints(
         if scheme == "http" && !with_insecure {
             continue;
         }
-        match resolver.srv_lookup(format!("_{service}{suffix}._tcp.{domain}")).await {
+        match lookup_srv(&resolver, &format!("_{service}{suffix}._tcp.{domain}")).await {
             Ok(lookup) => endpoints.extend(srv_targets(lookup.answers()).map(|target| {
                 format!("{scheme}://{}:{}", target.host.trim_end_matches('.'), target.port)
             })),

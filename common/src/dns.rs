@@ -1,9 +1,15 @@
-//! The DNS resolver and SRV records.
+//! The DNS resolver, its lookups and SRV records.
+//!
+//! Lookups return boxed futures, because the resolver's code would otherwise be compiled again in each package that awaits one.
 
-use std::io;
+use std::{io, net::IpAddr};
 
+use futures_util::future::BoxFuture;
 use hickory_resolver::{
     ResolverBuilder, TokioResolver,
+    lookup::Lookup,
+    lookup_ip::LookupIp,
+    net::NetError,
     proto::rr::{RData, Record},
 };
 
@@ -11,6 +17,30 @@ use hickory_resolver::{
 pub fn system_resolver() -> io::Result<TokioResolver> {
     let resolver = TokioResolver::builder_tokio().and_then(ResolverBuilder::build);
     resolver.map_err(io::Error::other)
+}
+
+/// Looks up the SRV records of a name.
+pub fn lookup_srv<'a>(
+    resolver: &'a TokioResolver,
+    name: &'a str,
+) -> BoxFuture<'a, Result<Lookup, NetError>> {
+    Box::pin(resolver.srv_lookup(name))
+}
+
+/// Looks up the addresses of a host.
+pub fn lookup_ip<'a>(
+    resolver: &'a TokioResolver,
+    host: &'a str,
+) -> BoxFuture<'a, Result<LookupIp, NetError>> {
+    Box::pin(resolver.lookup_ip(host))
+}
+
+/// Looks up the PTR records of an address.
+pub fn lookup_ptr(
+    resolver: &TokioResolver,
+    address: IpAddr,
+) -> BoxFuture<'_, Result<Lookup, NetError>> {
+    Box::pin(resolver.reverse_lookup(address))
 }
 
 /// The target of a DNS SRV record.

@@ -78,7 +78,7 @@ pub async fn from_dns(
 
 /// Returns host and port of each SRV record, sorted, so that all members number them in the same way.
 async fn lookup(resolver: &TokioResolver, name: &str) -> Result<Vec<(String, u16)>, String> {
-    let found = resolver.srv_lookup(name).await;
+    let found = dns::lookup_srv(resolver, name).await;
     let found = found.map_err(|error| error.to_string().replace('\n', " "))?;
     Ok(targets(found.answers()))
 }
@@ -106,7 +106,7 @@ async fn addresses(
     if let Ok(ip) = host.parse::<IpAddr>() {
         return Ok(vec![SocketAddr::new(ip, port)]);
     }
-    let lookup = resolver.lookup_ip(host).await.map_err(|error| BootstrapError::Dns {
+    let lookup = dns::lookup_ip(resolver, host).await.map_err(|error| BootstrapError::Dns {
         domain: host.to_owned(),
         reason: error.to_string().replace('\n', " "),
     })?;

@@ -14,7 +14,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::dns::{srv_targets, system_resolver};
+use callboard_common::dns::{lookup_srv, srv_targets, system_resolver};
 use tokio::{
     net::{TcpListener, TcpStream},
     signal::unix::{SignalKind, signal},
@@ -332,7 +332,7 @@ async fn discover(
     let (mut found, mut errors) = (Vec::new(), Vec::new());
     let names = srv_names(domain, service);
     for (name, is_secure) in names.into_iter().zip([true, false]) {
-        match resolver.srv_lookup(name.as_str()).await {
+        match lookup_srv(&resolver, &name).await {
             Ok(lookup) => found.extend(srv_targets(lookup.answers()).map(|target| {
                 let host = target.host.trim_end_matches('.').to_owned();
                 let destination = Destination { is_secure, host, port: target.port };

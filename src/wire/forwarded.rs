@@ -50,7 +50,7 @@ impl CheckedForward {
 }
 
 fn is_valid(proposal: &ForwardedProposal, from: MemberId) -> bool {
-    let decoded = rmp_serde::from_slice::<Proposal>(&proposal.data);
+    let decoded = Proposal::decode(&proposal.data);
     decoded.is_ok_and(|decoded| {
         let changes_members = matches!(decoded.command, Command::Members(_));
         (decoded.id, decoded.member) == (proposal.id, from) && changes_members == proposal.members

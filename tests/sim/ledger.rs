@@ -175,7 +175,7 @@ impl Ledger {
             wal::EntryType::ConfChange | wal::EntryType::ConfChangeV2 => &entry.context,
         };
         let proposal: Option<Proposal> = (!bytes.is_empty())
-            .then(|| rmp_serde::from_slice(bytes).expect("members propose valid commands"));
+            .then(|| Proposal::decode(bytes).expect("members propose valid commands"));
         if let Some(Proposal { command: Command::Expire { leases }, time, .. }) = &proposal {
             let living = leases.iter().filter_map(|&id| self.state.lease(id));
             for lease in living {

@@ -68,7 +68,7 @@ impl RaftOutput for Outputs<'_> {
         match self.world.options.planted {
             Some(Planted::LostMemberChange) => {
                 let is_change = |entry: &&mut Committed| {
-                    let proposal = rmp_serde::from_slice::<Proposal>(&entry.data);
+                    let proposal = Proposal::decode(&entry.data);
                     proposal.is_ok_and(|proposal| matches!(proposal.command, Command::Members(_)))
                 };
                 entries.iter_mut().filter(is_change).for_each(|entry| entry.data.clear());

@@ -6,7 +6,7 @@ use std::{cell::OnceCell, collections::BTreeSet, net::IpAddr};
 use hickory_resolver::{TokioResolver, proto::rr::RData};
 
 use super::CertificateIdentity;
-use crate::dns::system_resolver;
+use crate::dns::{lookup_ptr, system_resolver};
 
 /// Whether a certificate is valid for `address`: it has the address, or a DNS name of it. Also true if the certificate
 /// has neither addresses nor DNS names. May query DNS; the caller sets the timeout.
@@ -42,7 +42,7 @@ fn has_dns_name(identity: &CertificateIdentity, name: &str) -> bool {
 /// Returns the DNS names of an address.
 async fn reverse_lookup(address: IpAddr) -> BTreeSet<String> {
     let Some(resolver) = resolver() else { return BTreeSet::new() };
-    let Ok(lookup) = resolver.reverse_lookup(address).await else { return BTreeSet::new() };
+    let Ok(lookup) = lookup_ptr(&resolver, address).await else { return BTreeSet::new() };
     let name = |data: &RData| match data {
         RData::PTR(name) => Some(name.0.to_utf8().trim_end_matches('.').to_ascii_lowercase()),
         _ => None,
