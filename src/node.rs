@@ -343,7 +343,8 @@ impl MemberRuntime {
         let arbiter = Arbiter::new();
         let PeerTransport { listeners, dialer } = peers;
         let received = TimedDisk::received_snapshots(disk, &snapshots, metrics);
-        let peering = peering::PeerRuntime::new(config, received, &published, metrics, dialer);
+        let peering =
+            peering::PeerRuntime::new(config, received, &published, metrics, dialer, &arbiter);
         let store = Store::start_in_arbiter(&arbiter.handle(), move |_| Store::new(store_driver));
         let removed = Arc::new(Notify::new());
         let (append, wal_control, inbox) = wal_writer::actor::channels(capacities.wal_writer);

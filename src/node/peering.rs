@@ -1,5 +1,5 @@
 //! Connects this member to the others: the tasks that send messages to them, the peer port that receives theirs, and
-//! the arbiter on which both run.
+//! the thread on which both run.
 
 use std::{
     io,
@@ -53,7 +53,11 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Everything that communicates with other members.
 pub(super) struct PeerRuntime {
+    /// Sends snapshots.
     arbiter: Arbiter,
+    /// Runs the streams of messages: `arbiter` or, on a small machine, that of RaftNode. Waking another thread costs more
+    /// there than sending a message.
+    streams_arbiter: ArbiterHandle,
     snapshots: SnapshotDir,
     dialer: Arc<Dialer>,
     origin: SourceCheck,
@@ -78,14 +82,21 @@ impl PeerRuntime {
         published: &Arc<PublishedState>,
         metrics: &Metrics,
         dialer: Arc<Dialer>,
+        raft_arbiter: &Arbiter,
     ) -> PeerRuntime {
         let limiter = |name, capacity| {
             let limiter = MailboxLimiter::of_bytes(name, capacity, WAITING_BYTES_MAX);
             metrics.register_mailbox(Arc::clone(&limiter));
             limiter
         };
+        let arbiter = Arbiter::new();
         PeerRuntime {
-            arbiter: Arbiter::new(),
+            streams_arbiter: if config.http_workers == 1 {
+                raft_arbiter.handle()
+            } else {
+                arbiter.handle()
+            },
+            arbiter,
             snapshots,
             dialer,
             origin: if config.peer_tls.checks_address {
@@ -104,10 +115,6 @@ impl PeerRuntime {
             api: OnceLock::new(),
             socket_files: OnceLock::new(),
         }
-    }
-
-    fn arbiter(&self) -> ArbiterHandle {
-        self.arbiter.handle()
     }
 
     /// Creates the object by which RaftNode sends messages and snapshots to peers. Notifies `removed` when a peer
@@ -135,7 +142,7 @@ impl PeerRuntime {
             config: snapshot_sender::UploadConfig::default(),
             bytes_read: AtomicU64::new(0),
         });
-        let arbiter = self.arbiter();
+        let arbiter = self.arbiter.handle();
         let send_snapshot = move |to, urls, message, wanted| {
             let sender = sender.clone();
             // Fails only if the arbiter has stopped, when the process is ending.
@@ -144,7 +151,7 @@ impl PeerRuntime {
             });
         };
         Peers::new(PeersDeps {
-            arbiter: self.arbiter(),
+            arbiter: self.streams_arbiter.clone(),
             published: Arc::clone(&self.published),
             mailbox_limiter: Arc::clone(&self.outbox),
             timeouts: self.timeouts,
@@ -204,12 +211,12 @@ impl PeerRuntime {
         for listener in tcp {
             listener.socket.set_nonblocking(true)?; // here, an error can be returned
             let api = Arc::clone(&api);
-            self.arbiter().spawn_fn(move || log_error(server::serve(&api, listener)));
+            self.streams_arbiter.spawn_fn(move || log_error(server::serve(&api, listener)));
         }
         for listener in local {
             listener.socket.set_nonblocking(true)?;
             let api = Arc::clone(&api);
-            self.arbiter().spawn_fn(move || log_error(server::serve_local(&api, listener)));
+            self.streams_arbiter.spawn_fn(move || log_error(server::serve_local(&api, listener)));
         }
         _ = self.api.set(api);
         _ = self.socket_files.set(files);
@@ -239,7 +246,7 @@ impl PeerRuntime {
         })
     }
 
-    /// Closes all connections in both directions, and stops the thread that receives snapshots.
+    /// Closes the peer port, and stops sending and receiving snapshots. The streams to peers end with RaftNode at the latest.
     pub(super) async fn stop(&self) {
         const RETRY_DELAY: Duration = Duration::from_millis(5);
         self.arbiter.stop();

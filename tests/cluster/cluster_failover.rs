@@ -103,7 +103,16 @@ impl Writers {
 
 #[test]
 fn no_write_is_lost_when_leaders_are_killed() {
-    let mut cluster = Cluster::start(3, &FAST);
+    kill_leaders_under_load("--http-workers=1");
+}
+
+#[test]
+fn no_write_is_lost_when_peers_and_clients_have_their_own_threads() {
+    kill_leaders_under_load("--http-workers=2");
+}
+
+fn kill_leaders_under_load(workers: &str) {
+    let mut cluster = Cluster::start(3, &[&FAST[..], &[workers]].concat());
     let writers = Writers::start(&cluster);
     for _ in 0..4 {
         writers.wait_for(50);
