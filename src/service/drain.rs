@@ -1,27 +1,45 @@
 //! [`DrainSignal`]: tells long polls and streams that the member shuts down.
 
-use tokio::sync::watch;
+use std::{
+    future::poll_fn,
+    pin::pin,
+    sync::atomic::{AtomicBool, Ordering},
+    task::{Poll, Waker},
+};
+
+use tokio::sync::Notify;
 
 /// The shutdown signal. It can be triggered once and stays triggered.
-#[derive(Debug)]
-pub struct DrainSignal(watch::Sender<bool>);
-
-impl Default for DrainSignal {
-    fn default() -> Self {
-        DrainSignal(watch::Sender::new(false))
-    }
+#[derive(Debug, Default)]
+pub struct DrainSignal {
+    is_triggered: AtomicBool,
+    waiters: Notify,
 }
 
 impl DrainSignal {
     /// Triggers the signal. Further calls have no effect.
     pub fn trigger(&self) {
-        self.0.send_replace(true);
+        self.is_triggered.store(true, Ordering::SeqCst);
+        self.waiters.notify_waiters();
     }
 
-    /// Completes when the signal is triggered, immediately if it was before.
+    /// Completes when the signal is triggered, immediately if it was before. Connections poll this with each request, so
+    /// only the first poll by a task takes a lock.
     pub async fn triggered(&self) {
-        // Fails only if the sender is dropped, which `self` owns.
-        _ = self.0.subscribe().wait_for(|is_triggered| *is_triggered).await;
+        // Created before the flag is read: it completes for each later trigger.
+        let mut notified = pin!(self.waiters.notified());
+        let mut registered: Option<Waker> = None;
+        poll_fn(|cx| {
+            if self.is_triggered.load(Ordering::SeqCst) {
+                return Poll::Ready(());
+            }
+            if registered.as_ref().is_some_and(|task| task.will_wake(cx.waker())) {
+                return Poll::Pending;
+            }
+            registered = Some(cx.waker().clone());
+            notified.as_mut().poll(cx)
+        })
+        .await;
     }
 }
 
@@ -36,5 +54,17 @@ mod tests {
         signal.trigger();
         early.await;
         signal.triggered().await;
+    }
+
+    #[actix_rt::test]
+    async fn the_task_that_polled_last_is_woken() {
+        let signal = std::rc::Rc::new(DrainSignal::default());
+        let shared = signal.clone();
+        let mut waiting = Box::pin(async move { shared.triggered().await });
+        assert!(futures_util::FutureExt::now_or_never(&mut waiting).is_none());
+        let task = actix::spawn(waiting);
+        tokio::task::yield_now().await;
+        signal.trigger();
+        tokio::time::timeout(std::time::Duration::from_secs(20), task).await.unwrap().unwrap();
     }
 }

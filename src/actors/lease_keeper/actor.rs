@@ -1,6 +1,6 @@
 //! The actor around LeaseKeeper's engine: keeps the callers that wait for a response, and carries out effects.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::sync::Arc;
 
 use actix::{
     Actor, ActorFutureExt as _, AsyncContext, Context, Handler, Message, Recipient,
@@ -13,6 +13,7 @@ use super::{
 };
 use crate::{
     actors::{
+        ascending_map::AscendingMap,
         mailbox::{Envelope, Mailbox, MailboxError, ReplyReceiver, ReplySender},
         peer::OutboundMessage,
         raft_node::{Propose, ReadIndex, actor::SendToPeer},
@@ -40,14 +41,14 @@ pub struct LeaseKeeperDeps {
 pub struct LeaseKeeper {
     engine: LeaseKeeperEngine,
     deps: LeaseKeeperDeps,
-    callers: BTreeMap<RequestId, ReplySender<Result<Vec<LeaseState>, LeaseRequestError>>>,
+    callers: AscendingMap<RequestId, ReplySender<Result<Vec<LeaseState>, LeaseRequestError>>>,
     next_request: u64,
 }
 
 impl LeaseKeeper {
     /// Creates an actor, which is not started yet.
     pub fn new(engine: LeaseKeeperEngine, deps: LeaseKeeperDeps) -> Self {
-        LeaseKeeper { engine, deps, callers: BTreeMap::new(), next_request: 0 }
+        LeaseKeeper { engine, deps, callers: AscendingMap::default(), next_request: 0 }
     }
 
     fn handle_input(&mut self, input: LeaseKeeperInput, ctx: &mut Context<Self>) {
@@ -90,7 +91,7 @@ impl LeaseKeeper {
                     .do_send(SendToPeer { to, message: OutboundMessage::LeaseResponses(batch) });
             }
             LeaseKeeperEffect::Respond(id, response) => {
-                if let Some(caller) = self.callers.remove(&id) {
+                if let Some(caller) = self.callers.remove(id) {
                     _ = caller.send(response); // the caller may have gone
                 }
             }

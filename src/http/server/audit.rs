@@ -13,7 +13,7 @@ use actix_http::{Method, Request, StatusCode, header::HeaderName};
 use crate::{
     audit_log::{AuditEvent, AuditLog, AuditedOperation},
     clock::wall_clock,
-    http::{credentials, gateway, response::ApiResponse, rest, v2::error::X_ETCD_INDEX},
+    http::{credentials, gateway, response::ApiResponse, rest, v2::headers::X_ETCD_INDEX},
     service::{
         ApiContext,
         caller::{ABANDONED, RequestContext},

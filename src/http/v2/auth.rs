@@ -18,10 +18,7 @@ use self::{
     encode::{push_list, push_permissions, push_role, push_strings, push_user},
     errors::error_row,
 };
-use super::{
-    error::{V2Error, set_cluster_id},
-    members::unauthorized,
-};
+use super::{error::V2Error, headers::set_cluster_id, members::unauthorized};
 use crate::{
     command::{
         AuthChange, AuthInfo, Command, PasswordHash, V2AuthChange, V2Permissions, V2RolePut,

@@ -2,9 +2,10 @@
 
 use actix_http::{
     ConnectionType, StatusCode,
-    header::{self, HeaderName, HeaderValue},
+    header::{self, HeaderValue},
 };
 
+use super::headers::{X_ETCD_INDEX, set_cluster_id};
 use crate::{
     actors::mailbox::MailboxError,
     http::{
@@ -14,15 +15,6 @@ use crate::{
     service::{ApiContext, error::RequestError, limits::LimitExceeded, v2_access::V2AccessError},
     storage::v2_tree::{V2Code, V2StoreError},
 };
-
-/// `X-Etcd-Cluster-Id`
-pub const X_ETCD_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-/// `X-Etcd-Index`
-pub const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
-/// `X-Raft-Index`
-pub const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
-/// `X-Raft-Term`
-pub const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 
 /// Codes of invalid requests. The store has others, in [`V2Code`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -181,21 +173,6 @@ impl V2Error {
         }
         response
     }
-}
-
-/// Sets `X-Etcd-Cluster-Id`.
-pub fn set_cluster_id(response: &mut ApiResponse, api: &ApiContext) {
-    let mut id = Vec::with_capacity(16);
-    json::push_hex(&mut id, api.published.identity.cluster_id.0);
-    response::set_header(response, &X_ETCD_CLUSTER_ID, id);
-}
-
-/// Sets `X-Etcd-Cluster-Id`, the given `X-Etcd-Index` and the current Raft index and term.
-pub fn set_indexes(response: &mut ApiResponse, api: &ApiContext, index: u64) {
-    set_cluster_id(response, api);
-    response::set_number(response, &X_ETCD_INDEX, index);
-    response::set_number(response, &X_RAFT_INDEX, api.published.raft.commit().0);
-    response::set_number(response, &X_RAFT_TERM, api.published.raft.term().0);
 }
 
 #[cfg(test)]

@@ -6,8 +6,10 @@ use actix_http::{Method, Payload, Request, StatusCode, header};
 use bytes::Bytes;
 
 use super::{
-    error::{RequestCode, V2Error, set_indexes},
-    event, media_type,
+    error::{RequestCode, V2Error},
+    event,
+    headers::set_indexes,
+    media_type,
     params::{Params, invalid_request},
     watch,
 };
@@ -96,8 +98,10 @@ pub fn handle(
         };
         if let GetRequest::Read { recursive } = get_request {
             let state = api.published.state.load();
-            if !state.auth().enabled() && is_quick(&state, key) {
-                return RouteOutcome::Now(read_now(api, &state, key, recursive));
+            if !state.auth().enabled()
+                && let Some(response) = read_now(api, &state, key, recursive)
+            {
+                return RouteOutcome::Now(response);
             }
         }
         let api = Arc::clone(api);
@@ -264,32 +268,33 @@ impl GetRequest {
     }
 }
 
-/// Whether a read is short enough to run on this thread: a file, or a directory with few keys and little
-/// data.
-fn is_quick(state: &State, key: &[u8]) -> bool {
-    const KEYS_MAX: usize = 200;
-    const BYTES_MAX: usize = 1 << 20;
-    state.key(key).is_some() || read::has_at_most(state, key, KEYS_MAX, BYTES_MAX)
-}
-
 /// Reads a node for an authorized client. The permission is checked again, because the state may be newer
 /// than at authorization.
 async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGrant) -> ApiResponse {
     {
         let state = api.published.state.load();
-        if is_quick(&state, &key) {
-            if !grant.is_still_valid(&state) {
-                return error_response(&api, &V2Error::Unauthorized);
-            }
-            return read_now(&api, &state, &key, recursive);
+        if !grant.is_still_valid(&state) {
+            return error_response(&api, &V2Error::Unauthorized);
+        }
+        if let Some(response) = read_now(&api, &state, &key, recursive) {
+            return response;
         }
     }
     read_on_blocking_pool(api, key, recursive, grant).await
 }
 
-fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> ApiResponse {
-    let body = read::get(state, key, recursive).map(|node| event::node_json(node, wall_clock()));
-    read_response(api, state.revision, body)
+/// Reads a file, or a directory with few keys and little data. `None` if the read is too long for this thread.
+fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Option<ApiResponse> {
+    const KEYS_MAX: usize = 200;
+    const BYTES_MAX: usize = 1 << 20;
+    let node = match read::file(state, key) {
+        Some(file) => Ok(file),
+        None if read::has_at_most(state, key, KEYS_MAX, BYTES_MAX) => {
+            read::get(state, key, recursive)
+        }
+        None => return None,
+    };
+    Some(read_response(api, state.revision, node.map(|node| event::node_json(node, wall_clock()))))
 }
 
 /// Reads a large directory on the blocking pool, so that other connections of this thread are not delayed.

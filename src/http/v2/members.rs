@@ -11,7 +11,7 @@ use actix_http::{
 };
 use serde::Deserialize;
 
-use super::error::{V2Error, set_cluster_id};
+use super::{error::V2Error, headers::set_cluster_id};
 use crate::{
     command::MemberChange,
     http::{

@@ -4,6 +4,7 @@ pub mod auth;
 pub mod error;
 pub mod event;
 pub mod form;
+pub mod headers;
 pub mod keys;
 pub mod media_type;
 pub mod members;

@@ -12,10 +12,7 @@ use bytes::Bytes;
 use futures_util::stream;
 use tokio::sync::{mpsc, oneshot};
 
-use super::{
-    error::{V2Error, set_indexes},
-    event,
-};
+use super::{error::V2Error, event, headers::set_indexes};
 use crate::{
     actors::store::{EventSink, Subscribe, SubscribeError},
     http::response::{self, ApiBody, ApiResponse},

@@ -171,16 +171,18 @@ impl Services {
         let started = Instant::now();
         let settings = &self.api.settings;
         let deadline = started + settings.request_timeout;
-        while Instant::now() < deadline {
+        let mut now = started;
+        while now < deadline {
             // A request or its response may be lost without notice, so each attempt has a deadline. One timer
             // serves for that and for the whole request, because keep-alives are frequent.
-            let attempt_deadline = deadline.min(Instant::now() + settings.election_timeout);
+            let attempt_deadline = deadline.min(now + settings.election_timeout);
             match self.request_from_leader_once(lease_requests.clone(), attempt_deadline).await {
                 Err(error)
                     if error == NO_LEADER || (retry_when_full && error == TOO_MANY_REQUESTS) => {}
                 result => return result,
             }
             tokio::time::sleep_until(deadline.min(Instant::now() + RETRY_DELAY)).await;
+            now = Instant::now();
         }
         if self.api.published.raft.leader().is_none() {
             return Err(NO_LEADER);

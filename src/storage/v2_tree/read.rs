@@ -17,12 +17,17 @@ use crate::{
 /// Returns the node at `path`, which must be normalised. A directory is returned with its visible children, and
 /// if `recursive` is set, with everything visible below it. Children are in byte order of their keys.
 pub fn get(state: &State, path: &[u8], recursive: bool) -> Result<V2Node, V2StoreError> {
-    if let Some(file) = state.key(path) {
-        return Ok(V2Node::current(state, file));
+    if let Some(file) = file(state, path) {
+        return Ok(file);
     }
     let mut node = dir_node(state, path).ok_or_else(|| missing(state, path))?;
     node.kind = V2Kind::Dir(Some(children(state, path, recursive)));
     Ok(node)
+}
+
+/// Returns the node at `path` if it is a file.
+pub fn file(state: &State, path: &[u8]) -> Option<V2Node> {
+    state.key(path).map(|file| V2Node::current(state, file))
 }
 
 /// Returns whether `path` is a directory: the root, or one with a marker or with a key below it.
