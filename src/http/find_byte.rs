@@ -6,10 +6,16 @@ const CHUNK_BYTES: usize = 16;
 /// Returns the position of the first byte for which `is_wanted` is true.
 ///
 /// The bytes of a chunk are checked without a branch between them, so the compiler uses vector instructions if the
-/// condition is a few comparisons, joined with `|`. This is several times as fast as `position`.
+/// condition is a few comparisons, joined with `|`. This is several times as fast as `position`. For up to three
+/// given bytes, `memchr` is faster still.
 pub fn find_byte(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> Option<usize> {
     let has_wanted = |chunk: &[u8; CHUNK_BYTES]| {
-        let wanted = chunk.map(|byte| u8::from(is_wanted(byte)));
+        // Not `map`: without optimisation it is so slow that tests with large values wait for it.
+        let (mut wanted, mut at) = ([0; CHUNK_BYTES], 0);
+        while at < CHUNK_BYTES {
+            wanted[at] = u8::from(is_wanted(chunk[at]));
+            at += 1;
+        }
         u128::from_ne_bytes(wanted) > 0
     };
     let (chunks, _) = text.as_chunks();
@@ -20,7 +26,7 @@ pub fn find_byte(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> Option<usize> {
 
 /// Splits text at the first `separator`. Without one there is no second part.
 pub fn split_at_byte(text: &[u8], separator: u8) -> (&[u8], Option<&[u8]>) {
-    match find_byte(text, |byte| byte == separator) {
+    match memchr::memchr(separator, text) {
         Some(at) => (&text[..at], Some(&text[at + 1..])),
         None => (text, None),
     }

@@ -449,7 +449,7 @@ fn contains_bytes(dir: &std::path::Path, bytes: &[u8]) -> bool {
             return contains_bytes(&path, bytes);
         }
         let content = std::fs::read(path).unwrap();
-        content.windows(bytes.len()).any(|window| window == bytes)
+        memchr::memmem::find(&content, bytes).is_some()
     })
 }
 

@@ -7,28 +7,25 @@ use std::process::Command;
 
 use crate::support::server::Server;
 
-/// Builds a package below tests/ and returns the path of its executable.
-fn build(package: &str, program: &str, protoc: Option<&Path>) -> PathBuf {
-    let manifest = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests").join(package);
-    // A separate target directory: the one of this build is locked by cargo.
-    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).join("etcd-client");
+/// Builds a program of tests/etcd-client and returns its path.
+fn build(program: &str, protoc: Option<&Path>) -> PathBuf {
+    let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let mut cargo = Command::new(env!("CARGO"));
-    cargo
-        .args(["build", "--quiet", "--locked", "--manifest-path"])
-        .arg(manifest.join("Cargo.toml"));
-    cargo.arg("--target-dir").arg(&target).env_remove("RUSTFLAGS");
+    // The selection gives libraries the features that they have in `cargo test --workspace`, which has built them.
+    cargo.args(["build", "--quiet", "--locked", "--workspace", "--bin", program]);
+    cargo.arg("--target-dir").arg(target);
     if let Some(protoc) = protoc {
-        cargo.env("PROTOC", protoc);
+        cargo.args(["--features", "etcd-client"]).env("PROTOC", protoc);
     }
     let built = cargo.output().unwrap();
-    assert!(built.status.success(), "{package}: {}", String::from_utf8_lossy(&built.stderr));
+    assert!(built.status.success(), "{program}: {}", String::from_utf8_lossy(&built.stderr));
     target.join("debug").join(program)
 }
 
 #[test]
 fn the_etcd_client_crate_works() {
-    let protoc = build("etcd-client/protoc", "protoc", None);
-    let client = build("etcd-client", "callboard-etcd-client", Some(&protoc));
+    let protoc = build("protoc-replacement", None);
+    let client = build("etcd-client-calls", Some(&protoc));
     let server = Server::start(&[]);
     let output = Command::new(client).arg(server.client_addr().to_string()).output().unwrap();
     assert!(

@@ -214,9 +214,9 @@ impl StreamingResponse {
     pub fn next_line(&mut self, wait: Duration) -> io::Result<Option<Vec<u8>>> {
         let deadline = Deadline::after(wait);
         loop {
-            if let Some(end) = self.decoded.iter().position(|&b| b == b'\n') {
-                let mut line: Vec<u8> = self.decoded.drain(..=end).collect();
-                line.pop();
+            if let Some(end) = memchr::memchr(b'\n', &self.decoded) {
+                let line = self.decoded[..end].to_vec();
+                self.decoded.drain(..=end);
                 return Ok(Some(line));
             }
             if !self.read_more(deadline)? {
@@ -457,7 +457,8 @@ impl Connection {
             self.fill(deadline)?;
         }
         let count = limit.min(self.unread.len());
-        into.extend(self.unread.drain(..count));
+        into.extend_from_slice(&self.unread[..count]);
+        self.unread.drain(..count);
         Ok(count)
     }
 }

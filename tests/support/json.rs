@@ -111,11 +111,11 @@ impl Reader<'_> {
         self.take(b'"')?;
         let start = self.at;
         loop {
-            match self.peek()? {
-                b'"' => break,
-                b'\\' => self.at += 2,
-                _ => self.at += 1,
+            self.at += memchr::memchr2(b'"', b'\\', self.text.as_bytes().get(self.at..)?)?;
+            if self.peek()? == b'"' {
+                break;
             }
+            self.at += 2;
         }
         let text = self.text.get(start..self.at)?.to_owned();
         self.take(b'"')?;

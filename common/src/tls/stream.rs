@@ -44,7 +44,9 @@ impl MaybeTlsStream {
     }
 }
 
+// Reads and writes are inlined, because a release build does not optimise this package.
 impl AsyncRead for MaybeTlsStream {
+    #[inline]
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -64,6 +66,7 @@ impl AsyncRead for MaybeTlsStream {
 }
 
 impl AsyncWrite for MaybeTlsStream {
+    #[inline]
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -77,6 +80,7 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
+    #[inline]
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -92,6 +96,7 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
+    #[inline]
     fn is_write_vectored(&self) -> bool {
         match self {
             MaybeTlsStream::Plain(tcp) => tcp.is_write_vectored(),
@@ -101,6 +106,7 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
+    #[inline]
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
@@ -110,6 +116,7 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
+    #[inline]
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),

@@ -60,7 +60,7 @@ impl Head {
     pub fn parse(bytes: &[u8]) -> Option<Result<Head, UnsupportedHead>> {
         let mut len = 0;
         let mut next_line = || {
-            let end = len + find_byte(&bytes[len..], |byte| byte == b'\n')?;
+            let end = len + memchr::memchr(b'\n', &bytes[len..])?;
             let line = without_return(&bytes[len..end]);
             len = end + 1;
             Some(line)

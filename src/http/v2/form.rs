@@ -3,10 +3,9 @@
 
 use std::{borrow::Cow, fmt::Write as _};
 
-use crate::http::{
-    find_byte::{find_byte, split_at_byte},
-    path::hex_pair,
-};
+use memchr::{memchr, memchr2};
+
+use crate::http::{find_byte::split_at_byte, path::hex_pair};
 
 macro_rules! fields {
     ($($name:ident = $text:literal),* $(,)?) => {
@@ -85,7 +84,7 @@ impl<'a> Form<'a> {
         while let Some(text) = rest {
             let (pair, next) = split_at_byte(text, b'&');
             rest = next;
-            if find_byte(pair, |byte| byte == b';').is_some() {
+            if memchr(b';', pair).is_some() {
                 first_error = Some(FormError::Semicolon);
             } else if !pair.is_empty()
                 && let Err(error) = self.add_pair(pair)
@@ -115,7 +114,7 @@ const LONGEST_NAME: usize = "noValueOnSuccess".len();
 /// Checks that two hex digits follow each `%`.
 fn check_escapes(text: &[u8]) -> Result<(), FormError> {
     let mut rest = text;
-    while let Some(at) = find_byte(rest, |byte| byte == b'%') {
+    while let Some(at) = memchr(b'%', rest) {
         let escape = &rest[at..];
         let shown = &escape[..escape.len().min(3)];
         if shown.len() < 3 || hex_pair([shown[1], shown[2]]).is_none() {
@@ -128,7 +127,7 @@ fn check_escapes(text: &[u8]) -> Result<(), FormError> {
 
 /// Decodes checked text: `+` is a space, `%xx` a byte.
 fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
-    let Some(first) = find_byte(text, |byte| byte == b'%' || byte == b'+') else {
+    let Some(first) = memchr2(b'%', b'+', text) else {
         return Cow::Borrowed(text);
     };
     let mut out = Vec::with_capacity(text.len());

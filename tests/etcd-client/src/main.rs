@@ -44,10 +44,10 @@ fn error_text<T>(result: Result<T, etcd_client::Error>) -> String {
 /// Longer than any response should take, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-#[tokio::main]
+#[tokio::main(flavor = "current_thread")]
 async fn main() -> ExitCode {
     let Some(endpoint) = std::env::args().nth(1) else {
-        eprintln!("usage: callboard-etcd-client HOST:PORT");
+        eprintln!("usage: etcd-client-calls HOST:PORT");
         return ExitCode::from(2);
     };
     match tokio::time::timeout(6 * TIMEOUT, run_all(&endpoint)).await {
