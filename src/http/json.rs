@@ -1,6 +1,6 @@
 //! Writes JSON into a buffer, with the same bytes as Go's `encoding/json`, because some etcd clients compare them.
 
-use super::find_byte::find_byte;
+use super::find_byte::has_byte;
 use crate::types::UnixNanos;
 
 /// Appends a quoted JSON string. Each byte that is not valid UTF-8 becomes `\ufffd`. `<`, `>`, `&`, U+2028 and U+2029
@@ -8,8 +8,10 @@ use crate::types::UnixNanos;
 pub fn push_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 2);
     out.push(b'"');
-    if std::str::from_utf8(bytes).is_ok() {
-        push_escaped(out, bytes); // the usual case: validation alone checks many bytes at a time
+    if !has_byte(bytes, is_special) {
+        out.extend_from_slice(bytes);
+    } else if std::str::from_utf8(bytes).is_ok() {
+        push_escaped(out, bytes); // validation alone checks many bytes at a time
     } else {
         for chunk in bytes.utf8_chunks() {
             push_escaped(out, chunk.valid().as_bytes());
@@ -23,24 +25,38 @@ pub fn push_string(out: &mut Vec<u8>, bytes: &[u8]) {
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// Whether a byte may need an escape. 0xE2 is the first byte of U+2028 and U+2029.
-#[allow(clippy::needless_bitwise_bool, reason = "`find_byte` is faster without branches")]
-fn is_special(byte: u8) -> bool {
+/// Whether a byte needs an escape, or is not ASCII.
+#[allow(clippy::needless_bitwise_bool, reason = "`has_byte` is faster without branches")]
+const fn is_special(byte: u8) -> bool {
     (byte < 0x20)
+        | (byte >= 0x80)
         | (byte == b'"')
         | (byte == b'\\')
         | (byte == b'<')
         | (byte == b'>')
         | (byte == b'&')
-        | (byte == 0xE2)
 }
+
+/// For each byte, whether it may begin a character that needs an escape. 0xE2 is the first byte of U+2028 and U+2029.
+static MAY_NEED_ESCAPE: [bool; 256] = {
+    let (mut table, mut byte) = ([false; 256], 0);
+    while byte < 0x80 {
+        table[byte as usize] = is_special(byte);
+        byte += 1;
+    }
+    table[0xE2] = true;
+    table
+};
 
 fn push_escaped(out: &mut Vec<u8>, text: &[u8]) {
     let mut plain_from = 0;
     let mut at = 0;
-    while let Some(found) = find_byte(&text[at..], is_special) {
-        at += found;
+    while at < text.len() {
         let byte = text[at];
+        if !MAY_NEED_ESCAPE[byte as usize] {
+            at += 1;
+            continue;
+        }
         let (escape, len): (&[u8], usize) = match byte {
             b'"' => (br#"\""#, 1),
             b'\\' => (br"\\", 1),
@@ -205,6 +221,21 @@ mod tests {
             (b"\xf0\x9f\x98x", r#""\ufffd\ufffd\ufffdx""#),
         ] {
             assert_eq!(written(|out| push_string(out, bytes)), expected, "{bytes:?}");
+        }
+    }
+
+    #[test]
+    fn a_byte_is_escaped_in_the_same_way_anywhere_in_a_long_text() {
+        for byte in 0..=u8::MAX {
+            let alone = written(|out| push_string(out, &[byte]));
+            let decoded: String = serde_json::from_str(&alone).expect("a JSON string");
+            assert_eq!(decoded, String::from_utf8_lossy(&[byte]));
+            for at in [0, 15, 16, 63, 64, 99] {
+                let (before, after) = ("a".repeat(at), "z".repeat(99 - at));
+                let text = [before.as_bytes(), &[byte], after.as_bytes()].concat();
+                let expected = format!("\"{before}{}{after}\"", &alone[1..alone.len() - 1]);
+                assert_eq!(written(|out| push_string(out, &text)), expected);
+            }
         }
     }
 

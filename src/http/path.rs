@@ -95,7 +95,7 @@ pub fn is_too_deep(path: &[u8], more: usize) -> bool {
 
 /// Whether the HTTP parser rejects or misreads the byte in a target. It would end the target at a `#`, but clients that
 /// send one mean a character of the path.
-#[allow(clippy::needless_bitwise_bool, reason = "`find_byte` is faster without branches")]
+#[allow(clippy::needless_bitwise_bool, reason = "`has_byte` is faster without branches")]
 pub fn needs_escape(byte: u8) -> bool {
     (byte >= 0x7f)
         | (byte == b'"')

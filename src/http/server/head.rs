@@ -1,7 +1,7 @@
 //! Parses the head of an HTTP/1 request as far as framing needs it, and rewrites it for the parser of actix-http.
 
 use crate::http::{
-    find_byte::find_byte,
+    find_byte::has_byte,
     gateway,
     path::{needs_escape, push_escaped},
 };
@@ -76,7 +76,7 @@ impl Head {
         if !is_method(method) || (!is_http10 && version != b"HTTP/1.1") {
             return Some(Err(UnsupportedHead));
         }
-        let mut needs_rewrite = find_byte(target, needs_escape).is_some() || method == b"CONNECT";
+        let mut needs_rewrite = has_byte(target, needs_escape) || method == b"CONNECT";
         let mut length = Length::Absent;
         let (mut is_folded, mut is_expecting, mut offers_websocket) = (false, false, false);
         let (mut closes, mut keeps_alive) = (false, false);
