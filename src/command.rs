@@ -82,29 +82,41 @@ pub struct Proposal {
 }
 
 impl Proposal {
-    /// Decodes an entry's bytes. The key and value of a plain v3 put share memory with `encoded`, since nearly
-    /// all entries of most logs are such puts; other commands are copied.
+    /// Decodes an entry's bytes. Nearly all entries of most logs are plain v3 puts or v2 sets: their values share memory
+    /// with `encoded`. Other commands are copied.
     pub fn decode(encoded: &Bytes) -> Result<Proposal, rmp_serde::decode::Error> {
-        Proposal::decode_put(encoded).map_or_else(|| rmp_serde::from_slice(encoded), Ok)
+        Proposal::decode_plain(encoded).map_or_else(|| rmp_serde::from_slice(encoded), Ok)
     }
 
-    /// Decodes a v3 put without a caller, without serde. `None` for everything else.
-    fn decode_put(encoded: &Bytes) -> Option<Proposal> {
+    /// Decodes a v3 put or v2 set without a caller, without serde. `None` for everything else.
+    fn decode_plain(encoded: &Bytes) -> Option<Proposal> {
         let mut reader = FastMsgpackReader::new(encoded);
         reader.literal(&[0x94])?;
         let id = ProposalId(reader.unsigned()?);
         let member = MemberId(reader.unsigned()?);
         let time = UnixNanos(reader.unsigned()?);
-        reader.literal(b"\x81\xa2V3\x92\xc0\x81\xa3Put\x96")?;
-        let put = V3Put {
-            key: encoded.slice_ref(reader.bin()?),
-            value: encoded.slice_ref(reader.bin()?),
-            lease: LeaseId(i64::try_from(reader.unsigned()?).ok()?),
-            prev_kv: reader.bool()?,
-            ignore_value: reader.bool()?,
-            ignore_lease: reader.bool()?,
+        let command = if reader.literal(b"\x81\xa2V3\x92\xc0\x81\xa3Put\x96").is_some() {
+            let put = V3Put {
+                key: encoded.slice_ref(reader.bin()?),
+                value: encoded.slice_ref(reader.bin()?),
+                lease: LeaseId(i64::try_from(reader.unsigned()?).ok()?),
+                prev_kv: reader.bool()?,
+                ignore_value: reader.bool()?,
+                ignore_lease: reader.bool()?,
+            };
+            Command::V3(V3Command { caller: None, op: V3Op::Put(put) })
+        } else {
+            reader.literal(b"\x81\xa2V2\x92")?;
+            let path = reader.bin()?;
+            reader.literal(b"\x81\xa3Set\x94")?;
+            let write = V2Write {
+                dir: reader.bool()?,
+                value: encoded.slice_ref(reader.bin()?),
+                ttl: if reader.nil() { None } else { Some(reader.unsigned()?) },
+                refresh: reader.bool()?,
+            };
+            Command::V2(V2Command { path: path.to_vec(), op: V2Op::Set(write), caller: None })
         };
-        let command = Command::V3(V3Command { caller: None, op: V3Op::Put(put) });
         reader.is_at_end().then_some(Proposal { id, member, time, command })
     }
 }
@@ -309,27 +321,33 @@ mod tests {
         };
         let caller = AuthInfo { user: "u".to_owned(), auth_revision: 3 };
         let big = |len| V3Put { value: vec![1; len].into(), ..put.clone() };
-        for (caller, put, is_fast) in [
-            (None, put.clone(), true),
-            (None, V3Put::default(), true),
-            (None, big(70_000), true),
-            (None, V3Put { lease: LeaseId(1 << 40), prev_kv: true, ..put.clone() }, true),
-            (None, V3Put { ignore_lease: true, ignore_value: true, ..put.clone() }, true),
-            (None, V3Put { lease: LeaseId(-1), ..put.clone() }, false),
-            (Some(caller), put.clone(), false),
+        let v3 = |caller, put| Command::V3(V3Command { caller, op: V3Op::Put(put) });
+        let v2 = |caller, op| Command::V2(V2Command { path: b"/a".to_vec(), op, caller });
+        let write = V2Write { value: put.value.clone(), ..V2Write::default() };
+        let set = |write| v2(None, V2Op::Set(write));
+        for (command, is_fast) in [
+            (v3(None, put.clone()), true),
+            (v3(None, V3Put::default()), true),
+            (v3(None, big(70_000)), true),
+            (v3(None, V3Put { lease: LeaseId(1 << 40), prev_kv: true, ..put.clone() }), true),
+            (v3(None, V3Put { ignore_lease: true, ignore_value: true, ..put.clone() }), true),
+            (v3(None, V3Put { lease: LeaseId(-1), ..put.clone() }), false),
+            (v3(Some(caller), put.clone()), false),
+            (set(write.clone()), true),
+            (set(V2Write { dir: true, ttl: Some(0), ..V2Write::default() }), true),
+            (set(V2Write { refresh: true, ttl: Some(u64::MAX), ..write.clone() }), true),
+            (v2(None, V2Op::Create(write.clone())), false),
+            (v2(Some(V2AuthInfo::Guest), V2Op::Set(write.clone())), false),
         ] {
             for number in [0, 127, 128, 255, 256, 65_535, 65_536, u64::from(u32::MAX), u64::MAX] {
                 let proposal = Proposal {
                     id: ProposalId(number),
                     member: MemberId(number),
                     time: UnixNanos(number),
-                    command: Command::V3(V3Command {
-                        caller: caller.clone(),
-                        op: V3Op::Put(put.clone()),
-                    }),
+                    command: command.clone(),
                 };
                 let encoded = Bytes::from(rmp_serde::to_vec(&proposal).expect("plain data"));
-                assert_eq!(Proposal::decode_put(&encoded).is_some(), is_fast, "{proposal:?}");
+                assert_eq!(Proposal::decode_plain(&encoded).is_some(), is_fast, "{proposal:?}");
                 assert_eq!(Proposal::decode(&encoded).expect("it is one"), proposal);
                 for len in [0, 1, encoded.len() / 2, encoded.len() - 1] {
                     assert!(Proposal::decode(&encoded.slice(..len)).is_err(), "{len} bytes");

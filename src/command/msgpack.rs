@@ -2,7 +2,7 @@
 //! starts.
 //!
 //! Serde reads every shape, but takes several times as long. Each method returns `None` when the input has
-//! another shape. The reader's position is then undefined, and the caller decodes from the start with serde.
+//! another shape, and the caller decodes from the start with serde. Only `literal` keeps the reader's position then.
 
 /// Reads MessagePack values from a slice, one after the other.
 #[derive(Clone, Copy)]
