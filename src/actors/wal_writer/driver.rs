@@ -1,5 +1,5 @@
-//! Drives WalWriter's engine: takes batches and commands from the channels, writes them in groups, prepares space while
-//! it is idle, and reports what is on disk.
+//! Drives WalWriter's engine: takes batches and commands from the channels, writes them in groups, prepares space for
+//! later ones, and reports what is on disk.
 //!
 //! The thread and the simulator both use this driver. They only decide when it runs.
 
@@ -123,7 +123,12 @@ impl WalWriterDriver {
         for batch in std::iter::once(first).chain(waiting) {
             self.engine.add(batch);
         }
-        self.write()
+        self.write()?;
+        // Under constant load no pause comes for this. RaftNode has the report already, and is busy with it.
+        if self.engine.wal().is_fill_due() {
+            self.engine.prefill_segment()?;
+        }
+        Ok(())
     }
 
     #[allow(clippy::disallowed_methods, reason = "measures the disk; no decision depends on it")]

@@ -37,6 +37,8 @@ const BUFFER_MAX: usize = 4 << 20;
 
 /// A segment is filled with zeros only after this many bytes of it are used.
 const USED_MIN: u64 = 1 << 20;
+/// Between batches that are larger than this nothing is filled: it would cost more than it saves their syncs.
+const SMALL_BATCH_BYTES: u64 = 32 << 10;
 
 /// A WAL that is open for appending. Owned by a single thread.
 pub struct Wal {
@@ -58,6 +60,8 @@ pub struct Wal {
     synced: u64,
     /// Offset up to which allocated space was filled with zeros. `None` if all of it is.
     filled: Option<u64>,
+    /// Bytes of the last written batch.
+    last_batch_bytes: u64,
     /// True while no later batch records that the last one is durable.
     needs_sync_mark: bool,
     last_index: Index,
@@ -158,6 +162,7 @@ impl Wal {
             end: recovered.end,
             synced: recovered.end,
             filled: Some(recovered.end),
+            last_batch_bytes: 0,
             needs_sync_mark: true,
             last_index: recovered.last_index,
             hard_state: recovered.hard_state,
@@ -254,8 +259,16 @@ impl Wal {
         self.options.fsync && self.end >= USED_MIN && self.filled.is_some()
     }
 
+    /// Returns whether [`Wal::fill`] is worth its time even under load: batches are small, and another one like the last
+    /// would reach space that was only allocated.
+    pub fn is_fill_due(&self) -> bool {
+        self.has_unfilled_space()
+            && self.last_batch_bytes <= SMALL_BATCH_BYTES
+            && self.filled.is_some_and(|filled| filled < self.end + self.last_batch_bytes)
+    }
+
     /// Writes zeros to a part of the open segment that was only allocated, which makes later syncs faster.
-    /// Takes less than a millisecond. Meant for idle moments.
+    /// Takes less than a millisecond.
     pub fn fill(&mut self) -> Result<(), WalError> {
         self.check_poison()?;
         let Some(filled) = self.filled else { return Ok(()) };
@@ -380,7 +393,7 @@ impl Wal {
         self.stats.bytes_appended +=
             sectors::file_position(next) - sectors::file_position(self.end);
         self.stats.batches += 1;
-        self.end = next;
+        (self.last_batch_bytes, self.end) = (next - self.end, next);
         self.needs_sync_mark = len > 0;
         self.buffer.clear();
         if self.buffer.capacity() > BUFFER_MAX {

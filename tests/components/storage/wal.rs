@@ -189,6 +189,29 @@ fn the_open_segment_is_prefilled_when_idle() {
     assert_eq!(log_dir.reopen(0, 0).unwrap().1.entries, all);
 }
 
+#[test]
+fn under_load_space_is_filled_ahead_of_small_batches_only() {
+    for (bytes, is_filled) in [(10_000, true), (100_000, false)] {
+        let [log_dir, _] = test_logs();
+        let options = WalOptions { segment_bytes: 8 << 20, fsync: true };
+        let disk = Arc::clone(&log_dir.disk);
+        let mut wal = Wal::create(disk, &log_dir.dir, wal_meta(), options).unwrap();
+        let all = entries(1, 1..=3_000_000 / bytes as u64, bytes);
+        let mut fills = 0;
+        for batch in all.chunks(1) {
+            append(&mut wal, batch);
+            if wal.is_fill_due() {
+                wal.fill().unwrap();
+                fills += 1;
+            }
+        }
+        // Nothing in the first MiB, then 128 KiB at a time.
+        let expected = if is_filled { 15..=18 } else { 0..=0 };
+        assert!(expected.contains(&fills), "{fills} fills between batches of {bytes} bytes");
+        assert_eq!(log_dir.reopen(0, 0).unwrap().1.entries, all);
+    }
+}
+
 /// The vote must survive the deletion of the segment in which it was written.
 #[test]
 fn the_hard_state_survives_the_release_of_its_segment() {
