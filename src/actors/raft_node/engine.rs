@@ -7,6 +7,7 @@
 //! Time is [`RaftInput::Tick`]. The crate's random election timeout is replaced after every call by a function of seed,
 //! member and term, so that a run can be replayed.
 
+mod acknowledgements;
 mod batches;
 mod elections;
 mod proposing;
@@ -81,6 +82,8 @@ pub struct RaftEngine {
     reads: PendingReads,
     /// The tick of the last [`RaftEffect::TakeSnapshot`].
     snapshot_requested_at: Option<u64>,
+    /// Term and index of the last acknowledgement of entries to a leader.
+    acknowledged: (u64, u64),
     limits: ElectionLimits,
     transfers: Transfers,
 }
@@ -142,6 +145,7 @@ impl RaftEngine {
             forwarded: ForwardDedup::default(),
             reads: PendingReads::new(boot.id, boot.seed),
             snapshot_requested_at: None,
+            acknowledged: (0, 0),
             limits: ElectionLimits::default(),
             transfers: Transfers::new(),
         };
@@ -340,8 +344,7 @@ impl RaftEngine {
             return self.request_lost_tail(&message, commit);
         }
         if !self.sends_lost_entries(&message) && self.limit_vote(&mut message) {
-            // An error means that the crate ignored the message, as one from a removed member.
-            _ = self.node.step(message);
+            self.step_node(message);
         }
         self.check_candidacy();
     }

@@ -536,6 +536,31 @@ fn a_leader_that_removes_itself_announces_it_before_it_stops() {
     assert!(sent(&effects).iter().any(|message| message.commit == last.0), "{effects:?}");
 }
 
+#[test]
+fn a_follower_repeats_an_acknowledgement_only_if_the_leader_asks_for_it() {
+    let mut follower = start(RaftStartState { membership: members(&[7, 8, 9]), ..boot() });
+    // The term of the leader, the last index before the entries, their number, and the commit index.
+    for (term, after, count, commit, expected) in [
+        (1, 0, 3, 0, Some(3)),
+        (1, 3, 0, 1, None),    // only the commit index is new
+        (1, 3, 0, 1, Some(3)), // nothing is new: the leader has lost the acknowledgement
+        (1, 3, 2, 2, Some(5)),
+        (1, 5, 0, 3, None),
+        (2, 5, 0, 4, Some(5)), // the leader of another term knows nothing
+        (2, 9, 0, 5, Some(9)), // a rejection
+    ] {
+        let mut append = message(MessageType::MsgAppend, term, after);
+        (append.log_term, append.commit) = (u64::from(after > 0), commit);
+        let entry = |index| Entry { index, term, ..Entry::default() };
+        append.entries = (after + 1..=after + count).map(entry).collect();
+        follower.handle(RaftInput::Step(append));
+        let responses = sent(&settle(&mut follower));
+        let acknowledged: Vec<u64> = responses.iter().map(|response| response.index).collect();
+        assert_eq!(acknowledged, Vec::from_iter(expected), "commit {commit} in term {term}");
+    }
+    assert_eq!(follower.commit(), Index(4));
+}
+
 #[path = "engine/elections_tests.rs"]
 mod elections;
 
