@@ -314,6 +314,9 @@ impl Item for KeyRecord {
     fn separator(&self) -> KeySeparator {
         KeySeparator::from_slice(KeyRecord::key(self))
     }
+    fn ordered_bytes(key: &[u8]) -> &[u8] {
+        key
+    }
     fn tag(key: &[u8]) -> u32 {
         tag_of_bytes(key)
     }

@@ -24,7 +24,7 @@
 //! Items are stored in leaves only. Inner nodes hold separators: keys without values, which may outlive the
 //! item that they were taken from. The cost of a lookup in a large tree is mostly cache misses, so items and
 //! separators that contain the bytes of their key, instead of a pointer to them, nearly halve the time. For the same
-//! reason a leaf has hashes of its keys: a lookup reads one key of it, not four.
+//! reason a leaf has hashes of its keys, and an inner node abbreviations: a lookup reads one key of each, not four.
 //!
 //! The node sizes were measured with a million items behind `Arc`s, overwritten at random, with a clone
 //! published after every 1, 8 or 64 of them; runs differ by 5 to 10 %. Nodes of 16 were about a tenth faster
@@ -37,6 +37,7 @@
 mod iter;
 mod leaf;
 mod node;
+mod separators;
 #[cfg(test)]
 mod tests;
 
@@ -66,6 +67,11 @@ pub trait Item: Clone {
     /// Returns a number that is different for nearly all keys. It is stored beside the item, to find it without reading
     /// the keys of others.
     fn tag(key: &Self::Key) -> u32;
+
+    /// Returns the bytes of a key that is ordered as they are, which makes searches faster. Empty for other types of keys.
+    fn ordered_bytes(_key: &Self::Key) -> &[u8] {
+        &[]
+    }
 }
 
 /// Returns a hash of a key's bytes, for [`Item::tag`]. It need not resist attacks: if all keys of a leaf had the same tag,

@@ -11,6 +11,7 @@ use smallvec::SmallVec;
 
 use super::Item;
 use super::leaf::{LEAF_MAX, Leaf};
+use super::separators::Separators;
 
 /// The fewest items in a leaf that is neither the root nor on the right edge. Well below half, so that
 /// alternating insertions and removals do not split and merge the same leaf again and again.
@@ -21,7 +22,6 @@ pub(super) const INNER_MAX: usize = 16;
 /// have at least two.
 pub(super) const INNER_MIN: usize = INNER_MAX / 3;
 
-type Separators<T> = SmallVec<[<T as Item>::Separator; INNER_MAX - 1]>;
 type Children<T> = SmallVec<[Node<T>; INNER_MAX]>;
 
 pub(super) enum Node<T: Item> {
@@ -259,8 +259,8 @@ impl<T: Item> Node<T> {
                 }
                 if emptied > 0 {
                     inner.children.drain(..emptied);
-                    let separators = Arc::make_mut(&mut inner.separators);
-                    separators.drain(..emptied.min(separators.len()));
+                    Arc::make_mut(&mut inner.separators)
+                        .edit(|keys| drop(keys.drain(..emptied.min(keys.len()))));
                 }
                 inner.items -= pruned.len() - pruned_before;
             }
@@ -287,7 +287,7 @@ impl<T: Item> Inner<T> {
     ) -> Self {
         let children: Children<T> = children.into_iter().collect();
         let items = children.iter().map(Node::items).sum();
-        Self { separators: Arc::new(separators.into_iter().collect()), children, items }
+        Self { separators: Arc::new(Separators::new(separators)), children, items }
     }
 
     /// Returns the number of items below the children before `at`. Adds up the side with fewer children.
@@ -306,7 +306,7 @@ impl<T: Item> Inner<T> {
 
     /// Returns the child whose subtree may contain `key`.
     fn index_for(&self, key: &T::Key) -> usize {
-        self.separators.partition_point(|separator| separator.borrow() <= key)
+        self.separators.count_up_to(key)
     }
 
     fn child_for(&self, key: &T::Key) -> &Node<T> {
@@ -337,13 +337,12 @@ impl<T: Item> Inner<T> {
         right: Node<T>,
         right_edge: bool,
     ) -> Inserted<T> {
-        let separators = Arc::make_mut(&mut self.separators);
         if self.children.len() < INNER_MAX {
-            separators.insert(at, separator);
+            Arc::make_mut(&mut self.separators).edit(|keys| keys.insert(at, separator));
             self.children.insert(at + 1, right);
             return Inserted::Added;
         }
-        let mut separators: Vec<_> = separators.drain(..).collect();
+        let mut separators = self.separators.to_vec();
         let mut children: Vec<_> = self.children.drain(..).collect();
         separators.insert(at, separator);
         children.insert(at + 1, right);
@@ -372,7 +371,7 @@ impl<T: Item> Inner<T> {
                 right.extend(items.drain(items.len() / 2..));
                 left.extend(items);
                 let separator = right[0].separator();
-                Arc::make_mut(&mut self.separators)[at] = separator;
+                Arc::make_mut(&mut self.separators).edit(|keys| keys[at] = separator);
             }
             (Node::Inner(left), Node::Inner(right)) => {
                 let (left, right) = (Arc::make_mut(left), Arc::make_mut(right));
@@ -391,14 +390,14 @@ impl<T: Item> Inner<T> {
                 let (new_left, separator, new_right) =
                     split_children(separators, children, left_len);
                 (*left, *right) = (new_left, new_right);
-                Arc::make_mut(&mut self.separators)[at] = separator;
+                Arc::make_mut(&mut self.separators).edit(|keys| keys[at] = separator);
             }
             _ => unreachable!("all leaves are at one depth"),
         }
     }
 
     fn remove_child_after(&mut self, at: usize) {
-        Arc::make_mut(&mut self.separators).remove(at);
+        Arc::make_mut(&mut self.separators).edit(|keys| drop(keys.remove(at)));
         self.children.remove(at + 1);
     }
 }

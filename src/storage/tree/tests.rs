@@ -80,7 +80,6 @@ fn check_node<T: Item>(
             assert!(!inner.children.spilled() && children.len() <= INNER_MAX);
             let len_min = if right_edge { 2 } else { INNER_MIN };
             assert!(children.len() >= len_min, "inner node of {}", children.len());
-            assert!(!inner.separators.spilled());
             assert_eq!(inner.separators.len(), children.len() - 1);
             let key_at =
                 |at: usize| -> &T::Key { std::borrow::Borrow::borrow(&inner.separators[at]) };
