@@ -1,6 +1,7 @@
 //! The actors: one folder for each, with its messages, its engine and the thread or mailbox that runs it.
 
 pub mod ascending_map;
+pub mod background;
 pub mod backup_writer;
 pub mod corruption_check;
 pub mod lease_keeper;

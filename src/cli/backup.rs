@@ -21,6 +21,7 @@ use super::{
     restore::{cluster_args, restore_state},
 };
 use crate::{
+    actors::background,
     backup_place::{self, BackupKey},
     clock,
     config::ExitStatus,
@@ -36,9 +37,6 @@ use crate::{
     },
     types::{ClusterId, MemberId, Revision, UnixNanos},
 };
-
-/// The niceness of a verification, which members start by themselves.
-const NICENESS: i32 = 10;
 
 pub(super) fn command() -> Command {
     let from = Arg::new("from")
@@ -246,7 +244,7 @@ impl Backup {
     }
 
     fn verify(&mut self, args: &ArgMatches) -> Result<String, String> {
-        _ = rustix::process::setpriority_process(None, NICENESS);
+        background::lower_priority(); // members start verifications by themselves
         let scratch = Scratch::create()?;
         let text = |error: BackupError| error.to_string();
         if let Some(copy) = args.get_one::<String>("copy") {

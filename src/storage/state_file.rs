@@ -66,8 +66,22 @@ pub fn save(
     meta: &SnapshotMeta,
     state: &State,
 ) -> Result<u64, SnapshotError> {
+    save_with(disk, dir, meta, state, &mut |_| ())
+}
+
+/// Like [`save`], and calls `on_record` with the length of each record.
+pub fn save_with(
+    disk: &Arc<dyn Disk>,
+    dir: &Path,
+    meta: &SnapshotMeta,
+    state: &State,
+    on_record: &mut dyn FnMut(usize),
+) -> Result<u64, SnapshotError> {
     let mut writer = SnapshotWriter::create(Arc::clone(disk), dir, meta)?;
-    codec::encode(state, |record| writer.push(record))?;
+    codec::encode(state, |record| {
+        on_record(record.len());
+        writer.push(record)
+    })?;
     writer.finish()
 }
 

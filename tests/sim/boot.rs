@@ -272,7 +272,7 @@ impl World {
             wal,
             persisted,
             wal_turns: 0,
-            snapshotter: SnapshotterDriver::new(deps, clock),
+            snapshotter: SnapshotterDriver::new(deps, clock, |_| ()),
             taken,
             uploads,
             published,

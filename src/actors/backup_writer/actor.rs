@@ -10,12 +10,11 @@ use super::{
     copies::CopyWriter,
 };
 use crate::{
+    actors::background,
     storage::backup::{BackupError, FileName},
     types::{Index, UnixNanos},
 };
 
-/// The threads' niceness (of at most 19): clients come first.
-const NICENESS: i32 = 10;
 /// How often new entries of the log are collected.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 
@@ -96,7 +95,7 @@ fn named(copy: Option<FileName>) -> Result<String, String> {
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     let run = move || {
-        _ = rustix::process::setpriority_process(None, NICENESS); // it works without as well
+        background::lower_priority();
         run();
     };
     thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)

@@ -12,6 +12,7 @@ use super::{
     lag::BackupStatus,
 };
 use crate::{
+    actors::background,
     metrics::Metrics,
     storage::{
         backup::{
@@ -193,7 +194,7 @@ impl CopyWriter {
         let CopyDeps { disk, scratch, cluster, member, target, metrics, .. } = &mut self.deps;
         let path = name.snapshot().path(scratch);
         let meta = state_file::meta_of(state, *cluster, *member);
-        state_file::save(disk, scratch, &meta, state)?;
+        state_file::save_with(disk, scratch, &meta, state, &mut background::pauses())?;
         let file = disk.open_read_only(&path)?;
         let content = encode_full(FileReader::new(file));
         let stored = put(&mut **target, name, content, &metrics.backup.bytes);

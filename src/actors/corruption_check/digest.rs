@@ -9,12 +9,10 @@ use std::{
 };
 
 use crate::{
+    actors::background,
     storage::mvcc::{State, codec},
     types::Index,
 };
-
-/// The thread's niceness, of at most 19: clients come first.
-const NICENESS: i32 = 10;
 
 /// Hashes states on threads of its own.
 pub struct StateHasher {
@@ -35,9 +33,8 @@ impl StateHasher {
         }
         let (busy, done) = (Arc::clone(&self.busy), Arc::clone(&self.done));
         let spawned = thread::Builder::new().name("state-digest".to_owned()).spawn(move || {
-            // It works without as well.
-            _ = rustix::process::setpriority_process(None, NICENESS);
-            let hash = codec::digest(&state);
+            background::lower_priority();
+            let hash = codec::digest_with(&state, &mut background::pauses());
             busy.store(false, Ordering::Release);
             done(state.applied_index, u64::from(hash));
         });

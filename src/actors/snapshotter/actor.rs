@@ -8,9 +8,7 @@ use super::{
     QueuedCommand,
     driver::{SnapshotterDeps, SnapshotterDriver},
 };
-
-/// The thread's niceness (of at most 19): on a busy machine clients come first.
-const NICENESS: i32 = 10;
+use crate::actors::background;
 
 /// Starts the thread. It ends after a stop command, or when all senders are dropped.
 pub fn spawn(
@@ -18,7 +16,7 @@ pub fn spawn(
     inbox: Receiver<QueuedCommand>,
 ) -> std::io::Result<thread::JoinHandle<()>> {
     thread::Builder::new().name("snapshotter".to_owned()).spawn(move || {
-        _ = rustix::process::setpriority_process(None, NICENESS); // it works without as well
+        background::lower_priority();
         run(deps, &inbox);
     })
 }
@@ -26,7 +24,7 @@ pub fn spawn(
 #[allow(clippy::disallowed_methods, reason = "the thread keeps the time; the driver is given it")]
 fn run(deps: SnapshotterDeps, inbox: &Receiver<QueuedCommand>) {
     let started = Instant::now();
-    let mut driver = SnapshotterDriver::new(deps, move || started.elapsed());
+    let mut driver = SnapshotterDriver::new(deps, move || started.elapsed(), background::pauses());
     for QueuedCommand { command, permit } in inbox {
         drop(permit);
         if !driver.handle(command) {

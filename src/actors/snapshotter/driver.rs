@@ -61,6 +61,8 @@ pub struct SnapshotterDriver {
     deps: SnapshotterDeps,
     /// Returns the time since some start.
     clock: Box<dyn Fn() -> Duration + Send>,
+    /// Called with the length of each saved record.
+    on_record: Box<dyn FnMut(usize) + Send>,
     /// The index of the newest snapshot that counts: taken here, or received and installed.
     last: Index,
     failed_at: Option<Duration>,
@@ -71,9 +73,11 @@ impl SnapshotterDriver {
     pub fn new(
         deps: SnapshotterDeps,
         clock: impl Fn() -> Duration + Send + 'static,
+        on_record: impl FnMut(usize) + Send + 'static,
     ) -> SnapshotterDriver {
         let last = Index(deps.wal.snapshot_index.load(Ordering::Acquire));
-        let driver = SnapshotterDriver { deps, clock: Box::new(clock), last, failed_at: None };
+        let (clock, on_record) = (Box::new(clock), Box::new(on_record));
+        let driver = SnapshotterDriver { deps, clock, on_record, last, failed_at: None };
         driver.offer_newest(Index(0));
         driver
     }
@@ -190,7 +194,7 @@ impl SnapshotterDriver {
         let started = (self.clock)();
         let identity = &published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);
-        let bytes = state_file::save(disk, dir.path(), &meta, &state)?;
+        let bytes = state_file::save_with(disk, dir.path(), &meta, &state, &mut self.on_record)?;
         self.last = meta.index;
         let took = (self.clock)().saturating_sub(started);
         metrics.observe_snapshot(took, bytes);
@@ -258,7 +262,7 @@ mod tests {
                 taken: Box::new(|_| {}),
                 metrics: Metrics::new(),
             };
-            let mut driver = SnapshotterDriver::new(deps, || Duration::ZERO);
+            let mut driver = SnapshotterDriver::new(deps, || Duration::ZERO, |_| ());
             for index in 1..=3 {
                 let mut applied = State::new(Vec::new());
                 for at in 1..=index {

@@ -255,8 +255,14 @@ impl<T: Serialize> ErasedSerialize for T {
 /// Returns a CRC-32C over all records, which is the same for equal states on every member. Omits the record of
 /// the compacted revision: members whose data came from etcd or from an early snapshot do not have it.
 pub fn digest(state: &State) -> u32 {
+    digest_with(state, &mut |_| ())
+}
+
+/// Like [`digest`], and calls `on_record` with the length of each record.
+pub fn digest_with(state: &State, on_record: &mut dyn FnMut(usize)) -> u32 {
     let mut crc = 0;
     let Ok(()) = encode_with(state, None, |record| {
+        on_record(record.len());
         crc = crc32c::crc32c_append(crc, record);
         Ok::<(), std::convert::Infallible>(())
     });
