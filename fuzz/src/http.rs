@@ -16,7 +16,7 @@ use callboard::{
         path::escape,
         rest::{self, conditions::Conditions, params::Params},
         server::{
-            framing::TargetEscaper,
+            framing::RequestRewriter,
             protocol::{self, Protocol},
             stream::ClientStream,
         },
@@ -86,7 +86,7 @@ pub fn opening(data: &[u8]) {
     for read_size in [1, 7] {
         assert_eq!(full, read_all(data, read_size), "the result must not depend on the read size");
     }
-    _ = TargetEscaper::new(data.len()).next(data, 0);
+    _ = RequestRewriter::new(data.len()).next(data, 0);
     let escaped = escape(data).into_owned();
     assert_eq!(escape(&escaped), &escaped[..], "escaping twice must change nothing");
 }

@@ -58,7 +58,7 @@ pub enum Step {
 
 /// Follows the requests of one connection. See the module's documentation.
 #[derive(Debug)]
-pub struct TargetEscaper {
+pub struct RequestRewriter {
     state: ParserState,
     /// How much of an incomplete head was searched for its end.
     searched: usize,
@@ -70,11 +70,11 @@ pub struct TargetEscaper {
     body_bytes_max: u64,
 }
 
-impl TargetEscaper {
+impl RequestRewriter {
     /// Begins with the first byte of a connection. `body_bytes_max` is the longest body that a handler reads.
-    pub fn new(body_bytes_max: usize) -> TargetEscaper {
+    pub fn new(body_bytes_max: usize) -> RequestRewriter {
         let body_bytes_max = body_bytes_max as u64;
-        TargetEscaper {
+        RequestRewriter {
             state: ParserState::Head,
             searched: 0,
             begun: 0,
@@ -261,12 +261,12 @@ mod tests {
     /// Returns what the parser gets for `input` in chunks of `size` bytes, with an immediate response to each
     /// request, and the number of complete requests.
     fn parser_input(input: &[u8], size: usize) -> (Vec<u8>, Option<u64>) {
-        let mut escaper = TargetEscaper::new(100);
+        let mut rewriter = RequestRewriter::new(100);
         let (mut held, mut out) = (Vec::new(), Vec::new());
         for chunk in input.chunks(size) {
             held.extend_from_slice(chunk);
             while !held.is_empty() {
-                let (consumed, new_bytes) = match escaper.next(&held, escaper.begun) {
+                let (consumed, new_bytes) = match rewriter.next(&held, rewriter.begun) {
                     Step::Pass(len) => (len, held[..len].to_vec()),
                     Step::Replace(len, new_bytes) => (len, new_bytes),
                     Step::Skip(len) => (len, Vec::new()),
@@ -277,7 +277,7 @@ mod tests {
                 out.extend(new_bytes);
             }
         }
-        (out, escaper.complete())
+        (out, rewriter.complete())
     }
 
     const PUT: &str = "PUT /é HTTP/1.1\r\nHost: é\r\nContent-Length: 14\r\n\r\nGET /é <>`#\r\n\n";
@@ -353,10 +353,10 @@ mod tests {
 
     #[test]
     fn plain_requests_are_not_copied() {
-        let mut escaper = TargetEscaper::new(100);
+        let mut rewriter = RequestRewriter::new(100);
         let get = b"GET /a%20b HTTP/1.1\r\nHost: x\r\n\r\n";
-        assert_eq!(escaper.next(get, 0), Step::Pass(get.len()));
-        assert_eq!(escaper.state, ParserState::Head);
+        assert_eq!(rewriter.next(get, 0), Step::Pass(get.len()));
+        assert_eq!(rewriter.state, ParserState::Head);
     }
 
     #[test]
@@ -372,11 +372,11 @@ mod tests {
             ("PUT / HTTP/1.1\r\nTransfer-Encoding: chunked\r\n\r\n", true),
             ("GET /v3/watch HTTP/1.1\r\nConnection: upgrade\r\nUpgrade: websocket\r\n\r\n", true),
         ] {
-            let mut escaper = TargetEscaper::new(100);
-            assert_eq!(escaper.next(PLAIN.as_bytes(), 0), Step::Pass(PLAIN.len()));
-            assert_eq!(escaper.next(next.as_bytes(), 0) == Step::Wait, must_wait, "{next}");
+            let mut rewriter = RequestRewriter::new(100);
+            assert_eq!(rewriter.next(PLAIN.as_bytes(), 0), Step::Pass(PLAIN.len()));
+            assert_eq!(rewriter.next(next.as_bytes(), 0) == Step::Wait, must_wait, "{next}");
             if must_wait {
-                assert_ne!(escaper.next(next.as_bytes(), 1), Step::Wait, "{next}");
+                assert_ne!(rewriter.next(next.as_bytes(), 1), Step::Wait, "{next}");
             }
         }
     }

@@ -1,5 +1,5 @@
 //! The byte stream between a client and the HTTP/1 parser. It passes one request after the other, rewritten by
-//! [`TargetEscaper`] where necessary, and limits how long a client may read nothing of a response.
+//! [`RequestRewriter`] where necessary, and limits how long a client may read nothing of a response.
 //!
 //! Some clients close their sending side right after a request (`nc`, socat, some proxies) and still expect the
 //! response. The parser would drop open requests if it saw that, so it sees the end only after the last response.
@@ -21,7 +21,7 @@ use tokio::{
 
 use crate::http::server::{
     connection::ConnectionState,
-    framing::{Step, TargetEscaper},
+    framing::{RequestRewriter, Step},
 };
 
 /// How much is read ahead while a request waits for earlier responses.
@@ -38,7 +38,7 @@ const RESET_DELAY: Duration = Duration::from_millis(500);
 #[derive(Debug)]
 pub struct ClientStream<S> {
     io: S,
-    escaper: TargetEscaper,
+    rewriter: RequestRewriter,
     state: Rc<ConnectionState>,
     /// Bytes from the client that are not passed to the parser yet.
     pending: BytesMut,
@@ -67,7 +67,7 @@ impl<S> ClientStream<S> {
     pub fn new(io: S, stalled_timeout: Duration, body_bytes_max: usize) -> ClientStream<S> {
         ClientStream {
             io,
-            escaper: TargetEscaper::new(body_bytes_max),
+            rewriter: RequestRewriter::new(body_bytes_max),
             state: Rc::default(),
             pending: BytesMut::new(),
             ready: Bytes::new(),
@@ -129,12 +129,12 @@ impl<S> ClientStream<S> {
 
     /// Whether the next bytes belong to a body whose request has its response already.
     fn is_unwanted(&self) -> bool {
-        self.escaper.is_answered_early(self.state.answered()) && self.state.is_body_unwanted()
+        self.rewriter.is_answered_early(self.state.answered()) && self.state.is_body_unwanted()
     }
 
     /// Whether all complete requests have their responses.
     fn is_answered(&self) -> bool {
-        self.escaper.complete().is_none_or(|complete| self.state.answered() >= complete)
+        self.rewriter.complete().is_none_or(|complete| self.state.answered() >= complete)
     }
 
     /// Ignores everything else that the client sends.
@@ -155,7 +155,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
             return Poll::Ready(Ok(false));
         }
         let is_unwanted = self.is_unwanted();
-        let unwanted_bytes = self.unwanted_bytes.saturating_add(self.escaper.body_bytes_left());
+        let unwanted_bytes = self.unwanted_bytes.saturating_add(self.rewriter.body_bytes_left());
         if is_unwanted && unwanted_bytes > self.body_bytes_max {
             return self.ignore_rest();
         }
@@ -168,7 +168,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
                 return self.ignore_rest();
             }
             Poll::Pending => {
-                if self.escaper.is_in_body() {
+                if self.rewriter.is_in_body() {
                     self.state.wake_at_response(cx); // the response makes the rest of the body unneeded
                 }
                 return Poll::Pending;
@@ -210,7 +210,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
             ready!(self.poll_client(cx, buf))?;
             let mut at = before;
             while at < buf.filled().len() {
-                match self.escaper.next(&buf.filled()[at..], self.state.answered()) {
+                match self.rewriter.next(&buf.filled()[at..], self.state.answered()) {
                     Step::Pass(len) => at += len,
                     step => {
                         self.pending.extend_from_slice(&buf.filled()[at..]);
@@ -236,9 +236,9 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
             let mut must_wait = false;
             if !self.pending.is_empty() {
                 if self.has_ended {
-                    self.escaper.end();
+                    self.rewriter.end();
                 }
-                match self.escaper.next(&self.pending, self.state.answered()) {
+                match self.rewriter.next(&self.pending, self.state.answered()) {
                     Step::Incomplete => {}
                     Step::Wait => must_wait = true,
                     step => {
@@ -272,7 +272,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for ClientStream<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         let read = self.poll_requests(cx, buf);
-        self.state.set_in_body(self.escaper.is_in_body());
+        self.state.set_in_body(self.rewriter.is_in_body());
         read
     }
 }
