@@ -4,7 +4,11 @@ use std::{path::Path, sync::Arc};
 
 use super::*;
 use crate::{
-    actors::mailbox::MailboxLimiter,
+    actors::{
+        mailbox::MailboxLimiter,
+        wal_writer::driver::{WalWriterCallbacks, WalWriterDriver},
+    },
+    metrics::Metrics,
     storage::{
         disk::Disk,
         sim_disk::{InjectedFault, SimDisk},
@@ -14,9 +18,13 @@ use crate::{
 };
 
 fn engine_on(disk: &SimDisk) -> WalWriterEngine {
+    engine_with_segments(disk, 4096)
+}
+
+fn engine_with_segments(disk: &SimDisk, segment_bytes: u64) -> WalWriterEngine {
     let disk: Arc<dyn Disk> = Arc::new(disk.clone());
     disk.create_dir(Path::new("/wal")).unwrap();
-    let options = WalOptions { segment_bytes: 4096, fsync: true };
+    let options = WalOptions { segment_bytes, fsync: true };
     let wal = Wal::create(disk, Path::new("/wal"), WalMeta::default(), options).unwrap();
     WalWriterEngine::new(wal, Index(0))
 }
@@ -59,6 +67,25 @@ fn a_batch_that_need_not_survive_is_not_synced() {
     engine.add(append(1, 10, false));
     let written = engine.write().unwrap();
     assert_eq!((written.persisted, written.synced), (Some(1), false));
+}
+
+#[test]
+fn the_driver_fills_space_without_a_pause_between_batches() {
+    let engine = engine_with_segments(&SimDisk::new(), 2 << 20);
+    let (batches, batch_inbox) = crossbeam_channel::bounded(1);
+    let (_commands, command_inbox) = crossbeam_channel::bounded(1);
+    let callbacks = WalWriterCallbacks {
+        persisted: Box::new(|_| {}),
+        failed: Box::new(|_| {}),
+        status: Arc::default(),
+        metrics: Metrics::new(),
+    };
+    let mut driver = WalWriterDriver::new(engine, batch_inbox, command_inbox, callbacks);
+    for (number, bytes, has_unfilled_space) in [(1, 1 << 20, true), (2, 1000, false)] {
+        batches.send(append(number, bytes, true)).unwrap();
+        assert!(driver.handle_messages().unwrap());
+        assert_eq!(driver.engine().has_unfilled_space(), has_unfilled_space, "{bytes} bytes");
+    }
 }
 
 #[test]

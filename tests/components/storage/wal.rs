@@ -205,9 +205,14 @@ fn under_load_space_is_filled_ahead_of_small_batches_only() {
                 fills += 1;
             }
         }
-        // Nothing in the first MiB, then 128 KiB at a time.
-        let expected = if is_filled { 15..=18 } else { 0..=0 };
+        // Nothing in the first MiB, then 128 KiB at a time. Only once if the file system reports no unwritten space.
+        let expected = if is_filled { 1..=18 } else { 0..=0 };
         assert!(expected.contains(&fills), "{fills} fills between batches of {bytes} bytes");
+        let name = log_dir.disk.list(&log_dir.dir).unwrap().remove(0);
+        let file = log_dir.disk.open_read_only(&log_dir.dir.join(name)).unwrap();
+        let unwritten = file.unwritten_from(0).unwrap();
+        let needed = wal.stats().bytes_appended + bytes as u64;
+        assert!(!is_filled || unwritten.is_empty() || unwritten.start >= needed, "{unwritten:?}");
         assert_eq!(log_dir.reopen(0, 0).unwrap().1.entries, all);
     }
 }
