@@ -12,7 +12,7 @@ use super::{INNER_MAX, Item};
 
 type Keys<T> = SmallVec<[<T as Item>::Separator; INNER_MAX - 1]>;
 
-/// Ascending keys.
+/// The ascending keys between the children of an inner node.
 #[derive(Clone)]
 #[repr(C)] // the abbreviations and the first key, which each search reads, stay together
 pub(super) struct Separators<T: Item> {
@@ -37,7 +37,7 @@ impl<T: Item> Separators<T> {
         Separators { abbreviations, shared_len: shared_len as u32, keys }
     }
 
-    /// Changes the keys.
+    /// Changes the keys, and computes their abbreviations again.
     pub(super) fn edit(&mut self, change: impl FnOnce(&mut Keys<T>)) {
         change(&mut self.keys);
         *self = Separators::new(std::mem::take(&mut self.keys));
