@@ -11,7 +11,7 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD, prelude::BASE64_URL_SAFE_NO_PAD};
-use callboard_client::{context::Program, revision_times, sizes::format_size};
+use callboard_ctl::{context::Program, revision_times, sizes::format_size};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::{
@@ -303,7 +303,7 @@ impl Backup {
         command.push("--prune".into());
         command.extend(client);
         let environment = environment.to_vec();
-        let status = callboard_client::run(Program::Callboard, command, environment, &StoredData);
+        let status = callboard_ctl::run(Program::Callboard, command, environment, &StoredData);
         Ok((String::new(), status))
     }
 }

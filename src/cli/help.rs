@@ -57,7 +57,7 @@ const TASKS: [(&str, &str, &[&str]); 8] = [
 /// Returns the definition of all commands, those of the server and those of the client.
 pub(super) fn all_commands() -> Command {
     // Building copies the options of all client commands into each of them. The commands of the server have others.
-    let mut client = callboard_client::command();
+    let mut client = callboard_ctl::command();
     client.build();
     Command::new("callboard")
         .about("A linearizable key-value store for configuration and service discovery")
@@ -115,8 +115,8 @@ pub(super) fn completion(program: &str, shell: &str) -> Result<Vec<u8>, String> 
     })?;
     let mut script = Vec::new();
     let mut command = match program {
-        "etcdctl" => callboard_client::command(),
-        "etcdutl" => callboard_client::etcdutl::UtilityLine::command(),
+        "etcdctl" => callboard_ctl::command(),
+        "etcdutl" => callboard_ctl::etcdutl::UtilityLine::command(),
         _ => all_commands(),
     };
     clap_complete::generate(shell, &mut command, program, &mut script);

@@ -2,7 +2,7 @@
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
-use callboard_client::local_data::{KeyspaceHash, LocalData, RestoreRequest, SnapshotStatus};
+use callboard_ctl::local_data::{KeyspaceHash, LocalData, RestoreRequest, SnapshotStatus};
 
 use super::log_entry;
 use crate::{

@@ -1,5 +1,5 @@
 //! The commands of the `callboard` binary that run or repair a member, with one module for each. All other commands
-//! are in the package `callboard-client`.
+//! are in the package `callboard-ctl`.
 //!
 //! Results, help and version go to standard output, errors to standard error, one line each. Exit statuses are
 //! etcd's: 0, 1, and 2 for an invalid command line.
@@ -19,7 +19,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use callboard_client::context::Program;
+use callboard_ctl::context::Program;
 use clap::{Arg, Command, value_parser};
 
 use crate::config::ETCD_VERSION;
@@ -133,12 +133,12 @@ fn run_with(
 }
 
 fn run_client(program: Program, args: Vec<OsString>, environment: Vec<(OsString, OsString)>) -> u8 {
-    callboard_client::run(program, args, environment, &local_data::StoredData)
+    callboard_ctl::run(program, args, environment, &local_data::StoredData)
 }
 
 /// Returns an error if `name` is neither a command of the client nor one of the options that all of them have.
 fn refuse_command(name: &str) -> Option<String> {
-    let client = callboard_client::command();
+    let client = callboard_ctl::command();
     if let Some(flag) = name.strip_prefix('-') {
         let flag = flag.trim_start_matches('-').split('=').next()?;
         let is_known = |arg: &clap::Arg| {

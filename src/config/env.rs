@@ -91,7 +91,7 @@ impl Variables {
             let suffix = PREFIXES.iter().find_map(|p| name.strip_prefix(p)).unwrap_or(name);
             let flag = suffix.to_ascii_lowercase().replace('_', "-");
             let is_client_option =
-                || name.starts_with("CALLBOARD_") && callboard_client::is_common_option(&flag);
+                || name.starts_with("CALLBOARD_") && callboard_ctl::is_common_option(&flag);
             if by_name(&flag).is_none() && !NOT_SETTINGS.contains(&suffix) && !is_client_option() {
                 let nearest = nearest_name(&flag).map(|flag| {
                     format!(

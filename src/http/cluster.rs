@@ -8,7 +8,7 @@ use std::{
 };
 
 use actix_http::{Method, Request, StatusCode, header};
-use callboard_client::{
+use callboard_ctl::{
     cluster_state::{Alarm, ClusterJson, ClusterState, EndpointState, MemberState, Role, unix_now},
     http_client::HttpClient,
     metrics::Metrics,

@@ -7,7 +7,7 @@ use std::{
 };
 
 use actix::Recipient;
-use callboard_client::cluster_state::ClusterState;
+use callboard_ctl::cluster_state::ClusterState;
 use crossbeam_channel::Sender;
 
 use crate::{

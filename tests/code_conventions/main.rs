@@ -330,9 +330,7 @@ fn all_files() -> Vec<File> {
     let mut files = Vec::new();
     let folders = [
         "src",
-        "client/src",
-        "client/tests",
-        "common/src",
+        "crates",
         "tests",
         "benches",
         "docs",

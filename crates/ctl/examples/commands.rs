@@ -1,6 +1,6 @@
 //! The client commands without the server: quick to build while you work on them.
 //!
-//! `cargo run -p callboard-client --example commands -- get key`. Under the name `etcdctl` it acts as `etcdctl`.
+//! `cargo run -p callboard-ctl --example commands -- get key`. Under the name `etcdctl` it acts as `etcdctl`.
 
 use std::{
     env,
@@ -8,7 +8,7 @@ use std::{
     process::ExitCode,
 };
 
-use callboard_client::{
+use callboard_ctl::{
     context::Program,
     local_data::{KeyspaceHash, LocalData, RestoreRequest, SnapshotStatus},
 };
@@ -49,6 +49,6 @@ fn main() -> ExitCode {
         Some("etcdutl") => Program::Etcdutl,
         _ => Program::Callboard,
     };
-    let status = callboard_client::run(program, args.collect(), env::vars_os(), &NoLocalData);
+    let status = callboard_ctl::run(program, args.collect(), env::vars_os(), &NoLocalData);
     ExitCode::from(status)
 }

@@ -40,10 +40,10 @@ const READS: [&str; 15] = [
 const STREAMS_OF_LEADERS: [&str; 2] = ["Watch", "LeaseKeepAlive"];
 
 fn main() -> Result<(), Box<dyn Error>> {
-    println!("cargo:rerun-if-changed=../proto");
+    println!("cargo:rerun-if-changed=../../proto");
     println!("cargo:rerun-if-changed=build.rs");
     let out = PathBuf::from(env::var("OUT_DIR")?);
-    let descriptors = protox::compile(FILES, ["../proto"])?;
+    let descriptors = protox::compile(FILES, ["../../proto"])?;
     let mut messages = prost_build::Config::new();
     messages.bytes(["."]).include_file("messages.rs");
     for file in &descriptors.file {
