@@ -10,4 +10,4 @@ resources:
 images:
   - name: callboard
     newName: callboard # put your registry before it
-    newTag: 0.1.0
+    newTag: 0.2.0
