@@ -420,6 +420,16 @@ impl DiskFile for SimFile {
         self.set_len_as(Operation::SetLen, true, len)
     }
 
+    /// Evicts clean pages, which include those that a failed sync has dropped.
+    fn forget_reads(&self) {
+        if let Some(file) = self.disk.state().files.get_mut(&self.id) {
+            file.current.clone_from(&file.durable);
+            for (_, change) in &file.pending {
+                change.apply(&mut file.current);
+            }
+        }
+    }
+
     fn sync_data(&mut self) -> Result<(), DiskError> {
         self.change(Operation::Sync, 0, |file, _, fault| {
             let pending = std::mem::take(&mut file.pending);

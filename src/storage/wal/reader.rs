@@ -118,6 +118,12 @@ impl WalReplay {
             });
         };
         let read = names.split_off(after_gap + start);
+        if let Some(last) = read.last() {
+            // After a failed fsync the page cache holds data that the disk does not. If an earlier
+            // startup failed while it cleared a torn tail, the cache would show a clean end, and
+            // the torn sectors would reappear among later batches after a power failure.
+            disk.open_read_only(&last.path(dir))?.forget_reads();
+        }
         let segments = read
             .into_iter()
             .map(|name| Segment::open(&*disk, dir, name))

@@ -170,3 +170,36 @@ fn the_simulated_disk_is_deterministic() {
     };
     assert_eq!(run(), run());
 }
+
+/// A failed fsync leaves the zeros that clear a torn tail in the page cache only.
+#[test]
+fn torn_tail_stays_cleared_after_a_failed_recovery() {
+    let mut complete_run = StorageMember::new(SimDisk::new(), 3);
+    complete_run.start().unwrap();
+    complete_run.run(operation_count()).unwrap();
+    let mut torn_tails = 0;
+    for step in 0..complete_run.disk.steps() {
+        let disk = SimDisk::new();
+        disk.stop_at(step);
+        let mut member = StorageMember::new(disk, 3);
+        assert!(member.start().and_then(|()| member.run(operation_count())).is_err());
+        member.disk.crash(Crash::Random { seed: step });
+        let clean_run = member.disk.fork();
+        if recover(&clean_run).unwrap().is_none_or(|recovered| recovered.report.torn.is_none()) {
+            continue;
+        }
+        torn_tails += 1;
+        for failing in member.disk.steps()..clean_run.steps() {
+            let context = format!("step {step}, recovery fails at step {failing}");
+            let disk = member.disk.fork();
+            disk.fail_at(failing, InjectedFault::Eio);
+            assert!(recover(&disk).is_err(), "{context}");
+            disk.crash(Crash::Process);
+            recover_and_check(&member, &disk, &context);
+            disk.crash(Crash::LoseAll);
+            let recovered = recover_and_check(&member, &disk, &context).expect("a WAL");
+            assert_eq!(recovered.report.torn, None, "{context}: the torn tail came back");
+        }
+    }
+    assert!(torn_tails > 0, "no write was torn");
+}
