@@ -7,12 +7,13 @@
 pub(crate) mod msgpack;
 mod v2_auth;
 mod v3;
+mod versions;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use self::msgpack::FastMsgpackReader;
-use crate::types::{LeaseId, MemberId, Revision, UnixNanos};
+use crate::types::{Index, LeaseId, MemberId, Revision, UnixNanos};
 
 pub use v2_auth::{V2AuthChange, V2Permissions, V2RolePut, V2UserPut};
 pub use v3::{
@@ -20,6 +21,7 @@ pub use v3::{
     SortOrder, SortTarget, TokenHash, V3Command, V3Compare, V3DeleteRange, V3Op, V3Put, V3Range,
     V3RequestOp, V3Txn, prefix_range_end,
 };
+pub use versions::{UnsupportedCommand, required_version};
 
 /// Identifies a proposal among those of the same proposer. The outcome is returned to the caller that waits for
 /// this id.
@@ -49,11 +51,15 @@ impl ProposalId {
 /// Reads the proposal id and the proposer from the first bytes of an encoded [`Proposal`]. `None` if the bytes
 /// are no proposal, for example an empty entry.
 pub fn proposer(encoded: &[u8]) -> Option<(ProposalId, MemberId)> {
+    proposer_and_rest(encoded).map(|(proposer, _)| proposer)
+}
+
+fn proposer_and_rest(encoded: &[u8]) -> Option<((ProposalId, MemberId), &[u8])> {
     const FOUR_FIELDS: u8 = 0x94;
     let rest = encoded.strip_prefix(&[FOUR_FIELDS])?;
     let (id, rest) = unsigned(rest)?;
-    let (member, _) = unsigned(rest)?;
-    Some((ProposalId(id), MemberId(member)))
+    let (member, rest) = unsigned(rest)?;
+    Some(((ProposalId(id), MemberId(member)), rest))
 }
 
 /// Reads a MessagePack unsigned integer and returns it with the bytes that follow.
@@ -86,6 +92,19 @@ impl Proposal {
     /// with `encoded`. Other commands are copied.
     pub fn decode(encoded: &Bytes) -> Result<Proposal, rmp_serde::decode::Error> {
         Proposal::decode_plain(encoded).map_or_else(|| rmp_serde::from_slice(encoded), Ok)
+    }
+
+    /// Decodes the bytes of the log entry at `index`. `None` for an entry without a command.
+    pub fn decode_entry(
+        index: Index,
+        encoded: &Bytes,
+    ) -> Result<Option<Proposal>, UnsupportedCommand> {
+        if encoded.is_empty() {
+            return Ok(None);
+        }
+        let unsupported =
+            |source| UnsupportedCommand { index, required: required_version(encoded), source };
+        Proposal::decode(encoded).map(Some).map_err(unsupported)
     }
 
     /// Decodes a v3 put or v2 set without a caller, without serde. `None` for everything else.
@@ -122,6 +141,9 @@ impl Proposal {
 }
 
 /// A change of the replicated state.
+///
+/// Existing commands never gain operations or fields. A new kind of change is a new variant whose
+/// serialized name has the version that adds it: see [`required_version`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
     /// A write of the v2 API.

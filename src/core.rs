@@ -2,6 +2,7 @@
 //! `callboard-core`, so that a change elsewhere does not compile them again.
 
 pub mod actors;
+pub mod admission;
 pub mod clock;
 pub mod command;
 pub mod identity;

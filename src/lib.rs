@@ -17,5 +17,5 @@ pub mod telemetry;
 
 #[doc(inline)]
 pub use callboard_core::{
-    actors, clock, command, identity, metrics, published, storage, tls, types, wire,
+    actors, admission, clock, command, identity, metrics, published, storage, tls, types, wire,
 };

@@ -141,8 +141,19 @@ pub struct PeerStatus {
     pub received_failures: AtomicU64,
     /// Round trips, one for each ping.
     round_trips: Mutex<RoundTrips>,
+    /// The progress of the snapshot by which this member, as the leader, updates the peer.
+    snapshot: Mutex<Option<SnapshotProgress>>,
     /// Notified when the peer has connected here. Then it can be reached, whatever failed before.
     pub has_connected: Notify,
+}
+
+/// The progress of a snapshot upload. Both sizes are 0 while the snapshot is being written.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct SnapshotProgress {
+    /// The bytes that have been sent.
+    pub sent: u64,
+    /// The size of the file in bytes.
+    pub size: u64,
 }
 
 /// Round trips to a peer.
@@ -192,6 +203,22 @@ impl PeerStatus {
         if self.active_since.swap(0, Ordering::AcqRel) != 0 {
             self.disconnects.fetch_add(1, Ordering::Relaxed);
         }
+    }
+
+    /// Records whether the peer needed a snapshot and has not caught up since.
+    pub fn set_receiving_snapshot(&self, is_receiving: bool) {
+        let mut snapshot = self.snapshot.lock().unwrap_or_else(PoisonError::into_inner);
+        *snapshot = is_receiving.then(|| snapshot.unwrap_or_default());
+    }
+
+    /// Records the progress of a snapshot upload to the peer.
+    pub fn set_snapshot_progress(&self, progress: SnapshotProgress) {
+        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner) = Some(progress);
+    }
+
+    /// Returns the progress of the snapshot that the peer is receiving, if there is one.
+    pub fn snapshot_progress(&self) -> Option<SnapshotProgress> {
+        *self.snapshot.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Returns the round trips so far.

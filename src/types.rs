@@ -78,3 +78,36 @@ impl fmt::LowerHex for ClusterId {
         fmt::LowerHex::fmt(&self.0, f)
     }
 }
+
+/// A version of Callboard: major, minor and patch. The default precedes all releases.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Version(pub u16, pub u16, pub u16);
+
+impl Version {
+    /// The version of this binary.
+    pub const CURRENT: Version = {
+        const fn number(text: &str) -> u16 {
+            let Ok(number) = u16::from_str_radix(text, 10) else { panic!("invalid version") };
+            number
+        }
+        Version(
+            number(env!("CARGO_PKG_VERSION_MAJOR")),
+            number(env!("CARGO_PKG_VERSION_MINOR")),
+            number(env!("CARGO_PKG_VERSION_PATCH")),
+        )
+    };
+
+    /// Parses a version such as `0.2.0`. A pre-release is not accepted, because it may lack
+    /// commands of the release.
+    pub fn parse(text: &str) -> Option<Version> {
+        let mut numbers = text.trim().split('.').map(|number| number.parse().ok());
+        let version = Version(numbers.next()??, numbers.next()??, numbers.next()??);
+        numbers.next().is_none().then_some(version)
+    }
+}
+
+impl fmt::Display for Version {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}.{}.{}", self.0, self.1, self.2)
+    }
+}

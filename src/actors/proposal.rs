@@ -1,7 +1,7 @@
 //! The response to a proposal. RaftNode or Store sends it to the proposer.
 
 use super::mailbox::ReplySender;
-use crate::storage::apply::Applied;
+use crate::{storage::apply::Applied, types::Version};
 
 /// Sends the outcome of a proposal to the proposer.
 pub type ProposeReply = ReplySender<Result<Applied, ProposeError>>;
@@ -28,6 +28,9 @@ pub enum ProposeError {
     /// proposed.
     #[error("the learner is not in sync with the leader")]
     LearnerNotReady,
+    /// A member runs an older version than the command needs. Nothing was proposed.
+    #[error("this request requires callboard {0} or later on every member of the cluster")]
+    Unsupported(Version),
     /// The member is shutting down; nothing was proposed.
     #[error("server stopped")]
     Stopping,

@@ -13,7 +13,7 @@ use hyper::{Method, Request, Response, Uri, body::Body, header};
 use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
 
-use crate::tls::{Destination, Dialer, MaybeTlsStream, PeerAddress, is_tls_error};
+use crate::tls::{Destination, Dialer, MaybeTlsStream, PeerAddress};
 
 /// Why a request has no response. The first field names the URL or the server.
 #[derive(Debug, thiserror::Error)]
@@ -36,20 +36,6 @@ pub enum ClientError {
     /// The body of the response is too long, or incomplete.
     #[error("cannot read the response of {0}: {1}")]
     Body(String, Box<dyn std::error::Error + Send + Sync>),
-}
-
-impl ClientError {
-    /// Whether there is a server, but TLS fails: one side refuses the other's certificate, or only one side uses TLS.
-    ///
-    /// In TLS 1.3 a server checks the client's certificate after the client has finished the handshake. Its refusal
-    /// then arrives instead of a response, or the connection breaks.
-    pub(super) fn is_tls_error(&self, is_secure: bool) -> bool {
-        match self {
-            ClientError::Connect(_, error) => is_tls_error(error),
-            ClientError::Http(..) => is_secure,
-            _ => false,
-        }
-    }
 }
 
 /// An HTTP client.

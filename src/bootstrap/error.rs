@@ -6,43 +6,12 @@ use crate::types::MemberId;
 /// Why a member without data cannot start.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
-    /// The cluster is running and knows this member, so the member has lost its data.
-    #[error(
-        "member {id:x} ({name:?}) has already been bootstrapped: it has lost its data; remove it from the cluster, add it again, and start it with --initial-cluster-state=existing"
-    )]
-    AlreadyBootstrapped {
-        /// Its id.
-        id: MemberId,
-        /// Its name.
-        name: String,
-    },
-    /// Another member is running, but TLS to it fails. It could know that this member has lost its data.
-    #[error(
-        "the member at {url} runs, but TLS to it fails, so it is unknown whether this one has been bootstrapped: {reason}; members must accept each other's certificates before a cluster can start"
-    )]
-    TlsFailure {
-        /// The peer URL of the other member.
-        url: String,
-        /// The cause.
-        reason: String,
-    },
     /// The initial cluster, or the result of discovery, does not contain this member.
     #[error("couldn't find local name {name:?} in the initial cluster configuration")]
     OwnNameMissing {
         /// The name of this member.
         name: String,
     },
-    /// No member of the cluster to join responds.
-    #[error("cannot fetch cluster info from peer urls: {}: {}", urls.join(","), failures.join("; "))]
-    NoPeerResponds {
-        /// The peer URLs that were tried.
-        urls: Vec<String>,
-        /// The error of each.
-        failures: Vec<String>,
-    },
-    /// The members in `initial-cluster` are not those of the cluster to join.
-    #[error("error validating peerURLs: {0}")]
-    Mismatch(String),
     /// The discovery token has no valid cluster size.
     #[error("discovery token {token}: {reason}: its _config/size must be the number of members")]
     Size {

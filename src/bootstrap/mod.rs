@@ -1,9 +1,10 @@
-//! Finds out which members the cluster of a member without data has: from the settings, from a running cluster, or by
-//! discovery (a token on a v2 or v3 server, or DNS).
+//! Determines the cluster and the ID of a member without data.
 //!
-//! [`resolve`] is the entry point. The data directory is initialized with its result, so that later starts do not need
-//! it.
+//! [`resolve`] finds the configured members: in the options, or by discovery (a token on a v2 or v3
+//! server, or DNS). [`admit`] then asks them whether this member may start. The data directory is
+//! initialized with the result, so later startups need neither.
 
+mod admit;
 mod base64;
 pub mod client;
 mod dns;
@@ -14,45 +15,24 @@ mod remote;
 mod v2_discovery;
 mod v3_discovery;
 
-use std::time::Duration;
-
 use hickory_resolver::TokioResolver;
 
+pub use self::admit::{InitialMembership, admit};
 pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
 
 use self::client::Client;
+use crate::admission::Applicant;
 use crate::config::{ClusterState, Config, Discovery, DiscoveryFallback, InitialMember, Url};
-use crate::identity::{cluster_id, member_id};
+use crate::identity::member_id;
 use crate::storage::mvcc::Member;
 use crate::tls::{Dialer, TlsConfig};
-use crate::types::{ClusterId, MemberId};
 
-/// Timeouts for asking another member whether the cluster is already running.
-const PEER_CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
-const PEER_TIMEOUT: Duration = Duration::from_secs(3);
-
-/// The members of the cluster, and how this process takes part in it.
+/// How this process takes part in the cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Bootstrap {
-    /// Start a new cluster with these members.
-    New {
-        /// All members, including this one.
-        members: Vec<Member>,
-        /// The id of this member.
-        own: MemberId,
-        /// The id of the cluster.
-        cluster: ClusterId,
-    },
-    /// Join a running cluster, to which this member was added before.
-    Join {
-        /// The id of this member.
-        own: MemberId,
-        /// The id of the cluster.
-        cluster: ClusterId,
-        /// All members, including this one.
-        members: Vec<Member>,
-    },
+    /// Apply to become a member.
+    Member(Applicant),
     /// Run as a v2 proxy, because the cluster of the discovery token is already complete.
     Proxy {
         /// The members of the cluster.
@@ -117,69 +97,12 @@ pub async fn resolve_with(
     let Some(own) = members.iter().find(|member| member.name == config.name) else {
         return Err(BootstrapError::OwnNameMissing { name: config.name.clone() });
     };
-    let peers = Client {
-        dialer: config.peer_tls.dialer()?,
-        ..Client::new(PEER_CONNECT_TIMEOUT, PEER_TIMEOUT)
-    };
-    match config.initial_cluster_state {
-        ClusterState::New => new(&members, own, &peers).await,
-        ClusterState::Existing => join(&members, own, &peers).await,
-    }
-}
-
-/// Returns `Bootstrap::New`, unless the cluster is already running and this member has been part of it: without its
-/// data it could vote twice in one term. Also fails if no other member can tell, but one is running and TLS to it
-/// fails.
-async fn new(
-    members: &[Member],
-    own: &Member,
-    peers: &Client,
-) -> Result<Bootstrap, BootstrapError> {
-    let (remotes, failures) = remote::query_all(peers, &other_peer_urls(members, own)).await;
-    for remote::Failure { url, reason, .. } in &failures {
-        tracing::warn!(url, reason, "cannot ask a member whether the cluster is already running");
-    }
-    // Members publish their client URLs when they start.
-    let has_seen_member = |remote: &remote::RemoteCluster| {
-        remote.members.iter().any(|member| member.id == own.id && !member.client_urls.is_empty())
-    };
-    if remotes.iter().any(has_seen_member) {
-        return Err(BootstrapError::AlreadyBootstrapped { id: own.id, name: own.name.clone() });
-    }
-    if remotes.is_empty()
-        && let Some(failure) = failures.into_iter().find(|failure| failure.is_tls_error)
-    {
-        return Err(BootstrapError::TlsFailure { url: failure.url, reason: failure.reason });
-    }
-    let ids: Vec<MemberId> = members.iter().map(|member| member.id).collect();
-    Ok(Bootstrap::New { own: own.id, cluster: cluster_id(&ids), members: members.to_vec() })
-}
-
-/// Returns `Bootstrap::Join` with the members that the running cluster reports. Fails if they are not those of the
-/// configuration.
-async fn join(
-    members: &[Member],
-    own: &Member,
-    peers: &Client,
-) -> Result<Bootstrap, BootstrapError> {
-    let urls = other_peer_urls(members, own);
-    let (remotes, failures) = remote::query_all(peers, &urls).await;
-    let Some(remote) = remotes.first() else {
-        let failures = failures.into_iter().map(|failure| failure.reason).collect();
-        return Err(BootstrapError::NoPeerResponds { urls, failures });
-    };
-    let matched = remote::match_members(members, remote).await.map_err(BootstrapError::Mismatch)?;
-    let at = members.iter().position(|member| member.id == own.id);
-    let Some(own_in_cluster) = at.and_then(|at| matched.get(at)) else {
-        return Err(BootstrapError::OwnNameMissing { name: own.name.clone() });
-    };
-    Ok(Bootstrap::Join { own: own_in_cluster.id, cluster: remote.cluster, members: matched })
-}
-
-/// Returns the peer URLs of all members except `own`.
-fn other_peer_urls(members: &[Member], own: &Member) -> Vec<String> {
-    let others = members.iter().filter(|member| member.name != own.name);
-    others.flat_map(|member| member.peer_urls.iter().cloned()).collect()
+    Ok(Bootstrap::Member(Applicant {
+        own: own.clone(),
+        initial: members,
+        is_new: config.initial_cluster_state == ClusterState::New,
+        accepts_quorum: false,
+    }))
 }
 
 /// Returns the members with their ids, which depend on their peer URLs and the cluster token.

@@ -3,11 +3,12 @@
 use hickory_resolver::proto::op::Message;
 
 use super::{dns, entries_to_members, remote, v2_discovery, v3_discovery};
+use crate::wire::report::PeerReport;
 
-/// Parses the response of another member to `/members`, with the header that names the cluster. Returns whether it is
-/// valid.
+/// Parses another member's report, or its response to `/members` with the header that names the
+/// cluster. Returns whether it is valid.
 pub fn members(id: Option<&str>, body: &[u8]) -> bool {
-    remote::read("http://a:1", id, body).is_ok()
+    serde_json::from_slice::<PeerReport>(body).is_ok() || remote::parse_members(id, body).is_ok()
 }
 
 /// Parses the directory of a token on a v2 server. Returns whether it is valid.

@@ -1,27 +1,61 @@
-//! Asks running members for the list of their cluster's members, with `GET /members` at their peer ports.
+//! Queries the peer port of another member for its report.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
+use std::error::Error;
+use std::io;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use futures_util::future::join_all;
+use hyper::StatusCode;
 use serde::Deserialize;
 
 use super::client::{Client, ClientError};
 use crate::config::Url;
 use crate::storage::mvcc::Member;
+use crate::tls::is_tls_error;
 use crate::types::{ClusterId, MemberId};
+use crate::wire::report::{ClusterView, PeerReport, REPORT_PATH};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A running cluster, as one of its members reports it.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RemoteCluster {
-    pub(super) cluster: ClusterId,
-    pub(super) members: Vec<Member>,
+/// Why a peer has not reported.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum QueryError {
+    #[error("{}", with_cause(.0))]
+    Client(#[from] ClientError),
+    #[error("unexpected status {0}")]
+    Status(StatusCode),
+    #[error("the response has no cluster ID")]
+    NoClusterId,
+    #[error("invalid response: {0}")]
+    Json(#[from] serde_json::Error),
 }
 
-/// A member in the response. Unlike in other APIs, its id is a number.
+impl QueryError {
+    /// Returns whether there is a server, but TLS fails. In TLS 1.3 a server rejects the client's
+    /// certificate after the handshake, so that error arrives in place of a response.
+    pub(super) fn is_tls_failure(&self) -> bool {
+        let cause = match self {
+            QueryError::Client(ClientError::Connect(_, error)) => Some(error),
+            QueryError::Client(ClientError::Http(_, error)) => {
+                error.source().and_then(|cause| cause.downcast_ref::<io::Error>())
+            }
+            _ => None,
+        };
+        cause.is_some_and(is_tls_error)
+    }
+}
+
+/// Formats an error with its cause, which has the TLS alert if a connection was closed by one.
+fn with_cause(error: &ClientError) -> String {
+    let cause = match error {
+        ClientError::Http(_, error) => error.source(),
+        _ => None,
+    };
+    cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
+}
+
+/// A member in the response to `GET /members`. Unlike in other APIs, its ID is a number.
 #[derive(Deserialize)]
 struct RemoteMember {
     id: u64,
@@ -35,127 +69,59 @@ struct RemoteMember {
     learner: bool,
 }
 
-/// A failed request to a member.
-#[derive(Debug)]
-pub(super) struct Failure {
-    pub(super) url: String,
-    pub(super) reason: String,
-    /// Whether the member is running, but TLS to it fails.
-    pub(super) is_tls_error: bool,
-}
-
-/// Sends requests to all URLs at the same time. Returns the successful responses, in the order of `urls`, and the
-/// failures.
-pub(super) async fn query_all(
-    client: &Client,
-    urls: &[String],
-) -> (Vec<RemoteCluster>, Vec<Failure>) {
-    let results = join_all(urls.iter().map(|url| query(client, url))).await;
-    let (mut remotes, mut failures) = (Vec::new(), Vec::new());
-    for result in results {
-        match result {
-            Ok(remote) => remotes.push(remote),
-            Err(failure) => failures.push(failure),
-        }
+/// Requests a report. Release 0.1.0 has none, so its list of members is used instead.
+pub(super) async fn query(client: &Client, url: &str) -> Result<PeerReport, QueryError> {
+    let response = client.get_from_peer(url, REPORT_PATH).await?;
+    match response.status() {
+        StatusCode::OK => return Ok(serde_json::from_slice(response.body())?),
+        StatusCode::NOT_FOUND => {}
+        status => return Err(QueryError::Status(status)),
     }
-    (remotes, failures)
-}
-
-async fn query(client: &Client, url: &str) -> Result<RemoteCluster, Failure> {
-    let failed = |reason| Failure { url: url.to_owned(), reason, is_tls_error: false };
-    let is_secure = url.starts_with("https://") || url.starts_with("unixs://");
-    let response = client.get_from_peer(url, "/members").await.map_err(|error| Failure {
-        is_tls_error: error.is_tls_error(is_secure),
-        ..failed(with_cause(&error))
-    })?;
+    let response = client.get_from_peer(url, "/members").await?;
     if !response.status().is_success() {
-        return Err(failed(format!("{url}/members answers {}", response.status().as_u16())));
+        return Err(QueryError::Status(response.status()));
     }
     let id = response.headers().get("X-Etcd-Cluster-ID").and_then(|id| id.to_str().ok());
-    read(url, id, response.body()).map_err(failed)
+    parse_members(id, response.body()).map(PeerReport::Running)
 }
 
-/// Formats an error with its cause: for a broken connection, only the cause has the reason of TLS.
-fn with_cause(error: &ClientError) -> String {
-    let cause = match error {
-        ClientError::Http(_, error) => std::error::Error::source(error),
-        _ => None,
-    };
-    cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
-}
-
-/// Parses the response from `url`. `id` is its header with the cluster id.
-pub(super) fn read(url: &str, id: Option<&str>, body: &[u8]) -> Result<RemoteCluster, String> {
-    let Some(id) = id.and_then(|id| u64::from_str_radix(id, 16).ok()) else {
-        return Err(format!("{url}/members has no cluster id"));
-    };
-    let members: Vec<RemoteMember> = serde_json::from_slice(body)
-        .map_err(|error| format!("{url}/members cannot be read: {error}"))?;
-    let member = |member: RemoteMember| {
-        let mut peer_urls = member.peer_urls;
+/// Parses the response to `GET /members`. `id` is its header with the cluster ID.
+pub(super) fn parse_members(id: Option<&str>, body: &[u8]) -> Result<ClusterView, QueryError> {
+    let id = id.and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or(QueryError::NoClusterId)?;
+    let members: Vec<RemoteMember> = serde_json::from_slice(body)?;
+    let member = |RemoteMember { id, name, mut peer_urls, client_urls, learner }| {
         peer_urls.sort();
-        Member {
-            id: MemberId(member.id),
-            name: member.name,
-            peer_urls,
-            client_urls: member.client_urls,
-            learner: member.learner,
-        }
+        Member { id: MemberId(id), name, peer_urls, client_urls, learner }
     };
-    Ok(RemoteCluster { cluster: ClusterId(id), members: members.into_iter().map(member).collect() })
+    let members = members.into_iter().map(member).collect();
+    Ok(ClusterView { cluster: ClusterId(id), members, ..ClusterView::default() })
 }
 
-/// Finds each configured member in the running cluster, by its peer URLs or by the addresses that they resolve to.
-/// Returns the cluster's members in the order of `local`. Fails if one is missing on either side.
-pub(super) async fn match_members(
-    local: &[Member],
-    remote: &RemoteCluster,
-) -> Result<Vec<Member>, String> {
-    if local.len() != remote.members.len() {
-        return Err(format!(
-            "member count is unequal: initial-cluster names {}, the cluster has {}",
-            local.len(),
-            remote.members.len()
-        ));
-    }
-    let mut left: Vec<&Member> = remote.members.iter().collect();
-    let mut matched = Vec::new();
-    for member in local {
-        let mut at = left.iter().position(|other| other.peer_urls == member.peer_urls);
-        if at.is_none() {
-            let own = addresses(&member.peer_urls).await;
-            for (candidate, other) in left.iter().enumerate() {
-                if own.is_some() && addresses(&other.peer_urls).await == own {
-                    at = Some(candidate);
-                    break;
-                }
-            }
-        }
-        let Some(at) = at else {
-            return Err(format!(
-                "no member of the cluster has the peer URLs of {:?}: {}",
-                member.name,
-                member.peer_urls.join(",")
-            ));
+/// The addresses of peer URLs, by which a host name is matched with its IP address.
+#[derive(Default)]
+pub(super) struct Addresses(BTreeMap<String, SocketAddr>);
+
+impl Addresses {
+    /// Resolves a URL to its first address, unless it has been resolved. Failures are ignored.
+    pub(super) async fn resolve(&mut self, text: &str) {
+        let Some(url) = Url::parse(text).ok().filter(|_| !self.0.contains_key(text)) else {
+            return;
         };
-        let mut found = left.remove(at).clone();
-        if found.name.is_empty() {
-            found.name.clone_from(&member.name); // it was added, but has not started yet
+        let lookup = tokio::time::timeout(LOOKUP_TIMEOUT, tokio::net::lookup_host(url.address()));
+        if let Ok(Ok(addresses)) = lookup.await {
+            self.0.extend(addresses.min().map(|address| (text.to_owned(), address)));
         }
-        matched.push(found);
     }
-    Ok(matched)
-}
 
-/// Resolves each URL to its first address. `None` if one cannot be resolved.
-async fn addresses(urls: &[String]) -> Option<BTreeSet<SocketAddr>> {
-    let mut addresses = BTreeSet::new();
-    for url in urls {
-        let url = Url::parse(url).ok()?;
-        let (host, port) = url.address();
-        let lookup = tokio::net::lookup_host((host, port));
-        let resolved = tokio::time::timeout(LOOKUP_TIMEOUT, lookup).await;
-        addresses.insert(resolved.ok()?.ok()?.min()?);
+    /// Returns whether two lists of URLs are equal, or resolve to the same addresses.
+    pub(super) fn are_same(&self, one: &[String], other: &[String]) -> bool {
+        let resolved = |urls: &[String]| {
+            let addresses: Option<Vec<_>> = urls.iter().map(|url| self.0.get(url)).collect();
+            addresses.map(|mut addresses| {
+                addresses.sort_unstable();
+                addresses
+            })
+        };
+        one == other || resolved(one).is_some_and(|one| Some(one) == resolved(other))
     }
-    Some(addresses)
 }

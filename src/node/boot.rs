@@ -28,6 +28,7 @@ use crate::{
         },
         wal_writer::WalStatus,
     },
+    bootstrap::InitialMembership,
     clock::wall_clock,
     command::ProposalId,
     config::{AutoCompaction, Config},
@@ -36,6 +37,7 @@ use crate::{
     storage::{
         data_dir::{DataDir, DataDirError},
         disk::{Disk, DiskError},
+        known_peers::KnownPeers,
         member_init::{self, MemberInitError},
         mvcc::{Member, State},
         recovery::{self, Recovered, RecoveryError, Stage},
@@ -43,7 +45,7 @@ use crate::{
         v2_tree::stats::V2Stats,
         wal::{Wal, WalError, WalMeta, WalOptions},
     },
-    types::{ClusterId, MemberId},
+    types::MemberId,
 };
 
 /// How long a start waits for another process to release the data directory, and how often it tries again.
@@ -71,18 +73,6 @@ pub enum BootError {
     /// The WAL disappeared during the start.
     #[error("{} holds no member, and its log is gone", .0.display())]
     NoMember(PathBuf),
-}
-
-/// The cluster of a member without data.
-#[derive(Clone, Debug)]
-pub struct InitialMembership {
-    /// The id of the cluster.
-    pub cluster: ClusterId,
-    /// The id of this member.
-    pub own: MemberId,
-    /// The first members of a new cluster. Empty for a member that joins a running cluster: it gets the members with
-    /// the leader's snapshot.
-    pub founders: Vec<Member>,
 }
 
 /// Whether the data directory has the data of a member. The `initial-` settings are ignored then.
@@ -123,6 +113,8 @@ pub struct OpenedStorage {
     pub recovered: Recovered,
     /// The WAL, open for appending.
     pub wal: Wal,
+    /// The peers that have ever connected.
+    pub known_peers: KnownPeers,
     /// Ids and name of this member.
     pub identity: MemberIdentity,
 }
@@ -181,7 +173,8 @@ pub fn open(
         member_id: recovered.meta.member_id,
         name: config.name.clone(),
     };
-    Ok(OpenedStorage { data_dir, snapshots, recovered, wal, identity })
+    let known_peers = KnownPeers::open(disk, &data_dir)?;
+    Ok(OpenedStorage { data_dir, snapshots, recovered, wal, known_peers, identity })
 }
 
 /// Returns the state before the first log entry, for a member whose first snapshot is lost. The WAL has the ids of the

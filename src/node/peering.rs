@@ -3,7 +3,7 @@
 
 use std::{
     io,
-    sync::{Arc, OnceLock, atomic::AtomicU64},
+    sync::{Arc, Mutex, OnceLock, atomic::AtomicU64},
     thread::JoinHandle,
     time::Duration,
 };
@@ -15,15 +15,16 @@ use super::{boot, listening::PeerListeners};
 use crate::{
     actors::{
         lease_keeper,
-        mailbox::MailboxLimiter,
+        mailbox::{Mailbox, MailboxLimiter},
         peer::{
             WAITING_BYTES_MAX,
             engine::SessionTimeouts,
             peers::{Peers, PeersDeps},
             snapshot_sender::{self, SnapshotSender},
         },
+        raft_node::ReadIndex,
         raft_node::actor::{
-            RaftNode, SnapshotArrived, SnapshotSent, UnknownPeerConnected, Unreachable,
+            PeerVersion, RaftNode, SnapshotArrived, SnapshotSent, UnknownPeerConnected, Unreachable,
         },
         snapshotter::{
             receive::SnapshotUpload,
@@ -34,15 +35,15 @@ use crate::{
     config::Config,
     http::{
         peer::{
-            MetricsPage, PeerApiContext, Refusals, Streams, server, snapshot::UploadContext,
-            standing,
+            MetricsPage, PeerApiContext, Refusals, Streams, registry::PeerRegistry, server,
+            snapshot::UploadContext, standing,
         },
         server::{accept::SourceCheck, unix::SocketFile},
     },
     metrics::Metrics,
     published::PublishedState,
     service::drain::DrainSignal,
-    storage::snapshot::SnapshotDir,
+    storage::{known_peers::KnownPeers, snapshot::SnapshotDir},
     tls::Dialer,
     types::MemberId,
     wire::{self, Hello, hello::PROTOCOL},
@@ -99,11 +100,7 @@ impl PeerRuntime {
             arbiter,
             snapshots,
             dialer,
-            origin: if config.peer_tls.checks_address {
-                SourceCheck::OfCertificate
-            } else {
-                SourceCheck::Any
-            },
+            origin: source_check(config),
             published: Arc::clone(published),
             outbox: limiter("peer", config.mailbox.peer),
             inbox: limiter("peer-inbox", config.mailbox.peer_inbox),
@@ -127,9 +124,15 @@ impl PeerRuntime {
             }
         };
         let to_raft = Arc::clone(&self.raft_node);
-        let sent = move |to, arrived| {
+        let sent = move |to, outcome| {
             if let Some(raft_node) = to_raft.get() {
-                raft_node.do_send(SnapshotSent { to, arrived });
+                raft_node.do_send(SnapshotSent { to, outcome });
+            }
+        };
+        let published = Arc::clone(&self.published);
+        let progress = move |to, progress| {
+            if let Some(peer) = published.peers.load().get(&to) {
+                peer.set_snapshot_progress(progress);
             }
         };
         let own = self.published.identity.member_id;
@@ -139,6 +142,7 @@ impl PeerRuntime {
             dialer: Arc::clone(&self.dialer),
             hello: Box::new(move |to| hello(&published, to)),
             sent: Box::new(sent),
+            progress: Box::new(progress),
             config: snapshot_sender::UploadConfig::default(),
             bytes_read: AtomicU64::new(0),
         });
@@ -176,7 +180,16 @@ impl PeerRuntime {
         raft_node: Addr<RaftNode>,
         leases: Recipient<lease_keeper::PeerLeaseMessageReceived>,
         listeners: PeerListeners,
+        known_peers: KnownPeers,
+        read_index: Mailbox<ReadIndex>,
     ) -> io::Result<JoinHandle<()>> {
+        let to_raft = raft_node.clone();
+        let advertised = move |peer, version| to_raft.do_send(PeerVersion(peer, version));
+        for (&peer, &version) in known_peers.versions() {
+            advertised(peer, version);
+        }
+        let known = Arc::new(Mutex::new(known_peers));
+        let registry = PeerRegistry { known, read_index, advertised: Box::new(advertised) };
         let inbox = raft_node.clone().recipient();
         let (to_raft, raft_node_for_snapshots) = (raft_node.clone(), raft_node.clone());
         _ = self.raft_node.set(raft_node);
@@ -195,6 +208,7 @@ impl PeerRuntime {
             payload_max: self.payload_max,
             idle_timeout: IDLE_TIMEOUT,
             snapshot,
+            registry,
             contact: Box::new(move |id, urls| to_raft.do_send(UnknownPeerConnected { id, urls })),
             source_check: self.origin,
             drain: DrainSignal::default(),
@@ -257,6 +271,11 @@ impl PeerRuntime {
             }
         }
     }
+}
+
+/// Returns whether a peer's certificate must match its address.
+pub(super) fn source_check(config: &Config) -> SourceCheck {
+    if config.peer_tls.checks_address { SourceCheck::OfCertificate } else { SourceCheck::Any }
 }
 
 /// Builds the message by which this member identifies itself to a peer.

@@ -3,6 +3,7 @@
 use crate::{
     actors::{mailbox::MailboxError, proposal::ProposeError, raft_node::ReadError},
     service::limits::LimitExceeded,
+    types::Version,
 };
 
 /// A request that got no result. After [`RequestError::TimedOut`] a write may have been applied or may still be;
@@ -30,6 +31,9 @@ pub enum RequestError {
     /// The learner to promote lacks too many entries.
     #[error("etcdserver: can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
+    /// A member runs an older version than the request needs.
+    #[error("{}", ProposeError::Unsupported(*.0))]
+    Unsupported(Version),
     /// The member shuts down.
     #[error("etcdserver: server stopped")]
     Stopped,
@@ -77,6 +81,7 @@ impl From<ProposeError> for RequestError {
         match error {
             ProposeError::NoLeader => RequestError::NoLeader,
             ProposeError::TooManyRequests => RequestError::MailboxFull,
+            ProposeError::Unsupported(version) => RequestError::Unsupported(version),
             ProposeError::TooLarge => RequestError::TooLarge,
             ProposeError::NoSpace => RequestError::NoSpace,
             ProposeError::LearnerNotReady => RequestError::LearnerNotReady,

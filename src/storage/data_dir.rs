@@ -23,6 +23,7 @@ const FORMAT_TEXT: &str = "callboard data directory, format ";
 const FORMAT_FILE: &str = "format";
 const FORMAT_TEMPORARY: &str = "format.tmp";
 const LOCK_FILE: &str = "lock";
+const PEERS_DIR: &str = "peers";
 const LOG_MARKER_FILE: &str = "founded";
 /// The folder for temporary files of BackupWriter.
 const BACKUP_FOLDER: &str = "backup";
@@ -215,6 +216,11 @@ impl DataDir {
         &self.snap
     }
 
+    /// Returns the path of the directory that records which peers have connected.
+    pub fn peers(&self) -> PathBuf {
+        self.root.join("member").join(PEERS_DIR)
+    }
+
     /// Returns an empty folder for the temporary files of BackupWriter.
     pub fn backup_scratch(&self, disk: &dyn Disk) -> Result<PathBuf, DiskError> {
         let path = self.root.join("member").join(BACKUP_FOLDER);
@@ -253,7 +259,7 @@ impl DataDir {
                 ["member", "fixtures", FORMAT_FILE, FORMAT_TEMPORARY, LOCK_FILE].contains(&name)
             }),
             (self.root.join("member"), |name| {
-                ["wal", "snap", BACKUP_FOLDER, LOG_MARKER_FILE].contains(&name)
+                ["wal", "snap", PEERS_DIR, BACKUP_FOLDER, LOG_MARKER_FILE].contains(&name)
             }),
             (self.wal.clone(), |name| {
                 has_extension(name, &["wal", "spare", "tmp"]) || name == LOCK_FILE

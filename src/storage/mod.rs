@@ -20,6 +20,7 @@ pub mod disk;
 pub mod etcd_db;
 pub mod etcd_v2;
 pub mod frame;
+pub mod known_peers;
 pub mod member_init;
 pub mod mvcc;
 pub mod recovery;

@@ -22,7 +22,7 @@ use super::{
     },
 };
 use crate::{
-    command::Proposal,
+    command::{Proposal, UnsupportedCommand},
     types::{ClusterId, Index, Term},
 };
 
@@ -68,13 +68,8 @@ pub enum RecoveryError {
     #[error(transparent)]
     State(#[from] StateFileError),
     /// The entry is undamaged, but this version cannot read its command.
-    #[error("entry {index} of the log cannot be read by this version: {error}")]
-    Entry {
-        /// The entry's index.
-        index: Index,
-        /// The error of the decoder.
-        error: rmp_serde::decode::Error,
-    },
+    #[error(transparent)]
+    Entry(#[from] UnsupportedCommand),
 }
 
 /// The progress of a recovery.
@@ -288,15 +283,14 @@ struct ReplayedRecord {
 }
 
 /// The proposal of an entry. `None` if the entry is empty.
-type DecodedProposal = Result<Option<Proposal>, rmp_serde::decode::Error>;
+type DecodedProposal = Result<Option<Proposal>, UnsupportedCommand>;
 
 impl ReplayedRecord {
     /// Decodes the proposal of an entry after `base_index`. Earlier entries are in the snapshot.
     fn new(record: Record, base_index: Index) -> ReplayedRecord {
-        let must_decode = |entry: &Entry| entry.index > base_index && !entry.proposal().is_empty();
         let proposal = match &record {
-            Record::Entry(entry) if must_decode(entry) => {
-                Proposal::decode(entry.proposal()).map(Some)
+            Record::Entry(entry) if entry.index > base_index => {
+                Proposal::decode_entry(entry.index, entry.proposal())
             }
             _ => Ok(None),
         };
@@ -360,9 +354,7 @@ impl Applier {
         while let Some((entry, proposal)) = self.pending.pop_front_if(|(entry, _)| {
             entry.index <= commit && entry.index == self.state.applied_index.next()
         }) {
-            let proposal =
-                proposal.map_err(|error| RecoveryError::Entry { index: entry.index, error })?;
-            self.state.apply(entry.index, entry.term, proposal.as_ref());
+            self.state.apply(entry.index, entry.term, proposal?.as_ref());
             self.state.free_compacted(64);
             self.keep_recent(entry);
         }

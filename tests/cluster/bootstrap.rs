@@ -9,10 +9,14 @@ use std::time::Duration;
 use crate::support::clock::poll;
 use crate::support::http::Request;
 use crate::support::server::{Server, free_addrs};
+use callboard::admission::{Admission, AdmissionError, Applicant};
 use callboard::bootstrap::client::{Client, ClientError};
-use callboard::bootstrap::{Bootstrap, BootstrapError, from_dns, resolve, resolve_with};
+use callboard::bootstrap::{
+    Bootstrap, BootstrapError, InitialMembership, admit, from_dns, resolve, resolve_with,
+};
 use callboard::config::{self, Config, Url, env::Variables, flags};
 use callboard::identity::{cluster_id, member_id};
+use callboard::tls::Dialer;
 use callboard::types::{ClusterId, MemberId};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
@@ -39,6 +43,15 @@ fn run<T>(task: impl Future<Output = T>) -> T {
     runtime.block_on(async {
         tokio::time::timeout(Duration::from_secs(30), task).await.expect("no timeout")
     })
+}
+
+fn applicant(bootstrap: Result<Bootstrap, BootstrapError>) -> Applicant {
+    let Ok(Bootstrap::Member(applicant)) = bootstrap else { panic!("{bootstrap:?}") };
+    applicant
+}
+
+fn apply(applicant: Applicant) -> Result<InitialMembership, AdmissionError> {
+    run(admit(Admission::new(applicant), Dialer::with_system_roots()))
 }
 
 /// Starts an HTTP server that calls `respond` with target and body of each request, and returns its
@@ -75,7 +88,8 @@ fn start_http_server(respond: impl Fn(&str, &str) -> HttpResponse + Send + 'stat
     url
 }
 
-/// Starts a peer port that reports this cluster id and these members, and returns its URL.
+/// Starts a peer port like that of release 0.1.0, with this cluster ID and these members. Returns
+/// its URL.
 fn start_peer(cluster: &'static str, members: impl Fn() -> Value + Send + 'static) -> String {
     start_http_server(move |target, _| match target {
         "/members" => (200, vec![("X-Etcd-Cluster-ID", cluster.to_owned())], members().to_string()),
@@ -92,33 +106,28 @@ fn members_of_a_new_cluster_derive_their_ids_from_the_flags() {
     ]);
     let a = member_id(&["http://127.0.0.1:1".into(), "http://127.0.0.1:3".into()], "etcd-cluster");
     let b = member_id(&["http://127.0.0.1:2".into()], "etcd-cluster");
-    let Bootstrap::New { members, own, cluster } = run(resolve(&config)).unwrap() else {
-        panic!("the member should start a new cluster");
-    };
+    let admission = Admission::new(applicant(run(resolve(&config))));
+    let Applicant { own, initial, .. } = admission.applicant();
     assert_eq!(
-        members.iter().map(|m| (m.id, m.name.as_str())).collect::<Vec<_>>(),
+        initial.iter().map(|m| (m.id, m.name.as_str())).collect::<Vec<_>>(),
         [(a, "a"), (b, "b")]
     );
-    assert_eq!((own, cluster), (b, cluster_id(&[a, b])));
+    assert_eq!((own.id, admission.new_cluster_id()), (b, cluster_id(&[a, b])));
 }
 
 #[test]
-fn a_member_that_lost_its_data_cannot_start_again_with_its_id() {
+fn member_published_at_a_peer_of_the_last_release_is_rejected() {
     let id = member_id(&["http://127.0.0.1:2".into()], "etcd-cluster");
-    for (client_urls, refused) in [(json!(["http://127.0.0.1:9"]), true), (json!([]), false)] {
-        let members = move || json!([{ "id": id.0, "name": "b", "peerURLs": ["http://127.0.0.1:2"], "clientURLs": client_urls }]);
+    let members = move || json!([{ "id": id.0, "name": "b", "peerURLs": ["http://127.0.0.1:2"], "clientURLs": ["http://127.0.0.1:9"] }]);
+    for state in ["new", "existing"] {
         let config = config(&[
             "--name=b",
             "--initial-advertise-peer-urls=http://127.0.0.1:2",
             &format!("--initial-cluster=a={},b=http://127.0.0.1:2", start_peer("1f", members)),
+            &format!("--initial-cluster-state={state}"),
         ]);
-        match run(resolve(&config)) {
-            Err(BootstrapError::AlreadyBootstrapped { id: result, .. }) if refused => {
-                assert_eq!(result, id);
-            }
-            Ok(Bootstrap::New { .. }) if !refused => {}
-            other => panic!("{other:?}"),
-        }
+        let expected = AdmissionError::AlreadyBootstrapped { id, name: "b".to_owned() };
+        assert_eq!(apply(applicant(run(resolve(&config)))), Err(expected), "{state}");
     }
 }
 
@@ -140,15 +149,11 @@ fn a_joining_member_gets_its_id_from_the_cluster() {
             &format!("--initial-cluster={cluster}"),
         ])
     };
-    // The cluster knows 127.0.0.1 where the flag says localhost. A peer that does not respond is
-    // skipped.
+    // The cluster knows 127.0.0.1 where the flag says localhost.
     let joining = args(&format!("a={url},b=http://localhost:2"));
-    let Bootstrap::Join { own, cluster, members } = run(resolve(&joining)).unwrap() else {
-        panic!("the member should join");
-    };
-    assert_eq!((own, cluster), (MemberId(u64::MAX), ClusterId(0xcafe)));
-    assert_eq!(members.iter().map(|m| m.name.as_str()).collect::<Vec<_>>(), ["a", "b"]);
-    assert!(members[1].learner && members[0].client_urls == ["http://c:1"]);
+    let InitialMembership { own, cluster, founders } =
+        apply(applicant(run(resolve(&joining)))).unwrap();
+    assert_eq!((own, cluster, founders), (MemberId(u64::MAX), ClusterId(0xcafe), Vec::new()));
 
     for (cluster, beginning) in [
         (
@@ -159,12 +164,9 @@ fn a_joining_member_gets_its_id_from_the_cluster() {
             format!("a={url},b=http://127.0.0.1:4"),
             "error validating peerURLs: no member of the cluster has the peer URLs of \"b\"",
         ),
-        (
-            "a=http://127.0.0.1:1,b=http://127.0.0.1:2".to_owned(),
-            "cannot fetch cluster info from peer urls: http://127.0.0.1:1: cannot connect",
-        ),
+        ("b=http://127.0.0.1:2".to_owned(), "initial-cluster-state is existing, but"),
     ] {
-        let error = run(resolve(&args(&cluster))).unwrap_err().to_string();
+        let error = apply(applicant(run(resolve(&args(&cluster))))).unwrap_err().to_string();
         assert!(error.starts_with(beginning) && !error.contains('\n'), "{error}");
     }
 }
@@ -184,10 +186,11 @@ fn discover_three_members(discovery: &[&str]) -> Result<Bootstrap, BootstrapErro
     let mut own_ids = Vec::new();
     let mut results = Vec::new();
     for (result, config) in result.into_iter().zip(&configs) {
-        let Ok(Bootstrap::New { members, own, cluster }) = result else { panic!("{result:?}") };
-        assert!(members.iter().any(|m| m.id == own && m.name == config.name));
-        own_ids.push(own);
-        results.push((members, cluster));
+        let admission = Admission::new(applicant(result));
+        let Applicant { own, initial, .. } = admission.applicant();
+        assert!(initial.contains(own) && own.name == config.name);
+        own_ids.push(own.id);
+        results.push((initial.clone(), admission.new_cluster_id()));
     }
     assert!(
         results.windows(2).all(|pair| pair[0] == pair[1]),
@@ -395,10 +398,9 @@ fn members_listed_in_dns_start_one_cluster() {
         .map(|url| member_id(&[url.to_owned()], "etcd-cluster"));
     for (index, port) in [21, 22].into_iter().enumerate() {
         let config = dns_config("me", port, "new");
-        let result = run(resolve_with(&config, || Ok(resolver(dns_port)))).unwrap();
-        let Bootstrap::New { mut members, own, cluster } = result else {
-            panic!("the member should start a new cluster")
-        };
+        let applicant = applicant(run(resolve_with(&config, || Ok(resolver(dns_port)))));
+        let (mut members, own) = (applicant.initial.clone(), applicant.own.id);
+        let cluster = Admission::new(applicant).new_cluster_id();
         // Each member knows only its own name; the others publish theirs when they have started.
         members.sort_by_key(|member| member.peer_urls.clone());
         assert_eq!([members[0].id, members[1].id], ids);
@@ -430,15 +432,8 @@ fn a_joining_member_finds_the_cluster_by_dns() {
         ("_etcd-server._tcp.d.test.", own_port, "localhost."),
     ])));
     let config = dns_config("b", own_port, "existing");
-    let result = run(resolve_with(&config, || Ok(resolver(dns_port)))).unwrap();
-    let Bootstrap::Join { own, cluster, members } = result else {
-        panic!("the member should join")
-    };
-    assert_eq!((own, cluster), (MemberId(8), ClusterId(0xcafe)));
-    let mut names: Vec<_> = members.iter().map(|member| member.name.as_str()).collect();
-    names.sort_unstable();
-    assert_eq!(names, ["a", "b"]);
-    assert!(members.iter().any(|member| member.id == own && member.learner));
+    let joined = apply(applicant(run(resolve_with(&config, || Ok(resolver(dns_port)))))).unwrap();
+    assert_eq!((joined.own, joined.cluster), (MemberId(8), ClusterId(0xcafe)));
 }
 
 #[test]

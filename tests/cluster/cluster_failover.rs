@@ -336,24 +336,6 @@ fn a_member_that_lost_its_data_can_be_replaced() {
 }
 
 #[test]
-fn a_member_that_is_far_behind_gets_a_snapshot() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--snapshot-catchup-entries=10"]].concat());
-    let restarted = (cluster.leader() + 1) % 3;
-    cluster.member(restarted).kill();
-    let large = "x".repeat(10_000);
-    let member = cluster.leader();
-    for n in 0..200 {
-        cluster.put(member, &format!("/d{}/k{n}", n % 7), &large);
-    }
-    cluster.member(restarted).restart();
-    cluster.agree();
-    // It then continues with entries, also after a restart.
-    cluster.put(restarted, "/after", "it");
-    cluster.member(restarted).restart();
-    cluster.agree();
-}
-
-#[test]
 fn a_learner_catches_up_and_is_promoted() {
     let flags = [&FAST[..], &["--promote-learners=true"]].concat();
     let mut cluster = Cluster::start(3, &flags);

@@ -1,10 +1,12 @@
 //! Several real members: start, elections, failures, membership, and the connections between them.
 
 mod bootstrap;
+mod catch_up;
 mod cluster_failover;
 mod cluster_state;
 mod corruption;
 mod disaster;
+mod lost_data;
 mod members_v3;
 mod no_quorum;
 mod packaging;

@@ -1,6 +1,8 @@
 //! Streams between members over real sockets: order, reconnects, and invalid data. An actor that
 //! records what it receives replaces RaftNode.
 
+mod doubles;
+
 use std::{
     net::{SocketAddr, TcpListener},
     path::Path,
@@ -8,17 +10,15 @@ use std::{
     time::Duration,
 };
 
-use actix::{Actor, Context, Handler};
+use actix::Actor;
 use callboard::{
     actors::{
-        lease_keeper::{self, PeerLeaseMessage},
-        mailbox::{MailboxLimiter, MailboxPermit},
+        mailbox::MailboxLimiter,
         peer::{
             InboundMessage, Network, OutboundMessage, WAITING_BYTES_MAX,
             engine::SessionTimeouts,
             peers::{Peers, PeersDeps},
         },
-        raft_node::PeerMessageReceived,
         snapshotter::{
             receive::SnapshotUpload,
             receiver::{self, SnapshotReceiverHandle},
@@ -50,11 +50,13 @@ use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
     net::TcpStream,
     sync::{
-        mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel},
+        mpsc::{UnboundedReceiver, unbounded_channel},
         oneshot::{self, error::TryRecvError},
     },
     time::timeout,
 };
+
+use self::doubles::{Leases, Recorder, registry};
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -64,54 +66,6 @@ const TIMEOUTS: SessionTimeouts = SessionTimeouts {
     ping_interval: Duration::from_millis(50),
     silence_max: Duration::from_secs(2),
 };
-
-/// Replaces RaftNode. With `keeps_permits` it never frees the permits of received messages, like a slow actor.
-struct Recorder {
-    received: UnboundedSender<(MemberId, InboundMessage)>,
-    keeps_permits: bool,
-    permits: Vec<MailboxPermit>,
-}
-
-impl Actor for Recorder {
-    type Context = Context<Self>;
-}
-
-impl Handler<PeerMessageReceived> for Recorder {
-    type Result = ();
-
-    fn handle(
-        &mut self,
-        PeerMessageReceived { from, message, permit }: PeerMessageReceived,
-        _: &mut Context<Self>,
-    ) {
-        if self.keeps_permits {
-            self.permits.push(permit);
-        }
-        _ = self.received.send((from, message)); // fails when the test is over
-    }
-}
-
-/// Replaces LeaseKeeper: responds through a channel that every lease is gone.
-struct Leases(UnboundedSender<(MemberId, OutboundMessage)>);
-
-impl Actor for Leases {
-    type Context = Context<Self>;
-}
-
-impl Handler<lease_keeper::PeerLeaseMessageReceived> for Leases {
-    type Result = ();
-
-    fn handle(&mut self, message: lease_keeper::PeerLeaseMessageReceived, _: &mut Context<Self>) {
-        let response = match message.message {
-            PeerLeaseMessage::Requests(LeaseRequestBatch { number, requests }) => {
-                let responses = vec![LeaseState::NotFound; requests.len()];
-                OutboundMessage::LeaseResponses(LeaseResponseBatch { number, states: responses })
-            }
-            PeerLeaseMessage::Responses(responses) => OutboundMessage::LeaseResponses(responses),
-        };
-        _ = self.0.send((message.from, response)); // fails when the test is over
-    }
-}
 
 /// The peer port and the connections of one member.
 struct TestMember {
@@ -160,9 +114,11 @@ fn start_member(
     let (sender, received) = unbounded_channel();
     let (to_leases, leases) = unbounded_channel();
     let recorder = Recorder { received: sender, keeps_permits: capacity < 100, permits: vec![] };
+    let recorder = recorder.start();
     let api = Arc::new(PeerApiContext {
         published: Arc::clone(&published),
-        inbox: recorder.start().recipient(),
+        inbox: recorder.clone().recipient(),
+        registry: registry(recorder),
         leases: Leases(to_leases).start().recipient(),
         mailbox_limiter: MailboxLimiter::new("peer-inbox", capacity),
         payload_max: 4 << 20,

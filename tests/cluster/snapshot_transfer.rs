@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use callboard::actors::peer::UploadOutcome;
 use callboard::actors::peer::snapshot_sender::{SnapshotSender, SnapshotSenderDeps, UploadConfig};
 use callboard::actors::snapshotter::driver::metadata_of;
 use callboard::actors::snapshotter::{receive::SnapshotUpload, receiver};
@@ -54,7 +55,7 @@ fn state(index: u64) -> State {
 struct TestUpload {
     dir: tempfile::TempDir,
     sender: SnapshotSender,
-    sent: mpsc::UnboundedReceiver<(MemberId, bool)>,
+    sent: mpsc::UnboundedReceiver<(MemberId, UploadOutcome)>,
     arrived: mpsc::UnboundedReceiver<(Message, State)>,
     address: std::net::SocketAddr,
     published: Arc<PublishedState>,
@@ -139,7 +140,8 @@ fn start_upload_test(
         dir: folder(&dir, "from"),
         dialer: Dialer::with_system_roots(),
         hello: Box::new(hello),
-        sent: Box::new(move |to, arrived| _ = report.send((to, arrived))),
+        sent: Box::new(move |to, outcome| _ = report.send((to, outcome))),
+        progress: Box::new(|_, _| {}),
         config,
         bytes_read: AtomicU64::new(0),
     });
@@ -238,7 +240,7 @@ fn an_interrupted_upload_continues_where_it_stopped() {
         }
         let name = folder(&upload.dir, "from").list().unwrap()[0];
         RealDisk.remove(&name.path(folder(&upload.dir, "from").path())).unwrap();
-        assert_eq!(upload.sent.recv().await, Some((TO, true)));
+        assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Delivered)));
         let (received, state) = upload.arrived.recv().await.unwrap();
         assert_eq!(received, message);
         assert_eq!(codec::digest(&state), codec::digest(&state_to_send));
@@ -254,7 +256,7 @@ fn an_interrupted_upload_continues_where_it_stopped() {
         let (url, count) = proxy(upload.address, Vec::new()).await;
         upload.published.state.store(Arc::new(state_to_send));
         upload.sender.send(TO, vec![url], message);
-        assert_eq!(upload.sent.recv().await, Some((TO, true)));
+        assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Delivered)));
         assert!(count.load(Ordering::Relaxed) < 2000);
         assert!(upload.arrived.try_recv().is_err());
     });
@@ -268,7 +270,7 @@ fn a_corrupt_chunk_is_refused_and_sent_again() {
         let (message, len) = write_snapshot(&upload.dir, &state_to_send, CLUSTER);
         let (url, count) = proxy(upload.address, vec![ConnectionFault::Flip(3_000_000)]).await;
         upload.sender.send(TO, vec![url], message);
-        assert_eq!(upload.sent.recv().await, Some((TO, true)));
+        assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Delivered)));
         let (_, state) = upload.arrived.recv().await.unwrap();
         assert_eq!(codec::digest(&state), codec::digest(&state_to_send));
         assert!(
@@ -294,7 +296,14 @@ fn uploads_with_a_wrong_cluster_or_member_are_refused() {
             upload.sender.send(to, vec![format!("http://{}", upload.address)], message);
             assert_eq!(
                 upload.sent.recv().await,
-                Some((to, false)),
+                Some((
+                    to,
+                    if file == other {
+                        UploadOutcome::Invalid(Index(3))
+                    } else {
+                        UploadOutcome::Failed
+                    }
+                )),
                 "{standing:?} {cluster} {file}"
             );
             assert!(upload.arrived.try_recv().is_err());
@@ -315,12 +324,12 @@ fn a_missing_file_or_unreachable_peer_is_reported_once() {
         drop(nobody);
         for (name, urls) in [("nobody", vec![url]), ("no URL", vec![])] {
             upload.sender.send(TO, urls, message.clone());
-            assert_eq!(upload.sent.recv().await, Some((TO, false)), "{name}");
+            assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Failed)), "{name}");
         }
         let mut missing = message;
         missing.mut_snapshot().mut_metadata().index = 4;
         upload.sender.send(TO, vec![format!("http://{}", upload.address)], missing);
-        assert_eq!(upload.sent.recv().await, Some((TO, false)));
+        assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Invalid(Index(4)))));
         assert!(upload.sent.try_recv().is_err());
     });
 }
@@ -338,7 +347,7 @@ fn several_uploads_at_once_are_all_reported() {
         }
         let mut arrived = 0;
         for _ in 0..3 {
-            arrived += usize::from(upload.sent.recv().await.unwrap().1);
+            arrived += usize::from(upload.sent.recv().await.unwrap().1 == UploadOutcome::Delivered);
         }
         assert!(arrived >= 1);
         let mut newest = 0;
@@ -390,7 +399,7 @@ fn a_cancelled_upload_stops_at_once() {
         // The sender stops at once instead of waiting for `stall_timeout`, and the peer sees the connection
         // end.
         let received = tokio::time::timeout(upload_config().stall_timeout / 2, upload.sent.recv());
-        assert_eq!(received.await.expect("without delay"), Some((TO, false)));
+        assert_eq!(received.await.expect("without delay"), Some((TO, UploadOutcome::Failed)));
         sending.await.unwrap();
         let mut stream = connections.lock().unwrap().pop().unwrap();
         let mut rest = Vec::new();
@@ -409,7 +418,7 @@ fn an_upload_to_a_stalled_peer_uses_little_memory() {
         let (message, len) = write_snapshot(&upload.dir, &state(500), CLUSTER);
         let (url, connections) = start_stalled_peer().await;
         upload.sender.send(TO, vec![url], message);
-        assert_eq!(upload.sent.recv().await, Some((TO, false)));
+        assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Failed)));
         let read = upload.sender.deps().bytes_read.load(Ordering::Relaxed);
         assert!(read > 0 && read < 12 << 20 && read < len, "{read} bytes of {len}");
         assert_eq!(connections.lock().unwrap().len(), 2);

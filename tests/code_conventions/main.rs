@@ -13,7 +13,7 @@ const LINES_MAX: usize = 600;
 /// The modules that each module of the crate may import besides itself. `*` allows all. A new module needs a row. `tls`
 /// is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
-const IMPORTS: [(&str, &str); 23] = [
+const IMPORTS: [(&str, &str); 24] = [
     ("types", ""),
     ("command", "types"),
     ("clock", "types"),
@@ -27,12 +27,13 @@ const IMPORTS: [(&str, &str); 23] = [
     ("backup_place", "types storage"),
     ("published", "types command storage"),
     ("wire", "types command storage"),
-    ("bootstrap", "types storage clock identity net tls config"),
+    ("admission", "types storage wire identity"),
+    ("bootstrap", "types storage wire admission clock identity net tls config"),
     ("actors", "types command storage published wire clock identity metrics tls"),
     ("service", "types command storage published actors clock identity metrics audit_log telemetry tls"),
     ("http", "types command storage published wire actors service clock identity metrics audit_log telemetry tls"),
     ("proxy", "types http service bootstrap clock metrics net tls config"),
-    ("node", "backup_place types command storage published wire actors service http bootstrap clock identity metrics audit_log telemetry net tls config"),
+    ("node", "backup_place types command storage published wire actors service http admission bootstrap clock identity metrics audit_log telemetry net tls config"),
     ("cli", "*"),
     ("core", "tls"),
     ("lib", "*"),
@@ -63,7 +64,7 @@ fn is_pure(path: &str) -> bool {
         "src/actors/store/range_hub.rs",
     ];
     match top_module(path) {
-        Some("types" | "command" | "wire") => true,
+        Some("types" | "command" | "wire" | "admission") => true,
         Some("storage") => !path.starts_with("src/storage/disk/"),
         Some("actors") => {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");

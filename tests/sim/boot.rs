@@ -23,15 +23,17 @@ use callboard_core::command::{Command, ProposalId};
 use callboard_core::published::{MemberIdentity, PublishedState};
 use callboard_core::storage::data_dir::DataDir;
 use callboard_core::storage::disk::Disk;
+use callboard_core::storage::known_peers::KnownPeers;
 use callboard_core::storage::member_init;
 use callboard_core::storage::mvcc::State;
 use callboard_core::storage::recovery::{self, Recovered};
 use callboard_core::storage::sim_disk::Crash;
 use callboard_core::storage::snapshot::SnapshotDir;
-use callboard_core::storage::wal::{Wal, WalMeta, WalOptions};
-use callboard_core::types::{ClusterId, Index, MemberId};
+use callboard_core::storage::wal::{Wal, WalMeta, WalOptions, WalReader};
+use callboard_core::types::{Index, MemberId};
 use raft::eraftpb::HardState;
 
+use super::bootstrap::Admitted;
 use super::invariants::Invariant;
 use super::invariants::durability::{Durable, LogRecord};
 use super::ledger::initial_state;
@@ -41,7 +43,6 @@ use super::random::Random;
 use super::settings::{HEARTBEAT, MS, SECOND};
 use super::world::{Event, World, founder, id_of};
 
-const CLUSTER: ClusterId = ClusterId(77);
 const ROOT: &str = "/data";
 
 /// What a start finds on the disk.
@@ -50,6 +51,7 @@ struct Opened {
     snapshots: SnapshotDir,
     recovered: Recovered,
     wal: Wal,
+    known_peers: KnownPeers,
 }
 
 impl World {
@@ -67,6 +69,7 @@ impl World {
         member.stop_at = None;
         let run = member.run.take();
         member.mailboxes = None;
+        member.admission = None;
         member.commits.clear();
         member.disk.crash(crash);
         if run.is_some() {
@@ -84,7 +87,8 @@ impl World {
             let wait = self.members[m].down_until - self.now;
             return self.after(wait, Event::Boot { m });
         }
-        match self.open(m) {
+        let Some(admitted) = self.members[m].admitted else { return self.begin_bootstrap(m) };
+        match self.open(m, admitted) {
             Ok(opened) => self.start(m, opened),
             Err(error) => self.boot_failed(m, error),
         }
@@ -111,7 +115,7 @@ impl World {
         }
     }
 
-    fn open(&self, m: usize) -> Result<Opened, String> {
+    fn open(&self, m: usize, admitted: Admitted) -> Result<Opened, String> {
         let text = |error: &dyn std::error::Error| error.to_string();
         let member = &self.members[m];
         let disk: Arc<dyn Disk> = Arc::new(member.disk.clone());
@@ -120,12 +124,12 @@ impl World {
         if !Wal::exists(&*disk, data_dir.wal()).map_err(|e| text(&e))? {
             let founders: Vec<_> = (0..self.settings.members as usize).map(founder).collect();
             let voters: Vec<MemberId> = founders.iter().map(|member| member.id).collect();
-            let (state, voters) = if member.founder {
+            let (state, voters) = if admitted.is_founder {
                 (initial_state(founders), voters)
             } else {
                 (State::new(Vec::new()), Vec::new())
             };
-            let (cluster_id, member_id) = (CLUSTER, id_of(m));
+            let (cluster_id, member_id) = (admitted.cluster, id_of(m));
             let meta = WalMeta { cluster_id, member_id, voters, learners: Vec::new() };
             member_init::init_member(&disk, &data_dir, meta, &state, options)
                 .map_err(|e| text(&e))?;
@@ -135,11 +139,13 @@ impl World {
         let genesis = |_: &WalMeta| State::new(Vec::new());
         let found = recovery::recover(&disk, data_dir.wal(), &snapshots, options, genesis, |_| {});
         let (recovered, wal) = found.map_err(|e| text(&e))?;
-        Ok(Opened { data_dir, snapshots, recovered, wal })
+        let known_peers = KnownPeers::open(&disk, &data_dir).map_err(|e| text(&e))?;
+        Ok(Opened { data_dir, snapshots, recovered, wal, known_peers })
     }
 
     fn start(&mut self, m: usize, opened: Opened) {
         self.check_recovered(m, &opened.recovered);
+        self.note_known_voters(m, opened.recovered.state.membership());
         let member = &mut self.members[m];
         member.life += 1;
         member.boots_failed = 0;
@@ -177,7 +183,7 @@ impl World {
         self.check(result);
         self.members[m].log = LogRecord::new(found, terms);
         let (index, term) = (applied.0.0, applied.1.0);
-        if self.members[m].founder || index > 0 {
+        if index > 0 {
             let member = format!("member {} at its start", m + 1);
             let result = self.ledger.commit(&member, index, term, hard.term.0, self.now);
             self.check(result);
@@ -197,16 +203,14 @@ impl World {
 
     /// Builds the actors of a process from what is on its disk.
     fn build(&self, m: usize, opened: Opened) -> (Mailboxes, Running) {
-        let Opened { data_dir, snapshots, recovered, wal } = opened;
+        let Opened { data_dir, snapshots, recovered, wal, known_peers } = opened;
+        let cluster_id = recovered.meta.cluster_id;
         let (member, settings) = (&self.members[m], &self.settings);
         let disk: Arc<dyn Disk> = Arc::new(member.disk.clone());
         let state = recovered.state.clone();
         let snapshot = recovered.snapshot.as_ref().map_or(Index(0), |meta| meta.index);
-        let identity = MemberIdentity {
-            cluster_id: CLUSTER,
-            member_id: member.id,
-            name: format!("m{}", m + 1),
-        };
+        let identity =
+            MemberIdentity { cluster_id, member_id: member.id, name: format!("m{}", m + 1) };
         let published = PublishedState::new(identity, state.clone());
         let wal_status = Arc::new(WalStatus::default());
         wal_status.snapshot_index.store(snapshot.0, Ordering::Release);
@@ -220,7 +224,10 @@ impl World {
             first_proposal: ProposalId::first_of(member.life),
         };
         let raft = RaftEngine::new(self.raft_start_state(m, recovered), &self.logger);
-        let raft = RaftDriver::new(raft.expect("a recovered log is valid"), config);
+        let mut raft = raft.expect("a recovered log is valid");
+        raft.retention_mut().memory_bytes = settings.log_memory_bytes;
+        let raft = RaftDriver::new(raft, config);
+        let wal_reader = WalReader::new(Arc::clone(&disk), data_dir.wal().to_owned());
 
         let compactor = Compactor::new(Retention::Revisions(settings.history_kept), 0);
         let store = StoreEngine::new(member.id, state, compactor, member.wall_clock(self.now));
@@ -245,7 +252,7 @@ impl World {
         let wal = WalWriterDriver::new(wal, batches, commands, callbacks);
 
         let (tell_taken, taken) = mpsc::channel();
-        let uploads = SnapshotUpload::new(snapshots.clone(), CLUSTER);
+        let uploads = SnapshotUpload::new(snapshots.clone(), cluster_id);
         let deps = SnapshotterDeps {
             disk,
             dir: snapshots,
@@ -276,6 +283,8 @@ impl World {
             taken,
             uploads,
             published,
+            known_peers,
+            wal_reader,
             _data_dir: data_dir,
         };
         let mailboxes = Mailboxes {

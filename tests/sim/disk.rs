@@ -1,8 +1,10 @@
 //! When WalWriter and Snapshotter run, and what becomes of a process whose disk fails.
 
 use callboard_core::actors::raft_node::engine::RaftInput;
+use callboard_core::actors::raft_node::wal_entry::to_raft;
 use callboard_core::actors::snapshotter::SnapshotterCommand;
-use callboard_core::storage::wal::WalError;
+use callboard_core::storage::wal::{EntryRange, WalError};
+use callboard_core::types::MemberId;
 
 use super::invariants::Invariant;
 use super::member::Running;
@@ -74,6 +76,16 @@ impl World {
         } else {
             self.wal_soon(m);
         }
+    }
+
+    /// Reads entries back from the WAL for a follower.
+    pub fn read_wal(&mut self, m: usize, peer: MemberId, range: EntryRange) {
+        let bytes_max = self.members[m].random.pick(&[0, 4 << 10, 4 << 20]);
+        let Some(run) = &mut self.members[m].run else { return };
+        let entries = run.wal_reader.read(range, bytes_max).unwrap_or_default();
+        self.stats.wal_reads += u64::from(!entries.is_empty());
+        let entries = entries.into_iter().map(to_raft).collect();
+        self.tell_raft_input(m, RaftInput::WalRead { peer, entries });
     }
 
     /// A failed disk ends the process. It may be that the plan stops it there.

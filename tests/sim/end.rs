@@ -33,26 +33,41 @@ impl World {
             }
         }
         // Delayed messages may still arrive.
-        self.after(4 * SECOND + 10 * self.settings.election(), Event::End);
+        self.leader_deadline = self.now + 4 * SECOND + 10 * self.settings.election();
+        self.after(4 * SECOND + self.settings.election(), Event::End);
     }
 
-    /// Checks that there is a leader ten election timeouts later, and stops the clients. If a membership change succeeded
-    /// meanwhile, it may have removed the leader, or the vote of a member may be needed that was never started. Then there is
-    /// more time.
+    /// Stops the clients once the cluster has recovered, and checks that there is a leader after ten
+    /// election timeouts at the latest. A membership change that succeeded meanwhile may have
+    /// removed the leader, or added a voter that had not started; the deadline then restarts.
     pub fn end(&mut self) {
         let removed = self.ledger.state.membership().removed().len();
-        let joined = self.start_joiners();
-        if self.leader().is_none() && (joined || removed > self.removed_before) {
+        let has_joiner = self.start_joiners();
+        if removed > self.removed_before || has_joiner {
             self.removed_before = removed;
-            return self.after(10 * self.settings.election(), Event::End);
+            self.leader_deadline = self.now + 10 * self.settings.election();
+        }
+        if self.now < self.leader_deadline && !self.has_recovered() {
+            return self.after(self.settings.election(), Event::End);
         }
         self.ending = true;
+        self.operate();
         if self.leader().is_none() {
             let what = "no leader ten election timeouts after the last fault";
             self.check(Err(Invariant::Liveness.broken(what)));
         }
         let timeout = self.settings.proposal_ticks * 125_000 + self.settings.client_timeout;
         self.after(timeout + 15 * SECOND, Event::Settled);
+    }
+
+    /// Returns whether all members that are not gone for good are running and follow one leader.
+    fn has_recovered(&self) -> bool {
+        let Some(leader) = self.leader() else { return false };
+        self.ledger.state.membership().members().iter().all(|record| {
+            let member = &self.members[super::world::number_of(record.id)];
+            let known = member.run.as_ref().and_then(|run| run.raft.engine().leader());
+            member.gone || known == Some(id_of(leader))
+        })
     }
 
     /// Returns whether a member is still busy with commands of its own: comparing states, expiring leases.

@@ -15,7 +15,7 @@ impl World {
         if self.is_spared(&fault) {
             return;
         }
-        if !matches!(fault, Fault::RestoreDisk { .. }) {
+        if !matches!(fault, Fault::RestoreDisk(_)) {
             *self.stats.faults.entry(fault.kind()).or_default() += 1; // counted when it happens, which may be later
         }
         self.trace.line(self.now, || format!("FAULT {fault:?}"));
@@ -43,14 +43,13 @@ impl World {
                     self.members[member].paused_until = self.now + long;
                 }
             }
-            Fault::Partition { shape, long } => {
-                let links = self.links_of(&shape);
-                for &link in &links {
-                    *self.links.cut.entry(link).or_default() += 1;
+            Fault::FreezeLeader { long } => {
+                if let Some(leader) = self.leader() {
+                    self.members[leader].paused_until = self.now + long;
+                    self.partition(number, &Shape::IsolateLeader, long + self.settings.election());
                 }
-                self.cuts.insert(number, links);
-                self.after(long, Event::Undo { number });
             }
+            Fault::Partition { shape, long } => self.partition(number, &shape, long),
             Fault::Clog { from, to, long } => {
                 self.links.clogged_until.insert((from, to), self.now + long);
             }
@@ -73,7 +72,10 @@ impl World {
             }
             Fault::BitRot { member, down } => self.flip_bit(member, down),
             Fault::CopyDisk { member } => self.copy_disk(member),
-            Fault::RestoreDisk { member, down } => self.restore_disk(member, down),
+            Fault::RestoreDisk(rollback) => self.restore_disk(rollback),
+            Fault::WipeDisk { member, is_existing, down } => {
+                self.wipe_disk(member, is_existing, down);
+            }
             Fault::LoseMember { member } => {
                 self.stop(member, Stop::Lose);
                 self.members[member].gone = true;
@@ -91,6 +93,15 @@ impl World {
             }
             Fault::Members(change) => self.order_change(change),
         }
+    }
+
+    fn partition(&mut self, number: usize, shape: &Shape, long: u64) {
+        let links = self.links_of(shape);
+        for &link in &links {
+            *self.links.cut.entry(link).or_default() += 1;
+        }
+        self.cuts.insert(number, links);
+        self.after(long, Event::Undo { number });
     }
 
     pub fn crash(&mut self, m: usize, stop: Stop, down: u64) {
@@ -172,7 +183,7 @@ impl World {
             return;
         }
         match self.plan.0[number].fault {
-            Fault::Partition { .. } => {
+            Fault::Partition { .. } | Fault::FreezeLeader { .. } => {
                 for link in self.cuts.remove(&number).unwrap_or_default() {
                     *self.links.cut.entry(link).or_default() -= 1;
                 }

@@ -13,14 +13,18 @@ use callboard_core::actors::snapshotter::driver::SnapshotterDriver;
 use callboard_core::actors::snapshotter::receive::SnapshotUpload;
 use callboard_core::actors::store::driver::StoreDriver;
 use callboard_core::actors::wal_writer::{Append, driver::WalWriterDriver};
+use callboard_core::admission::{Admission, Applicant};
 use callboard_core::published::PublishedState;
 use callboard_core::storage::data_dir::DataDir;
+use callboard_core::storage::known_peers::KnownPeers;
 use callboard_core::storage::mvcc::State;
 use callboard_core::storage::sim_disk::SimDisk;
+use callboard_core::storage::wal::WalReader;
 use callboard_core::types::{Index, MemberId, UnixNanos};
 use callboard_core::wire::LeaseState;
 use raft::eraftpb::SnapshotMetadata;
 
+use super::bootstrap::Admitted;
 use super::invariants::durability::LogRecord;
 use super::outputs::Outputs;
 use super::plan::Stop;
@@ -65,6 +69,9 @@ pub struct Running {
     pub taken: mpsc::Receiver<SnapshotMetadata>,
     pub uploads: SnapshotUpload,
     pub published: Arc<PublishedState>,
+    pub known_peers: KnownPeers,
+    /// Shared by all followers, so that reads both continue and restart.
+    pub wal_reader: WalReader,
     pub _data_dir: DataDir,
 }
 
@@ -86,8 +93,16 @@ pub struct Member {
     pub run: Option<Box<Running>>,
     /// `None` while the process is down.
     pub mailboxes: Option<Mailboxes>,
-    /// It begins with the state of a new cluster; others begin empty.
+    /// It is one of the cluster's first members.
     pub founder: bool,
+    /// Its configuration for starting without data.
+    pub applicant: Option<Applicant>,
+    /// Set while its process is waiting for the reports of peers.
+    pub admission: Option<Admission>,
+    /// Set once it may write its first files.
+    pub admitted: Option<Admitted>,
+    /// Another member has accepted a message from it.
+    pub was_heard: bool,
     /// It was removed, and its process is to stop.
     pub is_removed: bool,
     /// It was lost or removed, and never starts again.
@@ -128,6 +143,10 @@ impl Member {
             run: None,
             mailboxes: None,
             founder,
+            applicant: None,
+            admission: None,
+            admitted: None,
+            was_heard: false,
             is_removed: false,
             gone: false,
             damaged: false,

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use callboard_core::actors::lease_keeper::engine::LeaseKeeperInput;
-use callboard_core::actors::peer::{InboundMessage, OutboundMessage};
+use callboard_core::actors::peer::{InboundMessage, OutboundMessage, UploadOutcome};
 use callboard_core::actors::raft_node::engine::RaftInput;
 use callboard_core::actors::snapshotter::receive::{
     SnapshotFileId, SnapshotUpload, UploadError, UploadProgress,
@@ -163,7 +163,11 @@ impl World {
             return self.tell_removed(from, to);
         }
         match parcel {
-            Parcel::Frame(frame) => self.deliver_frame(from, to, frame),
+            Parcel::Frame(frame) => {
+                if self.accept_peer(from, to) {
+                    self.deliver_frame(from, to, frame);
+                }
+            }
             Parcel::Snapshot { message, file, life, ticket } => {
                 let arrived = self.receive_snapshot(to, *message, &file);
                 self.send_parcel(to, from, Parcel::Report { life, ticket, arrived });
@@ -248,7 +252,8 @@ impl World {
     /// Reports the end of an upload to RaftNode, once for each.
     pub fn snapshot_report(&mut self, m: usize, to: usize, ticket: u64, arrived: bool) {
         if self.members[m].reports.remove(&ticket) {
-            self.tell_raft_input(m, RaftInput::SnapshotSent { to: id_of(to), arrived });
+            let outcome = if arrived { UploadOutcome::Delivered } else { UploadOutcome::Failed };
+            self.tell_raft_input(m, RaftInput::SnapshotSent { to: id_of(to), outcome });
         }
     }
 

@@ -39,7 +39,11 @@ impl World {
 
     /// Sends the current change to some member, unless a request is pending.
     pub fn operate(&mut self) {
-        if self.operator.waiting || self.ending {
+        if self.ending {
+            self.start_joiners();
+            return self.operate_later(SECOND);
+        }
+        if self.operator.waiting {
             return;
         }
         if self.operator.current.is_none() {
@@ -67,8 +71,11 @@ impl World {
     /// there was one.
     pub fn start_joiners(&mut self) -> bool {
         let membership = self.ledger.state.membership();
-        let is_joiner =
-            |&m: &usize| membership.member(id_of(m)).is_some() && self.members[m].life == 0;
+        let is_joiner = |&m: &usize| {
+            let member = &self.members[m];
+            let has_begun = member.life > 0 || member.admission.is_some() || member.gone;
+            membership.member(id_of(m)).is_some() && !has_begun
+        };
         let joiners: Vec<usize> = (0..self.members.len()).filter(is_joiner).collect();
         for &m in &joiners {
             self.after(MS, Event::Boot { m });
@@ -130,7 +137,7 @@ impl World {
             }
             Change::Update => {
                 let id = random.pick(&voters);
-                let url = format!("http://moved{}:2380", random.below(1_000_000));
+                let url = format!("http://m{id}.moved{}:2380", random.below(1_000_000));
                 Some(MemberChange::Update { id, peer_urls: vec![url] })
             }
         }

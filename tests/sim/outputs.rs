@@ -15,8 +15,9 @@ use callboard_core::actors::{
     proposal::ProposeError,
 };
 use callboard_core::actors::{proposal::ProposeReply, raft_node::driver::RaftOutput};
-use callboard_core::command::{Command, Proposal, ProposalId};
+use callboard_core::command::{Command, Proposal, ProposalId, UnsupportedCommand};
 use callboard_core::storage::mvcc::{Membership, State, codec};
+use callboard_core::storage::wal::EntryRange;
 use callboard_core::types::{Index, MemberId, UnixNanos};
 use callboard_core::wire::LeaseRequest;
 
@@ -104,6 +105,22 @@ impl RaftOutput for Outputs<'_> {
         self.world.tell_snapshotter(self.m, SnapshotterCommand::TakeForPeer(index));
     }
 
+    fn verify_snapshot(&mut self, index: Index) {
+        self.world.tell_snapshotter(self.m, SnapshotterCommand::Verify(index));
+    }
+
+    fn read_wal(&mut self, peer: MemberId, range: EntryRange) {
+        let (m, member) = (self.m, &mut self.world.members[self.m]);
+        let (life, delay) = (member.life, member.random.below(member.latency));
+        self.world.after(delay, Event::ReadWal { m, life, peer, range });
+    }
+
+    fn stopped_waiting_for(&mut self, voter: MemberId) {
+        let m = self.m;
+        self.world.trace.line(self.world.now, || format!("{} stops waiting for {voter}", m + 1));
+        self.world.note_unheard_voter(m, voter);
+    }
+
     fn removed(&mut self) {
         self.world.members[self.m].is_removed = true;
     }
@@ -133,6 +150,10 @@ impl StoreOutput for Outputs<'_> {
     fn hash_state(&mut self, state: State) {
         let (index, hash) = (state.applied_index, u64::from(codec::digest(&state)));
         self.world.tell_raft(self.m, move |raft, outputs| raft.state_hashed(index, hash, outputs));
+    }
+
+    fn halt(&mut self, error: &UnsupportedCommand) -> ! {
+        panic!("{error}")
     }
 }
 

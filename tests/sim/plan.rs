@@ -47,6 +47,15 @@ pub enum Change {
     Update,
 }
 
+/// The rollback of a member's disk to its copy.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Rollback {
+    pub member: usize,
+    pub down: u64,
+    /// How much longer than this member the one with the longest log is down, if at all.
+    pub outage: Option<u64>,
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Fault {
     /// A member stops, and starts again after some time.
@@ -125,9 +134,16 @@ pub enum Fault {
         member: usize,
     },
     /// The member starts from the copy, and has forgotten everything since.
-    RestoreDisk {
+    RestoreDisk(Rollback),
+    /// The member restarts with an empty disk.
+    WipeDisk {
         member: usize,
+        is_existing: bool,
         down: u64,
+    },
+    /// The leader freezes for some time, and is still isolated when it resumes.
+    FreezeLeader {
+        long: u64,
     },
     /// A member and its disk are lost for ever.
     LoseMember {
@@ -174,7 +190,9 @@ impl Fault {
             Fault::DiskError { .. } => "disk error",
             Fault::BitRot { .. } => "bit rot",
             Fault::CopyDisk { .. } => "copied disk",
-            Fault::RestoreDisk { .. } => "older disk put back",
+            Fault::RestoreDisk(_) => "rolled-back disk",
+            Fault::WipeDisk { .. } => "wiped disk",
+            Fault::FreezeLeader { .. } => "frozen leader",
             Fault::LoseMember { .. } => "lost member",
             Fault::WallJump { .. } => "wall clock jump",
             Fault::Transfer => "leader transfer",
@@ -190,6 +208,7 @@ impl Plan {
         let r = &mut random;
         let mut weights: Vec<u64> = (0..14).map(|_| r.pick(&[0, 0, 1, 3])).collect();
         weights.extend((0..2).map(|_| r.pick(&[1, 3]))); // torn writes and lost votes need these
+        weights.push(r.pick(&[0, 1, 3]));
         let total: u64 = weights.iter().sum();
         let mut plan = Vec::new();
         let pace = r.pick(&[200 * MS, SECOND, 3 * SECOND]);
@@ -257,6 +276,7 @@ fn draw(kind: usize, r: &mut Random, settings: &Settings) -> Fault {
             let stop = r.pick(&[Stop::Process, Stop::Lose, Stop::Lose]);
             Fault::CrashAfterVote { stop, down: r.pick(&[10 * MS, 200 * MS]) }
         }
+        16 => Fault::FreezeLeader { long },
         _ => Fault::Members(r.pick(&[
             Change::AddLearner,
             Change::AddLearner,
@@ -271,7 +291,7 @@ fn draw(kind: usize, r: &mut Random, settings: &Settings) -> Fault {
 
 /// Adds the loss or damage of at most one member. Then no other member is removed. Returns whether there is one.
 fn add_loss(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) -> bool {
-    if settings.members < 3 || !r.per_mille(250) {
+    if settings.members < 3 || !r.per_mille(350) {
         return false;
     }
     plan.retain(|planned| {
@@ -280,11 +300,19 @@ fn add_loss(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) -> boo
     let member = r.below(settings.members) as usize;
     let at = r.below(settings.duration / 2);
     let down = r.between(1, 1000) * MS;
-    if r.per_mille(500) {
+    let kind = r.below(4);
+    if kind == 0 {
         plan.push(Planned { at, fault: Fault::BitRot { member, down } });
         return true;
     }
-    plan.push(Planned { at, fault: Fault::LoseMember { member } });
+    plan.push(if kind == 1 {
+        Planned { at, fault: Fault::LoseMember { member } }
+    } else {
+        // Also while the cluster is forming, before the member is known to have started.
+        let early = r.below(3 * SECOND);
+        let fault = Fault::WipeDisk { member, is_existing: r.per_mille(500), down };
+        Planned { at: r.pick(&[at, at.min(early)]), fault }
+    });
     for change in [Change::RemoveLost, Change::AddLearner, Change::Promote] {
         let at = at + r.below(settings.duration / 3);
         plan.push(Planned { at, fault: Fault::Members(change) });
@@ -294,7 +322,7 @@ fn add_loss(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) -> boo
 
 /// Adds members that start from older copies of their disks, one after the other.
 fn add_older_disks(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) {
-    if settings.members < 3 || !r.per_mille(500) {
+    if settings.members < 3 || !r.per_mille(600) {
         return;
     }
     for _ in 0..r.between(1, 3) {
@@ -303,6 +331,7 @@ fn add_older_disks(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>)
         plan.push(Planned { at, fault: Fault::CopyDisk { member } });
         let at = at + r.below(settings.duration / 3);
         let down = r.pick(&[10 * MS, 500 * MS, 3 * SECOND]) + r.below(SECOND);
-        plan.push(Planned { at, fault: Fault::RestoreDisk { member, down } });
+        let outage = r.per_mille(100).then(|| r.below(6 * SECOND));
+        plan.push(Planned { at, fault: Fault::RestoreDisk(Rollback { member, down, outage }) });
     }
 }

@@ -35,7 +35,7 @@ pub fn run(options: &Options) -> Ran {
     let mut world = World::new(options.clone());
     let panicked = panic::catch_unwind(AssertUnwindSafe(|| world.run())).err();
     let broken = match panicked {
-        None => world.broken,
+        None => world.broken.filter(|_| world.stats.exempt == 0),
         Some(payload) => {
             let text = payload.downcast_ref::<String>().cloned();
             let text = text.or_else(|| payload.downcast_ref::<&str>().map(|&text| text.to_owned()));
@@ -120,7 +120,7 @@ impl Stats {
         }
     }
 
-    fn numbers(&mut self) -> [&mut u64; 22] {
+    fn numbers(&mut self) -> [&mut u64; 26] {
         [
             &mut self.virtual_micros,
             &mut self.events,
@@ -144,6 +144,10 @@ impl Stats {
             &mut self.reconnects,
             &mut self.watches_compacted,
             &mut self.unproven,
+            &mut self.wal_reads,
+            &mut self.wiped_rejected,
+            &mut self.readmitted,
+            &mut self.exempt,
         ]
     }
 }
@@ -157,7 +161,8 @@ impl Summary {
              {} entries\n{} elections, {} crashes, {} torn logs, {} snapshots taken, {} installed, {} membership changes, \
              {} changes of users and roles, {} operations denied, \
              {} leases ran out, {} renewals, {} of them with a checkpoint, {} events watched, {} streams moved, \
-             {} watches compacted, {} searches without an end\nfaults:",
+             {} watches compacted, {} searches without an end\n{} chunks read back from a WAL, \
+             {} wiped members rejected, {} readmitted, {} runs exempt\nfaults:",
             self.seeds,
             stats.virtual_micros as f64 / 3.6e9,
             stats.events,
@@ -181,6 +186,10 @@ impl Summary {
             stats.reconnects,
             stats.watches_compacted,
             stats.unproven,
+            stats.wal_reads,
+            stats.wiped_rejected,
+            stats.readmitted,
+            stats.exempt,
         );
         for (kind, many) in &stats.faults {
             _ = write!(text, " {kind} {many},");

@@ -21,8 +21,11 @@ fn no_seed_breaks_an_invariant() {
     let stats = &summary.stats;
     assert!(stats.acknowledged > 10 * seeds, "too few writes: {}", summary.text());
     if seeds >= SEEDS {
-        let restored_disks = stats.faults.get("older disk put back").copied().unwrap_or(0);
-        let rare = [stats.torn_logs, stats.auth_changes, stats.denied, restored_disks];
+        let restored_disks = stats.faults.get("rolled-back disk").copied().unwrap_or(0);
+        let rare =
+            [stats.torn_logs, stats.auth_changes, stats.denied, restored_disks, stats.wal_reads];
+        assert!(stats.wiped_rejected > 5, "too few wiped members: {}", summary.text());
+        assert!(stats.exempt * 100 <= seeds, "too many runs are exempt: {}", summary.text());
         assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());
     }
 }
@@ -41,23 +44,21 @@ fn the_same_seed_gives_the_same_run() {
 /// Proves that the invariants can fail.
 #[test]
 fn planted_bugs_are_found() {
-    const WITHIN: u64 = 100;
-    // The last one needs a rare moment, so its search starts close to one.
-    for (planted, first, invariants) in [
-        (Planted::AcknowledgedBeforeSync, 0, &[Invariant::PersistedStays][..]),
-        (Planted::StaleRead, 0, &[Invariant::ReadsAreFresh]),
-        (Planted::UnsavedVote, 0, &[Invariant::OneVoteATerm, Invariant::PersistedStays]),
+    for (planted, invariants) in [
+        (Planted::AcknowledgedBeforeSync, &[Invariant::PersistedStays][..]),
+        (Planted::StaleRead, &[Invariant::ReadsAreFresh]),
+        (Planted::UnsavedVote, &[Invariant::OneVoteATerm, Invariant::PersistedStays]),
         (
             Planted::LostMemberChange,
-            0,
             &[Invariant::StateMachineSafety, Invariant::ResponsesAreTrue, Invariant::Membership],
         ),
-        (Planted::SkippedWrite, 0, &[Invariant::StateMachineSafety, Invariant::ResponsesAreTrue]),
-        (Planted::ComparedAtPropose, 0, &[Invariant::Linearizability]),
-        (Planted::EveryoneExpiresLeases, 0, &[Invariant::LeaseTerms]),
-        (Planted::LeasesWithoutReadIndex, 270, &[Invariant::LeaseTerms]),
+        (Planted::SkippedWrite, &[Invariant::StateMachineSafety, Invariant::ResponsesAreTrue]),
+        (Planted::ComparedAtPropose, &[Invariant::Linearizability]),
+        (Planted::EveryoneExpiresLeases, &[Invariant::LeaseTerms]),
+        (Planted::LeasesWithoutReadIndex, &[Invariant::LeaseTerms]),
+        (Planted::WipedMemberRejoins, &[Invariant::UnusedId]),
     ] {
-        let found = (first..first + WITHIN).find_map(|seed| {
+        let found = (0..SEEDS).find_map(|seed| {
             let options = Options { seed, planted: Some(planted), ..Options::default() };
             runner::run(&options).broken.map(|broken| (seed, broken))
         });

@@ -26,6 +26,8 @@ pub enum Planted {
     EveryoneExpiresLeases,
     /// A leader answers lease requests without a read index.
     LeasesWithoutReadIndex,
+    /// A member whose disk was wiped joins under its old ID.
+    WipedMemberRejoins,
 }
 
 /// The options of a run.
@@ -39,8 +41,8 @@ pub struct Options {
     /// Replaces the number of keys of the seed.
     pub keys: Option<u64>,
     pub planted: Option<Planted>,
-    /// Whether to keep the last events as text.
-    pub trace: bool,
+    /// The number of last events to keep as text.
+    pub trace_lines: usize,
 }
 
 /// The settings of a run. Times are in microseconds.
@@ -52,6 +54,8 @@ pub struct Settings {
     pub pre_vote: bool,
     pub proposal_ticks: u64,
     pub catch_up_entries: u64,
+    /// The size of the log in memory. Followers get older entries from the WAL.
+    pub log_memory_bytes: usize,
     pub uncommitted_bytes_max: u64,
     pub snapshot_entries: u64,
     pub snapshots_kept: usize,
@@ -150,6 +154,7 @@ impl Settings {
             auth_per_mille: r.pick(&[0, 0, 50, 200]),
             checkpoint_ticks: r.pick(&[5, 20, 3000]),
             streams: r.between(0, 3),
+            log_memory_bytes: r.pick(&[0, 4 << 10, 64 << 20]),
         };
         // Raft requires that messages are much faster than elections. If a response took as long as a leader waits for
         // it, one leader after the other would step down.

@@ -56,7 +56,7 @@ pub fn shrink(options: &Options, ran: &Ran) -> Options {
 pub fn report(options: &Options, ran: &Ran) -> String {
     let Some(broken) = &ran.broken else { return String::new() };
     let small = shrink(options, ran);
-    let traced = run(&Options { trace: true, ..small.clone() });
+    let traced = run(&Options { trace_lines: 120, ..small.clone() });
     let plan = small.plan.clone().unwrap_or_default();
     let mut text = format!(
         "{broken}\nagain: cargo run --release -p callboard-sim -- --seed {}\n",

@@ -5,8 +5,12 @@
 use std::process::ExitCode;
 
 use callboard_sim::runner;
+use callboard_sim::settings::Options;
 use clap::Parser;
 use indicatif::{ProgressBar, ProgressStyle};
+
+#[global_allocator]
+static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 /// Simulates clusters, each run determined by its seed
 #[derive(Parser)]
@@ -20,6 +24,9 @@ struct Arguments {
     /// Run only this seed and print its trace
     #[arg(long)]
     seed: Option<u64>,
+    /// With --seed: print all events of the unreduced run
+    #[arg(long, requires = "seed")]
+    trace: bool,
     /// How many runs at a time
     #[arg(long, default_value_t = 2)]
     threads: usize,
@@ -38,6 +45,11 @@ fn main() -> ExitCode {
             print(&format!("seed {}: {info}", runner::SEED.get()));
         }
     }));
+    if let Some(seed) = arguments.seed.filter(|_| arguments.trace) {
+        let ran = runner::run(&Options { seed, trace_lines: usize::MAX, ..Options::default() });
+        print(&ran.lines.join("\n"));
+        return if ran.broken.is_none() { ExitCode::SUCCESS } else { ExitCode::FAILURE };
+    }
     let (from, seeds) = arguments.seed.map_or((arguments.from, arguments.seeds), |seed| (seed, 1));
     let style = ProgressStyle::with_template("{bar:40} {pos}/{len} seeds, {msg} {elapsed} ({eta})");
     let bar = ProgressBar::new(seeds).with_style(style.expect("a valid template"));
@@ -45,6 +57,7 @@ fn main() -> ExitCode {
     let summary =
         runner::run_all(from, seeds, arguments.threads, arguments.shrink, |seed, broken| {
             if broken {
+                bar.suspend(|| print(&format!("seed {seed} failed")));
                 let failed = 1 + failed.fetch_add(1, std::sync::atomic::Ordering::Relaxed);
                 bar.set_message(format!("{failed} failed, the last {seed},"));
             }

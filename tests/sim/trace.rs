@@ -8,15 +8,13 @@ pub struct Trace {
     /// Changes with every event.
     pub hash: u64,
     pub events: u64,
-    lines: Option<VecDeque<String>>,
+    lines: VecDeque<String>,
+    lines_max: usize,
 }
 
-/// Lines that are kept.
-const LINES_MAX: usize = 120;
-
 impl Trace {
-    pub fn new(keep_lines: bool) -> Trace {
-        Trace { lines: keep_lines.then(VecDeque::new), ..Trace::default() }
+    pub fn new(lines_max: usize) -> Trace {
+        Trace { lines_max, ..Trace::default() }
     }
 
     /// Adds the numbers of an event to the hash.
@@ -29,15 +27,15 @@ impl Trace {
 
     /// Adds a line of text.
     pub fn line(&mut self, now: u64, text: impl FnOnce() -> String) {
-        if let Some(lines) = &mut self.lines {
-            if lines.len() == LINES_MAX {
-                lines.pop_front();
+        if self.lines_max > 0 {
+            if self.lines.len() == self.lines_max {
+                self.lines.pop_front();
             }
-            lines.push_back(format!("{:>10.4} s  {}", now as f64 / 1e6, text()));
+            self.lines.push_back(format!("{:>10.4} s  {}", now as f64 / 1e6, text()));
         }
     }
 
     pub fn lines(&self) -> Vec<String> {
-        self.lines.iter().flatten().cloned().collect()
+        self.lines.iter().cloned().collect()
     }
 }

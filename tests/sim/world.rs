@@ -8,6 +8,7 @@ use callboard_core::actors::lease_keeper::engine::LeaseKeeperInput;
 use callboard_core::actors::snapshotter::SnapshotterCommand;
 use callboard_core::metrics::Metrics;
 use callboard_core::storage::mvcc::Member as MemberRecord;
+use callboard_core::storage::wal::EntryRange;
 use callboard_core::types::MemberId;
 
 use super::client_operations::Client;
@@ -18,7 +19,7 @@ use super::member::Member;
 use super::network::{Links, Parcel};
 use super::older_disk::OlderDisks;
 use super::operator::Operator;
-use super::plan::{Plan, Stop};
+use super::plan::{Plan, Rollback, Stop};
 use super::random::Random;
 use super::replies::Replies;
 use super::settings::{HEARTBEAT, MS, Options, Settings};
@@ -29,6 +30,8 @@ use super::watchers::Watcher;
 /// An event. `m` is a member, `life` the start of its process that the event is for.
 pub enum Event {
     Boot { m: usize },
+    Bootstrap { m: usize },
+    ReadWal { m: usize, life: u64, peer: MemberId, range: EntryRange },
     Tick { m: usize, life: u64 },
     StoreTick { m: usize, life: u64 },
     RaftTurn { m: usize, life: u64 },
@@ -50,7 +53,7 @@ pub enum Event {
     Operator,
     Fault { number: usize },
     Undo { number: usize },
-    RestoreDisk { m: usize, down: u64 },
+    RestoreDisk(Rollback),
     Crash { m: usize, life: u64, stop: Stop, down: u64 },
     Heal,
     End,
@@ -88,6 +91,14 @@ pub struct Stats {
     pub watches_compacted: u64,
     /// Histories for which the search for an order took too long.
     pub unproven: u64,
+    /// Chunks of entries that were read back from a WAL.
+    pub wal_reads: u64,
+    /// Wiped members whose bootstrap failed.
+    pub wiped_rejected: u64,
+    /// Wiped members that started again, because no peer had heard from them.
+    pub readmitted: u64,
+    /// Runs that lost safety beyond the documented limit for rolled-back disks.
+    pub exempt: u64,
     pub faults: BTreeMap<&'static str, u64>,
 }
 
@@ -121,6 +132,8 @@ pub struct World {
     pub logger: slog::Logger,
     /// When the faults ended.
     pub healed_at: Option<u64>,
+    /// The time by which there must be a leader.
+    pub leader_deadline: u64,
     /// The number of removed members at that time.
     pub removed_before: usize,
     /// How often the end was delayed because members were still working.
@@ -175,11 +188,12 @@ impl World {
             operator: Operator::new(options.seed),
             elections: Elections::default(),
             votes: Votes::default(),
-            trace: Trace::new(options.trace),
+            trace: Trace::new(options.trace_lines),
             stats: Stats::default(),
             broken: None,
             logger: slog::Logger::root(slog::Discard, slog::o!()),
             healed_at: None,
+            leader_deadline: 0,
             removed_before: 0,
             settling: 0,
             ending: false,
@@ -195,6 +209,7 @@ impl World {
 
     /// Runs from the first start to the last comparison.
     pub fn run(&mut self) {
+        self.trace.line(0, || format!("{:?}", self.settings));
         for m in 0..self.members.len() {
             self.after(self.settings.turn_delay, Event::Boot { m });
         }
@@ -251,6 +266,7 @@ impl World {
             && self.broken.is_none()
         {
             self.trace.line(self.now, || format!("BROKEN {broken}"));
+            self.stats.exempt = u64::from(self.is_exempt(broken.invariant));
             self.broken = Some(broken);
         }
     }
@@ -270,6 +286,8 @@ impl World {
         self.trace.note(&[self.now, kind, m.map_or(99, |(m, _)| m as u64)]);
         match event {
             Event::Boot { m } => self.boot(m),
+            Event::Bootstrap { m } => self.bootstrap(m),
+            Event::ReadWal { m, peer, range, .. } => self.read_wal(m, peer, range),
             Event::Tick { m, life } => {
                 self.tell_raft(m, |raft, outputs| raft.tick(outputs));
                 self.after(self.members[m].beat(HEARTBEAT), Event::Tick { m, life });
@@ -302,7 +320,7 @@ impl World {
             Event::Operator => self.operate(),
             Event::Fault { number } => self.fault(number),
             Event::Undo { number } => self.undo(number),
-            Event::RestoreDisk { m, down } => self.restore_disk(m, down),
+            Event::RestoreDisk(rollback) => self.restore_disk(rollback),
             Event::Crash { m, stop, down, .. } => self.crash(m, stop, down),
             Event::Heal => self.heal(),
             Event::End => self.end(),
@@ -349,7 +367,9 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
         Event::Operator => (17, None),
         Event::Fault { .. } => (18, None),
         Event::Undo { .. } => (19, None),
-        Event::RestoreDisk { .. } => (27, None),
+        Event::RestoreDisk(_) => (27, None),
+        Event::Bootstrap { m } => (29, Some((m, None))),
+        Event::ReadWal { m, life, .. } => (30, Some((m, Some(life)))),
         Event::Crash { m, life, .. } => (28, Some((m, Some(life)))),
         Event::Heal => (20, None),
         Event::End => (21, None),

@@ -30,6 +30,14 @@ pub const FAST: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"
 impl Cluster {
     /// Starts a new cluster of `size` members and waits until each is ready.
     pub fn start(size: usize, flags: &[&str]) -> Cluster {
+        let mut cluster = Cluster::stopped(size, flags);
+        cluster.members.iter_mut().for_each(Server::spawn);
+        cluster.members.iter_mut().for_each(Server::wait_ready);
+        cluster
+    }
+
+    /// Configures a new cluster of `size` members, and starts none of them.
+    pub fn stopped(size: usize, flags: &[&str]) -> Cluster {
         let links = Links::default();
         let addresses: Vec<[SocketAddr; 2]> = (0..size).map(|_| free_addrs()).collect();
         let proxies: Vec<SocketAddr> =
@@ -45,8 +53,6 @@ impl Cluster {
                 cluster.prepare(&format!("n{n}"), addresses, proxy, &initial_members, "new");
             cluster.members.push(member);
         }
-        cluster.members.iter_mut().for_each(Server::spawn);
-        cluster.members.iter_mut().for_each(Server::wait_ready);
         cluster
     }
 

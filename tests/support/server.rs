@@ -25,6 +25,7 @@ const LOG_LINES_SHOWN: usize = 60;
 #[derive(Debug)]
 pub struct Server {
     dir: tempfile::TempDir,
+    binary: PathBuf,
     args: Vec<String>,
     client: SocketAddr,
     peer: SocketAddr,
@@ -59,7 +60,8 @@ impl Server {
             format!("--initial-cluster=n1=http://{peer}"),
         ];
         let args = args.into_iter().chain(flags.iter().map(ToString::to_string)).collect();
-        Self { dir, args, client, peer, child: None, variables: Vec::new() }
+        let binary = env!("CARGO_BIN_EXE_callboard").into();
+        Self { dir, binary, args, client, peer, child: None, variables: Vec::new() }
     }
 
     /// Prepares a process that gets only the flags that `flags` returns for its data directory.
@@ -71,7 +73,8 @@ impl Server {
     ) -> Self {
         let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
         let args = flags(&dir.path().join("data"));
-        Self { dir, args, client, peer, child: None, variables: Vec::new() }
+        let binary = env!("CARGO_BIN_EXE_callboard").into();
+        Self { dir, binary, args, client, peer, child: None, variables: Vec::new() }
     }
 
     /// Starts a single member with an http and an https listener for clients. Returns it with the address for https. `flags`
@@ -112,6 +115,17 @@ impl Server {
         self.child.is_some()
     }
 
+    /// Uses another binary for all later starts.
+    pub fn set_binary(&mut self, binary: &Path) {
+        binary.clone_into(&mut self.binary);
+    }
+
+    /// Waits until the log of all starts contains `text`.
+    pub fn wait_for_log(&self, text: &str) {
+        let logged = poll(START_WAIT, || self.log().contains(text).then_some(()));
+        assert!(logged.is_some(), "{text:?} is not logged within {START_WAIT:?}");
+    }
+
     /// Starts the process and returns at once.
     pub fn spawn(&mut self) {
         self.spawn_with(&[]);
@@ -127,7 +141,7 @@ impl Server {
     pub fn spawn_with(&mut self, flags: &[&str]) {
         assert!(self.child.is_none(), "it runs already");
         let log = OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
-        let child = Command::new(env!("CARGO_BIN_EXE_callboard"))
+        let child = Command::new(&self.binary)
             .args(&self.args)
             .args(flags)
             .envs(self.variables.iter().map(|(name, value)| (name, value)))

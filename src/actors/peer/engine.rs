@@ -228,11 +228,12 @@ impl PeerSession {
     /// other at the same time do not dial at the same time. A peer that refuses gets the longest.
     fn retry_delay(&mut self, failure: &ConnectFailure) -> Duration {
         let step = match failure {
-            ConnectFailure::Refused { .. } => self.timeouts.retry_max,
-            ConnectFailure::Unreachable(_) => {
+            // 503: the peer is still bootstrapping.
+            ConnectFailure::Unreachable(_) | ConnectFailure::Refused { status: 503, .. } => {
                 let doubled = self.timeouts.retry_min.saturating_mul(1 << self.attempts.min(16));
                 doubled.min(self.timeouts.retry_max)
             }
+            ConnectFailure::Refused { .. } => self.timeouts.retry_max,
         };
         let half = step / 2;
         half + half.mul_f64(self.fraction())

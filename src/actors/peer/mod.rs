@@ -13,7 +13,7 @@ use raft::eraftpb::{Entry, Message};
 
 use crate::{
     storage::mvcc::Membership,
-    types::MemberId,
+    types::{Index, MemberId},
     wire::{
         CheckedForward, Forward, ForwardRejected, ForwardedProposal, LeaseRequestBatch,
         LeaseResponseBatch, PeerFrame, StateHash,
@@ -38,6 +38,17 @@ pub enum OutboundMessage {
     /// A message with the metadata of a snapshot. The snapshot's file goes first;
     /// [`super::raft_node::actor::SnapshotSent`] reports whether both arrived.
     Snapshot(Message),
+}
+
+/// The result of uploading a snapshot to a peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UploadOutcome {
+    /// The peer has the snapshot.
+    Delivered,
+    /// The network or the peer failed.
+    Failed,
+    /// The file of the snapshot at this index is unreadable, or the peer found it invalid.
+    Invalid(Index),
 }
 
 /// Bytes of messages that wait in each direction, for all peers together, at most. Later ones are dropped.

@@ -8,7 +8,7 @@ use std::{
     io,
     sync::{
         Arc, Mutex, PoisonError,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -27,7 +27,9 @@ use hyper_util::rt::TokioIo;
 use raft::eraftpb::Message;
 use tokio::{sync::oneshot, task, time};
 
+use super::UploadOutcome;
 use crate::{
+    published::SnapshotProgress,
     storage::{
         disk::{DiskError, DiskFile},
         snapshot::{SnapshotDir, SnapshotName},
@@ -81,7 +83,9 @@ pub struct SnapshotSenderDeps {
     /// Returns the headers with which this member introduces itself to a peer.
     pub hello: Box<dyn Fn(MemberId) -> Hello + Send + Sync>,
     /// Called once for each [`SnapshotSender::send`] with the peer, and whether it has the snapshot.
-    pub sent: Box<dyn Fn(MemberId, bool) + Send + Sync>,
+    pub sent: Box<dyn Fn(MemberId, UploadOutcome) + Send + Sync>,
+    /// Called with the peer after each chunk.
+    pub progress: Box<dyn Fn(MemberId, SnapshotProgress) + Send + Sync>,
     /// The limits of an upload.
     pub config: UploadConfig,
     /// Counts the bytes that were read from files.
@@ -96,19 +100,19 @@ pub struct SnapshotSender(Arc<SnapshotSenderDeps>);
 struct UploadGuard {
     deps: Arc<SnapshotSenderDeps>,
     to: MemberId,
-    arrived: bool,
+    outcome: UploadOutcome,
 }
 
 impl UploadGuard {
     /// A method, so that the task captures the whole guard and not a copy of the field.
-    fn set_arrived(&mut self, arrived: bool) {
-        self.arrived = arrived;
+    fn set_outcome(&mut self, outcome: UploadOutcome) {
+        self.outcome = outcome;
     }
 }
 
 impl Drop for UploadGuard {
     fn drop(&mut self) {
-        (self.deps.sent)(self.to, self.arrived);
+        (self.deps.sent)(self.to, self.outcome);
     }
 }
 
@@ -173,14 +177,15 @@ impl SnapshotSender {
         peer_urls: Vec<String>,
         message: Message,
     ) -> task::JoinHandle<()> {
-        let mut guard = UploadGuard { deps: Arc::clone(&self.0), to, arrived: false };
+        let mut guard =
+            UploadGuard { deps: Arc::clone(&self.0), to, outcome: UploadOutcome::Failed };
         tokio::spawn(async move {
             let deps = Arc::clone(&guard.deps);
             let sending = send(&deps, to, &peer_urls, &message);
-            let arrived = time::timeout(deps.config.deadline, sending).await;
-            guard.set_arrived(arrived.unwrap_or_else(|_| {
+            let outcome = time::timeout(deps.config.deadline, sending).await;
+            guard.set_outcome(outcome.unwrap_or_else(|_| {
                 tracing::warn!(peer = format!("{to:x}"), "sending a snapshot took too long");
-                false
+                UploadOutcome::Failed
             }));
         })
     }
@@ -204,41 +209,41 @@ impl SnapshotSender {
     }
 }
 
-/// Tries to upload a snapshot, at one URL after the other. Returns whether it arrived.
+/// Tries to upload a snapshot, at one URL after the other.
 async fn send(
     deps: &Arc<SnapshotSenderDeps>,
     to: MemberId,
     peer_urls: &[String],
     message: &Message,
-) -> bool {
-    let peer = format!("{to:x}");
+) -> UploadOutcome {
+    let (peer, index) = (format!("{to:x}"), Index(message.get_snapshot().get_metadata().index));
     let file = match UploadFile::open(deps, message).await {
         Ok(file) => file,
         Err(error) => {
             tracing::warn!(%error, peer, "the snapshot for a peer cannot be read");
-            return false;
+            return UploadOutcome::Invalid(index);
         }
     };
-    let index = file.name.index;
     let (mut failures, mut furthest) = (0, 0);
     for url in peer_urls.iter().cycle() {
         let attempt = Attempt { deps, file: &file, url, to, message };
-        match attempt.run(&mut furthest).await {
-            Ok(()) => {
-                tracing::info!(peer, %index, bytes = file.len, "sent snapshot");
-                return true;
-            }
-            Err((error, has_progressed)) => {
-                tracing::warn!(%error, peer, %index, "sending a snapshot");
-                failures = if has_progressed { 1 } else { failures + 1 };
-                if !error.is_retryable() || failures >= deps.config.attempts {
-                    return false;
-                }
-                time::sleep(deps.config.retry_delay).await;
-            }
+        let Err((error, has_progressed)) = attempt.run(&mut furthest).await else {
+            tracing::info!(peer, %index, bytes = file.len, "sent snapshot");
+            return UploadOutcome::Delivered;
+        };
+        tracing::warn!(%error, peer, %index, "sending a snapshot");
+        let is_rejected =
+            matches!(error, SendError::Refused { status: StatusCode::UNPROCESSABLE_ENTITY, .. });
+        if is_rejected || file.has_failed.load(Ordering::Relaxed) {
+            return UploadOutcome::Invalid(index);
         }
+        failures = if has_progressed { 1 } else { failures + 1 };
+        if !error.is_retryable() || failures >= deps.config.attempts {
+            break;
+        }
+        time::sleep(deps.config.retry_delay).await;
     }
-    false // there is no URL
+    UploadOutcome::Failed
 }
 
 /// An open snapshot file.
@@ -248,6 +253,8 @@ struct UploadFile {
     name: SnapshotName,
     len: u64,
     head_crc: u32,
+    /// A read failed. The HTTP client reports that as a broken request.
+    has_failed: Arc<AtomicBool>,
 }
 
 impl UploadFile {
@@ -264,7 +271,8 @@ impl UploadFile {
             let mut head = vec![0; HEAD_BYTES];
             let read = file.read_at(&mut head, 0)?;
             let head_crc = crc32c(&head[..read]);
-            Ok(UploadFile { file: Arc::new(Mutex::new(file)), name, len, head_crc })
+            let file = Arc::new(Mutex::new(file));
+            Ok(UploadFile { file, name, len, head_crc, has_failed: Arc::default() })
         })
         .await
     }
@@ -389,7 +397,7 @@ impl Attempt<'_> {
         offset: u64,
         polled: Arc<AtomicU64>,
     ) -> impl Stream<Item = io::Result<Frame<Bytes>>> + Send + 'static {
-        let file = self.file.clone();
+        let (file, to) = (self.file.clone(), self.to);
         let deps = Arc::clone(self.deps);
         let end = encode_end(self.message);
         let started = time::Instant::now();
@@ -398,6 +406,7 @@ impl Attempt<'_> {
             let polled = Arc::clone(&polled);
             async move {
                 polled.fetch_add(1, Ordering::Relaxed);
+                (deps.progress)(to, SnapshotProgress { sent: at.min(file.len), size: file.len });
                 if at >= file.len {
                     polled.store(DONE, Ordering::Relaxed);
                     return None;
@@ -407,12 +416,15 @@ impl Attempt<'_> {
                     time::sleep_until(started + Duration::from_secs_f64(due)).await;
                     polled.fetch_add(1, Ordering::Relaxed);
                 }
-                match file.chunk(at, deps.config.chunk_bytes.max(1)).await {
+                match file.clone().chunk(at, deps.config.chunk_bytes.max(1)).await {
                     Ok((frame, read)) => {
                         deps.bytes_read.fetch_add(read, Ordering::Relaxed);
                         Some((Ok(Frame::data(Bytes::from(frame))), at + read))
                     }
-                    Err(error) => Some((Err(io::Error::other(error)), u64::MAX)),
+                    Err(error) => {
+                        file.has_failed.store(true, Ordering::Relaxed);
+                        Some((Err(io::Error::other(error)), u64::MAX))
+                    }
                 }
             }
         });

@@ -2,14 +2,20 @@
 
 mod messages;
 
-use actix::{Actor, Addr, AsyncContext, Context, Handler, Message};
+use std::collections::BTreeMap;
+
+use actix::{Actor, ActorFutureExt as _, Addr, AsyncContext, Context, Handler, Message};
 
 pub use messages::{
-    Digested, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken, Stop,
-    StopAccepting, Tick, UnknownPeerConnected, Unreachable,
+    Digested, PeerVersion, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken,
+    Stop, StopAccepting, Tick, UnknownPeerConnected, Unreachable,
 };
 
-use super::driver::{RaftDriver, RaftOutput};
+use super::{
+    driver::{RaftDriver, RaftOutput},
+    engine::RaftInput,
+    wal_entry::to_raft,
+};
 use crate::{
     actors::{
         ascending_map::AscendingMap,
@@ -24,9 +30,15 @@ use crate::{
     },
     clock::wall_clock,
     command::ProposalId,
-    storage::mvcc::{Membership, State},
+    storage::{
+        mvcc::{Membership, State},
+        wal::{EntryRange, WalReader},
+    },
     types::{Index, MemberId, UnixNanos},
 };
+
+/// The size of a chunk of entries that is read back from the WAL.
+const WAL_CHUNK_BYTES: usize = 4 << 20;
 
 /// The ways from RaftNode to other parts of the member.
 pub struct RaftNodeDeps {
@@ -38,6 +50,10 @@ pub struct RaftNodeDeps {
     pub network: Box<dyn Network>,
     /// Orders a snapshot at or after this index; [`SnapshotTaken`] follows. Must not block.
     pub request_snapshot: Box<dyn Fn(Index) + Send>,
+    /// Orders the verification of the snapshot at this index. Must not block.
+    pub verify_snapshot: Box<dyn Fn(Index) + Send>,
+    /// Reads entries back from the WAL.
+    pub wal_reader: WalReader,
     /// Stops the process, because this member was removed from the cluster.
     pub removed: Box<dyn Fn() + Send>,
 }
@@ -46,6 +62,8 @@ pub struct RaftNodeDeps {
 pub struct RaftNode {
     driver: RaftDriver,
     deps: RaftNodeDeps,
+    /// The position in the WAL of each follower that has been supplied from there.
+    wal_readers: BTreeMap<MemberId, WalReader>,
     /// Answered when the actor has stopped.
     stopping: Option<ReplySender<()>>,
 }
@@ -53,7 +71,7 @@ pub struct RaftNode {
 impl RaftNode {
     /// Creates an actor, which is not started yet.
     pub fn new(driver: RaftDriver, deps: RaftNodeDeps) -> Self {
-        RaftNode { driver, deps, stopping: None }
+        RaftNode { driver, deps, wal_readers: BTreeMap::new(), stopping: None }
     }
 
     /// Returns the driver, and the output that its methods need.
@@ -61,12 +79,16 @@ impl RaftNode {
         &'a mut self,
         ctx: &'a mut Context<Self>,
     ) -> (&'a mut RaftDriver, ActorOutput<'a>) {
-        (&mut self.driver, ActorOutput { deps: &mut self.deps, ctx })
+        (
+            &mut self.driver,
+            ActorOutput { deps: &mut self.deps, wal_readers: &mut self.wal_readers, ctx },
+        )
     }
 }
 
 struct ActorOutput<'a> {
     deps: &'a mut RaftNodeDeps,
+    wal_readers: &'a mut BTreeMap<MemberId, WalReader>,
     ctx: &'a mut Context<RaftNode>,
 }
 
@@ -105,11 +127,43 @@ impl RaftOutput for ActorOutput<'_> {
     }
 
     fn set_members(&mut self, membership: &Membership) {
+        self.wal_readers.retain(|&id, _| membership.member(id).is_some());
         self.deps.network.members(membership);
     }
 
     fn request_snapshot(&mut self, index: Index) {
         (self.deps.request_snapshot)(index);
+    }
+
+    fn verify_snapshot(&mut self, index: Index) {
+        (self.deps.verify_snapshot)(index);
+    }
+
+    fn read_wal(&mut self, peer: MemberId, range: EntryRange) {
+        let reader = self.wal_readers.remove(&peer);
+        let mut reader = reader.unwrap_or_else(|| self.deps.wal_reader.clone());
+        let reading = tokio::task::spawn_blocking(move || {
+            let entries = reader.read(range, WAL_CHUNK_BYTES).unwrap_or_else(|error| {
+                let peer = format!("{peer:x}");
+                tracing::warn!(%error, peer, "cannot read the WAL for a peer; it needs a snapshot");
+                Vec::new()
+            });
+            (reader, entries.into_iter().map(to_raft).collect())
+        });
+        let reading = actix::fut::wrap_future(reading);
+        self.ctx.spawn(reading.map(move |result, node: &mut RaftNode, ctx| {
+            let Ok((reader, entries)) = result else { return }; // the runtime is shutting down
+            node.wal_readers.insert(peer, reader);
+            let (driver, mut output) = node.parts(ctx);
+            driver.handle(RaftInput::WalRead { peer, entries }, &mut output);
+        }));
+    }
+
+    fn stopped_waiting_for(&mut self, voter: MemberId) {
+        tracing::info!(
+            peer = format!("{voter:x}"),
+            "no longer waiting for this voter's log; taking part in elections without it"
+        );
     }
 
     fn removed(&mut self) {

@@ -33,6 +33,7 @@ use crate::{
     metrics::Metrics,
     published::{MemberIdentity, PublishedState},
     storage::mvcc::Member,
+    storage::sim_disk::SimDisk,
     types::{ClusterId, Term, UnixNanos},
 };
 
@@ -79,6 +80,8 @@ fn start() -> (Addr<RaftNode>, WalWriterInbox, Arc<PublishedState>) {
         wal_writer,
         network: Box::new(NoNetwork),
         request_snapshot: Box::new(|_| {}),
+        verify_snapshot: Box::new(|_| {}),
+        wal_reader: WalReader::new(Arc::new(SimDisk::new()), "/wal".into()),
         removed: Box::new(|| {}),
     };
     let config = RaftDriverConfig {

@@ -7,10 +7,13 @@ use raft::eraftpb::{Entry, HardState, Message, SnapshotMetadata};
 
 use super::ReadError;
 use crate::{
-    actors::proposal::ProposeError,
+    actors::{peer::UploadOutcome, proposal::ProposeError},
     command::ProposalId,
-    storage::{mvcc::Membership, wal::SnapshotMark},
-    types::{Index, MemberId, Term},
+    storage::{
+        mvcc::Membership,
+        wal::{EntryRange, SnapshotMark},
+    },
+    types::{Index, MemberId, Term, Version},
     wire::{CheckedForward, Forward, ForwardRejected},
 };
 
@@ -54,8 +57,17 @@ pub enum RaftInput {
         /// The peer.
         to: MemberId,
         /// Whether the peer has the snapshot.
-        arrived: bool,
+        outcome: UploadOutcome,
     },
+    /// The result of a [`RaftEffect::ReadWal`].
+    WalRead {
+        /// The follower that needs the entries.
+        peer: MemberId,
+        /// The first entries of the range. Empty if they cannot be read.
+        entries: Vec<Entry>,
+    },
+    /// A peer has advertised its version.
+    PeerVersion(MemberId, Version),
     /// Transfer the leadership to this voter, or to the one that is furthest along. Does nothing if this member does not
     /// lead or no other can.
     Transfer(Option<MemberId>),
@@ -125,6 +137,19 @@ pub enum RaftEffect {
     /// Take a snapshot at or after this index, which a peer needs. [`RaftInput::SnapshotTaken`] follows. Repeated until
     /// then.
     TakeSnapshot(Index),
+    /// Verify the snapshot at this index, which could not be uploaded intact, and replace it if it
+    /// is corrupt.
+    VerifySnapshot(Index),
+    /// Read a chunk of entries back from the WAL. [`RaftInput::WalRead`] follows.
+    ReadWal {
+        /// The follower that needs the entries.
+        peer: MemberId,
+        /// The entries, of which the chunk is the beginning.
+        range: EntryRange,
+    },
+    /// Report that this member takes part in elections without knowing, or having caught up with,
+    /// this voter's log. That is unsafe only if its own disk was rolled back.
+    StoppedWaitingFor(MemberId),
     /// Connect to the members as of the last committed entry. Comes with each change.
     Membership(Arc<Membership>),
     /// Propose to promote a learner that has caught up. Repeated until it is promoted.

@@ -18,7 +18,7 @@ use raft::eraftpb::{
 
 use super::{
     ReadError,
-    engine::{RaftEffect, RaftEngine, RaftInput, ReadId},
+    engine::{RaftEffect, RaftEngine, RaftInput, ReadId, RetentionLimits},
     wal_entry::{hard_state_to_wal, to_wal},
 };
 use crate::{
@@ -33,7 +33,10 @@ use crate::{
     },
     command::{AlarmKind, Command, MemberChange, Proposal, ProposalId},
     published::PublishedState,
-    storage::mvcc::{Membership, State},
+    storage::{
+        mvcc::{Membership, State},
+        wal::EntryRange,
+    },
     types::{Index, MemberId, Term, UnixNanos},
     wire::StateHash,
 };
@@ -42,6 +45,8 @@ use crate::{
 const TURN_INPUTS_MAX: usize = 512;
 /// A turn ends early after so many bytes of proposals.
 const TURN_BYTES_MAX: usize = 1024 * 1024;
+/// The WAL that is retained for followers may reach this multiple of the state's size.
+const WAL_RETENTION_PER_STATE: u64 = 4;
 /// The memory that is kept for encoding proposals.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
@@ -74,6 +79,15 @@ pub trait RaftOutput {
 
     /// Orders a snapshot at or after this index, for a peer. [`RaftInput::SnapshotTaken`] follows.
     fn request_snapshot(&mut self, index: Index);
+
+    /// Orders the verification of the snapshot at this index.
+    fn verify_snapshot(&mut self, index: Index);
+
+    /// Reads the beginning of `range` from the WAL for a peer. [`RaftInput::WalRead`] follows.
+    fn read_wal(&mut self, peer: MemberId, range: EntryRange);
+
+    /// Reports [`RaftEffect::StoppedWaitingFor`] to the operator.
+    fn stopped_waiting_for(&mut self, voter: MemberId);
 
     /// Stops the process: this member was removed from the cluster.
     fn removed(&mut self);
@@ -276,6 +290,9 @@ impl RaftDriver {
                 }
             }
             RaftEffect::TakeSnapshot(index) => output.request_snapshot(index),
+            RaftEffect::VerifySnapshot(index) => output.verify_snapshot(index),
+            RaftEffect::ReadWal { peer, range } => output.read_wal(peer, range),
+            RaftEffect::StoppedWaitingFor(voter) => output.stopped_waiting_for(voter),
             RaftEffect::Membership(membership) => output.set_members(&membership),
             RaftEffect::Promote(id) => {
                 let promote = Command::Members(MemberChange::Promote { id });
@@ -306,6 +323,8 @@ impl RaftDriver {
     }
 
     fn publish(&self, output: &impl RaftOutput) {
+        let retained_from = self.engine.retained_from().map_or(0, |index| index.0);
+        self.config.wal_status.retained_from.store(retained_from, Ordering::Release);
         let status = &self.config.published.raft;
         status.term.store(self.engine.term().0, Ordering::Release);
         status.commit.store(self.engine.commit().0, Ordering::Release);
@@ -401,7 +420,20 @@ impl RaftDriver {
     /// Handles a heartbeat interval that has passed.
     pub fn tick(&mut self, output: &mut impl RaftOutput) {
         self.check_for_corruption(output.wall_clock());
+        self.track_catch_up();
         self.handle(RaftInput::Tick, output);
+    }
+
+    /// Scales the WAL that is retained for followers with the state, because a larger snapshot
+    /// takes longer to transfer. Publishes which peers are receiving a snapshot.
+    fn track_catch_up(&mut self) {
+        let published = &self.config.published;
+        let state = published.state.load();
+        let scaled = WAL_RETENTION_PER_STATE * (state.live_bytes() + state.history_bytes());
+        self.engine.retention_mut().wal_bytes = scaled.max(RetentionLimits::default().wal_bytes);
+        for (&id, peer) in published.peers.load().iter() {
+            peer.set_receiving_snapshot(self.engine.is_sending_snapshot_to(id));
+        }
     }
 
     /// Proposes a checkpoint when it is time to compare the members' states, and an alarm for each that differs.

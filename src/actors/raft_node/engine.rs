@@ -9,19 +9,29 @@
 
 mod acknowledgements;
 mod batches;
+mod catch_up;
 mod elections;
 mod proposing;
+mod startup_guard;
 mod transfers;
 
-use std::{collections::VecDeque, mem, sync::Arc};
+use std::{
+    collections::{BTreeMap, VecDeque},
+    mem,
+    sync::Arc,
+};
 
 use raft::{
     Config, Error, GetEntriesContext, ProgressState, RawNode, ReadOnlyOption, Ready, StateRole,
     Storage as _,
-    eraftpb::{Entry, EntryType, HardState, Message, MessageType},
+    eraftpb::{Entry, EntryType, HardState, Message},
 };
 
-use self::{elections::ElectionLimits, transfers::Transfers};
+pub use self::catch_up::RetentionLimits;
+use self::{
+    catch_up::Followers, elections::ElectionLimits, startup_guard::StartupGuard,
+    transfers::Transfers,
+};
 pub use super::contract::{RaftEffect, RaftInput, RaftStartState, ReadId};
 use super::{
     ReadError,
@@ -34,7 +44,7 @@ use crate::{
     actors::proposal::ProposeError,
     command::proposer,
     storage::{mvcc::Membership, wal::SnapshotMark},
-    types::{Index, MemberId, Term},
+    types::{Index, MemberId, Term, Version},
     wire::check::{self, Verdict},
 };
 
@@ -85,11 +95,13 @@ pub struct RaftEngine {
     /// Term and index of the last acknowledgement of entries to a leader.
     acknowledged: (u64, u64),
     limits: ElectionLimits,
+    guard: StartupGuard,
     transfers: Transfers,
+    followers: Followers,
+    retention: RetentionLimits,
+    /// The version that each peer last advertised.
+    peer_versions: BTreeMap<MemberId, Version>,
 }
-
-/// Bytes of applied entries that stay in memory for slow peers, and of all entries while one of them loads a snapshot.
-const CATCH_UP_BYTES: usize = 64 << 20;
 
 impl RaftEngine {
     /// Creates the engine of a member that starts. An only voter leads at once.
@@ -147,9 +159,13 @@ impl RaftEngine {
             snapshot_requested_at: None,
             acknowledged: (0, 0),
             limits: ElectionLimits::default(),
+            guard: StartupGuard::default(),
             transfers: Transfers::new(),
+            followers: Followers::default(),
+            retention: RetentionLimits::default(),
+            peer_versions: BTreeMap::new(),
         };
-        engine.begin_to_listen();
+        engine.start_guard();
         engine.set_election_timeout();
         if alone {
             engine.node.campaign()?;
@@ -162,7 +178,10 @@ impl RaftEngine {
     pub fn handle(&mut self, input: RaftInput) {
         match input {
             RaftInput::Propose { id, data, members } => {
-                if !self.proposals.add(id, data, members, self.now, self.pending_bytes_max) {
+                // The leader checks again, but one that cannot decode the command would not respond.
+                if let Some(version) = self.missing_version(&data) {
+                    self.effects.push(RaftEffect::Refuse(id, ProposeError::Unsupported(version)));
+                } else if !self.proposals.add(id, data, members, self.now, self.pending_bytes_max) {
                     self.effects.push(RaftEffect::Refuse(id, ProposeError::TooManyRequests));
                 }
                 return; // the node takes it at the end of the turn
@@ -180,7 +199,9 @@ impl RaftEngine {
             RaftInput::Refused(refusal) => self.refused(&refusal),
             RaftInput::Unreachable(peer) => self.unreachable(peer),
             RaftInput::SnapshotTaken(snapshot) => self.node.mut_store().offer(snapshot),
-            RaftInput::SnapshotSent { to, arrived } => self.snapshot_sent(to, arrived),
+            RaftInput::SnapshotSent { to, outcome } => self.snapshot_sent(to, outcome),
+            RaftInput::WalRead { peer, entries } => self.wal_read(peer, entries),
+            RaftInput::PeerVersion(peer, version) => _ = self.peer_versions.insert(peer, version),
             RaftInput::Transfer(to) => self.transfer(to),
             RaftInput::Tick => self.tick(),
             RaftInput::Persisted { number } => self.persisted(number),
@@ -205,6 +226,7 @@ impl RaftEngine {
         if may_append && mem::take(&mut self.hard_state_due) {
             self.write_hard_state();
         }
+        self.supply_followers();
         self.request_snapshot();
         self.set_election_timeout();
         mem::take(&mut self.effects)
@@ -272,7 +294,8 @@ impl RaftEngine {
         if self.may_tick() {
             self.tick_node();
         }
-        self.ask_voters();
+        self.probe_voters();
+        self.check_followers();
         self.release_transfers();
         self.hard_state_due = self.is_quiet();
         for abandoned in self.proposals.expire(self.now, self.proposal_ticks) {
@@ -335,11 +358,15 @@ impl RaftEngine {
     }
 
     fn step(&mut self, mut message: Message) {
+        if self.intercept_for_guard(&message) {
+            return;
+        }
         let verdict = check::check_state(&self.node.raft, &message, self.is_writing());
         if let Verdict::Drop(reason) = verdict {
             return self.message_dropped(&message, reason);
         }
         self.learn_committed(&message);
+        self.note_response(&message);
         if let Verdict::LostTail { commit } = verdict {
             return self.request_lost_tail(&message, commit);
         }
@@ -347,28 +374,6 @@ impl RaftEngine {
             self.step_node(message);
         }
         self.check_candidacy();
-    }
-
-    /// Asks the leader for entries that this member has acknowledged and lost with its disk. The message asks for a snapshot
-    /// with them; a leader of this version sends the entries if it still has them.
-    fn request_lost_tail(&mut self, message: &Message, commit: u64) {
-        let raft = &self.node.raft;
-        if message.term < raft.term {
-            return;
-        }
-        let mut request = Message {
-            to: message.from,
-            from: self.id.0,
-            term: message.term,
-            index: commit,
-            reject: true,
-            reject_hint: raft.raft_log.last_index(),
-            request_snapshot: commit,
-            commit: raft.raft_log.committed,
-            ..Message::default()
-        };
-        request.set_msg_type(MessageType::MsgAppendResponse);
-        self.effects.push(RaftEffect::Send(vec![request]));
     }
 
     fn transfer(&mut self, to: Option<MemberId>) {
@@ -401,19 +406,7 @@ impl RaftEngine {
             return;
         }
         self.node.advance_apply_to(self.applied.0);
-        let progress = self.node.raft.prs().iter().filter(|&(&id, _)| id != self.id.0);
-        let (mut peers, mut loading) = (false, u64::MAX);
-        for (_, progress) in progress {
-            peers = true;
-            if progress.state == ProgressState::Snapshot {
-                loading = loading.min(progress.pending_snapshot);
-            }
-        }
-        let keep = if peers { self.catch_up_entries } else { 0 };
-        let stored = self.backup_from.map_or(u64::MAX, |from| from.0.saturating_sub(1));
-        let log = self.node.mut_store();
-        log.compact(Index(self.applied.0.saturating_sub(keep).min(loading).min(stored)));
-        log.compact_to_bytes(self.applied, CATCH_UP_BYTES);
+        self.compact_log();
     }
 
     /// Returns applied entries of the log for BackupWriter, as many as fit into `bytes_max` but at least one. `None` if the first
@@ -542,15 +535,6 @@ impl RaftEngine {
 
     fn is_removed(&self) -> bool {
         self.membership.removed().contains(&self.id)
-    }
-
-    /// Asks for a snapshot that a peer needs, at most once in a tick.
-    fn request_snapshot(&mut self) {
-        if let Some(index) = self.node.store().take_snapshot_request()
-            && self.snapshot_requested_at.replace(self.now) != Some(self.now)
-        {
-            self.effects.push(RaftEffect::TakeSnapshot(index));
-        }
     }
 
     /// Replaces the crate's random election timeout.

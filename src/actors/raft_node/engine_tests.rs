@@ -1,10 +1,11 @@
 //! Tests of RaftNode's engine: inputs and their effects.
 
 use bytes::Bytes;
-use raft::Storage;
+use raft::{Storage, eraftpb::MessageType};
 
 use super::*;
 use crate::{
+    actors::peer::UploadOutcome,
     command::{Command, MemberChange, Proposal, ProposalId},
     storage::mvcc::Member,
     types::UnixNanos,
@@ -181,7 +182,11 @@ fn without_a_leader_proposals_and_reads_fail_in_time() {
     let mut failed = Vec::new();
     for tick in 0..140 {
         let effects = engine.end_turn(true).into_iter();
-        failed.extend(effects.filter(|e| !matches!(e, RaftEffect::Send(_))).map(|e| (tick, e)));
+        failed.extend(
+            effects
+                .filter(|e| matches!(e, RaftEffect::Refuse(..) | RaftEffect::ReadFailed(..)))
+                .map(|e| (tick, e)),
+        );
         engine.handle(RaftInput::Tick);
     }
     let refused = RaftEffect::Refuse(ProposalId(1), ProposeError::NoLeader);
@@ -539,6 +544,10 @@ fn a_leader_that_removes_itself_announces_it_before_it_stops() {
 #[test]
 fn a_follower_repeats_an_acknowledgement_only_if_the_leader_asks_for_it() {
     let mut follower = start(RaftStartState { membership: members(&[7, 8, 9]), ..boot() });
+    for from in [8, 9] {
+        let response = message(MessageType::MsgRequestPreVoteResponse, 1, 0);
+        follower.handle(RaftInput::Step(Message { from, ..response }));
+    }
     // The term of the leader, the last index before the entries, their number, and the commit index.
     for (term, after, count, commit, expected) in [
         (1, 0, 3, 0, Some(3)),
@@ -561,8 +570,20 @@ fn a_follower_repeats_an_acknowledgement_only_if_the_leader_asks_for_it() {
     assert_eq!(follower.commit(), Index(4));
 }
 
+#[path = "engine/catch_up_tests.rs"]
+mod catch_up;
+
+#[path = "engine/test_cluster.rs"]
+mod cluster;
+
 #[path = "engine/elections_tests.rs"]
 mod elections;
 
 #[path = "engine/reads_tests.rs"]
 mod reads;
+
+#[path = "engine/startup_guard_tests.rs"]
+mod startup_guard;
+
+#[path = "engine/versions_tests.rs"]
+mod versions;

@@ -1,12 +1,14 @@
 //! The recent part of the Raft log, in memory: the `Storage` of the `raft` crate.
 //!
-//! Entries are added when they go to WalWriter, before they are on disk; the crate itself counts what is persisted. They
-//! are removed once they are applied and no member needs them from here. A slower member gets a snapshot.
+//! Entries are added when they go to WalWriter, before they are on disk; the crate itself tracks
+//! what is persisted. Applied entries are compacted once no member needs them. Those that are still
+//! needed but do not fit in memory are evicted, and read back from the WAL in chunks.
 
 use std::{
     cell::Cell,
     cmp::min,
-    collections::{BTreeSet, VecDeque},
+    collections::{BTreeMap, BTreeSet, VecDeque},
+    ops::RangeInclusive,
 };
 
 use raft::{
@@ -14,14 +16,19 @@ use raft::{
     eraftpb::{ConfState, Entry, HardState, Snapshot, SnapshotMetadata},
 };
 
-use crate::types::{Index, Term};
+use super::evicted::EvictedEntries;
+use crate::{
+    storage::wal::EntryRange,
+    types::{Index, Term},
+};
 
 /// The log entries in memory, and the newest snapshot for peers.
 #[derive(Debug)]
 pub struct LogStorage {
-    /// The index before the first entry.
-    offset: Index,
-    offset_term: Term,
+    /// The entries before `entries`.
+    evicted: EvictedEntries,
+    /// The evicted entries that were last read back for each peer.
+    chunks: BTreeMap<u64, Vec<Entry>>,
     entries: VecDeque<Entry>,
     bytes: usize,
     hard_state: HardState,
@@ -38,8 +45,8 @@ impl LogStorage {
     /// Creates an empty log that begins after `offset`.
     pub fn new(offset: Index, offset_term: Term, hard: HardState, conf: ConfState) -> Self {
         LogStorage {
-            offset,
-            offset_term,
+            evicted: EvictedEntries::after(offset, offset_term),
+            chunks: BTreeMap::new(),
             entries: VecDeque::new(),
             bytes: 0,
             hard_state: hard,
@@ -52,8 +59,8 @@ impl LogStorage {
 
     /// Replaces the log with an installed snapshot.
     pub fn reset(&mut self, snapshot: &SnapshotMetadata) {
-        self.offset = Index(snapshot.index);
-        self.offset_term = Term(snapshot.term);
+        self.evicted = EvictedEntries::after(Index(snapshot.index), Term(snapshot.term));
+        self.chunks.clear();
         self.entries.clear();
         self.bytes = 0;
         self.conf_state = snapshot.get_conf_state().clone();
@@ -65,6 +72,11 @@ impl LogStorage {
         if self.offered.as_ref().is_none_or(|offered| offered.index <= snapshot.index) {
             self.offered = Some(snapshot);
         }
+    }
+
+    /// Stops offering the snapshot at `index`, whose file may be corrupt.
+    pub fn withdraw(&mut self, index: Index) {
+        self.offered.take_if(|offered| offered.index == index.0);
     }
 
     /// Returns the index at or after which a peer needs a snapshot, if that was found out since the last call.
@@ -90,14 +102,15 @@ impl LogStorage {
     /// Appends entries. They replace those with the same index, and all later ones.
     pub fn append(&mut self, entries: &[Entry]) {
         let Some(first) = entries.first() else { return };
-        let last = self.offset.0 + self.entries.len() as u64;
+        let last = self.offset().0 + self.entries.len() as u64;
         assert!(
-            first.index > self.offset.0 && first.index <= last + 1,
+            first.index > self.offset().0 && first.index <= last + 1,
             "entries from {} do not fit a log of {}..={last}",
             first.index,
-            self.offset.0 + 1,
+            self.offset().0 + 1,
         );
-        for replaced in self.entries.drain((first.index - self.offset.0 - 1) as usize..) {
+        let kept = (first.index - self.offset().0 - 1) as usize;
+        for replaced in self.entries.drain(kept..) {
             self.bytes -= size(&replaced);
         }
         self.bytes += entries.iter().map(size).sum::<usize>();
@@ -116,30 +129,62 @@ impl LogStorage {
 
     /// Removes entries up to `index`.
     pub fn compact(&mut self, index: Index) {
-        while let Some(entry) = self.entries.front().filter(|entry| entry.index <= index.0) {
-            self.offset = Index(entry.index);
-            self.offset_term = Term(entry.term);
-            self.bytes -= size(entry);
-            self.entries.pop_front();
-        }
+        while self.evict_first(index) {}
+        self.compact_evicted(index, u64::MAX);
     }
 
-    /// Removes the oldest entries up to `index` while there are more than `max` bytes.
-    pub fn compact_to_bytes(&mut self, index: Index, max: usize) {
-        while self.bytes > max
-            && let Some(first) = self.entries.front().map(|entry| Index(entry.index))
-            && first <= index
-        {
-            self.compact(first);
-        }
+    /// Evicts the oldest entries up to `index` while memory holds more than `bytes_max`.
+    pub fn evict(&mut self, index: Index, bytes_max: usize) {
+        while self.bytes > bytes_max && self.evict_first(index) {}
     }
 
-    /// Returns the index before the first entry.
+    /// Evicts the first entry in memory unless it is after `index`. Returns whether it did.
+    fn evict_first(&mut self, index: Index) -> bool {
+        let Some(entry) = self.entries.pop_front_if(|entry| entry.index <= index.0) else {
+            return false;
+        };
+        self.bytes -= size(&entry);
+        self.evicted.push(Index(entry.index), Term(entry.term), size(&entry) as u64);
+        true
+    }
+
+    /// Removes evicted entries up to `index`, and further ones while the rest exceeds `bytes_max`.
+    pub fn compact_evicted(&mut self, index: Index, bytes_max: u64) {
+        self.evicted.compact(index, bytes_max);
+    }
+
+    /// Returns whether any entry is retained only in the WAL.
+    pub fn has_evicted(&self) -> bool {
+        self.evicted.offset() < self.offset()
+    }
+
+    /// Returns the evicted entries from `first` to the end of its term, if `first` is evicted.
+    pub fn evicted_range(&self, first: Index) -> Option<EntryRange> {
+        self.evicted.range_from(first)
+    }
+
+    /// Replaces the entries that were read back for a peer.
+    pub fn set_chunk(&mut self, peer: u64, entries: Vec<Entry>) {
+        self.chunks.insert(peer, entries);
+    }
+
+    /// Returns the indexes of the entries that were last read back for a peer.
+    pub fn chunk_of(&self, peer: u64) -> Option<RangeInclusive<u64>> {
+        let chunk = self.chunks.get(&peer)?;
+        Some(chunk.first()?.index..=chunk.last()?.index)
+    }
+
+    /// Frees the chunks of all peers for which `is_needed` is false.
+    pub fn retain_chunks(&mut self, is_needed: impl Fn(u64) -> bool) {
+        self.chunks.retain(|&peer, _| is_needed(peer));
+    }
+
+    /// Returns the index before the first entry in memory.
     pub fn offset(&self) -> Index {
-        self.offset
+        self.evicted.last()
     }
 
-    /// Returns the size of all entries in bytes.
+    /// Returns the size of the entries in memory, in bytes.
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -148,6 +193,17 @@ impl LogStorage {
 fn size(entry: &Entry) -> usize {
     const ENTRY_BYTES: usize = 128; // the struct itself
     entry.data.len() + entry.context.len() + ENTRY_BYTES
+}
+
+/// Copies entries up to a total size, and at least one.
+fn take_bytes<'a>(entries: impl Iterator<Item = &'a Entry>, bytes_max: u64) -> Vec<Entry> {
+    let mut bytes = 0;
+    let fits = |entry: &&Entry| {
+        let is_first = bytes == 0;
+        bytes += size(entry) as u64;
+        is_first || bytes <= bytes_max
+    };
+    entries.take_while(fits).cloned().collect()
 }
 
 fn is_member(conf_state: &ConfState, id: u64) -> bool {
@@ -166,38 +222,37 @@ impl Storage for LogStorage {
         max_size: impl Into<Option<u64>>,
         _context: GetEntriesContext,
     ) -> Result<Vec<Entry>> {
-        if low <= self.offset.0 {
+        let (offset, bytes_max) = (self.offset().0, max_size.into().unwrap_or(u64::MAX));
+        if low > offset {
+            let end = min((high - offset - 1) as usize, self.entries.len());
+            return Ok(take_bytes(self.entries.range((low - offset - 1) as usize..end), bytes_max));
+        }
+        if low <= self.evicted.offset().0 {
             return Err(Error::Store(StorageError::Compacted));
         }
-        let end = min((high - self.offset.0 - 1) as usize, self.entries.len());
-        let limit = max_size.into().unwrap_or(u64::MAX);
-        let mut bytes = 0;
-        let range = self.entries.range((low - self.offset.0 - 1) as usize..end);
-        let fits = |entry: &&Entry| {
-            let first = bytes == 0;
-            bytes += size(entry) as u64;
-            first || bytes <= limit
-        };
-        Ok(range.take_while(fits).cloned().collect())
+        let from_low = self.chunks.values().find_map(|chunk| {
+            let rest = chunk.get(low.checked_sub(chunk.first()?.index)? as usize..)?;
+            (!rest.is_empty()).then_some(rest)
+        });
+        let from_low = from_low.ok_or(Error::Store(StorageError::LogTemporarilyUnavailable))?;
+        Ok(take_bytes(from_low.iter().take((high - low) as usize), bytes_max))
     }
 
     fn term(&self, index: u64) -> Result<u64> {
-        if index == self.offset.0 {
-            return Ok(self.offset_term.0);
-        }
-        if index < self.offset.0 {
-            return Err(Error::Store(StorageError::Compacted));
-        }
-        let entry = self.entries.get((index - self.offset.0 - 1) as usize);
+        let Some(position) = index.checked_sub(self.offset().0 + 1) else {
+            let term = self.evicted.term(Index(index));
+            return term.map(|term| term.0).ok_or(Error::Store(StorageError::Compacted));
+        };
+        let entry = self.entries.get(position as usize);
         entry.map(|entry| entry.term).ok_or(Error::Store(StorageError::Unavailable))
     }
 
     fn first_index(&self) -> Result<u64> {
-        Ok(self.offset.0 + 1)
+        Ok(self.evicted.offset().0 + 1)
     }
 
     fn last_index(&self) -> Result<u64> {
-        Ok(self.offset.0 + self.entries.len() as u64)
+        Ok(self.offset().0 + self.entries.len() as u64)
     }
 
     /// Returns the offered snapshot, with metadata alone. It must reach the beginning of the log, and have `to` as a member:
@@ -206,7 +261,7 @@ impl Storage for LogStorage {
         if self.held_back.contains(&to) {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));
         }
-        let least = request_index.max(self.offset.0);
+        let least = request_index.max(self.evicted.offset().0);
         let offered = self.offered.as_ref().filter(|offered| offered.index >= least);
         let Some(offered) = offered.filter(|offered| is_member(offered.get_conf_state(), to))
         else {

@@ -11,6 +11,7 @@ pub mod conf_change;
 mod contract;
 pub mod driver;
 pub mod engine;
+mod evicted;
 pub mod log;
 mod proposals;
 mod reads;

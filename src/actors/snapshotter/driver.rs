@@ -24,7 +24,7 @@ use crate::{
     published::PublishedState,
     storage::{
         disk::Disk,
-        snapshot::{SnapshotDir, SnapshotError, SnapshotMeta},
+        snapshot::{SnapshotDir, SnapshotError, SnapshotMeta, SnapshotReader},
         state_file,
         wal::SnapshotMark,
     },
@@ -85,30 +85,62 @@ impl SnapshotterDriver {
     /// Handles a command. Returns false for [`SnapshotterCommand::Stop`].
     pub fn handle(&mut self, command: SnapshotterCommand) -> bool {
         self.adopt_installed();
-        let caller = match command {
+        match command {
             SnapshotterCommand::Stop => return false,
-            SnapshotterCommand::Take(caller) => Some(caller),
+            SnapshotterCommand::Take => {
+                if self.has_new_entries() {
+                    self.take_or_log();
+                }
+            }
             SnapshotterCommand::TakeForPeer(index) => {
-                if self.offer_newest(index) || self.has_just_failed() {
-                    return true;
+                // Without new entries this rewrites the newest snapshot, whose file is unusable.
+                let is_applied = index <= self.deps.published.state.load().applied_index;
+                if !self.offer_newest(index) && is_applied && !self.has_just_failed() {
+                    self.take_or_log();
                 }
-                None
             }
+            SnapshotterCommand::Verify(index) => self.verify(index),
             SnapshotterCommand::CheckDue => {
-                if !self.is_due() || self.has_just_failed() {
-                    return true;
+                if self.is_due() && !self.has_just_failed() {
+                    self.take_or_log();
                 }
-                None
             }
-        };
+        }
+        true
+    }
+
+    fn has_new_entries(&self) -> bool {
+        self.deps.published.state.load().applied_index != self.last
+    }
+
+    /// Takes a snapshot. Returns whether that succeeded.
+    fn take_or_log(&mut self) -> bool {
         let result = self.take();
         self.failed_at = result.is_err().then(&self.clock);
         if let Err(error) = &result {
             tracing::error!(%error, "snapshot failed; the log is kept until one succeeds");
         }
-        // The caller may have gone; the snapshot is there all the same.
-        _ = caller.map(|caller| caller.send(result.map_err(|error| error.to_string())));
-        true
+        result.is_ok()
+    }
+
+    /// Replaces the snapshot at `index` with the state in memory if its file is corrupt.
+    fn verify(&mut self, index: Index) {
+        let SnapshotterDeps { disk, dir, .. } = &self.deps;
+        let names = dir.list().unwrap_or_default();
+        let Some(name) = names.into_iter().find(|name| name.index == index) else { return };
+        let Err(error) = SnapshotReader::verify(&**disk, &name.path(dir.path())) else { return };
+        tracing::error!(%error, "a snapshot file is corrupt; taking a new snapshot");
+        if self.has_just_failed() || !self.take_or_log() {
+            return;
+        }
+        // The new snapshot may have overwritten the file, or retention may have removed it.
+        let dir = &self.deps.dir;
+        if self.last != index
+            && dir.has(name).unwrap_or(true)
+            && let Err(error) = dir.set_aside(name)
+        {
+            tracing::warn!(%error, "cannot rename the corrupt snapshot");
+        }
     }
 
     fn has_just_failed(&self) -> bool {
@@ -184,13 +216,10 @@ impl SnapshotterDriver {
         _ = self.deps.wal_writer.send(Control::Snapshotted { mark, release });
     }
 
-    /// Saves the published state, unless the newest snapshot has it. Returns the snapshot's index.
-    fn take(&mut self) -> Result<Index, SnapshotError> {
+    /// Saves the published state.
+    fn take(&mut self) -> Result<(), SnapshotError> {
         let SnapshotterDeps { published, disk, dir, metrics, taken, .. } = &self.deps;
         let state = published.state.load_full();
-        if state.applied_index == self.last {
-            return Ok(self.last);
-        }
         let started = (self.clock)();
         let identity = &published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);
@@ -201,7 +230,7 @@ impl SnapshotterDriver {
         tracing::info!(index = %meta.index, revision = %meta.revision, bytes, ?took, "saved snapshot");
         self.release_old(SnapshotMark { index: meta.index, term: meta.term, installed: false });
         taken(metadata_of(&meta));
-        Ok(meta.index)
+        Ok(())
     }
 }
 
@@ -223,62 +252,5 @@ pub fn metadata_of(meta: &SnapshotMeta) -> SnapshotMetadata {
 }
 
 #[cfg(test)]
-mod tests {
-    use std::path::Path;
-
-    use super::*;
-    use crate::{
-        actors::mailbox::thread_waker,
-        published::MemberIdentity,
-        storage::{
-            mvcc::State,
-            sim_disk::{InjectedFault, SimDisk},
-        },
-        types::{ClusterId, MemberId, Term},
-    };
-
-    /// Otherwise no other snapshot would ever be due.
-    #[test]
-    fn wal_writer_learns_of_each_snapshot_whatever_fails_afterwards() {
-        let mut failed = 0;
-        for step in 1..40 {
-            let sim = SimDisk::new();
-            let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-            disk.create_dir(Path::new("/snap")).unwrap();
-            let identity = MemberIdentity {
-                cluster_id: ClusterId(1),
-                member_id: MemberId(1),
-                name: String::new(),
-            };
-            let (wal_writer, commands) = thread_waker::channel(&Arc::default(), 16);
-            let deps = SnapshotterDeps {
-                dir: SnapshotDir::new(Arc::clone(&disk), Path::new("/snap")),
-                disk,
-                keep: 1,
-                policy: Policy { ratio_percent: 0, bytes_min: 0, entries: 0 },
-                published: PublishedState::new(identity, State::new(Vec::new())),
-                wal: Arc::new(WalStatus::default()),
-                wal_writer,
-                taken: Box::new(|_| {}),
-                metrics: Metrics::new(),
-            };
-            let mut driver = SnapshotterDriver::new(deps, || Duration::ZERO, |_| ());
-            for index in 1..=3 {
-                let mut applied = State::new(Vec::new());
-                for at in 1..=index {
-                    applied.apply(Index(at), Term(1), None);
-                }
-                driver.deps.published.state.store(Arc::new(applied));
-                if index == 2 {
-                    sim.fail_at(sim.steps() + step, InjectedFault::Eio);
-                }
-                let before = driver.last;
-                failed += usize::from(driver.take().is_err());
-                sim.heal();
-                let learned = commands.try_recv().is_ok();
-                assert_eq!(driver.last != before, learned, "{index}, fault at {step}");
-            }
-        }
-        assert!(failed > 0, "no fault was met");
-    }
-}
+#[path = "driver_tests.rs"]
+mod tests;

@@ -17,7 +17,7 @@ use std::sync::Arc;
 use crossbeam_channel::Sender;
 
 use crate::{
-    actors::mailbox::{MailboxLimiter, MailboxPermit, ReplySender},
+    actors::mailbox::{MailboxLimiter, MailboxPermit},
     types::Index,
 };
 
@@ -26,11 +26,14 @@ use crate::{
 pub enum SnapshotterCommand {
     /// Take a snapshot if one is due. Sent with every tick; may be dropped when the mailbox is full.
     CheckDue,
-    /// Take a snapshot now. The response is its index, once it is durable.
-    Take(ReplySender<Result<Index, String>>),
+    /// Take a snapshot now.
+    Take,
     /// Take a snapshot for a peer, unless there is one at or after this index. RaftNode learns of it. May be dropped when
     /// the mailbox is full: RaftNode sends it again.
     TakeForPeer(Index),
+    /// Verify the snapshot at this index, and take a new one if it is corrupt. May be dropped when
+    /// the mailbox is full: the next failed upload sends it again.
+    Verify(Index),
     /// Stop the thread.
     Stop,
 }
@@ -44,14 +47,16 @@ pub struct QueuedCommand {
     pub permit: MailboxPermit,
 }
 
-/// Returns a function that orders a snapshot for a peer. It never blocks; without a permit it does nothing.
-pub fn for_peers(
+/// Returns a function that sends `command`. It never blocks, and does nothing if the mailbox is
+/// full.
+pub fn sender_of(
+    command: fn(Index) -> SnapshotterCommand,
     commands: Sender<QueuedCommand>,
     limiter: Arc<MailboxLimiter>,
 ) -> Box<dyn Fn(Index) + Send> {
     Box::new(move |index| {
         if let Ok(permit) = limiter.try_acquire() {
-            let command = SnapshotterCommand::TakeForPeer(index);
+            let command = command(index);
             _ = commands.try_send(QueuedCommand { command, permit }); // the member may be stopping
         }
     })

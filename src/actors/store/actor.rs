@@ -16,7 +16,7 @@ use crate::{
         proposal::{ProposeError, ProposeReply},
         store::{AppliedUpTo, ProposeInternal},
     },
-    command::{Command, ProposalId},
+    command::{Command, ProposalId, UnsupportedCommand},
     storage::mvcc::State,
     types::Index,
 };
@@ -51,6 +51,11 @@ impl StoreOutput for Option<ConnectRaftNode> {
         if let Some(raft_node) = self {
             raft_node.digester.digest(state);
         }
+    }
+
+    fn halt(&mut self, error: &UnsupportedCommand) -> ! {
+        tracing::error!(%error, "cannot apply a committed entry; exiting");
+        std::process::exit(1)
     }
 }
 

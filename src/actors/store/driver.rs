@@ -24,7 +24,7 @@ use crate::{
         mailbox::{ReplySender, wake_batch},
         proposal::{ProposeError, ProposeReply},
     },
-    command::{Command, ProposalId},
+    command::{Command, ProposalId, UnsupportedCommand},
     published::{PublishedState, TokenSession},
     storage::{
         mvcc::{State, watch::SharedEvent},
@@ -44,6 +44,9 @@ pub trait StoreOutput {
 
     /// Hashes the state in the background, for the comparison between members.
     fn hash_state(&mut self, state: State);
+
+    /// Stops the process, because a committed entry cannot be applied.
+    fn halt(&mut self, error: &UnsupportedCommand) -> !;
 }
 
 /// What a driver shares with other parts of the member.
@@ -258,6 +261,7 @@ impl StoreDriver {
                 self.published.sessions.add(token, TokenSession { user, auth_revision }, time);
             }
             StoreEffect::Count(event) => self.count(event),
+            StoreEffect::Halt(error) => output.halt(&error),
         }
     }
 

@@ -21,8 +21,8 @@ use super::{
 };
 use crate::{
     command::{
-        AlarmKind, AuthChange, Command, KeyRange, Proposal, ProposalId, TokenHash, V2Op, V3Command,
-        V3Op,
+        AlarmKind, AuthChange, Command, KeyRange, Proposal, ProposalId, TokenHash,
+        UnsupportedCommand, V2Op, V3Command, V3Op,
     },
     storage::{
         apply::Applied,
@@ -124,6 +124,8 @@ pub enum StoreEffect {
     },
     /// Count an event for statistics.
     Count(StatEvent),
+    /// Stop the process: a committed entry cannot be applied. No input may follow.
+    Halt(UnsupportedCommand),
 }
 
 /// An event that `/v2/stats/store` or `/metrics` counts.
@@ -221,7 +223,10 @@ impl StoreEngine {
         effects.push(StoreEffect::Publish);
         let mut records: SmallVec<[Arc<RevisionRecord>; 64]> = SmallVec::new();
         for entry in entries {
-            let proposal = decode(entry);
+            let proposal = match Proposal::decode_entry(entry.index, &entry.data) {
+                Ok(proposal) => proposal,
+                Err(error) => return vec![StoreEffect::Halt(error)],
+            };
             let outcome = self.state.apply(entry.index, entry.term, proposal.as_ref());
             self.update_clocks(&outcome.leases, &mut effects);
             if let Some(proposal) = &proposal {
@@ -397,20 +402,6 @@ impl StoreEngine {
             effects.push(StoreEffect::Publish); // the published state would keep them in memory
         }
         effects
-    }
-}
-
-/// Returns the proposal in an entry, if there is one.
-///
-/// Entries are checked before they enter the log. One that cannot be decoded comes from a newer version, or is damaged
-/// without the checksum noticing. Ignoring it would make this member differ from the others, so this panics.
-fn decode(entry: &Committed) -> Option<Proposal> {
-    if entry.data.is_empty() {
-        return None;
-    }
-    match Proposal::decode(&entry.data) {
-        Ok(proposal) => Some(proposal),
-        Err(error) => panic!("entry {} cannot be read by this version: {error}", entry.index),
     }
 }
 

@@ -86,3 +86,15 @@ fn a_corrupt_member_sends_no_events() {
 
 #[path = "engine/install_tests.rs"]
 mod install;
+
+#[test]
+fn unknown_command_halts_the_store_before_anything_is_published() {
+    let compactor = Compactor::new(Retention::Off, 0);
+    let mut engine = StoreEngine::new(MemberId(1), State::new(Vec::new()), compactor, UnixNanos(0));
+    let data = rmp_serde::to_vec(&(2, 1, 0, "Scrub@9.1.0")).unwrap().into();
+    let unknown = Committed { index: Index(2), term: Term(1), data };
+    let entries = vec![entry(Index(1), Command::Checkpoint), unknown];
+    let effects = engine.handle(StoreInput::Apply(entries));
+    let [StoreEffect::Halt(error)] = &effects[..] else { panic!("{effects:?}") };
+    assert!(error.to_string().contains("install callboard 9.1.0 or later"), "{error}");
+}

@@ -14,7 +14,7 @@ use super::{
     Append, Control, WalStatus,
     engine::{WalWriterEngine, Written},
 };
-use crate::{metrics::Metrics, storage::wal::WalError};
+use crate::{metrics::Metrics, storage::wal::WalError, types::Index};
 
 /// The time without messages after which the newest batches are marked as synced.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
@@ -73,6 +73,7 @@ impl WalWriterDriver {
             Err(TryRecvError::Empty) => {}
             Err(TryRecvError::Disconnected) => return self.stop(),
         }
+        self.update_retention()?;
         match self.commands.try_recv() {
             Ok(Control::Snapshotted { mark, release }) => {
                 self.engine.snapshotted(mark, release)?;
@@ -83,6 +84,12 @@ impl WalWriterDriver {
             Ok(Control::Stop) | Err(TryRecvError::Disconnected) => return self.stop(),
         }
         Ok(true)
+    }
+
+    /// Applies RaftNode's retention for followers, unless new entries need the space.
+    fn update_retention(&mut self) -> Result<(), WalError> {
+        let first = self.callbacks.status.retained_from.load(Ordering::Acquire);
+        self.engine.retain_from((first != 0 && !self.engine.is_waiting()).then_some(Index(first)))
     }
 
     /// Returns whether no message waits.
@@ -103,6 +110,7 @@ impl WalWriterDriver {
 
     /// Tries again to write to a full disk, prepares space for later batches, or marks the log as synced.
     pub fn do_idle_work(&mut self) -> Result<(), WalError> {
+        self.update_retention()?;
         if self.engine.is_waiting() {
             self.write()?;
         } else if self.engine.has_unfilled_space() {

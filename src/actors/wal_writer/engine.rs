@@ -26,12 +26,17 @@ pub struct WalWriterEngine {
     wal: Wal,
     waiting: VecDeque<Append>,
     snapshot: Index,
+    /// No kept snapshot needs the entries up to this one.
+    releasable: Index,
+    /// Followers need the entries from this one on.
+    retained_from: Option<Index>,
 }
 
 impl WalWriterEngine {
     /// Creates an engine for an open WAL. `snapshot` is the index of the newest snapshot.
     pub fn new(wal: Wal, snapshot: Index) -> Self {
-        WalWriterEngine { wal, waiting: VecDeque::new(), snapshot }
+        let (releasable, retained_from) = (Index(0), None);
+        WalWriterEngine { wal, waiting: VecDeque::new(), snapshot, releasable, retained_from }
     }
 
     /// Adds a batch to the next group.
@@ -109,7 +114,21 @@ impl WalWriterEngine {
             Err(WalError::NoSpace(_)) => {} // recovery does not need the mark, and removing segments makes room
             result => result?,
         }
-        self.wal.release(release)
+        self.releasable = release;
+        self.release()
+    }
+
+    /// Keeps the segments with entries from `first` on, and releases those that were kept for an
+    /// earlier call.
+    pub fn retain_from(&mut self, first: Option<Index>) -> Result<(), WalError> {
+        let before = std::mem::replace(&mut self.retained_from, first);
+        let was_withheld = before.is_some_and(|before| before <= self.releasable);
+        if was_withheld && before != first { self.release() } else { Ok(()) }
+    }
+
+    fn release(&mut self) -> Result<(), WalError> {
+        let unneeded = self.retained_from.map_or(u64::MAX, |first| first.0.saturating_sub(1));
+        self.wal.release(self.releasable.min(Index(unneeded)))
     }
 
     /// Returns whether batches wait because the disk was full.

@@ -126,3 +126,22 @@ fn a_snapshot_of_a_state_that_is_not_installed_yet_is_not_marked() {
     assert_eq!(engine.write().unwrap().persisted, Some(10));
     assert_eq!(engine.wal().last_index(), Index(10));
 }
+
+#[test]
+fn segments_are_retained_for_followers_and_released_afterwards() {
+    let mut engine = engine_on(&SimDisk::new());
+    for number in 1..=20 {
+        engine.add(append(number, 1000, true));
+        engine.write().unwrap();
+    }
+    let segments = |engine: &WalWriterEngine| engine.wal().stats().segments;
+    let all = segments(&engine);
+    engine.retain_from(Some(Index(1))).unwrap();
+    let mark = SnapshotMark { index: Index(20), term: Term(1), installed: false };
+    engine.snapshotted(mark, mark.index).unwrap();
+    assert!(segments(&engine) >= all);
+    engine.retain_from(Some(Index(10))).unwrap();
+    assert!((2..all).contains(&segments(&engine)), "{} of {all}", segments(&engine));
+    engine.retain_from(None).unwrap();
+    assert_eq!(segments(&engine), 1);
+}

@@ -55,6 +55,9 @@ pub struct WalStatus {
     pub bytes_since_snapshot: AtomicU64,
     /// The index of the newest snapshot.
     pub snapshot_index: AtomicU64,
+    /// The first entry that RaftNode retains for followers, or 0. Segments with this entry or later
+    /// ones are released only if the disk is full.
+    pub retained_from: AtomicU64,
     /// Whether the disk is full. RaftNode refuses proposals then.
     pub no_space: AtomicBool,
     /// Bytes appended since the start.

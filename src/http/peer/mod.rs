@@ -7,8 +7,10 @@
 //! [`server`] accepts connections and routes requests. [`stream`] decodes and checks the frames of a stream and sends
 //! them to RaftNode. [`snapshot`] receives uploads, and [`pages`] answers everything else.
 
+pub mod bootstrap;
 pub mod handshakes;
 pub mod pages;
+pub mod registry;
 pub mod server;
 pub mod snapshot;
 pub mod stream;
@@ -54,6 +56,8 @@ pub struct PeerApiContext {
     pub idle_timeout: Duration,
     /// Handles `/raft/snapshot`.
     pub snapshot: snapshot::UploadContext,
+    /// The peers that have connected.
+    pub registry: registry::PeerRegistry,
     /// Called with the id and peer URLs of a peer that is not a known member yet. It may be the leader.
     pub contact: Box<dyn Fn(MemberId, Vec<String>) + Send + Sync>,
     /// Whether a peer's certificate must match its address.

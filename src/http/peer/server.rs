@@ -39,6 +39,7 @@ use crate::{
     wire::{
         Hello, HelloError,
         hello::{PROOF, STREAM_PATH, UPGRADE},
+        report::REPORT_PATH,
     },
 };
 
@@ -208,8 +209,11 @@ async fn route(
         return response;
     }
     match request.uri().path() {
-        STREAM_PATH if request.method() != Method::GET => pages::method_not_allowed("GET"),
-        STREAM_PATH => match accepted(api, request.headers()) {
+        STREAM_PATH | REPORT_PATH if request.method() != Method::GET => {
+            pages::method_not_allowed("GET")
+        }
+        REPORT_PATH => api.registry.report(&api.published).await,
+        STREAM_PATH => match accepted(api, request.headers()).await {
             Ok(hello) => {
                 *accepted_upgrade.borrow_mut() = Some((hello, hyper::upgrade::on(&mut request)));
                 let mut response = Response::new(http_body_util::Full::default());
@@ -245,7 +249,10 @@ fn is_ambiguous(headers: &HeaderMap) -> bool {
 }
 
 /// Checks a request for a stream. An error is the status and text of the response.
-fn accepted(api: &PeerApiContext, headers: &HeaderMap) -> Result<Hello, (StatusCode, String)> {
+async fn accepted(
+    api: &PeerApiContext,
+    headers: &HeaderMap,
+) -> Result<Hello, (StatusCode, String)> {
     let value = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     let rejected = |error: HelloError| {
         let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::BAD_REQUEST);
@@ -262,6 +269,9 @@ fn accepted(api: &PeerApiContext, headers: &HeaderMap) -> Result<Hello, (StatusC
     let identity = &api.published.identity;
     let standing = api.standing(hello.from);
     hello.accept(identity.cluster_id, identity.member_id, standing).map_err(rejected)?;
+    api.registry.record(&hello, &api.published).await.map_err(|error| {
+        (StatusCode::SERVICE_UNAVAILABLE, format!("cannot record the peer: {error}"))
+    })?;
     if !api.knows(hello.from) {
         (api.contact)(hello.from, hello.peer_urls.clone());
     }

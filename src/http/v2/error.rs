@@ -123,6 +123,7 @@ impl V2Error {
             V2Error::Failed(error) => match error {
                 RequestError::TooLarge => ((210, "Invalid POST form"), StatusCode::BAD_REQUEST),
                 RequestError::LimitExceeded => (RAFT, StatusCode::TOO_MANY_REQUESTS),
+                RequestError::Unsupported(_) => (RAFT, StatusCode::NOT_IMPLEMENTED),
                 RequestError::MailboxFull
                 | RequestError::LearnerNotReady
                 | RequestError::Stopped => (RAFT, StatusCode::SERVICE_UNAVAILABLE),

@@ -238,6 +238,9 @@ impl From<RequestError> for RpcError {
             RequestError::TooLarge => REQUEST_TOO_LARGE,
             RequestError::NoSpace => NO_SPACE,
             RequestError::LearnerNotReady => LEARNER_NOT_READY,
+            RequestError::Unsupported(_) => {
+                RpcError::with_text(Code::FailedPrecondition, error.to_string())
+            }
             RequestError::Stopped => STOPPED,
         }
     }

@@ -94,6 +94,11 @@ impl Membership {
         self.members.iter().filter(|member| member.learner).map(|member| member.id)
     }
 
+    /// Returns whether a member has published its client URLs, which shows that it has started.
+    pub fn has_published(&self, id: MemberId) -> bool {
+        self.member(id).is_some_and(|member| !member.client_urls.is_empty())
+    }
+
     /// Sets a member's name and client URLs. Ignored if there is no such member.
     pub fn publish(&mut self, id: MemberId, name: &str, client_urls: &[String]) {
         if let Some(member) = self.members.iter_mut().find(|member| member.id == id) {

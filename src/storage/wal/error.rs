@@ -52,6 +52,14 @@ pub enum WalError {
         /// The number of the missing segment.
         sequence: u64,
     },
+    /// An entry that was to be read back has been released, or is corrupt.
+    #[error("{}: entry {index} cannot be read back", .dir.display())]
+    MissingEntry {
+        /// The WAL's directory.
+        dir: PathBuf,
+        /// The index of the entry.
+        index: Index,
+    },
     /// The log continues a newer snapshot than the one that was loaded.
     #[error(
         "{}: the log continues the snapshot at index {index}, which could not be loaded; {REMEDY}",

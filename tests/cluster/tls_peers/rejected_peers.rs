@@ -116,25 +116,28 @@ fn a_rejected_member_without_data_does_not_start_a_new_cluster() {
     let (dir, other_authority) = (fixture.dir(), Authority::new("members"));
     fixture.member(2).kill();
     std::fs::remove_dir_all(fixture.member(2).data_dir()).unwrap();
-    // Starts the member, which must exit with this message, and returns the log of that start.
-    let ends_by = |fixture: &mut Fixture, part: &str| {
+    let waits = |fixture: &mut Fixture, reason: &str| {
         let before = fixture.member(2).log().len();
         fixture.member(2).spawn();
-        assert!(!fixture.member(2).wait_exit().success());
-        let log = fixture.member(2).log().split_off(before);
-        assert!(log.lines().last().is_some_and(|line| line.contains(part)), "{part}: {log}");
-        log
+        let log = poll(SETTLE, || {
+            let log = fixture.member(2).log().split_off(before);
+            log.contains("is waiting for these peers").then_some(log)
+        });
+        assert!(log.as_ref().is_some_and(|log| log.contains(reason)), "{reason}: {log:?}");
+        assert!(!fixture.member(2).data_dir().exists());
     };
     other_authority.sign(&dir, "n2", VALID); // the others do not accept it
-    let log = ends_by(&mut fixture, "it is unknown whether this one has been bootstrapped");
-    let warnings =
-        log.matches("cannot ask a member whether the cluster is already running").count();
-    assert_eq!(warnings, 2, "{log}");
+    waits(&mut fixture, "remote error: tls:");
+    fixture.member(2).kill();
     fixture.authority.sign(&dir, "n2", VALID);
-    certs::write_file(&dir, "ca-n2.crt", &other_authority.pem); // this member does not trust the others
-    ends_by(&mut fixture, "it is unknown whether this one has been bootstrapped");
+    certs::write_file(&dir, "ca-n2.crt", &other_authority.pem); // it does not trust the others
+    waits(&mut fixture, "certificate");
+    // The waiting process picks up the corrected file.
     certs::write_file(&dir, "ca-n2.crt", &fixture.authority.pem);
-    ends_by(&mut fixture, "has already been bootstrapped: it has lost its data");
+    assert!(!fixture.member(2).wait_exit().success());
+    assert!(
+        fixture.member(2).log().contains("has already been bootstrapped: it has lost its data")
+    );
 }
 
 /// Starts a single member whose peer port accepts both http and https, at two addresses.
@@ -244,7 +247,6 @@ fn a_stalled_tls_handshake_times_out() {
         ]
     });
     server.spawn();
-    server.wait_listening();
-    let timed_out = || server.log().contains("no answer in time").then_some(());
+    let timed_out = || server.log().contains("cannot ask a member").then_some(());
     assert!(poll(SETTLE, timed_out).is_some(), "the connection attempt does not time out");
 }

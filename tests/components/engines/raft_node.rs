@@ -107,6 +107,9 @@ fn format_effect(effect: &RaftEffect) -> String {
             let voters = membership.voters().map(|id| id.to_string()).collect::<Vec<_>>();
             format!("voters {}", voters.join(", "))
         }
+        RaftEffect::VerifySnapshot(index) => format!("verify the snapshot at {index}"),
+        RaftEffect::ReadWal { peer, range } => format!("read {range:?} for {peer}"),
+        RaftEffect::StoppedWaitingFor(voter) => format!("stop waiting for {voter}"),
         RaftEffect::Promote(id) => format!("promote {id}"),
         RaftEffect::LacksCommitted { last, committed } => {
             format!("lacks committed entries: has {last} of {committed}")

@@ -231,6 +231,7 @@ impl StoreRunner {
             StoreEffect::Propose(Command::Compact { revision }) => {
                 format!("propose compact {revision}")
             }
+            StoreEffect::Halt(error) => format!("halt: {error}"),
             StoreEffect::Propose(command) => format!("propose {command:?}"),
             StoreEffect::Count(StatEvent::Write(op, succeeded)) => {
                 let op = format!("{op:?}");

@@ -19,6 +19,7 @@ impl World {
         self.trace.note(&[term, raft.commit().0, raft.last_index().0]);
         let result = self.membership_agrees(m, run);
         self.check(result);
+        self.note_progress(m, raft.leader().is_some() && !raft.leads());
         if !raft.leads() {
             return;
         }

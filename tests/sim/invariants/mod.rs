@@ -21,6 +21,7 @@ pub enum Invariant {
     LeaderCompleteness,
     StateMachineSafety,
     OneVoteATerm,
+    UnusedId,
     PersistedStays,
     PromisesAreDurable,
     AppliedOnce,

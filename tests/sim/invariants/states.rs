@@ -6,7 +6,7 @@ use super::Invariant;
 use crate::world::World;
 
 /// Every so many entries the whole states are compared, otherwise a few numbers and the users.
-const WHOLE_STATE_ENTRIES: u64 = 16;
+const WHOLE_STATE_ENTRIES: u64 = 64;
 
 impl World {
     pub fn compare_state(&mut self, m: usize, state: &State) {

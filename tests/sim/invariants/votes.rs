@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use callboard_core::types::MemberId;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Broken, Invariant, durability::Durable};
@@ -36,6 +37,11 @@ pub fn is_durable(message: &Message, persisted: Durable) -> Result<(), Broken> {
 }
 
 impl Votes {
+    /// Forgets a member's votes in terms after `term`, which no other member has received.
+    pub fn forget_after(&mut self, voter: MemberId, term: u64) {
+        self.0.retain(|&(member, voted_in), _| member != voter.0 || voted_in <= term);
+    }
+
     /// Checks the vote in a message that is sent.
     pub fn sent(&mut self, message: &Message) -> Result<(), Broken> {
         let vote = match message.get_msg_type() {

@@ -14,11 +14,11 @@ use crate::{
     actors::{
         backup_writer::ReadLog,
         mailbox::{Envelope, ReplySender},
-        peer::OutboundMessage,
+        peer::{OutboundMessage, UploadOutcome},
         store::{AppliedUpTo, ProposeInternal},
     },
     storage::mvcc::State,
-    types::{Index, MemberId},
+    types::{Index, MemberId, Version},
 };
 
 impl RaftNode {
@@ -169,14 +169,14 @@ pub struct SnapshotSent {
     /// The peer.
     pub to: MemberId,
     /// Whether the peer has the snapshot.
-    pub arrived: bool,
+    pub outcome: UploadOutcome,
 }
 
 impl Handler<SnapshotSent> for RaftNode {
     type Result = ();
 
-    fn handle(&mut self, SnapshotSent { to, arrived }: SnapshotSent, ctx: &mut Self::Context) {
-        self.handle_input(RaftInput::SnapshotSent { to, arrived }, ctx);
+    fn handle(&mut self, SnapshotSent { to, outcome }: SnapshotSent, ctx: &mut Self::Context) {
+        self.handle_input(RaftInput::SnapshotSent { to, outcome }, ctx);
     }
 }
 
@@ -276,5 +276,18 @@ impl Handler<UnknownPeerConnected> for RaftNode {
         if !self.driver.engine().membership().removed().contains(&id) {
             self.deps.network.contact(id, urls);
         }
+    }
+}
+
+/// A peer has advertised its version, now or before this member started.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct PeerVersion(pub MemberId, pub Version);
+
+impl Handler<PeerVersion> for RaftNode {
+    type Result = ();
+
+    fn handle(&mut self, PeerVersion(peer, version): PeerVersion, ctx: &mut Self::Context) {
+        self.handle_input(RaftInput::PeerVersion(peer, version), ctx);
     }
 }

@@ -9,7 +9,8 @@ use super::{
     ProposeError, RaftEffect, RaftEngine,
 };
 use crate::{
-    command::{MemberChange, ProposalId},
+    command::{MemberChange, ProposalId, required_version},
+    types::Version,
     wire::{CheckedForward, ForwardRejected},
 };
 
@@ -37,9 +38,13 @@ impl RaftEngine {
                 later.push(id); // one membership change at a time, in a batch of its own
                 continue;
             }
-            if pending.members && self.promotes_too_early(&pending.data) {
+            let is_too_early = pending.members && self.promotes_too_early(&pending.data);
+            let unsupported = self.missing_version(&pending.data).map(ProposeError::Unsupported);
+            if let Some(error) =
+                unsupported.or(is_too_early.then_some(ProposeError::LearnerNotReady))
+            {
                 self.proposals.settle(id);
-                self.effects.push(RaftEffect::Refuse(id, ProposeError::LearnerNotReady));
+                self.effects.push(RaftEffect::Refuse(id, error));
                 continue;
             }
             ids.push(id);
@@ -50,6 +55,16 @@ impl RaftEngine {
         }
         self.append(entries, &ids);
         self.proposals.put_back(later);
+    }
+
+    /// Returns the version that a proposal requires, if another member is not known to run it.
+    pub(super) fn missing_version(&self, proposal: &[u8]) -> Option<Version> {
+        let required = required_version(proposal)?;
+        let mut peers = self.membership.members().iter().filter(|member| member.id != self.id);
+        let is_supported = peers.all(|peer| {
+            self.peer_versions.get(&peer.id).is_some_and(|&version| version >= required)
+        });
+        (!is_supported).then_some(required)
     }
 
     /// Returns whether a proposal promotes a learner that has less than nine tenths of the log, as in etcd. Whether the
@@ -67,10 +82,11 @@ impl RaftEngine {
         for (id, pending) in self.proposals.refused(refusal) {
             let promotion = pending.members
                 && matches!(membership_change(&pending.data), Some(MemberChange::Promote { .. }));
-            let error = if promotion {
-                ProposeError::LearnerNotReady
-            } else {
-                ProposeError::TooManyRequests
+            // A rejection has no reason, so the most likely one is reported.
+            let error = match required_version(&pending.data) {
+                Some(version) => ProposeError::Unsupported(version),
+                None if promotion => ProposeError::LearnerNotReady,
+                None => ProposeError::TooManyRequests,
             };
             self.effects.push(RaftEffect::Refuse(id, error));
         }
@@ -116,7 +132,9 @@ impl RaftEngine {
         let (mut ids, mut entries) = (Vec::new(), Vec::new());
         for proposal in new {
             let busy = self.node.raft.has_pending_conf() || !entries.is_empty();
-            if proposal.members && (busy || self.promotes_too_early(&proposal.data)) {
+            let is_too_early =
+                proposal.members && (busy || self.promotes_too_early(&proposal.data));
+            if is_too_early || self.missing_version(&proposal.data).is_some() {
                 refused.push(proposal.id);
                 continue;
             }

@@ -1,11 +1,11 @@
-//! Delays repeated uploads of snapshots to the same peer.
+//! Requests snapshots for peers, and handles the outcome of their uploads.
 
 use std::collections::BTreeMap;
 
 use raft::{ProgressState, SnapshotStatus};
 
-use super::RaftEngine;
-use crate::types::MemberId;
+use super::{RaftEffect, RaftEngine};
+use crate::{actors::peer::UploadOutcome, types::MemberId};
 
 /// The uploads to one peer since it last accepted entries.
 #[derive(Debug)]
@@ -19,10 +19,27 @@ pub(super) struct Transfer {
 pub(super) type Transfers = BTreeMap<u64, Transfer>;
 
 impl RaftEngine {
-    /// Handles the end of an upload. The second may begin at once. The delay doubles with each later one, up to two election
-    /// timeouts.
-    pub(super) fn snapshot_sent(&mut self, to: MemberId, arrived: bool) {
-        let status = if arrived { SnapshotStatus::Finish } else { SnapshotStatus::Failure };
+    /// Requests a snapshot that a peer needs, at most once in a tick.
+    pub(super) fn request_snapshot(&mut self) {
+        if let Some(index) = self.node.store().take_snapshot_request()
+            && self.snapshot_requested_at.replace(self.now) != Some(self.now)
+        {
+            self.effects.push(RaftEffect::TakeSnapshot(index));
+        }
+    }
+
+    /// Handles the end of an upload. The second may begin immediately. The delay doubles with each
+    /// later one, up to two election timeouts.
+    pub(super) fn snapshot_sent(&mut self, to: MemberId, outcome: UploadOutcome) {
+        let status = match outcome {
+            UploadOutcome::Delivered => SnapshotStatus::Finish,
+            UploadOutcome::Failed => SnapshotStatus::Failure,
+            UploadOutcome::Invalid(index) => {
+                self.node.mut_store().withdraw(index);
+                self.effects.push(RaftEffect::VerifySnapshot(index));
+                SnapshotStatus::Failure
+            }
+        };
         self.node.report_snapshot(to.0, status);
         let transfer = self.transfers.entry(to.0).or_insert(Transfer { count: 0, next_at: 0 });
         transfer.count += 1;

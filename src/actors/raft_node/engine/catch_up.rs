@@ -1,0 +1,181 @@
+//! Decides how much of the log is retained, and supplies followers that have fallen behind.
+//!
+//! The leader retains every entry that a responsive follower still needs, including those after a
+//! snapshot that is being written, uploaded or loaded. Otherwise a follower under load would need
+//! the next snapshot by the time it had loaded one. Entries that do not fit in memory stay in the
+//! WAL and are read back in chunks.
+
+use std::collections::BTreeMap;
+
+use raft::{
+    ProgressState,
+    eraftpb::{Entry, Message, MessageType},
+};
+
+use super::{RaftEffect, RaftEngine};
+use crate::types::{Index, MemberId};
+
+/// The number of election timeouts for which a follower that is catching up may be silent, for
+/// example because it restarts. Other followers get one.
+const CATCH_UP_SILENCE_TIMEOUTS: u64 = 10;
+
+/// Bounds the applied entries that are retained for followers and backups.
+#[derive(Clone, Copy, Debug)]
+pub struct RetentionLimits {
+    /// The size of the log in memory. Entries that are not applied yet may exceed it.
+    pub memory_bytes: usize,
+    /// The size of the entries that are retained only in the WAL.
+    pub wal_bytes: u64,
+}
+
+impl Default for RetentionLimits {
+    fn default() -> RetentionLimits {
+        RetentionLimits { memory_bytes: 64 << 20, wal_bytes: 1 << 30 }
+    }
+}
+
+/// A follower that has responded recently.
+#[derive(Debug, Default)]
+struct Follower {
+    responded_at: u64,
+    /// It needed entries that were not in memory, and has not caught up since.
+    is_catching_up: bool,
+    /// It needed a snapshot, and has not caught up since.
+    needed_snapshot: bool,
+    /// A [`RaftEffect::ReadWal`] is in flight for it.
+    is_reading: bool,
+    /// The tick of the last such read.
+    read_at: u64,
+}
+
+/// The leader's responsive followers.
+#[derive(Debug, Default)]
+pub(super) struct Followers {
+    by_id: BTreeMap<u64, Follower>,
+    /// The applied index at the previous tick. A follower that has this entry has caught up.
+    caught_up_at: Index,
+}
+
+impl Followers {
+    /// Stops retaining entries for a peer, unless it is catching up: a full send buffer also counts
+    /// as unreachable, and catching up fills it.
+    pub(super) fn unreachable(&mut self, peer: MemberId) {
+        self.by_id.retain(|&id, follower| id != peer.0 || follower.is_catching_up);
+    }
+}
+
+impl RaftEngine {
+    /// Records a follower's response to this member as the leader.
+    pub(super) fn note_response(&mut self, message: &Message) {
+        let is_response = matches!(
+            message.get_msg_type(),
+            MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
+        );
+        if is_response && self.leads() {
+            self.followers.by_id.entry(message.from).or_default().responded_at = self.now;
+        }
+    }
+
+    /// Forgets silent followers, and notes which have caught up. Called with each tick.
+    pub(super) fn check_followers(&mut self) {
+        let (is_leader, now, timeout) = (self.leads(), self.now, self.election_ticks as u64);
+        let Followers { by_id, caught_up_at } = &mut self.followers;
+        let tracker = self.node.raft.prs();
+        by_id.retain(|&id, follower| {
+            let Some(progress) = tracker.get(id).filter(|_| is_leader) else { return false };
+            if progress.state == ProgressState::Replicate && progress.matched >= caught_up_at.0 {
+                (follower.is_catching_up, follower.needed_snapshot) = (false, false);
+            }
+            let timeouts = if follower.is_catching_up { CATCH_UP_SILENCE_TIMEOUTS } else { 1 };
+            progress.state == ProgressState::Snapshot
+                || now - follower.responded_at < timeouts * timeout
+        });
+        *caught_up_at = self.applied;
+        let is_catching_up = |id| by_id.get(&id).is_some_and(|follower| follower.is_catching_up);
+        self.node.mut_store().retain_chunks(is_catching_up);
+        self.compact_log();
+    }
+
+    /// Drops the applied entries that neither followers nor BackupWriter need, or that exceed the
+    /// limits.
+    pub(super) fn compact_log(&mut self) {
+        if self.installing.is_some() {
+            return;
+        }
+        let tracker = self.node.raft.prs();
+        let progress = self.followers.by_id.keys().filter_map(|&id| tracker.get(id));
+        let replicated = progress.map(|peer| peer.matched.max(peer.pending_snapshot)).min();
+        let replicated = replicated.unwrap_or(u64::MAX);
+        let keep = if self.has_peers() { self.catch_up_entries } else { 0 };
+        let archived = self.backup_from.map_or(u64::MAX, |from| from.0.saturating_sub(1));
+        let log = self.node.mut_store();
+        log.compact(Index(self.applied.0.saturating_sub(keep).min(archived).min(replicated)));
+        log.evict(self.applied, self.retention.memory_bytes);
+        log.compact_evicted(Index(replicated), self.retention.wal_bytes);
+    }
+
+    /// Requests the next chunk of the WAL for each follower that needs one.
+    pub(super) fn supply_followers(&mut self) {
+        if !self.leads() {
+            return;
+        }
+        let (log, tracker) = (self.node.store(), self.node.raft.prs());
+        for (&id, follower) in &mut self.followers.by_id {
+            let Some(progress) = tracker.get(id) else { continue };
+            let next = Index(progress.next_idx);
+            if next > log.offset() {
+                continue;
+            }
+            follower.is_catching_up = true;
+            let Some(range) = log.evicted_range(next) else {
+                follower.needed_snapshot = true;
+                continue;
+            };
+            // Two chunks are in flight, which the peer's send buffer can hold. If both are lost,
+            // only a third makes the follower report that.
+            let is_overdue = self.now - follower.read_at >= self.election_ticks as u64;
+            let is_due = log.chunk_of(id).is_none_or(|chunk| {
+                let is_acknowledged = progress.matched + 1 >= *chunk.start();
+                let is_streaming = progress.state == ProgressState::Replicate;
+                !chunk.contains(&next.0) && (is_acknowledged || is_overdue || !is_streaming)
+            });
+            if is_due && !follower.is_reading && progress.state != ProgressState::Snapshot {
+                (follower.is_reading, follower.read_at) = (true, self.now);
+                self.effects.push(RaftEffect::ReadWal { peer: MemberId(id), range });
+            }
+        }
+    }
+
+    /// Sends a follower the entries that were read for it. If there are none, the WAL is unreadable
+    /// or has been released, and the follower needs a snapshot.
+    pub(super) fn wal_read(&mut self, peer: MemberId, entries: Vec<Entry>) {
+        let Some(follower) = self.followers.by_id.get_mut(&peer.0) else { return };
+        follower.is_reading = false;
+        if entries.is_empty() {
+            self.node.mut_store().compact_evicted(Index(u64::MAX), 0);
+        } else if self.leads() && self.node.raft.prs().get(peer.0).is_some() {
+            self.node.mut_store().set_chunk(peer.0, entries);
+            self.node.raft.send_append(peer.0);
+        }
+    }
+
+    /// Returns the first entry that followers may need. The WAL must keep it and all later ones.
+    pub fn retained_from(&self) -> Option<Index> {
+        let is_needed = self.followers.by_id.values().any(|follower| follower.is_catching_up)
+            || self.node.store().has_evicted();
+        is_needed.then(|| Index(self.node.raft.raft_log.first_index()))
+    }
+
+    /// Returns whether this member is the leader and is bringing `peer` up to date by a snapshot.
+    pub fn is_sending_snapshot_to(&self, peer: MemberId) -> bool {
+        self.followers.by_id.get(&peer.0).is_some_and(|follower| {
+            follower.needed_snapshot
+                && self.now - follower.responded_at < self.election_ticks as u64
+        })
+    }
+
+    /// Returns the limits of the retained log, to change them.
+    pub fn retention_mut(&mut self) -> &mut RetentionLimits {
+        &mut self.retention
+    }
+}

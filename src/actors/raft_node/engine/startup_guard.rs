@@ -1,0 +1,199 @@
+//! Keeps a member that has just started from acting on a log that may be an older copy.
+//!
+//! A data directory that was rolled back lacks entries that its member acknowledged and votes that
+//! it cast, and the member cannot tell. Another voter has each such entry or term, so after every
+//! startup the member probes the other voters for their term and the end of their log:
+//!
+//! - Until all have responded, it does not vote, campaign or acknowledge a leader.
+//! - It never votes in a term that it learns this way, because it may have voted in it before.
+//! - Until its own log has caught up with theirs, it votes only for candidates whose log has.
+//!
+//! Waiting indefinitely would make every restart depend on every voter. So the member stops waiting
+//! for a voter that is silent for an election timeout, and for all voters once there has been no
+//! leader for [`LEADERLESS_TIMEOUTS_MAX`] election timeouts.
+
+use std::{collections::BTreeMap, mem};
+
+use bytes::Bytes;
+use raft::eraftpb::{Message, MessageType};
+
+use super::{RaftEffect, RaftEngine};
+use crate::types::MemberId;
+
+/// The number of election timeouts without a leader after which longer logs no longer count.
+const LEADERLESS_TIMEOUTS_MAX: u64 = 5;
+/// The beginning of the context of a probe and of its response.
+const PROBE_PREFIX: &[u8] = b"probe";
+
+/// The last entry of a log. A greater one belongs to a more up-to-date log.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) struct LogEnd {
+    pub term: u64,
+    pub index: u64,
+}
+
+/// A voter that has not responded yet, or whose log is ahead of this member's.
+#[derive(Debug, Default)]
+struct ProbedVoter {
+    /// The lowest end that it has reported. Later entries were not acknowledged before startup.
+    log_end: Option<LogEnd>,
+    /// The tick of its last response.
+    responded_at: u64,
+}
+
+/// What a member has learned from the other voters since startup.
+#[derive(Debug, Default)]
+pub(super) struct StartupGuard {
+    voters: BTreeMap<u64, ProbedVoter>,
+    /// The context of this process's probes. Responses to an earlier process's probes are stale.
+    context: Bytes,
+    /// True while a voter has neither responded nor timed out.
+    is_waiting: bool,
+    /// This member votes only in later terms.
+    voted_until: u64,
+    leaderless_ticks: u64,
+}
+
+impl StartupGuard {
+    /// Returns whether a voter has neither responded nor timed out.
+    pub(super) fn is_waiting(&self) -> bool {
+        self.is_waiting
+    }
+
+    /// Returns whether this member may have voted in `term` before startup.
+    pub(super) fn may_have_voted_in(&self, term: u64) -> bool {
+        term <= self.voted_until
+    }
+
+    /// Returns whether a candidate with this log may become the leader.
+    pub(super) fn allows(&self, candidate: LogEnd) -> bool {
+        self.voters.values().all(|voter| voter.log_end.is_some_and(|end| end <= candidate))
+    }
+}
+
+impl RaftEngine {
+    /// Begins to probe the other voters. A member that has just joined knows none.
+    pub(super) fn start_guard(&mut self) {
+        let others = self.membership.voters().filter(|&id| id != self.id);
+        let voters: BTreeMap<_, _> = others.map(|id| (id.0, ProbedVoter::default())).collect();
+        self.guard = StartupGuard {
+            is_waiting: !voters.is_empty(),
+            voters,
+            context: [PROBE_PREFIX, &self.seed.to_le_bytes()].concat().into(),
+            ..StartupGuard::default()
+        };
+    }
+
+    /// Returns the end of this member's log.
+    pub(super) fn log_end(&self) -> LogEnd {
+        let log = &self.node.raft.raft_log;
+        LogEnd { term: log.last_term(), index: log.last_index() }
+    }
+
+    /// Probes the voters that still matter, and gives up on those that have timed out. Called with
+    /// each tick.
+    pub(super) fn probe_voters(&mut self) {
+        if self.guard.voters.is_empty() {
+            return;
+        }
+        let (own, now, timeout) = (self.log_end(), self.now, self.election_ticks as u64);
+        let has_leader = self.leader().is_some();
+        let guard = &mut self.guard;
+        guard.leaderless_ticks = if has_leader { 0 } else { guard.leaderless_ticks + 1 };
+        let is_stuck = guard.leaderless_ticks >= LEADERLESS_TIMEOUTS_MAX * timeout;
+        guard.voters.retain(|&id, voter| {
+            if voter.log_end.is_some_and(|end| end <= own) {
+                return false;
+            }
+            // One tick early, so that this never delays the first election.
+            let has_timed_out = is_stuck || now + 1 >= voter.responded_at + timeout;
+            if has_timed_out {
+                self.effects.push(RaftEffect::StoppedWaitingFor(MemberId(id)));
+            }
+            !has_timed_out
+        });
+        self.check_responses();
+        // A pre-vote request with an empty log, which release 0.1.0 rejects with its term.
+        let raft = &self.node.raft;
+        let (commit, commit_term) = raft.raft_log.commit_info();
+        let probes = self.guard.voters.keys().map(|&to| Message {
+            msg_type: MessageType::MsgRequestPreVote,
+            to,
+            from: self.id.0,
+            term: raft.term + 1,
+            commit,
+            commit_term,
+            context: self.guard.context.clone(),
+            ..Message::default()
+        });
+        let probes: Vec<Message> = probes.collect();
+        if !probes.is_empty() {
+            self.effects.push(RaftEffect::Send(probes));
+        }
+    }
+
+    /// Handles probes and their responses, and drops a leader's messages while voters are awaited.
+    /// Returns whether the message was consumed.
+    pub(super) fn intercept_for_guard(&mut self, message: &Message) -> bool {
+        let is_probe = message.context.starts_with(PROBE_PREFIX);
+        match message.get_msg_type() {
+            MessageType::MsgRequestPreVote if is_probe => self.respond_to_probe(message),
+            MessageType::MsgRequestPreVoteResponse if is_probe => {
+                if message.context == self.guard.context {
+                    let log_end = LogEnd { term: message.log_term, index: message.index };
+                    self.record_response(message, log_end);
+                }
+            }
+            // Release 0.1.0 neither returns the context nor reports the end of its log.
+            MessageType::MsgRequestPreVoteResponse if self.guard.is_waiting => {
+                self.record_response(message, LogEnd::default());
+            }
+            // The sender may be a deposed leader that this member has forgotten voting against.
+            MessageType::MsgAppend | MessageType::MsgHeartbeat if self.guard.is_waiting => {}
+            _ => return false,
+        }
+        self.learn_committed(message);
+        self.check_candidacy();
+        true
+    }
+
+    /// Responds immediately. The crate would stay silent while it follows a leader, and the prober
+    /// may be that leader.
+    fn respond_to_probe(&mut self, probe: &Message) {
+        let (raft, end) = (&self.node.raft, self.log_end());
+        let (commit, commit_term) = raft.raft_log.commit_info();
+        self.effects.push(RaftEffect::Send(vec![Message {
+            msg_type: MessageType::MsgRequestPreVoteResponse,
+            to: probe.from,
+            from: self.id.0,
+            term: raft.term.max(1),
+            reject: true,
+            index: end.index,
+            log_term: end.term,
+            commit,
+            commit_term,
+            context: probe.context.clone(),
+            ..Message::default()
+        }]));
+    }
+
+    fn record_response(&mut self, response: &Message, log_end: LogEnd) {
+        let Some(voter) = self.guard.voters.get_mut(&response.from) else { return };
+        let is_first = voter.log_end.is_none();
+        voter.log_end = Some(voter.log_end.map_or(log_end, |known| known.min(log_end)));
+        voter.responded_at = self.now;
+        // A granted pre-vote has the proposed term, not the sender's.
+        if is_first && response.reject && response.term > self.node.raft.term {
+            self.node.raft.become_follower(response.term, raft::INVALID_ID);
+        }
+        self.check_responses();
+    }
+
+    fn check_responses(&mut self) {
+        let guard = &mut self.guard;
+        let have_all_responded = guard.voters.values().all(|voter| voter.log_end.is_some());
+        if have_all_responded && mem::take(&mut guard.is_waiting) {
+            guard.voted_until = self.node.raft.term;
+        }
+    }
+}

@@ -1,0 +1,82 @@
+//! Records the peers that connect, and reports them to members without data.
+
+use std::{
+    sync::{Arc, Mutex, PoisonError},
+    time::Duration,
+};
+
+use hyper::StatusCode;
+use tokio::{task::spawn_blocking, time::timeout};
+
+use super::{PeerResponse, text, whole};
+use crate::{
+    actors::{mailbox::Mailbox, raft_node::ReadIndex},
+    published::PublishedState,
+    storage::{disk::DiskError, known_peers::KnownPeers},
+    types::{MemberId, Version},
+    wire::{
+        Hello,
+        report::{ClusterView, PeerReport},
+    },
+};
+
+/// How long a report waits for a quorum to confirm that it is current.
+const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The peers that have connected to this member.
+pub struct PeerRegistry {
+    /// The record on disk. It is locked only on the blocking pool.
+    pub known: Arc<Mutex<KnownPeers>>,
+    /// Makes reports linearizable.
+    pub read_index: Mailbox<ReadIndex>,
+    /// Called with the version that a connecting peer advertises.
+    pub advertised: Box<dyn Fn(MemberId, Version) + Send + Sync>,
+}
+
+impl PeerRegistry {
+    /// Records a connecting peer. After an error, none of its messages may be handled.
+    pub(super) async fn record(
+        &self,
+        hello: &Hello,
+        published: &PublishedState,
+    ) -> Result<(), DiskError> {
+        let (id, version) = (hello.from, Version::parse(&hello.server_version).unwrap_or_default());
+        (self.advertised)(id, version);
+        let recorded = self.with_known(move |known| known.record(id, version)).await;
+        // The state is evidence too, so a full disk does not cut a member off from its cluster.
+        if published.state.load().membership().has_published(id) { Ok(()) } else { recorded }
+    }
+
+    /// Responds to a member without data.
+    pub(super) async fn report(&self, published: &PublishedState) -> PeerResponse {
+        let is_linearizable = published.raft.leader().is_some()
+            && match self.read_index.send(ReadIndex) {
+                Ok(reply) => matches!(timeout(READ_INDEX_TIMEOUT, reply).await, Ok(Ok(Ok(_)))),
+                Err(_) => false,
+            };
+        let connected = self.with_known(|known| known.versions().clone()).await.into_keys();
+        let (identity, state) = (&published.identity, published.state.load());
+        let view = ClusterView::new(identity.cluster_id, identity.member_id, &state, connected);
+        report_response(&PeerReport::Running(ClusterView { is_linearizable, ..view }))
+    }
+
+    async fn with_known<T: Send + 'static>(
+        &self,
+        work: impl FnOnce(&mut KnownPeers) -> T + Send + 'static,
+    ) -> T {
+        let known = Arc::clone(&self.known);
+        let work = move || work(&mut known.lock().unwrap_or_else(PoisonError::into_inner));
+        match spawn_blocking(work).await {
+            Ok(result) => result,
+            Err(_) => std::future::pending().await, // the runtime is shutting down
+        }
+    }
+}
+
+/// Encodes a report.
+pub(super) fn report_response(report: &PeerReport) -> PeerResponse {
+    match serde_json::to_vec(report) {
+        Ok(body) => whole(StatusCode::OK, "application/json", body),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+    }
+}

@@ -1,0 +1,388 @@
+//! Starts and stops the actors, threads and clocks of a member, and connects them to each other.
+
+use std::{
+    sync::{Arc, atomic::Ordering},
+    thread::JoinHandle,
+    time::Duration,
+};
+
+use actix::{Actor, Addr, Arbiter};
+use crossbeam_channel::Sender;
+use tokio::sync::Notify;
+
+use super::{
+    RunError, backup::BackupHandle, boot, clocks, http_setup, leases, listening, peering, signals,
+    system, timed_disk::TimedDisk,
+};
+use crate::{
+    actors::{
+        corruption_check::digest::StateHasher,
+        lease_keeper::actor::LeaseKeeper,
+        mailbox::{Mailbox, MailboxLimiter, ReplySender, thread_waker::WakingSender},
+        raft_node::{
+            Propose, ReadIndex, TransferLeadership,
+            actor::{
+                Digested, Persisted, RaftNode, RaftNodeDeps, SnapshotTaken, Stop, StopAccepting,
+            },
+        },
+        snapshotter::{self, SnapshotterCommand, driver::SnapshotterDeps, engine::Policy},
+        store::{
+            Cancel, Subscribe,
+            actor::{ConnectRaftNode, Store},
+            watch_channel::{RequestProgress, SubscribeRange},
+        },
+        wal_writer::{self, Control, WalStatus, engine::WalWriterEngine},
+    },
+    audit_log::AuditLog,
+    config::{BackupSettings, Config, MetricsDetail},
+    http::grpc::methods::Method,
+    metrics::Metrics,
+    published::PublishedState,
+    service::{self, ApiContext, rpc_metrics::GrpcMetrics},
+    storage::{data_dir::DataDir, disk::Disk, v2_tree::stats::V2Stats, wal::WalReader},
+    telemetry::Telemetry,
+    tls::{CertificateMetrics, Dialer},
+    types::Index,
+};
+
+/// Why a running member stops.
+pub(super) enum StopReason {
+    /// It received this signal.
+    Signal(&'static str),
+    /// It was removed from the cluster.
+    Removed,
+}
+
+impl StopReason {
+    pub(super) fn log(&self) {
+        match self {
+            StopReason::Signal(signal) => {
+                tracing::info!(signal, "stopping: no new requests are accepted, long polls end");
+            }
+            StopReason::Removed => tracing::error!(
+                "this member was removed from the cluster, and its id can never return: stopping; to bring \
+                 it back, add it as a new member and start it with an empty data directory"
+            ),
+        }
+    }
+}
+
+/// How long a stop waits for accepted proposals to be applied.
+const PROPOSALS_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The listeners for other members, and the dialer for connections to them.
+pub(super) struct PeerTransport {
+    pub(super) listeners: listening::PeerListeners,
+    pub(super) dialer: Arc<Dialer>,
+}
+
+/// The running actors, threads and clocks of a member.
+pub(super) struct MemberRuntime {
+    pub(super) arbiter: Arbiter,
+    pub(super) raft_node: Addr<RaftNode>,
+    store: Addr<Store>,
+    leases: Addr<LeaseKeeper>,
+    pub(super) raft_limiter: Arc<MailboxLimiter>,
+    store_limiter: Arc<MailboxLimiter>,
+    snapshotter: Sender<snapshotter::QueuedCommand>,
+    snapshotter_limiter: Arc<MailboxLimiter>,
+    wal_control: WakingSender<Control>,
+    threads: Vec<JoinHandle<()>>,
+    clocks: clocks::Clocks,
+    /// Notified when this member was removed from the cluster.
+    removed: Arc<Notify>,
+    pub(super) peering: peering::PeerRuntime,
+    pub(super) published: Arc<PublishedState>,
+    stats: Arc<V2Stats>,
+    metrics: Arc<Metrics>,
+    /// Keeps the data directory locked.
+    data_dir: DataDir,
+}
+
+impl MemberRuntime {
+    pub(super) fn start(
+        config: &Config,
+        disk: &Arc<dyn Disk>,
+        opened: boot::OpenedStorage,
+        metrics: &Arc<Metrics>,
+        peers: PeerTransport,
+    ) -> Result<MemberRuntime, RunError> {
+        let boot::OpenedStorage { data_dir, snapshots, recovered, wal, known_peers, identity } =
+            opened;
+        let published = PublishedState::new(identity, recovered.state.clone());
+        let stats = Arc::new(V2Stats::default());
+        let capacities = config.mailbox;
+        let limiter = |name, capacity| {
+            let limiter = MailboxLimiter::new(name, capacity);
+            metrics.register_mailbox(Arc::clone(&limiter));
+            limiter
+        };
+        let raft_limiter = limiter("raft-node", capacities.raft_node);
+        let wal_gauge = limiter("wal-writer", capacities.wal_writer);
+        let store_limiter = limiter("store", capacities.store);
+        let snapshotter_limiter = limiter("snapshotter", capacities.snapshotter);
+        let snapshot_index = recovered.snapshot.as_ref().map_or(Index(0), |meta| meta.index);
+        let wal_status = Arc::new(WalStatus::default());
+        wal_status.snapshot_index.store(snapshot_index.0, Ordering::Release);
+
+        let store_driver = boot::store_driver(config, &published, &stats, metrics);
+        let raft_driver =
+            boot::raft_driver(config, recovered, &published, wal_gauge, Arc::clone(&wal_status))?;
+
+        // RaftNode and Store share a thread: a message between them takes 0.1 µs there, and several µs between threads.
+        let arbiter = Arbiter::new();
+        let PeerTransport { listeners, dialer } = peers;
+        let received = TimedDisk::received_snapshots(disk, &snapshots, metrics);
+        let peering =
+            peering::PeerRuntime::new(config, received, &published, metrics, dialer, &arbiter);
+        let store = Store::start_in_arbiter(&arbiter.handle(), move |_| Store::new(store_driver));
+        let removed = Arc::new(Notify::new());
+        let (append, wal_control, inbox) = wal_writer::actor::channels(capacities.wal_writer);
+        let (snapshotter, commands) = crossbeam_channel::bounded(capacities.snapshotter);
+        let raft_node = {
+            let to_snapshotter = |command| {
+                snapshotter::sender_of(
+                    command,
+                    snapshotter.clone(),
+                    Arc::clone(&snapshotter_limiter),
+                )
+            };
+            let deps = RaftNodeDeps {
+                store: store.clone(),
+                wal_writer: append,
+                network: Box::new(peering.peers(Arc::clone(&removed))),
+                request_snapshot: to_snapshotter(SnapshotterCommand::TakeForPeer),
+                verify_snapshot: to_snapshotter(SnapshotterCommand::Verify),
+                wal_reader: WalReader::new(Arc::clone(disk), data_dir.wal().to_owned()),
+                removed: {
+                    let removed = Arc::clone(&removed);
+                    Box::new(move || removed.notify_one())
+                },
+            };
+            RaftNode::start_in_arbiter(&arbiter.handle(), move |_| RaftNode::new(raft_driver, deps))
+        };
+        let leases = leases::LeaseKeeperBuilder {
+            published: &published,
+            raft_node: &raft_node,
+            raft_limiter: &raft_limiter,
+            store: &store,
+            store_limiter: &store_limiter,
+        }
+        .start(&arbiter);
+        let read_index = Mailbox::new(raft_node.clone().recipient(), Arc::clone(&raft_limiter));
+        let receiver_thread = peering
+            .open(raft_node.clone(), leases.clone().recipient(), listeners, known_peers, read_index)
+            .map_err(system("serving peers"))?;
+        store.do_send(ConnectRaftNode {
+            applied: raft_node.clone().recipient(),
+            propose: raft_node.clone().recipient(),
+            digester: {
+                let raft_node = raft_node.clone();
+                StateHasher::new(move |index, hash| raft_node.do_send(Digested { index, hash }))
+            },
+        });
+        let persisted = raft_node.clone();
+        let callbacks = wal_writer::driver::WalWriterCallbacks {
+            persisted: Box::new(move |number| persisted.do_send(Persisted { number })),
+            failed: Box::new(|error| {
+                tracing::error!(%error, "the WAL has failed: nothing more can be acknowledged; this process ends");
+                std::process::exit(1);
+            }),
+            status: Arc::clone(&wal_status),
+            metrics: Arc::clone(metrics),
+        };
+        let wal_engine = WalWriterEngine::new(wal, snapshot_index);
+        let wal_thread = wal_writer::actor::spawn(wal_engine, inbox, callbacks)
+            .map_err(system("starting the WAL writer"))?;
+        let taken = raft_node.clone();
+        let deps = SnapshotterDeps {
+            disk: TimedDisk::for_snapshots(disk, metrics),
+            dir: snapshots,
+            keep: config.max_snapshots as usize,
+            policy: Policy {
+                ratio_percent: config.snapshot_wal_ratio_percent,
+                bytes_min: config.snapshot_wal_bytes_min,
+                entries: config.snapshot_count,
+            },
+            published: Arc::clone(&published),
+            wal: Arc::clone(&wal_status),
+            wal_writer: wal_control.clone(),
+            taken: Box::new(move |metadata| taken.do_send(SnapshotTaken(metadata))),
+            metrics: Arc::clone(metrics),
+        };
+        let snapshot_thread = snapshotter::actor::spawn(deps, commands)
+            .map_err(system("starting the snapshotter"))?;
+        let clocks = clocks::Clocks::start(
+            Duration::from_millis(config.heartbeat_interval_ms),
+            Arc::clone(&published),
+            raft_node.clone(),
+            store.clone(),
+            snapshotter.clone(),
+            Arc::clone(&snapshotter_limiter),
+        );
+        Ok(MemberRuntime {
+            arbiter,
+            raft_node,
+            store,
+            leases,
+            raft_limiter,
+            store_limiter,
+            snapshotter,
+            snapshotter_limiter,
+            wal_control,
+            threads: vec![receiver_thread, snapshot_thread, wal_thread],
+            clocks,
+            removed,
+            peering,
+            published,
+            stats,
+            metrics: Arc::clone(metrics),
+            data_dir,
+        })
+    }
+
+    /// Builds what the API handlers use.
+    pub(super) fn api(
+        &self,
+        config: &Config,
+        telemetry: Telemetry,
+        certificates: Vec<(&'static str, Arc<CertificateMetrics>)>,
+        authenticator: service::auth::Authenticator,
+        audit: Option<AuditLog>,
+        peer_dialer: Arc<Dialer>,
+    ) -> ApiContext {
+        let raft_node = self.raft_node.clone();
+        ApiContext {
+            propose: Mailbox::<Propose>::new(
+                raft_node.clone().recipient(),
+                Arc::clone(&self.raft_limiter),
+            ),
+            read_index: Mailbox::<ReadIndex>::new(
+                raft_node.clone().recipient(),
+                Arc::clone(&self.raft_limiter),
+            ),
+            transfer: raft_node.recipient(),
+            limits: http_setup::limits(config),
+            quota: service::quota::Quota::new(config.quota_auto_disarm),
+            subscribe: Mailbox::<Subscribe>::new(
+                self.store.clone().recipient(),
+                Arc::clone(&self.store_limiter),
+            ),
+            subscribe_range: Mailbox::<SubscribeRange>::new(
+                self.store.clone().recipient(),
+                Arc::clone(&self.store_limiter),
+            ),
+            request_progress: self.store.clone().recipient::<RequestProgress>(),
+            cancel: self.store.clone().recipient::<Cancel>(),
+            leases: Mailbox::new(self.leases.clone().recipient(), Arc::clone(&self.store_limiter)),
+            lease_expiries: Mailbox::new(
+                self.store.clone().recipient(),
+                Arc::clone(&self.store_limiter),
+            ),
+            published: Arc::clone(&self.published),
+            stats: Arc::clone(&self.stats),
+            metrics: Arc::clone(&self.metrics),
+            telemetry: Some(telemetry),
+            certificates,
+            drain: service::drain::DrainSignal::default(),
+            authenticator,
+            audit,
+            grpc: Arc::new(GrpcMetrics::new(
+                &Method::labels(),
+                config.metrics == MetricsDetail::Extensive,
+            )),
+            settings: http_setup::api_config(config),
+            backup: None,
+            peer_dialer,
+            cluster_state: tokio::sync::Mutex::default(),
+        }
+    }
+
+    /// Starts the continuous backup.
+    pub(super) fn start_backup(
+        &self,
+        settings: &BackupSettings,
+        disk: &Arc<dyn Disk>,
+    ) -> std::io::Result<BackupHandle> {
+        let (raft_node, published) = (self.raft_node.clone(), &self.published);
+        let data_dir = &self.data_dir;
+        BackupHandle::start(settings, disk, data_dir, raft_node, published, &self.metrics)
+    }
+
+    /// Waits until the member has to stop. Takes a snapshot at each SIGUSR1.
+    pub(super) async fn wait_for_stop(&self, signals: &mut signals::Signals) -> StopReason {
+        tokio::select! {
+            signal = signals.wait(|| self.snapshot_now()) => StopReason::Signal(signal),
+            () = self.removed.notified() => StopReason::Removed,
+        }
+    }
+
+    /// Transfers leadership to another member before this one stops, so that clients need not wait for an election.
+    /// Returns at once if there is no other voter, and after `timeout` if the transfer fails.
+    pub(super) async fn transfer_leadership(&self, timeout: Duration) {
+        const POLL_INTERVAL: Duration = Duration::from_millis(2);
+        let has_other_voters = {
+            let state = self.published.state.load();
+            state.membership().voters().any(|id| id != self.published.identity.member_id)
+        };
+        if !has_other_voters || !self.published.is_leader() {
+            return;
+        }
+        self.raft_node.do_send(TransferLeadership(None));
+        let transferred = async {
+            while self.published.is_leader() || self.published.raft.leader().is_none() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        if tokio::time::timeout(timeout, transferred).await.is_err() {
+            tracing::warn!("leadership could not be transferred to another member");
+        }
+    }
+
+    /// Tells Snapshotter to take a snapshot, and does not wait for it.
+    fn snapshot_now(&self) {
+        let command = SnapshotterCommand::Take;
+        let permit = self.snapshotter_limiter.try_acquire();
+        let is_sent = permit.is_ok_and(|permit| {
+            self.snapshotter.try_send(snapshotter::QueuedCommand { command, permit }).is_ok()
+        });
+        if !is_sent {
+            tracing::warn!("the snapshotter is busy; no snapshot is taken");
+        }
+    }
+
+    /// Stops the actors in order. Everything that was accepted is on disk afterwards.
+    pub(super) async fn stop(self) {
+        self.clocks.stop();
+        // RaftNode replies when all accepted proposals are applied. On a full disk that may never happen.
+        let (reply, applied) = ReplySender::channel();
+        self.raft_node.do_send(StopAccepting(reply));
+        if tokio::time::timeout(PROPOSALS_TIMEOUT, applied).await.is_err() {
+            tracing::warn!("stopping with proposals that are not committed");
+        }
+        self.peering.stop().await;
+        // Closing connections may still deliver entries, which need the WAL writer. So RaftNode stops before it.
+        let (reply, stopped) = ReplySender::channel();
+        self.raft_node.do_send(Stop(reply));
+        _ = stopped.await; // an error means that it had stopped before
+        // RaftNode has a sender of this channel too, so dropping ours does not end the thread.
+        let permit = loop {
+            match self.snapshotter_limiter.try_acquire() {
+                Ok(permit) => break permit,
+                Err(_) => tokio::time::sleep(Duration::from_millis(10)).await,
+            }
+        };
+        let command = SnapshotterCommand::Stop;
+        _ = self.snapshotter.try_send(snapshotter::QueuedCommand { command, permit });
+        drop(self.snapshotter);
+        _ = self.wal_control.send(Control::Stop);
+        let threads = self.threads;
+        let joined = tokio::task::spawn_blocking(move || {
+            for thread in threads {
+                _ = thread.join(); // a panic would have ended the process
+            }
+        });
+        _ = joined.await;
+        self.arbiter.stop();
+    }
+}

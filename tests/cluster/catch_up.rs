@@ -1,0 +1,67 @@
+//! Members that are so far behind that they need a snapshot.
+
+use std::fs;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
+
+use rustix::process::Signal;
+
+use crate::support::clock::poll;
+use crate::support::cluster::{Cluster, SETTLE};
+
+/// Starts a cluster that keeps little log, and writes `keys` values of `value_bytes` while one
+/// follower is down. Returns it with the leader and that follower.
+fn cluster_with_lagging_follower(keys: usize, value_bytes: usize) -> (Cluster, usize, usize) {
+    // The leader must not change, because its log is inspected.
+    let mut cluster =
+        Cluster::start(3, &["--snapshot-catchup-entries=2", "--election-timeout=2000"]);
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 3;
+    cluster.member(follower).kill();
+    for n in 0..keys {
+        cluster.put(leader, &format!("/d{}/k{n}", n % 7), &"x".repeat(value_bytes));
+    }
+    (cluster, leader, follower)
+}
+
+#[test]
+fn follower_catches_up_with_one_snapshot_under_load() {
+    let (mut cluster, leader, follower) = cluster_with_lagging_follower(200, 20_000);
+    let (mut client, is_done) = (cluster.client(leader), AtomicBool::new(false));
+    thread::scope(|scope| {
+        scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                _ = client.put("/load", &[("value", "x")]);
+            }
+        });
+        cluster.member(follower).spawn();
+        let mut is_ready = || cluster.member(follower).log().matches("ready to serve").count() == 2;
+        let ready = poll(SETTLE, || is_ready().then_some(()));
+        is_done.store(true, Ordering::Relaxed);
+        assert!(ready.is_some(), "the follower has not caught up");
+    });
+    cluster.agree();
+    let log = cluster.member(leader).log();
+    assert_eq!(log.matches("saved snapshot").count(), 1);
+    assert_eq!(log.matches("sent snapshot").count(), 1);
+    // It then continues with entries, also after a restart.
+    cluster.put(follower, "/after", "it");
+    cluster.member(follower).restart();
+    cluster.agree();
+}
+
+#[test]
+fn leader_replaces_a_corrupt_snapshot_file() {
+    let (mut cluster, leader, follower) = cluster_with_lagging_follower(50, 1000);
+    cluster.member(leader).signal(Signal::USR1);
+    cluster.member(leader).wait_for_log("saved snapshot");
+    let files = fs::read_dir(cluster.member(leader).data_dir().join("member/snap")).unwrap();
+    let newest = files.map(|file| file.unwrap().path()).max().unwrap();
+    let mut bytes = fs::read(&newest).unwrap();
+    let middle = bytes.len() / 2;
+    bytes[middle] ^= 4;
+    fs::write(&newest, bytes).unwrap();
+    cluster.member(follower).restart();
+    cluster.agree();
+    assert!(cluster.member(leader).log().contains("a snapshot file is corrupt"));
+}

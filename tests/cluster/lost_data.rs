@@ -1,0 +1,126 @@
+//! Members that start with an empty data directory while peers are down, stale or restored.
+
+use std::fs;
+use std::process::Command;
+
+use crate::support::cluster::{Cluster, FAST};
+use crate::support::http::Request;
+
+const WAITING: &str = "is waiting for these peers";
+const BOOTSTRAPPED: &str = "has already been bootstrapped";
+
+fn wipe(cluster: &mut Cluster, n: usize) {
+    cluster.member(n).kill();
+    fs::remove_dir_all(cluster.member(n).data_dir()).unwrap();
+}
+
+fn assert_fails_with(cluster: &mut Cluster, n: usize, text: &str) {
+    assert!(!cluster.member(n).wait_exit().success());
+    let log = cluster.member(n).log();
+    assert!(log.lines().last().is_some_and(|line| line.contains(text)), "{text}: {log}");
+    assert!(!cluster.member(n).data_dir().exists(), "nothing is written");
+}
+
+#[test]
+fn wiped_member_does_not_elect_a_stale_one() {
+    for state in ["--initial-cluster-state=new", "--initial-cluster-state=existing"] {
+        let mut cluster = Cluster::start(3, &FAST);
+        let leader = cluster.leader();
+        let (wiped, stale) = ((leader + 1) % 3, (leader + 2) % 3);
+        cluster.member(stale).kill();
+        cluster.put(leader, "/acknowledged", "yes");
+        cluster.member(leader).kill();
+        wipe(&mut cluster, wiped);
+        // Without any peer it cannot find out.
+        cluster.member(wiped).spawn_with(&[state]);
+        cluster.member(wiped).wait_for_log(WAITING);
+        cluster.member(stale).spawn();
+        cluster.member(stale).wait_listening();
+        cluster.member(leader).spawn();
+        assert_fails_with(&mut cluster, wiped, BOOTSTRAPPED);
+        assert_eq!(cluster.get(stale, "/acknowledged").as_deref(), Some("yes"), "{state}");
+    }
+}
+
+#[test]
+fn two_wiped_members_do_not_found_a_second_cluster() {
+    let mut cluster = Cluster::start(3, &FAST);
+    cluster.put(0, "/k", "v");
+    cluster.agree();
+    cluster.member(0).kill();
+    for n in [1, 2] {
+        wipe(&mut cluster, n);
+    }
+    (1..3).for_each(|n| cluster.member(n).spawn());
+    (1..3).for_each(|n| cluster.member(n).wait_for_log(WAITING));
+    cluster.member(0).spawn();
+    (1..3).for_each(|n| assert_fails_with(&mut cluster, n, BOOTSTRAPPED));
+}
+
+#[test]
+fn new_cluster_forms_when_its_last_founder_starts() {
+    let mut cluster = Cluster::stopped(3, &FAST);
+    (0..2).for_each(|n| cluster.member(n).spawn());
+    (0..2).for_each(|n| cluster.member(n).wait_for_log(WAITING));
+    cluster.member(2).spawn();
+    (0..3).for_each(|n| cluster.member(n).wait_ready());
+}
+
+/// Without a quorum nothing is committed, so only the record of connected peers shows the start.
+#[test]
+fn member_that_never_published_itself_is_remembered() {
+    let mut cluster =
+        Cluster::stopped(3, &["--heartbeat-interval=100", "--election-timeout=50000"]);
+    (0..3).for_each(|n| cluster.member(n).spawn());
+    let peers = cluster.member(0).data_dir().join("member/peers");
+    cluster.eventually(0, |_| (fs::read_dir(&peers).ok()?.count() == 2).then_some(()));
+    cluster.member(1).kill();
+    wipe(&mut cluster, 2);
+    cluster.member(0).kill();
+    cluster.member(0).spawn();
+    cluster.member(2).spawn();
+    assert_fails_with(&mut cluster, 2, BOOTSTRAPPED);
+}
+
+#[test]
+fn empty_members_do_not_bootstrap_next_to_a_restored_one() {
+    let mut cluster = Cluster::start(3, &FAST);
+    cluster.put(0, "/k", "v");
+    let dir = tempfile::tempdir().unwrap();
+    let file = dir.path().join("backup.db");
+    let callboard = || Command::new(env!("CARGO_BIN_EXE_callboard"));
+    let endpoint = format!("--endpoints={}", cluster.member(0).client_addr());
+    let saved = callboard().args([&endpoint, "snapshot", "save"]).arg(&file).output().unwrap();
+    assert!(saved.status.success(), "{saved:?}");
+    let initial = cluster.initial_cluster().to_owned();
+    let urls: Vec<&str> = initial.split(',').map(|pair| pair.split_once('=').unwrap().1).collect();
+    (0..3).for_each(|n| wipe(&mut cluster, n));
+    let restored = callboard()
+        .args(["snapshot", "restore", "--name=n0", "--data-dir"])
+        .args([cluster.member(0).data_dir(), file])
+        .arg(format!("--initial-cluster=n0={}", urls[0]))
+        .arg(format!("--initial-advertise-peer-urls={}", urls[0]))
+        .output()
+        .unwrap();
+    assert!(restored.status.success(), "{restored:?}");
+    cluster.member(0).restart();
+    (1..3).for_each(|n| cluster.member(n).spawn());
+    (1..3).for_each(|n| assert_fails_with(&mut cluster, n, "no new cluster is started next to it"));
+
+    // Once it has been added, it joins with its unchanged flags.
+    let add = Request::new("POST", "/v2/members")
+        .header("Content-Type", "application/json")
+        .body(format!(r#"{{"peerURLs":["{}"]}}"#, urls[1]));
+    assert_eq!(cluster.client(0).send(&add).unwrap().status(), 201);
+    cluster.member(1).restart();
+    assert_eq!(cluster.get(1, "/k").as_deref(), Some("v"));
+}
+
+#[test]
+fn learner_joins_while_a_voter_is_down() {
+    let mut cluster = Cluster::start(3, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
+    cluster.put(0, "/k", "v");
+    cluster.member(2).kill();
+    let learner = cluster.join(0, r#","isLearner":true"#);
+    cluster.member(learner).wait_for_log("ready to serve client requests");
+}

@@ -1,0 +1,165 @@
+//! Runs members of the previous release and of this build in one cluster, under load.
+//!
+//! On demand: `cargo test --test mixed_versions`. It builds the previous release from the Git
+//! history, which takes a few minutes the first time. `CALLBOARD_PREVIOUS` selects another commit.
+
+#[path = "../support/mod.rs"]
+mod support;
+
+use std::path::{Path, PathBuf};
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, LazyLock};
+use std::thread::{self, JoinHandle};
+use std::{env, fs};
+
+use support::clock::poll;
+use support::cluster::{Cluster, SETTLE};
+use support::http::{Client, Request};
+
+const PREVIOUS_RELEASE: &str = "d0d77dd";
+const CURRENT: &str = env!("CARGO_BIN_EXE_callboard");
+const FLAGS: [&str; 2] = ["--snapshot-catchup-entries=100", "--corrupt-check-time=2s"];
+
+static PREVIOUS: LazyLock<PathBuf> = LazyLock::new(|| {
+    let commit = env::var("CALLBOARD_PREVIOUS").unwrap_or_else(|_| PREVIOUS_RELEASE.to_owned());
+    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("release-{commit}"));
+    let archive = dir.join("source.tar");
+    fs::create_dir_all(&dir).unwrap();
+    let mut git = Command::new("git");
+    run(git.args(["-C", env!("CARGO_MANIFEST_DIR"), "archive", &commit, "--output"]).arg(&archive));
+    run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&dir));
+    let build = ["build", "--locked", "--bin=callboard", "--target-dir=target"];
+    run(Command::new(env!("CARGO")).args(build).current_dir(&dir));
+    dir.join("target/debug/callboard")
+});
+
+fn run(command: &mut Command) {
+    let output = command.output().unwrap();
+    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
+}
+
+/// A client that writes distinct keys through all members in turn.
+struct Load {
+    acknowledged: Arc<AtomicUsize>,
+    is_stopped: Arc<AtomicBool>,
+    thread: JoinHandle<Vec<String>>,
+}
+
+impl Load {
+    fn start(cluster: &mut Cluster) -> Load {
+        let addresses: Vec<_> = (0..3).map(|n| cluster.member(n).client_addr()).collect();
+        let (acknowledged, is_stopped) =
+            (Arc::<AtomicUsize>::default(), Arc::<AtomicBool>::default());
+        let (count, stop) = (Arc::clone(&acknowledged), Arc::clone(&is_stopped));
+        let thread = thread::spawn(move || {
+            let attempts = (0..).zip(addresses.iter().cycle());
+            let attempts = attempts.take_while(|_| !stop.load(Ordering::Relaxed));
+            let written = attempts.filter_map(|(n, &address)| {
+                let key = format!("/load/{n:08}");
+                let response = Client::new(address).put(&key, &[("value", "x")]).ok()?;
+                (response.status() == 201).then_some(key)
+            });
+            written.inspect(|_| _ = count.fetch_add(1, Ordering::Relaxed)).collect()
+        });
+        Load { acknowledged, is_stopped, thread }
+    }
+
+    fn wait_for(&self, writes: usize) {
+        let target = self.acknowledged.load(Ordering::Relaxed) + writes;
+        let reached = || (self.acknowledged.load(Ordering::Relaxed) >= target).then_some(());
+        assert!(poll(SETTLE, reached).is_some(), "the cluster accepts no writes");
+    }
+
+    /// Checks that all members have every acknowledged write and the same state hash.
+    fn stop_and_check(self, cluster: &Cluster) {
+        self.is_stopped.store(true, Ordering::Relaxed);
+        let written = self.thread.join().unwrap();
+        let keyspace = cluster.agree();
+        let lost: Vec<_> = written.iter().filter(|key| !keyspace.contains(*key)).collect();
+        assert!(lost.is_empty(), "{} of {} writes are lost", lost.len(), written.len());
+        let post =
+            |n, path| cluster.client(n).send(&Request::new("POST", path).body("{}")).unwrap();
+        let hash = |n| {
+            let response: serde_json::Value =
+                serde_json::from_str(&post(n, "/v3/maintenance/hashkv").text()).unwrap();
+            response["hash"].as_u64().unwrap()
+        };
+        assert!(cluster.running().into_iter().all(|n| hash(n) == hash(0)));
+        assert!(!post(0, "/v3/maintenance/alarm").text().contains("CORRUPT"));
+    }
+}
+
+fn move_leader(cluster: &mut Cluster, to: usize) {
+    let moved = poll(SETTLE, || {
+        let leader = cluster.leader();
+        let body =
+            format!(r#"{{"targetID":"{}"}}"#, u64::from_str_radix(&cluster.id(to), 16).ok()?);
+        let request = Request::new("POST", "/v3/maintenance/transfer-leadership").body(body);
+        _ = cluster.client(leader).send(&request);
+        (leader == to).then_some(())
+    });
+    assert!(moved.is_some(), "n{to} does not become the leader");
+}
+
+/// Starts a new cluster in which the members `previous` run the previous release.
+fn start_cluster(previous: &[usize]) -> Cluster {
+    let mut cluster = Cluster::stopped(3, &FLAGS);
+    previous.iter().for_each(|&n| cluster.member(n).set_binary(&PREVIOUS));
+    (0..3).for_each(|n| cluster.member(n).spawn());
+    (0..3).for_each(|n| cluster.member(n).wait_ready());
+    cluster
+}
+
+/// Member 0 runs the previous release and member 1 this build; member 2 runs each in turn.
+#[test]
+fn each_version_leads_and_sends_snapshots_to_the_other() {
+    for previous in [&[0][..], &[0, 2]] {
+        let mut cluster = start_cluster(previous);
+        let load = Load::start(&mut cluster);
+        for (leader, follower) in [(0, 1), (1, 0)] {
+            move_leader(&mut cluster, leader);
+            let sent = |cluster: &mut Cluster| {
+                cluster.member(leader).log().matches("sent snapshot").count()
+            };
+            let before = sent(&mut cluster);
+            cluster.member(follower).kill();
+            load.wait_for(300);
+            cluster.member(follower).restart();
+            assert!(sent(&mut cluster) > before, "n{leader} has sent no snapshot");
+            cluster.member(leader).kill();
+            load.wait_for(50);
+            cluster.member(leader).restart();
+        }
+        load.stop_and_check(&cluster);
+    }
+}
+
+#[test]
+fn rolling_upgrade_and_downgrade_lose_nothing() {
+    let mut cluster = start_cluster(&[0, 1, 2]);
+    let load = Load::start(&mut cluster);
+    for binary in [Path::new(CURRENT), &PREVIOUS] {
+        for n in 0..3 {
+            assert!(cluster.member(n).terminate().success());
+            cluster.member(n).set_binary(binary);
+            cluster.member(n).restart();
+            load.wait_for(100);
+        }
+    }
+    load.stop_and_check(&cluster);
+}
+
+#[test]
+fn this_build_joins_the_previous_release_but_not_under_a_used_id() {
+    let mut cluster = start_cluster(&[0, 1, 2]);
+    cluster.put(0, "/k", "v");
+    let added = cluster.join(0, "");
+    cluster.member(added).wait_ready();
+    assert_eq!(cluster.get(added, "/k").as_deref(), Some("v"));
+    cluster.member(added).kill();
+    fs::remove_dir_all(cluster.member(added).data_dir()).unwrap();
+    cluster.member(added).spawn();
+    assert!(!cluster.member(added).wait_exit().success());
+    assert!(cluster.member(added).log().contains("has already been bootstrapped"));
+}
