@@ -219,34 +219,50 @@ fn reflection(out: &Path, files: &[FileDescriptorProto]) -> Result<String, Box<d
     Ok(table)
 }
 
-/// The table of the dashboard's files for `src/http/ui.rs`.
+/// Generates the table of dashboard files that `src/http/ui.rs` serves, sorted by name.
 fn dashboard() -> Result<String, Box<dyn Error>> {
-    let mut paths = Vec::new();
-    for entry in fs::read_dir("ui")? {
-        paths.push(entry?.path().canonicalize()?);
-    }
-    paths.sort();
+    let mut files = BTreeMap::new();
+    collect_files(&Path::new("ui").canonicalize()?, "", &mut files)?;
     let mut table = String::from("&[\n");
-    for path in paths {
-        let name =
-            path.file_name().and_then(|name| name.to_str()).ok_or("a name that is no text")?;
+    for (name, path) in files {
         let content_type = match path.extension().and_then(|extension| extension.to_str()) {
             Some("html") => "text/html; charset=utf-8",
             Some("js") => "text/javascript; charset=utf-8",
             Some("css") => "text/css; charset=utf-8",
             Some("svg") => "image/svg+xml",
-            _ => return Err(format!("ui/{name}: what type is it?").into()),
+            _ => return Err(format!("ui/{name}: unsupported file extension").into()),
         };
-        // FNV-1a: browsers load a file again if this has changed.
+        // The ETag is the FNV-1a hash of the content.
         let hash = fs::read(&path)?.iter().fold(0xcbf2_9ce4_8422_2325_u64, |hash, byte| {
             (hash ^ u64::from(*byte)).wrapping_mul(0x0000_0100_0000_01b3)
         });
-        let (path, tag) = (path.display().to_string(), format!("\"{hash:x}\""));
+        let (path, etag) = (path.display().to_string(), format!("\"{hash:x}\""));
         writeln!(
             table,
-            "UiFile {{ name: {name:?}, content_type: {content_type:?}, tag: {tag:?}, content: include_bytes!({path:?}) }},"
+            "UiFile {{ name: {name:?}, content_type: {content_type:?}, etag: {etag:?}, \
+             content: include_bytes!({path:?}) }},"
         )?;
     }
     table.push(']');
     Ok(table)
+}
+
+/// Adds all files under `directory` to `files`, keyed by `prefix` plus their relative URL path.
+fn collect_files(
+    directory: &Path,
+    prefix: &str,
+    files: &mut BTreeMap<String, PathBuf>,
+) -> Result<(), Box<dyn Error>> {
+    for entry in fs::read_dir(directory)? {
+        let path = entry?.path();
+        let name = path.file_name().and_then(|name| name.to_str());
+        let name = name.ok_or_else(|| format!("{}: file name is not UTF-8", path.display()))?;
+        let name = format!("{prefix}{name}");
+        if path.is_dir() {
+            collect_files(&path, &format!("{name}/"), files)?;
+        } else {
+            files.insert(name, path);
+        }
+    }
+    Ok(())
 }

@@ -3,14 +3,14 @@
 // A view is a module with `show(element, address)`. It fills the element, and returns `{ update(address), close() }`:
 // `update` is called when the address changes within the view, `close` before another view is shown.
 
-import { onReachable, onSignInNeeded } from "./api.js";
-import * as cluster from "./cluster.js";
-import { fill, h, openDialog } from "./dom.js";
-import { formatTime } from "./format.js";
-import * as keys from "./keys.js";
-import { addressOf, normalKey, shownKey } from "./keys-text.js";
-import { askForUser, showAccount } from "./sign-in.js";
-import * as watch from "./watch.js";
+import { onReachable, onSignInNeeded } from "./api/client.js";
+import * as cluster from "./views/cluster/index.js";
+import { fill, h, openDialog } from "./util/dom.js";
+import { formatTime } from "./util/format.js";
+import * as keys from "./views/keys/index.js";
+import { addressOf, normalKey, shownKey } from "./util/keys.js";
+import { askForUser, showAccount } from "./components/sign-in.js";
+import * as watch from "./views/watch/index.js";
 
 const VIEWS = { keys, watch, cluster };
 const TITLES = { keys: "Keys", watch: "Watch", cluster: "Cluster" };

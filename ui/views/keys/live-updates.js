@@ -1,8 +1,8 @@
 // Follows the changes of the keys in view with one stream, and hands them over in batches: the page stays quick however
 // many there are. There is no stream while the page is hidden.
 
-import { pause, watchKeys } from "./api.js";
-import { foldersAbove } from "./keys-folders.js";
+import { pause, watchKeys } from "../../api/client.js";
+import { foldersAbove } from "./tree-model.js";
 
 /** The shortest time between two batches. */
 const BATCH_MILLISECONDS = 300;

@@ -1,7 +1,7 @@
 // What the user who has signed in may read.
 
-import { call, currentUser } from "./api.js";
-import { bytesOfBase64, endOfPrefix, keyOfBytes } from "./keys-text.js";
+import { call, currentUser } from "./client.js";
+import { bytesOfBase64, endOfPrefix, keyOfBytes } from "../util/keys.js";
 
 /** Returns the beginnings of keys all of which the user may read. */
 export async function readablePrefixes(signal) {

@@ -1,8 +1,8 @@
 // The head of the right side: the path of a key or folder, and what can be done with it.
 
-import { h } from "./dom.js";
-import { foldersAbove } from "./keys-folders.js";
-import { addressOf, nameOf, parentOf, shownKey } from "./keys-text.js";
+import { h } from "../../util/dom.js";
+import { foldersAbove } from "./tree-model.js";
+import { addressOf, nameOf, parentOf, shownKey } from "../../util/keys.js";
 
 /** Returns the head: the folders above as links, the name as the heading, and buttons. */
 export function header(key, isFolder, actions) {

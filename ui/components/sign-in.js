@@ -1,7 +1,7 @@
 // The dialog to sign in, and the user's name at the top of the page.
 
-import { call, currentUser, offerSignIn, signIn, signOut } from "./api.js";
-import { fill, h, notify, openDialog } from "./dom.js";
+import { call, currentUser, offerSignIn, signIn, signOut } from "../api/client.js";
+import { fill, h, notify, openDialog } from "../util/dom.js";
 
 /** Asks for name and password until they are right. Resolves to whether the user has signed in. */
 export async function askForUser(reason) {

@@ -1,15 +1,15 @@
 // The view "Keys": a tree of folders and keys beside the selected one.
 
-import { fill, h } from "./dom.js";
-import { FolderPane } from "./keys-folder.js";
-import { Folder, KeyTree } from "./keys-folders.js";
-import { addressOfFolder, addressOfKey } from "./keys-header.js";
-import { followChanges } from "./keys-live.js";
-import { NewKeyPane } from "./keys-new.js";
-import { Search } from "./keys-search.js";
-import { parentOf } from "./keys-text.js";
-import { TreeView } from "./keys-tree.js";
-import { KeyPane } from "./keys-value.js";
+import { fill, h } from "../../util/dom.js";
+import { FolderPane } from "./folder-pane.js";
+import { Folder, KeyTree } from "./tree-model.js";
+import { addressOfFolder, addressOfKey } from "./header.js";
+import { followChanges } from "./live-updates.js";
+import { NewKeyPane } from "./new-key-pane.js";
+import { Search } from "./search.js";
+import { parentOf } from "../../util/keys.js";
+import { TreeView } from "./tree-view.js";
+import { KeyPane } from "./key-pane.js";
 
 /** Shows the view. */
 export function show(element, address) {

@@ -1,12 +1,12 @@
 // The earlier values of a key, as far back as the store keeps them.
 
-import { request } from "./api.js";
-import { button, confirmAction, fill, h, notify } from "./dom.js";
-import { formatSize, formatTime } from "./format.js";
-import { download } from "./keys-copy.js";
-import { shownDifference } from "./keys-diff.js";
-import { explained, readKey, readPast, revisionTimes, writeKey } from "./keys-store.js";
-import { bytesOfBase64, bytesOfKey } from "./keys-text.js";
+import { request } from "../../api/client.js";
+import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
+import { formatSize, formatTime } from "../../util/format.js";
+import { download } from "./copy-menu.js";
+import { shownDifference } from "../../components/diff.js";
+import { explained, readKey, readPast, revisionTimes, writeKey } from "../../api/kv.js";
+import { bytesOfBase64, bytesOfKey } from "../../util/keys.js";
 
 const PAGE_CHANGES = 20;
 

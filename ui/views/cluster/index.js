@@ -3,12 +3,12 @@
 // It sends a request every two seconds while the tab is visible: mostly for the metrics of this member, every fifth time
 // for the state of the cluster, for which this member asks the others.
 
-import { getJson, pause, request, visibleTab } from "./api.js";
-import { createLoadPart } from "./cluster-load.js";
-import { showFacts, showMembers, showProblems } from "./cluster-state.js";
-import { fill, h } from "./dom.js";
+import { getJson, pause, request, visibleTab } from "../../api/client.js";
+import { createLoadPart } from "./load.js";
+import { showFacts, showMembers, showProblems } from "./status.js";
+import { fill, h } from "../../util/dom.js";
 import { Timeline } from "./graph.js";
-import { countKinds, measure, seriesOf } from "./load.js";
+import { countKinds, measure, seriesOf } from "./series.js";
 import { Metrics } from "./metrics.js";
 
 const PERIOD = 2000;

@@ -1,6 +1,6 @@
 // Reads and writes single keys.
 
-import { call, keyUrl, request } from "./api.js";
+import { call, keyUrl, request } from "./client.js";
 
 /**
  * Reads a key: `{ key, bytes, size, revision, version, lease }`, or `null` if there is none. `rev` reads it at an earlier

@@ -1,17 +1,17 @@
 // Shows a key: its value, its facts, and what can be done with it. Follows its changes.
 
-import { ApiError } from "./api.js";
-import { button, confirmAction, fill, h, notify } from "./dom.js";
-import { formatDuration, formatNumber, formatSize, formatTime } from "./format.js";
-import { inspect, shownValue } from "./keys-formats.js";
-import { chooseFiles, copyButton, download } from "./keys-copy.js";
-import { highlightNewLines } from "./keys-diff.js";
-import { Editor, hasDraft } from "./keys-edit.js";
-import { addressOfKey, header } from "./keys-header.js";
-import { History } from "./keys-history.js";
-import { replace } from "./keys-new.js";
-import { deleteKey, explained, leaseSecondsLeft, readKey, revisionTimes } from "./keys-store.js";
-import { shownKey } from "./keys-text.js";
+import { ApiError } from "../../api/client.js";
+import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
+import { formatDuration, formatNumber, formatSize, formatTime } from "../../util/format.js";
+import { inspect, shownValue } from "../../components/value.js";
+import { chooseFiles, copyButton, download } from "./copy-menu.js";
+import { highlightNewLines } from "../../components/diff.js";
+import { Editor, hasDraft } from "./editor.js";
+import { addressOfKey, header } from "./header.js";
+import { History } from "./history.js";
+import { replace } from "./new-key-pane.js";
+import { deleteKey, explained, leaseSecondsLeft, readKey, revisionTimes } from "../../api/kv.js";
+import { shownKey } from "../../util/keys.js";
 
 const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
 

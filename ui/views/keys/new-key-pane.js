@@ -1,11 +1,11 @@
 // Creates keys: from a form, or from files.
 
-import { confirmAction, fill, h, notify } from "./dom.js";
-import { countOf, formatSize } from "./format.js";
-import { chooseFiles } from "./keys-copy.js";
-import { addressOfFolder, addressOfKey, header } from "./keys-header.js";
-import { explained, grantLease, readKey, writeKey } from "./keys-store.js";
-import { keyOfText, shownKey } from "./keys-text.js";
+import { confirmAction, fill, h, notify } from "../../util/dom.js";
+import { countOf, formatSize } from "../../util/format.js";
+import { chooseFiles } from "./copy-menu.js";
+import { addressOfFolder, addressOfKey, header } from "./header.js";
+import { explained, grantLease, readKey, writeKey } from "../../api/kv.js";
+import { keyOfText, shownKey } from "../../util/keys.js";
 
 const UNITS = { seconds: 1, minutes: 60, hours: 3600, days: 86400 };
 

@@ -1,11 +1,11 @@
 // Draws changes as a list of rows that open. However many changes there are, only as many rows exist as were scrolled to.
 
-import { fill, h, update } from "./dom.js";
-import { formatTime } from "./format.js";
-import { shownDifference } from "./keys-diff.js";
-import { inspect, shownValue } from "./keys-formats.js";
-import { readKey } from "./keys-store.js";
-import { addressOf } from "./keys-text.js";
+import { fill, h, update } from "../../util/dom.js";
+import { formatTime } from "../../util/format.js";
+import { shownDifference } from "../../components/diff.js";
+import { inspect, shownValue } from "../../components/value.js";
+import { readKey } from "../../api/kv.js";
+import { addressOf } from "../../util/keys.js";
 
 const ROWS = 60;
 

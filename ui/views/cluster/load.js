@@ -1,7 +1,7 @@
 // Shows the load of the member that serves this page: graphs, requests by kind, and the queues between its actors.
 
-import { blockTable, fill, h, update } from "./dom.js";
-import { formatRate } from "./format.js";
+import { blockTable, fill, h, update } from "../../util/dom.js";
+import { formatRate } from "../../util/format.js";
 import { createGraph } from "./graph.js";
 
 /** More kinds of requests are not listed. */

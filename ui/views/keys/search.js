@@ -1,11 +1,11 @@
 // Finds keys by a part of their name. The member searches, page by page, and results are shown as they come.
 
-import { getJson, keyUrl } from "./api.js";
-import { button, fill, h } from "./dom.js";
-import { countOf } from "./format.js";
-import { addressOfKey } from "./keys-header.js";
-import { explained } from "./keys-store.js";
-import { keyOfText, shownKey } from "./keys-text.js";
+import { getJson, keyUrl } from "../../api/client.js";
+import { button, fill, h } from "../../util/dom.js";
+import { countOf } from "../../util/format.js";
+import { addressOfKey } from "./header.js";
+import { explained } from "../../api/kv.js";
+import { keyOfText, shownKey } from "../../util/keys.js";
 
 /** How many results are shown before the user asks for more. */
 const RESULTS = 100;

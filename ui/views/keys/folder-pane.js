@@ -1,13 +1,13 @@
 // Shows a folder on the right side of the page: how many keys it has, and what can be done with it.
 
-import { request, keyUrl } from "./api.js";
-import { button, confirmAction, fill, h, notify } from "./dom.js";
-import { countOf } from "./format.js";
-import { copyButton, copyText, shellWord } from "./keys-copy.js";
-import { header } from "./keys-header.js";
-import { uploadFiles } from "./keys-new.js";
-import { explained } from "./keys-store.js";
-import { bytesOfKey, shownKey } from "./keys-text.js";
+import { request, keyUrl } from "../../api/client.js";
+import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
+import { countOf } from "../../util/format.js";
+import { copyButton, copyText, shellWord } from "./copy-menu.js";
+import { header } from "./header.js";
+import { uploadFiles } from "./new-key-pane.js";
+import { explained } from "../../api/kv.js";
+import { bytesOfKey, shownKey } from "../../util/keys.js";
 
 /** To delete more keys than this, the user has to type their number. */
 const KEYS_DELETED_AT_ONCE = 20;

@@ -1,10 +1,10 @@
 // Draws the tree of folders and keys. Only the visible rows are in the page, so a folder can have any number of them.
 
-import { h } from "./dom.js";
-import { countOf, formatNumber } from "./format.js";
-import { depthOf, Folder } from "./keys-folders.js";
-import { addressOfFolder, addressOfKey } from "./keys-header.js";
-import { keyOfText, nameOf, shownKey } from "./keys-text.js";
+import { h } from "../../util/dom.js";
+import { countOf, formatNumber } from "../../util/format.js";
+import { depthOf, Folder } from "./tree-model.js";
+import { addressOfFolder, addressOfKey } from "./header.js";
+import { keyOfText, nameOf, shownKey } from "../../util/keys.js";
 
 /** The height of a row in pixels: more for fingers. */
 const ROW = matchMedia("(pointer: coarse)").matches ? 38 : 26;

@@ -1,6 +1,6 @@
 // The changes that the view "watch" has received: the newest thousands, by number and by size.
 
-import { bytesOfBase64, shownBytes, shownKey, textOf } from "./keys-text.js";
+import { bytesOfBase64, shownBytes, shownKey, textOf } from "../../util/keys.js";
 
 const COUNT_MAX = 50_000;
 /** The most characters of all values, in base64. */

@@ -1,8 +1,8 @@
 // Shows what `/cluster` tells: problems with the commands that solve them, facts about the cluster, and its members.
 
-import { blockTable, h, svg, update } from "./dom.js";
-import { countOf, formatDuration, formatNumber, formatPercent, formatSize, formatTime } from "./format.js";
-import { copyText } from "./keys-copy.js";
+import { blockTable, h, svg, update } from "../../util/dom.js";
+import { countOf, formatDuration, formatNumber, formatPercent, formatSize, formatTime } from "../../util/format.js";
+import { copyText } from "../keys/copy-menu.js";
 
 const SEVERITIES = { error: "Error", warning: "Warning", advice: "Advice" };
 const ROLE_LEVELS = { leader: "good", follower: "good", learner: "warning", unknown: "warning", "not started": "warning" };

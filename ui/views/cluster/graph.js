@@ -1,8 +1,8 @@
 // Small graphs of the last minutes. All graphs of a timeline show the values of the same moment: the latest, or the one
 // below the pointer or selected with the arrow keys.
 
-import { h, svg } from "./dom.js";
-import { formatTime } from "./format.js";
+import { h, svg } from "../../util/dom.js";
+import { formatTime } from "../../util/format.js";
 
 const SECONDS = 300;
 /** A new timeline begins with this width, and grows. */

@@ -1,9 +1,9 @@
 // Finds and shows the lines that differ between two texts.
 
-import { h } from "./dom.js";
-import { formatSize } from "./format.js";
-import { formatJson, isJsonText } from "./keys-formats.js";
-import { textOf } from "./keys-text.js";
+import { h } from "../util/dom.js";
+import { formatSize } from "../util/format.js";
+import { formatJson, isJsonText } from "./value.js";
+import { textOf } from "../util/keys.js";
 
 /** With more differences than this, the texts have little in common, and the search for it would take long. */
 const DIFFERENCES_MAX = 1500;

@@ -1,8 +1,8 @@
 // Copies keys, values and commands, and saves values as files.
 
-import { currentUser } from "./api.js";
-import { h, menuButton, notify } from "./dom.js";
-import { bytesOfKey, nameOf, shownBytes, textOf } from "./keys-text.js";
+import { currentUser } from "../../api/client.js";
+import { h, menuButton, notify } from "../../util/dom.js";
+import { bytesOfKey, nameOf, shownBytes, textOf } from "../../util/keys.js";
 
 /** Copies a text to the clipboard, also where browsers do not offer it: pages without TLS. */
 export async function copyText(text, what) {

@@ -1,7 +1,7 @@
 // When revisions were made, as far as the history goes.
 
-import { call } from "./api.js";
-import { revisionTimes } from "./keys-store.js";
+import { call } from "./client.js";
+import { revisionTimes } from "./kv.js";
 
 const COMPACTED = /has been compacted/;
 const REVISIONS_MAX = 1000;

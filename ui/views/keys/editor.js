@@ -1,10 +1,10 @@
 // Edits the value of a key as text. Nothing is saved before its difference was shown, and a change by somebody else is
 // never overwritten unseen.
 
-import { button, confirmAction, fill, h, notify } from "./dom.js";
-import { compareLines, linesOf, shownDifference, shownTextDifference } from "./keys-diff.js";
-import { formatJson, inspect, isJsonText } from "./keys-formats.js";
-import { explained, readKey, writeKey } from "./keys-store.js";
+import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
+import { compareLines, linesOf, shownDifference, shownTextDifference } from "../../components/diff.js";
+import { formatJson, inspect, isJsonText } from "../../components/value.js";
+import { explained, readKey, writeKey } from "../../api/kv.js";
 
 /** Texts that were not saved yet, by key: they survive a look at another key. */
 const drafts = new Map();

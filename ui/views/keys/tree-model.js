@@ -3,9 +3,9 @@
 // A folder's `items` are in key order: keys `{ key, mod_revision, … }`, folders, and gaps, which stand for the entries
 // that are not loaded yet. So a place in the middle of a large folder can be shown at once.
 
-import { call, getJson, keyUrl } from "./api.js";
-import { explained } from "./keys-store.js";
-import { bytesOfBase64, bytesOfKey, compareKeys, endOfPrefix, justBefore, keyOfBytes, parentOf } from "./keys-text.js";
+import { call, getJson, keyUrl } from "../../api/client.js";
+import { explained } from "../../api/kv.js";
+import { bytesOfBase64, bytesOfKey, compareKeys, endOfPrefix, justBefore, keyOfBytes, parentOf } from "../../util/keys.js";
 
 const PAGE_ENTRIES = 1000;
 /** How long a change stays marked. */

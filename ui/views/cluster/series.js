@@ -1,7 +1,7 @@
 // What the view "Cluster" shows of a member's load. Each series makes a number of two readings of the metrics: `now`, and
 // the `changes` in the last `seconds`, which are `null` at the first reading.
 
-import { formatDuration, formatNumber, formatPercent, formatRate, formatSize } from "./format.js";
+import { formatDuration, formatNumber, formatPercent, formatRate, formatSize } from "../../util/format.js";
 
 /** The queues between the actors of a member, and what waits in each. */
 const MAILBOXES = {

@@ -3,15 +3,15 @@
 // The address tells where it begins: `#/watch/app/?since=10m` (also `30s`, `2h`, `1d`), `?since=1234` (after a revision)
 // or `?since=all` (as far as the history goes).
 
-import { visibleTab, watchKeys } from "./api.js";
+import { visibleTab, watchKeys } from "../../api/client.js";
 import { Change, ChangeLog } from "./change-log.js";
 import { createChangeList } from "./change-list.js";
-import { fill, h, update } from "./dom.js";
-import { countOf, formatNumber, formatTime } from "./format.js";
-import { copyText } from "./keys-copy.js";
-import { addressOf, keyOfText, shownKey } from "./keys-text.js";
-import { readablePrefixes } from "./permissions.js";
-import { firstRevision, presentRevision, revisionAt, timesOf } from "./revisions.js";
+import { fill, h, update } from "../../util/dom.js";
+import { countOf, formatNumber, formatTime } from "../../util/format.js";
+import { copyText } from "../keys/copy-menu.js";
+import { addressOf, keyOfText, shownKey } from "../../util/keys.js";
+import { readablePrefixes } from "../../api/permissions.js";
+import { firstRevision, presentRevision, revisionAt, timesOf } from "../../api/revisions.js";
 
 const UNITS = { s: 1e3, m: 60e3, h: 3600e3, d: 86400e3 };
 const STARTS = { "": "now", "1m": "1 minute ago", "10m": "10 minutes ago", "1h": "1 hour ago", "1d": "1 day ago", all: "the beginning" };

@@ -1,8 +1,8 @@
 // Shows bytes as text, as formatted JSON or in hexadecimal.
 
-import { button, h } from "./dom.js";
-import { formatSize } from "./format.js";
-import { escaped, textOf } from "./keys-text.js";
+import { button, h } from "../util/dom.js";
+import { formatSize } from "../util/format.js";
+import { escaped, textOf } from "../util/keys.js";
 
 /** How many characters are shown at first, and with each "Show more". */
 const PART_CHARACTERS = 50_000;
