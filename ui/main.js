@@ -1,15 +1,17 @@
-// Starts the page: shows the view that the address names, signs users in, and tells whether the member answers.
+// The dashboard's entry point: routes URLs to views, prompts for sign-in, and reports when the
+// member is unreachable.
 //
-// A view is a module with `show(element, address)`. It fills the element, and returns `{ update(address), close() }`:
-// `update` is called when the address changes within the view, `close` before another view is shown.
+// A view is a module that exports `show(element, route)`, which renders into the element and
+// returns `{ update(route), close() }`. `update` is called when the route changes within the view,
+// and `close` before another view is shown.
 
-import { onReachable, onSignInNeeded } from "./api/client.js";
+import { onReachabilityChange, onSignInRequired } from "./api/client.js";
 import * as cluster from "./views/cluster/index.js";
 import { fill, h, openDialog } from "./util/dom.js";
 import { formatTime } from "./util/format.js";
 import * as keys from "./views/keys/index.js";
-import { addressOf, normalKey, shownKey } from "./util/keys.js";
-import { askForUser, showAccount } from "./components/sign-in.js";
+import { routeTo, normalizeKey, displayKey } from "./util/keys.js";
+import { promptSignIn, showAccount } from "./components/sign-in.js";
 import * as watch from "./views/watch/index.js";
 
 const VIEWS = { keys, watch, cluster };
@@ -17,62 +19,68 @@ const TITLES = { keys: "Keys", watch: "Watch", cluster: "Cluster" };
 
 const SHORTCUTS = [
   ["/", "Search or filter"],
-  ["Arrow keys", "Move through the tree, or through the time of a graph"],
+  ["Arrow keys", "Navigate the tree, or move along a graph's time axis"],
   ["?", "Show this list"],
 ];
 
 const main = document.getElementById("main");
 let current = null;
 
-/** Parses an address like `#/keys/app/x` or `#/keys?key=plain`: the view, the key, and the other parameters. */
-function parseAddress(hash) {
+/**
+ * Parses a URL fragment such as `#/keys/app/x` or `#/keys?key=plain` into the view, the key and the
+ * remaining parameters.
+ */
+function parseRoute(hash) {
   const [path, query] = hash.replace(/^#/, "").split(/\?(.*)/s);
   const [, view, rest] = path.match(/^\/([a-z]*)(.*)$/s) ?? [];
   const parameters = new Map((query ?? "").split("&").filter(Boolean).map((pair) => pair.split(/=(.*)/s)));
-  const key = normalKey(parameters.get("key") ?? rest ?? "");
+  const key = normalizeKey(parameters.get("key") ?? rest ?? "");
   parameters.delete("key");
   return { view: Object.hasOwn(VIEWS, view) ? view : "keys", key, parameters };
 }
 
 function navigate() {
-  const address = parseAddress(location.hash);
-  showPlace(address);
-  if (current?.name === address.view) {
-    current.view.update(address);
+  const route = parseRoute(location.hash);
+  showLocation(route);
+  if (current?.name === route.view) {
+    current.view.update(route);
     return;
   }
   const isFirst = !current;
   current?.view.close();
   fill(main);
-  main.className = address.view;
-  current = { name: address.view, view: VIEWS[address.view].show(main, address) };
-  // Else the focus would stay on the link to the view, and screen readers would not notice the change.
+  main.className = route.view;
+  current = { name: route.view, view: VIEWS[route.view].show(main, route) };
+  // Otherwise focus would stay on the navigation link, and screen readers would miss the change.
   if (!isFirst && !main.contains(document.activeElement)) main.focus({ preventScroll: true });
 }
 
-/** Shows in the title and the links where the user is. Keys and Watch keep the key when the user goes from one to the other. */
-function showPlace({ view, key }) {
-  const place = view !== "cluster" && key !== "" && key !== "/" ? `${shownKey(key)} · ` : "";
-  document.title = `${place}${TITLES[view]} · Callboard`;
+/**
+ * Updates the document title and the navigation links. Switching between the Keys and Watch views
+ * preserves the key.
+ */
+function showLocation({ view, key }) {
+  const keyTitle = view !== "cluster" && key !== "" && key !== "/" ? `${displayKey(key)} · ` : "";
+  document.title = `${keyTitle}${TITLES[view]} · Callboard`;
   for (const link of document.querySelectorAll("nav a")) {
-    if (link.dataset.view !== "cluster" && view !== "cluster") link.href = addressOf(link.dataset.view, key);
+    if (link.dataset.view !== "cluster" && view !== "cluster") link.href = routeTo(link.dataset.view, key);
     if (link.dataset.view === view) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
 }
 
-let silentSince = null;
+let unreachableSince = null;
 
-function showReachable(isReachable) {
-  silentSince = isReachable ? null : (silentSince ?? new Date());
-  const text = isReachable ? "" : `${location.host} has not answered since ${formatTime(silentSince)}. Trying again…`;
+function showReachability(isReachable) {
+  unreachableSince = isReachable ? null : (unreachableSince ?? new Date());
+  const text = isReachable ? "" : `${location.host} has been unreachable since ${formatTime(unreachableSince)}. Retrying…`;
   const element = document.getElementById("connection");
   if (element.textContent !== text) element.textContent = text;
 }
 
 function showHelp() {
   const list = h("dl", { class: "shortcuts" }, SHORTCUTS.map(([keys, text]) => [h("dt", null, h("kbd", null, keys)), h("dd", null, text)]));
-  openDialog("Keyboard", list, [h("button", { value: "", class: "primary" }, "Close")]);
+  openDialog("Keyboard shortcuts", list, [h("button", { value: "", class: "primary" }, "Close")]);
 }
 
 function handleKey(event) {
@@ -84,12 +92,12 @@ function handleKey(event) {
   event.preventDefault();
 }
 
-onSignInNeeded(askForUser);
-onReachable(showReachable);
+onSignInRequired(promptSignIn);
+onReachabilityChange(showReachability);
 showAccount();
 document.getElementById("help").addEventListener("click", showHelp);
 document.getElementById("skip").addEventListener("click", (event) => {
-  event.preventDefault(); // `#main` is no address of a view
+  event.preventDefault(); // `#main` is not a route
   main.focus();
 });
 addEventListener("keydown", handleKey);

@@ -1,9 +1,9 @@
-// Requests to the member that serves this page. All of them are documented for everybody: docs/plain-http.md for `/kv`
-// and `/cluster`, docs/api-coverage.md for `/v3`.
+// The HTTP client for the member that serves the dashboard. It uses only public APIs: see
+// docs/plain-http.md for `/kv` and `/cluster`, and docs/api-coverage.md for `/v3`.
 //
-// The user's token is kept in this module's memory alone: it ends with the page.
+// The auth token is held only in this module's memory, so it is lost when the page is unloaded.
 
-/** An error response, or none at all: then `status` is 0. */
+/** An error response. `status` is 0 if no response was received. */
 export class ApiError extends Error {
   constructor(status, message, headers) {
     super(message);
@@ -14,75 +14,82 @@ export class ApiError extends Error {
 
 let token = null;
 let userName = null;
-let askForUser = null; // see `onSignInNeeded`
+let promptSignIn = null; // set by `onSignInRequired`
 let pendingSignIn = null;
-let hasDeclined = false; // whether the user has closed the dialog to sign in
+let hasDeclined = false; // whether the user dismissed the sign-in dialog
 const listeners = new Set();
 
-/** The name of the user, or `null`. */
+/** Returns the name of the signed-in user, or `null`. */
 export function currentUser() {
   return userName;
 }
 
-/** Calls `listener(isReachable)` after each request: whether the member has answered. */
-export function onReachable(listener) {
+/** Calls `listener(isReachable)` after each request to report whether the member responded. */
+export function onReachabilityChange(listener) {
   listeners.add(listener);
 }
 
-/** Sets the function that signs a user in when a request needs it. It gets a reason and resolves to whether it was done. */
-export function onSignInNeeded(ask) {
-  askForUser = ask;
+/**
+ * Sets the function that prompts for sign-in when a request requires it. The function receives a
+ * reason and resolves to whether the user signed in.
+ */
+export function onSignInRequired(prompt) {
+  promptSignIn = prompt;
 }
 
-/** Lets the user sign in, also after they have declined. Resolves to whether they did. */
+/** Prompts for sign-in, even if the user declined before. Resolves to whether they signed in. */
 export async function offerSignIn(reason = "") {
-  pendingSignIn ??= askForUser(reason).finally(() => (pendingSignIn = null));
+  pendingSignIn ??= promptSignIn(reason).finally(() => (pendingSignIn = null));
   hasDeclined = !(await pendingSignIn);
   return !hasDeclined;
 }
 
-/** Signs a user in. Fails with an `ApiError` if name or password are wrong. */
+/** Signs a user in. Throws an `ApiError` if the name or password is wrong. */
 export async function signIn(name, password) {
   const response = await send("/v3/auth/authenticate", { method: "POST", body: JSON.stringify({ name, password }) });
   token = (await response.json()).token;
   userName = name;
 }
 
-/** Forgets the user. */
+/** Discards the token and the user name. */
 export function signOut() {
   token = null;
   userName = null;
 }
 
-/** Sends a request, and again after the user has signed in if it needs a user. Fails with an `ApiError`. */
+/**
+ * Sends a request. If it requires authentication, prompts for sign-in and retries once. Throws an
+ * `ApiError` on failure.
+ */
 export async function request(path, options = {}) {
   const usedToken = token;
   try {
     return await send(path, options);
   } catch (error) {
-    if (!needsUser(error) || !askForUser) throw error;
+    if (!requiresSignIn(error) || !promptSignIn) throw error;
     if (token === usedToken) {
       token = null;
-      const isSignedIn = !hasDeclined && (await offerSignIn(usedToken ? "Your session has ended." : ""));
-      if (!isSignedIn) throw new ApiError(401, "sign in to see this");
+      const isSignedIn = !hasDeclined && (await offerSignIn(usedToken ? "Your session has expired." : ""));
+      if (!isSignedIn) throw new ApiError(401, "sign-in required");
     }
     return send(path, options);
   }
 }
 
-/** Gets JSON. */
+/** Sends a GET request and parses the response as JSON. */
 export async function getJson(path, options) {
   return (await request(path, options)).json();
 }
 
-/** Calls an RPC of v3 through the JSON gateway: `call("kv/range", { key: "…" })`. */
+/** Calls a v3 RPC through the JSON gateway: `call("kv/range", { key: "…" })`. */
 export async function call(rpc, message, options = {}) {
   return (await request(`/v3/${rpc}`, { ...options, method: "POST", body: JSON.stringify(message) })).json();
 }
 
 /**
- * Returns the URL of a key: the path if it begins with a slash, else a query. Further parameters follow. Browsers remove
- * the parts `.` and `..` from paths, so such keys are in the query, too.
+ * Returns the URL of a key, with `query` appended. A key that starts with a slash goes in the path,
+ * and any other key in the query string. So does a key with a `.` or `..` segment, because browsers
+ * remove those from paths.
  */
 export function keyUrl(key, query = "") {
   if (key.startsWith("/") && !/\/\.\.?(\/|$)/.test(key)) return `/kv${key}${query && "?" + query}`;
@@ -90,10 +97,12 @@ export function keyUrl(key, query = "") {
 }
 
 /**
- * Follows the changes of all keys that begin with `prefix`, and reconnects by itself without missing any. Calls
- * `handlers[type](data, id)` for the events that docs/plain-http.md lists, `handlers.open()` and
- * `handlers.interrupted()` when a connection begins and ends, and `handlers.progress(id)` for each revision up to which
- * all changes have come. Ends with `signal`, which is required, or with an error that would come again.
+ * Watches all keys that start with `prefix`, and reconnects automatically without missing changes.
+ * Runs until the required `signal` is aborted or a permanent error occurs.
+ *
+ * Calls `handlers[type](data, id)` for each event listed in docs/plain-http.md, `handlers.open()`
+ * and `handlers.interrupted()` when a connection opens and closes, and `handlers.progress(id)` with
+ * each revision up to which all changes have been delivered.
  */
 export async function watchKeys(prefix, { query = "", signal, handlers }) {
   let lastId = null;
@@ -112,17 +121,18 @@ export async function watchKeys(prefix, { query = "", signal, handlers }) {
       }
     } catch (error) {
       if (signal.aborted) return;
-      const isLasting = error instanceof ApiError && error.status >= 400 && error.status < 500 && error.status !== 429;
-      const hasEnded = error.status === 400 && needsUser(error); // the session: the next request lets the user sign in
-      if (isLasting && !hasEnded) throw error;
+      const isPermanent = error instanceof ApiError && error.status >= 400 && error.status < 500 && error.status !== 429;
+      // If the session has expired, the next attempt prompts for sign-in.
+      const isSessionExpired = error.status === 400 && requiresSignIn(error);
+      if (isPermanent && !isSessionExpired) throw error;
     }
     handlers.interrupted?.();
-    await pause(Math.min(250 * 2 ** failures++, 2000), signal);
+    await sleep(Math.min(250 * 2 ** failures++, 2000), signal);
   }
 }
 
-/** Waits, or until the signal. */
-export function pause(milliseconds, signal) {
+/** Resolves after a delay, or as soon as `signal` is aborted. */
+export function sleep(milliseconds, signal) {
   return new Promise((resolve) => {
     const finish = () => {
       clearTimeout(timer);
@@ -134,8 +144,8 @@ export function pause(milliseconds, signal) {
   });
 }
 
-/** Waits while the tab is hidden, or until the signal. */
-export async function visibleTab(signal) {
+/** Resolves once the tab is visible or `signal` is aborted. */
+export async function waitUntilVisible(signal) {
   while (document.hidden && !signal.aborted) {
     await new Promise((resolve) => {
       document.addEventListener("visibilitychange", resolve, { once: true, signal });
@@ -144,7 +154,7 @@ export async function visibleTab(signal) {
   }
 }
 
-function needsUser(error) {
+function requiresSignIn(error) {
   return error.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(error.message);
 }
 
@@ -152,26 +162,26 @@ async function send(path, options) {
   const headers = { ...options.headers, ...(token && { Authorization: token }) };
   let response;
   try {
-    // Without credentials, browsers never show a dialog of their own, and send no cookies of other services.
+    // Omitting credentials suppresses the browser's login dialog and other services' cookies.
     response = await fetch(path, { cache: "no-store", redirect: "error", ...options, headers, credentials: "omit" });
   } catch (error) {
     if (options.signal?.aborted) throw error;
-    tellReachable(false);
-    throw new ApiError(0, "the member does not answer");
+    reportReachability(false);
+    throw new ApiError(0, "the member is unreachable");
   }
-  tellReachable(true);
+  reportReachability(true);
   if (response.ok || response.status === 304) return response;
   throw new ApiError(response.status, await errorText(response), response.headers);
 }
 
-function tellReachable(isReachable) {
+function reportReachability(isReachable) {
   for (const listener of listeners) listener(isReachable);
 }
 
 async function errorText(response) {
   const text = (await response.text().catch(() => "")).trim();
   try {
-    const { message, error } = JSON.parse(text); // the gateway's errors
+    const { message, error } = JSON.parse(text); // the gateway's error format
     return message ?? error ?? text;
   } catch {
     return text || `status ${response.status}`;

@@ -1,16 +1,17 @@
-// Reads and writes single keys.
+// Reads, writes and deletes individual keys, and manages their leases.
 
 import { call, keyUrl, request } from "./client.js";
 
 /**
- * Reads a key: `{ key, bytes, size, revision, version, lease }`, or `null` if there is none. `rev` reads it at an earlier
- * revision; `isHead` leaves out `bytes`; `known` is an earlier result, and returned if it is still right.
+ * Reads a key. Returns `{ key, bytes, size, revision, version, lease }`, or `null` if the key does
+ * not exist. `rev` reads at an earlier revision, and `isHead` omits `bytes`. `cached` is a previous
+ * result, which is returned if it is still current.
  */
-export async function readKey(key, { rev, isHead = false, known = null, signal } = {}) {
+export async function readKey(key, { rev, isHead = false, cached = null, signal } = {}) {
   try {
-    const headers = known ? { "If-None-Match": `"${known.revision}"` } : {};
+    const headers = cached ? { "If-None-Match": `"${cached.revision}"` } : {};
     const response = await request(keyUrl(key, rev ? `rev=${rev}` : ""), { method: isHead ? "HEAD" : "GET", headers, signal });
-    if (response.status === 304) return known;
+    if (response.status === 304) return cached;
     const header = (name) => response.headers.get(name);
     const bytes = isHead ? null : new Uint8Array(await response.arrayBuffer());
     return {
@@ -27,8 +28,8 @@ export async function readKey(key, { rev, isHead = false, known = null, signal }
   }
 }
 
-/** Reads a key at an earlier revision, like `readKey`. Returns `undefined` if that revision is compacted. */
-export async function readPast(key, rev, isHead) {
+/** Like `readKey`, but at revision `rev`. Returns `undefined` if that revision is compacted. */
+export async function readKeyAt(key, rev, isHead) {
   try {
     return await readKey(key, { rev, isHead });
   } catch (error) {
@@ -37,20 +38,23 @@ export async function readPast(key, rev, isHead) {
 }
 
 /**
- * Writes a key if it still has the revision `expected`, or, with `null`, if it does not exist. Returns the new revision,
- * or `null` if the condition is false.
+ * Writes a key if its revision is still `expected`, or, when `expected` is `null`, if the key does
+ * not exist. Returns the new revision, or `null` if the precondition fails.
  */
 export async function writeKey(key, body, expected, lease) {
   const condition = expected === null ? { "If-None-Match": "*" } : { "If-Match": `"${expected}"` };
-  return unlessChanged(request(keyUrl(key, lease ? `lease=${lease}` : ""), { method: "PUT", body, headers: condition }));
+  return conditionalResult(request(keyUrl(key, lease ? `lease=${lease}` : ""), { method: "PUT", body, headers: condition }));
 }
 
-/** Deletes a key if it still has the revision `expected`. Returns the new revision, or `null` if it has another one. */
+/**
+ * Deletes a key if its revision is still `expected`. Returns the new revision, or `null` if the
+ * precondition fails.
+ */
 export function deleteKey(key, expected) {
-  return unlessChanged(request(keyUrl(key), { method: "DELETE", headers: { "If-Match": `"${expected}"` } }));
+  return conditionalResult(request(keyUrl(key), { method: "DELETE", headers: { "If-Match": `"${expected}"` } }));
 }
 
-async function unlessChanged(response) {
+async function conditionalResult(response) {
   try {
     const { headers } = await response;
     return revisionOf(headers) || Number(headers.get("Callboard-Revision"));
@@ -64,25 +68,25 @@ function revisionOf(headers) {
   return Number((headers.get("ETag") ?? "").replace(/\D/g, ""));
 }
 
-/** Returns when revisions were made, as a map of dates. It has only those that the member knows. */
+/** Returns a `Map` from revision to `Date`, omitting revisions that the member does not know. */
 export async function revisionTimes(revisions) {
   const { revisions: known = [] } = await call("history/revisiontimes", { revisions }).catch(() => ({}));
   return new Map(known.map(({ revision, time }) => [Number(revision), new Date(Number(time) / 1e6)]));
 }
 
-/** Grants a lease of some seconds. Returns its ID. */
+/** Grants a lease with a TTL in seconds, and returns its ID. */
 export async function grantLease(seconds) {
   return (await call("lease/grant", { TTL: seconds })).ID;
 }
 
-/** Returns the number of seconds that a lease has left, or `null` if that is not known. */
+/** Returns the remaining TTL of a lease in seconds, or `null` if it is unknown. */
 export async function leaseSecondsLeft(id) {
   const lease = await call("lease/timetolive", { ID: id }).catch(() => null);
   return lease && Number(lease.TTL);
 }
 
-/** Explains an error of a request to a person who wanted to do something: "Not deleted: …". */
-export function explained(failure, error) {
-  if (error.status === 403) return `${failure}: your user may not do this.`;
-  return `${failure}: ${error.message}.`;
+/** Formats a request error for display, prefixed with the failed action: "Delete failed: …". */
+export function formatError(action, error) {
+  if (error.status === 403) return `${action}: permission denied.`;
+  return `${action}: ${error.message}.`;
 }

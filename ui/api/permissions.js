@@ -1,21 +1,21 @@
-// What the user who has signed in may read.
+// Looks up the signed-in user's read permissions.
 
 import { call, currentUser } from "./client.js";
-import { bytesOfBase64, endOfPrefix, keyOfBytes } from "../util/keys.js";
+import { decodeBase64, prefixRangeEnd, bytesToKey } from "../util/keys.js";
 
-/** Returns the beginnings of keys all of which the user may read. */
+/** Returns the key prefixes that the user is permitted to read in full. */
 export async function readablePrefixes(signal) {
   const { roles = [] } = await call("auth/user/get", { name: currentUser() }, { signal });
-  const answers = await Promise.all(roles.map((role) => call("auth/role/get", { role }, { signal })));
-  const permissions = answers.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
-  const found = permissions.filter(({ key, range_end }) => range_end && isPrefix(keyOf(key), range_end)).map(({ key }) => keyOf(key));
-  return [...new Set(found)].sort();
+  const responses = await Promise.all(roles.map((role) => call("auth/role/get", { role }, { signal })));
+  const permissions = responses.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
+  const prefixes = permissions.filter(({ key, range_end }) => range_end && isPrefix(decodeKey(key), range_end)).map(({ key }) => decodeKey(key));
+  return [...new Set(prefixes)].sort();
 }
 
-function keyOf(base64 = "") {
-  return keyOfBytes(bytesOfBase64(base64));
+function decodeKey(base64 = "") {
+  return bytesToKey(decodeBase64(base64));
 }
 
 function isPrefix(key, rangeEnd) {
-  return keyOfBytes(endOfPrefix(key)) === keyOf(rangeEnd);
+  return bytesToKey(prefixRangeEnd(key)) === decodeKey(rangeEnd);
 }

@@ -1,4 +1,4 @@
-// When revisions were made, as far as the history goes.
+// Maps between revisions and timestamps, within the retained history.
 
 import { call } from "./client.js";
 import { revisionTimes } from "./kv.js";
@@ -6,22 +6,22 @@ import { revisionTimes } from "./kv.js";
 const COMPACTED = /has been compacted/;
 const REVISIONS_MAX = 1000;
 
-/** Returns the present revision of the store. */
-export async function presentRevision(signal) {
+/** Returns the store's current revision. */
+export async function currentRevision(signal) {
   const { header } = await call("history/revisiontimes", { revisions: ["1"] }, { signal });
   return Number(header.revision);
 }
 
-/** Returns the times of any number of revisions as a `Map` of dates. Those that are compacted are missing. */
-export async function timesOf(revisions) {
+/** Like `revisionTimes`, but for any number of revisions. Compacted revisions are omitted. */
+export async function allRevisionTimes(revisions) {
   const times = new Map();
-  for (let at = 0; at < revisions.length; at += REVISIONS_MAX) {
-    for (const [revision, time] of await revisionTimes(revisions.slice(at, at + REVISIONS_MAX))) times.set(revision, time);
+  for (let offset = 0; offset < revisions.length; offset += REVISIONS_MAX) {
+    for (const [revision, time] of await revisionTimes(revisions.slice(offset, offset + REVISIONS_MAX))) times.set(revision, time);
   }
   return times;
 }
 
-/** Returns the last revision that was made until a time, or `null` if the history begins later. */
+/** Returns the last revision at or before a time, or `null` if the history starts later. */
 export async function revisionAt(milliseconds, signal) {
   try {
     const message = { last_until: `${Math.round(milliseconds)}000000` };
@@ -33,17 +33,17 @@ export async function revisionAt(milliseconds, signal) {
   }
 }
 
-/** Returns the first revision that the history still has, or the next one if it has none. */
+/** Returns the oldest revision in the history, or the next revision if the history is empty. */
 export async function firstRevision(signal) {
-  let [below, first] = [0, (await presentRevision(signal)) + 1];
+  let [below, first] = [0, (await currentRevision(signal)) + 1];
   while (first - below > 1) {
     const step = Math.ceil((first - below) / REVISIONS_MAX);
-    const asked = [];
-    for (let revision = below + 1; revision < first; revision += step) asked.push(revision);
-    const found = await timesOf(asked);
-    const index = asked.findIndex((revision) => found.has(revision));
-    if (index >= 0) first = asked[index];
-    below = index === 0 ? first - 1 : index > 0 ? asked[index - 1] : asked.at(-1);
+    const probes = [];
+    for (let revision = below + 1; revision < first; revision += step) probes.push(revision);
+    const found = await allRevisionTimes(probes);
+    const index = probes.findIndex((revision) => found.has(revision));
+    if (index >= 0) first = probes[index];
+    below = index === 0 ? first - 1 : index > 0 ? probes[index - 1] : probes.offset(-1);
   }
   return first;
 }

@@ -1,27 +1,30 @@
-// Finds and shows the lines that differ between two texts.
+// Renders the difference between two values.
 
 import { h } from "../util/dom.js";
 import { formatSize } from "../util/format.js";
 import { formatJson, isJsonText } from "./value.js";
-import { textOf } from "../util/keys.js";
+import { decodeUtf8 } from "../util/keys.js";
 
-/** With more differences than this, the texts have little in common, and the search for it would take long. */
-const DIFFERENCES_MAX = 1500;
-/** How many unchanged lines are shown around changed ones. */
+/**
+ * The largest edit distance that is searched. Texts that differ by more have little in common, and
+ * diffing them would be slow.
+ */
+const EDIT_DISTANCE_MAX = 1500;
+/** The number of unchanged lines shown around each change. */
 const CONTEXT_LINES = 3;
 const LINES_SHOWN_MAX = 2000;
 const LINE_CHARACTERS_MAX = 1000;
 
-/** Splits a text after its line ends, which are kept: `\n`, `\r\n` and `\r`. */
-export function linesOf(text) {
+/** Splits text into lines, keeping their line endings: `\n`, `\r\n` or `\r`. */
+export function splitLines(text) {
   return text.match(/[^\r\n]*(?:\r\n|\r|\n)|[^\r\n]+$/g) ?? [];
 }
 
 /**
- * Compares two lists of strings. Returns steps `{ kind, before, after }` with the indexes of the lines; `kind` is `" "`
- * for lines that are in both, `"-"` and `"+"` for removed and added ones.
+ * Diffs two arrays of lines. Returns steps `{ kind, before, after }`, where `before` and `after`
+ * are line indexes and `kind` is `" "` (unchanged), `"-"` (removed) or `"+"` (added).
  */
-export function compareLines(before, after) {
+export function diffLines(before, after) {
   let start = 0;
   while (start < before.length && start < after.length && before[start] === after[start]) start++;
   let [beforeEnd, afterEnd] = [before.length, after.length];
@@ -30,16 +33,16 @@ export function compareLines(before, after) {
     afterEnd--;
   }
   const same = (count, old, now) => Array.from({ length: count }, (_, index) => ({ kind: " ", before: old + index, after: now + index }));
-  const middle = compareMiddle(before.slice(start, beforeEnd), after.slice(start, afterEnd), start);
+  const middle = myersDiff(before.slice(start, beforeEnd), after.slice(start, afterEnd), start);
   return same(start, 0, 0).concat(middle, same(before.length - beforeEnd, beforeEnd, afterEnd));
 }
 
-/** The algorithm of Myers: the fewest removed and added lines. */
-function compareMiddle(before, after, offset) {
-  const middle = DIFFERENCES_MAX + 1;
-  const furthest = new Int32Array(2 * middle + 1); // by diagonal: how many lines of `before` are done
-  const history = []; // `furthest` before each round
-  for (let count = 0; count <= DIFFERENCES_MAX; count++) {
+/** Finds the shortest edit script with Myers' algorithm. */
+function myersDiff(before, after, offset) {
+  const middle = EDIT_DISTANCE_MAX + 1;
+  const furthest = new Int32Array(2 * middle + 1); // per diagonal: lines of `before` consumed
+  const history = []; // a snapshot of `furthest` before each round
+  for (let count = 0; count <= EDIT_DISTANCE_MAX; count++) {
     history.push(furthest.slice(middle - count - 1, middle + count + 2));
     for (let diagonal = -count; diagonal <= count; diagonal += 2) {
       const at = middle + diagonal;
@@ -47,15 +50,15 @@ function compareMiddle(before, after, offset) {
       let x = isDown ? furthest[at + 1] : furthest[at - 1] + 1;
       while (x < before.length && x - diagonal < after.length && before[x] === after[x - diagonal]) x++;
       furthest[at] = x;
-      if (x >= before.length && x - diagonal >= after.length) return stepsBack(before, after, offset, history);
+      if (x >= before.length && x - diagonal >= after.length) return backtrack(before, after, offset, history);
     }
   }
   const removed = before.map((_, index) => ({ kind: "-", before: offset + index }));
   return removed.concat(after.map((_, index) => ({ kind: "+", after: offset + index })));
 }
 
-/** Follows the way to the end back to the start. */
-function stepsBack(before, after, offset, history) {
+/** Reconstructs the edit script by backtracking from the end to the start. */
+function backtrack(before, after, offset, history) {
   const steps = [];
   let [x, y] = [before.length, after.length];
   for (let count = history.length - 1; count >= 0; count--) {
@@ -71,11 +74,14 @@ function stepsBack(before, after, offset, history) {
   return steps.reverse();
 }
 
-/** Highlights the lines of an element that its text did not have before, as `new-line` in keys.css. */
+/**
+ * Highlights the lines of an element that are not in `textBefore`. The `new-line` highlight is
+ * styled in styles/components.css.
+ */
 export function highlightNewLines(element, textBefore) {
-  if (!globalThis.Highlight) return; // older browsers
-  const lines = linesOf(element.textContent);
-  const steps = compareLines(linesOf(textBefore), lines);
+  if (!globalThis.Highlight) return; // not supported by older browsers
+  const lines = splitLines(element.textContent);
+  const steps = diffLines(splitLines(textBefore), lines);
   const added = new Set(steps.filter(({ kind }) => kind === "+").map(({ after }) => after));
   const highlight = new Highlight();
   const nodes = document.createTreeWalker(element, NodeFilter.SHOW_TEXT);
@@ -94,28 +100,31 @@ export function highlightNewLines(element, textBefore) {
   CSS.highlights.set("new-line", highlight);
 }
 
-/** Returns an element with the difference of two values, which are bytes, or `null` where there is none. */
-export function shownDifference(before, after) {
-  const [first, second] = [before && textOf(before), after && textOf(after)];
+/** Renders a diff of two values. Each is a byte array, or `null` if the key did not exist. */
+export function renderDiff(before, after) {
+  const [first, second] = [before && decodeUtf8(before), after && decodeUtf8(after)];
   if ((before && first === null) || (after && second === null)) {
     const size = (bytes) => (bytes ? formatSize(bytes.length) : "no value");
-    return h("p", { class: "muted" }, `These values are no text: ${size(before)} before, ${size(after)} after.`);
+    return h("p", { class: "muted" }, `Binary values cannot be compared: ${size(before)} before, ${size(after)} after.`);
   }
-  return shownTextDifference(first ?? "", second ?? "");
+  return renderTextDiff(first ?? "", second ?? "");
 }
 
-/** Returns an element with the difference of two texts. */
-export function shownTextDifference(before, after) {
-  if (before === after) return h("p", { class: "muted" }, "There is no difference.");
+/** Renders a diff of two strings. */
+export function renderTextDiff(before, after) {
+  if (before === after) return h("p", { class: "muted" }, "No differences.");
   const isOneLine = (text) => /^[[{][^\n]*\n?$/.test(text) && isJsonText(text);
   if (isOneLine(before) && isOneLine(after) && formatJson(before) !== formatJson(after)) {
-    const note = h("p", { class: "muted" }, "The values are JSON on one line. This is their difference when formatted.");
-    return h("div", null, note, table(linesOf(formatJson(before)), linesOf(formatJson(after))));
+    const note = h("p", { class: "muted" }, "Both values are single-line JSON and have been pretty-printed for comparison.");
+    return h("div", null, note, renderTable(splitLines(formatJson(before)), splitLines(formatJson(after))));
   }
-  return table(linesOf(before), linesOf(after));
+  return renderTable(splitLines(before), splitLines(after));
 }
 
-/** Puts the removed lines of each place before the added ones; equally many of both become `partner`s. */
+/**
+ * Orders the removed lines of each hunk before the added ones. If their counts match, pairs them
+ * through `partner`.
+ */
 function pairLines(steps) {
   const result = [];
   for (let index = 0; index < steps.length; ) {
@@ -136,16 +145,16 @@ function pairLines(steps) {
   return result;
 }
 
-function table(before, after) {
-  const steps = pairLines(compareLines(before, after));
-  const isNear = new Uint8Array(steps.length);
+function renderTable(before, after) {
+  const steps = pairLines(diffLines(before, after));
+  const isInContext = new Uint8Array(steps.length);
   steps.forEach((step, index) => {
-    if (step.kind !== " ") isNear.fill(1, Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
+    if (step.kind !== " ") isInContext.fill(1, Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
   });
   const rows = [];
   let isSkipping = false;
   for (let index = 0; index < steps.length && rows.length < LINES_SHOWN_MAX; index++) {
-    if (!isNear[index]) {
+    if (!isInContext[index]) {
       if (!isSkipping) rows.push(h("tr", { class: "skipped" }, h("td", { colspan: 4 }, "⋯")));
       isSkipping = true;
       continue;
@@ -161,43 +170,43 @@ function table(before, after) {
         h("td", { class: "line" }, old === undefined ? "" : String(old + 1)),
         h("td", { class: "line" }, now === undefined ? "" : String(now + 1)),
         h("td", { class: "sign" }, kind),
-        h("td", { class: "text" }, kind === " " ? withoutEnd(text) : changedText(text, other)),
+        h("td", { class: "text" }, kind === " " ? stripLineEnding(text) : renderChangedLine(text, other)),
       ),
     );
   }
-  if (rows.length === LINES_SHOWN_MAX) rows.push(h("tr", { class: "skipped" }, h("td", { colspan: 4 }, "There is more.")));
-  const label = { class: "difference", "aria-label": "Difference", tabindex: "0", role: "group" };
+  if (rows.length === LINES_SHOWN_MAX) rows.push(h("tr", { class: "skipped" }, h("td", { colspan: 4 }, "Diff truncated.")));
+  const label = { class: "difference", "aria-label": "Diff", tabindex: "0", role: "group" };
   return h("div", label, h("table", null, h("tbody", null, rows)));
 }
 
-function withoutEnd(text) {
-  return shorten(text.replace(/[\r\n]+$/, ""));
+function stripLineEnding(text) {
+  return truncate(text.replace(/[\r\n]+$/, ""));
 }
 
-/** Returns a changed line: what differs from its partner is marked, and white space is visible. */
-function changedText(text, partner) {
-  const note = /[\r\n]$/.test(text) ? null : h("span", { class: "muted" }, " no line break at the end");
-  const line = withVisibleEnd(text);
-  if (partner === null) return [visible(shorten(line)), note];
-  const other = withVisibleEnd(partner);
+/** Renders a changed line with visible whitespace, marking where it differs from its partner. */
+function renderChangedLine(text, partner) {
+  const note = /[\r\n]$/.test(text) ? null : h("span", { class: "muted" }, " no trailing newline");
+  const line = showLineEnding(text);
+  if (partner === null) return [showWhitespace(truncate(line)), note];
+  const other = showLineEnding(partner);
   const shorter = Math.min(line.length, other.length);
   let [start, end] = [0, 0];
   while (start < shorter && line[start] === other[start]) start++;
   while (end < shorter - start && line.at(-1 - end) === other.at(-1 - end)) end++;
   const changed = line.slice(start, line.length - end);
   const head = start > LINE_CHARACTERS_MAX ? `…${line.slice(start - 200, start)}` : line.slice(0, start);
-  return [visible(head), changed && h("mark", null, visible(shorten(changed))), visible(shorten(line.slice(line.length - end), 200)), note];
+  return [showWhitespace(head), changed && h("mark", null, showWhitespace(truncate(changed))), showWhitespace(truncate(line.slice(line.length - end), 200)), note];
 }
 
-/** Removes the line end, but keeps a carriage return as `\r`. */
-function withVisibleEnd(text) {
+/** Strips the trailing newline, and shows a trailing carriage return as `\r`. */
+function showLineEnding(text) {
   return text.replace(/\n$/, "").replace(/\r$/, "\\r");
 }
 
-function visible(text) {
+function showWhitespace(text) {
   return text.replaceAll(" ", "·").replaceAll("\t", "→\t");
 }
 
-function shorten(text, length = LINE_CHARACTERS_MAX) {
+function truncate(text, length = LINE_CHARACTERS_MAX) {
   return text.length > length ? text.slice(0, length) + "…" : text;
 }

@@ -1,18 +1,21 @@
-// The dialog to sign in, and the user's name at the top of the page.
+// The sign-in dialog and the account controls in the page header.
 
 import { call, currentUser, offerSignIn, signIn, signOut } from "../api/client.js";
 import { fill, h, notify, openDialog } from "../util/dom.js";
 
-/** Asks for name and password until they are right. Resolves to whether the user has signed in. */
-export async function askForUser(reason) {
+/**
+ * Prompts for credentials until they are accepted or the user cancels. Resolves to whether the user
+ * signed in.
+ */
+export async function promptSignIn(reason) {
   let [message, typedName] = [reason, currentUser() ?? ""];
   for (;;) {
     const name = h("input", { name: "name", autocomplete: "username", autocapitalize: "off", spellcheck: "false", required: true, value: typedName });
     const password = h("input", { name: "password", type: "password", autocomplete: "current-password", autofocus: typedName !== "" });
-    const content = [message && h("p", { class: "error", role: "alert" }, message), h("label", null, "User", name), h("label", null, "Password", password)];
+    const content = [message && h("p", { class: "error", role: "alert" }, message), h("label", null, "Username", name), h("label", null, "Password", password)];
     const buttons = [h("button", { value: "yes", class: "primary" }, "Sign in"), h("button", { value: "", formnovalidate: true }, "Cancel")];
-    const answer = await openDialog("Sign in", content, buttons);
-    if (answer !== "yes") {
+    const result = await openDialog("Sign in", content, buttons);
+    if (result !== "yes") {
       showAccount(true);
       return false;
     }
@@ -20,39 +23,42 @@ export async function askForUser(reason) {
     try {
       await signIn(typedName, password.value);
       showAccount();
-      tellIfWithoutRoles(typedName);
+      warnIfNoRoles(typedName);
       return true;
     } catch (error) {
-      message = messageOf(error);
+      message = signInErrorText(error);
     }
   }
 }
 
-function messageOf({ status, message }) {
-  if (status === 0) return "The member does not answer.";
-  if (/authentication failed|invalid user ID or password/.test(message)) return "The name or the password is wrong.";
-  return `Not signed in: ${message}`;
+function signInErrorText({ status, message }) {
+  if (status === 0) return "The member is unreachable.";
+  if (/authentication failed|invalid user ID or password/.test(message)) return "Incorrect username or password.";
+  return `Sign-in failed: ${message}`;
 }
 
-/** Explains why a new user sees nothing. */
-async function tellIfWithoutRoles(name) {
+/** Explains why the dashboard is empty for a user without roles. */
+async function warnIfNoRoles(name) {
   const { roles } = await call("auth/user/get", { name }).catch(() => ({ roles: ["unknown"] }));
-  if (!roles?.length) notify(`${name} has no role yet, so there is nothing to see. An administrator can grant one.`, "error");
+  if (!roles?.length) notify(`${name} has no roles and cannot read any keys. Ask an administrator to grant a role.`, "error");
 }
 
-/** Shows who has signed in. A user who has declined to sign in may do so later: the window then gets `signedin`. */
+/**
+ * Shows the signed-in user. If the user declined to sign in, shows a button to do so later, which
+ * dispatches `signedin` on the window when it succeeds.
+ */
 export function showAccount(hasDeclined = false) {
   const name = hasDeclined ? null : currentUser();
-  const leave = () => {
+  const handleSignOut = () => {
     signOut();
     location.reload();
   };
-  const enter = async () => {
+  const handleSignIn = async () => {
     if (await offerSignIn()) dispatchEvent(new Event("signedin"));
   };
   fill(
     document.getElementById("account"),
-    name && [h("span", { class: "user" }, name), h("button", { class: "plain", onclick: leave }, "Sign out")],
-    hasDeclined && h("button", { class: "primary", onclick: enter }, "Sign in"),
+    name && [h("span", { class: "user" }, name), h("button", { class: "plain", onclick: handleSignOut }, "Sign out")],
+    hasDeclined && h("button", { class: "primary", onclick: handleSignIn }, "Sign in"),
   );
 }

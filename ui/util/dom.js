@@ -1,13 +1,15 @@
-// Creates and finds elements. Text always becomes text nodes, so keys and values are never parsed as HTML.
+// Creates and updates DOM elements. Strings always become text nodes, so keys and values are never
+// parsed as HTML.
 
 /**
- * Creates an element: `h("button", { class: "primary", onclick: save }, "Save")`. Functions become event listeners;
- * `true` sets an attribute without a value; `false`, `null` and `undefined` leave it out.
+ * Creates an element: `h("button", { class: "primary", onclick: save }, "Save")`. A function
+ * attribute becomes an event listener, `true` sets a boolean attribute, and `false`, `null` and
+ * `undefined` omit the attribute.
  */
 export function h(tag, attributes, ...children) {
   const element = document.createElement(tag);
   setAttributes(element, attributes);
-  element.append(...present(children));
+  element.append(...flattenChildren(children));
   return element;
 }
 
@@ -15,28 +17,29 @@ export function h(tag, attributes, ...children) {
 export function svg(tag, attributes, ...children) {
   const element = document.createElementNS("http://www.w3.org/2000/svg", tag);
   setAttributes(element, attributes);
-  element.append(...present(children));
+  element.append(...flattenChildren(children));
   return element;
 }
 
-/** Creates a button. `kind` is a class: `primary`, `danger` or `plain`. */
+/** Creates a button. `kind` is its CSS class: `primary`, `danger` or `plain`. */
 export function button(label, onclick, kind) {
   return h("button", { type: "button", class: kind, onclick }, label);
 }
 
 /** Replaces the content of an element. */
 export function fill(element, ...children) {
-  element.replaceChildren(...present(children));
+  element.replaceChildren(...flattenChildren(children));
   return element;
 }
 
 /**
- * Makes the content of an element equal to `children`, and changes only what differs: focus, selected text and opened
- * details stay. Event listeners stay those of the first content, so they must read from the page what they need.
+ * Patches the content of an element to match `children`, changing only what differs, so that focus,
+ * text selection and open `<details>` are preserved. Existing nodes keep their original event
+ * listeners, which must therefore read their inputs from the DOM.
  */
 export function update(element, ...children) {
-  const wanted = present(children).map((child) => (child instanceof Node ? child : document.createTextNode(child)));
-  for (const [index, child] of wanted.entries()) {
+  const nodes = flattenChildren(children).map((child) => (child instanceof Node ? child : document.createTextNode(child)));
+  for (const [index, child] of nodes.entries()) {
     const old = element.childNodes[index];
     if (!old) element.append(child);
     else if (old.nodeName !== child.nodeName) old.replaceWith(child);
@@ -52,7 +55,7 @@ export function update(element, ...children) {
       update(old, ...child.childNodes);
     }
   }
-  while (element.childNodes.length > wanted.length) element.lastChild.remove();
+  while (element.childNodes.length > nodes.length) element.lastChild.remove();
 }
 
 function setAttributes(element, attributes) {
@@ -64,15 +67,15 @@ function setAttributes(element, attributes) {
   }
 }
 
-function present(children) {
+function flattenChildren(children) {
   return children.flat(Infinity).filter((child) => child != null && child !== false);
 }
 
 /**
- * Creates a table; the first cell of each row names it. On narrow screens rows become blocks, so the roles are told.
- * `titleId` is the id of its heading.
+ * Creates a table in which the first cell of each row is the row header. ARIA roles are explicit
+ * because rows are displayed as blocks on narrow screens. `titleId` is the ID of the heading.
  */
-export function blockTable(titleId, headings, rows) {
+export function responsiveTable(titleId, headings, rows) {
   const row = ([name, ...cells]) =>
     h("tr", { role: "row" }, h("th", { role: "rowheader" }, name), cells.map((cell, index) => h("td", { role: "cell", "data-label": headings[index + 1] }, cell)));
   const head = h("tr", { role: "row" }, headings.map((heading) => h("th", { role: "columnheader" }, heading)));
@@ -80,8 +83,9 @@ export function blockTable(titleId, headings, rows) {
 }
 
 /**
- * Opens a modal dialog and returns a promise of its result: the value of the button that closed it, or `""` if it was
- * cancelled. `content` is an element or a list of them; the buttons are in a form, so Enter presses the first one.
+ * Opens a modal dialog. Resolves to the value of the button that closed it, or `""` if it was
+ * canceled. `content` is an element or an array of elements. The buttons are in a form, so Enter
+ * activates the first one.
  */
 export function openDialog(title, content, buttons) {
   return new Promise((resolve) => {
@@ -97,7 +101,7 @@ export function openDialog(title, content, buttons) {
   });
 }
 
-/** Asks a question; `content` is a text or elements. Resolves to whether the action was confirmed. */
+/** Prompts for confirmation and resolves to the result. `content` is a string or elements. */
 export async function confirmAction(title, content, action, isDangerous = false) {
   const buttons = [
     h("button", { value: "yes", class: isDangerous ? "danger" : "primary" }, action),
@@ -106,15 +110,20 @@ export async function confirmAction(title, content, action, isDangerous = false)
   return (await openDialog(title, typeof content === "string" ? h("p", null, content) : content, buttons)) === "yes";
 }
 
-/** Shows a message at the top of the page, which goes away by itself unless it is an error. */
+/**
+ * Shows a notification. Errors stay until they are dismissed; other kinds disappear on their own.
+ */
 export function notify(text, kind = "info") {
-  const close = h("button", { class: "plain", "aria-label": "Close this message", onclick: () => notice.remove() }, "×");
+  const close = h("button", { class: "plain", "aria-label": "Dismiss notification", onclick: () => notice.remove() }, "×");
   const notice = h("div", { class: `notice ${kind}` }, h("span", null, text), close);
   document.getElementById("notices").append(notice);
   if (kind !== "error") setTimeout(() => notice.remove(), 5000);
 }
 
-/** Returns a button that opens a menu of buttons. `items` are `[label, action]`; it is called when the menu opens. */
+/**
+ * Creates a menu button. `items()` is called each time the menu opens and returns `[label, action]`
+ * pairs.
+ */
 export function menuButton(label, items) {
   const list = h("div", { class: "menu", popover: "auto" });
   const button = h("button", { class: "opens-menu", "aria-haspopup": "true", "aria-expanded": "false" }, label);
@@ -130,9 +139,9 @@ export function menuButton(label, items) {
     if (isOpening) fill(list, items().map(([text, action]) => h("button", { type: "button", onclick: choose(action) }, text)));
   });
   list.addEventListener("toggle", () => {
-    const place = button.getBoundingClientRect();
-    list.style.top = `${Math.min(place.bottom + 4, innerHeight - list.offsetHeight - 8)}px`;
-    list.style.left = `${Math.max(8, Math.min(place.left, innerWidth - list.offsetWidth - 8))}px`;
+    const bounds = button.getBoundingClientRect();
+    list.style.top = `${Math.min(bounds.bottom + 4, innerHeight - list.offsetHeight - 8)}px`;
+    list.style.left = `${Math.max(8, Math.min(bounds.left, innerWidth - list.offsetWidth - 8))}px`;
     list.querySelector("button")?.focus();
   });
   list.addEventListener("keydown", (event) => {

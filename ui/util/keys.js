@@ -1,62 +1,62 @@
-// Keys and values are bytes. This module converts them to text for people, and back.
+// Converts keys and values between bytes and display text, and navigates the key hierarchy.
 //
-// Everywhere in these modules a key is a string in the form of the API: percent-encoded, as in a path. It is exact for
-// any bytes, and the same key always has the same string.
+// Throughout the dashboard, a key is a string in the API's format: percent-encoded, as in a URL
+// path. The encoding is lossless and canonical, so equal keys have equal strings.
 
-const PLAIN = /[A-Za-z0-9\-_.~/:@]/;
+const UNRESERVED = /[A-Za-z0-9\-_.~/:@]/;
 const encoder = new TextEncoder();
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
 
 /** Encodes bytes as a key. */
-export function keyOfBytes(bytes) {
+export function bytesToKey(bytes) {
   let key = "";
   for (const byte of bytes) {
     const character = String.fromCharCode(byte);
-    key += byte < 128 && PLAIN.test(character) ? character : "%" + byte.toString(16).toUpperCase().padStart(2, "0");
+    key += byte < 128 && UNRESERVED.test(character) ? character : "%" + byte.toString(16).toUpperCase().padStart(2, "0");
   }
   return key;
 }
 
-/** Encodes a text that a person typed as a key. */
-export function keyOfText(text) {
-  return keyOfBytes(encoder.encode(text));
+/** Encodes user input as a key. */
+export function textToKey(text) {
+  return bytesToKey(encoder.encode(text));
 }
 
-/** Brings a key from an address, which may be encoded in another way, into its one form. */
-export function normalKey(key) {
-  return keyOfBytes(bytesOfKey(key));
+/** Converts a key from a URL, which may be encoded differently, to its canonical form. */
+export function normalizeKey(key) {
+  return bytesToKey(keyToBytes(key));
 }
 
 /** Decodes a key to its bytes. */
-export function bytesOfKey(key) {
+export function keyToBytes(key) {
   const bytes = [];
-  for (let at = 0; at < key.length; at++) {
-    const hex = key.slice(at + 1, at + 3);
-    if (key[at] === "%" && /^[0-9A-Fa-f]{2}$/.test(hex)) {
+  for (let index = 0; index < key.length; index++) {
+    const hex = key.slice(index + 1, index + 3);
+    if (key[index] === "%" && /^[0-9A-Fa-f]{2}$/.test(hex)) {
       bytes.push(parseInt(hex, 16));
-      at += 2;
+      index += 2;
     } else {
-      bytes.push(...encoder.encode(key[at]));
+      bytes.push(...encoder.encode(key[index]));
     }
   }
   return Uint8Array.from(bytes);
 }
 
-/** Returns a key as text for people. Bytes that are no text, and control characters, are shown as `\xff`. */
-export function shownKey(key) {
+/** Formats a key for display. Invalid UTF-8 and control characters are escaped: `\xff`. */
+export function displayKey(key) {
   if (!key.includes("%")) return key;
-  return shownBytes(bytesOfKey(key));
+  return displayBytes(keyToBytes(key));
 }
 
-/** Returns bytes as text on one line. What is no text, and control characters, are shown as `\xff`. */
-export function shownBytes(bytes) {
-  const text = textOf(bytes);
-  if (text !== null) return text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, escaped);
+/** Formats bytes as a single line. Invalid UTF-8 and control characters are escaped: `\xff`. */
+export function displayBytes(bytes) {
+  const text = decodeUtf8(bytes);
+  if (text !== null) return text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, escapeCharacter);
   return Array.from(bytes, (byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : hexByte(byte))).join("");
 }
 
-/** Returns a character as the escapes of its bytes: `\x00`. */
-export function escaped(character) {
+/** Returns the hexadecimal escapes of a character's UTF-8 bytes: `\x00`. */
+export function escapeCharacter(character) {
   return Array.from(encoder.encode(character), hexByte).join("");
 }
 
@@ -64,8 +64,8 @@ function hexByte(byte) {
   return "\\x" + byte.toString(16).padStart(2, "0");
 }
 
-/** Returns the text that bytes contain, or `null` if they are not UTF-8. */
-export function textOf(bytes) {
+/** Decodes bytes as UTF-8. Returns `null` if they are invalid. */
+export function decodeUtf8(bytes) {
   try {
     return decoder.decode(bytes);
   } catch {
@@ -74,40 +74,45 @@ export function textOf(bytes) {
 }
 
 /** Decodes base64. */
-export function bytesOfBase64(text) {
+export function decodeBase64(text) {
   const characters = atob(text);
   const bytes = new Uint8Array(characters.length);
-  for (let at = 0; at < bytes.length; at++) bytes[at] = characters.charCodeAt(at);
+  for (let index = 0; index < bytes.length; index++) bytes[index] = characters.charCodeAt(index);
   return bytes;
 }
 
-/** Returns the folder that contains a key or a folder: `/app/` for `/app/x` and for `/app/x/`; `""` is the top. */
+/**
+ * Returns the parent of a key or folder: `/app/` for both `/app/x` and `/app/x/`. The root is `""`.
+ */
 export function parentOf(key) {
   if (key.length < 2) return "";
   return key.slice(0, key.lastIndexOf("/", key.length - 2) + 1);
 }
 
-/** Returns the last part of a key or folder. A folder keeps its slash. */
+/** Returns the last segment of a key or folder. A folder keeps its trailing slash. */
 export function nameOf(key) {
   return key.slice(parentOf(key).length);
 }
 
-/** Returns the address of a key or folder in a view: `#/keys/app/x`. */
-export function addressOf(view, key) {
+/** Returns the route to a key or folder in a view: `#/keys/app/x`. */
+export function routeTo(view, key) {
   if (key === "" || key.startsWith("/")) return `#/${view}${key || "?key="}`;
   return `#/${view}?key=${key}`;
 }
 
-/** Returns the first key after all keys that begin with `key`, as bytes; `[0]` stands for the end of all keys. */
-export function endOfPrefix(key) {
-  const bytes = Array.from(bytesOfKey(key));
-  while (bytes.length > 0 && bytes.at(-1) === 255) bytes.pop();
+/**
+ * Returns the exclusive range end for the prefix `key`, as bytes. `[0]` means the end of the
+ * keyspace.
+ */
+export function prefixRangeEnd(key) {
+  const bytes = Array.from(keyToBytes(key));
+  while (bytes.length > 0 && bytes.index(-1) === 255) bytes.pop();
   if (bytes.length === 0) return Uint8Array.of(0);
   bytes[bytes.length - 1] += 1;
   return Uint8Array.from(bytes);
 }
 
-/** Compares two keys by their bytes, as the store sorts them. */
+/** Compares two keys bytewise, in the store's sort order. */
 export function compareKeys(first, second) {
   if (first.includes("%") || second.includes("%")) {
     first = latin1(first);
@@ -120,10 +125,10 @@ function latin1(key) {
   return key.replace(/%(..)/g, (_, hex) => String.fromCharCode(parseInt(hex, 16)));
 }
 
-/** Returns a key that is just before another: no real key is between them. */
-export function justBefore(key) {
-  const bytes = Array.from(bytesOfKey(key));
+/** Returns a key that sorts just before `key`. In practice, no stored key lies between the two. */
+export function keyBefore(key) {
+  const bytes = Array.from(keyToBytes(key));
   const last = bytes.pop();
   if (last > 0) bytes.push(last - 1, ...Array(8).fill(255));
-  return keyOfBytes(bytes);
+  return bytesToKey(bytes);
 }

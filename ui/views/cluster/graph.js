@@ -1,62 +1,62 @@
-// Small graphs of the last minutes. All graphs of a timeline show the values of the same moment: the latest, or the one
-// below the pointer or selected with the arrow keys.
+// Sparklines of the last few minutes. All graphs on a timeline show their values for the same point
+// in time: the latest one, or the one selected with the pointer or the arrow keys.
 
 import { h, svg } from "../../util/dom.js";
 import { formatTime } from "../../util/format.js";
 
-const SECONDS = 300;
-/** A new timeline begins with this width, and grows. */
-const SECONDS_MIN = 60;
+const WINDOW_SECONDS_MAX = 300;
+/** The initial time span of a timeline. It grows to `WINDOW_SECONDS_MAX`. */
+const WINDOW_SECONDS_MIN = 60;
 const WIDTH = 300;
 const HEIGHT = 30;
-/** Between points that are further apart there is no line. */
+/** Points further apart than this are not connected by a line. */
 const GAP_SECONDS = 12;
 
-/** The measurements of the last minutes, and the graphs that show them. */
+/** Holds recent measurements and the graphs that display them. */
 export class Timeline {
   constructor() {
-    this.points = []; // `{ time, values }`: in seconds, and a Map of numbers by label
+    this.points = []; // `{ time, values }`: seconds, and a Map from label to number
     this.graphs = new Set();
-    this.moment = null; // a point, or null for the latest
+    this.selected = null; // a point, or null to follow the latest
     this.tip = h("div", { class: "graph-tip", hidden: true, "aria-hidden": "true" });
   }
 
-  /** Adds the point of a moment, and forgets old ones. */
+  /** Adds a point and drops those that have left the time window. */
   add(point) {
     this.points.push(point);
-    while (this.points[0].time < point.time - SECONDS) this.points.shift();
-    if (this.moment && !this.points.includes(this.moment)) this.moment = null;
+    while (this.points[0].time < point.time - WINDOW_SECONDS_MAX) this.points.shift();
+    if (this.selected && !this.points.includes(this.selected)) this.selected = null;
     for (const graph of this.graphs) graph.draw();
   }
 
-  /** The seconds that the graphs show. */
+  /** The time span of the graphs, in seconds. */
   get width() {
-    return Math.max(this.points.at(-1).time - this.points[0].time, SECONDS_MIN);
+    return Math.max(this.points.at(-1).time - this.points[0].time, WINDOW_SECONDS_MIN);
   }
 
-  /** Shows the values of a point in all graphs, or the latest ones for `null`. */
+  /** Selects a point in all graphs. `null` selects the latest. */
   select(point) {
-    if (this.moment === point) return;
-    this.moment = point;
-    for (const graph of this.graphs) graph.showMoment();
+    if (this.selected === point) return;
+    this.selected = point;
+    for (const graph of this.graphs) graph.showSelected();
   }
 
-  /** The point whose values are shown. */
+  /** The point whose values are displayed. */
   get shown() {
-    return this.moment ?? this.points.at(-1) ?? null;
+    return this.selected ?? this.points.at(-1) ?? null;
   }
 }
 
 /**
- * Creates a graph of the values with a label. `format` makes text of a number, `scaleMin` is the smallest number that may
- * fill the height, `levelOf` may return `warning` or `bad` for a number. Returns the `picture`, and the `output` with
- * the value as text.
+ * Creates a graph of the series named `label`. `format` converts a value to text, `scaleMin` is the
+ * minimum range of the y-axis, and `levelOf` may classify a value as `warning` or `bad`. Returns
+ * the `chart` and an `output` element that shows the value as text.
  */
 export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = () => "" }) {
   const area = svg("path", { class: "area" });
   const line = svg("path", { class: "line" });
   const mark = svg("path", { class: "mark" });
-  const picture = svg(
+  const chart = svg(
     "svg",
     {
       class: "graph",
@@ -64,11 +64,11 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
       preserveAspectRatio: "none",
       tabindex: "0",
       role: "slider",
-      "aria-label": `${label}, by time`,
-      "aria-valuemin": -SECONDS,
+      "aria-label": `${label} over time`,
+      "aria-valuemin": -WINDOW_SECONDS_MAX,
       "aria-valuemax": 0,
-      onpointermove: (event) => point(event),
-      onpointerdown: (event) => point(event),
+      onpointermove: (event) => selectAtPointer(event),
+      onpointerdown: (event) => selectAtPointer(event),
       onpointerleave: (event) => event.pointerType !== "touch" && leave(),
       onblur: () => leave(),
       onkeydown: (event) => move(event),
@@ -86,52 +86,52 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
     let [linePath, areaPath, run] = ["", "", []];
     const endRun = () => {
       if (run.length === 0) return;
-      // A lone value is a dot: a line without length and with round ends.
-      const corners = run.map(([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L");
-      linePath += `M${corners}${run.length === 1 ? "h0" : ""}`;
-      areaPath += `M${run[0][0].toFixed(1)} ${HEIGHT}L${corners}V${HEIGHT}Z`;
+      // An isolated value is drawn as a dot: a zero-length line with round caps.
+      const vertices = run.map(([x, y]) => `${x.toFixed(1)} ${y.toFixed(1)}`).join("L");
+      linePath += `M${vertices}${run.length === 1 ? "h0" : ""}`;
+      areaPath += `M${run[0][0].toFixed(1)} ${HEIGHT}L${vertices}V${HEIGHT}Z`;
       run = [];
     };
-    let before = null;
+    let previousTime = null;
     for (const point of points) {
       const value = valueAt(point);
-      if (value === null || point.time - before > GAP_SECONDS) endRun();
+      if (value === null || point.time - previousTime > GAP_SECONDS) endRun();
       if (value !== null) run.push([xOf(point.time), HEIGHT - 1 - (value / top) * (HEIGHT - 3)]);
-      before = point.time;
+      previousTime = point.time;
     }
     endRun();
     line.setAttribute("d", linePath);
     area.setAttribute("d", areaPath);
-    showMoment();
+    showSelected();
   }
 
-  function showMoment() {
-    const { shown, moment } = timeline;
+  function showSelected() {
+    const { shown, selected } = timeline;
     const value = valueAt(shown);
     output.textContent = value === null ? "–" : format(value);
     output.className = `reading ${value === null ? "none" : levelOf(value)}`;
-    mark.setAttribute("d", moment ? `M${xOf(moment.time).toFixed(1)} 0V${HEIGHT}` : "");
+    mark.setAttribute("d", selected ? `M${xOf(selected.time).toFixed(1)} 0V${HEIGHT}` : "");
     const age = shown ? Math.round(timeline.points.at(-1).time - shown.time) : 0;
-    picture.setAttribute("aria-valuenow", -age);
-    picture.setAttribute("aria-valuetext", `${value === null ? "none" : output.textContent}${moment ? `, ${age} seconds ago` : ""}`);
+    chart.setAttribute("aria-valuenow", -age);
+    chart.setAttribute("aria-valuetext", `${value === null ? "no data" : output.textContent}${selected ? `, ${age} seconds ago` : ""}`);
   }
 
-  function select(moment) {
-    timeline.select(moment);
+  function select(selected) {
+    timeline.select(selected);
     const { tip } = timeline;
-    tip.hidden = !moment;
-    if (!moment) return;
-    tip.textContent = `${output.textContent} at ${formatTime(new Date(moment.time * 1000))}`;
-    const box = picture.getBoundingClientRect();
-    const x = box.left + (xOf(moment.time) / WIDTH) * box.width;
+    tip.hidden = !selected;
+    if (!selected) return;
+    tip.textContent = `${output.textContent} at ${formatTime(new Date(selected.time * 1000))}`;
+    const box = chart.getBoundingClientRect();
+    const x = box.left + (xOf(selected.time) / WIDTH) * box.width;
     tip.style.left = `${Math.min(Math.max(x - tip.offsetWidth / 2, 4), innerWidth - tip.offsetWidth - 4)}px`;
     tip.style.top = `${box.top - tip.offsetHeight - 4}px`;
   }
 
-  function point(event) {
+  function selectAtPointer(event) {
     const points = timeline.points.filter((point) => valueAt(point) !== null);
     if (points.length === 0) return;
-    const box = picture.getBoundingClientRect();
+    const box = chart.getBoundingClientRect();
     const time = timeline.points.at(-1).time - (1 - (event.clientX - box.left) / box.width) * timeline.width;
     const distance = (point) => Math.abs(point.time - time);
     select(points.reduce((best, point) => (distance(point) < distance(best) ? point : best)));
@@ -152,9 +152,9 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
     }
   }
 
-  const graph = { draw, showMoment };
+  const graph = { draw, showSelected };
   timeline.graphs.add(graph);
   if (timeline.points.length > 0) draw();
-  else showMoment();
-  return { picture, output };
+  else showSelected();
+  return { chart, output };
 }

@@ -1,37 +1,37 @@
-// The view "cluster": what is wrong, the members, and the load of the member that serves this page.
+// The Cluster view: problems, members, and the load on the member that serves the dashboard.
 //
-// It sends a request every two seconds while the tab is visible: mostly for the metrics of this member, every fifth time
-// for the state of the cluster, for which this member asks the others.
+// While the tab is visible, the view sends a request every two seconds. Most fetch this member's
+// metrics. Every fifth fetches the cluster status, for which this member queries the others.
 
-import { getJson, pause, request, visibleTab } from "../../api/client.js";
-import { createLoadPart } from "./load.js";
-import { showFacts, showMembers, showProblems } from "./status.js";
+import { getJson, sleep, request, waitUntilVisible } from "../../api/client.js";
+import { createLoadSection } from "./load.js";
+import { showSummary, showMembers, showProblems } from "./status.js";
 import { fill, h } from "../../util/dom.js";
 import { Timeline } from "./graph.js";
-import { countKinds, measure, seriesOf } from "./series.js";
+import { countRequestTypes, measure, seriesOf } from "./series.js";
 import { Metrics } from "./metrics.js";
 
-const PERIOD = 2000;
-const STATE_PERIODS = 5;
-/** After a longer time without a reading, rates begin anew. */
+const POLL_MILLISECONDS = 2000;
+const STATUS_PERIODS = 5;
+/** If two scrapes are further apart than this, no rates are computed between them. */
 const GAP_SECONDS = 12;
 
-// These outlive the view, so the graphs are there when the user comes back.
+// This state outlives the view, so the graphs are intact when the user returns.
 const timeline = new Timeline();
-let last = null; // reading
+let lastScrape = null; // the previous scrape
 
-/** Shows the view. */
+/** Renders the view into `element`. */
 export function show(element) {
   const stop = new AbortController();
   const { signal } = stop;
-  const parts = {
-    problems: h("section", { class: "problems", "aria-label": "Problems" }, h("p", { class: "muted" }, "Asking the members…")),
+  const sections = {
+    problems: h("section", { class: "problems", "aria-label": "Problems" }, h("p", { class: "muted" }, "Querying members…")),
     facts: h("dl", { class: "facts" }),
     members: h("section", { class: "panel", "aria-labelledby": "members-title", hidden: true }),
-    load: createLoadPart(timeline),
+    load: createLoadSection(timeline),
   };
-  fill(element, h("div", { class: "cluster-page" }, h("h1", { class: "visually-hidden" }, "Cluster"), parts.problems, parts.facts, parts.members, parts.load.element), timeline.tip);
-  poll(parts, signal);
+  fill(element, h("div", { class: "cluster-page" }, h("h1", { class: "visually-hidden" }, "Cluster"), sections.problems, sections.facts, sections.members, sections.load.element), timeline.tip);
+  poll(sections, signal);
   return {
     update() {},
     close() {
@@ -41,50 +41,53 @@ export function show(element) {
   };
 }
 
-async function poll(parts, signal) {
-  let isAsking = false;
+async function poll(sections, signal) {
+  let isLoadingStatus = false;
   let hasMetrics = true;
   for (let period = 0; !signal.aborted; period++) {
-    await visibleTab(signal);
-    const next = pause(PERIOD, signal);
-    if (period % STATE_PERIODS === 0 && !isAsking) {
-      isAsking = true;
-      loadState(parts, signal).finally(() => (isAsking = false));
+    await waitUntilVisible(signal);
+    const next = sleep(POLL_MILLISECONDS, signal);
+    if (period % STATUS_PERIODS === 0 && !isLoadingStatus) {
+      isLoadingStatus = true;
+      loadStatus(sections, signal).finally(() => (isLoadingStatus = false));
     }
-    if (hasMetrics && (period % STATE_PERIODS !== 0 || period === 0)) hasMetrics = await loadMetrics(parts, signal);
+    if (hasMetrics && (period % STATUS_PERIODS !== 0 || period === 0)) hasMetrics = await loadMetrics(sections, signal);
     await next;
   }
 }
 
-async function loadState(parts, signal) {
+async function loadStatus(sections, signal) {
   try {
     const state = await getJson("/cluster", { signal });
     if (signal.aborted) return;
-    showProblems(parts.problems, state);
-    showFacts(parts.facts, state);
-    showMembers(parts.members, state);
-    parts.members.hidden = false;
-    parts.load.setMember(state.members.find((member) => member.id === state.member_id)?.name);
+    showProblems(sections.problems, state);
+    showSummary(sections.facts, state);
+    showMembers(sections.members, state);
+    sections.members.hidden = false;
+    sections.load.setMember(state.members.find((member) => member.id === state.member_id)?.name);
   } catch (error) {
-    // While the member does not answer, the top of the page says so, and what was known stays.
-    if (!signal.aborted && (error.status !== 0 || parts.members.hidden)) showProblems(parts.problems, null, error);
+    // If the member is unreachable, the page banner reports it and the last status stays visible.
+    if (!signal.aborted && (error.status !== 0 || sections.members.hidden)) showProblems(sections.problems, null, error);
   }
 }
 
-/** Resolves to whether to ask again: not if the user may not see the metrics, or if this port has none. */
-async function loadMetrics(parts, signal) {
+/**
+ * Scrapes the metrics and resolves to whether to keep polling. Polling stops if access is denied or
+ * this port serves no metrics.
+ */
+async function loadMetrics(sections, signal) {
   try {
     const text = await (await request("/metrics", { signal })).text();
     const time = Date.now() / 1000;
     const now = new Metrics(text);
-    const seconds = time - last?.time;
-    const changes = seconds < GAP_SECONDS ? now.since(last.now) : null;
-    last = { time, now };
+    const seconds = time - lastScrape?.time;
+    const delta = seconds < GAP_SECONDS ? now.since(lastScrape.now) : null;
+    lastScrape = { time, now };
     const series = seriesOf(now);
-    timeline.add({ time, seconds, values: measure(series, { now, changes, seconds }), kinds: countKinds(changes) });
-    parts.load.update(series);
+    timeline.add({ time, seconds, values: measure(series, { now, delta, seconds }), kinds: countRequestTypes(delta) });
+    sections.load.update(series);
   } catch (error) {
-    if (!signal.aborted) parts.load.update(null, error);
+    if (!signal.aborted) sections.load.update(null, error);
     return ![401, 403, 404].includes(error.status);
   }
   return true;

@@ -1,14 +1,14 @@
-// Reads what a member returns for `/metrics`: Prometheus' text format.
+// Parses the Prometheus text format that a member serves at `/metrics`.
 
 const LINE = /^[\w:]+(?:\{(.*)\})?\s+(\S+)/;
 const LABEL = /([A-Za-z_]\w*)\s*=\s*"((?:[^"\\]|\\.)*)"/g;
 const ESCAPE = /\\(.)/g;
 
-/** The metrics of a member at one moment, or how much they have changed between two moments. */
+/** One scrape of a member's metrics, or the delta between two scrapes. */
 export class Metrics {
-  /** Reads the text format. Lines are parsed when their metric is asked for: there are thousands. */
+  /** Indexes a scrape by metric name. There are thousands of lines, so they are parsed lazily. */
   constructor(text) {
-    this.lines = new Map(); // by name
+    this.lines = new Map(); // by metric name
     this.parsed = new Map();
     this.earlier = null;
     for (const line of text.split("\n")) {
@@ -19,12 +19,12 @@ export class Metrics {
     }
   }
 
-  /** Whether there is a metric with this name. */
+  /** Returns whether a metric exists. */
   has(name) {
     return this.lines.has(name);
   }
 
-  /** Returns the samples of a metric as `{ labels, id, value }`, where `id` is the text of all labels. */
+  /** Returns a metric's samples as `{ labels, id, value }`, where `id` is the raw label string. */
   samples(name) {
     if (!this.parsed.has(name)) {
       const samples = (this.lines.get(name) ?? []).map(parseLine).filter(Boolean);
@@ -35,13 +35,13 @@ export class Metrics {
     return this.parsed.get(name);
   }
 
-  /** Returns a value, or `null` if there is none. If it is divided by labels, returns the sum of those with `only`. */
-  value(name, only = {}) {
-    const found = this.find(name, only);
+  /** Returns the sum of the samples that match the labels in `selector`, or `null` if none do. */
+  value(name, selector = {}) {
+    const found = this.find(name, selector);
     return found.length === 0 ? null : found.reduce((sum, sample) => sum + sample.value, 0);
   }
 
-  /** Returns the sum for each value of a label, as a `Map` in the order of the member. */
+  /** Returns a `Map` from each value of a label to the sum of its samples, in scrape order. */
   byLabel(name, label) {
     const sums = new Map();
     for (const { labels, value } of this.samples(name)) {
@@ -50,20 +50,20 @@ export class Metrics {
     return sums;
   }
 
-  /** Returns the samples that have all labels of `only`. */
-  find(name, only = {}) {
-    const wanted = Object.entries(only);
+  /** Returns the samples that match all labels in `selector`. */
+  find(name, selector = {}) {
+    const wanted = Object.entries(selector);
     const samples = this.samples(name);
     return wanted.length === 0 ? samples : samples.filter(({ labels }) => wanted.every(([label, value]) => labels[label] === value));
   }
 
   /**
-   * Returns the value below which `quantile` of a histogram's observations are, or `null` if there are none. Like
-   * Prometheus, it takes the observations of a bucket as evenly spread.
+   * Estimates a quantile of a histogram, or returns `null` if it has no observations. Like
+   * Prometheus, it interpolates linearly within a bucket.
    */
-  quantile(name, quantile, only = {}) {
+  quantile(name, quantile, selector = {}) {
     const counts = new Map();
-    for (const { labels, value } of this.find(`${name}_bucket`, only)) {
+    for (const { labels, value } of this.find(`${name}_bucket`, selector)) {
       const bound = parseNumber(labels.le);
       if (bound !== null) counts.set(bound, (counts.get(bound) ?? 0) + value);
     }
@@ -74,7 +74,7 @@ export class Metrics {
     let [lower, below] = [0, 0];
     for (const [bound, count] of buckets) {
       if (count >= rank) {
-        // The observations of the last bucket have no upper bound.
+        // The last bucket has no upper bound to interpolate to.
         if (bound === Infinity) return lower;
         return count > below ? lower + ((bound - lower) * (rank - below)) / (count - below) : bound;
       }
@@ -84,19 +84,19 @@ export class Metrics {
   }
 
   /** Returns the mean of a histogram's observations, or `null` if there are none. */
-  mean(name, only = {}) {
-    const count = this.value(`${name}_count`, only);
-    return count > 0 ? this.value(`${name}_sum`, only) / count : null;
+  mean(name, selector = {}) {
+    const count = this.value(`${name}_count`, selector);
+    return count > 0 ? this.value(`${name}_sum`, selector) / count : null;
   }
 
-  /** Returns how much each value has grown since `earlier`, or `null` if the member has restarted since then. */
+  /** Returns the delta since the scrape `earlier`, or `null` if the member has restarted. */
   since(earlier) {
     const start = "process_start_time_seconds";
     if (this.value(start) !== earlier.value(start)) return null;
-    const changes = new Metrics("");
-    changes.lines = this.lines;
-    changes.earlier = earlier;
-    return changes;
+    const delta = new Metrics("");
+    delta.lines = this.lines;
+    delta.earlier = earlier;
+    return delta;
   }
 }
 
@@ -115,7 +115,7 @@ function parseLabels(text) {
   return labels;
 }
 
-/** Parses a number in Go's notation. Returns `null` if it is none. */
+/** Parses a number in Go's notation. Returns `null` if it is invalid. */
 function parseNumber(text) {
   if (text === undefined) return null;
   const infinity = /^([+-]?)Inf$/i.exec(text);

@@ -1,30 +1,31 @@
-// Shows what `/cluster` tells: problems with the commands that solve them, facts about the cluster, and its members.
+// Renders the response of `/cluster`: problems and the commands that fix them, a cluster summary,
+// and the members.
 
-import { blockTable, h, svg, update } from "../../util/dom.js";
-import { countOf, formatDuration, formatNumber, formatPercent, formatSize, formatTime } from "../../util/format.js";
+import { responsiveTable, h, svg, update } from "../../util/dom.js";
+import { formatCount, formatDuration, formatNumber, formatPercent, formatSize, formatTime } from "../../util/format.js";
 import { copyText } from "../keys/copy-menu.js";
 
 const SEVERITIES = { error: "Error", warning: "Warning", advice: "Advice" };
 const ROLE_LEVELS = { leader: "good", follower: "good", learner: "warning", unknown: "warning", "not started": "warning" };
-/** The share of the quota, and the changes that a member is behind, above which they are a warning. */
+/** Warning thresholds: the fraction of the quota in use, and a member's lag in changes. */
 const QUOTA_WARNING = 0.8;
 const LAG_WARNING = 1000;
 
-/** Shows what is wrong, the most urgent first; or why that is not known. */
+/** Renders the problems, most urgent first, or the error that prevented the check. */
 export function showProblems(element, state, error) {
   if (error) {
-    const reasons = { 401: "Sign in to see the state of the cluster.", 403: "This user may not see the state of the cluster." };
-    const reason = reasons[error.status] ?? `The state of the cluster is not known: ${error.message}`;
+    const reasons = { 401: "Sign in to view the cluster status.", 403: "You do not have permission to view the cluster status." };
+    const reason = reasons[error.status] ?? `Failed to load the cluster status: ${error.message}`;
     update(element, h("p", { class: "verdict warning" }, reason));
     return;
   }
   const [advice, urgent] = [true, false].map((isAdvice) => state.problems.filter(({ severity }) => (severity === "advice") === isAdvice));
-  const isKnown = state.not_known.length === 0;
+  const isComplete = state.not_known.length === 0;
   update(
     element,
-    urgent.length === 0 && h("p", { class: `verdict ${isKnown ? "good" : ""}` }, isKnown ? "All is well." : "No problem is known."),
+    urgent.length === 0 && h("p", { class: `verdict ${isComplete ? "good" : ""}` }, isComplete ? "The cluster is healthy." : "No problems found, but some checks could not run."),
     urgent.map(problemCard),
-    state.not_known.map((missing) => h("p", { class: "muted" }, `Not known: ${missing}`)),
+    state.not_known.map((missing) => h("p", { class: "muted" }, `Unknown: ${missing}`)),
     advice.length > 0 && h("details", null, h("summary", null, `Advice (${advice.length})`), advice.map(problemCard)),
   );
 }
@@ -44,7 +45,7 @@ function stepLine({ on, command }) {
     "li",
     null,
     h("code", { class: "command" }, command),
-    h("button", { onclick: copyCommand, "aria-label": `Copy the command ${command}` }, "Copy"),
+    h("button", { onclick: copyCommand, "aria-label": `Copy command: ${command}` }, "Copy"),
     on.length > 0 && h("span", { class: "muted" }, `on ${on.join(", ")}`),
   );
 }
@@ -53,8 +54,8 @@ function copyCommand(event) {
   copyText(event.currentTarget.parentElement.querySelector(".command").textContent, "Command");
 }
 
-/** Shows what is true for the whole cluster. */
-export function showFacts(element, state) {
+/** Renders the cluster-wide summary. */
+export function showSummary(element, state) {
   const fact = (name, value, level) => value != null && h("div", null, h("dt", null, name), h("dd", { class: level }, value));
   const alarms = state.alarms.map(({ member, alarm }) => `${alarm} (${member})`).join(", ");
   update(
@@ -62,12 +63,12 @@ export function showFacts(element, state) {
     fact("Revision", formatNumber(state.revision)),
     fact("Leases", state.leases === null ? null : formatNumber(state.leases)),
     fact("Alarms", alarms || "none", alarms && "bad"),
-    fact("Authentication", state.authentication === null ? null : state.authentication ? "on" : "off"),
+    fact("Authentication", state.authentication === null ? null : state.authentication ? "enabled" : "disabled"),
     state.certificates.length > 0 && fact("Certificates", certificates(state.certificates)),
   );
 }
 
-/** Returns the certificates, which come in the order in which they expire. */
+/** Renders the certificates. The server sorts them by expiry. */
 function certificates(list) {
   const line = ({ place, expires }) => {
     const seconds = expires - Date.now() / 1000;
@@ -79,20 +80,20 @@ function certificates(list) {
   return h("details", null, h("summary", null, line(list[0])), h("ul", null, list.slice(1).map((certificate) => h("li", null, line(certificate)))));
 }
 
-/** Shows the members as a table. */
+/** Renders the member table. */
 export function showMembers(element, state) {
   const others = state.other_endpoints.map(({ url, error }) => ({ name: url, role: "down", endpoints: [{ url, error }] }));
   const members = [...state.members, ...others];
   const rows = members.map((member) => memberCells(member, state.member_id));
-  const title = h("h2", { id: "members-title" }, countOf(members.length, "member"));
-  update(element, title, blockTable("members-title", ["Member", "Role", "Behind", "Size", "Version"], rows));
+  const title = h("h2", { id: "members-title" }, formatCount(members.length, "member"));
+  update(element, title, responsiveTable("members-title", ["Member", "Role", "Lag", "Size", "Version"], rows));
 }
 
-function memberCells({ id, name, role, behind, size, quota, version, endpoints }, ownId) {
+function memberCells({ id, name, role, behind, size, quota, version, endpoints }, localId) {
   const error = endpoints.find((endpoint) => endpoint.error)?.error;
-  const lag = behind > 0 ? h("span", { class: behind > LAG_WARNING ? "warning" : "" }, countOf(behind, "change")) : "0";
+  const lag = behind > 0 ? h("span", { class: behind > LAG_WARNING ? "warning" : "" }, formatCount(behind, "change")) : "0";
   return [
-    [name || id, " ", id === ownId && h("span", { class: "badge" }, "this page"), endpoints.map(endpointLine)],
+    [name || id, " ", id === localId && h("span", { class: "badge" }, "this member"), endpoints.map(endpointLine)],
     [h("span", { class: ROLE_LEVELS[role] ?? "bad" }, role), error && h("div", { class: "note" }, error)],
     behind == null ? "–" : lag,
     size == null ? "–" : sizeBar(size, quota),
@@ -100,7 +101,7 @@ function memberCells({ id, name, role, behind, size, quota, version, endpoints }
   ];
 }
 
-/** Returns the link to the member's own page. Only addresses of web pages become links. */
+/** Renders an endpoint. Only HTTP and HTTPS URLs become links to that member's dashboard. */
 function endpointLine({ url }) {
   const isWeb = /^https?:\/\//.test(url);
   return h("div", { class: "endpoint" }, isWeb ? h("a", { href: `${url.replace(/\/+$/, "")}/ui/#/cluster` }, url) : url);
@@ -108,12 +109,12 @@ function endpointLine({ url }) {
 
 function sizeBar(size, quota) {
   if (!(quota > 0)) return formatSize(size);
-  const share = Math.min(size / quota, 1);
+  const fraction = Math.min(size / quota, 1);
   const bar = svg(
     "svg",
-    { class: `bar ${share > QUOTA_WARNING ? "is-full" : ""}`, viewBox: "0 0 100 4", preserveAspectRatio: "none", "aria-hidden": "true" },
+    { class: `bar ${fraction > QUOTA_WARNING ? "is-full" : ""}`, viewBox: "0 0 100 4", preserveAspectRatio: "none", "aria-hidden": "true" },
     svg("rect", { class: "free", width: 100, height: 4 }),
-    svg("rect", { class: "used", width: Math.max(share * 100, 1).toFixed(1), height: 4 }),
+    svg("rect", { class: "used", width: Math.max(fraction * 100, 1).toFixed(1), height: 4 }),
   );
-  return [h("div", null, formatSize(size), h("span", { class: "muted" }, ` ${formatPercent(share)} of ${formatSize(quota)}`)), bar];
+  return [h("div", null, formatSize(size), h("span", { class: "muted" }, ` ${formatPercent(fraction)} of ${formatSize(quota)}`)), bar];
 }

@@ -1,11 +1,14 @@
-// Copies keys, values and commands, and saves values as files.
+// The Copy menu, which copies a key, its value, or a shell command that reads it.
 
 import { currentUser } from "../../api/client.js";
 import { h, menuButton, notify } from "../../util/dom.js";
-import { bytesOfKey, nameOf, shownBytes, textOf } from "../../util/keys.js";
+import { keyToBytes, nameOf, displayBytes, decodeUtf8 } from "../../util/keys.js";
 
-/** Copies a text to the clipboard, also where browsers do not offer it: pages without TLS. */
-export async function copyText(text, what) {
+/**
+ * Copies text to the clipboard. Falls back to `execCommand` on pages without TLS, where the
+ * Clipboard API is unavailable.
+ */
+export async function copyText(text, label) {
   try {
     await navigator.clipboard.writeText(text);
   } catch {
@@ -15,18 +18,21 @@ export async function copyText(text, what) {
     const isCopied = document.execCommand("copy");
     field.remove();
     if (!isCopied) {
-      notify(`The browser does not copy. The text is: ${text}`, "error");
+      notify(`Could not copy to the clipboard. Copy the text manually: ${text}`, "error");
       return;
     }
   }
-  notify(`${what} copied.`);
+  notify(`${label} copied.`);
 }
 
-/** Quotes bytes as one word for a shell (sh; bash and zsh for bytes that are no text), or returns `null`: no word has a zero byte. */
-export function shellWord(bytes) {
+/**
+ * Quotes bytes as a single shell word: POSIX syntax for text, bash and zsh syntax for binary data.
+ * Returns `null` if they contain a NUL byte, which no argument can.
+ */
+export function shellQuote(bytes) {
   if (bytes.includes(0)) return null;
-  const text = textOf(bytes);
-  if (text !== null && text === shownBytes(bytes)) {
+  const text = decodeUtf8(bytes);
+  if (text !== null && text === displayBytes(bytes)) {
     return /^[A-Za-z0-9_\-./:@%+=,]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
   }
   const escaped = Array.from(bytes, (byte) => {
@@ -37,18 +43,18 @@ export function shellWord(bytes) {
   return `$'${escaped.join("")}'`;
 }
 
-/** Returns the command for `curl` that reads a key, or lists the keys in a folder. */
+/** Returns the `curl` command that reads a key or lists a folder. */
 export function curlCommand(key, isFolder) {
   const hasDots = /\/\.\.?(\/|$)/.test(key);
   const url = `${location.origin}/kv${key.startsWith("/") ? key : `?key=${key}`}`;
   const query = isFolder ? `${url.includes("?") ? "&" : "?"}prefix` : "";
-  const words = ["curl", hasDots && "--path-as-is", ...userOption("-u"), word(url + query)];
+  const words = ["curl", hasDots && "--path-as-is", ...userOption("-u"), quoteText(url + query)];
   return words.filter(Boolean).join(" ");
 }
 
-/** Returns the `callboard` command that does the same, or `null` if there is none. */
+/** Returns the equivalent `callboard` command, or `null` if the key cannot be quoted. */
 export function callboardCommand(key, isFolder) {
-  const name = shellWord(bytesOfKey(key));
+  const name = shellQuote(keyToBytes(key));
   if (name === null) return null;
   const command = isFolder ? "ls" : "get";
   const words = ["callboard", command, `--endpoints=${location.origin}`, ...userOption("--user"), key.startsWith("-") && "--", key && name];
@@ -56,17 +62,17 @@ export function callboardCommand(key, isFolder) {
 }
 
 function userOption(option) {
-  return currentUser() ? [option, word(currentUser())] : [];
+  return currentUser() ? [option, quoteText(currentUser())] : [];
 }
 
-function word(text) {
-  return shellWord(new TextEncoder().encode(text));
+function quoteText(text) {
+  return shellQuote(new TextEncoder().encode(text));
 }
 
-/** Returns the button "Copy". `valueText()` returns the value, or `null` if it is no text. */
-export function copyButton(key, isFolder, valueText = () => null) {
+/** Creates the Copy menu. `valueText()` returns the value, or `null` if it is not text. */
+export function copyMenu(key, isFolder, valueText = () => null) {
   return menuButton("Copy", () => {
-    const text = textOf(bytesOfKey(key)) ?? shownBytes(bytesOfKey(key));
+    const text = decodeUtf8(keyToBytes(key)) ?? displayBytes(keyToBytes(key));
     const callboard = callboardCommand(key, isFolder);
     return [
       key && [isFolder ? "Folder" : "Key", () => copyText(text, isFolder ? "Folder" : "Key")],
@@ -77,10 +83,10 @@ export function copyButton(key, isFolder, valueText = () => null) {
   });
 }
 
-/** Saves bytes as a file with the name of their key. */
+/** Downloads bytes as a file named after their key. */
 export function download(key, bytes) {
   const url = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
-  const name = shownBytes(bytesOfKey(nameOf(key))).replace(/[\\/:*?"<>|]/g, "_") || "value";
+  const name = displayBytes(keyToBytes(nameOf(key))).replace(/[\\/:*?"<>|]/g, "_") || "value";
   const link = h("a", { href: url, download: name });
   document.body.append(link);
   link.click();
@@ -88,10 +94,10 @@ export function download(key, bytes) {
   setTimeout(() => URL.revokeObjectURL(url), 60_000);
 }
 
-/** Asks for files. Resolves to none if the user cancels. */
-export function chooseFiles(areMany = false) {
+/** Opens the file picker. Resolves to an empty array if the user cancels. */
+export function chooseFiles(allowsMultiple = false) {
   return new Promise((resolve) => {
-    const input = h("input", { type: "file", multiple: areMany, onchange: () => resolve(Array.from(input.files)), oncancel: () => resolve([]) });
+    const input = h("input", { type: "file", multiple: allowsMultiple, onchange: () => resolve(Array.from(input.files)), oncancel: () => resolve([]) });
     input.click();
   });
 }

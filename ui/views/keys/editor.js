@@ -1,12 +1,12 @@
-// Edits the value of a key as text. Nothing is saved before its difference was shown, and a change by somebody else is
-// never overwritten unseen.
+// The text editor for values. It always shows a diff before saving, and never overwrites a
+// concurrent change that the user has not seen.
 
 import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
-import { compareLines, linesOf, shownDifference, shownTextDifference } from "../../components/diff.js";
+import { diffLines, splitLines, renderDiff, renderTextDiff } from "../../components/diff.js";
 import { formatJson, inspect, isJsonText } from "../../components/value.js";
-import { explained, readKey, writeKey } from "../../api/kv.js";
+import { formatError, readKey, writeKey } from "../../api/kv.js";
 
-/** Texts that were not saved yet, by key: they survive a look at another key. */
+/** Unsaved edits by key. They persist while the user views other keys. */
 const drafts = new Map();
 const encoder = new TextEncoder();
 
@@ -14,39 +14,42 @@ addEventListener("beforeunload", (event) => {
   if (drafts.size > 0) event.preventDefault();
 });
 
-/** Returns whether there is unsaved text of a key. */
+/** Returns whether a key has unsaved edits. */
 export function hasDraft(key) {
   return drafts.has(key);
 }
 
 /**
- * Gives an edited text the line ends of the original, since a text field knows only `\n`. New lines get the line end
- * that most lines have.
+ * Restores the original line endings in edited text, because a textarea normalizes them to `\n`.
+ * Added lines get the most common line ending.
  */
-export function withLineEnds(original, edited) {
-  const [before, after] = [linesOf(original), linesOf(edited)];
+export function restoreLineEndings(original, edited) {
+  const [before, after] = [splitLines(original), splitLines(edited)];
   const endOf = (line) => line.match(/(\r\n|\r|\n)?$/)[0];
   const counts = new Map();
   for (const line of before) if (endOf(line)) counts.set(endOf(line), (counts.get(endOf(line)) ?? 0) + 1);
   if (counts.size === 0 || (counts.size === 1 && counts.has("\n"))) return edited;
-  const [usual] = [...counts].reduce((most, other) => (other[1] > most[1] ? other : most));
+  const [commonEnding] = [...counts].reduce((most, other) => (other[1] > most[1] ? other : most));
   const text = (line) => line.slice(0, line.length - endOf(line).length);
-  const ends = after.map((line) => endOf(line) && usual);
-  for (const { kind, before: old, after: now } of compareLines(before.map(text), after.map(text))) {
-    if (kind === " " && ends[now]) ends[now] = endOf(before[old]) || usual;
+  const ends = after.map((line) => endOf(line) && commonEnding);
+  for (const { kind, before: old, after: now } of diffLines(before.map(text), after.map(text))) {
+    if (kind === " " && ends[now]) ends[now] = endOf(before[old]) || commonEnding;
   }
   const result = after.map((line, index) => text(line) + ends[index]).join("");
-  // A `\r` before an empty line with `\n` would be one line end.
-  return result.replace(/\r\n?/g, "\n") === edited ? result : edited.replaceAll("\n", usual);
+  // A `\r` followed by an empty line that ends in `\n` would merge into one line ending.
+  return result.replace(/\r\n?/g, "\n") === edited ? result : edited.replaceAll("\n", commonEnding);
 }
 
-/** The editor. `value` is what `readKey` returns, inspected; `close()` is called when it is not needed any more. */
+/**
+ * Edits one value. `value` is the result of `readKey` merged with that of `inspect`. `close()` is
+ * called when editing ends.
+ */
 export class Editor {
   constructor(value, close) {
     const draft = drafts.get(value.key);
     this.key = value.key;
-    this.base = draft?.base ?? value; // the value that is being changed
-    this.ended = this.base.text; // the text whose line ends are kept
+    this.base = draft?.base ?? value; // the value that the edit is based on
+    this.lineEndingSource = this.base.text; // the text whose line endings are preserved
     this.latest = value;
     this.close = close;
     this.element = h("div", { class: "editor" });
@@ -59,100 +62,104 @@ export class Editor {
       autocapitalize: "off",
       autocomplete: "off",
       value: draft?.text ?? value.text,
-      oninput: () => this.keepDraft(),
-      onkeydown: (event) => this.press(event),
+      oninput: () => this.saveDraft(),
+      onkeydown: (event) => this.handleKey(event),
     });
-    this.write();
+    this.showTextArea();
     this.showNotice();
   }
 
-  /** The new value. A text that was not touched is exactly the old one. */
+  /** The edited value. If the user changed nothing, it is identical to the original. */
   get text() {
-    return this.isChanged ? withLineEnds(this.ended, this.field.value) : this.base.text;
+    return this.isChanged ? restoreLineEndings(this.lineEndingSource, this.field.value) : this.base.text;
   }
 
   get isChanged() {
     return this.field.value !== this.base.text.replace(/\r\n?/g, "\n");
   }
 
-  keepDraft() {
+  saveDraft() {
     if (this.isChanged) drafts.set(this.key, { text: this.field.value, base: this.base });
     else drafts.delete(this.key);
-    clearTimeout(this.checkTimer);
-    this.checkTimer = setTimeout(() => this.check(), 300);
+    clearTimeout(this.validateTimer);
+    this.validateTimer = setTimeout(() => this.validate(), 300);
   }
 
-  press(event) {
+  handleKey(event) {
     if (event.key === "s" && (event.ctrlKey || event.metaKey)) {
       event.preventDefault();
-      this.compare();
+      this.showDiff();
     }
   }
 
-  /** Warns about JSON that does not parse. */
-  check() {
+  /** Shows a warning if the text looks like JSON but does not parse. */
+  validate() {
     const text = this.field.value;
     let problem = "";
     if (this.base.format === "json" || /^\s*[[{]/.test(text)) {
       try {
         JSON.parse(text);
       } catch (error) {
-        problem = `This is no valid JSON: ${error.message}`;
+        problem = `Invalid JSON: ${error.message}`;
       }
     }
     if (this.warning.textContent !== problem) this.warning.textContent = problem;
   }
 
-  /** Gets the value after each change by anybody; `null` if the key was deleted. */
+  /** Receives the latest value after any change to the key, or `null` if it was deleted. */
   update(value) {
     this.latest = value;
     if (!this.isSaving) this.showNotice();
   }
 
-  /** Tells whether somebody else has changed the key since its value was taken. */
+  /** Shows a notice if another client has changed the key since the edit began. */
   showNotice() {
-    const isOther = revisionOf(this.latest) !== this.seen;
-    const text = isOther ? `Somebody else has ${this.latest ? "changed" : "deleted"} this key meanwhile. ` : "";
-    if (this.notice.firstChild?.data === (text || undefined)) return; // the button stays where the user clicks
-    this.notice.className = isOther ? "changed-meanwhile" : "";
-    fill(this.notice, isOther && [text, button("Compare", () => this.conflict())]);
+    const hasConflict = revisionOf(this.latest) !== this.seen;
+    const text = hasConflict ? `Another client ${this.latest ? "modified" : "deleted"} this key while you were editing. ` : "";
+    // Leave an unchanged notice in place, so that its button is not replaced during a click.
+    if (this.notice.firstChild?.data === (text || undefined)) return;
+    this.notice.className = hasConflict ? "conflict-notice" : "";
+    fill(this.notice, hasConflict && [text, button("Compare", () => this.showConflict())]);
   }
 
-  /** Shows the text field. */
-  write() {
+  /** Shows the text area. */
+  showTextArea() {
     this.seen = this.base.revision;
     const format = () => {
       this.field.value = formatJson(this.field.value);
-      this.keepDraft();
+      this.saveDraft();
       this.field.focus();
     };
-    const isStructure = /^\s*[[{]/.test(this.field.value) && isJsonText(this.field.value);
+    const isContainer = /^\s*[[{]/.test(this.field.value) && isJsonText(this.field.value);
     const buttons = [
-      button("Save…", () => this.compare(), "primary"),
-      isStructure && button("Format", format),
+      button("Save…", () => this.showDiff(), "primary"),
+      isContainer && button("Format", format),
       button("Cancel", () => this.discard()),
       this.base.lease && h("span", { class: "muted" }, "The key keeps its lease."),
     ];
     fill(this.element, this.notice, this.field, this.warning, h("div", { class: "buttons" }, buttons));
-    this.check();
+    this.validate();
     this.field.focus({ preventScroll: true });
   }
 
-  /** Shows what saving would change. */
-  compare() {
+  /** Shows the diff that saving would apply. */
+  showDiff() {
     if (!this.isChanged) {
-      notify("There is nothing to save: the value is unchanged.");
+      notify("No changes to save.");
       return;
     }
-    this.check();
+    this.validate();
     const save = button("Save", () => this.save(this.base), "primary");
-    const buttons = h("div", { class: "buttons" }, save, button("Edit on", () => this.write()));
-    const difference = shownTextDifference(this.base.text, this.text);
+    const buttons = h("div", { class: "buttons" }, save, button("Continue editing", () => this.showTextArea()));
+    const difference = renderTextDiff(this.base.text, this.text);
     fill(this.element, this.notice, h("h2", null, "Save these changes?"), difference, this.warning, buttons);
     save.focus();
   }
 
-  /** Saves the text over a value that the user has seen. Its revision is `null` if there was none. */
+  /**
+   * Saves the text if the key still has the revision of `seen`, the value that the user last saw.
+   * That revision is `null` if the key did not exist.
+   */
   async save(seen) {
     this.isSaving = true;
     for (const element of this.element.querySelectorAll("button")) element.disabled = true;
@@ -165,48 +172,49 @@ export class Editor {
       }
       this.latest = await readKey(this.key);
       if (this.latest) Object.assign(this.latest, inspect(this.latest.bytes));
-      this.conflict();
+      this.showConflict();
     } catch (error) {
-      notify(explained("Not saved", error), "error");
-      this.write();
+      notify(formatError("Save failed", error), "error");
+      this.showTextArea();
     } finally {
       this.isSaving = false;
     }
     this.showNotice();
   }
 
-  /** Shows both versions, and lets the user choose. */
-  conflict() {
+  /** Shows both versions and lets the user resolve the conflict. */
+  showConflict() {
     const theirs = this.latest;
-    this.seen = revisionOf(theirs); // until the user decides, only a further change is news
-    // What the text replaces from now on. A value that is no text, or none, cannot be compared with it line by line.
+    this.seen = revisionOf(theirs); // from now on, only further changes trigger the notice
+    // The new base of the edit. A binary or deleted value cannot be diffed by line, so only its
+    // revision and lease are adopted.
     const base = theirs?.isText ? theirs : { ...this.base, revision: revisionOf(theirs), lease: theirs?.lease };
     const accept = (then) => () => {
       this.base = base;
-      if (/[\r\n]/.test(base.text)) this.ended = base.text;
-      this.keepDraft();
+      if (/[\r\n]/.test(base.text)) this.lineEndingSource = base.text;
+      this.saveDraft();
       then();
     };
     const mine = encoder.encode(this.text);
     const buttons = [
-      button("Edit on", accept(() => this.write()), "primary"),
+      button("Continue editing", accept(() => this.showTextArea()), "primary"),
       button("Keep mine", accept(() => this.save(base))),
-      button(theirs ? "Take theirs" : "Leave it deleted", () => this.end()),
+      button(theirs ? "Keep theirs" : "Leave it deleted", () => this.end()),
     ];
     this.showNotice();
     fill(
       this.element,
       this.notice,
-      h("h2", { role: "alert" }, `Somebody else has ${theirs ? "changed" : "deleted"} this key`),
-      theirs && [h("h3", null, "Their change"), shownDifference(this.base.bytes, theirs.bytes)],
-      h("h3", null, theirs ? "From their version to yours" : "Your version"),
-      shownDifference(theirs && theirs.bytes, mine),
+      h("h2", { role: "alert" }, `Conflict: another client ${theirs ? "modified" : "deleted"} this key`),
+      theirs && [h("h3", null, "Their change"), renderDiff(this.base.bytes, theirs.bytes)],
+      h("h3", null, theirs ? "Your version compared with theirs" : "Your version"),
+      renderDiff(theirs && theirs.bytes, mine),
       h("div", { class: "buttons" }, buttons),
     );
   }
 
   async discard() {
-    const question = "The text that you have changed is not saved.";
+    const question = "Your unsaved changes will be lost.";
     if (!this.isChanged || (await confirmAction("Discard your changes?", question, "Discard", true))) this.end();
   }
 

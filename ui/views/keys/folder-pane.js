@@ -1,26 +1,26 @@
-// Shows a folder on the right side of the page: how many keys it has, and what can be done with it.
+// The detail pane for a folder: its key count and its actions.
 
 import { request, keyUrl } from "../../api/client.js";
 import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
-import { countOf } from "../../util/format.js";
-import { copyButton, copyText, shellWord } from "./copy-menu.js";
+import { formatCount } from "../../util/format.js";
+import { copyMenu, copyText, shellQuote } from "./copy-menu.js";
 import { header } from "./header.js";
 import { uploadFiles } from "./new-key-pane.js";
-import { explained } from "../../api/kv.js";
-import { bytesOfKey, shownKey } from "../../util/keys.js";
+import { formatError } from "../../api/kv.js";
+import { keyToBytes, displayKey } from "../../util/keys.js";
 
-/** To delete more keys than this, the user has to type their number. */
-const KEYS_DELETED_AT_ONCE = 20;
+/** Deleting more keys than this requires typing their count as confirmation. */
+const TYPED_CONFIRMATION_THRESHOLD = 20;
 
-/** A folder. `tree` knows the number of its keys. */
+/** Displays a folder. The key count comes from `tree`. */
 export class FolderPane {
   constructor(element, key, tree) {
     this.key = key;
     this.tree = tree;
     this.count = h("p", { class: "muted" });
     this.note = h("div", { role: "status" });
-    this.deletion = key !== "" && button("Delete folder…", () => this.delete(), "danger");
-    const actions = [button("Upload files…", () => uploadFiles(key)), copyButton(key, true), this.deletion];
+    this.deleteButton = key !== "" && button("Delete folder…", () => this.delete(), "danger");
+    const actions = [button("Upload files…", () => uploadFiles(key)), copyMenu(key, true), this.deleteButton];
     fill(element, header(key, true, actions), this.count, this.note);
     this.refresh();
   }
@@ -30,9 +30,9 @@ export class FolderPane {
   }
 
   refresh() {
-    if (this.tree.top.items === null) return;
-    this.count.textContent = this.keys > 0 ? countOf(this.keys, "key") : "There are no keys here.";
-    if (this.deletion) this.deletion.disabled = this.keys === 0;
+    if (this.tree.root.items === null) return;
+    this.count.textContent = this.keys > 0 ? formatCount(this.keys, "key") : "No keys.";
+    if (this.deleteButton) this.deleteButton.disabled = this.keys === 0;
   }
 
   apply() {
@@ -44,22 +44,22 @@ export class FolderPane {
     try {
       const response = await request(keyUrl(this.key, "prefix"), { method: "DELETE" });
       const { revision, deleted } = await response.json();
-      const name = shellWord(bytesOfKey(this.key));
+      const name = shellQuote(keyToBytes(this.key));
       const command = `callboard revert --endpoints=${location.origin} ${name} --to ${revision - 1}`;
-      const undo = name && [` This command brings ${deleted === 1 ? "it" : "them"} back: `, h("code", null, command), " ", button("Copy", () => copyText(command, "Command"))];
-      fill(this.note, h("p", null, `${countOf(deleted, "key")} deleted.`, undo));
+      const undo = name && [` To restore ${deleted === 1 ? "it" : "them"}, run: `, h("code", null, command), " ", button("Copy", () => copyText(command, "Command"))];
+      fill(this.note, h("p", null, `${formatCount(deleted, "key")} deleted.`, undo));
     } catch (error) {
-      notify(explained("Not deleted", error), "error");
+      notify(formatError("Delete failed", error), "error");
     }
   }
 
   confirmDeletion(keys) {
-    const title = `Delete ${countOf(keys, "key")} in ${shownKey(this.key)}?`;
-    const text = "The folder and everything below it is deleted.";
-    if (keys <= KEYS_DELETED_AT_ONCE) return confirmAction(title, text, "Delete", true);
+    const title = `Delete ${formatCount(keys, "key")} in ${displayKey(this.key)}?`;
+    const text = "The folder and all its contents will be deleted.";
+    if (keys <= TYPED_CONFIRMATION_THRESHOLD) return confirmAction(title, text, "Delete", true);
     const digits = String(keys).replace(/\B(?=(\d{3})+$)/g, ",?");
     const field = h("input", { required: true, pattern: digits, autocomplete: "off", inputmode: "numeric", title: `Type ${keys}` });
-    const content = [h("p", null, text), h("label", null, `Type the number of keys, ${keys}, to delete them`, field)];
+    const content = [h("p", null, text), h("label", null, `Type the number of keys (${keys}) to confirm`, field)];
     return confirmAction(title, content, "Delete", true);
   }
 

@@ -1,32 +1,35 @@
-// The head of the right side: the path of a key or folder, and what can be done with it.
+// The header of the detail pane: the path of a key or folder, and its actions.
 
 import { h } from "../../util/dom.js";
-import { foldersAbove } from "./tree-model.js";
-import { addressOf, nameOf, parentOf, shownKey } from "../../util/keys.js";
+import { ancestorsOf } from "./tree-model.js";
+import { routeTo, nameOf, parentOf, displayKey } from "../../util/keys.js";
 
-/** Returns the head: the folders above as links, the name as the heading, and buttons. */
+/** Renders the header: breadcrumb links to the ancestors, the name, and the action buttons. */
 export function header(key, isFolder, actions) {
-  const isOwnKey = !isFolder && key.endsWith("/"); // a key with the same name as its folder
-  const above = foldersAbove(key).concat(isOwnKey ? key : []).filter(Boolean);
-  const links = above.map((folder) => h("a", { href: addressOfFolder(folder) }, shownKey(nameOf(folder))));
-  const name = isOwnKey ? "(no name)" : key === "" ? "All keys" : shownKey(nameOf(key));
-  const back = addressOfFolder(isFolder || isOwnKey ? key : parentOf(key));
+  const isFolderKey = !isFolder && key.endsWith("/"); // a key with the same name as its folder
+  const ancestors = ancestorsOf(key).concat(isFolderKey ? key : []).filter(Boolean);
+  const links = ancestors.map((folder) => h("a", { href: folderRoute(folder) }, displayKey(nameOf(folder))));
+  const name = isFolderKey ? "(no name)" : key === "" ? "All keys" : displayKey(nameOf(key));
+  const back = folderRoute(isFolder || isFolderKey ? key : parentOf(key));
   return h(
     "header",
     null,
     h("a", { class: "back", href: back }, "‹ Keys"),
-    h("h1", { class: "path", title: shownKey(key) }, links, h("span", null, name)),
+    h("h1", { class: "path", title: displayKey(key) }, links, h("span", null, name)),
     h("div", { class: "actions" }, actions),
   );
 }
 
-/** Returns the address of a folder, with parameters: `new` or `details`. */
-export function addressOfFolder(folder, ...parameters) {
-  const address = addressOf("keys", folder);
-  return parameters.length === 0 ? address : `${address}${address.includes("?") ? "&" : "?"}${parameters.join("&")}`;
+/** Returns the route to a folder, with an optional `new` or `details` parameter. */
+export function folderRoute(folder, ...parameters) {
+  const route = routeTo("keys", folder);
+  return parameters.length === 0 ? route : `${route}${route.includes("?") ? "&" : "?"}${parameters.join("&")}`;
 }
 
-/** Returns the address of a key, with the parameter `history` if wanted. One that ends in a slash is told from its folder. */
-export function addressOfKey(key, ...parameters) {
-  return addressOfFolder(key, ...(key.endsWith("/") ? ["value"] : []), ...parameters);
+/**
+ * Returns the route to a key, with an optional `history` parameter. A key that ends in a slash also
+ * gets `value`, which distinguishes it from the folder of the same name.
+ */
+export function keyRoute(key, ...parameters) {
+  return folderRoute(key, ...(key.endsWith("/") ? ["value"] : []), ...parameters);
 }

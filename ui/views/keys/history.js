@@ -1,39 +1,41 @@
-// The earlier values of a key, as far back as the store keeps them.
+// The History tab: the previous values of a key, back to the last compaction.
 
 import { request } from "../../api/client.js";
 import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
 import { formatSize, formatTime } from "../../util/format.js";
 import { download } from "./copy-menu.js";
-import { shownDifference } from "../../components/diff.js";
-import { explained, readKey, readPast, revisionTimes, writeKey } from "../../api/kv.js";
-import { bytesOfBase64, bytesOfKey } from "../../util/keys.js";
+import { renderDiff } from "../../components/diff.js";
+import { formatError, readKey, readKeyAt, revisionTimes, writeKey } from "../../api/kv.js";
+import { decodeBase64, keyToBytes } from "../../util/keys.js";
 
 const PAGE_CHANGES = 20;
 
 /**
- * Lists the changes of a key, the newest first: `{ revision, until, version, size, isDeletion }`. `until` is the last
- * revision with the same value, 0 for the present one: it is there even if `revision` is compacted.
+ * Pages through the changes to a key, newest first, as
+ * `{ revision, until, version, size, isDeletion }`. `until` is the last revision that has this
+ * value, or 0 for the current value. The value can be read at `until` even if `revision` is
+ * compacted.
  */
-class Changes {
+class ChangePager {
   constructor(key) {
     this.key = key;
-    this.next = 0; // the revision at which the next older value is read
-    this.older = null; // the changes before the key was created last
-    this.end = null; // why there are no more
+    this.next = 0; // the revision at which to read the next older value
+    this.older = null; // the changes before the key's most recent creation
+    this.endMessage = null; // once the history is exhausted, a message that says why
   }
 
-  /** Returns the next changes. At the end, there are fewer than a page. */
+  /** Returns the next page of changes. The last page may be short. */
   async page() {
     const changes = [];
-    while (changes.length < PAGE_CHANGES && !this.end) {
+    while (changes.length < PAGE_CHANGES && !this.endMessage) {
       if (this.older) {
         changes.push(...this.older.splice(0, PAGE_CHANGES - changes.length));
-        if (this.older.length === 0) this.end = this.olderEnd;
+        if (this.older.length === 0) this.endMessage = this.olderEndMessage;
         continue;
       }
-      const value = await readPast(this.key, this.next, true);
+      const value = await readKeyAt(this.key, this.next, true);
       if (value === undefined) {
-        this.end = "Earlier values are compacted.";
+        this.endMessage = "Earlier values have been compacted.";
       } else if (value) {
         changes.push({ revision: value.revision, until: this.next, version: value.version, size: value.size });
         this.next = value.revision - 1;
@@ -43,7 +45,10 @@ class Changes {
     return changes;
   }
 
-  /** Reads all changes before a revision, from `first` on. A key that was deleted has no later one that leads to them. */
+  /**
+   * Reads all changes from revision `first` up to `before`. This needs a watch, because versions
+   * cannot be followed backward across a deletion.
+   */
   async readOlder(before, first = 1) {
     const older = [];
     for await (const { events = [], canceled, compact_revision, watch_id } of watch(this.key, first)) {
@@ -51,21 +56,24 @@ class Changes {
       for (const { type, kv } of events) {
         const revision = Number(kv.mod_revision);
         if (older.length > 0) older.at(-1).until = revision - 1;
-        const change = { revision, until: revision, version: Number(kv.version), size: bytesOfBase64(kv.value ?? "").length };
+        const change = { revision, until: revision, version: Number(kv.version), size: decodeBase64(kv.value ?? "").length };
         older.push({ ...change, isDeletion: type === "DELETE" });
       }
       if (watch_id === "-1" || older.at(-1)?.revision >= before) break;
     }
     this.older = older.filter(({ revision }) => revision < before).reverse();
-    this.olderEnd = first > 1 ? `Changes before revision ${first} are compacted.` : "This is the first change.";
-    if (this.older.length === 0) this.end = this.olderEnd;
+    this.olderEndMessage = first > 1 ? `Changes before revision ${first} have been compacted.` : "No earlier changes.";
+    if (this.older.length === 0) this.endMessage = this.olderEndMessage;
   }
 }
 
-/** Yields the events of a key from a revision on. The response with the watch id -1 follows the last one. */
+/**
+ * Yields watch responses for a key, starting at a revision. A response with watch ID -1 follows the
+ * last event.
+ */
 async function* watch(key, start) {
   const stop = new AbortController();
-  const create = { key: btoa(String.fromCharCode(...bytesOfKey(key))), start_revision: start };
+  const create = { key: btoa(String.fromCharCode(...keyToBytes(key))), start_revision: start };
   const body = `${JSON.stringify({ create_request: create })}{"progress_request":{}}`;
   const response = await request("/v3/watch", { method: "POST", body, signal: stop.signal });
   const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
@@ -84,33 +92,33 @@ async function* watch(key, start) {
   }
 }
 
-/** The list of changes as an element. */
-export class History {
+/** Renders the history of a key into `element`. */
+export class KeyHistory {
   constructor(key) {
     this.key = key;
-    this.news = h("p", { role: "status" });
+    this.changedNotice = h("p", { role: "status" });
     this.list = h("ol", { class: "changes", "aria-label": "Changes" });
-    this.foot = h("p", { class: "muted", role: "status" });
-    this.element = h("div", null, this.news, this.list, this.foot);
+    this.footer = h("p", { class: "muted", role: "status" });
+    this.element = h("div", null, this.changedNotice, this.list, this.footer);
     this.restart();
   }
 
-  /** Lists the changes from the newest on. */
+  /** Reloads the list, starting with the newest change. */
   restart() {
-    this.changes = new Changes(this.key);
-    fill(this.news);
+    this.changes = new ChangePager(this.key);
+    fill(this.changedNotice);
     fill(this.list);
     this.showMore();
   }
 
-  /** Tells that the key has changed. The list stays as it is until the user wants the new one. */
-  tellNews() {
-    if (!this.news.hasChildNodes()) fill(this.news, "The key has changed. ", button("Show the new list", () => this.restart()));
+  /** Reports that the key has changed. The list is not updated until the user refreshes it. */
+  showChangedNotice() {
+    if (!this.changedNotice.hasChildNodes()) fill(this.changedNotice, "The key has changed. ", button("Refresh", () => this.restart()));
   }
 
   async showMore() {
     const { changes } = this;
-    fill(this.foot, "Loading…");
+    fill(this.footer, "Loading…");
     try {
       const page = await changes.page();
       const times = await revisionTimes(page.map(({ revision }) => revision));
@@ -119,15 +127,15 @@ export class History {
       if (isFirst && page.length > 0) page[0].isNewest = true;
       this.list.append(...page.map((change) => this.item(change, times.get(change.revision))));
       if (isFirst && page.length > 0) this.list.querySelector("details").open = true;
-      fill(this.foot, changes.end ?? button("Show earlier changes", () => this.showMore()));
+      fill(this.footer, changes.endMessage ?? button("Show earlier changes", () => this.showMore()));
     } catch (error) {
-      if (changes === this.changes) fill(this.foot, explained("The history was not read", error));
+      if (changes === this.changes) fill(this.footer, formatError("Failed to load the history", error));
     }
   }
 
   item(change, time) {
     const content = h("div", { class: "change" });
-    const kind = change.isDeletion ? "deleted" : change.version === 1 ? "created" : "changed";
+    const kind = change.isDeletion ? "deleted" : change.version === 1 ? "created" : "modified";
     const summary = h(
       "summary",
       null,
@@ -139,36 +147,36 @@ export class History {
     return h("li", null, details);
   }
 
-  /** Shows what a change has changed, and offers its value. */
+  /** Renders the diff of a change, with buttons to restore or download its value. */
   async showChange(change, content) {
     fill(content, h("p", { class: "muted" }, "Loading…"));
     try {
-      const before = change.version === 1 ? null : await readPast(this.key, change.revision - 1);
-      const after = change.isDeletion ? null : await readPast(this.key, change.until);
-      const note = (before === undefined && "The value before is compacted.") || (after === undefined && "This value is compacted.");
+      const before = change.version === 1 ? null : await readKeyAt(this.key, change.revision - 1);
+      const after = change.isDeletion ? null : await readKeyAt(this.key, change.until);
+      const note = (before === undefined && "The previous value has been compacted.") || (after === undefined && "This value has been compacted.");
       const buttons = after && [
-        !change.isNewest && button("Put this back", () => this.putBack(after)),
+        !change.isNewest && button("Restore…", () => this.restore(after)),
         button("Download", () => download(this.key, after.bytes)),
       ];
-      const difference = shownDifference(before?.bytes ?? null, after?.bytes ?? null);
+      const difference = renderDiff(before?.bytes ?? null, after?.bytes ?? null);
       fill(content, note && h("p", { class: "muted" }, note), difference, buttons && h("div", { class: "buttons" }, buttons));
     } catch (error) {
-      fill(content, h("p", { class: "error" }, explained("Not read", error)));
+      fill(content, h("p", { class: "error" }, formatError("Failed to load", error)));
     }
   }
 
-  /** Makes an earlier value the present one, after a look at the difference. */
-  async putBack(earlier) {
+  /** Restores a previous value after the user confirms the diff. */
+  async restore(earlier) {
     try {
       const current = await readKey(this.key);
-      const difference = shownDifference(current && current.bytes, earlier.bytes);
-      if (!(await confirmAction(`Put the value of revision ${earlier.revision} back?`, difference, "Put it back"))) return;
+      const difference = renderDiff(current && current.bytes, earlier.bytes);
+      if (!(await confirmAction(`Restore the value from revision ${earlier.revision}?`, difference, "Restore"))) return;
       const revision = await writeKey(this.key, earlier.bytes, current ? current.revision : null, current?.lease);
-      if (revision === null) notify("Not put back: somebody else has changed the key at this moment. Look again.", "error");
-      else notify(`Put back as revision ${revision}.`);
+      if (revision === null) notify("Restore failed: another client modified the key. Review it and try again.", "error");
+      else notify(`Restored as revision ${revision}.`);
       this.restart();
     } catch (error) {
-      notify(explained("Not put back", error), "error");
+      notify(formatError("Restore failed", error), "error");
     }
   }
 }

@@ -1,18 +1,18 @@
-// The view "Keys": a tree of folders and keys beside the selected one.
+// The Keys view: a tree of folders and keys next to a pane for the selected item.
 
 import { fill, h } from "../../util/dom.js";
 import { FolderPane } from "./folder-pane.js";
 import { Folder, KeyTree } from "./tree-model.js";
-import { addressOfFolder, addressOfKey } from "./header.js";
-import { followChanges } from "./live-updates.js";
+import { folderRoute, keyRoute } from "./header.js";
+import { watchChanges } from "./live-updates.js";
 import { NewKeyPane } from "./new-key-pane.js";
 import { Search } from "./search.js";
 import { parentOf } from "../../util/keys.js";
 import { TreeView } from "./tree-view.js";
 import { KeyPane } from "./key-pane.js";
 
-/** Shows the view. */
-export function show(element, address) {
+/** Renders the view into `element`. */
+export function show(element, route) {
   const tree = new KeyTree(() => view.drawSoon());
   const view = new TreeView(tree);
   const detail = h("section", { class: "keys-detail", "aria-label": "Selected key", tabindex: "-1" });
@@ -31,7 +31,7 @@ export function show(element, address) {
 
   let selected = null;
   let pane = null;
-  let isStart = true;
+  let isFirstLoad = true;
 
   async function update({ key, parameters }) {
     const isFolder = (key === "" || key.endsWith("/")) && !parameters.has("value");
@@ -44,36 +44,37 @@ export function show(element, address) {
     else pane = new FolderPane(detail, key, tree);
     element.classList.toggle("shows-detail", !isFolder || parameters.size > 0);
     detail.scrollTop = 0;
-    if (bar.offsetParent === null && !detail.contains(document.activeElement)) detail.focus(); // the list is hidden
+    // On a narrow screen the list is now hidden, so move the focus to the pane.
+    if (bar.offsetParent === null && !detail.contains(document.activeElement)) detail.focus();
     live?.moved();
     const folder = isFolder ? key : parentOf(key);
-    newKey.href = addressOfFolder(folder, "new");
-    details.href = addressOfFolder(folder, "details");
-    search.select(addressOfSelected());
+    newKey.href = folderRoute(folder, "new");
+    details.href = folderRoute(folder, "details");
+    search.select(selectedRoute());
     await started;
     await reveal();
   }
 
-  function addressOfSelected() {
-    return selected.isFolder ? addressOfFolder(selected.key) : addressOfKey(selected.key);
+  function selectedRoute() {
+    return selected.isFolder ? folderRoute(selected.key) : keyRoute(selected.key);
   }
 
-  /** Shows the selected key or folder in the tree. */
+  /** Reveals the selected key or folder in the tree. */
   async function reveal() {
-    const here = selected;
-    const item = await tree.reveal(here.key, here.isFolder);
-    if (selected !== here) return;
-    here.isMissing = !item;
-    view.select(addressOfSelected(), item);
-    if (here.isFolder && item && !item.isOpen) tree.open(item);
+    const target = selected;
+    const item = await tree.reveal(target.key, target.isFolder);
+    if (selected !== target) return;
+    target.isMissing = !item;
+    view.select(selectedRoute(), item);
+    if (target.isFolder && item && !item.isOpen) tree.open(item);
     pane.refresh?.();
   }
 
   let start;
   const started = new Promise((resolve) => (start = resolve));
   let live = null;
-  update(address);
-  live = followChanges({
+  update(route);
+  live = watchChanges({
     watched() {
       let folder = tree.folders.get(selected.key);
       while (folder?.items?.length === 1 && folder.items[0] instanceof Folder) folder = folder.items[0];
@@ -81,17 +82,20 @@ export function show(element, address) {
     },
     async refresh() {
       const revision = await tree.refresh((folder) => view.keyInView(folder));
-      const folders = tree.top.items?.filter((item) => item instanceof Folder) ?? [];
-      if (isStart && folders.length === 1) await tree.open(folders[0]); // one folder is no choice
-      isStart = false;
+      const folders = tree.root.items?.filter((item) => item instanceof Folder) ?? [];
+      // Expand the top-level folder if it is the only one.
+      if (isFirstLoad && folders.length === 1) await tree.open(folders[0]);
+      isFirstLoad = false;
       start();
       pane.load?.();
-      return tree.top.error?.status === 401 ? null : revision; // after a sign-in, the view is shown again
+      // Stop if sign-in is required: the view is recreated afterwards.
+      return tree.root.error?.status === 401 ? null : revision;
     },
     apply(changes) {
       tree.apply(changes);
       pane.apply(changes);
-      if (selected.isMissing && changes.some(({ key }) => key.startsWith(selected.key))) reveal(); // it is there now
+      // The selected item may have just been created.
+      if (selected.isMissing && changes.some(({ key }) => key.startsWith(selected.key))) reveal();
     },
   });
 

@@ -1,25 +1,25 @@
-// Shows a key: its value, its facts, and what can be done with it. Follows its changes.
+// The detail pane for a key: its value, metadata and actions, updated live.
 
 import { ApiError } from "../../api/client.js";
 import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
 import { formatDuration, formatNumber, formatSize, formatTime } from "../../util/format.js";
-import { inspect, shownValue } from "../../components/value.js";
-import { chooseFiles, copyButton, download } from "./copy-menu.js";
+import { inspect, renderValue } from "../../components/value.js";
+import { chooseFiles, copyMenu, download } from "./copy-menu.js";
 import { highlightNewLines } from "../../components/diff.js";
 import { Editor, hasDraft } from "./editor.js";
-import { addressOfKey, header } from "./header.js";
-import { History } from "./history.js";
-import { replace } from "./new-key-pane.js";
-import { deleteKey, explained, leaseSecondsLeft, readKey, revisionTimes } from "../../api/kv.js";
-import { shownKey } from "../../util/keys.js";
+import { keyRoute, header } from "./header.js";
+import { KeyHistory } from "./history.js";
+import { replaceWithFile } from "./new-key-pane.js";
+import { deleteKey, formatError, leaseSecondsLeft, readKey, revisionTimes } from "../../api/kv.js";
+import { displayKey } from "../../util/keys.js";
 
 const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
 
-/** A key. With `isHistory`, its earlier values are shown instead of the present one. */
+/** Displays a key. With `isHistory`, shows its history instead of its current value. */
 export class KeyPane {
   constructor(element, key, isHistory) {
     this.key = key;
-    this.current = undefined; // not read yet; `null` if there is no such key
+    this.current = undefined; // `undefined` until loaded; `null` if the key does not exist
     this.format = null;
     this.changedText = this.leaseText = "…";
     this.editor = null;
@@ -32,41 +32,41 @@ export class KeyPane {
     };
     this.formatButtons = new Map(Object.entries(FORMATS).map(([name, label]) => [name, button(label, choose(name))]));
     this.formats = h("div", { class: "formats", role: "group", "aria-label": "Format" }, ...this.formatButtons.values());
-    this.edit = button("Edit", () => this.startEditing(), "primary");
-    this.replacement = button("Replace by a file…", () => this.replace());
-    this.saving = button("Download", () => download(key, this.current.bytes));
-    this.deletion = button("Delete", () => this.delete(), "danger");
-    const actions = [this.edit, copyButton(key, false, () => this.current?.text ?? null), this.saving, this.replacement, this.deletion];
-    const tab = (label, address, isCurrent) => h("a", { href: address, "aria-current": isCurrent && "true" }, label);
+    this.editButton = button("Edit", () => this.startEditing(), "primary");
+    this.replaceButton = button("Replace with file…", () => this.replace());
+    this.downloadButton = button("Download", () => download(key, this.current.bytes));
+    this.deleteButton = button("Delete", () => this.delete(), "danger");
+    const actions = [this.editButton, copyMenu(key, false, () => this.current?.text ?? null), this.downloadButton, this.replaceButton, this.deleteButton];
+    const tab = (label, route, isCurrent) => h("a", { href: route, "aria-current": isCurrent && "true" }, label);
     const tabs = h(
       "nav",
-      { class: "tabs", "aria-label": "Parts of this key" },
-      tab("Value", addressOfKey(key), !isHistory),
-      tab("History", addressOfKey(key, "history"), isHistory),
+      { class: "tabs", "aria-label": "Key details" },
+      tab("Value", keyRoute(key), !isHistory),
+      tab("History", keyRoute(key, "history"), isHistory),
     );
-    this.history = isHistory ? new History(key) : null;
+    this.history = isHistory ? new KeyHistory(key) : null;
     this.showButtons();
     fill(element, header(key, false, actions), this.facts, tabs, this.history ? this.history.element : this.body);
     this.load();
   }
 
-  /** Reads the key, again if it changes meanwhile. */
+  /** Loads the key, and loads it again if it changes during the request. */
   async load() {
     if (this.isLoading) {
-      this.isOutdated = true;
+      this.isStale = true;
       return;
     }
     this.isLoading = true;
     do {
-      this.isOutdated = false;
+      this.isStale = false;
       try {
-        this.show(await readKey(this.key, { known: this.current, signal: this.stop.signal }));
+        this.show(await readKey(this.key, { cached: this.current, signal: this.stop.signal }));
       } catch (error) {
         if (this.stop.signal.aborted) return;
         if (!(error instanceof ApiError)) throw error;
         this.showError(error);
       }
-    } while (this.isOutdated);
+    } while (this.isStale);
     this.isLoading = false;
   }
 
@@ -76,9 +76,9 @@ export class KeyPane {
     this.current = value;
     if (value) Object.assign(value, inspect(value.bytes));
     this.showButtons();
-    if (value) this.showFacts(isChange);
+    if (value) this.showMetadata(isChange);
     else fill(this.facts);
-    if (isChange) this.history?.tellNews();
+    if (isChange) this.history?.showChangedNotice();
     if (this.editor) this.editor.update(value);
     else if (value && hasDraft(this.key) && !this.history) this.startEditing();
     else if (value) this.showValue(isChange);
@@ -87,16 +87,16 @@ export class KeyPane {
 
   showButtons() {
     const value = this.current;
-    for (const element of [this.edit, this.saving, this.replacement, this.deletion]) element.disabled = !value;
-    this.edit.disabled = !value?.isText || this.editor !== null;
-    this.edit.hidden = this.history !== null;
-    this.edit.title = value && !value.isText ? "This value is no text. Replace it by a file instead." : "";
+    for (const element of [this.editButton, this.downloadButton, this.replaceButton, this.deleteButton]) element.disabled = !value;
+    this.editButton.disabled = !value?.isText || this.editor !== null;
+    this.editButton.hidden = this.history !== null;
+    this.editButton.title = value && !value.isText ? "Binary values cannot be edited. Replace the value with a file instead." : "";
   }
 
   showMissing(isChange) {
-    const history = h("a", { href: addressOfKey(this.key, "history") }, "Its history");
-    const text = isChange ? "This key was deleted. " : "There is no such key. ";
-    fill(this.body, h("p", null, text, history, " may have earlier values."));
+    const history = h("a", { href: keyRoute(this.key, "history") }, "Its history");
+    const text = isChange ? "This key was deleted. " : "This key does not exist. ";
+    fill(this.body, h("p", null, text, history, " may contain earlier values."));
   }
 
   startEditing() {
@@ -115,42 +115,42 @@ export class KeyPane {
   async replace() {
     const [file] = await chooseFiles();
     try {
-      if (file && (await replace(this.key, file))) notify("The value is replaced.");
+      if (file && (await replaceWithFile(this.key, file))) notify("Value replaced.");
     } catch (error) {
-      notify(explained("Not replaced", error), "error");
+      notify(formatError("Replace failed", error), "error");
     }
   }
 
-  /** Deletes the version that is shown, no other one. */
+  /** Deletes the key, but only if the displayed version is still current. */
   async delete() {
     const { revision } = this.current;
-    if (!(await confirmAction(`Delete ${shownKey(this.key)}?`, "Its history keeps the value for a while.", "Delete", true))) return;
+    if (!(await confirmAction(`Delete ${displayKey(this.key)}?`, "The value remains in the key's history until it is compacted.", "Delete", true))) return;
     try {
       if ((await deleteKey(this.key, revision)) === null) {
-        notify("Not deleted: somebody else has changed the key meanwhile. Look at it again.", "error");
+        notify("Delete failed: another client modified the key. Review it and try again.", "error");
       }
     } catch (error) {
-      notify(explained("Not deleted", error), "error");
+      notify(formatError("Delete failed", error), "error");
     }
   }
 
   showValue(isChange = false) {
     if (this.history) return;
-    const { bytes, text, format: usual, isJson } = this.current;
-    const isPossible = { text: text !== null, json: isJson, hex: true };
-    const format = isPossible[this.format] ? this.format : usual;
+    const { bytes, text, format: defaultFormat, isJson } = this.current;
+    const isAvailable = { text: text !== null, json: isJson, hex: true };
+    const format = isAvailable[this.format] ? this.format : defaultFormat;
     for (const [name, element] of this.formatButtons) {
-      element.disabled = !isPossible[name];
+      element.disabled = !isAvailable[name];
       element.setAttribute("aria-pressed", String(name === format));
     }
-    const value = bytes.length === 0 ? h("p", { class: "muted" }, "The value is empty.") : shownValue(bytes, text, format);
+    const value = bytes.length === 0 ? h("p", { class: "muted" }, "The value is empty.") : renderValue(bytes, text, format);
     const before = this.formats.isConnected && this.formats.nextSibling;
-    if (before) before.replaceWith(value); // the buttons keep the focus
+    if (before) before.replaceWith(value); // keeps the focus on the format buttons
     else fill(this.body, this.formats, value);
     if (before && isChange) highlightNewLines(value, before.textContent);
   }
 
-  async showFacts(isChange) {
+  async showMetadata(isChange) {
     const value = this.current;
     const fact = (name, ...content) => {
       const element = h("dd", null, ...content);
@@ -159,7 +159,8 @@ export class KeyPane {
     };
     fill(this.facts);
     fact("Size", formatSize(value.size));
-    const changed = fact("Changed", this.changedText); // until the new time is known
+    // Show the previous timestamp until the new one has loaded.
+    const changed = fact("Modified", this.changedText);
     fact("Revision", formatNumber(value.revision));
     fact("Version", formatNumber(value.version));
     if (value.lease) this.countDown(value, fact("Expires", this.leaseText));
@@ -169,7 +170,7 @@ export class KeyPane {
     else changed.parentElement.remove();
   }
 
-  /** Marks the facts, and the new lines of the value, for a moment. */
+  /** Briefly highlights the metadata and the added lines of the value. */
   markChange() {
     this.facts.classList.add("changed");
     clearTimeout(this.markTimer);
@@ -179,7 +180,7 @@ export class KeyPane {
     }, 1600);
   }
 
-  /** Shows the time that a lease has left, and asks for it again regularly: it may be renewed. */
+  /** Counts down the TTL of a lease, refetching it periodically because it may be renewed. */
   async countDown(value, element) {
     let end = null;
     for (let second = 0; this.current === value && !this.stop.signal.aborted; second++) {
@@ -199,12 +200,12 @@ export class KeyPane {
       setTimeout(() => this.stop.signal.aborted || this.load(), 1000);
       if (this.current !== undefined) return;
     }
-    const text = error.status === 403 ? "Your user may not read this key." : `Not read: ${error.message}.`;
+    const text = error.status === 403 ? "You do not have permission to read this key." : `Failed to load: ${error.message}.`;
     fill(this.facts);
-    fill(this.body, h("p", { class: "error", role: "alert" }, text), button("Try again", () => this.load()));
+    fill(this.body, h("p", { class: "error", role: "alert" }, text), button("Retry", () => this.load()));
   }
 
-  /** Gets the changes of all keys. */
+  /** Receives changes to all keys, and reloads if one affects this key. */
   apply(changes) {
     if (changes.some((change) => change.key === this.key)) this.load();
   }

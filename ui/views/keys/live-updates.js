@@ -1,29 +1,31 @@
-// Follows the changes of the keys in view with one stream, and hands them over in batches: the page stays quick however
-// many there are. There is no stream while the page is hidden.
+// Watches the visible keys over a single stream and delivers changes in batches, which keeps the
+// page responsive at any write rate. The stream is closed while the page is hidden.
 
-import { pause, watchKeys } from "../../api/client.js";
-import { foldersAbove } from "./tree-model.js";
+import { sleep, watchKeys } from "../../api/client.js";
+import { ancestorsOf } from "./tree-model.js";
 
-/** The shortest time between two batches. */
+/** The minimum interval between batches. */
 const BATCH_MILLISECONDS = 300;
-/** How often the keys in view are read again if the user may not follow them. */
+/** How often the visible keys are polled if the user lacks permission to watch them. */
 const POLL_MILLISECONDS = 5000;
 const RETRY_MILLISECONDS = 1000;
 
 /**
- * Follows changes until `close()`. `refresh()` reads everything in view and resolves to its revision: it is called at
- * the start, and whenever changes may have been missed; `null` ends it all. `apply(changes)` gets the batches.
- * `watched()` names the key or folder that matters most: a user who may not read all keys gets the changes of the
- * largest folder around it.
+ * Watches for changes until `close()` is called.
+ *
+ * `refresh()` reloads everything visible and resolves to its revision, or to `null` to stop
+ * watching. It is called initially and whenever changes may have been missed. `apply(changes)`
+ * receives each batch. `watched()` returns the key or folder of most interest: if the user cannot
+ * read all keys, its outermost readable ancestor is watched.
  */
-export function followChanges({ refresh, apply, watched }) {
-  let visible = null; // aborts everything when the page is hidden
+export function watchChanges({ refresh, apply, watched }) {
+  let visible = null; // aborted when the page is hidden
   let batch = [];
   let timer = null;
   let lastBatch = 0;
-  let followed = null; // the prefix, or `null` while there is no stream
+  let followed = null; // the watched prefix, or `null` while there is no stream
   let restart = null;
-  const forbidden = new Set(); // prefixes that the user may not follow
+  const forbidden = new Set(); // prefixes that the user lacks permission to watch
 
   function flush() {
     timer = null;
@@ -39,11 +41,11 @@ export function followChanges({ refresh, apply, watched }) {
   }
 
   const handlers = {
-    put: ({ key, mod_revision, version }) => add({ key, revision: mod_revision, difference: version === 1 ? 1 : 0 }),
-    delete: ({ key, mod_revision }) => add({ key, revision: mod_revision, difference: -1 }),
+    put: ({ key, mod_revision, version }) => add({ key, revision: mod_revision, countDelta: version === 1 ? 1 : 0 }),
+    delete: ({ key, mod_revision }) => add({ key, revision: mod_revision, countDelta: -1 }),
   };
 
-  /** Follows a prefix until changes were missed, or another prefix is wanted. */
+  /** Watches a prefix until changes are missed or a different prefix is needed. */
   async function follow(prefix, since, signal) {
     const missed = new AbortController();
     const either = AbortSignal.any([signal, missed.signal]);
@@ -60,15 +62,15 @@ export function followChanges({ refresh, apply, watched }) {
         const moved = new AbortController();
         restart = () => moved.abort();
         followed = null;
-        await pause(Number.isNaN(since) ? RETRY_MILLISECONDS : POLL_MILLISECONDS, AbortSignal.any([signal, moved.signal]));
+        await sleep(Number.isNaN(since) ? RETRY_MILLISECONDS : POLL_MILLISECONDS, AbortSignal.any([signal, moved.signal]));
       }
     }
   }
 
-  /** Follows the largest folder around `watched()` that the user may read. Returns whether there is one. */
+  /** Watches the outermost readable ancestor of `watched()`. Returns whether there is one. */
   async function followAny(since, signal) {
     if (!Number.isFinite(since)) return false;
-    for (const prefix of [...foldersAbove(watched()), watched()]) {
+    for (const prefix of [...ancestorsOf(watched()), watched()]) {
       if (forbidden.has(prefix)) continue;
       try {
         await follow(prefix, since, signal);
@@ -94,7 +96,7 @@ export function followChanges({ refresh, apply, watched }) {
   document.addEventListener("visibilitychange", start);
   start();
   return {
-    /** Tells that `watched()` names another key. */
+    /** Signals that `watched()` now returns a different key. */
     moved() {
       if (followed === null || !watched().startsWith(followed)) restart?.();
     },

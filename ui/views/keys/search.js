@@ -1,41 +1,45 @@
-// Finds keys by a part of their name. The member searches, page by page, and results are shown as they come.
+// Searches key names by substring. The member searches page by page, and results are displayed as
+// they arrive.
 
 import { getJson, keyUrl } from "../../api/client.js";
 import { button, fill, h } from "../../util/dom.js";
-import { countOf } from "../../util/format.js";
-import { addressOfKey } from "./header.js";
-import { explained } from "../../api/kv.js";
-import { keyOfText, shownKey } from "../../util/keys.js";
+import { formatCount } from "../../util/format.js";
+import { keyRoute } from "./header.js";
+import { formatError } from "../../api/kv.js";
+import { textToKey, displayKey } from "../../util/keys.js";
 
-/** How many results are shown before the user asks for more. */
-const RESULTS = 100;
-const TYPING_MILLISECONDS = 250;
+/** The number of results shown before the user has to request more. */
+const PAGE_RESULTS = 100;
+const TYPING_DELAY_MILLISECONDS = 250;
 
-/** The search field, `element`, and its `results`. `folder()` names the selected folder; `onToggle(isActive)` tells whether there is a search. */
+/**
+ * The search form (`element`) and its `results`. `folder()` returns the selected folder, and
+ * `onToggle(isActive)` is called when a search starts or ends.
+ */
 export class Search {
   constructor({ folder, onToggle }) {
     this.folder = folder;
     this.onToggle = onToggle;
     this.stop = null;
-    this.field = h("input", { type: "search", placeholder: "Find keys", "aria-label": "Find keys", autocomplete: "off", spellcheck: "false", oninput: () => this.startSoon() });
-    this.scope = h("select", { "aria-label": "Where to search", onchange: () => this.start() });
+    this.field = h("input", { type: "search", placeholder: "Search keys", "aria-label": "Search keys", autocomplete: "off", spellcheck: "false", oninput: () => this.startSoon() });
+    this.scope = h("select", { "aria-label": "Search scope", onchange: () => this.start() });
     this.scope.hidden = true;
-    this.list = h("ul", { "aria-label": "Keys found" });
+    this.list = h("ul", { "aria-label": "Search results" });
     this.status = h("span", { role: "status" });
-    this.foot = h("div", { class: "search-foot" });
-    this.results = h("div", { class: "search-results" }, this.list, this.foot);
+    this.footer = h("div", { class: "search-foot" });
+    this.results = h("div", { class: "search-results" }, this.list, this.footer);
     this.results.hidden = true;
     this.element = h("form", { role: "search", onsubmit: (event) => (event.preventDefault(), this.start()) }, this.field, this.scope);
-    this.results.addEventListener("keydown", (event) => this.press(event));
-    this.element.addEventListener("keydown", (event) => this.press(event));
+    this.results.addEventListener("keydown", (event) => this.handleKey(event));
+    this.element.addEventListener("keydown", (event) => this.handleKey(event));
   }
 
   startSoon() {
     clearTimeout(this.timer);
-    this.timer = setTimeout(() => this.start(), this.field.value ? TYPING_MILLISECONDS : 0);
+    this.timer = setTimeout(() => this.start(), this.field.value ? TYPING_DELAY_MILLISECONDS : 0);
   }
 
-  /** Searches for the text in the field; without text, the tree is back. */
+  /** Searches for the text in the field. An empty field restores the tree. */
   start() {
     clearTimeout(this.timer);
     this.stop?.abort();
@@ -46,23 +50,23 @@ export class Search {
     this.onToggle(Boolean(text));
     fill(this.list);
     this.found = 0;
-    if (text) this.search(text, keyUrl(this.scope.value, `prefix&keys_only&contains=${keyOfText(text)}&limit=${RESULTS}`));
+    if (text) this.search(text, keyUrl(this.scope.value, `prefix&keys_only&contains=${textToKey(text)}&limit=${PAGE_RESULTS}`));
   }
 
-  /** Offers the selected folder and all keys. */
+  /** Fills the scope menu with all keys and the selected folder. */
   showScopes() {
     const folder = this.folder();
     const option = (key, text) => h("option", { value: key }, text);
-    fill(this.scope, option("", "in all keys"), folder && folder !== "/" && option(folder, `in ${shownKey(folder)}`));
+    fill(this.scope, option("", "in all keys"), folder && folder !== "/" && option(folder, `in ${displayKey(folder)}`));
   }
 
   async search(text, url) {
     const stop = new AbortController();
     this.stop = stop;
-    const shownUntil = this.found + RESULTS;
+    const shownUntil = this.found + PAGE_RESULTS;
     const cancel = button("Cancel", () => stop.abort());
     this.status.textContent = "Searching…";
-    fill(this.foot, this.status, cancel);
+    fill(this.footer, this.status, cancel);
     let next = url;
     try {
       while (next && this.found < shownUntil) {
@@ -71,26 +75,26 @@ export class Search {
         this.list.append(...page.keys.map(({ key }) => this.item(key, text)));
         this.found += page.keys.length;
         next = page.next;
-        if (next) this.status.textContent = `${countOf(this.found, "key")} found, searching…`;
+        if (next) this.status.textContent = `${formatCount(this.found, "key")} found, searching…`;
       }
-      this.status.textContent = next ? `The first ${this.found} are shown.` : this.found ? `${countOf(this.found, "key")} found.` : "No key has this text.";
+      this.status.textContent = next ? `Showing the first ${this.found} keys.` : this.found ? `${formatCount(this.found, "key")} found.` : "No matching keys.";
     } catch (error) {
       if (this.stop !== stop) return;
-      this.status.textContent = stop.signal.aborted ? `Cancelled after ${countOf(this.found, "key")}.` : explained("The search failed", error);
+      this.status.textContent = stop.signal.aborted ? `Canceled after ${formatCount(this.found, "key")}.` : formatError("Search failed", error);
     }
-    const more = button(stop.signal.aborted ? "Go on" : "More", () => this.search(text, next));
-    fill(this.foot, this.status, next && more);
+    const more = button(stop.signal.aborted ? "Resume" : "Show more", () => this.search(text, next));
+    fill(this.footer, this.status, next && more);
   }
 
   item(key, text) {
-    const name = shownKey(key);
+    const name = displayKey(key);
     const at = name.toLowerCase().indexOf(text.toLowerCase());
     const parts = at < 0 ? [name] : [name.slice(0, at), h("mark", null, name.slice(at, at + text.length)), name.slice(at + text.length)];
-    return h("li", null, h("a", { href: addressOfKey(key) }, parts));
+    return h("li", null, h("a", { href: keyRoute(key) }, parts));
   }
 
-  /** Arrows move through the results; Escape ends the search. */
-  press(event) {
+  /** Handles key presses: the arrow keys move through the results, and Escape ends the search. */
+  handleKey(event) {
     if (event.target === this.scope) return;
     const links = Array.from(this.list.querySelectorAll("a"));
     const at = links.indexOf(document.activeElement);
@@ -108,10 +112,10 @@ export class Search {
     event.preventDefault();
   }
 
-  /** Marks the selected key among the results. */
-  select(address) {
+  /** Highlights the selected key in the results. */
+  select(route) {
     for (const link of this.list.querySelectorAll("a")) {
-      if (link.getAttribute("href") === address) link.setAttribute("aria-current", "true");
+      if (link.getAttribute("href") === route) link.setAttribute("aria-current", "true");
       else link.removeAttribute("aria-current");
     }
   }

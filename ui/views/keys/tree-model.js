@@ -1,72 +1,76 @@
-// The folders and keys that the page knows: loaded page by page, and kept current by the changes of a stream.
+// The client-side model of the key tree, loaded page by page and kept current by a watch stream.
 //
-// A folder's `items` are in key order: keys `{ key, mod_revision, … }`, folders, and gaps, which stand for the entries
-// that are not loaded yet. So a place in the middle of a large folder can be shown at once.
+// A folder's `items` are in key order. Each is a key (`{ key, mod_revision, … }`), a folder, or a
+// gap, which is a placeholder for entries that are not loaded yet. Gaps make it possible to jump
+// straight to the middle of a large folder.
 
 import { call, getJson, keyUrl } from "../../api/client.js";
-import { explained } from "../../api/kv.js";
-import { bytesOfBase64, bytesOfKey, compareKeys, endOfPrefix, justBefore, keyOfBytes, parentOf } from "../../util/keys.js";
+import { formatError } from "../../api/kv.js";
+import { decodeBase64, keyToBytes, compareKeys, prefixRangeEnd, keyBefore, bytesToKey, parentOf } from "../../util/keys.js";
 
 const PAGE_ENTRIES = 1000;
-/** How long a change stays marked. */
+/** How long a changed entry stays highlighted. */
 const MARK_MILLISECONDS = 1600;
 
-/** A folder. Its key ends in a slash; the top's key is empty. */
+/** A folder. Its key ends in a slash, except for the root, whose key is empty. */
 export class Folder {
   constructor(key, parent, keys = null, revision = 0) {
     this.key = key;
     this.parent = parent;
     this.keys = keys;
-    this.revision = revision; // `keys` is the number at this revision, with the later changes
+    this.revision = revision; // `keys` is the count at this revision plus later changes
     this.items = null;
     this.isOpen = false;
     this.error = null;
   }
 }
 
-/** The tree. `onChange()` is called after each change that should be drawn. */
+/** The tree of folders and keys. `onChange()` is called whenever it needs to be redrawn. */
 export class KeyTree {
   constructor(onChange) {
     this.onChange = onChange;
-    this.top = new Folder("", null);
-    this.top.isOpen = true;
-    this.folders = new Map([["", this.top]]);
-    this.loads = new Map(); // running requests, by folder or gap
-    this.lateChanges = []; // changes that came while requests run
+    this.root = new Folder("", null);
+    this.root.isOpen = true;
+    this.folders = new Map([["", this.root]]);
+    this.loads = new Map(); // in-flight requests, by folder or gap
+    this.lateChanges = []; // changes received while requests are in flight
     this.marked = new Set();
     this.rowCache = null;
   }
 
-  /** Returns the visible entries in order: keys, folders, gaps, and notes `{ note, parent }`. */
+  /** Returns the visible rows in order: keys, folders, gaps and notes (`{ note, parent }`). */
   rows() {
     if (!this.rowCache) {
       this.rowCache = [];
-      appendRows(this.top, this.rowCache);
+      appendRows(this.root, this.rowCache);
     }
     return this.rowCache;
   }
 
-  /** Opens a folder that is known. */
+  /** Expands a folder, loading it if necessary. */
   async open(folder) {
     folder.isOpen = true;
     this.changed();
     if (!folder.items) await this.load(folder);
   }
 
-  /** Closes a folder. */
+  /** Collapses a folder. */
   close(folder) {
     folder.isOpen = false;
     this.changed();
   }
 
-  /** Opens all folders above a key or folder, and loads the page that has it. Returns its entry, or `null`. */
+  /**
+   * Expands all ancestors of a key or folder and loads the page that contains it. Returns its
+   * entry, or `null` if it does not exist.
+   */
   async reveal(key, isFolder) {
-    let folder = this.top;
+    let folder = this.root;
     if (key === "") return folder;
     for (;;) {
       if (folder.isOpen === false || !folder.items) await this.open(folder);
       const next = childOf(folder, key);
-      const at = folder.items && (await this.loadPlace(folder, next));
+      const at = folder.items && (await this.loadPageAt(folder, next));
       if (!at?.item) return null;
       if (next === key && at.item instanceof Folder === isFolder) return at.item;
       if (!(at.item instanceof Folder)) return null;
@@ -74,20 +78,20 @@ export class KeyTree {
     }
   }
 
-  /** Loads the page of a folder that has, or would have, an entry. Returns its place. */
-  async loadPlace(folder, key) {
-    let at = place(folder, key);
-    // The gap may already be loading from its other side, so once may not be enough.
+  /** Loads the page of a folder where `key` is or would be. Returns its position, like `locate`. */
+  async loadPageAt(folder, key) {
+    let at = locate(folder, key);
+    // The gap may already be loading from its other end, so one attempt may not be enough.
     for (let tries = 0; at.gap && tries < 4; tries++) {
       await this.fillGap(at.gap, { from: key });
-      at = place(folder, key);
+      at = locate(folder, key);
     }
     return at;
   }
 
-  /** Loads a page of a folder, the first one unless `after` is given. What is known of other pages is forgotten. */
+  /** Loads the first page of a folder, or the page after `after`. Discards all other pages. */
   load(folder, after = null) {
-    return this.once(folder, async () => {
+    return this.loadOnce(folder, async () => {
       const page = await list(folder.key, after);
       const before = folder.items;
       folder.items = [];
@@ -95,12 +99,15 @@ export class KeyTree {
     });
   }
 
-  /** Loads a page of a gap: its beginning; its end with `isBackward`; or the page that begins with the key `from`. */
+  /**
+   * Loads one page of a gap: by default the first, with `isBackward` the last, and with `from` the
+   * page that starts at that key.
+   */
   fillGap(gap, { isBackward = false, from = null } = {}) {
     const folder = gap.parent;
-    return this.once(gap, async () => {
+    return this.loadOnce(gap, async () => {
       let after = gap.after;
-      if (from) after = justBefore(from);
+      if (from) after = keyBefore(from);
       else if (isBackward) after = await this.pageBefore(gap);
       const page = await list(folder.key, after);
       if (folder.items?.includes(gap)) this.merge(folder, page, gap, after);
@@ -110,20 +117,23 @@ export class KeyTree {
   /** Returns the key after which the last page of a gap begins. */
   async pageBefore(gap) {
     const folder = gap.parent;
-    const start = folder.key ? bytesOfKey(folder.key) : Uint8Array.of(0);
-    const end = gap.before ? bytesOfKey(gap.before) : endOfPrefix(folder.key);
+    const start = folder.key ? keyToBytes(folder.key) : Uint8Array.of(0);
+    const end = gap.before ? keyToBytes(gap.before) : prefixRangeEnd(folder.key);
     const query = { key: base64(start), range_end: base64(end), limit: PAGE_ENTRIES / 2, keys_only: true };
     try {
       const { kvs } = await call("kv/range", { ...query, sort_order: "DESCEND", sort_target: "KEY" });
-      const first = childOf(folder, keyOfBytes(bytesOfBase64(kvs.at(-1).key)));
-      return gap.after && compareKeys(first, gap.after) <= 0 ? gap.after : justBefore(first);
+      const first = childOf(folder, bytesToKey(decodeBase64(kvs.at(-1).key)));
+      return gap.after && compareKeys(first, gap.after) <= 0 ? gap.after : keyBefore(first);
     } catch {
-      return gap.after; // a user who may not read the whole range
+      return gap.after; // the user may lack permission to read the whole range
     }
   }
 
-  /** Runs one request for an owner at a time. Its error is kept in the owner. */
-  once(owner, load) {
+  /**
+   * Runs `load` unless a request for `owner` is already in flight. Stores any error in
+   * `owner.error`.
+   */
+  loadOnce(owner, load) {
     const running = this.loads.get(owner);
     if (running) return running;
     const promise = load()
@@ -137,13 +147,16 @@ export class KeyTree {
     return promise;
   }
 
-  /** Puts a page into the place of a gap, with smaller gaps for what is still missing. `before` are the folder's old items. */
+  /**
+   * Replaces a gap with a page, adding smaller gaps for what is still missing. `before` holds the
+   * folder's previous items.
+   */
   merge(folder, page, gap, after, before) {
     const entries = page.entries.filter((entry) => !gap.before || compareKeys(entry.folder ?? entry.key, gap.before) < 0);
     const isEnd = !page.next || entries.length < page.entries.length;
     const known = new Map(before?.map((item) => [item.key, item]));
-    const isNews = before?.every((item) => !item.isGap);
-    const filled = entries.map((entry) => this.itemOf(folder, entry, page.revision, known, isNews));
+    const isReload = before?.every((item) => !item.isGap);
+    const filled = entries.map((entry) => this.itemOf(folder, entry, page.revision, known, isReload));
     const items = filled.slice();
     if (after !== gap.after) items.unshift(newGap(folder, gap.after, items[0]?.key ?? gap.before, after));
     if (!isEnd) items.push(newGap(folder, page.next.match(/[?&]after=([^&]*)/)[1], gap.before, gap.until));
@@ -154,7 +167,7 @@ export class KeyTree {
     this.applyLateChanges(folder, page.revision, filled);
   }
 
-  itemOf(folder, entry, revision, known, isNews) {
+  itemOf(folder, entry, revision, known, isReload) {
     if (entry.folder) {
       let item = this.folders.get(entry.folder);
       if (item?.parent !== folder) {
@@ -164,48 +177,51 @@ export class KeyTree {
       return Object.assign(item, { keys: entry.keys, revision });
     }
     const item = known.get(entry.key) ?? { key: entry.key, parent: folder };
-    if (isNews && item.mod_revision !== entry.mod_revision) this.mark(item, item.mod_revision ? "changed" : "added");
+    if (isReload && item.mod_revision !== entry.mod_revision) this.mark(item, item.mod_revision ? "changed" : "added");
     item.mod_revision = entry.mod_revision;
     return item;
   }
 
-  /** Applies what changed after the revision of a page and before it arrived. */
+  /** Replays the changes that happened after a page's revision but before the page arrived. */
   applyLateChanges(folder, revision, filled) {
     const late = this.lateChanges.filter((change) => change.revision > revision && change.key.startsWith(folder.key));
     if (late.length === 0) return;
     const fresh = new Set(filled);
     for (const change of late) {
-      folder.keys += change.difference;
+      folder.keys += change.countDelta;
       const isKnown = this.folders.has(childOf(folder, change.key));
-      const below = this.applyToItems(folder, change);
-      if (below && !isKnown) fresh.add(below);
-      if (fresh.has(below)) below.keys += change.difference;
+      const subfolder = this.applyToItems(folder, change);
+      if (subfolder && !isKnown) fresh.add(subfolder);
+      if (fresh.has(subfolder)) subfolder.keys += change.countDelta;
     }
   }
 
-  /** Applies changes `{ key, revision, difference }` in order; `difference` is that of the number of keys. */
+  /**
+   * Applies changes `{ key, revision, countDelta }` in order. `countDelta` is the change in the
+   * number of keys.
+   */
   apply(changes) {
     if (this.loads.size > 0) this.lateChanges = this.lateChanges.concat(changes);
     for (const change of changes) {
-      for (let folder = this.top; folder; ) {
-        if (change.revision > folder.revision) folder.keys += change.difference;
-        const below = folder.items && this.applyToItems(folder, change);
-        if (change.difference !== 0 || !folder.isOpen) this.mark(folder, "changed");
-        folder = below;
+      for (let folder = this.root; folder; ) {
+        if (change.revision > folder.revision) folder.keys += change.countDelta;
+        const subfolder = folder.items && this.applyToItems(folder, change);
+        if (change.countDelta !== 0 || !folder.isOpen) this.mark(folder, "changed");
+        folder = subfolder;
       }
     }
     this.changed();
     this.removeMarksSoon();
   }
 
-  /** Applies a change to a folder's items. Returns the folder below that has the key, too. */
-  applyToItems(folder, { key, revision, difference }) {
+  /** Applies a change to a folder's items. Returns the subfolder that contains the key, if any. */
+  applyToItems(folder, { key, revision, countDelta }) {
     const child = childOf(folder, key);
-    const { item, at, gap } = place(folder, child);
+    const { item, at, gap } = locate(folder, child);
     if (gap) return null;
     const isFolder = child !== key || (key.endsWith("/") && key !== folder.key);
     if (!item) {
-      if (difference < 1) return null;
+      if (countDelta < 1) return null;
       const added = isFolder ? new Folder(child, folder, 0, revision - 1) : { key, parent: folder, mod_revision: revision };
       if (isFolder) this.folders.set(child, added);
       folder.items.splice(at, 0, added);
@@ -216,7 +232,7 @@ export class KeyTree {
     if (isFolder) return item;
     if (item.mod_revision >= revision) return null;
     item.mod_revision = revision;
-    this.mark(item, difference < 0 ? "deleted" : difference > 0 ? "added" : "changed");
+    this.mark(item, countDelta < 0 ? "deleted" : countDelta > 0 ? "added" : "changed");
     return null;
   }
 
@@ -234,47 +250,50 @@ export class KeyTree {
     }, MARK_MILLISECONDS / 2);
   }
 
-  /** Removes old marks, and the entries that were deleted. */
+  /** Clears expired highlights and removes deleted entries. */
   removeMarks() {
-    const gone = new Set();
+    const removed = new Set();
     for (const item of this.marked) {
       if (item.markedAt + MARK_MILLISECONDS > Date.now()) continue;
       this.marked.delete(item);
-      if (item !== this.top && (item.mark === "deleted" || item.keys <= 0)) gone.add(item);
+      if (item !== this.root && (item.mark === "deleted" || item.keys <= 0)) removed.add(item);
       item.mark = null;
     }
-    for (const folder of new Set(Array.from(gone, (item) => item.parent))) {
-      folder.items = folder.items?.filter((item) => !gone.has(item));
+    for (const folder of new Set(Array.from(removed, (item) => item.parent))) {
+      folder.items = folder.items?.filter((item) => !removed.has(item));
     }
     if (this.marked.size > 0) this.removeMarksSoon();
     this.changed();
   }
 
   /**
-   * Loads all open folders again, each around the key that `keyInView(folder)` names. Returns the oldest revision. It
-   * is not finite if something has to be read again.
+   * Reloads all expanded folders, each around the key that `keyInView(folder)` returns. Returns the
+   * oldest revision read. The result is not finite if the caller has to retry.
    */
-  async refresh(keyInView, folder = this.top) {
+  async refresh(keyInView, folder = this.root) {
     const from = keyInView(folder);
-    await this.load(folder, from && justBefore(from));
+    await this.load(folder, from && keyBefore(from));
     if (folder.error) return folder.error.status >= 400 && folder.error.status < 500 ? Infinity : NaN;
     let oldest = folder.revision;
     for (const item of folder.items) {
       if (item.isOpen) oldest = Math.min(oldest, await this.refresh(keyInView, item));
-      else item.items &&= null; // loaded again when it is opened
+      else item.items &&= null; // reloaded when it is next expanded
     }
     this.removeMarksSoon();
     return oldest;
   }
 
-  /** Draws again. */
+  /** Invalidates the cached rows and requests a redraw. */
   changed() {
     this.rowCache = null;
     this.onChange();
   }
 }
 
-/** Returns a gap between two entries, which may be `null`. It is known that no entry is between `until` and `before`. */
+/**
+ * Creates a gap between the entries `after` and `before`, either of which may be `null`. The range
+ * from `until` to `before` is known to be empty.
+ */
 function newGap(folder, after, before, until = null) {
   return { isGap: true, key: after ?? "", parent: folder, after, before, until, error: null };
 }
@@ -283,14 +302,17 @@ function list(key, after) {
   return getJson(keyUrl(key, `folders&limit=${PAGE_ENTRIES}${after ? `&after=${after}` : ""}`));
 }
 
-/** Returns the entry of a folder that is a key, or the folder that contains it. */
+/** Returns the direct child of `folder` on the path to `key`: the key itself or a subfolder. */
 function childOf(folder, key) {
   const slash = key.indexOf("/", folder.key.length);
   return slash < 0 ? key : key.slice(0, slash + 1);
 }
 
-/** Finds the entry with a key: `item`; the `gap` that may contain it; and its index `at`. */
-function place(folder, key) {
+/**
+ * Searches a folder for a key. Returns the index `at`, along with the matching `item` or the `gap`
+ * that may contain it.
+ */
+function locate(folder, key) {
   const items = folder.items;
   let [low, high] = [0, items.length];
   while (low < high) {
@@ -305,10 +327,10 @@ function place(folder, key) {
 }
 
 function appendRows(folder, rows) {
-  const isRefused = folder.error?.status >= 400 && folder.error.status < 500;
-  if (isRefused || (folder.error && !folder.items)) rows.push({ note: explained("Not read", folder.error), parent: folder, isError: true });
+  const isRejected = folder.error?.status >= 400 && folder.error.status < 500;
+  if (isRejected || (folder.error && !folder.items)) rows.push({ note: formatError("Failed to load", folder.error), parent: folder, isError: true });
   else if (!folder.items) rows.push({ note: "Loading…", parent: folder });
-  else if (folder.items.length === 0) rows.push({ note: "There are no keys.", parent: folder });
+  else if (folder.items.length === 0) rows.push({ note: "No keys.", parent: folder });
   for (const item of folder.items ?? []) {
     rows.push(item);
     if (item.isOpen) appendRows(item, rows);
@@ -319,15 +341,15 @@ function base64(bytes) {
   return btoa(String.fromCharCode(...bytes));
 }
 
-/** Returns how deep an entry is: 1 for the entries of the top. */
+/** Returns the depth of an entry. Children of the root have depth 1. */
 export function depthOf(item) {
   let depth = 0;
   for (let folder = item.parent; folder; folder = folder.parent) depth++;
   return depth;
 }
 
-/** Returns all folders above a key, from the top. */
-export function foldersAbove(key) {
+/** Returns the ancestor folders of a key, starting with the root. */
+export function ancestorsOf(key) {
   const folders = [];
   for (let folder = key; folder !== ""; ) {
     folder = parentOf(folder);

@@ -1,25 +1,26 @@
-// Draws the tree of folders and keys. Only the visible rows are in the page, so a folder can have any number of them.
+// Renders the key tree as a virtualized list. Only visible rows are in the DOM, so a folder can be
+// of any size.
 
 import { h } from "../../util/dom.js";
-import { countOf, formatNumber } from "../../util/format.js";
+import { formatCount, formatNumber } from "../../util/format.js";
 import { depthOf, Folder } from "./tree-model.js";
-import { addressOfFolder, addressOfKey } from "./header.js";
-import { keyOfText, nameOf, shownKey } from "../../util/keys.js";
+import { folderRoute, keyRoute } from "./header.js";
+import { textToKey, nameOf, displayKey } from "../../util/keys.js";
 
-/** The height of a row in pixels: more for fingers. */
-const ROW = matchMedia("(pointer: coarse)").matches ? 38 : 26;
-const TYPING_MILLISECONDS = 800;
+/** The row height in pixels. Rows are taller on touch screens. */
+const ROW_HEIGHT = matchMedia("(pointer: coarse)").matches ? 38 : 26;
+const TYPING_DELAY_MILLISECONDS = 800;
 
-function addressOfItem(item) {
-  return item instanceof Folder ? addressOfFolder(item.key) : addressOfKey(item.key);
+function itemRoute(item) {
+  return item instanceof Folder ? folderRoute(item.key) : keyRoute(item.key);
 }
 
-/** The tree as an element. `tree` is a `KeyTree`. */
+/** Renders a `KeyTree` into `element`. */
 export class TreeView {
   constructor(tree) {
     this.tree = tree;
-    this.selected = null; // the address of the selected entry
-    this.active = null; // the entry that the keyboard has reached
+    this.selected = null; // the route of the selected entry
+    this.active = null; // the entry that has the keyboard focus
     this.drawn = new Map();
     this.typed = "";
     this.rows = h("div", { class: "tree-rows", role: "presentation" });
@@ -31,18 +32,18 @@ export class TreeView {
         tabindex: "0",
         "aria-label": "Keys",
         onscroll: () => this.drawSoon(),
-        onkeydown: (event) => this.press(event),
+        onkeydown: (event) => this.handleKey(event),
         onclick: (event) => this.click(event),
         onmousedown: (event) => event.target.closest("a") && (event.preventDefault(), this.element.focus()),
       },
       this.rows,
     );
-    this.element.style.setProperty("--row-height", `${ROW}px`);
+    this.element.style.setProperty("--row-height", `${ROW_HEIGHT}px`);
     this.observer = new ResizeObserver(() => this.drawSoon());
     this.observer.observe(this.element);
   }
 
-  /** Draws before the next frame. */
+  /** Schedules a redraw for the next animation frame. */
   drawSoon() {
     this.frame ??= requestAnimationFrame(() => {
       this.frame = null;
@@ -54,7 +55,7 @@ export class TreeView {
     const rows = this.tree.rows();
     this.keepPosition(rows);
     this.setHeight(rows);
-    const count = Math.ceil(this.element.clientHeight / ROW) + 1;
+    const count = Math.ceil(this.element.clientHeight / ROW_HEIGHT) + 1;
     const first = Math.min(this.firstVisible(), Math.max(0, rows.length - 1));
     const start = Math.max(0, first - 5);
     const shown = new Set(rows.slice(start, first + count + 5));
@@ -81,17 +82,17 @@ export class TreeView {
     else this.element.removeAttribute("aria-activedescendant");
   }
 
-  /** Remembers where a visible row is: the active one, else the first that is no gap. */
+  /** Records the position of a visible row: the active one, or else the first non-gap row. */
   keepAnchor(rows, first, count) {
     let index = rows.indexOf(this.active, first);
     if (index < 0 || index > first + count - 2) {
       index = first;
       while (rows[index]?.isGap) index++;
     }
-    this.anchor = rows[index] && { row: rows[index], index, offset: this.element.scrollTop - index * ROW };
+    this.anchor = rows[index] && { row: rows[index], index, offset: this.element.scrollTop - index * ROW_HEIGHT };
   }
 
-  /** Keeps the rows where they are on the screen when others are added above them. */
+  /** Keeps the visible rows in place when rows are inserted above them. */
   keepPosition(rows) {
     if (rows === this.drawnRows) return;
     this.drawnRows = rows;
@@ -99,14 +100,14 @@ export class TreeView {
     const index = rows.indexOf(this.anchor.row);
     if (index < 0 || index === this.anchor.index) return;
     this.setHeight(rows);
-    this.element.scrollTop = index * ROW + this.anchor.offset;
+    this.element.scrollTop = index * ROW_HEIGHT + this.anchor.offset;
   }
 
   setHeight(rows) {
-    this.rows.style.height = `${rows.length * ROW}px`;
+    this.rows.style.height = `${rows.length * ROW_HEIGHT}px`;
   }
 
-  /** Returns the first visible key of a large folder, or `null` if its first page is in view. */
+  /** Returns the first visible key of a large folder, or `null` if its first page is visible. */
   keyInView(folder) {
     const first = this.firstVisible();
     const index = folder.items?.indexOf(this.tree.rows().slice(first).find((row) => row.parent === folder && row.key)) ?? 0;
@@ -114,10 +115,10 @@ export class TreeView {
   }
 
   firstVisible() {
-    return Math.floor(this.element.scrollTop / ROW);
+    return Math.floor(this.element.scrollTop / ROW_HEIGHT);
   }
 
-  /** Loads what a visible gap stands for, from the side that is in view. */
+  /** Loads a visible gap, starting from the end that is on screen. */
   fill(gap, index) {
     if (!this.tree.loads.has(gap)) this.tree.fillGap(gap, { isBackward: this.anchor?.index > index });
   }
@@ -125,10 +126,10 @@ export class TreeView {
   update(element, row, index) {
     element.row = row;
     element.id = `row-${index}`;
-    element.style.top = `${index * ROW}px`;
+    element.style.top = `${index * ROW_HEIGHT}px`;
     const depth = depthOf(row);
     const isFolder = row instanceof Folder;
-    const isSelected = !row.isGap && !row.note && addressOfItem(row) === this.selected;
+    const isSelected = !row.isGap && !row.note && itemRoute(row) === this.selected;
     const state = `${depth} ${row.isOpen} ${row.keys} ${row.mark} ${isSelected} ${row === this.active} ${row.error}`;
     if (element.state === state) return;
     element.state = state;
@@ -137,17 +138,17 @@ export class TreeView {
     if (row.isGap || row.note) {
       element.classList.add("note");
       element.classList.toggle("error", Boolean(row.isError || row.error));
-      element.textContent = row.note ?? (row.error ? `${row.error.message}. Try again` : "Loading…");
+      element.textContent = row.note ?? (row.error ? `${row.error.message}. Click to retry.` : "Loading…");
       return;
     }
-    const name = nameShown(row);
+    const name = displayName(row);
     const attributes = {
-      href: addressOfItem(row),
+      href: itemRoute(row),
       tabindex: "-1",
       role: "treeitem",
-      title: shownKey(row.key),
+      title: displayKey(row.key),
       "aria-level": depth,
-      "aria-label": isFolder ? `${name}, ${countOf(row.keys, "key")}` : name,
+      "aria-label": isFolder ? `${name}, ${formatCount(row.keys, "key")}` : name,
       "aria-selected": isSelected,
       "aria-expanded": isFolder ? row.isOpen : null,
     };
@@ -159,11 +160,11 @@ export class TreeView {
     );
   }
 
-  /** Selects the entry with an address, and shows it. */
-  select(address, item) {
-    this.selected = address;
+  /** Selects the entry with the given route and scrolls to it. */
+  select(route, item) {
+    this.selected = route;
     if (item) {
-      // On a narrow screen, the way back from a key leads to its folder: the list is then where it was.
+      // On a narrow screen, going back from a key selects its folder. Keep the list where it was.
       const isBack = this.active?.parent === item && matchMedia("(max-width: 700px)").matches;
       this.scrollTo(isBack ? this.active : item, true);
       this.active = item;
@@ -171,16 +172,16 @@ export class TreeView {
     this.drawSoon();
   }
 
-  scrollTo(item, isCentred = false) {
+  scrollTo(item, isCentered = false) {
     const index = this.tree.rows().indexOf(item);
     if (index < 0) return;
     this.setHeight(this.tree.rows());
     const height = this.element.clientHeight;
-    const top = index * ROW;
+    const top = index * ROW_HEIGHT;
     const scrolled = this.element.scrollTop;
-    if (top >= scrolled && top + ROW <= scrolled + height) return;
-    if (isCentred) this.element.scrollTop = top - (height - ROW) / 2;
-    else this.element.scrollTop = top < scrolled ? top : top + ROW - height;
+    if (top >= scrolled && top + ROW_HEIGHT <= scrolled + height) return;
+    if (isCentered) this.element.scrollTop = top - (height - ROW_HEIGHT) / 2;
+    else this.element.scrollTop = top < scrolled ? top : top + ROW_HEIGHT - height;
     this.anchor = null;
   }
 
@@ -206,19 +207,19 @@ export class TreeView {
     else this.tree.open(folder);
   }
 
-  /** Shows an entry. A folder opens, too; one that is shown already closes. */
+  /** Selects an entry. A collapsed folder expands, and an already selected folder toggles. */
   choose(row) {
-    const address = addressOfItem(row);
-    if (row instanceof Folder && (address === this.selected || !row.isOpen)) this.toggle(row);
-    if (address !== this.selected || location.hash !== address) location.hash = address;
+    const route = itemRoute(row);
+    if (row instanceof Folder && (route === this.selected || !row.isOpen)) this.toggle(row);
+    if (route !== this.selected || location.hash !== route) location.hash = route;
     this.drawSoon();
   }
 
-  press(event) {
+  handleKey(event) {
     if (event.ctrlKey || event.metaKey || event.altKey) return;
     const rows = this.tree.rows();
     const index = Math.max(0, rows.indexOf(this.active));
-    const page = Math.max(1, Math.floor(this.element.clientHeight / ROW) - 1);
+    const page = Math.max(1, Math.floor(this.element.clientHeight / ROW_HEIGHT) - 1);
     const row = rows[index];
     const steps = { ArrowDown: this.active ? 1 : 0, ArrowUp: -1, PageDown: page, PageUp: -page, Home: -Infinity };
     if (event.key === "End") {
@@ -230,7 +231,7 @@ export class TreeView {
       else this.tree.open(row);
     } else if (event.key === "ArrowLeft" && row) {
       if (row.isOpen) this.tree.close(row);
-      else if (row.parent !== this.tree.top) this.move(rows.indexOf(row.parent), -1);
+      else if (row.parent !== this.tree.root) this.move(rows.indexOf(row.parent), -1);
     } else if ((event.key === "Enter" || (event.key === " " && !this.typed)) && row && !row.note && !row.isGap) {
       this.choose(row);
     } else if (event.key.length === 1 && (this.typed || !"/?".includes(event.key))) {
@@ -241,14 +242,17 @@ export class TreeView {
     event.preventDefault();
   }
 
-  /** Makes the last entry active, and loads it first if needed. */
+  /** Activates the last entry, loading it first if necessary. */
   async moveToEnd() {
     const last = this.tree.rows().at(-1);
     if (last?.isGap) await this.tree.fillGap(last, { isBackward: true });
     this.move(this.tree.rows().length - 1, 1);
   }
 
-  /** Makes a row active: the next one in a direction that is an entry. */
+  /**
+   * Activates the row at `index`. If that is a gap or a note, backs up against `direction` to the
+   * nearest entry.
+   */
   move(index, direction) {
     const rows = this.tree.rows();
     while (rows[index] && (rows[index].isGap || rows[index].note)) {
@@ -261,20 +265,23 @@ export class TreeView {
     this.drawSoon();
   }
 
-  /** Finds the entry whose name begins with what was typed, in the folder of the active entry; loads it if needed. */
+  /**
+   * Type-ahead search: activates the first sibling of the active entry whose name starts with the
+   * typed text, loading it if necessary.
+   */
   async find(character) {
     this.typed += character;
     const { typed } = this;
-    const folder = this.active?.parent ?? this.tree.top;
-    const begins = (item) => !item.isGap && nameShown(item).toLowerCase().startsWith(typed.toLowerCase());
+    const folder = this.active?.parent ?? this.tree.root;
+    const isMatch = (item) => !item.isGap && displayName(item).toLowerCase().startsWith(typed.toLowerCase());
     clearTimeout(this.typingTimer);
-    this.typingTimer = setTimeout(() => (this.typed = ""), TYPING_MILLISECONDS);
-    let found = folder.items.find(begins);
+    this.typingTimer = setTimeout(() => (this.typed = ""), TYPING_DELAY_MILLISECONDS);
+    let found = folder.items.find(isMatch);
     if (!found) {
-      await new Promise((resolve) => setTimeout(resolve, TYPING_MILLISECONDS / 2));
-      if (this.typed !== typed && this.typed !== "") return; // there is more to find
-      await this.tree.loadPlace(folder, folder.key + keyOfText(typed));
-      found = folder.items.find(begins);
+      await new Promise((resolve) => setTimeout(resolve, TYPING_DELAY_MILLISECONDS / 2));
+      if (this.typed !== typed && this.typed !== "") return; // superseded by further typing
+      await this.tree.loadPageAt(folder, folder.key + textToKey(typed));
+      found = folder.items.find(isMatch);
     }
     if (found) this.move(this.tree.rows().indexOf(found), 1);
   }
@@ -284,8 +291,8 @@ export class TreeView {
   }
 }
 
-/** Returns the name of an entry as text. */
-function nameShown(item) {
-  const isOwnKey = item.key === item.parent.key; // the key of the folder itself
-  return isOwnKey ? "(no name)" : shownKey(item.key.slice(item.parent.key.length)) || nameOf(item.key);
+/** Returns the display name of an entry. */
+function displayName(item) {
+  const isFolderKey = item.key === item.parent.key; // a key with the same name as its folder
+  return isFolderKey ? "(no name)" : displayKey(item.key.slice(item.parent.key.length)) || nameOf(item.key);
 }

@@ -1,17 +1,20 @@
-// The changes that the view "watch" has received: the newest thousands, by number and by size.
+// Buffers the most recent changes received by the Watch view, bounded by count and by size.
 
-import { bytesOfBase64, shownBytes, shownKey, textOf } from "../../util/keys.js";
+import { decodeBase64, displayBytes, displayKey, decodeUtf8 } from "../../util/keys.js";
 
 const COUNT_MAX = 50_000;
-/** The most characters of all values, in base64. */
+/** The maximum total length of all values, in base64 characters. */
 const CHARACTERS_MAX = 30_000_000;
-/** How far the limits are exceeded before old changes are dropped: that moves all others. */
-const EXCESS = 1.2;
-/** Of a larger value only the beginning is kept. The whole is read when it is looked at. */
-const VALUE_CHARACTERS = 4096; // of base64: a multiple of 4
+/**
+ * The factor by which the limits may be exceeded before old changes are dropped. Dropping shifts
+ * the whole array, so it is done in batches.
+ */
+const OVERSHOOT = 1.2;
+/** Longer values are truncated to this length. The full value is fetched on demand. */
+const VALUE_CHARACTERS = 4096; // in base64, so a multiple of 4
 const SUMMARY_CHARACTERS = 400;
 
-/** A change of a key. */
+/** A change to a key. */
 export class Change {
   constructor(type, data, time) {
     this.type = type; // `put` or `delete`
@@ -19,39 +22,41 @@ export class Change {
     this.revision = data.mod_revision;
     this.isNew = data.version === 1;
     this.lease = data.lease;
-    this.time = time; // a date, or null until it is known
-    this.value = startOf(data.value ?? ""); // base64
+    this.time = time; // a Date, or null until it is known
+    this.value = truncate(data.value ?? ""); // base64
     this.size = base64Size(data.value ?? "");
   }
 
-  /** The key as text for people. */
+  /** The key, formatted for display. */
   get keyText() {
-    return shownKey(this.key);
+    return displayKey(this.key);
   }
 
-  /** The beginning of the value on one line, for lists. */
+  /** A single-line preview of the value. */
   get summary() {
-    return textOfStart(this.value.slice(0, SUMMARY_CHARACTERS), this.size).replace(/\s+|(\\x0[9ad])+/g, " ");
+    return decodeTruncated(this.value.slice(0, SUMMARY_CHARACTERS), this.size).replace(/\s+|(\\x0[9ad])+/g, " ");
   }
 
-  /** Returns the change for programs: the key percent-encoded, and the value as text or in base64. */
+  /**
+   * Returns a machine-readable form, with the key percent-encoded and the value as text or base64.
+   */
   toJson() {
     const { type, key, revision, time, size } = this;
-    const bytes = type === "put" ? bytesOfBase64(this.value) : null;
-    const text = bytes && textOf(bytes);
-    const value = bytes && (size > bytes.length ? { value_start: textOfStart(this.value, size), size } : text === null ? { value_base64: this.value } : { value: text });
+    const bytes = type === "put" ? decodeBase64(this.value) : null;
+    const text = bytes && decodeUtf8(bytes);
+    const value = bytes && (size > bytes.length ? { value_start: decodeTruncated(this.value, size), size } : text === null ? { value_base64: this.value } : { value: text });
     return { revision, ...(time && { time: time.toISOString() }), type, key, ...value };
   }
 
-  /** Whether key or value contain a text in small letters, in any letter case. */
+  /** Returns whether the key or value contains `text`, ignoring case. `text` must be lowercase. */
   contains(text) {
-    this.searched ??= `${this.keyText}\n${textOfStart(this.value, this.size)}`.toLowerCase();
-    return this.searched.includes(text);
+    this.searchText ??= `${this.keyText}\n${decodeTruncated(this.value, this.size)}`.toLowerCase();
+    return this.searchText.includes(text);
   }
 }
 
-/** Returns what is kept of a value, as a copy: a part of a string would keep all of it in memory. */
-function startOf(base64) {
+/** Truncates a value. The result is copied, because a slice would keep the whole string alive. */
+function truncate(base64) {
   return base64.length > VALUE_CHARACTERS ? JSON.parse(JSON.stringify(base64.slice(0, VALUE_CHARACTERS))) : base64;
 }
 
@@ -59,29 +64,29 @@ function base64Size(text) {
   return (text.length / 4) * 3 - (text.endsWith("==") ? 2 : text.endsWith("=") ? 1 : 0);
 }
 
-/** Decodes the beginning of a value. A character that was cut in two is left out. */
-function textOfStart(base64, size) {
-  const bytes = bytesOfBase64(base64);
-  return shownBytes(bytes.length === size ? bytes : wholeCharacters(bytes));
+/** Decodes a possibly truncated value, dropping an incomplete trailing character. */
+function decodeTruncated(base64, size) {
+  const bytes = decodeBase64(base64);
+  return displayBytes(bytes.length === size ? bytes : trimPartialCharacter(bytes));
 }
 
-function wholeCharacters(bytes) {
+function trimPartialCharacter(bytes) {
   let end = bytes.length;
   while (end > bytes.length - 4 && (bytes[end - 1] & 0xc0) === 0x80) end--;
   return bytes.subarray(0, bytes[end - 1] >= 0xc0 ? end - 1 : end);
 }
 
-/** The newest changes, the oldest first. */
+/** The most recent changes, oldest first. */
 export class ChangeLog {
   constructor() {
     this.clear();
   }
 
-  /** Forgets all changes. */
+  /** Removes all changes. */
   clear() {
     this.changes = [];
     this.characters = 0;
-    this.count = 0; // also of those that were dropped for newer ones
+    this.count = 0; // includes dropped changes
   }
 
   /** Adds a change. */
@@ -89,7 +94,7 @@ export class ChangeLog {
     this.changes.push(change);
     this.characters += change.value.length;
     this.count++;
-    if (this.changes.length > COUNT_MAX * EXCESS || this.characters > CHARACTERS_MAX * EXCESS) this.dropOldest();
+    if (this.changes.length > COUNT_MAX * OVERSHOOT || this.characters > CHARACTERS_MAX * OVERSHOOT) this.dropOldest();
   }
 
   dropOldest() {
@@ -99,7 +104,7 @@ export class ChangeLog {
   }
 
   /** The number of changes that were dropped. */
-  get forgotten() {
+  get droppedCount() {
     return this.count - this.changes.length;
   }
 }

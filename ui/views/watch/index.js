@@ -1,36 +1,36 @@
-// The view "watch": the changes of the keys below a folder, the newest first.
+// The Watch view: changes to the keys under a prefix, newest first.
 //
-// The address tells where it begins: `#/watch/app/?since=10m` (also `30s`, `2h`, `1d`), `?since=1234` (after a revision)
-// or `?since=all` (as far as the history goes).
+// The route sets the starting point: `#/watch/app/?since=10m` (or `30s`, `2h`, `1d`), `?since=1234`
+// (after that revision) or `?since=all` (the entire retained history).
 
-import { visibleTab, watchKeys } from "../../api/client.js";
+import { waitUntilVisible, watchKeys } from "../../api/client.js";
 import { Change, ChangeLog } from "./change-log.js";
 import { createChangeList } from "./change-list.js";
 import { fill, h, update } from "../../util/dom.js";
-import { countOf, formatNumber, formatTime } from "../../util/format.js";
+import { formatCount, formatNumber, formatTime } from "../../util/format.js";
 import { copyText } from "../keys/copy-menu.js";
-import { addressOf, keyOfText, shownKey } from "../../util/keys.js";
+import { routeTo, textToKey, displayKey } from "../../util/keys.js";
 import { readablePrefixes } from "../../api/permissions.js";
-import { firstRevision, presentRevision, revisionAt, timesOf } from "../../api/revisions.js";
+import { firstRevision, currentRevision, revisionAt, allRevisionTimes } from "../../api/revisions.js";
 
 const UNITS = { s: 1e3, m: 60e3, h: 3600e3, d: 86400e3 };
 const STARTS = { "": "now", "1m": "1 minute ago", "10m": "10 minutes ago", "1h": "1 hour ago", "1d": "1 day ago", all: "the beginning" };
-const MISSING = "Some changes are missing: the history does not reach back to them.";
-/** The shortest time between two redraws. */
+const COMPACTED_NOTE = "Some changes are missing: they have been compacted.";
+/** The minimum interval between redraws. */
 const REDRAW_MILLISECONDS = 250;
 
-/** Shows the view. */
-export function show(element, address) {
+/** Renders the view into `element`. */
+export function show(element, route) {
   const view = new WatchView(element);
-  view.open(address);
-  return { update: (address) => view.open(address), close: () => view.close() };
+  view.open(route);
+  return { update: (route) => view.open(route), close: () => view.close() };
 }
 
 class WatchView {
   constructor(element) {
     this.log = new ChangeLog();
     this.folder = h("input", { name: "folder", class: "mono", spellcheck: "false", autocapitalize: "off", autocomplete: "off", placeholder: "all keys" });
-    this.since = h("select", { name: "since", onchange: () => this.go() });
+    this.since = h("select", { name: "since", onchange: () => this.navigate() });
     this.text = h("input", { type: "search", name: "text", placeholder: "in keys and values", spellcheck: "false", oninput: () => this.list.showNewest() });
     this.kind = h("select", { name: "kind", onchange: () => this.list.showNewest() }, h("option", { value: "" }, "all"), h("option", { value: "put" }, "puts"), h("option", { value: "delete" }, "deletes"));
     this.pauseButton = h("button", { type: "button", onclick: () => this.togglePause() }, "Pause");
@@ -46,33 +46,33 @@ class WatchView {
         this.setPaused(true);
       },
       release: () => this.isScrolled && this.setPaused(false),
-      loadTimes: timesOf,
+      loadTimes: allRevisionTimes,
     });
     fill(
       element,
       h("h1", { class: "visually-hidden" }, "Watch"),
       h(
         "form",
-        { class: "watch-bar", onsubmit: (event) => (event.preventDefault(), this.go()) },
-        h("label", { class: "watch-field" }, "Keys beginning with", this.folder),
-        h("label", null, "From", this.since),
+        { class: "watch-bar", onsubmit: (event) => (event.preventDefault(), this.navigate()) },
+        h("label", { class: "watch-field" }, "Key prefix", this.folder),
+        h("label", null, "Since", this.since),
         h("label", { class: "watch-field" }, "Filter", this.text),
-        h("label", null, "Kind", this.kind),
+        h("label", null, "Type", this.kind),
         h("div", { class: "watch-buttons" }, this.pauseButton, h("button", { type: "button", onclick: () => this.copy() }, "Copy as JSON")),
-        h("button", { hidden: true }) // so that Enter submits,
+        h("button", { hidden: true }), // lets Enter submit the form
       ),
       h("div", { class: "watch-status" }, this.state, this.counts),
       this.list.element,
     );
   }
 
-  /** Begins to watch what the address names. */
+  /** Starts watching the prefix in the route. */
   open({ key, parameters }) {
     this.close();
     this.stop = new AbortController();
     this.key = key;
     this.start = parameters.get("since") ?? "";
-    this.folder.value = shownKey(key);
+    this.folder.value = displayKey(key);
     const starts = this.start in STARTS ? STARTS : { ...STARTS, [this.start]: /^\d+$/.test(this.start) ? `revision ${formatNumber(this.start)}` : this.start };
     fill(this.since, Object.entries(starts).map(([value, text]) => h("option", { value }, text)));
     this.since.value = this.start;
@@ -83,31 +83,31 @@ class WatchView {
     this.run(this.stop.signal);
   }
 
-  /** Ends the stream. */
+  /** Closes the watch stream. */
   close() {
     this.stop?.abort();
     clearTimeout(this.timer);
     this.timer = null;
   }
 
-  /** Changes the address to what the fields say. */
-  go() {
-    const isSame = this.folder.value === shownKey(this.key);
-    location.hash = this.addressSince(this.since.value, isSame ? this.key : keyOfText(this.folder.value));
+  /** Navigates to the route that the form describes. */
+  navigate() {
+    const isSame = this.folder.value === displayKey(this.key);
+    location.hash = this.routeSince(this.since.value, isSame ? this.key : textToKey(this.folder.value));
   }
 
-  addressSince(since, key = this.key) {
-    const address = addressOf("watch", key);
-    return address + (since && `${address.includes("?") ? "&" : "?"}since=${since}`);
+  routeSince(since, key = this.key) {
+    const route = routeTo("watch", key);
+    return route + (since && `${route.includes("?") ? "&" : "?"}since=${since}`);
   }
 
-  /** Follows the changes while the tab is visible. */
+  /** Streams changes while the tab is visible. */
   async run(signal) {
     this.setState("Connecting…");
     try {
       let since = await this.resolveStart(signal);
       while (!signal.aborted) {
-        await visibleTab(signal);
+        await waitUntilVisible(signal);
         const hidden = new AbortController();
         const onHidden = () => document.hidden && hidden.abort();
         document.addEventListener("visibilitychange", onHidden);
@@ -119,63 +119,65 @@ class WatchView {
       }
     } catch (error) {
       if (signal.aborted) return;
-      // A stream that is open already ends with an event, which has no status.
+      // On an open stream, the error arrives as an event and has no HTTP status.
       if (error.status === 403 || /permission denied/.test(error.message)) await this.showForbidden(signal);
-      else if (error.status === 401) this.setState("Sign in to see changes.", "warning");
-      else this.setState(`The changes cannot be shown: ${error.message}`, "error");
+      else if (error.status === 401) this.setState("Sign in to view changes.", "warning");
+      else this.setState(`Watch failed: ${error.message}`, "error");
     }
   }
 
-  /** Says that the user may not read all keys below the folder, and which folders the user may read. */
+  /** Reports that access to the prefix is denied, and lists the prefixes that the user can read. */
   async showForbidden(signal) {
-    this.setState(`This user may not read all keys ${this.key ? `below ${shownKey(this.key)}` : ""}.`, "error");
+    this.setState(`You do not have permission to read all keys${this.key ? ` under ${displayKey(this.key)}` : ""}.`, "error");
     const prefixes = await readablePrefixes(signal).catch(() => []);
     if (signal.aborted || prefixes.length === 0) return;
-    this.notes.push([h("span", null, "Allowed: "), prefixes.slice(0, 20).map((key) => [h("a", { href: addressOf("watch", key) }, shownKey(key) || "all keys"), " "])]);
+    this.notes.push([h("span", null, "Readable prefixes: "), prefixes.slice(0, 20).map((key) => [h("a", { href: routeTo("watch", key) }, displayKey(key) || "all keys"), " "])]);
     this.draw();
   }
 
-  /** Follows the changes after a revision until the signal. Returns the last revision that was seen. */
+  /**
+   * Streams the changes after `since` until `signal` is aborted. Returns the last revision seen.
+   */
   async follow(since, signal) {
-    let isRepeating = false; // of keys that have not changed
-    this.pastUntil = await presentRevision(signal).catch(() => 0);
+    let isResyncing = false; // after a reset, the server resends unchanged keys
+    this.historyEnd = await currentRevision(signal).catch(() => 0);
     const add = (type) => (data) => {
-      if (isRepeating) return;
-      this.log.add(new Change(type, data, data.mod_revision <= this.pastUntil ? null : new Date()));
+      if (isResyncing) return;
+      this.log.add(new Change(type, data, data.mod_revision <= this.historyEnd ? null : new Date()));
       this.redraw();
     };
     const handlers = {
       open: () => this.setState("Live", "good"),
-      interrupted: () => this.setState("Connecting again…", "warning"),
+      interrupted: () => this.setState("Reconnecting…", "warning"),
       put: add("put"),
       delete: add("delete"),
       reset: () => {
-        isRepeating = true;
-        this.note(MISSING);
+        isResyncing = true;
+        this.note(COMPACTED_NOTE);
       },
-      synced: () => (isRepeating = false),
+      synced: () => (isResyncing = false),
       progress: (id) => (since = Number(id)),
     };
     try {
       await watchKeys(this.key, { query: `since=${since}`, signal, handlers });
     } catch (error) {
       if (error.status !== 410) throw error;
-      this.note(MISSING);
+      this.note(COMPACTED_NOTE);
       since = (await firstRevision(signal)) - 1;
     }
     return since;
   }
 
-  /** Finds the revision after which to begin. */
+  /** Resolves the starting point to the revision after which the watch starts. */
   async resolveStart(signal) {
-    if (/^\d+$/.test(this.start)) return Math.min(this.start, await presentRevision(signal));
+    if (/^\d+$/.test(this.start)) return Math.min(this.start, await currentRevision(signal));
     const [, number, unit] = /^(\d+)([smhd])$/.exec(this.start) ?? [];
-    if (!number && this.start !== "all") return presentRevision(signal);
-    const found = number && (await revisionAt(Date.now() - number * UNITS[unit], signal));
-    if (found) return found;
+    if (!number && this.start !== "all") return currentRevision(signal);
+    const revision = number && (await revisionAt(Date.now() - number * UNITS[unit], signal));
+    if (revision) return revision;
     const first = await firstRevision(signal);
-    const time = (await timesOf([first])).get(first);
-    this.note(time ? `The history begins at ${formatTime(time)}.` : "There is no history yet.");
+    const time = (await allRevisionTimes([first])).get(first);
+    this.note(time ? `History starts at ${formatTime(time)}.` : "There is no history yet.");
     return first - 1;
   }
 
@@ -186,7 +188,7 @@ class WatchView {
 
   setPaused(isPaused) {
     if (isPaused === Boolean(this.frozen)) return;
-    // Changes that are not drawn yet are left out, so that nothing moves.
+    // Exclude changes that have not been drawn yet, so that the rows do not shift.
     this.frozen = isPaused ? this.log.changes.slice(0, this.log.changes.length - (this.log.count - this.countDrawn)) : null;
     this.draw();
   }
@@ -198,8 +200,8 @@ class WatchView {
   }
 
   copy() {
-    const changes = this.list.found(Infinity).reverse();
-    copyText(changes.map((change) => JSON.stringify(change.toJson())).join("\n") + "\n", countOf(changes.length, "change"));
+    const changes = this.list.matching(Infinity).reverse();
+    copyText(changes.map((change) => JSON.stringify(change.toJson())).join("\n") + "\n", formatCount(changes.length, "change"));
   }
 
   get isLive() {
@@ -216,7 +218,10 @@ class WatchView {
     this.draw();
   }
 
-  /** Draws soon, together with the changes that come until then; less often if the browser is late. */
+  /**
+   * Schedules a redraw that batches the changes arriving until then. Backs off when the browser
+   * falls behind.
+   */
   redraw() {
     if (this.timer) return;
     const due = Math.max(performance.now(), this.nextDraw ?? 0);
@@ -229,27 +234,27 @@ class WatchView {
   draw() {
     clearTimeout(this.timer);
     this.timer = null;
-    const { count, forgotten } = this.log;
+    const { count, droppedCount } = this.log;
     if (!this.frozen) this.countDrawn = count;
     const waiting = count - this.countDrawn;
-    this.pauseButton.textContent = this.frozen ? `Continue${waiting > 0 ? ` (${formatNumber(waiting)} new)` : ""}` : "Pause";
+    this.pauseButton.textContent = this.frozen ? `Resume${waiting > 0 ? ` (${formatNumber(waiting)} new)` : ""}` : "Pause";
     this.pauseButton.classList.toggle("primary", Boolean(this.frozen));
     const { text, level } = this.frozen ? { text: "Paused", level: "warning" } : this.connection;
     update(this.state, h("span", { class: level }, text));
     update(
       this.counts,
-      (this.isLive || count > 0) && h("span", null, countOf(count, "change")),
-      forgotten > 0 && h("span", null, `the first ${formatNumber(forgotten)} are no longer kept`),
+      (this.isLive || count > 0) && h("span", null, formatCount(count, "change")),
+      droppedCount > 0 && h("span", null, `oldest ${formatNumber(droppedCount)} discarded`),
       this.notes.map((note) => h("span", null, note)),
     );
     this.list.draw();
   }
 
-  /** Says why the list is empty. */
+  /** Returns the placeholder for an empty list. */
   emptyText() {
     if (!this.isLive) return "";
-    if (this.log.changes.length > 0) return "No change matches the filter.";
-    const earlier = h("a", { href: this.addressSince("10m") }, "Show the last 10 minutes");
+    if (this.log.changes.length > 0) return "No changes match the filter.";
+    const earlier = h("a", { href: this.routeSince("10m") }, "Show the last 10 minutes");
     return ["Changes appear here as they happen. ", this.start === "" && earlier];
   }
 }
