@@ -6,12 +6,14 @@
 // and `close` before another view is shown.
 
 import { onReachabilityChange, onSignInRequired } from "./api/client.js";
-import * as cluster from "./views/cluster/index.js";
-import { fill, h, openDialog } from "./util/dom.js";
-import { formatTime } from "./util/format.js";
-import * as keys from "./views/keys/index.js";
-import { routeTo, normalizeKey, displayKey } from "./util/keys.js";
 import { promptSignIn, showAccount } from "./components/sign-in.js";
+import { openDialog } from "./components/widgets.js";
+import { fill, h } from "./util/dom.js";
+import { formatTime } from "./util/format.js";
+import { displayKey, normalizeKey } from "./util/keys.js";
+import { routeTo } from "./util/routes.js";
+import * as cluster from "./views/cluster/index.js";
+import * as keys from "./views/keys/index.js";
 import * as watch from "./views/watch/index.js";
 
 const VIEWS = { keys, watch, cluster };

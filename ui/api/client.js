@@ -3,6 +3,8 @@
 //
 // The auth token is held only in this module's memory, so it is lost when the page is unloaded.
 
+import { sleep } from "../util/wait.js";
+
 /** An error response. `status` is 0 if no response was received. */
 export class ApiError extends Error {
   constructor(status, message, headers) {
@@ -131,29 +133,6 @@ export async function watchKeys(prefix, { query = "", signal, handlers }) {
   }
 }
 
-/** Resolves after a delay, or as soon as `signal` is aborted. */
-export function sleep(milliseconds, signal) {
-  return new Promise((resolve) => {
-    const finish = () => {
-      clearTimeout(timer);
-      signal?.removeEventListener("abort", finish);
-      resolve();
-    };
-    const timer = setTimeout(finish, milliseconds);
-    signal?.addEventListener("abort", finish);
-  });
-}
-
-/** Resolves once the tab is visible or `signal` is aborted. */
-export async function waitUntilVisible(signal) {
-  while (document.hidden && !signal.aborted) {
-    await new Promise((resolve) => {
-      document.addEventListener("visibilitychange", resolve, { once: true, signal });
-      signal.addEventListener("abort", resolve, { once: true });
-    });
-  }
-}
-
 function requiresSignIn(error) {
   return error.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(error.message);
 }
@@ -210,4 +189,10 @@ async function* serverSentEvents(body) {
   } finally {
     reader.cancel().catch(() => {});
   }
+}
+
+/** Formats a request error for display, prefixed with the failed action: "Delete failed: …". */
+export function formatError(action, error) {
+  if (error.status === 403) return `${action}: permission denied.`;
+  return `${action}: ${error.message}.`;
 }

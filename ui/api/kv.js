@@ -1,4 +1,4 @@
-// Reads, writes and deletes individual keys, and manages their leases.
+// Reads, writes and deletes individual keys, and grants and inspects leases.
 
 import { call, keyUrl, request } from "./client.js";
 
@@ -68,12 +68,6 @@ function revisionOf(headers) {
   return Number((headers.get("ETag") ?? "").replace(/\D/g, ""));
 }
 
-/** Returns a `Map` from revision to `Date`, omitting revisions that the member does not know. */
-export async function revisionTimes(revisions) {
-  const { revisions: known = [] } = await call("history/revisiontimes", { revisions }).catch(() => ({}));
-  return new Map(known.map(({ revision, time }) => [Number(revision), new Date(Number(time) / 1e6)]));
-}
-
 /** Grants a lease with a TTL in seconds, and returns its ID. */
 export async function grantLease(seconds) {
   return (await call("lease/grant", { TTL: seconds })).ID;
@@ -83,10 +77,4 @@ export async function grantLease(seconds) {
 export async function leaseSecondsLeft(id) {
   const lease = await call("lease/timetolive", { ID: id }).catch(() => null);
   return lease && Number(lease.TTL);
-}
-
-/** Formats a request error for display, prefixed with the failed action: "Delete failed: …". */
-export function formatError(action, error) {
-  if (error.status === 403) return `${action}: permission denied.`;
-  return `${action}: ${error.message}.`;
 }

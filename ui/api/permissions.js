@@ -1,7 +1,7 @@
 // Looks up the signed-in user's read permissions.
 
+import { bytesToKey, decodeBase64, prefixRangeEnd } from "../util/keys.js";
 import { call, currentUser } from "./client.js";
-import { decodeBase64, prefixRangeEnd, bytesToKey } from "../util/keys.js";
 
 /** Returns the key prefixes that the user is permitted to read in full. */
 export async function readablePrefixes(signal) {

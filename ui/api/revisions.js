@@ -1,7 +1,6 @@
 // Maps between revisions and timestamps, within the retained history.
 
 import { call } from "./client.js";
-import { revisionTimes } from "./kv.js";
 
 const COMPACTED = /has been compacted/;
 const REVISIONS_MAX = 1000;
@@ -46,4 +45,10 @@ export async function firstRevision(signal) {
     below = index === 0 ? first - 1 : index > 0 ? probes[index - 1] : probes.offset(-1);
   }
   return first;
+}
+
+/** Returns a `Map` from revision to `Date`, omitting revisions that the member does not know. */
+export async function revisionTimes(revisions) {
+  const { revisions: known = [] } = await call("history/revisiontimes", { revisions }).catch(() => ({}));
+  return new Map(known.map(({ revision, time }) => [Number(revision), new Date(Number(time) / 1e6)]));
 }

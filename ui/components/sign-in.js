@@ -1,7 +1,8 @@
 // The sign-in dialog and the account controls in the page header.
 
 import { call, currentUser, offerSignIn, signIn, signOut } from "../api/client.js";
-import { fill, h, notify, openDialog } from "../util/dom.js";
+import { fill, h } from "../util/dom.js";
+import { notify, openDialog } from "./widgets.js";
 
 /**
  * Prompts for credentials until they are accepted or the user cancels. Resolves to whether the user

@@ -2,7 +2,7 @@
 
 import { button, h } from "../util/dom.js";
 import { formatSize } from "../util/format.js";
-import { escapeCharacter, decodeUtf8 } from "../util/keys.js";
+import { decodeUtf8, escapeCharacter } from "../util/keys.js";
 
 /** Limits on how much is rendered initially, and on each click of "Show more". */
 const PAGE_CHARACTERS = 50_000;

@@ -94,12 +94,6 @@ export function nameOf(key) {
   return key.slice(parentOf(key).length);
 }
 
-/** Returns the route to a key or folder in a view: `#/keys/app/x`. */
-export function routeTo(view, key) {
-  if (key === "" || key.startsWith("/")) return `#/${view}${key || "?key="}`;
-  return `#/${view}?key=${key}`;
-}
-
 /**
  * Returns the exclusive range end for the prefix `key`, as bytes. `[0]` means the end of the
  * keyspace.
@@ -131,4 +125,14 @@ export function keyBefore(key) {
   const last = bytes.pop();
   if (last > 0) bytes.push(last - 1, ...Array(8).fill(255));
   return bytesToKey(bytes);
+}
+
+/** Returns the ancestor folders of a key, starting with the root. */
+export function ancestorsOf(key) {
+  const folders = [];
+  for (let folder = key; folder !== ""; ) {
+    folder = parentOf(folder);
+    folders.unshift(folder);
+  }
+  return folders;
 }

@@ -3,13 +3,14 @@
 // While the tab is visible, the view sends a request every two seconds. Most fetch this member's
 // metrics. Every fifth fetches the cluster status, for which this member queries the others.
 
-import { getJson, sleep, request, waitUntilVisible } from "../../api/client.js";
-import { createLoadSection } from "./load.js";
-import { showSummary, showMembers, showProblems } from "./status.js";
+import { getJson, request } from "../../api/client.js";
 import { fill, h } from "../../util/dom.js";
+import { sleep, waitUntilVisible } from "../../util/wait.js";
 import { Timeline } from "./graph.js";
-import { countRequestTypes, measure, seriesOf } from "./series.js";
+import { createLoadSection } from "./load.js";
 import { Metrics } from "./metrics.js";
+import { countRequestTypes, measure, seriesOf } from "./series.js";
+import { showMembers, showProblems, showSummary } from "./status.js";
 
 const POLL_MILLISECONDS = 2000;
 const STATUS_PERIODS = 5;

@@ -1,7 +1,8 @@
 // Renders the load on the member that serves the dashboard: graphs, requests by type, and actor
 // mailboxes.
 
-import { responsiveTable, fill, h, update } from "../../util/dom.js";
+import { responsiveTable } from "../../components/widgets.js";
+import { fill, h, update } from "../../util/dom.js";
 import { formatRate } from "../../util/format.js";
 import { createGraph } from "./graph.js";
 

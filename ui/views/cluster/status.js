@@ -1,9 +1,10 @@
 // Renders the response of `/cluster`: problems and the commands that fix them, a cluster summary,
 // and the members.
 
-import { responsiveTable, h, svg, update } from "../../util/dom.js";
+import { copyText } from "../../components/clipboard.js";
+import { responsiveTable } from "../../components/widgets.js";
+import { h, svg, update } from "../../util/dom.js";
 import { formatCount, formatDuration, formatNumber, formatPercent, formatSize, formatTime } from "../../util/format.js";
-import { copyText } from "../keys/copy-menu.js";
 
 const SEVERITIES = { error: "Error", warning: "Warning", advice: "Advice" };
 const ROLE_LEVELS = { leader: "good", follower: "good", learner: "warning", unknown: "warning", "not started": "warning" };

@@ -1,29 +1,9 @@
 // The Copy menu, which copies a key, its value, or a shell command that reads it.
 
 import { currentUser } from "../../api/client.js";
-import { h, menuButton, notify } from "../../util/dom.js";
-import { keyToBytes, nameOf, displayBytes, decodeUtf8 } from "../../util/keys.js";
-
-/**
- * Copies text to the clipboard. Falls back to `execCommand` on pages without TLS, where the
- * Clipboard API is unavailable.
- */
-export async function copyText(text, label) {
-  try {
-    await navigator.clipboard.writeText(text);
-  } catch {
-    const field = h("textarea", { value: text, class: "visually-hidden" });
-    (document.querySelector("dialog[open]") ?? document.body).append(field);
-    field.select();
-    const isCopied = document.execCommand("copy");
-    field.remove();
-    if (!isCopied) {
-      notify(`Could not copy to the clipboard. Copy the text manually: ${text}`, "error");
-      return;
-    }
-  }
-  notify(`${label} copied.`);
-}
+import { copyText } from "../../components/clipboard.js";
+import { menuButton } from "../../components/widgets.js";
+import { decodeUtf8, displayBytes, keyToBytes } from "../../util/keys.js";
 
 /**
  * Quotes bytes as a single shell word: POSIX syntax for text, bash and zsh syntax for binary data.
@@ -80,24 +60,5 @@ export function copyMenu(key, isFolder, valueText = () => null) {
       ["curl command", () => copyText(curlCommand(key, isFolder), "Command")],
       callboard && ["callboard command", () => copyText(callboard, "Command")],
     ].filter(Boolean);
-  });
-}
-
-/** Downloads bytes as a file named after their key. */
-export function download(key, bytes) {
-  const url = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
-  const name = displayBytes(keyToBytes(nameOf(key))).replace(/[\\/:*?"<>|]/g, "_") || "value";
-  const link = h("a", { href: url, download: name });
-  document.body.append(link);
-  link.click();
-  link.remove();
-  setTimeout(() => URL.revokeObjectURL(url), 60_000);
-}
-
-/** Opens the file picker. Resolves to an empty array if the user cancels. */
-export function chooseFiles(allowsMultiple = false) {
-  return new Promise((resolve) => {
-    const input = h("input", { type: "file", multiple: allowsMultiple, onchange: () => resolve(Array.from(input.files)), oncancel: () => resolve([]) });
-    input.click();
   });
 }

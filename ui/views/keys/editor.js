@@ -1,10 +1,13 @@
 // The text editor for values. It always shows a diff before saving, and never overwrites a
 // concurrent change that the user has not seen.
 
-import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
-import { diffLines, splitLines, renderDiff, renderTextDiff } from "../../components/diff.js";
+import { formatError } from "../../api/client.js";
+import { readKey, writeKey } from "../../api/kv.js";
+import { renderDiff, renderTextDiff } from "../../components/diff.js";
 import { formatJson, inspect, isJsonText } from "../../components/value.js";
-import { formatError, readKey, writeKey } from "../../api/kv.js";
+import { confirmAction, notify } from "../../components/widgets.js";
+import { button, fill, h } from "../../util/dom.js";
+import { diffLines, splitLines } from "../../util/myers.js";
 
 /** Unsaved edits by key. They persist while the user views other keys. */
 const drafts = new Map();

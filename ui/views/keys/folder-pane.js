@@ -1,13 +1,14 @@
 // The detail pane for a folder: its key count and its actions.
 
-import { request, keyUrl } from "../../api/client.js";
-import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
+import { formatError, keyUrl, request } from "../../api/client.js";
+import { copyText } from "../../components/clipboard.js";
+import { confirmAction, notify } from "../../components/widgets.js";
+import { button, fill, h } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
-import { copyMenu, copyText, shellQuote } from "./copy-menu.js";
+import { displayKey, keyToBytes } from "../../util/keys.js";
+import { copyMenu, shellQuote } from "./copy-menu.js";
+import { uploadFiles } from "./files.js";
 import { header } from "./header.js";
-import { uploadFiles } from "./new-key-pane.js";
-import { formatError } from "../../api/kv.js";
-import { keyToBytes, displayKey } from "../../util/keys.js";
 
 /** Deleting more keys than this requires typing their count as confirmation. */
 const TYPED_CONFIRMATION_THRESHOLD = 20;

@@ -1,12 +1,14 @@
 // The History tab: the previous values of a key, back to the last compaction.
 
-import { request } from "../../api/client.js";
-import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
-import { formatSize, formatTime } from "../../util/format.js";
-import { download } from "./copy-menu.js";
+import { formatError, request } from "../../api/client.js";
+import { readKey, readKeyAt, writeKey } from "../../api/kv.js";
+import { revisionTimes } from "../../api/revisions.js";
 import { renderDiff } from "../../components/diff.js";
-import { formatError, readKey, readKeyAt, revisionTimes, writeKey } from "../../api/kv.js";
+import { confirmAction, notify } from "../../components/widgets.js";
+import { button, fill, h } from "../../util/dom.js";
+import { formatSize, formatTime } from "../../util/format.js";
 import { decodeBase64, keyToBytes } from "../../util/keys.js";
+import { download } from "./files.js";
 
 const PAGE_CHANGES = 20;
 

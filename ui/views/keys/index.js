@@ -1,15 +1,15 @@
 // The Keys view: a tree of folders and keys next to a pane for the selected item.
 
 import { fill, h } from "../../util/dom.js";
+import { parentOf } from "../../util/keys.js";
+import { folderRoute, keyRoute } from "../../util/routes.js";
 import { FolderPane } from "./folder-pane.js";
-import { Folder, KeyTree } from "./tree-model.js";
-import { folderRoute, keyRoute } from "./header.js";
+import { KeyPane } from "./key-pane.js";
 import { watchChanges } from "./live-updates.js";
 import { NewKeyPane } from "./new-key-pane.js";
 import { Search } from "./search.js";
-import { parentOf } from "../../util/keys.js";
+import { Folder, KeyTree } from "./tree-model.js";
 import { TreeView } from "./tree-view.js";
-import { KeyPane } from "./key-pane.js";
 
 /** Renders the view into `element`. */
 export function show(element, route) {
@@ -109,4 +109,3 @@ export function show(element, route) {
     },
   };
 }
-

@@ -1,17 +1,20 @@
 // The detail pane for a key: its value, metadata and actions, updated live.
 
-import { ApiError } from "../../api/client.js";
-import { button, confirmAction, fill, h, notify } from "../../util/dom.js";
-import { formatDuration, formatNumber, formatSize, formatTime } from "../../util/format.js";
-import { inspect, renderValue } from "../../components/value.js";
-import { chooseFiles, copyMenu, download } from "./copy-menu.js";
+import { ApiError, formatError } from "../../api/client.js";
+import { deleteKey, leaseSecondsLeft, readKey } from "../../api/kv.js";
+import { revisionTimes } from "../../api/revisions.js";
 import { highlightNewLines } from "../../components/diff.js";
-import { Editor, hasDraft } from "./editor.js";
-import { keyRoute, header } from "./header.js";
-import { KeyHistory } from "./history.js";
-import { replaceWithFile } from "./new-key-pane.js";
-import { deleteKey, formatError, leaseSecondsLeft, readKey, revisionTimes } from "../../api/kv.js";
+import { inspect, renderValue } from "../../components/value.js";
+import { confirmAction, notify } from "../../components/widgets.js";
+import { button, fill, h } from "../../util/dom.js";
+import { formatDuration, formatNumber, formatSize, formatTime } from "../../util/format.js";
 import { displayKey } from "../../util/keys.js";
+import { keyRoute } from "../../util/routes.js";
+import { copyMenu } from "./copy-menu.js";
+import { Editor, hasDraft } from "./editor.js";
+import { chooseFiles, download, replaceWithFile } from "./files.js";
+import { header } from "./header.js";
+import { KeyHistory } from "./history.js";
 
 const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
 

@@ -1,8 +1,9 @@
 // Watches the visible keys over a single stream and delivers changes in batches, which keeps the
 // page responsive at any write rate. The stream is closed while the page is hidden.
 
-import { sleep, watchKeys } from "../../api/client.js";
-import { ancestorsOf } from "./tree-model.js";
+import { watchKeys } from "../../api/client.js";
+import { ancestorsOf } from "../../util/keys.js";
+import { sleep } from "../../util/wait.js";
 
 /** The minimum interval between batches. */
 const BATCH_MILLISECONDS = 300;

@@ -1,11 +1,12 @@
 // The detail pane for creating a key.
 
-import { confirmAction, fill, h, notify } from "../../util/dom.js";
-import { formatCount, formatSize } from "../../util/format.js";
-import { chooseFiles } from "./copy-menu.js";
-import { folderRoute, keyRoute, header } from "./header.js";
-import { formatError, grantLease, readKey, writeKey } from "../../api/kv.js";
-import { textToKey, displayKey } from "../../util/keys.js";
+import { formatError } from "../../api/client.js";
+import { grantLease, writeKey } from "../../api/kv.js";
+import { notify } from "../../components/widgets.js";
+import { fill, h } from "../../util/dom.js";
+import { displayKey, textToKey } from "../../util/keys.js";
+import { folderRoute, keyRoute } from "../../util/routes.js";
+import { header } from "./header.js";
 
 const UNITS = { seconds: 1, minutes: 60, hours: 3600, days: 86400 };
 
@@ -54,29 +55,4 @@ export class NewKeyPane {
 
   apply() {}
   close() {}
-}
-
-/** Prompts for files and stores each one in `folder` under its file name. */
-export async function uploadFiles(folder) {
-  const files = await chooseFiles(true);
-  let stored = 0;
-  for (const file of files) {
-    const key = folder + textToKey(file.name);
-    try {
-      if ((await writeKey(key, file, null)) !== null || (await replaceWithFile(key, file))) stored++;
-    } catch (error) {
-      notify(formatError(`Failed to upload ${file.name}`, error), "error");
-    }
-  }
-  if (stored > 0) notify(`${formatCount(stored, "file")} uploaded.`);
-}
-
-/** Replaces the value of an existing key with a file, after confirmation. */
-export async function replaceWithFile(key, file) {
-  const current = await readKey(key, { isHead: true });
-  const text = `The value of ${displayKey(key)} (${formatSize(current?.size ?? 0)}) will be replaced with ${file.name} (${formatSize(file.size)}).`;
-  if (!(await confirmAction("Replace the value?", text, "Replace"))) return false;
-  const revision = await writeKey(key, file, current ? current.revision : null, current?.lease);
-  if (revision === null) throw new Error("another client modified the key");
-  return true;
 }

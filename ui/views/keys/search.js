@@ -1,12 +1,11 @@
 // Searches key names by substring. The member searches page by page, and results are displayed as
 // they arrive.
 
-import { getJson, keyUrl } from "../../api/client.js";
+import { formatError, getJson, keyUrl } from "../../api/client.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
-import { keyRoute } from "./header.js";
-import { formatError } from "../../api/kv.js";
-import { textToKey, displayKey } from "../../util/keys.js";
+import { displayKey, textToKey } from "../../util/keys.js";
+import { keyRoute } from "../../util/routes.js";
 
 /** The number of results shown before the user has to request more. */
 const PAGE_RESULTS = 100;

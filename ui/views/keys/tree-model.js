@@ -4,9 +4,8 @@
 // gap, which is a placeholder for entries that are not loaded yet. Gaps make it possible to jump
 // straight to the middle of a large folder.
 
-import { call, getJson, keyUrl } from "../../api/client.js";
-import { formatError } from "../../api/kv.js";
-import { decodeBase64, keyToBytes, compareKeys, prefixRangeEnd, keyBefore, bytesToKey, parentOf } from "../../util/keys.js";
+import { call, formatError, getJson, keyUrl } from "../../api/client.js";
+import { bytesToKey, compareKeys, decodeBase64, keyBefore, keyToBytes, prefixRangeEnd } from "../../util/keys.js";
 
 const PAGE_ENTRIES = 1000;
 /** How long a changed entry stays highlighted. */
@@ -346,14 +345,4 @@ export function depthOf(item) {
   let depth = 0;
   for (let folder = item.parent; folder; folder = folder.parent) depth++;
   return depth;
-}
-
-/** Returns the ancestor folders of a key, starting with the root. */
-export function ancestorsOf(key) {
-  const folders = [];
-  for (let folder = key; folder !== ""; ) {
-    folder = parentOf(folder);
-    folders.unshift(folder);
-  }
-  return folders;
 }

@@ -3,9 +3,9 @@
 
 import { h } from "../../util/dom.js";
 import { formatCount, formatNumber } from "../../util/format.js";
+import { displayKey, nameOf, textToKey } from "../../util/keys.js";
+import { folderRoute, keyRoute } from "../../util/routes.js";
 import { depthOf, Folder } from "./tree-model.js";
-import { folderRoute, keyRoute } from "./header.js";
-import { textToKey, nameOf, displayKey } from "../../util/keys.js";
 
 /** The row height in pixels. Rows are taller on touch screens. */
 const ROW_HEIGHT = matchMedia("(pointer: coarse)").matches ? 38 : 26;

@@ -1,11 +1,11 @@
 // Renders changes as a list of expandable rows. Rows are created only as the user scrolls to them.
 
-import { fill, h, update } from "../../util/dom.js";
-import { formatTime } from "../../util/format.js";
+import { readKey } from "../../api/kv.js";
 import { renderDiff } from "../../components/diff.js";
 import { inspect, renderValue } from "../../components/value.js";
-import { readKey } from "../../api/kv.js";
-import { routeTo } from "../../util/keys.js";
+import { fill, h, update } from "../../util/dom.js";
+import { formatTime } from "../../util/format.js";
+import { routeTo } from "../../util/routes.js";
 
 const PAGE_ROWS = 60;
 

@@ -1,6 +1,6 @@
 // Buffers the most recent changes received by the Watch view, bounded by count and by size.
 
-import { decodeBase64, displayBytes, displayKey, decodeUtf8 } from "../../util/keys.js";
+import { decodeBase64, decodeUtf8, displayBytes, displayKey } from "../../util/keys.js";
 
 const COUNT_MAX = 50_000;
 /** The maximum total length of all values, in base64 characters. */

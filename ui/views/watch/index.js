@@ -3,15 +3,17 @@
 // The route sets the starting point: `#/watch/app/?since=10m` (or `30s`, `2h`, `1d`), `?since=1234`
 // (after that revision) or `?since=all` (the entire retained history).
 
-import { waitUntilVisible, watchKeys } from "../../api/client.js";
-import { Change, ChangeLog } from "./change-log.js";
-import { createChangeList } from "./change-list.js";
+import { watchKeys } from "../../api/client.js";
+import { readablePrefixes } from "../../api/permissions.js";
+import { allRevisionTimes, currentRevision, firstRevision, revisionAt } from "../../api/revisions.js";
+import { copyText } from "../../components/clipboard.js";
 import { fill, h, update } from "../../util/dom.js";
 import { formatCount, formatNumber, formatTime } from "../../util/format.js";
-import { copyText } from "../keys/copy-menu.js";
-import { routeTo, textToKey, displayKey } from "../../util/keys.js";
-import { readablePrefixes } from "../../api/permissions.js";
-import { firstRevision, currentRevision, revisionAt, allRevisionTimes } from "../../api/revisions.js";
+import { displayKey, textToKey } from "../../util/keys.js";
+import { routeTo } from "../../util/routes.js";
+import { waitUntilVisible } from "../../util/wait.js";
+import { createChangeList } from "./change-list.js";
+import { Change, ChangeLog } from "./change-log.js";
 
 const UNITS = { s: 1e3, m: 60e3, h: 3600e3, d: 86400e3 };
 const STARTS = { "": "now", "1m": "1 minute ago", "10m": "10 minutes ago", "1h": "1 hour ago", "1d": "1 day ago", all: "the beginning" };

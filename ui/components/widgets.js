@@ -1,0 +1,85 @@
+// Tables, dialogs, notifications and menus shared by all views.
+
+import { fill, h } from "../util/dom.js";
+
+/**
+ * Creates a table in which the first cell of each row is the row header. ARIA roles are explicit
+ * because rows are displayed as blocks on narrow screens. `titleId` is the ID of the heading.
+ */
+export function responsiveTable(titleId, headings, rows) {
+  const row = ([name, ...cells]) =>
+    h("tr", { role: "row" }, h("th", { role: "rowheader" }, name), cells.map((cell, index) => h("td", { role: "cell", "data-label": headings[index + 1] }, cell)));
+  const head = h("tr", { role: "row" }, headings.map((heading) => h("th", { role: "columnheader" }, heading)));
+  return h("table", { class: "block-table", role: "table", "aria-labelledby": titleId }, h("thead", { role: "rowgroup" }, head), h("tbody", { role: "rowgroup" }, rows.map(row)));
+}
+
+/**
+ * Opens a modal dialog. Resolves to the value of the button that closed it, or `""` if it was
+ * canceled. `content` is an element or an array of elements. The buttons are in a form, so Enter
+ * activates the first one.
+ */
+export function openDialog(title, content, buttons) {
+  return new Promise((resolve) => {
+    const heading = h("h2", { id: "dialog-title" }, title);
+    const form = h("form", { method: "dialog" }, heading, content, h("div", { class: "dialog-buttons" }, buttons));
+    const dialog = h("dialog", { "aria-labelledby": "dialog-title" }, form);
+    dialog.addEventListener("close", () => {
+      dialog.remove();
+      resolve(dialog.returnValue);
+    });
+    document.body.append(dialog);
+    dialog.showModal();
+  });
+}
+
+/** Prompts for confirmation and resolves to the result. `content` is a string or elements. */
+export async function confirmAction(title, content, action, isDangerous = false) {
+  const buttons = [
+    h("button", { value: "yes", class: isDangerous ? "danger" : "primary" }, action),
+    h("button", { value: "", formnovalidate: true }, "Cancel"),
+  ];
+  return (await openDialog(title, typeof content === "string" ? h("p", null, content) : content, buttons)) === "yes";
+}
+
+/**
+ * Shows a notification. Errors stay until they are dismissed; other kinds disappear on their own.
+ */
+export function notify(text, kind = "info") {
+  const close = h("button", { class: "plain", "aria-label": "Dismiss notification", onclick: () => notice.remove() }, "×");
+  const notice = h("div", { class: `notice ${kind}` }, h("span", null, text), close);
+  document.getElementById("notices").append(notice);
+  if (kind !== "error") setTimeout(() => notice.remove(), 5000);
+}
+
+/**
+ * Creates a menu button. `items()` is called each time the menu opens and returns `[label, action]`
+ * pairs.
+ */
+export function menuButton(label, items) {
+  const list = h("div", { class: "menu", popover: "auto" });
+  const button = h("button", { class: "opens-menu", "aria-haspopup": "true", "aria-expanded": "false" }, label);
+  const choose = (action) => () => {
+    list.hidePopover();
+    button.focus();
+    action();
+  };
+  button.popoverTargetElement = list;
+  list.addEventListener("beforetoggle", (event) => {
+    const isOpening = event.newState === "open";
+    button.setAttribute("aria-expanded", String(isOpening));
+    if (isOpening) fill(list, items().map(([text, action]) => h("button", { type: "button", onclick: choose(action) }, text)));
+  });
+  list.addEventListener("toggle", () => {
+    const bounds = button.getBoundingClientRect();
+    list.style.top = `${Math.min(bounds.bottom + 4, innerHeight - list.offsetHeight - 8)}px`;
+    list.style.left = `${Math.max(8, Math.min(bounds.left, innerWidth - list.offsetWidth - 8))}px`;
+    list.querySelector("button")?.focus();
+  });
+  list.addEventListener("keydown", (event) => {
+    const step = { ArrowDown: "nextElementSibling", ArrowUp: "previousElementSibling" }[event.key];
+    if (!step) return;
+    document.activeElement[step]?.focus();
+    event.preventDefault();
+  });
+  return h("span", { class: "menu-holder" }, button, list);
+}

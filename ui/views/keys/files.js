@@ -1,0 +1,52 @@
+// Downloads values as files, and uploads files as values.
+
+import { formatError } from "../../api/client.js";
+import { readKey, writeKey } from "../../api/kv.js";
+import { confirmAction, notify } from "../../components/widgets.js";
+import { h } from "../../util/dom.js";
+import { formatCount, formatSize } from "../../util/format.js";
+import { displayBytes, displayKey, keyToBytes, nameOf, textToKey } from "../../util/keys.js";
+
+/** Downloads bytes as a file named after their key. */
+export function download(key, bytes) {
+  const url = URL.createObjectURL(new Blob([bytes], { type: "application/octet-stream" }));
+  const name = displayBytes(keyToBytes(nameOf(key))).replace(/[\\/:*?"<>|]/g, "_") || "value";
+  const link = h("a", { href: url, download: name });
+  document.body.append(link);
+  link.click();
+  link.remove();
+  setTimeout(() => URL.revokeObjectURL(url), 60_000);
+}
+
+/** Opens the file picker. Resolves to an empty array if the user cancels. */
+export function chooseFiles(allowsMultiple = false) {
+  return new Promise((resolve) => {
+    const input = h("input", { type: "file", multiple: allowsMultiple, onchange: () => resolve(Array.from(input.files)), oncancel: () => resolve([]) });
+    input.click();
+  });
+}
+
+/** Prompts for files and stores each one in `folder` under its file name. */
+export async function uploadFiles(folder) {
+  const files = await chooseFiles(true);
+  let stored = 0;
+  for (const file of files) {
+    const key = folder + textToKey(file.name);
+    try {
+      if ((await writeKey(key, file, null)) !== null || (await replaceWithFile(key, file))) stored++;
+    } catch (error) {
+      notify(formatError(`Failed to upload ${file.name}`, error), "error");
+    }
+  }
+  if (stored > 0) notify(`${formatCount(stored, "file")} uploaded.`);
+}
+
+/** Replaces the value of an existing key with a file, after confirmation. */
+export async function replaceWithFile(key, file) {
+  const current = await readKey(key, { isHead: true });
+  const text = `The value of ${displayKey(key)} (${formatSize(current?.size ?? 0)}) will be replaced with ${file.name} (${formatSize(file.size)}).`;
+  if (!(await confirmAction("Replace the value?", text, "Replace"))) return false;
+  const revision = await writeKey(key, file, current ? current.revision : null, current?.lease);
+  if (revision === null) throw new Error("another client modified the key");
+  return true;
+}
