@@ -35,7 +35,12 @@ let current = null;
 function parseRoute(hash) {
   const [path, query] = hash.replace(/^#/, "").split(/\?(.*)/s);
   const [, view, rest] = path.match(/^\/([a-z]*)(.*)$/s) ?? [];
-  const parameters = new Map((query ?? "").split("&").filter(Boolean).map((pair) => pair.split(/=(.*)/s)));
+  const parameters = new Map(
+    (query ?? "")
+      .split("&")
+      .filter(Boolean)
+      .map((pair) => pair.split(/=(.*)/s)),
+  );
   const key = normalizeKey(parameters.get("key") ?? rest ?? "");
   parameters.delete("key");
   return { view: Object.hasOwn(VIEWS, view) ? view : "keys", key, parameters };
@@ -65,7 +70,9 @@ function showLocation({ view, key }) {
   const keyTitle = view !== "cluster" && key !== "" && key !== "/" ? `${displayKey(key)} · ` : "";
   document.title = `${keyTitle}${TITLES[view]} · Callboard`;
   for (const link of document.querySelectorAll("nav a")) {
-    if (link.dataset.view !== "cluster" && view !== "cluster") link.href = routeTo(link.dataset.view, key);
+    if (link.dataset.view !== "cluster" && view !== "cluster") {
+      link.href = routeTo(link.dataset.view, key);
+    }
     if (link.dataset.view === view) link.setAttribute("aria-current", "page");
     else link.removeAttribute("aria-current");
   }
@@ -75,13 +82,19 @@ let unreachableSince = null;
 
 function showReachability(isReachable) {
   unreachableSince = isReachable ? null : (unreachableSince ?? new Date());
-  const text = isReachable ? "" : `${location.host} has been unreachable since ${formatTime(unreachableSince)}. Retrying…`;
+  const text = isReachable
+    ? ""
+    : `${location.host} has been unreachable since ${formatTime(unreachableSince)}. Retrying…`;
   const element = document.getElementById("connection");
   if (element.textContent !== text) element.textContent = text;
 }
 
 function showHelp() {
-  const list = h("dl", { class: "shortcuts" }, SHORTCUTS.map(([keys, text]) => [h("dt", null, h("kbd", null, keys)), h("dd", null, text)]));
+  const list = h(
+    "dl",
+    { class: "shortcuts" },
+    SHORTCUTS.map(([keys, text]) => [h("dt", null, h("kbd", null, keys)), h("dd", null, text)]),
+  );
   openDialog("Keyboard shortcuts", list, [h("button", { value: "", class: "primary" }, "Close")]);
 }
 

@@ -48,7 +48,10 @@ export async function offerSignIn(reason = "") {
 
 /** Signs a user in. Throws an `ApiError` if the name or password is wrong. */
 export async function signIn(name, password) {
-  const response = await send("/v3/auth/authenticate", { method: "POST", body: JSON.stringify({ name, password }) });
+  const response = await send("/v3/auth/authenticate", {
+    method: "POST",
+    body: JSON.stringify({ name, password }),
+  });
   token = (await response.json()).token;
   userName = name;
 }
@@ -71,7 +74,8 @@ export async function request(path, options = {}) {
     if (!requiresSignIn(error) || !promptSignIn) throw error;
     if (token === usedToken) {
       token = null;
-      const isSignedIn = !hasDeclined && (await offerSignIn(usedToken ? "Your session has expired." : ""));
+      const isSignedIn =
+        !hasDeclined && (await offerSignIn(usedToken ? "Your session has expired." : ""));
       if (!isSignedIn) throw new ApiError(401, "sign-in required");
     }
     return send(path, options);
@@ -85,7 +89,9 @@ export async function getJson(path, options) {
 
 /** Calls a v3 RPC through the JSON gateway: `call("kv/range", { key: "…" })`. */
 export async function call(rpc, message, options = {}) {
-  return (await request(`/v3/${rpc}`, { ...options, method: "POST", body: JSON.stringify(message) })).json();
+  return (
+    await request(`/v3/${rpc}`, { ...options, method: "POST", body: JSON.stringify(message) })
+  ).json();
 }
 
 /**
@@ -108,7 +114,7 @@ export function keyUrl(key, query = "") {
  */
 export async function watchKeys(prefix, { query = "", signal, handlers }) {
   let lastId = null;
-  for (let failures = 0; !signal.aborted; ) {
+  for (let failures = 0; !signal.aborted;) {
     try {
       const headers = { Accept: "text/event-stream", ...(lastId && { "Last-Event-ID": lastId }) };
       const response = await request(keyUrl(prefix, `prefix&${query}`), { headers, signal });
@@ -123,7 +129,11 @@ export async function watchKeys(prefix, { query = "", signal, handlers }) {
       }
     } catch (error) {
       if (signal.aborted) return;
-      const isPermanent = error instanceof ApiError && error.status >= 400 && error.status < 500 && error.status !== 429;
+      const isPermanent =
+        error instanceof ApiError &&
+        error.status >= 400 &&
+        error.status < 500 &&
+        error.status !== 429;
       // If the session has expired, the next attempt prompts for sign-in.
       const isSessionExpired = error.status === 400 && requiresSignIn(error);
       if (isPermanent && !isSessionExpired) throw error;
@@ -134,7 +144,10 @@ export async function watchKeys(prefix, { query = "", signal, handlers }) {
 }
 
 function requiresSignIn(error) {
-  return error.status === 401 || /user name is empty|invalid auth token|revision of auth store is old/.test(error.message);
+  return (
+    error.status === 401 ||
+    /user name is empty|invalid auth token|revision of auth store is old/.test(error.message)
+  );
 }
 
 async function send(path, options) {
@@ -142,7 +155,13 @@ async function send(path, options) {
   let response;
   try {
     // Omitting credentials suppresses the browser's login dialog and other services' cookies.
-    response = await fetch(path, { cache: "no-store", redirect: "error", ...options, headers, credentials: "omit" });
+    response = await fetch(path, {
+      cache: "no-store",
+      redirect: "error",
+      ...options,
+      headers,
+      credentials: "omit",
+    });
   } catch (error) {
     if (options.signal?.aborted) throw error;
     reportReachability(false);

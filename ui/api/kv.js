@@ -10,7 +10,11 @@ import { call, keyUrl, request } from "./client.js";
 export async function readKey(key, { rev, isHead = false, cached = null, signal } = {}) {
   try {
     const headers = cached ? { "If-None-Match": `"${cached.revision}"` } : {};
-    const response = await request(keyUrl(key, rev ? `rev=${rev}` : ""), { method: isHead ? "HEAD" : "GET", headers, signal });
+    const response = await request(keyUrl(key, rev ? `rev=${rev}` : ""), {
+      method: isHead ? "HEAD" : "GET",
+      headers,
+      signal,
+    });
     if (response.status === 304) return cached;
     const header = (name) => response.headers.get(name);
     const bytes = isHead ? null : new Uint8Array(await response.arrayBuffer());
@@ -43,7 +47,13 @@ export async function readKeyAt(key, rev, isHead) {
  */
 export async function writeKey(key, body, expected, lease) {
   const condition = expected === null ? { "If-None-Match": "*" } : { "If-Match": `"${expected}"` };
-  return conditionalResult(request(keyUrl(key, lease ? `lease=${lease}` : ""), { method: "PUT", body, headers: condition }));
+  return conditionalResult(
+    request(keyUrl(key, lease ? `lease=${lease}` : ""), {
+      method: "PUT",
+      body,
+      headers: condition,
+    }),
+  );
 }
 
 /**
@@ -51,7 +61,9 @@ export async function writeKey(key, body, expected, lease) {
  * precondition fails.
  */
 export function deleteKey(key, expected) {
-  return conditionalResult(request(keyUrl(key), { method: "DELETE", headers: { "If-Match": `"${expected}"` } }));
+  return conditionalResult(
+    request(keyUrl(key), { method: "DELETE", headers: { "If-Match": `"${expected}"` } }),
+  );
 }
 
 async function conditionalResult(response) {

@@ -6,9 +6,15 @@ import { call, currentUser } from "./client.js";
 /** Returns the key prefixes that the user is permitted to read in full. */
 export async function readablePrefixes(signal) {
   const { roles = [] } = await call("auth/user/get", { name: currentUser() }, { signal });
-  const responses = await Promise.all(roles.map((role) => call("auth/role/get", { role }, { signal })));
-  const permissions = responses.flatMap(({ perm = [] }) => perm).filter(({ permType }) => permType !== "WRITE");
-  const prefixes = permissions.filter(({ key, range_end }) => range_end && isPrefix(decodeKey(key), range_end)).map(({ key }) => decodeKey(key));
+  const responses = await Promise.all(
+    roles.map((role) => call("auth/role/get", { role }, { signal })),
+  );
+  const permissions = responses
+    .flatMap(({ perm = [] }) => perm)
+    .filter(({ permType }) => permType !== "WRITE");
+  const prefixes = permissions
+    .filter(({ key, range_end }) => range_end && isPrefix(decodeKey(key), range_end))
+    .map(({ key }) => decodeKey(key));
   return [...new Set(prefixes)].sort();
 }
 

@@ -15,7 +15,8 @@ export async function currentRevision(signal) {
 export async function allRevisionTimes(revisions) {
   const times = new Map();
   for (let offset = 0; offset < revisions.length; offset += REVISIONS_MAX) {
-    for (const [revision, time] of await revisionTimes(revisions.slice(offset, offset + REVISIONS_MAX))) times.set(revision, time);
+    const batch = revisions.slice(offset, offset + REVISIONS_MAX);
+    for (const [revision, time] of await revisionTimes(batch)) times.set(revision, time);
   }
   return times;
 }
@@ -49,6 +50,10 @@ export async function firstRevision(signal) {
 
 /** Returns a `Map` from revision to `Date`, omitting revisions that the member does not know. */
 export async function revisionTimes(revisions) {
-  const { revisions: known = [] } = await call("history/revisiontimes", { revisions }).catch(() => ({}));
-  return new Map(known.map(({ revision, time }) => [Number(revision), new Date(Number(time) / 1e6)]));
+  const { revisions: known = [] } = await call("history/revisiontimes", { revisions }).catch(
+    () => ({}),
+  );
+  return new Map(
+    known.map(({ revision, time }) => [Number(revision), new Date(Number(time) / 1e6)]),
+  );
 }

@@ -24,10 +24,17 @@ export function highlightNewLines(element, textBefore) {
   const nodes = document.createTreeWalker(element, NodeFilter.SHOW_TEXT);
   let [node, offset] = [nodes.nextNode(), 0];
   for (const [index, line] of lines.entries()) {
-    for (let rest = line.length; rest > 0; ) {
+    for (let rest = line.length; rest > 0;) {
       const end = Math.min(node.length, offset + rest);
       if (added.has(index)) {
-        highlight.add(new StaticRange({ startContainer: node, startOffset: offset, endContainer: node, endOffset: end }));
+        highlight.add(
+          new StaticRange({
+            startContainer: node,
+            startOffset: offset,
+            endContainer: node,
+            endOffset: end,
+          }),
+        );
       }
       rest -= end - offset;
       offset = end;
@@ -42,7 +49,11 @@ export function renderDiff(before, after) {
   const [first, second] = [before && decodeUtf8(before), after && decodeUtf8(after)];
   if ((before && first === null) || (after && second === null)) {
     const size = (bytes) => (bytes ? formatSize(bytes.length) : "no value");
-    return h("p", { class: "muted" }, `Binary values cannot be compared: ${size(before)} before, ${size(after)} after.`);
+    return h(
+      "p",
+      { class: "muted" },
+      `Binary values cannot be compared: ${size(before)} before, ${size(after)} after.`,
+    );
   }
   return renderTextDiff(first ?? "", second ?? "");
 }
@@ -52,8 +63,17 @@ export function renderTextDiff(before, after) {
   if (before === after) return h("p", { class: "muted" }, "No differences.");
   const isOneLine = (text) => /^[[{][^\n]*\n?$/.test(text) && isJsonText(text);
   if (isOneLine(before) && isOneLine(after) && formatJson(before) !== formatJson(after)) {
-    const note = h("p", { class: "muted" }, "Both values are single-line JSON and have been pretty-printed for comparison.");
-    return h("div", null, note, renderTable(splitLines(formatJson(before)), splitLines(formatJson(after))));
+    const note = h(
+      "p",
+      { class: "muted" },
+      "Both values are single-line JSON and have been pretty-printed for comparison.",
+    );
+    return h(
+      "div",
+      null,
+      note,
+      renderTable(splitLines(formatJson(before)), splitLines(formatJson(after))),
+    );
   }
   return renderTable(splitLines(before), splitLines(after));
 }
@@ -64,7 +84,7 @@ export function renderTextDiff(before, after) {
  */
 function pairLines(steps) {
   const result = [];
-  for (let index = 0; index < steps.length; ) {
+  for (let index = 0; index < steps.length;) {
     if (steps[index].kind === " ") {
       result.push(steps[index++]);
       continue;
@@ -86,7 +106,9 @@ function renderTable(before, after) {
   const steps = pairLines(diffLines(before, after));
   const isInContext = new Uint8Array(steps.length);
   steps.forEach((step, index) => {
-    if (step.kind !== " ") isInContext.fill(1, Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
+    if (step.kind !== " ") {
+      isInContext.fill(1, Math.max(0, index - CONTEXT_LINES), index + CONTEXT_LINES + 1);
+    }
   });
   const rows = [];
   let isSkipping = false;
@@ -107,11 +129,17 @@ function renderTable(before, after) {
         h("td", { class: "line" }, old === undefined ? "" : String(old + 1)),
         h("td", { class: "line" }, now === undefined ? "" : String(now + 1)),
         h("td", { class: "sign" }, kind),
-        h("td", { class: "text" }, kind === " " ? stripLineEnding(text) : renderChangedLine(text, other)),
+        h(
+          "td",
+          { class: "text" },
+          kind === " " ? stripLineEnding(text) : renderChangedLine(text, other),
+        ),
       ),
     );
   }
-  if (rows.length === LINES_SHOWN_MAX) rows.push(h("tr", { class: "skipped" }, h("td", { colspan: 4 }, "Diff truncated.")));
+  if (rows.length === LINES_SHOWN_MAX) {
+    rows.push(h("tr", { class: "skipped" }, h("td", { colspan: 4 }, "Diff truncated.")));
+  }
   const label = { class: "difference", "aria-label": "Diff", tabindex: "0", role: "group" };
   return h("div", label, h("table", null, h("tbody", null, rows)));
 }
@@ -131,8 +159,14 @@ function renderChangedLine(text, partner) {
   while (start < shorter && line[start] === other[start]) start++;
   while (end < shorter - start && line.at(-1 - end) === other.at(-1 - end)) end++;
   const changed = line.slice(start, line.length - end);
-  const head = start > LINE_CHARACTERS_MAX ? `…${line.slice(start - 200, start)}` : line.slice(0, start);
-  return [showWhitespace(head), changed && h("mark", null, showWhitespace(truncate(changed))), showWhitespace(truncate(line.slice(line.length - end), 200)), note];
+  const head =
+    start > LINE_CHARACTERS_MAX ? `…${line.slice(start - 200, start)}` : line.slice(0, start);
+  return [
+    showWhitespace(head),
+    changed && h("mark", null, showWhitespace(truncate(changed))),
+    showWhitespace(truncate(line.slice(line.length - end), 200)),
+    note,
+  ];
 }
 
 /** Strips the trailing newline, and shows a trailing carriage return as `\r`. */

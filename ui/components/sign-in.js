@@ -11,10 +11,29 @@ import { notify, openDialog } from "./widgets.js";
 export async function promptSignIn(reason) {
   let [message, typedName] = [reason, currentUser() ?? ""];
   for (;;) {
-    const name = h("input", { name: "name", autocomplete: "username", autocapitalize: "off", spellcheck: "false", required: true, value: typedName });
-    const password = h("input", { name: "password", type: "password", autocomplete: "current-password", autofocus: typedName !== "" });
-    const content = [message && h("p", { class: "error", role: "alert" }, message), h("label", null, "Username", name), h("label", null, "Password", password)];
-    const buttons = [h("button", { value: "yes", class: "primary" }, "Sign in"), h("button", { value: "", formnovalidate: true }, "Cancel")];
+    const name = h("input", {
+      name: "name",
+      autocomplete: "username",
+      autocapitalize: "off",
+      spellcheck: "false",
+      required: true,
+      value: typedName,
+    });
+    const password = h("input", {
+      name: "password",
+      type: "password",
+      autocomplete: "current-password",
+      autofocus: typedName !== "",
+    });
+    const content = [
+      message && h("p", { class: "error", role: "alert" }, message),
+      h("label", null, "Username", name),
+      h("label", null, "Password", password),
+    ];
+    const buttons = [
+      h("button", { value: "yes", class: "primary" }, "Sign in"),
+      h("button", { value: "", formnovalidate: true }, "Cancel"),
+    ];
     const result = await openDialog("Sign in", content, buttons);
     if (result !== "yes") {
       showAccount(true);
@@ -34,14 +53,21 @@ export async function promptSignIn(reason) {
 
 function signInErrorText({ status, message }) {
   if (status === 0) return "The member is unreachable.";
-  if (/authentication failed|invalid user ID or password/.test(message)) return "Incorrect username or password.";
+  if (/authentication failed|invalid user ID or password/.test(message)) {
+    return "Incorrect username or password.";
+  }
   return `Sign-in failed: ${message}`;
 }
 
 /** Explains why the dashboard is empty for a user without roles. */
 async function warnIfNoRoles(name) {
   const { roles } = await call("auth/user/get", { name }).catch(() => ({ roles: ["unknown"] }));
-  if (!roles?.length) notify(`${name} has no roles and cannot read any keys. Ask an administrator to grant a role.`, "error");
+  if (!roles?.length) {
+    notify(
+      `${name} has no roles and cannot read any keys. Ask an administrator to grant a role.`,
+      "error",
+    );
+  }
 }
 
 /**
@@ -59,7 +85,10 @@ export function showAccount(hasDeclined = false) {
   };
   fill(
     document.getElementById("account"),
-    name && [h("span", { class: "user" }, name), h("button", { class: "plain", onclick: handleSignOut }, "Sign out")],
+    name && [
+      h("span", { class: "user" }, name),
+      h("button", { class: "plain", onclick: handleSignOut }, "Sign out"),
+    ],
     hasDeclined && h("button", { class: "primary", onclick: handleSignIn }, "Sign in"),
   );
 }

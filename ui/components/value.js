@@ -11,7 +11,8 @@ const PAGE_ELEMENTS = 6000;
 /** Control characters that do not occur in text files. */
 const BINARY = /[\x00-\x08\x0e-\x1a\x1c-\x1f]/;
 /** Invisible characters and bidirectional control characters. */
-const INVISIBLE = /[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]/g;
+const INVISIBLE =
+  /[\x00-\x08\x0b-\x1f\x7f-\x9f\u061c\u200b\u200e\u200f\u2028-\u202e\u2066-\u2069\ufeff]/g;
 const JSON_TOKEN = /"[^"\\]*(?:\\.[^"\\]*)*"|[{}[\],:]|[^\s{}[\],:"]+/g;
 
 /**
@@ -39,7 +40,8 @@ export function isJsonText(text) {
 
 /** Renders a value in the given format. Large values are rendered one page at a time. */
 export function renderValue(bytes, text, format) {
-  const chunks = format === "json" ? jsonChunks(text) : format === "hex" ? hexChunks(bytes) : textChunks(text);
+  const chunks =
+    format === "json" ? jsonChunks(text) : format === "hex" ? hexChunks(bytes) : textChunks(text);
   const content = h("pre", { class: `value ${format}`, tabindex: "0", "aria-label": "Value" });
   const more = h("p", { class: "more" });
   const element = h("div", null, content, more);
@@ -47,7 +49,10 @@ export function renderValue(bytes, text, format) {
     const isComplete = appendPage(content, chunks);
     more.hidden = isComplete;
     if (isComplete) return;
-    more.replaceChildren(`Truncated. Download the value to get all ${formatSize(bytes.length)}. `, button("Show more", showPage));
+    more.replaceChildren(
+      `Truncated. Download the value to get all ${formatSize(bytes.length)}. `,
+      button("Show more", showPage),
+    );
   };
   showPage();
   return element;
@@ -114,7 +119,9 @@ function* jsonTokens(text) {
     const isOpening = previous === "{" || previous === "[";
     const isClosing = token === "}" || token === "]";
     if (isClosing) depth--;
-    if (isClosing ? !isOpening : isOpening || previous === ",") yield [null, "\n" + "  ".repeat(depth)];
+    if (isClosing ? !isOpening : isOpening || previous === ",") {
+      yield [null, "\n" + "  ".repeat(depth)];
+    }
     if (token === "{" || token === "[") depth++;
     if (token === ":") yield [null, ": "];
     else yield [tokenKind(token, text, match.index + token.length), token];
@@ -130,14 +137,20 @@ function tokenKind(token, text, end) {
 
 /** Pretty-prints JSON. */
 export function formatJson(text) {
-  return Array.from(jsonTokens(text), ([, token]) => token).join("") + (text.endsWith("\n") ? "\n" : "");
+  return (
+    Array.from(jsonTokens(text), ([, token]) => token).join("") + (text.endsWith("\n") ? "\n" : "")
+  );
 }
 
 function* hexChunks(bytes) {
   for (let offset = 0; offset < bytes.length; offset += 16) {
     const line = Array.from(bytes.subarray(offset, offset + 16));
-    const hex = line.map((byte, index) => (index === 8 ? " " : "") + byte.toString(16).padStart(2, "0")).join(" ");
-    const text = line.map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : ".")).join("");
+    const hex = line
+      .map((byte, index) => (index === 8 ? " " : "") + byte.toString(16).padStart(2, "0"))
+      .join(" ");
+    const text = line
+      .map((byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : "."))
+      .join("");
     yield ["offset", offset.toString(16).padStart(8, "0")];
     yield [null, `  ${hex.padEnd(49)}  ${text}\n`];
   }

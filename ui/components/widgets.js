@@ -8,9 +8,25 @@ import { fill, h } from "../util/dom.js";
  */
 export function responsiveTable(titleId, headings, rows) {
   const row = ([name, ...cells]) =>
-    h("tr", { role: "row" }, h("th", { role: "rowheader" }, name), cells.map((cell, index) => h("td", { role: "cell", "data-label": headings[index + 1] }, cell)));
-  const head = h("tr", { role: "row" }, headings.map((heading) => h("th", { role: "columnheader" }, heading)));
-  return h("table", { class: "block-table", role: "table", "aria-labelledby": titleId }, h("thead", { role: "rowgroup" }, head), h("tbody", { role: "rowgroup" }, rows.map(row)));
+    h(
+      "tr",
+      { role: "row" },
+      h("th", { role: "rowheader" }, name),
+      cells.map((cell, index) =>
+        h("td", { role: "cell", "data-label": headings[index + 1] }, cell),
+      ),
+    );
+  const head = h(
+    "tr",
+    { role: "row" },
+    headings.map((heading) => h("th", { role: "columnheader" }, heading)),
+  );
+  return h(
+    "table",
+    { class: "block-table", role: "table", "aria-labelledby": titleId },
+    h("thead", { role: "rowgroup" }, head),
+    h("tbody", { role: "rowgroup" }, rows.map(row)),
+  );
 }
 
 /**
@@ -21,7 +37,13 @@ export function responsiveTable(titleId, headings, rows) {
 export function openDialog(title, content, buttons) {
   return new Promise((resolve) => {
     const heading = h("h2", { id: "dialog-title" }, title);
-    const form = h("form", { method: "dialog" }, heading, content, h("div", { class: "dialog-buttons" }, buttons));
+    const form = h(
+      "form",
+      { method: "dialog" },
+      heading,
+      content,
+      h("div", { class: "dialog-buttons" }, buttons),
+    );
     const dialog = h("dialog", { "aria-labelledby": "dialog-title" }, form);
     dialog.addEventListener("close", () => {
       dialog.remove();
@@ -38,14 +60,24 @@ export async function confirmAction(title, content, action, isDangerous = false)
     h("button", { value: "yes", class: isDangerous ? "danger" : "primary" }, action),
     h("button", { value: "", formnovalidate: true }, "Cancel"),
   ];
-  return (await openDialog(title, typeof content === "string" ? h("p", null, content) : content, buttons)) === "yes";
+  return (
+    (await openDialog(
+      title,
+      typeof content === "string" ? h("p", null, content) : content,
+      buttons,
+    )) === "yes"
+  );
 }
 
 /**
  * Shows a notification. Errors stay until they are dismissed; other kinds disappear on their own.
  */
 export function notify(text, kind = "info") {
-  const close = h("button", { class: "plain", "aria-label": "Dismiss notification", onclick: () => notice.remove() }, "×");
+  const close = h(
+    "button",
+    { class: "plain", "aria-label": "Dismiss notification", onclick: () => notice.remove() },
+    "×",
+  );
   const notice = h("div", { class: `notice ${kind}` }, h("span", null, text), close);
   document.getElementById("notices").append(notice);
   if (kind !== "error") setTimeout(() => notice.remove(), 5000);
@@ -57,7 +89,11 @@ export function notify(text, kind = "info") {
  */
 export function menuButton(label, items) {
   const list = h("div", { class: "menu", popover: "auto" });
-  const button = h("button", { class: "opens-menu", "aria-haspopup": "true", "aria-expanded": "false" }, label);
+  const button = h(
+    "button",
+    { class: "opens-menu", "aria-haspopup": "true", "aria-expanded": "false" },
+    label,
+  );
   const choose = (action) => () => {
     list.hidePopover();
     button.focus();
@@ -67,7 +103,14 @@ export function menuButton(label, items) {
   list.addEventListener("beforetoggle", (event) => {
     const isOpening = event.newState === "open";
     button.setAttribute("aria-expanded", String(isOpening));
-    if (isOpening) fill(list, items().map(([text, action]) => h("button", { type: "button", onclick: choose(action) }, text)));
+    if (isOpening) {
+      fill(
+        list,
+        items().map(([text, action]) =>
+          h("button", { type: "button", onclick: choose(action) }, text),
+        ),
+      );
+    }
   });
   list.addEventListener("toggle", () => {
     const bounds = button.getBoundingClientRect();

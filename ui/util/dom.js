@@ -38,12 +38,16 @@ export function fill(element, ...children) {
  * listeners, which must therefore read their inputs from the DOM.
  */
 export function update(element, ...children) {
-  const nodes = flattenChildren(children).map((child) => (child instanceof Node ? child : document.createTextNode(child)));
+  const nodes = flattenChildren(children).map((child) =>
+    child instanceof Node ? child : document.createTextNode(child),
+  );
   for (const [index, child] of nodes.entries()) {
     const old = element.childNodes[index];
-    if (!old) element.append(child);
-    else if (old.nodeName !== child.nodeName) old.replaceWith(child);
-    else if (child.nodeType === Node.TEXT_NODE) {
+    if (!old) {
+      element.append(child);
+    } else if (old.nodeName !== child.nodeName) {
+      old.replaceWith(child);
+    } else if (child.nodeType === Node.TEXT_NODE) {
       if (old.data !== child.data) old.data = child.data;
     } else {
       for (const { name } of [...old.attributes]) {

@@ -28,7 +28,12 @@ export function formatSize(bytes) {
 export function formatDuration(seconds) {
   if (seconds < 0.001) return `${Math.round(seconds * 1e6)} µs`;
   if (seconds < 1) return `${(seconds * 1000).toFixed(seconds < 0.01 ? 1 : 0)} ms`;
-  const units = [["d", 86400], ["h", 3600], ["min", 60], ["s", 1]];
+  const units = [
+    ["d", 86400],
+    ["h", 3600],
+    ["min", 60],
+    ["s", 1],
+  ];
   let rest = Math.round(seconds);
   const parts = [];
   for (const [name, length] of units) {
@@ -44,7 +49,8 @@ export function formatDuration(seconds) {
 export function formatTime(date) {
   const pad = (number) => String(number).padStart(2, "0");
   const time = [date.getHours(), date.getMinutes(), date.getSeconds()].map(pad).join(":");
-  const day = (date) => [date.getFullYear(), date.getMonth() + 1, date.getDate()].map(pad).join("-");
+  const day = (date) =>
+    [date.getFullYear(), date.getMonth() + 1, date.getDate()].map(pad).join("-");
   return day(date) === day(new Date()) ? time : `${day(date)} ${time}`;
 }
 

@@ -12,7 +12,10 @@ export function bytesToKey(bytes) {
   let key = "";
   for (const byte of bytes) {
     const character = String.fromCharCode(byte);
-    key += byte < 128 && UNRESERVED.test(character) ? character : "%" + byte.toString(16).toUpperCase().padStart(2, "0");
+    key +=
+      byte < 128 && UNRESERVED.test(character)
+        ? character
+        : "%" + byte.toString(16).toUpperCase().padStart(2, "0");
   }
   return key;
 }
@@ -52,7 +55,9 @@ export function displayKey(key) {
 export function displayBytes(bytes) {
   const text = decodeUtf8(bytes);
   if (text !== null) return text.replace(/[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu, escapeCharacter);
-  return Array.from(bytes, (byte) => (byte >= 32 && byte < 127 ? String.fromCharCode(byte) : hexByte(byte))).join("");
+  return Array.from(bytes, (byte) =>
+    byte >= 32 && byte < 127 ? String.fromCharCode(byte) : hexByte(byte),
+  ).join("");
 }
 
 /** Returns the hexadecimal escapes of a character's UTF-8 bytes: `\x00`. */
@@ -130,7 +135,7 @@ export function keyBefore(key) {
 /** Returns the ancestor folders of a key, starting with the root. */
 export function ancestorsOf(key) {
   const folders = [];
-  for (let folder = key; folder !== ""; ) {
+  for (let folder = key; folder !== "";) {
     folder = parentOf(folder);
     folders.unshift(folder);
   }

@@ -23,7 +23,12 @@ export function diffLines(before, after) {
     beforeEnd--;
     afterEnd--;
   }
-  const same = (count, old, now) => Array.from({ length: count }, (_, index) => ({ kind: " ", before: old + index, after: now + index }));
+  const same = (count, old, now) =>
+    Array.from({ length: count }, (_, index) => ({
+      kind: " ",
+      before: old + index,
+      after: now + index,
+    }));
   const middle = myersDiff(before.slice(start, beforeEnd), after.slice(start, afterEnd), start);
   return same(start, 0, 0).concat(middle, same(before.length - beforeEnd, beforeEnd, afterEnd));
 }
@@ -37,11 +42,20 @@ function myersDiff(before, after, offset) {
     history.push(furthest.slice(middle - count - 1, middle + count + 2));
     for (let diagonal = -count; diagonal <= count; diagonal += 2) {
       const at = middle + diagonal;
-      const isDown = diagonal === -count || (diagonal !== count && furthest[at - 1] < furthest[at + 1]);
+      const isDown =
+        diagonal === -count || (diagonal !== count && furthest[at - 1] < furthest[at + 1]);
       let x = isDown ? furthest[at + 1] : furthest[at - 1] + 1;
-      while (x < before.length && x - diagonal < after.length && before[x] === after[x - diagonal]) x++;
+      while (
+        x < before.length &&
+        x - diagonal < after.length &&
+        before[x] === after[x - diagonal]
+      ) {
+        x++;
+      }
       furthest[at] = x;
-      if (x >= before.length && x - diagonal >= after.length) return backtrack(before, after, offset, history);
+      if (x >= before.length && x - diagonal >= after.length) {
+        return backtrack(before, after, offset, history);
+      }
     }
   }
   const removed = before.map((_, index) => ({ kind: "-", before: offset + index }));
@@ -56,11 +70,16 @@ function backtrack(before, after, offset, history) {
     const diagonal = x - y;
     const furthest = history[count];
     const at = diagonal + count + 1;
-    const isDown = diagonal === -count || (diagonal !== count && furthest[at - 1] < furthest[at + 1]);
+    const isDown =
+      diagonal === -count || (diagonal !== count && furthest[at - 1] < furthest[at + 1]);
     const fromX = count === 0 ? 0 : furthest[isDown ? at + 1 : at - 1];
     const fromY = count === 0 ? 0 : fromX - (isDown ? diagonal + 1 : diagonal - 1);
-    while (x > fromX && y > fromY) steps.push({ kind: " ", before: offset + --x, after: offset + --y });
-    if (count > 0) steps.push(isDown ? { kind: "+", after: offset + --y } : { kind: "-", before: offset + --x });
+    while (x > fromX && y > fromY) {
+      steps.push({ kind: " ", before: offset + --x, after: offset + --y });
+    }
+    if (count > 0) {
+      steps.push(isDown ? { kind: "+", after: offset + --y } : { kind: "-", before: offset + --x });
+    }
   }
   return steps.reverse();
 }

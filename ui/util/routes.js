@@ -9,7 +9,9 @@ export function routeTo(view, key) {
 /** Returns the route to a folder, with an optional `new` or `details` parameter. */
 export function folderRoute(folder, ...parameters) {
   const route = routeTo("keys", folder);
-  return parameters.length === 0 ? route : `${route}${route.includes("?") ? "&" : "?"}${parameters.join("&")}`;
+  return parameters.length === 0
+    ? route
+    : `${route}${route.includes("?") ? "&" : "?"}${parameters.join("&")}`;
 }
 
 /**

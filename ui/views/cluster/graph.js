@@ -73,7 +73,9 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
       onblur: () => leave(),
       onkeydown: (event) => move(event),
     },
-    area, line, mark,
+    area,
+    line,
+    mark,
   );
   const output = h("span", { class: "reading" });
 
@@ -113,7 +115,10 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
     mark.setAttribute("d", selected ? `M${xOf(selected.time).toFixed(1)} 0V${HEIGHT}` : "");
     const age = shown ? Math.round(timeline.points.at(-1).time - shown.time) : 0;
     chart.setAttribute("aria-valuenow", -age);
-    chart.setAttribute("aria-valuetext", `${value === null ? "no data" : output.textContent}${selected ? `, ${age} seconds ago` : ""}`);
+    chart.setAttribute(
+      "aria-valuetext",
+      `${value === null ? "no data" : output.textContent}${selected ? `, ${age} seconds ago` : ""}`,
+    );
   }
 
   function select(selected) {
@@ -124,7 +129,8 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
     tip.textContent = `${output.textContent} at ${formatTime(new Date(selected.time * 1000))}`;
     const box = chart.getBoundingClientRect();
     const x = box.left + (xOf(selected.time) / WIDTH) * box.width;
-    tip.style.left = `${Math.min(Math.max(x - tip.offsetWidth / 2, 4), innerWidth - tip.offsetWidth - 4)}px`;
+    const left = Math.min(Math.max(x - tip.offsetWidth / 2, 4), innerWidth - tip.offsetWidth - 4);
+    tip.style.left = `${left}px`;
     tip.style.top = `${box.top - tip.offsetHeight - 4}px`;
   }
 
@@ -132,7 +138,8 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
     const points = timeline.points.filter((point) => valueAt(point) !== null);
     if (points.length === 0) return;
     const box = chart.getBoundingClientRect();
-    const time = timeline.points.at(-1).time - (1 - (event.clientX - box.left) / box.width) * timeline.width;
+    const time =
+      timeline.points.at(-1).time - (1 - (event.clientX - box.left) / box.width) * timeline.width;
     const distance = (point) => Math.abs(point.time - time);
     select(points.reduce((best, point) => (distance(point) < distance(best) ? point : best)));
   }
@@ -143,10 +150,21 @@ export function createGraph(timeline, { label, format, scaleMin = 0, levelOf = (
 
   function move(event) {
     const { points, shown } = timeline;
-    const steps = { ArrowLeft: -1, ArrowRight: 1, PageUp: 10, PageDown: -10, Home: -Infinity, End: Infinity };
-    if (event.key === "Escape") leave();
-    else if (event.key in steps && points.length > 0) {
-      const index = Math.min(Math.max(points.indexOf(shown) + steps[event.key], 0), points.length - 1);
+    const steps = {
+      ArrowLeft: -1,
+      ArrowRight: 1,
+      PageUp: 10,
+      PageDown: -10,
+      Home: -Infinity,
+      End: Infinity,
+    };
+    if (event.key === "Escape") {
+      leave();
+    } else if (event.key in steps && points.length > 0) {
+      const index = Math.min(
+        Math.max(points.indexOf(shown) + steps[event.key], 0),
+        points.length - 1,
+      );
       select(points[index]);
       event.preventDefault();
     }

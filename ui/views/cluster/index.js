@@ -26,12 +26,28 @@ export function show(element) {
   const stop = new AbortController();
   const { signal } = stop;
   const sections = {
-    problems: h("section", { class: "problems", "aria-label": "Problems" }, h("p", { class: "muted" }, "Querying members…")),
+    problems: h(
+      "section",
+      { class: "problems", "aria-label": "Problems" },
+      h("p", { class: "muted" }, "Querying members…"),
+    ),
     facts: h("dl", { class: "facts" }),
     members: h("section", { class: "panel", "aria-labelledby": "members-title", hidden: true }),
     load: createLoadSection(timeline),
   };
-  fill(element, h("div", { class: "cluster-page" }, h("h1", { class: "visually-hidden" }, "Cluster"), sections.problems, sections.facts, sections.members, sections.load.element), timeline.tip);
+  fill(
+    element,
+    h(
+      "div",
+      { class: "cluster-page" },
+      h("h1", { class: "visually-hidden" }, "Cluster"),
+      sections.problems,
+      sections.facts,
+      sections.members,
+      sections.load.element,
+    ),
+    timeline.tip,
+  );
   poll(sections, signal);
   return {
     update() {},
@@ -52,7 +68,9 @@ async function poll(sections, signal) {
       isLoadingStatus = true;
       loadStatus(sections, signal).finally(() => (isLoadingStatus = false));
     }
-    if (hasMetrics && (period % STATUS_PERIODS !== 0 || period === 0)) hasMetrics = await loadMetrics(sections, signal);
+    if (hasMetrics && (period % STATUS_PERIODS !== 0 || period === 0)) {
+      hasMetrics = await loadMetrics(sections, signal);
+    }
     await next;
   }
 }
@@ -68,7 +86,9 @@ async function loadStatus(sections, signal) {
     sections.load.setMember(state.members.find((member) => member.id === state.member_id)?.name);
   } catch (error) {
     // If the member is unreachable, the page banner reports it and the last status stays visible.
-    if (!signal.aborted && (error.status !== 0 || sections.members.hidden)) showProblems(sections.problems, null, error);
+    if (!signal.aborted && (error.status !== 0 || sections.members.hidden)) {
+      showProblems(sections.problems, null, error);
+    }
   }
 }
 
@@ -85,7 +105,12 @@ async function loadMetrics(sections, signal) {
     const delta = seconds < GAP_SECONDS ? now.since(lastScrape.now) : null;
     lastScrape = { time, now };
     const series = seriesOf(now);
-    timeline.add({ time, seconds, values: measure(series, { now, delta, seconds }), kinds: countRequestTypes(delta) });
+    timeline.add({
+      time,
+      seconds,
+      values: measure(series, { now, delta, seconds }),
+      kinds: countRequestTypes(delta),
+    });
     sections.load.update(series);
   } catch (error) {
     if (!signal.aborted) sections.load.update(null, error);

@@ -31,10 +31,31 @@ export function createLoadSection(timeline) {
         timeline.graphs.clear();
         const stats = series?.stats.map((stat) => renderStat(stat, timeline));
         const tables = series && [
-          graphTable(panelHead("requests", "Requests", "latency is the time spent waiting for peers and the disk"), series.requests, timeline),
-          graphTable(panelHead("mailboxes", "Actor mailboxes", "a full mailbox rejects requests"), series.mailboxes, timeline),
+          graphTable(
+            panelHead(
+              "requests",
+              "Requests",
+              "latency is the time spent waiting for peers and the disk",
+            ),
+            series.requests,
+            timeline,
+          ),
+          graphTable(
+            panelHead("mailboxes", "Actor mailboxes", "a full mailbox rejects requests"),
+            series.mailboxes,
+            timeline,
+          ),
         ];
-        fill(graphs, h("section", { class: "panel", "aria-labelledby": "load-title" }, head, h("div", { class: "figures" }, stats ?? [])), tables);
+        fill(
+          graphs,
+          h(
+            "section",
+            { class: "panel", "aria-labelledby": "load-title" },
+            head,
+            h("div", { class: "figures" }, stats ?? []),
+          ),
+          tables,
+        );
         renderedLabels = labels;
       }
       kinds.hidden = timeline.points.length < 2;
@@ -44,18 +65,29 @@ export function createLoadSection(timeline) {
 }
 
 function errorText({ status, message }) {
-  if (status === 404) return "Metrics are not served on this port. They are available at the addresses in listen-metrics-urls.";
+  if (status === 404) return "Metrics are served only on listen-metrics-urls, not on this port.";
   if (status === 401 || status === 403) return "Only the root user can view metrics.";
   return `Failed to load metrics: ${message}`;
 }
 
 function renderStat(series, timeline) {
   const { chart, output } = createGraph(timeline, series);
-  return h("div", { class: "figure" }, h("div", { class: "figure-head" }, h("h3", null, series.label), output), chart, h("div", { class: "note" }, series.note));
+  return h(
+    "div",
+    { class: "figure" },
+    h("div", { class: "figure-head" }, h("h3", null, series.label), output),
+    chart,
+    h("div", { class: "note" }, series.note),
+  );
 }
 
 function panelHead(id, title, note) {
-  return h("div", { class: "panel-head" }, h("h2", { id: `${id}-title` }, title), h("span", { class: "note" }, note));
+  return h(
+    "div",
+    { class: "panel-head" },
+    h("h2", { id: `${id}-title` }, title),
+    h("span", { class: "note" }, note),
+  );
 }
 
 /** Renders a table panel with one graph per cell. */
@@ -65,24 +97,44 @@ function graphTable(head, rows, timeline) {
     const { chart, output } = createGraph(timeline, series);
     return h("div", { class: "graph-cell" }, output, chart);
   };
-  const cells = rows.map(({ name, description, series }) => [[name, h("div", { class: "note" }, description)], ...Object.values(series).map(cell)]);
+  const cells = rows.map(({ name, description, series }) => [
+    [name, h("div", { class: "note" }, description)],
+    ...Object.values(series).map(cell),
+  ]);
   const titleId = head.firstChild.id;
-  return h("section", { class: "panel graph-table", "aria-labelledby": titleId }, head, responsiveTable(titleId, ["Name", ...Object.keys(rows[0].series)], cells));
+  return h(
+    "section",
+    { class: "panel graph-table", "aria-labelledby": titleId },
+    head,
+    responsiveTable(titleId, ["Name", ...Object.keys(rows[0].series)], cells),
+  );
 }
 
 /** Lists the RPCs and HTTP request types of the last few minutes, most frequent first. */
 function showRequestTypes(element, { points }) {
   const sums = new Map();
-  for (const [kind, [count]] of points.flatMap(({ kinds }) => [...kinds])) sums.set(kind, (sums.get(kind) ?? 0) + count);
-  const kinds = [...sums].sort(([a, sumA], [b, sumB]) => sumB - sumA || a.localeCompare(b)).slice(0, REQUEST_TYPES_MAX);
+  for (const [kind, [count]] of points.flatMap(({ kinds }) => [...kinds])) {
+    sums.set(kind, (sums.get(kind) ?? 0) + count);
+  }
+  const kinds = [...sums]
+    .sort(([a, sumA], [b, sumB]) => sumB - sumA || a.localeCompare(b))
+    .slice(0, REQUEST_TYPES_MAX);
   const line = ([kind]) => {
     const { kinds, seconds } = points.at(-1);
     const [count, failed] = kinds.get(kind) ?? [0, 0];
-    return h("li", null, kind, h("span", { class: "rate" }, formatRate(count / seconds || 0)), failed > 0 && h("span", { class: "bad" }, `${formatRate(failed / seconds)} failed`));
+    return h(
+      "li",
+      null,
+      kind,
+      h("span", { class: "rate" }, formatRate(count / seconds || 0)),
+      failed > 0 && h("span", { class: "bad" }, `${formatRate(failed / seconds)} failed`),
+    );
   };
   update(
     element,
     panelHead("kinds", "Requests by type", "v3 RPCs, and HTTP requests to v2 and /kv"),
-    kinds.length > 0 ? h("ul", { class: "kinds" }, kinds.map(line)) : h("p", { class: "muted" }, "No recent requests"),
+    kinds.length > 0
+      ? h("ul", { class: "kinds" }, kinds.map(line))
+      : h("p", { class: "muted" }, "No recent requests"),
   );
 }

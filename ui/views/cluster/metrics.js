@@ -54,7 +54,9 @@ export class Metrics {
   find(name, selector = {}) {
     const wanted = Object.entries(selector);
     const samples = this.samples(name);
-    return wanted.length === 0 ? samples : samples.filter(({ labels }) => wanted.every(([label, value]) => labels[label] === value));
+    return wanted.length === 0
+      ? samples
+      : samples.filter(({ labels }) => wanted.every(([label, value]) => labels[label] === value));
   }
 
   /**

@@ -2,7 +2,13 @@
 // latest scrape, `now`, and from `delta`, the change over the last `seconds`. `delta` is `null` on
 // the first scrape.
 
-import { formatDuration, formatNumber, formatPercent, formatRate, formatSize } from "../../util/format.js";
+import {
+  formatDuration,
+  formatNumber,
+  formatPercent,
+  formatRate,
+  formatSize,
+} from "../../util/format.js";
 
 /** The actors' mailboxes, and what each one queues. */
 const MAILBOXES = {
@@ -21,19 +27,39 @@ const CLASSES = {
   leases: "Lease changes, until applied",
 };
 
-const isAbove = (bad, warning = Infinity) => (value) => (value > bad ? "bad" : value > warning ? "warning" : "");
+const isAbove =
+  (bad, warning = Infinity) =>
+  (value) =>
+    value > bad ? "bad" : value > warning ? "warning" : "";
 
-const value = (metric, selector) => ({ format: formatNumber, scaleMin: 4, measure: ({ now }) => now.value(metric, selector) });
+const value = (metric, selector) => ({
+  format: formatNumber,
+  scaleMin: 4,
+  measure: ({ now }) => now.value(metric, selector),
+});
 const rate = (metrics, selector) => ({
   format: formatRate,
   scaleMin: 1,
-  measure: ({ delta, seconds }) => delta && metrics.reduce((sum, metric) => sum + delta.value(metric, selector), 0) / seconds,
+  measure: ({ delta, seconds }) =>
+    delta && metrics.reduce((sum, metric) => sum + delta.value(metric, selector), 0) / seconds,
 });
-const latency = (metric, selector, quantile = 0.99) => ({ format: formatDuration, measure: ({ delta }) => delta?.quantile(metric, quantile, selector) });
+const latency = (metric, selector, quantile = 0.99) => ({
+  format: formatDuration,
+  measure: ({ delta }) => delta?.quantile(metric, quantile, selector),
+});
 
 const STATS = [
-  { label: "Key changes", note: "cluster-wide", ...rate(["etcd_mvcc_put_total", "etcd_mvcc_delete_total"]) },
-  { label: "WAL fsync", note: "p99 latency", ...latency("etcd_disk_wal_fsync_duration_seconds"), levelOf: isAbove(0.1, 0.01) },
+  {
+    label: "Key changes",
+    note: "cluster-wide",
+    ...rate(["etcd_mvcc_put_total", "etcd_mvcc_delete_total"]),
+  },
+  {
+    label: "WAL fsync",
+    note: "p99 latency",
+    ...latency("etcd_disk_wal_fsync_duration_seconds"),
+    levelOf: isAbove(0.1, 0.01),
+  },
   {
     label: "Entries per fsync",
     note: "higher is better under load",
@@ -41,19 +67,42 @@ const STATS = [
     scaleMin: 2,
     measure: ({ delta }) => delta?.mean("callboard_wal_batch_entries"),
   },
-  { label: "CPU", note: "100% is one core", ...rate(["process_cpu_seconds_total"]), format: formatPercent, scaleMin: 0.1 },
-  { label: "Memory", note: "resident", ...value("process_resident_memory_bytes"), format: formatSize },
+  {
+    label: "CPU",
+    note: "100% is one core",
+    ...rate(["process_cpu_seconds_total"]),
+    format: formatPercent,
+    scaleMin: 0.1,
+  },
+  {
+    label: "Memory",
+    note: "resident",
+    ...value("process_resident_memory_bytes"),
+    format: formatSize,
+  },
   { label: "Connections", note: "from clients", ...value("callboard_connections") },
   { label: "Watches", note: "on keys and prefixes", ...value("etcd_debugging_mvcc_watcher_total") },
-  { label: "Watch streams", note: "each carries multiple watches", ...value("etcd_debugging_mvcc_watch_stream_total") },
+  {
+    label: "Watch streams",
+    note: "each carries multiple watches",
+    ...value("etcd_debugging_mvcc_watch_stream_total"),
+  },
   {
     label: "Rejected",
     note: "limit exceeded",
-    ...rate(["callboard_requests_refused_total", "callboard_connections_refused_total", "callboard_responses_refused_total"]),
+    ...rate([
+      "callboard_requests_refused_total",
+      "callboard_connections_refused_total",
+      "callboard_responses_refused_total",
+    ]),
     levelOf: isAbove(0),
   },
 ];
-const PEER_ROUND_TRIP = { label: "Peer round trip", note: "p99 latency", ...latency("etcd_network_peer_round_trip_time_seconds") };
+const PEER_ROUND_TRIP = {
+  label: "Peer round trip",
+  note: "p99 latency",
+  ...latency("etcd_network_peer_round_trip_time_seconds"),
+};
 
 /**
  * Returns the series for a member: the headline `stats`, and table rows of series for each request
@@ -63,7 +112,11 @@ export function seriesOf(now) {
   const rows = (descriptions, metric, label, columns) => {
     const known = now.byLabel(metric, label);
     const names = Object.keys(descriptions).filter((name) => known.has(name));
-    return names.map((name) => ({ name, description: descriptions[name], series: columns({ [label]: name }) }));
+    return names.map((name) => ({
+      name,
+      description: descriptions[name],
+      series: columns({ [label]: name }),
+    }));
   };
   const requests = rows(CLASSES, "callboard_request_seconds_count", "class", (selector) => ({
     Rate: rate(["callboard_request_seconds_count"], selector),
@@ -74,7 +127,12 @@ export function seriesOf(now) {
     const capacity = now.value("callboard_mailbox_capacity", selector);
     const format = (number) => `${formatNumber(number)} of ${formatNumber(capacity)}`;
     return {
-      Depth: { ...value("callboard_mailbox_depth", selector), format, scaleMin: Math.min(capacity, Math.max(capacity / 20, 8)), levelOf: isAbove(capacity * 0.9, capacity / 2) },
+      Depth: {
+        ...value("callboard_mailbox_depth", selector),
+        format,
+        scaleMin: Math.min(capacity, Math.max(capacity / 20, 8)),
+        levelOf: isAbove(capacity * 0.9, capacity / 2),
+      },
       "p99 queue time": latency("callboard_mailbox_queue_seconds", selector),
       Rejected: { ...rate(["callboard_mailbox_rejected_total"], selector), levelOf: isAbove(0) },
     };
@@ -88,7 +146,10 @@ export function seriesOf(now) {
 
 /** Evaluates every series and returns a `Map` from label to value. */
 export function measure({ stats, requests, mailboxes }, reading) {
-  const all = [...stats, ...[...requests, ...mailboxes].flatMap(({ series }) => Object.values(series))];
+  const all = [
+    ...stats,
+    ...[...requests, ...mailboxes].flatMap(({ series }) => Object.values(series)),
+  ];
   return new Map(all.map(({ label, measure }) => [label, measure(reading) ?? null]));
 }
 

@@ -4,10 +4,23 @@
 import { copyText } from "../../components/clipboard.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { h, svg, update } from "../../util/dom.js";
-import { formatCount, formatDuration, formatNumber, formatPercent, formatSize, formatTime } from "../../util/format.js";
+import {
+  formatCount,
+  formatDuration,
+  formatNumber,
+  formatPercent,
+  formatSize,
+  formatTime,
+} from "../../util/format.js";
 
 const SEVERITIES = { error: "Error", warning: "Warning", advice: "Advice" };
-const ROLE_LEVELS = { leader: "good", follower: "good", learner: "warning", unknown: "warning", "not started": "warning" };
+const ROLE_LEVELS = {
+  leader: "good",
+  follower: "good",
+  learner: "warning",
+  unknown: "warning",
+  "not started": "warning",
+};
 /** Warning thresholds: the fraction of the quota in use, and a member's lag in changes. */
 const QUOTA_WARNING = 0.8;
 const LAG_WARNING = 1000;
@@ -15,19 +28,32 @@ const LAG_WARNING = 1000;
 /** Renders the problems, most urgent first, or the error that prevented the check. */
 export function showProblems(element, state, error) {
   if (error) {
-    const reasons = { 401: "Sign in to view the cluster status.", 403: "You do not have permission to view the cluster status." };
+    const reasons = {
+      401: "Sign in to view the cluster status.",
+      403: "You do not have permission to view the cluster status.",
+    };
     const reason = reasons[error.status] ?? `Failed to load the cluster status: ${error.message}`;
     update(element, h("p", { class: "verdict warning" }, reason));
     return;
   }
-  const [advice, urgent] = [true, false].map((isAdvice) => state.problems.filter(({ severity }) => (severity === "advice") === isAdvice));
+  const [advice, urgent] = [true, false].map((isAdvice) =>
+    state.problems.filter(({ severity }) => (severity === "advice") === isAdvice),
+  );
   const isComplete = state.not_known.length === 0;
   update(
     element,
-    urgent.length === 0 && h("p", { class: `verdict ${isComplete ? "good" : ""}` }, isComplete ? "The cluster is healthy." : "No problems found, but some checks could not run."),
+    urgent.length === 0 &&
+      h(
+        "p",
+        { class: `verdict ${isComplete ? "good" : ""}` },
+        isComplete
+          ? "The cluster is healthy."
+          : "No problems found, but some checks could not run.",
+      ),
     urgent.map(problemCard),
     state.not_known.map((missing) => h("p", { class: "muted" }, `Unknown: ${missing}`)),
-    advice.length > 0 && h("details", null, h("summary", null, `Advice (${advice.length})`), advice.map(problemCard)),
+    advice.length > 0 &&
+      h("details", null, h("summary", null, `Advice (${advice.length})`), advice.map(problemCard)),
   );
 }
 
@@ -57,14 +83,18 @@ function copyCommand(event) {
 
 /** Renders the cluster-wide summary. */
 export function showSummary(element, state) {
-  const fact = (name, value, level) => value != null && h("div", null, h("dt", null, name), h("dd", { class: level }, value));
+  const fact = (name, value, level) =>
+    value != null && h("div", null, h("dt", null, name), h("dd", { class: level }, value));
   const alarms = state.alarms.map(({ member, alarm }) => `${alarm} (${member})`).join(", ");
   update(
     element,
     fact("Revision", formatNumber(state.revision)),
     fact("Leases", state.leases === null ? null : formatNumber(state.leases)),
     fact("Alarms", alarms || "none", alarms && "bad"),
-    fact("Authentication", state.authentication === null ? null : state.authentication ? "enabled" : "disabled"),
+    fact(
+      "Authentication",
+      state.authentication === null ? null : state.authentication ? "enabled" : "disabled",
+    ),
     state.certificates.length > 0 && fact("Certificates", certificates(state.certificates)),
   );
 }
@@ -73,29 +103,63 @@ export function showSummary(element, state) {
 function certificates(list) {
   const line = ({ place, expires }) => {
     const seconds = expires - Date.now() / 1000;
-    const text = seconds > 0 ? `expires in ${formatDuration(seconds)}` : `expired ${formatDuration(-seconds)} ago`;
+    const text =
+      seconds > 0
+        ? `expires in ${formatDuration(seconds)}`
+        : `expired ${formatDuration(-seconds)} ago`;
     const level = seconds < 7 * 86400 ? "bad" : seconds < 30 * 86400 ? "warning" : "";
-    return [h("span", { class: level, title: formatTime(new Date(expires * 1000)) }, text), h("span", { class: "muted" }, ` ${place}`)];
+    return [
+      h("span", { class: level, title: formatTime(new Date(expires * 1000)) }, text),
+      h("span", { class: "muted" }, ` ${place}`),
+    ];
   };
   if (list.length === 1) return line(list[0]);
-  return h("details", null, h("summary", null, line(list[0])), h("ul", null, list.slice(1).map((certificate) => h("li", null, line(certificate)))));
+  return h(
+    "details",
+    null,
+    h("summary", null, line(list[0])),
+    h(
+      "ul",
+      null,
+      list.slice(1).map((certificate) => h("li", null, line(certificate))),
+    ),
+  );
 }
 
 /** Renders the member table. */
 export function showMembers(element, state) {
-  const others = state.other_endpoints.map(({ url, error }) => ({ name: url, role: "down", endpoints: [{ url, error }] }));
+  const others = state.other_endpoints.map(({ url, error }) => ({
+    name: url,
+    role: "down",
+    endpoints: [{ url, error }],
+  }));
   const members = [...state.members, ...others];
   const rows = members.map((member) => memberCells(member, state.member_id));
   const title = h("h2", { id: "members-title" }, formatCount(members.length, "member"));
-  update(element, title, responsiveTable("members-title", ["Member", "Role", "Lag", "Size", "Version"], rows));
+  update(
+    element,
+    title,
+    responsiveTable("members-title", ["Member", "Role", "Lag", "Size", "Version"], rows),
+  );
 }
 
 function memberCells({ id, name, role, behind, size, quota, version, endpoints }, localId) {
   const error = endpoints.find((endpoint) => endpoint.error)?.error;
-  const lag = behind > 0 ? h("span", { class: behind > LAG_WARNING ? "warning" : "" }, formatCount(behind, "change")) : "0";
+  const lag =
+    behind > 0
+      ? h("span", { class: behind > LAG_WARNING ? "warning" : "" }, formatCount(behind, "change"))
+      : "0";
   return [
-    [name || id, " ", id === localId && h("span", { class: "badge" }, "this member"), endpoints.map(endpointLine)],
-    [h("span", { class: ROLE_LEVELS[role] ?? "bad" }, role), error && h("div", { class: "note" }, error)],
+    [
+      name || id,
+      " ",
+      id === localId && h("span", { class: "badge" }, "this member"),
+      endpoints.map(endpointLine),
+    ],
+    [
+      h("span", { class: ROLE_LEVELS[role] ?? "bad" }, role),
+      error && h("div", { class: "note" }, error),
+    ],
     behind == null ? "–" : lag,
     size == null ? "–" : sizeBar(size, quota),
     version ?? "–",
@@ -105,7 +169,11 @@ function memberCells({ id, name, role, behind, size, quota, version, endpoints }
 /** Renders an endpoint. Only HTTP and HTTPS URLs become links to that member's dashboard. */
 function endpointLine({ url }) {
   const isWeb = /^https?:\/\//.test(url);
-  return h("div", { class: "endpoint" }, isWeb ? h("a", { href: `${url.replace(/\/+$/, "")}/ui/#/cluster` }, url) : url);
+  return h(
+    "div",
+    { class: "endpoint" },
+    isWeb ? h("a", { href: `${url.replace(/\/+$/, "")}/ui/#/cluster` }, url) : url,
+  );
 }
 
 function sizeBar(size, quota) {
@@ -113,9 +181,22 @@ function sizeBar(size, quota) {
   const fraction = Math.min(size / quota, 1);
   const bar = svg(
     "svg",
-    { class: `bar ${fraction > QUOTA_WARNING ? "is-full" : ""}`, viewBox: "0 0 100 4", preserveAspectRatio: "none", "aria-hidden": "true" },
+    {
+      class: `bar ${fraction > QUOTA_WARNING ? "is-full" : ""}`,
+      viewBox: "0 0 100 4",
+      preserveAspectRatio: "none",
+      "aria-hidden": "true",
+    },
     svg("rect", { class: "free", width: 100, height: 4 }),
     svg("rect", { class: "used", width: Math.max(fraction * 100, 1).toFixed(1), height: 4 }),
   );
-  return [h("div", null, formatSize(size), h("span", { class: "muted" }, ` ${formatPercent(fraction)} of ${formatSize(quota)}`)), bar];
+  return [
+    h(
+      "div",
+      null,
+      formatSize(size),
+      h("span", { class: "muted" }, ` ${formatPercent(fraction)} of ${formatSize(quota)}`),
+    ),
+    bar,
+  ];
 }

@@ -37,7 +37,14 @@ export function callboardCommand(key, isFolder) {
   const name = shellQuote(keyToBytes(key));
   if (name === null) return null;
   const command = isFolder ? "ls" : "get";
-  const words = ["callboard", command, `--endpoints=${location.origin}`, ...userOption("--user"), key.startsWith("-") && "--", key && name];
+  const words = [
+    "callboard",
+    command,
+    `--endpoints=${location.origin}`,
+    ...userOption("--user"),
+    key.startsWith("-") && "--",
+    key && name,
+  ];
   return words.filter(Boolean).join(" ");
 }
 

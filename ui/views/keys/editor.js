@@ -30,7 +30,9 @@ export function restoreLineEndings(original, edited) {
   const [before, after] = [splitLines(original), splitLines(edited)];
   const endOf = (line) => line.match(/(\r\n|\r|\n)?$/)[0];
   const counts = new Map();
-  for (const line of before) if (endOf(line)) counts.set(endOf(line), (counts.get(endOf(line)) ?? 0) + 1);
+  for (const line of before) {
+    if (endOf(line)) counts.set(endOf(line), (counts.get(endOf(line)) ?? 0) + 1);
+  }
   if (counts.size === 0 || (counts.size === 1 && counts.has("\n"))) return edited;
   const [commonEnding] = [...counts].reduce((most, other) => (other[1] > most[1] ? other : most));
   const text = (line) => line.slice(0, line.length - endOf(line).length);
@@ -74,7 +76,9 @@ export class Editor {
 
   /** The edited value. If the user changed nothing, it is identical to the original. */
   get text() {
-    return this.isChanged ? restoreLineEndings(this.lineEndingSource, this.field.value) : this.base.text;
+    return this.isChanged
+      ? restoreLineEndings(this.lineEndingSource, this.field.value)
+      : this.base.text;
   }
 
   get isChanged() {
@@ -118,7 +122,9 @@ export class Editor {
   /** Shows a notice if another client has changed the key since the edit began. */
   showNotice() {
     const hasConflict = revisionOf(this.latest) !== this.seen;
-    const text = hasConflict ? `Another client ${this.latest ? "modified" : "deleted"} this key while you were editing. ` : "";
+    const text = hasConflict
+      ? `Another client ${this.latest ? "modified" : "deleted"} this key while you were editing. `
+      : "";
     // Leave an unchanged notice in place, so that its button is not replaced during a click.
     if (this.notice.firstChild?.data === (text || undefined)) return;
     this.notice.className = hasConflict ? "conflict-notice" : "";
@@ -140,7 +146,13 @@ export class Editor {
       button("Cancel", () => this.discard()),
       this.base.lease && h("span", { class: "muted" }, "The key keeps its lease."),
     ];
-    fill(this.element, this.notice, this.field, this.warning, h("div", { class: "buttons" }, buttons));
+    fill(
+      this.element,
+      this.notice,
+      this.field,
+      this.warning,
+      h("div", { class: "buttons" }, buttons),
+    );
     this.validate();
     this.field.focus({ preventScroll: true });
   }
@@ -153,9 +165,21 @@ export class Editor {
     }
     this.validate();
     const save = button("Save", () => this.save(this.base), "primary");
-    const buttons = h("div", { class: "buttons" }, save, button("Continue editing", () => this.showTextArea()));
+    const buttons = h(
+      "div",
+      { class: "buttons" },
+      save,
+      button("Continue editing", () => this.showTextArea()),
+    );
     const difference = renderTextDiff(this.base.text, this.text);
-    fill(this.element, this.notice, h("h2", null, "Save these changes?"), difference, this.warning, buttons);
+    fill(
+      this.element,
+      this.notice,
+      h("h2", null, "Save these changes?"),
+      difference,
+      this.warning,
+      buttons,
+    );
     save.focus();
   }
 
@@ -167,7 +191,12 @@ export class Editor {
     this.isSaving = true;
     for (const element of this.element.querySelectorAll("button")) element.disabled = true;
     try {
-      const revision = await writeKey(this.key, encoder.encode(this.text), seen.revision, seen.lease);
+      const revision = await writeKey(
+        this.key,
+        encoder.encode(this.text),
+        seen.revision,
+        seen.lease,
+      );
       if (revision !== null) {
         notify(`Saved as revision ${revision}.`);
         this.end();
@@ -191,7 +220,9 @@ export class Editor {
     this.seen = revisionOf(theirs); // from now on, only further changes trigger the notice
     // The new base of the edit. A binary or deleted value cannot be diffed by line, so only its
     // revision and lease are adopted.
-    const base = theirs?.isText ? theirs : { ...this.base, revision: revisionOf(theirs), lease: theirs?.lease };
+    const base = theirs?.isText
+      ? theirs
+      : { ...this.base, revision: revisionOf(theirs), lease: theirs?.lease };
     const accept = (then) => () => {
       this.base = base;
       if (/[\r\n]/.test(base.text)) this.lineEndingSource = base.text;
@@ -200,15 +231,26 @@ export class Editor {
     };
     const mine = encoder.encode(this.text);
     const buttons = [
-      button("Continue editing", accept(() => this.showTextArea()), "primary"),
-      button("Keep mine", accept(() => this.save(base))),
+      button(
+        "Continue editing",
+        accept(() => this.showTextArea()),
+        "primary",
+      ),
+      button(
+        "Keep mine",
+        accept(() => this.save(base)),
+      ),
       button(theirs ? "Keep theirs" : "Leave it deleted", () => this.end()),
     ];
     this.showNotice();
     fill(
       this.element,
       this.notice,
-      h("h2", { role: "alert" }, `Conflict: another client ${theirs ? "modified" : "deleted"} this key`),
+      h(
+        "h2",
+        { role: "alert" },
+        `Conflict: another client ${theirs ? "modified" : "deleted"} this key`,
+      ),
       theirs && [h("h3", null, "Their change"), renderDiff(this.base.bytes, theirs.bytes)],
       h("h3", null, theirs ? "Your version compared with theirs" : "Your version"),
       renderDiff(theirs && theirs.bytes, mine),
@@ -218,7 +260,12 @@ export class Editor {
 
   async discard() {
     const question = "Your unsaved changes will be lost.";
-    if (!this.isChanged || (await confirmAction("Discard your changes?", question, "Discard", true))) this.end();
+    if (
+      !this.isChanged ||
+      (await confirmAction("Discard your changes?", question, "Discard", true))
+    ) {
+      this.end();
+    }
   }
 
   end() {

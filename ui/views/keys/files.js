@@ -21,7 +21,12 @@ export function download(key, bytes) {
 /** Opens the file picker. Resolves to an empty array if the user cancels. */
 export function chooseFiles(allowsMultiple = false) {
   return new Promise((resolve) => {
-    const input = h("input", { type: "file", multiple: allowsMultiple, onchange: () => resolve(Array.from(input.files)), oncancel: () => resolve([]) });
+    const input = h("input", {
+      type: "file",
+      multiple: allowsMultiple,
+      onchange: () => resolve(Array.from(input.files)),
+      oncancel: () => resolve([]),
+    });
     input.click();
   });
 }
@@ -33,7 +38,9 @@ export async function uploadFiles(folder) {
   for (const file of files) {
     const key = folder + textToKey(file.name);
     try {
-      if ((await writeKey(key, file, null)) !== null || (await replaceWithFile(key, file))) stored++;
+      if ((await writeKey(key, file, null)) !== null || (await replaceWithFile(key, file))) {
+        stored++;
+      }
     } catch (error) {
       notify(formatError(`Failed to upload ${file.name}`, error), "error");
     }
@@ -44,7 +51,9 @@ export async function uploadFiles(folder) {
 /** Replaces the value of an existing key with a file, after confirmation. */
 export async function replaceWithFile(key, file) {
   const current = await readKey(key, { isHead: true });
-  const text = `The value of ${displayKey(key)} (${formatSize(current?.size ?? 0)}) will be replaced with ${file.name} (${formatSize(file.size)}).`;
+  const text =
+    `The value of ${displayKey(key)} (${formatSize(current?.size ?? 0)}) ` +
+    `will be replaced with ${file.name} (${formatSize(file.size)}).`;
   if (!(await confirmAction("Replace the value?", text, "Replace"))) return false;
   const revision = await writeKey(key, file, current ? current.revision : null, current?.lease);
   if (revision === null) throw new Error("another client modified the key");

@@ -21,7 +21,11 @@ export class FolderPane {
     this.count = h("p", { class: "muted" });
     this.note = h("div", { role: "status" });
     this.deleteButton = key !== "" && button("Delete folder…", () => this.delete(), "danger");
-    const actions = [button("Upload files…", () => uploadFiles(key)), copyMenu(key, true), this.deleteButton];
+    const actions = [
+      button("Upload files…", () => uploadFiles(key)),
+      copyMenu(key, true),
+      this.deleteButton,
+    ];
     fill(element, header(key, true, actions), this.count, this.note);
     this.refresh();
   }
@@ -46,8 +50,14 @@ export class FolderPane {
       const response = await request(keyUrl(this.key, "prefix"), { method: "DELETE" });
       const { revision, deleted } = await response.json();
       const name = shellQuote(keyToBytes(this.key));
-      const command = `callboard revert --endpoints=${location.origin} ${name} --to ${revision - 1}`;
-      const undo = name && [` To restore ${deleted === 1 ? "it" : "them"}, run: `, h("code", null, command), " ", button("Copy", () => copyText(command, "Command"))];
+      const endpoints = `--endpoints=${location.origin}`;
+      const command = `callboard revert ${endpoints} ${name} --to ${revision - 1}`;
+      const undo = name && [
+        ` To restore ${deleted === 1 ? "it" : "them"}, run: `,
+        h("code", null, command),
+        " ",
+        button("Copy", () => copyText(command, "Command")),
+      ];
       fill(this.note, h("p", null, `${formatCount(deleted, "key")} deleted.`, undo));
     } catch (error) {
       notify(formatError("Delete failed", error), "error");
@@ -59,8 +69,17 @@ export class FolderPane {
     const text = "The folder and all its contents will be deleted.";
     if (keys <= TYPED_CONFIRMATION_THRESHOLD) return confirmAction(title, text, "Delete", true);
     const digits = String(keys).replace(/\B(?=(\d{3})+$)/g, ",?");
-    const field = h("input", { required: true, pattern: digits, autocomplete: "off", inputmode: "numeric", title: `Type ${keys}` });
-    const content = [h("p", null, text), h("label", null, `Type the number of keys (${keys}) to confirm`, field)];
+    const field = h("input", {
+      required: true,
+      pattern: digits,
+      autocomplete: "off",
+      inputmode: "numeric",
+      title: `Type ${keys}`,
+    });
+    const content = [
+      h("p", null, text),
+      h("label", null, `Type the number of keys (${keys}) to confirm`, field),
+    ];
     return confirmAction(title, content, "Delete", true);
   }
 

@@ -7,8 +7,12 @@ import { folderRoute } from "../../util/routes.js";
 /** Renders the header: breadcrumb links to the ancestors, the name, and the action buttons. */
 export function header(key, isFolder, actions) {
   const isFolderKey = !isFolder && key.endsWith("/"); // a key with the same name as its folder
-  const ancestors = ancestorsOf(key).concat(isFolderKey ? key : []).filter(Boolean);
-  const links = ancestors.map((folder) => h("a", { href: folderRoute(folder) }, displayKey(nameOf(folder))));
+  const ancestors = ancestorsOf(key)
+    .concat(isFolderKey ? key : [])
+    .filter(Boolean);
+  const links = ancestors.map((folder) =>
+    h("a", { href: folderRoute(folder) }, displayKey(nameOf(folder))),
+  );
   const name = isFolderKey ? "(no name)" : key === "" ? "All keys" : displayKey(nameOf(key));
   const back = folderRoute(isFolder || isFolderKey ? key : parentOf(key));
   return h(

@@ -39,7 +39,12 @@ class ChangePager {
       if (value === undefined) {
         this.endMessage = "Earlier values have been compacted.";
       } else if (value) {
-        changes.push({ revision: value.revision, until: this.next, version: value.version, size: value.size });
+        changes.push({
+          revision: value.revision,
+          until: this.next,
+          version: value.version,
+          size: value.size,
+        });
         this.next = value.revision - 1;
       }
       if (value === null || value?.version === 1) await this.readOlder(value?.revision ?? Infinity);
@@ -53,18 +58,27 @@ class ChangePager {
    */
   async readOlder(before, first = 1) {
     const older = [];
-    for await (const { events = [], canceled, compact_revision, watch_id } of watch(this.key, first)) {
+    for await (const { events = [], canceled, compact_revision, watch_id } of watch(
+      this.key,
+      first,
+    )) {
       if (canceled) return this.readOlder(before, Number(compact_revision));
       for (const { type, kv } of events) {
         const revision = Number(kv.mod_revision);
         if (older.length > 0) older.at(-1).until = revision - 1;
-        const change = { revision, until: revision, version: Number(kv.version), size: decodeBase64(kv.value ?? "").length };
+        const change = {
+          revision,
+          until: revision,
+          version: Number(kv.version),
+          size: decodeBase64(kv.value ?? "").length,
+        };
         older.push({ ...change, isDeletion: type === "DELETE" });
       }
       if (watch_id === "-1" || older.at(-1)?.revision >= before) break;
     }
     this.older = older.filter(({ revision }) => revision < before).reverse();
-    this.olderEndMessage = first > 1 ? `Changes before revision ${first} have been compacted.` : "No earlier changes.";
+    this.olderEndMessage =
+      first > 1 ? `Changes before revision ${first} have been compacted.` : "No earlier changes.";
     if (this.older.length === 0) this.endMessage = this.olderEndMessage;
   }
 }
@@ -115,7 +129,13 @@ export class KeyHistory {
 
   /** Reports that the key has changed. The list is not updated until the user refreshes it. */
   showChangedNotice() {
-    if (!this.changedNotice.hasChildNodes()) fill(this.changedNotice, "The key has changed. ", button("Refresh", () => this.restart()));
+    if (!this.changedNotice.hasChildNodes()) {
+      fill(
+        this.changedNotice,
+        "The key has changed. ",
+        button("Refresh", () => this.restart()),
+      );
+    }
   }
 
   async showMore() {
@@ -129,9 +149,14 @@ export class KeyHistory {
       if (isFirst && page.length > 0) page[0].isNewest = true;
       this.list.append(...page.map((change) => this.item(change, times.get(change.revision))));
       if (isFirst && page.length > 0) this.list.querySelector("details").open = true;
-      fill(this.footer, changes.endMessage ?? button("Show earlier changes", () => this.showMore()));
+      fill(
+        this.footer,
+        changes.endMessage ?? button("Show earlier changes", () => this.showMore()),
+      );
     } catch (error) {
-      if (changes === this.changes) fill(this.footer, formatError("Failed to load the history", error));
+      if (changes === this.changes) {
+        fill(this.footer, formatError("Failed to load the history", error));
+      }
     }
   }
 
@@ -143,9 +168,22 @@ export class KeyHistory {
       null,
       time && h("span", { class: "time" }, formatTime(time)),
       h("span", { class: `kind ${kind}` }, kind),
-      h("span", { class: "muted" }, `revision ${change.revision}`, !change.isDeletion && ` · ${formatSize(change.size)}`),
+      h(
+        "span",
+        { class: "muted" },
+        `revision ${change.revision}`,
+        !change.isDeletion && ` · ${formatSize(change.size)}`,
+      ),
     );
-    const details = h("details", { ontoggle: () => details.open && !content.hasChildNodes() && this.showChange(change, content) }, summary, content);
+    const details = h(
+      "details",
+      {
+        ontoggle: () =>
+          details.open && !content.hasChildNodes() && this.showChange(change, content),
+      },
+      summary,
+      content,
+    );
     return h("li", null, details);
   }
 
@@ -155,13 +193,20 @@ export class KeyHistory {
     try {
       const before = change.version === 1 ? null : await readKeyAt(this.key, change.revision - 1);
       const after = change.isDeletion ? null : await readKeyAt(this.key, change.until);
-      const note = (before === undefined && "The previous value has been compacted.") || (after === undefined && "This value has been compacted.");
+      const note =
+        (before === undefined && "The previous value has been compacted.") ||
+        (after === undefined && "This value has been compacted.");
       const buttons = after && [
         !change.isNewest && button("Restore…", () => this.restore(after)),
         button("Download", () => download(this.key, after.bytes)),
       ];
       const difference = renderDiff(before?.bytes ?? null, after?.bytes ?? null);
-      fill(content, note && h("p", { class: "muted" }, note), difference, buttons && h("div", { class: "buttons" }, buttons));
+      fill(
+        content,
+        note && h("p", { class: "muted" }, note),
+        difference,
+        buttons && h("div", { class: "buttons" }, buttons),
+      );
     } catch (error) {
       fill(content, h("p", { class: "error" }, formatError("Failed to load", error)));
     }
@@ -172,10 +217,29 @@ export class KeyHistory {
     try {
       const current = await readKey(this.key);
       const difference = renderDiff(current && current.bytes, earlier.bytes);
-      if (!(await confirmAction(`Restore the value from revision ${earlier.revision}?`, difference, "Restore"))) return;
-      const revision = await writeKey(this.key, earlier.bytes, current ? current.revision : null, current?.lease);
-      if (revision === null) notify("Restore failed: another client modified the key. Review it and try again.", "error");
-      else notify(`Restored as revision ${revision}.`);
+      if (
+        !(await confirmAction(
+          `Restore the value from revision ${earlier.revision}?`,
+          difference,
+          "Restore",
+        ))
+      ) {
+        return;
+      }
+      const revision = await writeKey(
+        this.key,
+        earlier.bytes,
+        current ? current.revision : null,
+        current?.lease,
+      );
+      if (revision === null) {
+        notify(
+          "Restore failed: another client modified the key. Review it and try again.",
+          "error",
+        );
+      } else {
+        notify(`Restored as revision ${revision}.`);
+      }
       this.restart();
     } catch (error) {
       notify(formatError("Restore failed", error), "error");

@@ -15,7 +15,11 @@ import { TreeView } from "./tree-view.js";
 export function show(element, route) {
   const tree = new KeyTree(() => view.drawSoon());
   const view = new TreeView(tree);
-  const detail = h("section", { class: "keys-detail", "aria-label": "Selected key", tabindex: "-1" });
+  const detail = h("section", {
+    class: "keys-detail",
+    "aria-label": "Selected key",
+    tabindex: "-1",
+  });
   const search = new Search({
     folder: () => (selected.isFolder ? selected.key : parentOf(selected.key)),
     onToggle(isActive) {
@@ -24,10 +28,24 @@ export function show(element, route) {
       if (isBack && view.active) view.scrollTo(view.active, true);
     },
   });
-  const newKey = h("a", { class: "button", title: "Create a key in the selected folder" }, "New key");
+  const newKey = h(
+    "a",
+    { class: "button", title: "Create a key in the selected folder" },
+    "New key",
+  );
   const details = h("a", { class: "button narrow-only" }, "Folder");
   const bar = h("div", { class: "keys-bar" }, search.element, newKey, details);
-  fill(element, h("section", { class: "keys-list", "aria-label": "All keys" }, bar, view.element, search.results), detail);
+  fill(
+    element,
+    h(
+      "section",
+      { class: "keys-list", "aria-label": "All keys" },
+      bar,
+      view.element,
+      search.results,
+    ),
+    detail,
+  );
 
   let selected = null;
   let pane = null;
@@ -77,7 +95,9 @@ export function show(element, route) {
   live = watchChanges({
     watched() {
       let folder = tree.folders.get(selected.key);
-      while (folder?.items?.length === 1 && folder.items[0] instanceof Folder) folder = folder.items[0];
+      while (folder?.items?.length === 1 && folder.items[0] instanceof Folder) {
+        folder = folder.items[0];
+      }
       return folder?.key ?? selected.key;
     },
     async refresh() {

@@ -33,14 +33,27 @@ export class KeyPane {
       this.format = name;
       this.showValue();
     };
-    this.formatButtons = new Map(Object.entries(FORMATS).map(([name, label]) => [name, button(label, choose(name))]));
-    this.formats = h("div", { class: "formats", role: "group", "aria-label": "Format" }, ...this.formatButtons.values());
+    this.formatButtons = new Map(
+      Object.entries(FORMATS).map(([name, label]) => [name, button(label, choose(name))]),
+    );
+    this.formats = h(
+      "div",
+      { class: "formats", role: "group", "aria-label": "Format" },
+      ...this.formatButtons.values(),
+    );
     this.editButton = button("Edit", () => this.startEditing(), "primary");
     this.replaceButton = button("Replace with file…", () => this.replace());
     this.downloadButton = button("Download", () => download(key, this.current.bytes));
     this.deleteButton = button("Delete", () => this.delete(), "danger");
-    const actions = [this.editButton, copyMenu(key, false, () => this.current?.text ?? null), this.downloadButton, this.replaceButton, this.deleteButton];
-    const tab = (label, route, isCurrent) => h("a", { href: route, "aria-current": isCurrent && "true" }, label);
+    const actions = [
+      this.editButton,
+      copyMenu(key, false, () => this.current?.text ?? null),
+      this.downloadButton,
+      this.replaceButton,
+      this.deleteButton,
+    ];
+    const tab = (label, route, isCurrent) =>
+      h("a", { href: route, "aria-current": isCurrent && "true" }, label);
     const tabs = h(
       "nav",
       { class: "tabs", "aria-label": "Key details" },
@@ -49,7 +62,13 @@ export class KeyPane {
     );
     this.history = isHistory ? new KeyHistory(key) : null;
     this.showButtons();
-    fill(element, header(key, false, actions), this.facts, tabs, this.history ? this.history.element : this.body);
+    fill(
+      element,
+      header(key, false, actions),
+      this.facts,
+      tabs,
+      this.history ? this.history.element : this.body,
+    );
     this.load();
   }
 
@@ -74,7 +93,12 @@ export class KeyPane {
   }
 
   show(value) {
-    if (this.stop.signal.aborted || (this.current !== undefined && value?.revision === this.current?.revision)) return;
+    if (
+      this.stop.signal.aborted ||
+      (this.current !== undefined && value?.revision === this.current?.revision)
+    ) {
+      return;
+    }
     const isChange = this.current !== undefined;
     this.current = value;
     if (value) Object.assign(value, inspect(value.bytes));
@@ -90,10 +114,20 @@ export class KeyPane {
 
   showButtons() {
     const value = this.current;
-    for (const element of [this.editButton, this.downloadButton, this.replaceButton, this.deleteButton]) element.disabled = !value;
+    for (const element of [
+      this.editButton,
+      this.downloadButton,
+      this.replaceButton,
+      this.deleteButton,
+    ]) {
+      element.disabled = !value;
+    }
     this.editButton.disabled = !value?.isText || this.editor !== null;
     this.editButton.hidden = this.history !== null;
-    this.editButton.title = value && !value.isText ? "Binary values cannot be edited. Replace the value with a file instead." : "";
+    this.editButton.title =
+      value && !value.isText
+        ? "Binary values cannot be edited. Replace the value with a file instead."
+        : "";
   }
 
   showMissing(isChange) {
@@ -127,7 +161,16 @@ export class KeyPane {
   /** Deletes the key, but only if the displayed version is still current. */
   async delete() {
     const { revision } = this.current;
-    if (!(await confirmAction(`Delete ${displayKey(this.key)}?`, "The value remains in the key's history until it is compacted.", "Delete", true))) return;
+    if (
+      !(await confirmAction(
+        `Delete ${displayKey(this.key)}?`,
+        "The value remains in the key's history until it is compacted.",
+        "Delete",
+        true,
+      ))
+    ) {
+      return;
+    }
     try {
       if ((await deleteKey(this.key, revision)) === null) {
         notify("Delete failed: another client modified the key. Review it and try again.", "error");
@@ -146,10 +189,17 @@ export class KeyPane {
       element.disabled = !isAvailable[name];
       element.setAttribute("aria-pressed", String(name === format));
     }
-    const value = bytes.length === 0 ? h("p", { class: "muted" }, "The value is empty.") : renderValue(bytes, text, format);
+    const value =
+      bytes.length === 0
+        ? h("p", { class: "muted" }, "The value is empty.")
+        : renderValue(bytes, text, format);
     const before = this.formats.isConnected && this.formats.nextSibling;
-    if (before) before.replaceWith(value); // keeps the focus on the format buttons
-    else fill(this.body, this.formats, value);
+    if (before) {
+      before.replaceWith(value);
+    } // keeps the focus on the format buttons
+    else {
+      fill(this.body, this.formats, value);
+    }
     if (before && isChange) highlightNewLines(value, before.textContent);
   }
 
@@ -192,7 +242,8 @@ export class KeyPane {
         end = left === null ? null : Date.now() + left * 1000;
       }
       const left = end && Math.max(0, Math.round((end - Date.now()) / 1000));
-      element.textContent = this.leaseText = left === null ? "with its lease" : left > 0 ? `in ${formatDuration(left)}` : "now";
+      element.textContent = this.leaseText =
+        left === null ? "with its lease" : left > 0 ? `in ${formatDuration(left)}` : "now";
       element.title = `Lease ${BigInt(value.lease).toString(16)}`;
       await new Promise((resolve) => setTimeout(resolve, 1000));
     }
@@ -203,9 +254,16 @@ export class KeyPane {
       setTimeout(() => this.stop.signal.aborted || this.load(), 1000);
       if (this.current !== undefined) return;
     }
-    const text = error.status === 403 ? "You do not have permission to read this key." : `Failed to load: ${error.message}.`;
+    const text =
+      error.status === 403
+        ? "You do not have permission to read this key."
+        : `Failed to load: ${error.message}.`;
     fill(this.facts);
-    fill(this.body, h("p", { class: "error", role: "alert" }, text), button("Retry", () => this.load()));
+    fill(
+      this.body,
+      h("p", { class: "error", role: "alert" }, text),
+      button("Retry", () => this.load()),
+    );
   }
 
   /** Receives changes to all keys, and reloads if one affects this key. */

@@ -42,7 +42,8 @@ export function watchChanges({ refresh, apply, watched }) {
   }
 
   const handlers = {
-    put: ({ key, mod_revision, version }) => add({ key, revision: mod_revision, countDelta: version === 1 ? 1 : 0 }),
+    put: ({ key, mod_revision, version }) =>
+      add({ key, revision: mod_revision, countDelta: version === 1 ? 1 : 0 }),
     delete: ({ key, mod_revision }) => add({ key, revision: mod_revision, countDelta: -1 }),
   };
 
@@ -52,7 +53,11 @@ export function watchChanges({ refresh, apply, watched }) {
     const either = AbortSignal.any([signal, missed.signal]);
     restart = () => missed.abort();
     followed = prefix;
-    await watchKeys(prefix, { query: `keys_only&since=${since}`, signal: either, handlers: { ...handlers, reset: restart } });
+    await watchKeys(prefix, {
+      query: `keys_only&since=${since}`,
+      signal: either,
+      handlers: { ...handlers, reset: restart },
+    });
   }
 
   async function run(signal) {
@@ -63,7 +68,10 @@ export function watchChanges({ refresh, apply, watched }) {
         const moved = new AbortController();
         restart = () => moved.abort();
         followed = null;
-        await sleep(Number.isNaN(since) ? RETRY_MILLISECONDS : POLL_MILLISECONDS, AbortSignal.any([signal, moved.signal]));
+        await sleep(
+          Number.isNaN(since) ? RETRY_MILLISECONDS : POLL_MILLISECONDS,
+          AbortSignal.any([signal, moved.signal]),
+        );
       }
     }
   }

@@ -15,19 +15,48 @@ export class NewKeyPane {
   constructor(element, folder) {
     // A folder name that is not valid text cannot be typed, so it becomes a fixed prefix.
     this.prefix = textToKey(displayKey(folder)) === folder ? "" : folder;
-    this.name = h("input", { name: "key", required: true, class: "mono", autocomplete: "off", autocapitalize: "off", spellcheck: "false", value: this.prefix ? "" : displayKey(folder) });
+    this.name = h("input", {
+      name: "key",
+      required: true,
+      class: "mono",
+      autocomplete: "off",
+      autocapitalize: "off",
+      spellcheck: "false",
+      value: this.prefix ? "" : displayKey(folder),
+    });
     this.value = h("textarea", { name: "value", class: "mono", spellcheck: "false", rows: 10 });
-    this.ttl = h("input", { name: "ttl", type: "number", min: "1", step: "1", "aria-label": "TTL" });
-    this.unit = h("select", { name: "unit", "aria-label": "Unit" }, Object.keys(UNITS).map((unit) => h("option", { selected: unit === "minutes" }, unit)));
+    this.ttl = h("input", {
+      name: "ttl",
+      type: "number",
+      min: "1",
+      step: "1",
+      "aria-label": "TTL",
+    });
+    this.unit = h(
+      "select",
+      { name: "unit", "aria-label": "Unit" },
+      Object.keys(UNITS).map((unit) => h("option", { selected: unit === "minutes" }, unit)),
+    );
     this.error = h("div", { role: "alert", class: "error" });
     const form = h(
       "form",
       { class: "new-key", onsubmit: (event) => this.submit(event) },
-      h("label", null, "Key", this.prefix && h("span", { class: "mono" }, displayKey(this.prefix)), this.name),
+      h(
+        "label",
+        null,
+        "Key",
+        this.prefix && h("span", { class: "mono" }, displayKey(this.prefix)),
+        this.name,
+      ),
       h("label", null, "Value", this.value),
       h("fieldset", null, h("legend", null, "Time to live (optional)"), this.ttl, " ", this.unit),
       this.error,
-      h("div", { class: "buttons" }, h("button", { class: "primary" }, "Create"), h("a", { class: "button", href: folderRoute(folder) }, "Cancel")),
+      h(
+        "div",
+        { class: "buttons" },
+        h("button", { class: "primary" }, "Create"),
+        h("a", { class: "button", href: folderRoute(folder) }, "Cancel"),
+      ),
     );
     fill(element, header(folder, true), h("h2", null, "New key"), form);
     this.name.focus();
@@ -43,7 +72,11 @@ export class NewKeyPane {
       const lease = seconds > 0 ? await grantLease(seconds) : null;
       const revision = await writeKey(key, this.value.value, null, lease);
       if (revision === null) {
-        fill(this.error, "This key already exists: ", h("a", { href: keyRoute(key) }, displayKey(key)));
+        fill(
+          this.error,
+          "This key already exists: ",
+          h("a", { href: keyRoute(key) }, displayKey(key)),
+        );
         return;
       }
       notify(`${displayKey(key)} created.`);

@@ -20,7 +20,14 @@ export class Search {
     this.folder = folder;
     this.onToggle = onToggle;
     this.stop = null;
-    this.field = h("input", { type: "search", placeholder: "Search keys", "aria-label": "Search keys", autocomplete: "off", spellcheck: "false", oninput: () => this.startSoon() });
+    this.field = h("input", {
+      type: "search",
+      placeholder: "Search keys",
+      "aria-label": "Search keys",
+      autocomplete: "off",
+      spellcheck: "false",
+      oninput: () => this.startSoon(),
+    });
     this.scope = h("select", { "aria-label": "Search scope", onchange: () => this.start() });
     this.scope.hidden = true;
     this.list = h("ul", { "aria-label": "Search results" });
@@ -28,7 +35,12 @@ export class Search {
     this.footer = h("div", { class: "search-foot" });
     this.results = h("div", { class: "search-results" }, this.list, this.footer);
     this.results.hidden = true;
-    this.element = h("form", { role: "search", onsubmit: (event) => (event.preventDefault(), this.start()) }, this.field, this.scope);
+    this.element = h(
+      "form",
+      { role: "search", onsubmit: (event) => (event.preventDefault(), this.start()) },
+      this.field,
+      this.scope,
+    );
     this.results.addEventListener("keydown", (event) => this.handleKey(event));
     this.element.addEventListener("keydown", (event) => this.handleKey(event));
   }
@@ -49,14 +61,26 @@ export class Search {
     this.onToggle(Boolean(text));
     fill(this.list);
     this.found = 0;
-    if (text) this.search(text, keyUrl(this.scope.value, `prefix&keys_only&contains=${textToKey(text)}&limit=${PAGE_RESULTS}`));
+    if (text) {
+      this.search(
+        text,
+        keyUrl(
+          this.scope.value,
+          `prefix&keys_only&contains=${textToKey(text)}&limit=${PAGE_RESULTS}`,
+        ),
+      );
+    }
   }
 
   /** Fills the scope menu with all keys and the selected folder. */
   showScopes() {
     const folder = this.folder();
     const option = (key, text) => h("option", { value: key }, text);
-    fill(this.scope, option("", "in all keys"), folder && folder !== "/" && option(folder, `in ${displayKey(folder)}`));
+    fill(
+      this.scope,
+      option("", "in all keys"),
+      folder && folder !== "/" && option(folder, `in ${displayKey(folder)}`),
+    );
   }
 
   async search(text, url) {
@@ -76,19 +100,34 @@ export class Search {
         next = page.next;
         if (next) this.status.textContent = `${formatCount(this.found, "key")} found, searching…`;
       }
-      this.status.textContent = next ? `Showing the first ${this.found} keys.` : this.found ? `${formatCount(this.found, "key")} found.` : "No matching keys.";
+      this.status.textContent = next
+        ? `Showing the first ${this.found} keys.`
+        : this.found
+          ? `${formatCount(this.found, "key")} found.`
+          : "No matching keys.";
     } catch (error) {
       if (this.stop !== stop) return;
-      this.status.textContent = stop.signal.aborted ? `Canceled after ${formatCount(this.found, "key")}.` : formatError("Search failed", error);
+      this.status.textContent = stop.signal.aborted
+        ? `Canceled after ${formatCount(this.found, "key")}.`
+        : formatError("Search failed", error);
     }
-    const more = button(stop.signal.aborted ? "Resume" : "Show more", () => this.search(text, next));
+    const more = button(stop.signal.aborted ? "Resume" : "Show more", () =>
+      this.search(text, next),
+    );
     fill(this.footer, this.status, next && more);
   }
 
   item(key, text) {
     const name = displayKey(key);
     const at = name.toLowerCase().indexOf(text.toLowerCase());
-    const parts = at < 0 ? [name] : [name.slice(0, at), h("mark", null, name.slice(at, at + text.length)), name.slice(at + text.length)];
+    const parts =
+      at < 0
+        ? [name]
+        : [
+            name.slice(0, at),
+            h("mark", null, name.slice(at, at + text.length)),
+            name.slice(at + text.length),
+          ];
     return h("li", null, h("a", { href: keyRoute(key) }, parts));
   }
 

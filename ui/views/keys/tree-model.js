@@ -5,7 +5,14 @@
 // straight to the middle of a large folder.
 
 import { call, formatError, getJson, keyUrl } from "../../api/client.js";
-import { bytesToKey, compareKeys, decodeBase64, keyBefore, keyToBytes, prefixRangeEnd } from "../../util/keys.js";
+import {
+  bytesToKey,
+  compareKeys,
+  decodeBase64,
+  keyBefore,
+  keyToBytes,
+  prefixRangeEnd,
+} from "../../util/keys.js";
 
 const PAGE_ENTRIES = 1000;
 /** How long a changed entry stays highlighted. */
@@ -118,9 +125,18 @@ export class KeyTree {
     const folder = gap.parent;
     const start = folder.key ? keyToBytes(folder.key) : Uint8Array.of(0);
     const end = gap.before ? keyToBytes(gap.before) : prefixRangeEnd(folder.key);
-    const query = { key: base64(start), range_end: base64(end), limit: PAGE_ENTRIES / 2, keys_only: true };
+    const query = {
+      key: base64(start),
+      range_end: base64(end),
+      limit: PAGE_ENTRIES / 2,
+      keys_only: true,
+    };
     try {
-      const { kvs } = await call("kv/range", { ...query, sort_order: "DESCEND", sort_target: "KEY" });
+      const { kvs } = await call("kv/range", {
+        ...query,
+        sort_order: "DESCEND",
+        sort_target: "KEY",
+      });
       const first = childOf(folder, bytesToKey(decodeBase64(kvs.at(-1).key)));
       return gap.after && compareKeys(first, gap.after) <= 0 ? gap.after : keyBefore(first);
     } catch {
@@ -136,7 +152,10 @@ export class KeyTree {
     const running = this.loads.get(owner);
     if (running) return running;
     const promise = load()
-      .then(() => (owner.error = null), (error) => (owner.error = error))
+      .then(
+        () => (owner.error = null),
+        (error) => (owner.error = error),
+      )
       .finally(() => {
         this.loads.delete(owner);
         if (this.loads.size === 0) this.lateChanges = [];
@@ -151,16 +170,25 @@ export class KeyTree {
    * folder's previous items.
    */
   merge(folder, page, gap, after, before) {
-    const entries = page.entries.filter((entry) => !gap.before || compareKeys(entry.folder ?? entry.key, gap.before) < 0);
+    const entries = page.entries.filter(
+      (entry) => !gap.before || compareKeys(entry.folder ?? entry.key, gap.before) < 0,
+    );
     const isEnd = !page.next || entries.length < page.entries.length;
     const known = new Map(before?.map((item) => [item.key, item]));
     const isReload = before?.every((item) => !item.isGap);
-    const filled = entries.map((entry) => this.itemOf(folder, entry, page.revision, known, isReload));
+    const filled = entries.map((entry) =>
+      this.itemOf(folder, entry, page.revision, known, isReload),
+    );
     const items = filled.slice();
-    if (after !== gap.after) items.unshift(newGap(folder, gap.after, items[0]?.key ?? gap.before, after));
-    if (!isEnd) items.push(newGap(folder, page.next.match(/[?&]after=([^&]*)/)[1], gap.before, gap.until));
+    if (after !== gap.after) {
+      items.unshift(newGap(folder, gap.after, items[0]?.key ?? gap.before, after));
+    }
+    if (!isEnd) {
+      items.push(newGap(folder, page.next.match(/[?&]after=([^&]*)/)[1], gap.before, gap.until));
+    }
     const at = folder.items.indexOf(gap);
-    folder.items = at < 0 ? items : folder.items.slice(0, at).concat(items, folder.items.slice(at + 1));
+    folder.items =
+      at < 0 ? items : folder.items.slice(0, at).concat(items, folder.items.slice(at + 1));
     folder.keys = page.keys;
     folder.revision = page.revision;
     this.applyLateChanges(folder, page.revision, filled);
@@ -176,14 +204,18 @@ export class KeyTree {
       return Object.assign(item, { keys: entry.keys, revision });
     }
     const item = known.get(entry.key) ?? { key: entry.key, parent: folder };
-    if (isReload && item.mod_revision !== entry.mod_revision) this.mark(item, item.mod_revision ? "changed" : "added");
+    if (isReload && item.mod_revision !== entry.mod_revision) {
+      this.mark(item, item.mod_revision ? "changed" : "added");
+    }
     item.mod_revision = entry.mod_revision;
     return item;
   }
 
   /** Replays the changes that happened after a page's revision but before the page arrived. */
   applyLateChanges(folder, revision, filled) {
-    const late = this.lateChanges.filter((change) => change.revision > revision && change.key.startsWith(folder.key));
+    const late = this.lateChanges.filter(
+      (change) => change.revision > revision && change.key.startsWith(folder.key),
+    );
     if (late.length === 0) return;
     const fresh = new Set(filled);
     for (const change of late) {
@@ -202,7 +234,7 @@ export class KeyTree {
   apply(changes) {
     if (this.loads.size > 0) this.lateChanges = this.lateChanges.concat(changes);
     for (const change of changes) {
-      for (let folder = this.root; folder; ) {
+      for (let folder = this.root; folder;) {
         if (change.revision > folder.revision) folder.keys += change.countDelta;
         const subfolder = folder.items && this.applyToItems(folder, change);
         if (change.countDelta !== 0 || !folder.isOpen) this.mark(folder, "changed");
@@ -221,7 +253,9 @@ export class KeyTree {
     const isFolder = child !== key || (key.endsWith("/") && key !== folder.key);
     if (!item) {
       if (countDelta < 1) return null;
-      const added = isFolder ? new Folder(child, folder, 0, revision - 1) : { key, parent: folder, mod_revision: revision };
+      const added = isFolder
+        ? new Folder(child, folder, 0, revision - 1)
+        : { key, parent: folder, mod_revision: revision };
       if (isFolder) this.folders.set(child, added);
       folder.items.splice(at, 0, added);
       this.rowCache = null;
@@ -272,7 +306,9 @@ export class KeyTree {
   async refresh(keyInView, folder = this.root) {
     const from = keyInView(folder);
     await this.load(folder, from && keyBefore(from));
-    if (folder.error) return folder.error.status >= 400 && folder.error.status < 500 ? Infinity : NaN;
+    if (folder.error) {
+      return folder.error.status >= 400 && folder.error.status < 500 ? Infinity : NaN;
+    }
     let oldest = folder.revision;
     for (const item of folder.items) {
       if (item.isOpen) oldest = Math.min(oldest, await this.refresh(keyInView, item));
@@ -327,9 +363,13 @@ function locate(folder, key) {
 
 function appendRows(folder, rows) {
   const isRejected = folder.error?.status >= 400 && folder.error.status < 500;
-  if (isRejected || (folder.error && !folder.items)) rows.push({ note: formatError("Failed to load", folder.error), parent: folder, isError: true });
-  else if (!folder.items) rows.push({ note: "Loading…", parent: folder });
-  else if (folder.items.length === 0) rows.push({ note: "No keys.", parent: folder });
+  if (isRejected || (folder.error && !folder.items)) {
+    rows.push({ note: formatError("Failed to load", folder.error), parent: folder, isError: true });
+  } else if (!folder.items) {
+    rows.push({ note: "Loading…", parent: folder });
+  } else if (folder.items.length === 0) {
+    rows.push({ note: "No keys.", parent: folder });
+  }
   for (const item of folder.items ?? []) {
     rows.push(item);
     if (item.isOpen) appendRows(item, rows);

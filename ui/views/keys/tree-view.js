@@ -34,7 +34,8 @@ export class TreeView {
         onscroll: () => this.drawSoon(),
         onkeydown: (event) => this.handleKey(event),
         onclick: (event) => this.click(event),
-        onmousedown: (event) => event.target.closest("a") && (event.preventDefault(), this.element.focus()),
+        onmousedown: (event) =>
+          event.target.closest("a") && (event.preventDefault(), this.element.focus()),
       },
       this.rows,
     );
@@ -74,7 +75,11 @@ export class TreeView {
       else this.rows.insertBefore(element, next);
     }
     this.keepAnchor(rows, first, count);
-    for (let index = Math.max(0, first - 1); index <= Math.min(rows.length - 1, first + count); index++) {
+    for (
+      let index = Math.max(0, first - 1);
+      index <= Math.min(rows.length - 1, first + count);
+      index++
+    ) {
       if (rows[index].isGap && !rows[index].error) this.fill(rows[index], index);
     }
     const active = this.drawn.get(this.active);
@@ -89,7 +94,11 @@ export class TreeView {
       index = first;
       while (rows[index]?.isGap) index++;
     }
-    this.anchor = rows[index] && { row: rows[index], index, offset: this.element.scrollTop - index * ROW_HEIGHT };
+    this.anchor = rows[index] && {
+      row: rows[index],
+      index,
+      offset: this.element.scrollTop - index * ROW_HEIGHT,
+    };
   }
 
   /** Keeps the visible rows in place when rows are inserted above them. */
@@ -110,7 +119,13 @@ export class TreeView {
   /** Returns the first visible key of a large folder, or `null` if its first page is visible. */
   keyInView(folder) {
     const first = this.firstVisible();
-    const index = folder.items?.indexOf(this.tree.rows().slice(first).find((row) => row.parent === folder && row.key)) ?? 0;
+    const index =
+      folder.items?.indexOf(
+        this.tree
+          .rows()
+          .slice(first)
+          .find((row) => row.parent === folder && row.key),
+      ) ?? 0;
     return index > 500 || (index > 0 && folder.items[0].isGap) ? folder.items[index].key : null;
   }
 
@@ -120,7 +135,9 @@ export class TreeView {
 
   /** Loads a visible gap, starting from the end that is on screen. */
   fill(gap, index) {
-    if (!this.tree.loads.has(gap)) this.tree.fillGap(gap, { isBackward: this.anchor?.index > index });
+    if (!this.tree.loads.has(gap)) {
+      this.tree.fillGap(gap, { isBackward: this.anchor?.index > index });
+    }
   }
 
   update(element, row, index) {
@@ -130,15 +147,25 @@ export class TreeView {
     const depth = depthOf(row);
     const isFolder = row instanceof Folder;
     const isSelected = !row.isGap && !row.note && itemRoute(row) === this.selected;
-    const state = `${depth} ${row.isOpen} ${row.keys} ${row.mark} ${isSelected} ${row === this.active} ${row.error}`;
+    const isActive = row === this.active;
+    const state = [depth, row.isOpen, row.keys, row.mark, isSelected, isActive, row.error].join();
     if (element.state === state) return;
     element.state = state;
-    element.className = ["row", isFolder && "folder", isSelected && "selected", row === this.active && "active", row.mark].filter(Boolean).join(" ");
+    element.className = [
+      "row",
+      isFolder && "folder",
+      isSelected && "selected",
+      isActive && "active",
+      row.mark,
+    ]
+      .filter(Boolean)
+      .join(" ");
     element.style.paddingLeft = `${8 + (depth - 1) * 14}px`;
     if (row.isGap || row.note) {
       element.classList.add("note");
       element.classList.toggle("error", Boolean(row.isError || row.error));
-      element.textContent = row.note ?? (row.error ? `${row.error.message}. Click to retry.` : "Loading…");
+      element.textContent =
+        row.note ?? (row.error ? `${row.error.message}. Click to retry.` : "Loading…");
       return;
     }
     const name = displayName(row);
@@ -152,7 +179,9 @@ export class TreeView {
       "aria-selected": isSelected,
       "aria-expanded": isFolder ? row.isOpen : null,
     };
-    for (const [attribute, value] of Object.entries(attributes)) if (value !== null) element.setAttribute(attribute, value);
+    for (const [attribute, value] of Object.entries(attributes)) {
+      if (value !== null) element.setAttribute(attribute, value);
+    }
     element.replaceChildren(
       h("span", { class: isFolder ? "arrow" : "leaf" }),
       h("span", { class: "name" }, name),
@@ -221,18 +250,32 @@ export class TreeView {
     const index = Math.max(0, rows.indexOf(this.active));
     const page = Math.max(1, Math.floor(this.element.clientHeight / ROW_HEIGHT) - 1);
     const row = rows[index];
-    const steps = { ArrowDown: this.active ? 1 : 0, ArrowUp: -1, PageDown: page, PageUp: -page, Home: -Infinity };
+    const steps = {
+      ArrowDown: this.active ? 1 : 0,
+      ArrowUp: -1,
+      PageDown: page,
+      PageUp: -page,
+      Home: -Infinity,
+    };
     if (event.key === "End") {
       this.moveToEnd();
     } else if (event.key in steps) {
-      this.move(Math.min(rows.length - 1, Math.max(0, index + steps[event.key])), steps[event.key] < 0 ? -1 : 1);
+      this.move(
+        Math.min(rows.length - 1, Math.max(0, index + steps[event.key])),
+        steps[event.key] < 0 ? -1 : 1,
+      );
     } else if (event.key === "ArrowRight" && row instanceof Folder) {
       if (row.isOpen) this.move(index + 1, 1);
       else this.tree.open(row);
     } else if (event.key === "ArrowLeft" && row) {
       if (row.isOpen) this.tree.close(row);
       else if (row.parent !== this.tree.root) this.move(rows.indexOf(row.parent), -1);
-    } else if ((event.key === "Enter" || (event.key === " " && !this.typed)) && row && !row.note && !row.isGap) {
+    } else if (
+      (event.key === "Enter" || (event.key === " " && !this.typed)) &&
+      row &&
+      !row.note &&
+      !row.isGap
+    ) {
       this.choose(row);
     } else if (event.key.length === 1 && (this.typed || !"/?".includes(event.key))) {
       this.find(event.key);
@@ -256,7 +299,11 @@ export class TreeView {
   move(index, direction) {
     const rows = this.tree.rows();
     while (rows[index] && (rows[index].isGap || rows[index].note)) {
-      if (rows[index].isGap) this.tree.fillGap(rows[index], { isBackward: direction < 0 || !Number.isFinite(direction) });
+      if (rows[index].isGap) {
+        this.tree.fillGap(rows[index], {
+          isBackward: direction < 0 || !Number.isFinite(direction),
+        });
+      }
       index -= direction;
     }
     if (!rows[index]) return;
@@ -273,7 +320,8 @@ export class TreeView {
     this.typed += character;
     const { typed } = this;
     const folder = this.active?.parent ?? this.tree.root;
-    const isMatch = (item) => !item.isGap && displayName(item).toLowerCase().startsWith(typed.toLowerCase());
+    const isMatch = (item) =>
+      !item.isGap && displayName(item).toLowerCase().startsWith(typed.toLowerCase());
     clearTimeout(this.typingTimer);
     this.typingTimer = setTimeout(() => (this.typed = ""), TYPING_DELAY_MILLISECONDS);
     let found = folder.items.find(isMatch);
@@ -294,5 +342,7 @@ export class TreeView {
 /** Returns the display name of an entry. */
 function displayName(item) {
   const isFolderKey = item.key === item.parent.key; // a key with the same name as its folder
-  return isFolderKey ? "(no name)" : displayKey(item.key.slice(item.parent.key.length)) || nameOf(item.key);
+  return isFolderKey
+    ? "(no name)"
+    : displayKey(item.key.slice(item.parent.key.length)) || nameOf(item.key);
 }

@@ -22,7 +22,12 @@ export function createChangeList({ changes, matches, hold, release, emptyText, l
   let limit = PAGE_ROWS;
   const list = h("ol", { class: "watch-changes" });
   const empty = h("p", { class: "empty muted" });
-  const element = h("div", { class: "watch-list", tabindex: "0", role: "region", "aria-label": "Changes", onscroll }, list, empty);
+  const element = h(
+    "div",
+    { class: "watch-list", tabindex: "0", role: "region", "aria-label": "Changes", onscroll },
+    list,
+    empty,
+  );
 
   function matching(limit) {
     const [all, isMatch] = [changes(), matches()];
@@ -44,8 +49,9 @@ export function createChangeList({ changes, matches, hold, release, emptyText, l
     let next = list.firstChild;
     for (const change of wanted) {
       const row = rows.get(change);
-      if (row) next = row.nextSibling;
-      else {
+      if (row) {
+        next = row.nextSibling;
+      } else {
         const created = createRow(change, hold);
         showTime(created, change);
         rows.set(change, created);
@@ -68,7 +74,9 @@ export function createChangeList({ changes, matches, hold, release, emptyText, l
     const unknown = wanted.filter(({ time }) => time === null);
     if (unknown.length === 0 || isLoadingTimes) return;
     isLoadingTimes = true;
-    const times = await loadTimes([...new Set(unknown.map(({ revision }) => revision))]).catch(() => new Map());
+    const times = await loadTimes([...new Set(unknown.map(({ revision }) => revision))]).catch(
+      () => new Map(),
+    );
     isLoadingTimes = false;
     for (const change of unknown) {
       change.time = times.get(change.revision); // undefined: permanently unknown
@@ -81,7 +89,10 @@ export function createChangeList({ changes, matches, hold, release, emptyText, l
   function onscroll() {
     if (element.scrollTop > 0) hold(true);
     else release();
-    if (element.scrollTop + element.clientHeight * 2 > element.scrollHeight && rows.size === limit) {
+    if (
+      element.scrollTop + element.clientHeight * 2 > element.scrollHeight &&
+      rows.size === limit
+    ) {
       limit += PAGE_ROWS;
       draw();
     }
@@ -109,10 +120,17 @@ function createRow(change, hold) {
   };
   const { type, key, keyText, revision, summary, isNew } = change;
   const kind = type === "delete" ? "delete" : isNew ? "create" : "put";
-  const button = h("button", { class: "plain toggle", "aria-expanded": "false", "aria-label": `Details for revision ${revision}, ${keyText}` });
+  const button = h("button", {
+    class: "plain toggle",
+    "aria-expanded": "false",
+    "aria-label": `Details for revision ${revision}, ${keyText}`,
+  });
   const line = h(
     "div",
-    { class: "watch-line", onclick: (event) => !event.target.closest("a") && getSelection().isCollapsed && toggle() },
+    {
+      class: "watch-line",
+      onclick: (event) => !event.target.closest("a") && getSelection().isCollapsed && toggle(),
+    },
     button,
     h("time"),
     h("span", { class: "revision", title: "Revision" }, revision),
@@ -128,13 +146,18 @@ async function showDetails(element, change) {
   fill(element, h("p", { class: "muted" }, "Loading…"));
   try {
     const isDeleted = change.type === "delete";
-    const [now, before] = await Promise.all([isDeleted ? null : valueAt(change.key, change.revision), change.isNew ? null : valueAt(change.key, change.revision - 1)]);
+    const [now, before] = await Promise.all([
+      isDeleted ? null : valueAt(change.key, change.revision),
+      change.isNew ? null : valueAt(change.key, change.revision - 1),
+    ]);
     const section = (title, content) => [h("h2", null, title), content];
     fill(
       element,
       now?.bytes && before?.bytes && section("Diff", renderDiff(before.bytes, now.bytes)),
       now && section("Value", valueElement(now)),
-      before && !(now?.bytes && before.bytes) && section(isDeleted ? "Deleted value" : "Previous value", valueElement(before)),
+      before &&
+        !(now?.bytes && before.bytes) &&
+        section(isDeleted ? "Deleted value" : "Previous value", valueElement(before)),
     );
   } catch (error) {
     fill(element, h("p", { class: "error" }, `Failed to load the value: ${error.message}`));
@@ -152,7 +175,9 @@ async function valueAt(key, rev) {
 }
 
 function valueElement({ bytes, reason }) {
-  if (reason || bytes.length === 0) return h("p", { class: "muted" }, reason ?? "The value is empty.");
+  if (reason || bytes.length === 0) {
+    return h("p", { class: "muted" }, reason ?? "The value is empty.");
+  }
   const { text, format } = inspect(bytes);
   return renderValue(bytes, text, format);
 }

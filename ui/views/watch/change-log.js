@@ -34,7 +34,10 @@ export class Change {
 
   /** A single-line preview of the value. */
   get summary() {
-    return decodeTruncated(this.value.slice(0, SUMMARY_CHARACTERS), this.size).replace(/\s+|(\\x0[9ad])+/g, " ");
+    return decodeTruncated(this.value.slice(0, SUMMARY_CHARACTERS), this.size).replace(
+      /\s+|(\\x0[9ad])+/g,
+      " ",
+    );
   }
 
   /**
@@ -44,7 +47,13 @@ export class Change {
     const { type, key, revision, time, size } = this;
     const bytes = type === "put" ? decodeBase64(this.value) : null;
     const text = bytes && decodeUtf8(bytes);
-    const value = bytes && (size > bytes.length ? { value_start: decodeTruncated(this.value, size), size } : text === null ? { value_base64: this.value } : { value: text });
+    const value =
+      bytes &&
+      (size > bytes.length
+        ? { value_start: decodeTruncated(this.value, size), size }
+        : text === null
+          ? { value_base64: this.value }
+          : { value: text });
     return { revision, ...(time && { time: time.toISOString() }), type, key, ...value };
   }
 
@@ -57,7 +66,9 @@ export class Change {
 
 /** Truncates a value. The result is copied, because a slice would keep the whole string alive. */
 function truncate(base64) {
-  return base64.length > VALUE_CHARACTERS ? JSON.parse(JSON.stringify(base64.slice(0, VALUE_CHARACTERS))) : base64;
+  return base64.length > VALUE_CHARACTERS
+    ? JSON.parse(JSON.stringify(base64.slice(0, VALUE_CHARACTERS)))
+    : base64;
 }
 
 function base64Size(text) {
@@ -94,12 +105,19 @@ export class ChangeLog {
     this.changes.push(change);
     this.characters += change.value.length;
     this.count++;
-    if (this.changes.length > COUNT_MAX * OVERSHOOT || this.characters > CHARACTERS_MAX * OVERSHOOT) this.dropOldest();
+    if (
+      this.changes.length > COUNT_MAX * OVERSHOOT ||
+      this.characters > CHARACTERS_MAX * OVERSHOOT
+    ) {
+      this.dropOldest();
+    }
   }
 
   dropOldest() {
     let first = 0;
-    while (this.changes.length - first > COUNT_MAX || this.characters > CHARACTERS_MAX) this.characters -= this.changes[first++].value.length;
+    while (this.changes.length - first > COUNT_MAX || this.characters > CHARACTERS_MAX) {
+      this.characters -= this.changes[first++].value.length;
+    }
     this.changes.splice(0, first);
   }
 

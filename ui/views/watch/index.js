@@ -5,7 +5,12 @@
 
 import { watchKeys } from "../../api/client.js";
 import { readablePrefixes } from "../../api/permissions.js";
-import { allRevisionTimes, currentRevision, firstRevision, revisionAt } from "../../api/revisions.js";
+import {
+  allRevisionTimes,
+  currentRevision,
+  firstRevision,
+  revisionAt,
+} from "../../api/revisions.js";
 import { copyText } from "../../components/clipboard.js";
 import { fill, h, update } from "../../util/dom.js";
 import { formatCount, formatNumber, formatTime } from "../../util/format.js";
@@ -16,7 +21,14 @@ import { createChangeList } from "./change-list.js";
 import { Change, ChangeLog } from "./change-log.js";
 
 const UNITS = { s: 1e3, m: 60e3, h: 3600e3, d: 86400e3 };
-const STARTS = { "": "now", "1m": "1 minute ago", "10m": "10 minutes ago", "1h": "1 hour ago", "1d": "1 day ago", all: "the beginning" };
+const STARTS = {
+  "": "now",
+  "1m": "1 minute ago",
+  "10m": "10 minutes ago",
+  "1h": "1 hour ago",
+  "1d": "1 day ago",
+  all: "the beginning",
+};
 const COMPACTED_NOTE = "Some changes are missing: they have been compacted.";
 /** The minimum interval between redraws. */
 const REDRAW_MILLISECONDS = 250;
@@ -31,10 +43,29 @@ export function show(element, route) {
 class WatchView {
   constructor(element) {
     this.log = new ChangeLog();
-    this.folder = h("input", { name: "folder", class: "mono", spellcheck: "false", autocapitalize: "off", autocomplete: "off", placeholder: "all keys" });
+    this.folder = h("input", {
+      name: "folder",
+      class: "mono",
+      spellcheck: "false",
+      autocapitalize: "off",
+      autocomplete: "off",
+      placeholder: "all keys",
+    });
     this.since = h("select", { name: "since", onchange: () => this.navigate() });
-    this.text = h("input", { type: "search", name: "text", placeholder: "in keys and values", spellcheck: "false", oninput: () => this.list.showNewest() });
-    this.kind = h("select", { name: "kind", onchange: () => this.list.showNewest() }, h("option", { value: "" }, "all"), h("option", { value: "put" }, "puts"), h("option", { value: "delete" }, "deletes"));
+    this.text = h("input", {
+      type: "search",
+      name: "text",
+      placeholder: "in keys and values",
+      spellcheck: "false",
+      oninput: () => this.list.showNewest(),
+    });
+    this.kind = h(
+      "select",
+      { name: "kind", onchange: () => this.list.showNewest() },
+      h("option", { value: "" }, "all"),
+      h("option", { value: "put" }, "puts"),
+      h("option", { value: "delete" }, "deletes"),
+    );
     this.pauseButton = h("button", { type: "button", onclick: () => this.togglePause() }, "Pause");
     this.state = h("span", { role: "status" });
     this.counts = h("span");
@@ -60,7 +91,12 @@ class WatchView {
         h("label", null, "Since", this.since),
         h("label", { class: "watch-field" }, "Filter", this.text),
         h("label", null, "Type", this.kind),
-        h("div", { class: "watch-buttons" }, this.pauseButton, h("button", { type: "button", onclick: () => this.copy() }, "Copy as JSON")),
+        h(
+          "div",
+          { class: "watch-buttons" },
+          this.pauseButton,
+          h("button", { type: "button", onclick: () => this.copy() }, "Copy as JSON"),
+        ),
         h("button", { hidden: true }), // lets Enter submit the form
       ),
       h("div", { class: "watch-status" }, this.state, this.counts),
@@ -75,8 +111,19 @@ class WatchView {
     this.key = key;
     this.start = parameters.get("since") ?? "";
     this.folder.value = displayKey(key);
-    const starts = this.start in STARTS ? STARTS : { ...STARTS, [this.start]: /^\d+$/.test(this.start) ? `revision ${formatNumber(this.start)}` : this.start };
-    fill(this.since, Object.entries(starts).map(([value, text]) => h("option", { value }, text)));
+    const starts =
+      this.start in STARTS
+        ? STARTS
+        : {
+            ...STARTS,
+            [this.start]: /^\d+$/.test(this.start)
+              ? `revision ${formatNumber(this.start)}`
+              : this.start,
+          };
+    fill(
+      this.since,
+      Object.entries(starts).map(([value, text]) => h("option", { value }, text)),
+    );
     this.since.value = this.start;
     this.notes = [];
     this.log.clear();
@@ -95,7 +142,10 @@ class WatchView {
   /** Navigates to the route that the form describes. */
   navigate() {
     const isSame = this.folder.value === displayKey(this.key);
-    location.hash = this.routeSince(this.since.value, isSame ? this.key : textToKey(this.folder.value));
+    location.hash = this.routeSince(
+      this.since.value,
+      isSame ? this.key : textToKey(this.folder.value),
+    );
   }
 
   routeSince(since, key = this.key) {
@@ -122,18 +172,31 @@ class WatchView {
     } catch (error) {
       if (signal.aborted) return;
       // On an open stream, the error arrives as an event and has no HTTP status.
-      if (error.status === 403 || /permission denied/.test(error.message)) await this.showForbidden(signal);
-      else if (error.status === 401) this.setState("Sign in to view changes.", "warning");
-      else this.setState(`Watch failed: ${error.message}`, "error");
+      if (error.status === 403 || /permission denied/.test(error.message)) {
+        await this.showForbidden(signal);
+      } else if (error.status === 401) {
+        this.setState("Sign in to view changes.", "warning");
+      } else {
+        this.setState(`Watch failed: ${error.message}`, "error");
+      }
     }
   }
 
   /** Reports that access to the prefix is denied, and lists the prefixes that the user can read. */
   async showForbidden(signal) {
-    this.setState(`You do not have permission to read all keys${this.key ? ` under ${displayKey(this.key)}` : ""}.`, "error");
+    const scope = this.key ? ` under ${displayKey(this.key)}` : "";
+    this.setState(`You do not have permission to read all keys${scope}.`, "error");
     const prefixes = await readablePrefixes(signal).catch(() => []);
     if (signal.aborted || prefixes.length === 0) return;
-    this.notes.push([h("span", null, "Readable prefixes: "), prefixes.slice(0, 20).map((key) => [h("a", { href: routeTo("watch", key) }, displayKey(key) || "all keys"), " "])]);
+    this.notes.push([
+      h("span", null, "Readable prefixes: "),
+      prefixes
+        .slice(0, 20)
+        .map((key) => [
+          h("a", { href: routeTo("watch", key) }, displayKey(key) || "all keys"),
+          " ",
+        ]),
+    ]);
     this.draw();
   }
 
@@ -145,7 +208,9 @@ class WatchView {
     this.historyEnd = await currentRevision(signal).catch(() => 0);
     const add = (type) => (data) => {
       if (isResyncing) return;
-      this.log.add(new Change(type, data, data.mod_revision <= this.historyEnd ? null : new Date()));
+      this.log.add(
+        new Change(type, data, data.mod_revision <= this.historyEnd ? null : new Date()),
+      );
       this.redraw();
     };
     const handlers = {
@@ -191,7 +256,9 @@ class WatchView {
   setPaused(isPaused) {
     if (isPaused === Boolean(this.frozen)) return;
     // Exclude changes that have not been drawn yet, so that the rows do not shift.
-    this.frozen = isPaused ? this.log.changes.slice(0, this.log.changes.length - (this.log.count - this.countDrawn)) : null;
+    this.frozen = isPaused
+      ? this.log.changes.slice(0, this.log.changes.length - (this.log.count - this.countDrawn))
+      : null;
     this.draw();
   }
 
@@ -203,7 +270,10 @@ class WatchView {
 
   copy() {
     const changes = this.list.matching(Infinity).reverse();
-    copyText(changes.map((change) => JSON.stringify(change.toJson())).join("\n") + "\n", formatCount(changes.length, "change"));
+    copyText(
+      changes.map((change) => JSON.stringify(change.toJson())).join("\n") + "\n",
+      formatCount(changes.length, "change"),
+    );
   }
 
   get isLive() {
@@ -239,7 +309,9 @@ class WatchView {
     const { count, droppedCount } = this.log;
     if (!this.frozen) this.countDrawn = count;
     const waiting = count - this.countDrawn;
-    this.pauseButton.textContent = this.frozen ? `Resume${waiting > 0 ? ` (${formatNumber(waiting)} new)` : ""}` : "Pause";
+    this.pauseButton.textContent = this.frozen
+      ? `Resume${waiting > 0 ? ` (${formatNumber(waiting)} new)` : ""}`
+      : "Pause";
     this.pauseButton.classList.toggle("primary", Boolean(this.frozen));
     const { text, level } = this.frozen ? { text: "Paused", level: "warning" } : this.connection;
     update(this.state, h("span", { class: level }, text));
