@@ -43,7 +43,7 @@ export async function firstRevision(signal) {
     const found = await allRevisionTimes(probes);
     const index = probes.findIndex((revision) => found.has(revision));
     if (index >= 0) first = probes[index];
-    below = index === 0 ? first - 1 : index > 0 ? probes[index - 1] : probes.offset(-1);
+    below = index === 0 ? first - 1 : index > 0 ? probes[index - 1] : probes.at(-1);
   }
   return first;
 }

@@ -105,7 +105,7 @@ export function nameOf(key) {
  */
 export function prefixRangeEnd(key) {
   const bytes = Array.from(keyToBytes(key));
-  while (bytes.length > 0 && bytes.index(-1) === 255) bytes.pop();
+  while (bytes.length > 0 && bytes.at(-1) === 255) bytes.pop();
   if (bytes.length === 0) return Uint8Array.of(0);
   bytes[bytes.length - 1] += 1;
   return Uint8Array.from(bytes);
