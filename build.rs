@@ -1,6 +1,6 @@
-//! Makes Rust of the interface files in proto/, without protoc: messages with their Protobuf and JSON
-//! forms, and for gRPC's server reflection the descriptors with the names that each holds. Also lists the files of the
-//! dashboard in ui/.
+//! Generates Rust code from the files in `proto/`, without `protoc`: the messages with their
+//! Protobuf and JSON encodings, and the descriptors and symbol names for gRPC server reflection.
+//! Also embeds the dashboard files in `ui/`.
 
 use std::{
     collections::BTreeMap,
@@ -17,7 +17,7 @@ use prost_types::{
     field_descriptor_proto::{Label, Type},
 };
 
-/// The interface files, each after those that it imports.
+/// The Protobuf files, each listed after its imports.
 const FILES: [&str; 9] = [
     "kv.proto",
     "auth.proto",
@@ -29,13 +29,14 @@ const FILES: [&str; 9] = [
     "health.proto",
     "reflection.proto",
 ];
-/// Versions of keys and events are sent as the store has them: the types are written by hand.
-const BY_HAND: [(&str, &str); 2] = [
+/// Handwritten types, which let key-value pairs and events be sent in the store's own
+/// representation.
+const HANDWRITTEN: [(&str, &str); 2] = [
     (".mvccpb.KeyValue", "crate::http::v3::pb::KeyValue"),
     (".mvccpb.Event", "crate::http::v3::pb::Event"),
 ];
 
-/// Messages with passwords or tokens: what they show is written by hand.
+/// Messages that contain passwords or tokens. Their `Debug` implementations are handwritten.
 const SECRETS: [&str; 5] = [
     ".authpb.User",
     ".etcdserverpb.AuthenticateRequest",
@@ -52,10 +53,10 @@ fn main() -> Result<(), Box<dyn Error>> {
     let descriptors = protox::compile(FILES, ["proto"])?;
 
     let mut messages = prost_build::Config::new();
-    for (name, by_hand) in BY_HAND {
-        messages.extern_path(name, by_hand);
+    for (name, rust_path) in HANDWRITTEN {
+        messages.extern_path(name, rust_path);
     }
-    // gRPC's own services have no JSON.
+    // gRPC's built-in services have no JSON encoding.
     let with_json: Vec<_> =
         descriptors.file.iter().filter(|file| !file.package().starts_with("grpc.")).collect();
     fs::write(out.join("enums.rs"), derive_json(&mut messages, &with_json))?;
@@ -71,7 +72,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// The names and numbers of the values of each enum, by its full name.
+/// Returns the value names and numbers of each enum, keyed by its fully qualified name.
 fn enums<'a>(files: &[&'a FileDescriptorProto]) -> BTreeMap<String, Vec<(&'a str, i32)>> {
     let mut enums = BTreeMap::new();
     let mut add = |scope: &str, declared: &'a [EnumDescriptorProto]| {
@@ -89,13 +90,14 @@ fn enums<'a>(files: &[&'a FileDescriptorProto]) -> BTreeMap<String, Vec<(&'a str
     enums
 }
 
-/// Lets messages derive their JSON form, with the functions of `src/http/v3/pb/json.rs`. Returns its table of enums.
+/// Configures the messages to derive their JSON encoding, using the helpers in
+/// `src/http/v3/pb/json.rs`. Returns the enum table for that module.
 fn derive_json(config: &mut prost_build::Config, files: &[&FileDescriptorProto]) -> String {
     const DERIVE: &str = "#[derive(serde::Serialize)]";
     const JSON: &str = "crate::http::v3::pb::json";
     let enums = enums(files);
     for (file, message) in files.iter().flat_map(|f| f.message_type.iter().map(move |m| (f, m))) {
-        // With a dot in front, a path would also match everything below it.
+        // With a leading dot, the path would also match everything nested in the message.
         let path = format!("{}.{}", file.package(), message.name());
         config.message_attribute(&path, DERIVE);
         for oneof in &message.oneof_decl {
@@ -136,7 +138,8 @@ fn derive_json(config: &mut prost_build::Config, files: &[&FileDescriptorProto])
     format!("&[{}]", rows.join(",\n"))
 }
 
-/// Tables for the JSON gateway: the fields of every message, and which message each RPC takes.
+/// Generates the JSON gateway's tables: the fields of each message and the request type of each
+/// RPC.
 fn gateway(files: &[&FileDescriptorProto]) -> String {
     let messages: Vec<(String, &DescriptorProto)> = files
         .iter()
@@ -147,7 +150,7 @@ fn gateway(files: &[&FileDescriptorProto]) -> String {
         .collect();
     let index = |name: &str| {
         let found = messages.iter().position(|(message, _)| message == name);
-        found.unwrap_or_else(|| panic!("{name} is not defined at the top of a file"))
+        found.unwrap_or_else(|| panic!("{name} is not a top-level message"))
     };
     let enums = enums(files);
     let mut out = String::from("/// All messages.\npub const MESSAGES: &[Message] = &[\n");
@@ -164,7 +167,7 @@ fn gateway(files: &[&FileDescriptorProto]) -> String {
                 Type::Bytes => "Bytes".to_owned(),
                 Type::Message => format!("Message({})", index(field.type_name())),
                 Type::Enum => format!("Enum(&{:?})", enums[field.type_name()]),
-                other => panic!("the gateway reads no {other:?} yet: {}", field.name()),
+                other => panic!("field {}: the gateway does not support {other:?}", field.name()),
             };
             let (name, json_name, number) = (field.name(), field.json_name(), field.number());
             let (is_repeated, oneof) = (field.label() == Label::Repeated, field.oneof_index);
@@ -187,12 +190,12 @@ fn gateway(files: &[&FileDescriptorProto]) -> String {
         }
     }
     let requests: Vec<_> = requests.into_iter().collect();
-    out.push_str("/// The gRPC path of each RPC, in order, and the message that it takes.\n");
+    out.push_str("/// The gRPC path and request message of each RPC, sorted by path.\n");
     _ = writeln!(out, "pub const REQUESTS: &[(&str, usize)] = &{requests:?};");
     out
 }
 
-/// A table of `(file name, its descriptor, the names that it declares)`.
+/// Generates a table of `(file name, encoded descriptor, declared symbols)`.
 fn reflection(out: &Path, files: &[FileDescriptorProto]) -> Result<String, Box<dyn Error>> {
     let mut table = String::from("&[\n");
     for file in files {
