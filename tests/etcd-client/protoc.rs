@@ -1,5 +1,5 @@
-//! A replacement for protoc with only what build scripts use: it compiles `.proto` files to a
-//! descriptor set.
+//! A minimal `protoc` replacement for build scripts. It compiles `.proto` files to a descriptor
+//! set.
 //!
 //! `protoc [--include_imports] [--include_source_info] -o OUT -I DIR… FILE…`
 
@@ -29,8 +29,8 @@ fn run(mut args: impl Iterator<Item = String>) -> Result<(), Box<dyn Error>> {
             "--include_imports" => imports = true,
             "--include_source_info" => source_info = true,
             "--experimental_allow_proto3_optional" => {}
-            "-o" => out = Some(args.next().ok_or("-o needs a file")?),
-            "-I" => roots.push(PathBuf::from(args.next().ok_or("-I needs a directory")?)),
+            "-o" => out = Some(args.next().ok_or("-o requires a file")?),
+            "-I" => roots.push(PathBuf::from(args.next().ok_or("-I requires a directory")?)),
             other if other.starts_with("-I") => roots.push(PathBuf::from(&other[2..])),
             other if other.starts_with('-') => return Err(format!("unknown flag {other}").into()),
             file => files.push(PathBuf::from(file)),

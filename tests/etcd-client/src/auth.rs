@@ -1,4 +1,4 @@
-//! Tests users and roles. This runs last, because it turns authentication on and off again.
+//! Tests users and roles. Runs last, because it temporarily enables authentication.
 
 use etcd_client::{Client, ConnectOptions, GetOptions, Permission, PermissionType};
 

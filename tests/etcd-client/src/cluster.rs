@@ -1,4 +1,4 @@
-//! Tests the requests about members and maintenance, on a cluster with one member.
+//! Tests the membership and maintenance RPCs against a single-member cluster.
 
 use etcd_client::{AlarmAction, AlarmType, Client};
 
@@ -40,6 +40,8 @@ pub async fn maintenance(client: &mut Client) -> Outcome {
     let first = client.hash_kv(0).await?;
     let second = client.hash_kv(0).await?;
     check_eq!(first.hash(), second.hash());
+    client.put("h/a", "1", None).await?;
+    check_eq!(client.hash_kv(0).await?.hash() == first.hash(), false);
     client.hash().await?;
     check_eq!(
         error_text(client.move_leader(12345).await),

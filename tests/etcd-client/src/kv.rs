@@ -90,7 +90,8 @@ pub async fn ranges(client: &mut Client) -> Outcome {
         check_eq!((keys(&found).as_str(), found.count(), found.more()), (expected, count, more));
     }
     let found = client.get("r/", Some(GetOptions::new().with_prefix().with_keys_only())).await?;
-    check_eq!(found.kvs().iter().all(|kv| kv.value().is_empty()), true);
+    let sizes: Vec<usize> = found.kvs().iter().map(|kv| kv.value().len()).collect();
+    check_eq!(sizes, [0, 0, 0]);
     let all = client.get("", Some(GetOptions::new().with_all_keys())).await?;
     check_eq!(all.count() >= 4, true);
     Ok(())
@@ -155,8 +156,8 @@ pub async fn transactions(client: &mut Client) -> Outcome {
 
 pub async fn nested_transactions(client: &mut Client) -> Outcome {
     client.put("n/a", "1", None).await?;
-    // The inner compare sees the state before the whole transaction, so the outer put does not affect
-    // it.
+    // The inner comparison sees the state before the whole transaction, so the outer put does not
+    // affect it.
     let inner = Txn::new()
         .when([Compare::value("n/a", CompareOp::Equal, "1")])
         .and_then([TxnOp::put("n/b", "inner", None)]);

@@ -27,7 +27,7 @@ pub async fn grant_and_revoke(client: &mut Client) -> Outcome {
     let not_found = "NotFound: etcdserver: requested lease not found";
     check_eq!(error_text(client.lease_revoke(1234).await), not_found);
     check_eq!(error_text(client.put("l/a", "1", attach()).await), not_found);
-    check_eq!(client.lease_grant(1, None).await?.ttl(), 2); // the shortest TTL
+    check_eq!(client.lease_grant(1, None).await?.ttl(), 2); // the minimum TTL
     Ok(())
 }
 

@@ -2,7 +2,7 @@
 
 use etcd_client::{Client, LockOptions, ProclaimOptions, ResignOptions};
 
-use crate::{Outcome, TIMEOUT, check_eq};
+use crate::{Outcome, TIMEOUT, check_eq, error_text};
 
 pub async fn lock(client: &mut Client) -> Outcome {
     let lease = client.lease_grant(60, None).await?.id();
@@ -10,7 +10,7 @@ pub async fn lock(client: &mut Client) -> Outcome {
     check_eq!(first.key(), format!("lock/{lease:x}").as_bytes());
     let mut other = client.clone();
     let waiting = tokio::spawn(async move { other.lock("lock", None).await });
-    // Waits until the other client's key exists too. It must wait for ours.
+    // Wait until the other client has queued its key behind ours.
     let both_keys_exist = async {
         let options = || Some(etcd_client::GetOptions::new().with_prefix());
         while client.get("lock/", options()).await?.count() < 2 {
@@ -44,7 +44,7 @@ pub async fn election(client: &mut Client) -> Outcome {
         Some(b"two".to_vec())
     );
     client.resign(Some(ResignOptions::new().with_leader(leader))).await?;
-    check_eq!(client.leader("election").await.is_err(), true);
+    check_eq!(error_text(client.leader("election").await), "Unknown: election: no leader");
     client.lease_revoke(lease).await?;
     Ok(())
 }

@@ -1,5 +1,5 @@
-//! Tests a server with the client crate `etcd-client`. The argument is the address of the server, an
-//! etcd or a Callboard. The program prints the name of each test, and stops at the first that fails.
+//! Tests a server through the `etcd-client` crate. The argument is the address of an etcd or
+//! Callboard server. Prints the name of each test and stops at the first failure.
 
 use std::{error::Error, process::ExitCode, time::Duration};
 
@@ -14,7 +14,7 @@ use etcd_client::Client;
 
 type Outcome = Result<(), Box<dyn Error>>;
 
-/// Returns an error with the line and both values unless they are equal.
+/// Like `assert_eq!`, but returns an error with the source location and both values.
 #[macro_export]
 macro_rules! check_eq {
     ($found:expr, $expected:expr) => {
@@ -30,7 +30,7 @@ macro_rules! check_eq {
     };
 }
 
-/// The code and text of an error.
+/// Formats the status code and message of a failed request.
 fn error_text<T>(result: Result<T, etcd_client::Error>) -> String {
     match result {
         Ok(_) => "no error".to_owned(),
@@ -41,7 +41,7 @@ fn error_text<T>(result: Result<T, etcd_client::Error>) -> String {
     }
 }
 
-/// Longer than any response should take, even on a busy machine.
+/// The timeout for one response, generous enough for a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::main(flavor = "current_thread")]
@@ -57,7 +57,7 @@ async fn main() -> ExitCode {
             ExitCode::FAILURE
         }
         Err(_) => {
-            eprintln!("the tests took too long");
+            eprintln!("the tests timed out");
             ExitCode::FAILURE
         }
     }

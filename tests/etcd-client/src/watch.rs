@@ -9,7 +9,7 @@ async fn next(stream: &mut WatchStream) -> Result<WatchResponse, Box<dyn std::er
     Ok(message?.ok_or("the stream has ended")?)
 }
 
-/// Formats the events of a response as: type, key, value, previous value.
+/// Formats each event of a response as its type, key, value and previous value.
 fn format_events(response: &WatchResponse) -> Vec<String> {
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
     let events = response.events().iter().map(|event| {
@@ -55,7 +55,7 @@ pub async fn several_on_one_stream(client: &mut Client) -> Outcome {
         let created = next(&mut stream).await?;
         check_eq!((created.created(), created.watch_id()), (true, id));
     }
-    client.put("m/a", "1", None).await?; // not sent because of the filter
+    client.put("m/a", "1", None).await?; // filtered out
     client.put("m/b", "2", None).await?;
     let response = next(&mut stream).await?;
     check_eq!((response.watch_id(), format_events(&response)), (8, vec!["put m/b 2 -".to_owned()]));
