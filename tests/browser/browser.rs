@@ -1,14 +1,14 @@
-//! Starts Chromium without a window and speaks its debugging protocol with it over two pipes.
+//! Starts headless Chromium and controls it through the debugging protocol over two pipes.
 //!
-//! All tests of this binary share one browser process. It ends when its pipe closes, so also after the test process was
-//! killed.
+//! All tests in this binary share one browser process. It exits when its pipe closes, even if the
+//! test process is killed.
 
 use std::{
     collections::BTreeMap,
     env,
     io::{self, BufRead, BufReader, Write},
     os::unix::process::CommandExt as _,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, ChildStdin, ChildStdout, Command, Stdio},
     sync::{
         Arc, Mutex, OnceLock,
@@ -24,20 +24,20 @@ use serde_json::{Value, json};
 
 use super::{page::Page, problems::Problems, support::clock::poll};
 
-/// Limit for one command to the browser; generous, because other processes may be compiling.
+/// The timeout for one browser command, generous enough for a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// How long the browser may take to end after its pipe has closed. Then it is killed.
+/// How long the browser has to exit after its pipe closes before it is killed.
 const EXIT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The names under which Chromium is installed. The variable `CHROMIUM` comes first. The headless shell is the same engine
-/// without the parts for windows, and opens pages several times faster.
-const NAMES: [&str; 4] =
+/// The binary names to search for when `CHROMIUM` is not set. The headless shell is the same engine
+/// without the windowing code, and opens pages several times faster.
+const BINARY_NAMES: [&str; 4] =
     ["chromium-headless-shell", "chromium", "chromium-browser", "google-chrome"];
 
-/// Runs the browser with an empty profile, which is removed afterwards. The browser reads commands from descriptor 3 and
-/// writes to descriptor 4. Its log is only shown when it fails.
-const START: &str = r#"
+/// Runs the browser with a temporary profile. The browser reads commands from file descriptor 3 and
+/// writes to descriptor 4. Its log is printed only if it fails.
+const LAUNCH_SCRIPT: &str = r#"
     profile=$(mktemp -d "${TMPDIR:-/tmp}/callboard-browser-XXXXXX") || exit
     "$0" "$@" --user-data-dir="$profile" 3<&0 4>&1 </dev/null >"$profile/log" 2>&1 || cat "$profile/log" >&2
     rm -rf "$profile" 2>/dev/null || { sleep 1; rm -rf "$profile"; }
@@ -51,76 +51,75 @@ const FLAGS: [&str; 17] = [
     "--no-first-run",
     "--mute-audio",
     "--window-size=1280,900",
-    // Only the servers of the tests are there to connect to.
+    // Connect only to the test servers.
     "--disable-background-networking",
     "--disable-component-update",
     "--disable-sync",
     "--disable-quic",
     "--no-proxy-server",
     "--host-resolver-rules=MAP * ~NOTFOUND, EXCLUDE 127.0.0.1, EXCLUDE localhost",
-    // Pages of tests that run at the same time are all in the foreground.
+    // Treat the pages of concurrent tests as if they were all in the foreground.
     "--disable-backgrounding-occluded-windows",
     "--disable-renderer-backgrounding",
     "--disable-background-timer-throttling",
     "--disable-features=Translate,MediaRouter,OptimizationHints",
 ];
 
-/// A running browser process. Ends it when dropped.
+/// A running browser process, which is terminated on drop.
 #[derive(Debug)]
 pub struct Browser {
     process: Child,
-    /// `None` after the pipe was closed.
+    /// `None` once the pipe is closed.
     commands: Mutex<Option<ChildStdin>>,
     next_id: AtomicU64,
-    shared: Arc<Received>,
+    shared: Arc<Shared>,
 }
 
-/// What the thread that reads from the browser shares with the tests.
+/// State shared between the tests and the thread that reads from the browser.
 #[derive(Debug, Default)]
-struct Received {
-    /// Tests that wait for the response to a command, by its id.
+struct Shared {
+    /// The response channels of pending commands, by command ID.
     waiting: Mutex<BTreeMap<u64, Sender<Value>>>,
-    /// The problems of each page, by its session id.
+    /// The problems of each page, by session ID.
     problems: Mutex<BTreeMap<String, Arc<Problems>>>,
 }
 
-/// The browser refused a command: the element or the page is no longer there, for example.
+/// A browser command failed, for example because the element or page no longer exists.
 #[derive(Clone, Debug)]
-pub struct Refused(pub String);
+pub struct CommandError(pub String);
 
 impl Browser {
-    /// Returns the browser that all tests share, and starts it first if necessary. Returns `None` if none is installed: the
-    /// test then ends at once. With the variable `REQUIRE_BROWSER=1` it fails instead.
+    /// Returns the shared browser, starting it on first use. Returns `None` if Chromium is not
+    /// installed, in which case the caller skips its test.
+    ///
+    /// # Panics
+    ///
+    /// Panics if Chromium is not installed and `CI` is set.
     pub fn shared() -> Option<&'static Browser> {
         static SHARED: OnceLock<Option<Browser>> = OnceLock::new();
-        let browser = SHARED.get_or_init(|| {
-            let Some(program) = find_program() else {
-                // Not by a macro, whose output is hidden when tests pass.
-                _ = writeln!(
-                    io::stderr(),
-                    "The browser tests DID NOT RUN: Chromium is not installed. Install it with tests/browser/install, or name \
-                     the program in the variable CHROMIUM."
-                );
-                return None;
-            };
-            Some(Browser::start(&program))
-        });
-        let is_required = env::var("REQUIRE_BROWSER").is_ok_and(|value| value == "1");
-        assert!(browser.is_some() || !is_required, "REQUIRE_BROWSER=1, but there is no Chromium");
+        let browser = SHARED.get_or_init(|| find_binary().map(|binary| Browser::start(&binary)));
+        if browser.is_none() {
+            let reason = "Chromium is not installed; run tests/browser/install or set CHROMIUM";
+            assert!(env::var_os("CI").is_none(), "{reason}");
+            let thread = thread::current();
+            let test = thread.name().unwrap_or("browser test");
+            // The test harness captures `eprintln!`, but not direct writes to stderr.
+            _ = io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes());
+        }
         browser.as_ref()
     }
 
     /// Starts a browser process.
-    pub fn start(program: &PathBuf) -> Browser {
+    pub fn start(binary: &Path) -> Browser {
         let mut command = Command::new("sh");
-        command.args(["-c", START]).arg(program).args(FLAGS);
+        command.args(["-c", LAUNCH_SCRIPT]).arg(binary).args(FLAGS);
         if geteuid().is_root() {
-            command.arg("--no-sandbox"); // Chromium does not start as root without it
+            command.arg("--no-sandbox"); // required when running as root
         }
         command.stdin(Stdio::piped()).stdout(Stdio::piped()).process_group(0);
         let mut process = command.spawn().expect("sh starts");
         let commands = Mutex::new(process.stdin.take());
-        let shared = Arc::<Received>::default();
+        let shared = Arc::<Shared>::default();
         let (output, received) = (process.stdout.take().expect("a pipe"), shared.clone());
         thread::spawn(move || received.read(output));
         let browser = Browser { process, commands, next_id: AtomicU64::new(1), shared };
@@ -128,13 +127,13 @@ impl Browser {
         browser
     }
 
-    /// Opens a page in a new browser context: without cookies and storage of other pages.
+    /// Opens a page in a new browser context, which shares no cookies or storage with other pages.
     pub fn open(&self, url: &str) -> Page<'_> {
         Page::open(self, url)
     }
 
     /// Sends a command to a page, or to the browser if `session` is empty, and returns its result.
-    pub fn send(&self, session: &str, method: &str, params: Value) -> Result<Value, Refused> {
+    pub fn send(&self, session: &str, method: &str, params: Value) -> Result<Value, CommandError> {
         let id = self.next_id.fetch_add(1, Ordering::Relaxed);
         let mut message = json!({ "id": id, "method": method, "params": params });
         if !session.is_empty() {
@@ -154,25 +153,25 @@ impl Browser {
         };
         match received {
             Ok(mut response) => match response.get("error") {
-                Some(error) => Err(Refused(format!("{method}: {error}"))),
+                Some(error) => Err(CommandError(format!("{method}: {error}"))),
                 None => Ok(response["result"].take()),
             },
             Err(error) => {
-                let text = format!("the browser does not respond to {method}: {error}");
-                assert!(thread::panicking(), "{text}"); // a second panic would end all tests
-                Err(Refused(text))
+                let text = format!("the browser did not respond to {method}: {error}");
+                assert!(thread::panicking(), "{text}"); // a second panic would abort all tests
+                Err(CommandError(text))
             }
         }
     }
 
-    /// Collects the problems of a page from now on.
+    /// Starts collecting the problems of a page.
     pub fn collect_problems(&self, session: &str) -> Arc<Problems> {
         let problems = Arc::<Problems>::default();
         self.shared.problems.lock().unwrap().insert(session.to_owned(), problems.clone());
         problems
     }
 
-    /// Returns the id of the process group.
+    /// Returns the process group ID.
     pub fn process_group(&self) -> Pid {
         Pid::from_child(&self.process)
     }
@@ -188,15 +187,15 @@ impl Drop for Browser {
     }
 }
 
-impl Received {
-    /// Reads messages, which end with a zero byte, until the browser ends.
+impl Shared {
+    /// Reads NUL-terminated messages until the browser exits.
     fn read(&self, output: ChildStdout) {
         for message in BufReader::new(output).split(0) {
             let Ok(message) = message else { break };
             let message: Value = serde_json::from_slice(&message).expect("the browser sends JSON");
             if let Some(id) = message["id"].as_u64() {
                 if let Some(sender) = self.waiting.lock().unwrap().remove(&id) {
-                    _ = sender.send(message); // fails when the test waited too long
+                    _ = sender.send(message); // fails if the test has timed out
                 }
             } else if let Some(session) = message["sessionId"].as_str()
                 && let Some(problems) = self.problems.lock().unwrap().get(session)
@@ -204,18 +203,19 @@ impl Received {
                 problems.add_from_event(&message);
             }
         }
-        self.waiting.lock().unwrap().clear(); // tests that still wait fail at once
+        self.waiting.lock().unwrap().clear(); // makes pending commands fail immediately
     }
 }
 
-/// Finds the browser in the variable `CHROMIUM` or on the `PATH`.
-pub fn find_program() -> Option<PathBuf> {
-    if let Some(program) = env::var_os("CHROMIUM").filter(|program| !program.is_empty()) {
-        return Some(program.into());
+/// Returns the browser binary that `CHROMIUM` names, or else the first one on the `PATH`.
+pub fn find_binary() -> Option<PathBuf> {
+    if let Some(binary) = env::var_os("CHROMIUM").filter(|binary| !binary.is_empty()) {
+        return Some(binary.into());
     }
     let path = env::var_os("PATH")?;
-    let folders: Vec<PathBuf> = env::split_paths(&path).collect();
-    let candidates =
-        NAMES.iter().flat_map(|name| folders.iter().map(move |folder| folder.join(name)));
-    candidates.into_iter().find(|program| program.is_file())
+    let directories: Vec<PathBuf> = env::split_paths(&path).collect();
+    let candidates = BINARY_NAMES
+        .iter()
+        .flat_map(|name| directories.iter().map(move |directory| directory.join(name)));
+    candidates.into_iter().find(|binary| binary.is_file())
 }

@@ -1,4 +1,4 @@
-//! A server whose dashboard is tested, with functions that change keys behind the page's back.
+//! The server under test, with helpers that change keys without going through the dashboard.
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
@@ -8,15 +8,15 @@ use super::support::{
     server::Server,
 };
 
-/// Writes in one transaction, at most.
+/// The maximum number of writes per transaction.
 const WRITES_MAX: usize = 10_000;
 
 /// A running server.
 #[derive(Debug)]
 pub struct Dashboard {
-    /// The process.
+    /// The server process.
     pub server: Server,
-    /// The token of root while authentication is on.
+    /// The root user's token, once authentication is enabled.
     token: Option<String>,
 }
 
@@ -27,7 +27,7 @@ impl Dashboard {
         Dashboard { server: Server::start(&flags), token: None }
     }
 
-    /// Returns the address of a page, such as `#/keys/app/`.
+    /// Returns the URL of a dashboard route such as `#/keys/app/`.
     pub fn url(&self, view: &str) -> String {
         format!("http://{}/ui/{view}", self.server.client_addr())
     }
@@ -51,7 +51,8 @@ impl Dashboard {
     /// Writes many keys, in as few revisions as possible.
     pub fn put_all<K: AsRef<[u8]>, V: AsRef<[u8]>>(&self, keys: impl IntoIterator<Item = (K, V)>) {
         let puts = keys.into_iter().map(|(key, value)| {
-            json!({ "requestPut": { "key": STANDARD.encode(key), "value": STANDARD.encode(value) } })
+            let (key, value) = (STANDARD.encode(key), STANDARD.encode(value));
+            json!({ "requestPut": { "key": key, "value": value } })
         });
         let puts: Vec<Value> = puts.collect();
         for puts in puts.chunks(WRITES_MAX) {
@@ -72,9 +73,10 @@ impl Dashboard {
         Some(String::from_utf8(STANDARD.decode(value).unwrap()).unwrap())
     }
 
-    /// Turns authentication on, with the users `root` (password `root`) and `ann` (password `secret`). `grants` are what ann
-    /// may do: `READ`, `WRITE` or `READWRITE`, and the prefix of the keys.
-    pub fn turn_authentication_on(&mut self, grants: &[(&str, &str)]) {
+    /// Enables authentication, with the users `root` (password `root`) and `ann` (password
+    /// `secret`). `grants` lists ann's permissions, each as `READ`, `WRITE` or `READWRITE` and a
+    /// key prefix.
+    pub fn enable_authentication(&mut self, grants: &[(&str, &str)]) {
         for (name, password) in [("root", "root"), ("ann", "secret")] {
             self.call("auth/user/add", &json!({ "name": name, "password": password }));
             self.call("auth/role/add", &json!({ "name": name }));

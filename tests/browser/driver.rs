@@ -1,11 +1,11 @@
-//! Tests of the functions that the other tests use to drive the browser, with a small page of their own.
+//! Tests the browser driver that the other tests rely on, using a small fixture page.
 
-use std::{net::SocketAddr, panic::catch_unwind};
+use std::{env, net::SocketAddr, panic::catch_unwind, process::Command};
 
 use rustix::process::test_kill_process_group;
 
 use super::{
-    browser::{Browser, find_program},
+    browser::{Browser, find_binary},
     locator::{button, field, link, role, text},
     support::{clock::poll, fake::FakeEndpoint},
 };
@@ -17,7 +17,7 @@ const PAGE: &str = r##"<!doctype html><title>Small page</title>
   <label>Name <input id=name></label>
   <label><input type=checkbox id=agree> Agree</label>
   <button id=save aria-label="Save it">S</button> <button disabled>Later</button>
-  <a href="#other">Other place</a>
+  <a href="#other">Other section</a>
   <ul></ul>
 </main>
 <script src="/script.js"></script>"##;
@@ -32,7 +32,7 @@ field.onkeydown = event => { if (event.key === 'Enter') add((event.ctrlKey ? 'ct
 const POLICY: &str =
     "default-src 'none'; script-src 'self'; style-src 'unsafe-inline'; connect-src 'self'";
 
-/// Serves the small page and its script. Other paths do not exist.
+/// Serves the fixture page and its script, and 404 for any other path.
 fn serve_page() -> SocketAddr {
     FakeEndpoint::new().serve(|mut request| {
         let (status, media_type, body) = match request.line() {
@@ -49,7 +49,7 @@ fn serve_page() -> SocketAddr {
 }
 
 #[test]
-fn a_page_is_used_with_mouse_and_keyboard() {
+fn driver_sends_mouse_and_keyboard_input() {
     let Some(browser) = Browser::shared() else { return };
     let page = browser.open(&format!("http://{}/", serve_page()));
     page.wait_text("Hello");
@@ -74,7 +74,7 @@ fn a_page_is_used_with_mouse_and_keyboard() {
     page.wait("#agree:checked");
     page.click(role("checkbox", "Agree"));
     page.wait_gone("#agree:checked");
-    page.click(link("Other place"));
+    page.click(link("Other section"));
     page.wait_until("location.hash === '#other'");
     page.set_size(400, 300);
     page.set_color_scheme("dark");
@@ -84,14 +84,14 @@ fn a_page_is_used_with_mouse_and_keyboard() {
     page.reload();
     assert!(!page.shows("li"));
     let url = page.eval("location.href");
-    let beside = page.open_beside(url.as_str().unwrap());
-    assert_eq!(beside.eval("localStorage.getItem('seen')"), "yes");
+    let sibling = page.open_sibling(url.as_str().unwrap());
+    assert_eq!(sibling.eval("localStorage.getItem('seen')"), "yes");
     let other = browser.open(url.as_str().unwrap());
     assert_eq!(other.eval("localStorage.getItem('seen')"), serde_json::Value::Null);
 }
 
 #[test]
-fn a_page_with_problems_fails_its_test() {
+fn unexpected_page_problems_fail_the_test() {
     let Some(browser) = Browser::shared() else { return };
     let url = format!("http://{}/", serve_page());
     let other_server = serve_page();
@@ -108,7 +108,8 @@ fn a_page_with_problems_fails_its_test() {
         (&format!("void fetch('http://{other_server}/').catch(() => 1)"), "connect-src"),
     ];
     let page = browser.open(&url);
-    page.allow_problem("violates the document's Content Security Policy"); // the second message about one problem
+    // Chromium logs a second message for a policy violation.
+    page.allow_problem("violates the document's Content Security Policy");
     for (script, problem) in problems {
         page.eval(script);
         page.wait_problem(problem);
@@ -116,17 +117,34 @@ fn a_page_with_problems_fails_its_test() {
     drop(page);
     let page = std::panic::AssertUnwindSafe(browser.open(&url));
     page.eval("console.error('unexpected')");
-    let failure = catch_unwind(move || drop(page)).expect_err("it fails");
+    let failure = catch_unwind(move || drop(page)).expect_err("the drop should panic");
     assert!(failure.downcast_ref::<String>().unwrap().contains("unexpected"));
 }
 
 #[test]
-fn the_browser_ends_with_its_test() {
-    let Some(program) = Browser::shared().and_then(|_| find_program()) else { return };
-    let browser = Browser::start(&program);
+fn browser_exits_on_drop() {
+    let Some(binary) = Browser::shared().and_then(|_| find_binary()) else { return };
+    let browser = Browser::start(&binary);
     let group = browser.process_group();
     assert!(test_kill_process_group(group).is_ok());
     drop(browser);
     let has_ended = || test_kill_process_group(group).is_err().then_some(());
-    assert!(poll(super::page::WAIT, has_ended).is_some(), "processes are left");
+    assert!(poll(super::page::WAIT, has_ended).is_some(), "browser processes are still running");
+}
+
+/// Runs another test of this binary in a child process that cannot find Chromium.
+#[test]
+fn missing_chromium_fails_in_ci_and_is_reported_elsewhere() {
+    const TEST: &str = "driver::browser_exits_on_drop";
+    let mut command = Command::new(env::current_exe().unwrap());
+    command.args(["--exact", TEST]).env_clear();
+    let skipped = command.output().unwrap();
+    let stderr = String::from_utf8_lossy(&skipped.stderr);
+    assert!(skipped.status.success(), "{skipped:?}");
+    assert!(stderr.contains(&format!("SKIPPED {TEST}: Chromium is not installed")), "{stderr}");
+
+    let failed = command.env("CI", "true").output().unwrap();
+    let stdout = String::from_utf8_lossy(&failed.stdout);
+    assert!(!failed.status.success(), "{failed:?}");
+    assert!(stdout.contains("Chromium is not installed"), "{stdout}");
 }

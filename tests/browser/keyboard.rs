@@ -1,8 +1,8 @@
-//! Key presses as the debugging protocol describes them.
+//! Encodes key presses as debugging protocol events.
 
 use serde_json::{Value, json};
 
-/// Keys that type no character: name, virtual key code, text that the browser needs to act on them.
+/// Non-printing keys: name, virtual key code, and the text that the browser needs to act on them.
 const NAMED_KEYS: [(&str, u32, &str); 14] = [
     ("Enter", 13, "\r"),
     ("Tab", 9, ""),
@@ -22,10 +22,10 @@ const NAMED_KEYS: [(&str, u32, &str); 14] = [
 
 const SHIFT: u32 = 8;
 
-/// Bits of the modifier keys.
+/// The bit masks of the modifier keys.
 const MODIFIERS: [(&str, u32); 4] = [("Alt+", 1), ("Control+", 2), ("Meta+", 4), ("Shift+", SHIFT)];
 
-/// Returns the events of a key that is pressed and released: `Enter`, `a`, `Control+Enter`, `Shift+Tab`.
+/// Returns the down and up events for a key such as `Enter`, `a`, `Control+Enter` or `Shift+Tab`.
 pub fn key_events(keys: &str) -> [Value; 2] {
     let (mut key, mut modifiers) = (keys, 0);
     while let Some((name, bit)) = MODIFIERS.iter().find(|(name, _)| key.starts_with(name)) {
@@ -51,7 +51,7 @@ pub fn key_events(keys: &str) -> [Value; 2] {
     [down, up]
 }
 
-/// Returns the name of the physical key that types a character, or an empty text if that differs between keyboards.
+/// Returns the physical key code for a character, or `""` if it depends on the keyboard layout.
 fn code_of(character: &str) -> String {
     assert_eq!(character.chars().count(), 1, "unknown key {character}");
     match character.to_ascii_uppercase().as_str() {
@@ -62,7 +62,7 @@ fn code_of(character: &str) -> String {
     }
 }
 
-/// Returns the number of the key that types a character, or 0 if that differs between keyboards.
+/// Returns the virtual key code for a character, or 0 if it depends on the keyboard layout.
 fn virtual_code_of(character: &str) -> u32 {
     let upper = character.to_ascii_uppercase().bytes().next();
     upper.filter(|byte| byte.is_ascii_alphanumeric() || *byte == b' ').map_or(0, u32::from)

@@ -1,4 +1,7 @@
-//! The view "Keys": folders, values, changes by others, the keyboard, names that look like HTML, and a member that stops.
+//! Tests the Keys view: browsing, editing, concurrent changes, keyboard access, HTML in keys and
+//! values, and recovery from a member restart.
+
+use serde_json::json;
 
 use super::{
     browser::Browser,
@@ -6,13 +9,13 @@ use super::{
     locator::{Locator, button, field, link, role, text},
 };
 
-/// An entry of the tree. Folders have the number of their keys in their name: `app/, 3 keys`.
+/// Locates a tree entry. The name of a folder includes its key count: `app/, 3 keys`.
 fn entry(name: &str) -> Locator {
     role("treeitem", name)
 }
 
 #[test]
-fn folders_are_browsed() {
+fn folders_can_be_browsed() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();
     let keys = [("app/db/host", "10.0.0.1"), ("app/db/port", "5432"), ("app/name", "shop")];
@@ -47,14 +50,14 @@ fn changes_appear_without_a_reload() {
     page.wait(entry("new"));
     page.wait(entry("other"));
     page.wait(entry("app/, 2 keys"));
-    page.allow_problem("status of 404"); // the next read finds no key
+    page.allow_problem("status of 404"); // the deleted key is read again
     dashboard.delete("app/name");
     page.wait_text("This key was deleted");
     page.wait_gone(entry("name"));
 }
 
 #[test]
-fn an_edit_overwrites_no_change_by_somebody_else() {
+fn edit_detects_concurrent_change() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();
     dashboard.put("motd", "one\ntwo\nthree\n");
@@ -62,18 +65,22 @@ fn an_edit_overwrites_no_change_by_somebody_else() {
     page.click(button("Edit"));
     page.fill(field("Value"), "one\ntwo\nmine\n");
     dashboard.put("motd", "theirs\ntwo\nthree\n");
-    page.wait_text("Somebody else has changed this key meanwhile");
+    page.wait_text("Another client modified this key while you were editing");
     page.click(button("Save…"));
     page.click(button("Save"));
-    page.allow_problem("412"); // the write is refused
-    page.wait_text("Somebody else has changed this key");
-    page.wait_text("Their change");
-    for line in ["theirs", "mine", "three"] {
-        page.wait_text(line);
-    }
+    page.wait_problem("status of 412"); // the conditional write is rejected
+    page.wait_text("Conflict: another client modified this key");
+    let changed_lines = page.eval(
+        "[...document.querySelectorAll('.difference')].map(diff => \
+         [...diff.querySelectorAll('.removed, .added')].map(row => \
+         row.querySelector('.sign').textContent + row.querySelector('.text').textContent))",
+    );
+    let their_change = ["-one", "+theirs"];
+    let theirs_to_mine = ["-theirs", "+one", "-three", "+mine"];
+    assert_eq!(changed_lines, json!([their_change, theirs_to_mine]));
     page.screenshot("keys-conflict");
     assert_eq!(dashboard.get("motd").unwrap(), "theirs\ntwo\nthree\n");
-    page.click(button("Edit on"));
+    page.click(button("Continue editing"));
     page.fill(field("Value"), "theirs\ntwo\nmine\n");
     page.click(button("Save…"));
     page.click(button("Save"));
@@ -81,8 +88,8 @@ fn an_edit_overwrites_no_change_by_somebody_else() {
     assert_eq!(dashboard.get("motd").unwrap(), "theirs\ntwo\nmine\n");
 }
 
-/// Creates, finds, changes, restores and deletes a key whose name and value would become elements if any part of the page
-/// parsed them as HTML.
+/// Creates, searches for, edits, restores and deletes a key whose name and value would become
+/// elements if any part of the dashboard parsed them as HTML.
 #[test]
 fn html_in_keys_and_values_stays_text() {
     const NAME: &str = "<img src=x onerror=alert(1)>";
@@ -92,8 +99,11 @@ fn html_in_keys_and_values_stays_text() {
     let dashboard = Dashboard::start();
     let key = format!("{NAME}/{NAME}");
     let page = browser.open(&dashboard.url(""));
-    let check =
-        || page.wait_until("!document.querySelector('main img, main script, main b, dialog img')");
+    let check = || {
+        let injected = "document.querySelectorAll('main img, main script, main b, dialog img, \
+                        dialog script, dialog b, #notices img').length";
+        assert_eq!(page.eval(injected), 0);
+    };
     page.click(link("New key"));
     page.fill(field("Key"), &key);
     page.fill(field("Value"), VALUE);
@@ -103,7 +113,7 @@ fn html_in_keys_and_values_stays_text() {
     page.wait_text(VALUE);
     check();
 
-    page.fill(role("searchbox", "Find keys"), "ONERROR");
+    page.fill(role("searchbox", "Search keys"), "ONERROR");
     page.wait_text("1 key found");
     page.click(link(&key));
     page.click(button("Edit"));
@@ -112,17 +122,19 @@ fn html_in_keys_and_values_stays_text() {
     page.wait_text("Save these changes?");
     check();
     page.click(button("Save"));
-    page.wait_text(OTHER_VALUE);
+    page.wait_text("Saved as revision");
+    page.wait_until(&format!("document.querySelector('.value')?.textContent === {OTHER_VALUE:?}"));
     check();
 
     page.click(link("History"));
-    page.wait_text("This is the first change");
-    page.wait(".changes li:first-child button"); // the newest change is open already
+    page.wait_text("No earlier changes");
+    page.wait(".changes li:first-child button"); // the newest change starts expanded
     page.click(".changes li:last-child summary");
-    page.click(".changes li:last-child button"); // Put this back
+    page.click(button("Restore…"));
+    page.wait("dialog");
     check();
-    page.click(button("Put it back"));
-    page.wait_text("Put back as revision");
+    page.click(button("Restore"));
+    page.wait_text("Restored as revision");
     assert_eq!(dashboard.get(&key).as_deref(), Some(VALUE));
 
     page.click(link("Watch"));
@@ -135,14 +147,14 @@ fn html_in_keys_and_values_stays_text() {
     page.wait("dialog");
     check();
     page.screenshot("keys-delete");
-    page.allow_problem("status of 404"); // the next read finds no key
+    page.allow_problem("status of 404"); // the deleted key is read again
     page.click("dialog button");
     page.wait_text("This key was deleted");
     assert_eq!(dashboard.get(&key), None);
 }
 
 #[test]
-fn everything_can_be_done_with_the_keyboard() {
+fn keys_can_be_browsed_and_edited_by_keyboard() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();
     dashboard.put_all([("app/a", "1"), ("app/b", "2"), ("zoo/c", "3")]);
@@ -178,18 +190,18 @@ fn everything_can_be_done_with_the_keyboard() {
 }
 
 #[test]
-fn the_page_recovers_when_its_member_comes_back() {
+fn dashboard_recovers_after_member_restart() {
     let Some(browser) = Browser::shared() else { return };
     let mut dashboard = Dashboard::start();
     dashboard.put("name", "before");
     let page = browser.open(&dashboard.url("#/keys?key=name"));
     page.wait_text("before");
-    page.allow_problem("net::ERR_"); // requests while the member is away
+    page.allow_problem("net::ERR_"); // requests fail while the member is down
     dashboard.server.kill();
-    page.wait_text("has not answered since");
+    page.wait_text("has been unreachable since");
     page.screenshot("no-member");
     dashboard.server.restart();
     dashboard.put("name", "after");
     page.wait_text("after");
-    page.wait_gone(text("has not answered since"));
+    page.wait_gone(text("has been unreachable since"));
 }

@@ -1,17 +1,17 @@
-//! Names an element as a user does: by its role and label, by its text, or by a CSS selector.
+//! Locates elements by role and label, by text, or by CSS selector.
 
 use serde_json::{Value, json};
 
-use super::{browser::Refused, page::Page};
+use super::{browser::CommandError, page::Page};
 
-/// Describes an element of a page. The first visible one that matches is meant.
+/// Identifies the first visible element that matches.
 #[derive(Clone, Debug)]
 pub enum Locator {
     /// A CSS selector.
     Css(String),
-    /// The role and the whole name that a screen reader announces.
+    /// An ARIA role and the complete accessible name.
     Role(&'static str, String),
-    /// The innermost element whose text contains this.
+    /// The innermost element whose text contains this string.
     Text(String),
 }
 
@@ -21,27 +21,27 @@ impl From<&str> for Locator {
     }
 }
 
-/// A button with this label.
+/// Locates a button by its label.
 pub fn button(name: &str) -> Locator {
     Locator::Role("button", name.to_owned())
 }
 
-/// A link with this text.
+/// Locates a link by its text.
 pub fn link(name: &str) -> Locator {
     Locator::Role("link", name.to_owned())
 }
 
-/// A text field with this label.
+/// Locates a text field by its label.
 pub fn field(label: &str) -> Locator {
     Locator::Role("textbox", label.to_owned())
 }
 
-/// An element with this role and name.
+/// Locates an element by its role and accessible name.
 pub fn role(role: &'static str, name: &str) -> Locator {
     Locator::Role(role, name.to_owned())
 }
 
-/// The innermost element that shows this text.
+/// Locates the innermost element that displays `part`.
 pub fn text(part: &str) -> Locator {
     Locator::Text(part.to_owned())
 }
@@ -50,7 +50,7 @@ pub fn text(part: &str) -> Locator {
 const FIND_BY_SELECTOR: &str = "selector => \
     [...document.querySelectorAll(selector)].find(element => element.checkVisibility())";
 
-/// Descends from the body to the innermost element whose visible text contains the wanted one.
+/// Descends from the body to the innermost element whose visible text contains `part`.
 const FIND_BY_TEXT: &str = "part => {
     const shows = element => (element.innerText ?? '').includes(part) && element.checkVisibility();
     let found = shows(document.body) ? document.body : null;
@@ -59,8 +59,8 @@ const FIND_BY_TEXT: &str = "part => {
 }";
 
 impl Locator {
-    /// Returns the id of the element's JavaScript object, or `None` if no visible element matches now.
-    pub fn find(&self, page: &Page) -> Result<Option<String>, Refused> {
+    /// Returns the element's remote object ID, or `None` if no visible element currently matches.
+    pub fn find(&self, page: &Page) -> Result<Option<String>, CommandError> {
         match self {
             Locator::Css(selector) => call(page, FIND_BY_SELECTOR, selector),
             Locator::Text(part) => call(page, FIND_BY_TEXT, part),
@@ -68,7 +68,8 @@ impl Locator {
                 let document =
                     page.send("Runtime.evaluate", json!({ "expression": "document" }))?;
                 let query = json!({
-                    "objectId": document["result"]["objectId"], "role": role, "accessibleName": name,
+                    "objectId": document["result"]["objectId"],
+                    "role": role, "accessibleName": name,
                 });
                 let found = page.send("Accessibility.queryAXTree", query)?;
                 let mut nodes = found["nodes"].as_array().into_iter().flatten();
@@ -83,11 +84,11 @@ impl Locator {
     }
 }
 
-fn call(page: &Page, function: &str, argument: &str) -> Result<Option<String>, Refused> {
+fn call(page: &Page, function: &str, argument: &str) -> Result<Option<String>, CommandError> {
     let expression = format!("({function})({})", Value::from(argument));
     let response = page.send("Runtime.evaluate", json!({ "expression": expression }))?;
     if let Some(exception) = response.get("exceptionDetails") {
-        return Err(Refused(exception.to_string()));
+        return Err(CommandError(exception.to_string()));
     }
     Ok(response["result"]["objectId"].as_str().map(str::to_owned))
 }

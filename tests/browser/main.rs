@@ -1,7 +1,7 @@
-//! Tests of the dashboard in a real browser, Chromium, which `tests/browser/install` installs.
+//! Tests the dashboard in Chromium, which `tests/browser/install` installs.
 //!
-//! Without a browser the tests pass and say that they did not run. With the variable `REQUIRE_BROWSER=1` they fail instead.
-//! `SCREENSHOTS=folder` saves pictures of the pages.
+//! If Chromium is missing, the tests fail when `CI` is set, and are otherwise skipped with a notice
+//! on stderr. Set `SCREENSHOTS` to a directory to save screenshots there.
 
 mod browser;
 mod dashboard;

@@ -1,7 +1,8 @@
-//! A page in the browser, used as a person uses it: with mouse, keyboard and eyes.
+//! Drives a browser page through mouse and keyboard input, and inspects what it displays.
 //!
-//! Every function waits for its element and fails after [`WAIT`]. When the page is dropped, the test fails if the page had
-//! problems that were not allowed. When a test has failed, the text of its pages is printed and a screenshot is saved.
+//! Each method waits for its element and fails after [`WAIT`]. Dropping a page fails the test if
+//! the page had unexpected problems. When a test fails, the text of its pages is printed and a
+//! screenshot is saved.
 
 use std::{env, fs, path::Path, sync::Arc, thread, time::Duration};
 
@@ -9,20 +10,20 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use serde_json::{Value, json};
 
 use super::{
-    browser::{Browser, Refused},
+    browser::{Browser, CommandError},
     keyboard::key_events,
     locator::Locator,
     problems::Problems,
     support::clock::poll,
 };
 
-/// Limit for anything that a page should show soon; generous, because other processes may be compiling.
+/// The timeout for anything to appear on a page, generous enough for a busy machine.
 pub const WAIT: Duration = Duration::from_secs(30);
 
 /// How much of a page's text is printed when a test fails.
 const TEXT_CHARS_SHOWN: usize = 3000;
 
-/// Returns the middle of the element if it does not move and a click there would reach it.
+/// Returns the center of an element if it is stationary and a click there would reach it.
 const CLICK_POINT: &str = "async function() {
     this.scrollIntoView({ block: 'center', behavior: 'instant' });
     const middle = () => {
@@ -53,8 +54,8 @@ impl<'a> Page<'a> {
         Page::open_in(browser, context["browserContextId"].as_str().unwrap().to_owned(), url)
     }
 
-    /// Opens another page with the cookies and the storage of this one.
-    pub fn open_beside(&self, url: &str) -> Page<'a> {
+    /// Opens another page that shares this page's cookies and storage.
+    pub fn open_sibling(&self, url: &str) -> Page<'a> {
         Page::open_in(self.browser, self.context.clone(), url)
     }
 
@@ -76,12 +77,12 @@ impl<'a> Page<'a> {
         page
     }
 
-    /// Sends a command of the debugging protocol to the page.
-    pub fn send(&self, method: &str, params: Value) -> Result<Value, Refused> {
+    /// Sends a debugging protocol command to the page.
+    pub fn send(&self, method: &str, params: Value) -> Result<Value, CommandError> {
         self.browser.send(&self.session, method, params)
     }
 
-    /// Opens another address and waits until it is loaded.
+    /// Navigates to a URL and waits until it has loaded.
     pub fn go(&self, url: &str) {
         let response = self.send("Page.navigate", json!({ "url": url })).unwrap();
         assert_eq!(response.get("errorText"), None, "{url}");
@@ -95,12 +96,13 @@ impl<'a> Page<'a> {
         self.wait_until("!window.isOldPage && document.readyState === 'complete'");
     }
 
-    /// Evaluates a JavaScript expression, waits if it is a promise, and returns its value.
+    /// Evaluates a JavaScript expression and returns its value, awaiting it if it is a promise.
     pub fn eval(&self, expression: &str) -> Value {
-        self.try_eval(expression).unwrap_or_else(|Refused(error)| panic!("{expression}: {error}"))
+        self.try_eval(expression)
+            .unwrap_or_else(|CommandError(error)| panic!("{expression}: {error}"))
     }
 
-    fn try_eval(&self, expression: &str) -> Result<Value, Refused> {
+    fn try_eval(&self, expression: &str) -> Result<Value, CommandError> {
         let params =
             json!({ "expression": expression, "awaitPromise": true, "returnByValue": true });
         value_of(self.send("Runtime.evaluate", params)?)
@@ -109,7 +111,7 @@ impl<'a> Page<'a> {
     /// Waits until a JavaScript expression is true.
     pub fn wait_until(&self, expression: &str) {
         let is_true = || (self.try_eval(expression).ok()? == true).then_some(());
-        assert!(poll(WAIT, is_true).is_some(), "never true within {WAIT:?}: {expression}");
+        assert!(poll(WAIT, is_true).is_some(), "still false after {WAIT:?}: {expression}");
     }
 
     /// Waits until an element is visible.
@@ -117,19 +119,19 @@ impl<'a> Page<'a> {
         self.element(&element.into());
     }
 
-    /// Waits until the page shows a text.
+    /// Waits until the page displays `part`.
     pub fn wait_text(&self, part: &str) {
         self.wait(super::locator::text(part));
     }
 
-    /// Waits until no such element is visible.
+    /// Waits until no matching element is visible.
     pub fn wait_gone(&self, element: impl Into<Locator>) {
         let element = element.into();
         let is_gone = || element.find(self).ok()?.is_none().then_some(());
         assert!(poll(WAIT, is_gone).is_some(), "still visible after {WAIT:?}: {element:?}");
     }
 
-    /// Returns whether an element is visible now.
+    /// Returns whether an element is currently visible.
     pub fn shows(&self, element: impl Into<Locator>) -> bool {
         element.into().find(self).unwrap().is_some()
     }
@@ -142,7 +144,7 @@ impl<'a> Page<'a> {
             let point = self.try_call(&object, CLICK_POINT).ok()?;
             Some((point[0].as_f64()?, point[1].as_f64()?))
         });
-        let (x, y) = point.unwrap_or_else(|| panic!("cannot be clicked: {element:?}"));
+        let (x, y) = point.unwrap_or_else(|| panic!("not clickable: {element:?}"));
         for event in ["mouseMoved", "mousePressed", "mouseReleased"] {
             let button = if event == "mouseMoved" { "none" } else { "left" };
             let event = json!({ "type": event, "x": x, "y": y, "button": button, "clickCount": 1 });
@@ -157,14 +159,14 @@ impl<'a> Page<'a> {
         }
     }
 
-    /// Types a text key by key into the element that has the focus.
+    /// Types text into the focused element, one key at a time.
     pub fn type_text(&self, text: &str) {
         for character in text.chars() {
             self.press(&character.to_string());
         }
     }
 
-    /// Replaces the text of a field at once, as from the clipboard.
+    /// Replaces the content of a field in a single edit, as pasting does.
     pub fn fill(&self, field: impl Into<Locator>, text: &str) {
         self.click(field);
         self.press("Control+a");
@@ -186,7 +188,7 @@ impl<'a> Page<'a> {
         self.eval("document.body.innerText").as_str().unwrap().to_owned()
     }
 
-    /// Returns a description of the element that has the focus: its role and name.
+    /// Returns the role and accessible name of the focused element.
     pub fn focused(&self) -> String {
         let element = self
             .send("Runtime.evaluate", json!({ "expression": "document.activeElement" }))
@@ -198,35 +200,36 @@ impl<'a> Page<'a> {
         format!("{} {}", part("role"), part("name"))
     }
 
-    /// Sets the size of the page in pixels.
+    /// Sets the viewport size in pixels.
     pub fn set_size(&self, width: u32, height: u32) {
         let size =
             json!({ "width": width, "height": height, "deviceScaleFactor": 1, "mobile": false });
         self.send("Emulation.setDeviceMetricsOverride", size).unwrap();
     }
 
-    /// Sets the colours that the user prefers: `light` or `dark`.
+    /// Sets the preferred color scheme: `light` or `dark`.
     pub fn set_color_scheme(&self, scheme: &str) {
         let features = json!({ "features": [{ "name": "prefers-color-scheme", "value": scheme }] });
         self.send("Emulation.setEmulatedMedia", features).unwrap();
     }
 
-    /// Saves a picture of the page in the folder that the variable `SCREENSHOTS` names. Does nothing without it.
+    /// Saves a screenshot in the directory that `SCREENSHOTS` names, if that variable is set.
     pub fn screenshot(&self, name: &str) {
-        if let Some(folder) = env::var_os("SCREENSHOTS") {
-            fs::create_dir_all(&folder).unwrap();
-            self.save_screenshot(&Path::new(&folder).join(format!("{name}.png"))).unwrap();
+        if let Some(directory) = env::var_os("SCREENSHOTS") {
+            fs::create_dir_all(&directory).unwrap();
+            self.save_screenshot(&Path::new(&directory).join(format!("{name}.png"))).unwrap();
         }
     }
 
-    fn save_screenshot(&self, path: &Path) -> Result<(), Refused> {
-        let picture = self.send("Page.captureScreenshot", json!({}))?;
-        let bytes = STANDARD.decode(picture["data"].as_str().unwrap_or_default());
-        let bytes = bytes.map_err(|error| Refused(error.to_string()))?;
-        fs::write(path, bytes).map_err(|error| Refused(error.to_string()))
+    fn save_screenshot(&self, path: &Path) -> Result<(), CommandError> {
+        let screenshot = self.send("Page.captureScreenshot", json!({}))?;
+        let bytes = STANDARD.decode(screenshot["data"].as_str().unwrap_or_default());
+        let bytes = bytes.map_err(|error| CommandError(error.to_string()))?;
+        fs::write(path, bytes).map_err(|error| CommandError(error.to_string()))
     }
 
-    /// Allows problems whose text contains `part`: errors, violations of the content security policy, failed requests.
+    /// Allows problems whose text contains `part`. Problems are script errors, Content Security
+    /// Policy violations and failed requests.
     pub fn allow_problem(&self, part: &str) {
         self.problems.allow(part);
     }
@@ -243,13 +246,13 @@ impl<'a> Page<'a> {
         );
     }
 
-    /// Waits for an element and returns the id of its object.
+    /// Waits for an element and returns its remote object ID.
     fn element(&self, element: &Locator) -> String {
         let found = poll(WAIT, || element.find(self).ok()?);
         found.unwrap_or_else(|| panic!("not visible within {WAIT:?}: {element:?}"))
     }
 
-    /// Calls a function on an element that may be replaced at any moment.
+    /// Calls a function on an element, retrying if the element is replaced in the meantime.
     fn read(&self, element: &Locator, function: &str) -> String {
         let read = || {
             self.try_call(&element.find(self).ok()??, function).ok()?.as_str().map(str::to_owned)
@@ -257,39 +260,40 @@ impl<'a> Page<'a> {
         poll(WAIT, read).unwrap_or_else(|| panic!("not readable within {WAIT:?}: {element:?}"))
     }
 
-    fn try_call(&self, object: &str, function: &str) -> Result<Value, Refused> {
+    fn try_call(&self, object: &str, function: &str) -> Result<Value, CommandError> {
         let call = json!({
-            "objectId": object, "functionDeclaration": function, "awaitPromise": true, "returnByValue": true,
+            "objectId": object, "functionDeclaration": function,
+            "awaitPromise": true, "returnByValue": true,
         });
         value_of(self.send("Runtime.callFunctionOn", call)?)
     }
 
-    /// Prints what the page shows and saves a screenshot.
+    /// Prints the page's text and problems, and saves a screenshot.
     fn report_failure(&self) {
         let read = |expression: &str| match self.try_eval(expression) {
             Ok(value) => {
                 value.as_str().unwrap_or_default().chars().take(TEXT_CHARS_SHOWN).collect()
             }
-            Err(Refused(error)) => error,
+            Err(CommandError(error)) => error,
         };
         eprintln!(
-            "--- the page at {} shows ---\n{}",
+            "--- text of the page at {} ---\n{}",
             read("location.href"),
             read("document.body.innerText")
         );
-        eprintln!("--- its problems ---\n{}", self.problems.all().join("\n"));
+        eprintln!("--- problems ---\n{}", self.problems.all().join("\n"));
         let test = thread::current().name().unwrap_or("test").replace("::", "-");
         let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("{test}.png"));
         match self.save_screenshot(&path) {
             Ok(()) => eprintln!("--- screenshot: {} ---", path.display()),
-            Err(Refused(error)) => eprintln!("--- no screenshot: {error} ---"),
+            Err(CommandError(error)) => eprintln!("--- no screenshot: {error} ---"),
         }
     }
 }
 
 impl Drop for Page<'_> {
     fn drop(&mut self) {
-        // Its response comes after the events of earlier problems.
+        // The response to this command arrives after the events of all earlier problems.
         let is_alive = self.try_eval("true").is_ok();
         let unexpected = self.problems.unexpected();
         let has_failed = thread::panicking() || !unexpected.is_empty() || !is_alive;
@@ -301,10 +305,10 @@ impl Drop for Page<'_> {
     }
 }
 
-/// Returns the value in the response to an evaluation, or its exception.
-fn value_of(mut response: Value) -> Result<Value, Refused> {
+/// Extracts the value or the exception from the response to an evaluation.
+fn value_of(mut response: Value) -> Result<Value, CommandError> {
     match response.get("exceptionDetails") {
-        Some(details) => Err(Refused(details.to_string())),
+        Some(details) => Err(CommandError(details.to_string())),
         None => Ok(response["result"]["value"].take()),
     }
 }

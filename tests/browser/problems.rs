@@ -1,5 +1,5 @@
-//! What goes wrong in a page without a visible sign: script errors, violations of the content security policy, requests
-//! that fail. A test fails if there are any that it did not allow.
+//! Collects failures that a page does not display: script errors, Content Security Policy
+//! violations and failed requests. Any that a test has not allowed fail that test.
 
 use std::sync::Mutex;
 
@@ -30,7 +30,7 @@ impl Problems {
         self.all().into_iter().filter(|problem| !is_allowed(problem)).collect()
     }
 
-    /// Adds the problem that an event of the debugging protocol reports, if it reports one.
+    /// Records the problem that a debugging protocol event reports, if any.
     pub fn add_from_event(&self, event: &Value) {
         let params = &event["params"];
         let problem = match event["method"].as_str() {
@@ -49,7 +49,7 @@ impl Problems {
                 });
                 format!("console: {}", texts.collect::<Vec<_>>().join(" "))
             }
-            // The browser's own messages, also those about requests and the content security policy.
+            // Messages from the browser itself, including failed requests and policy violations.
             Some("Log.entryAdded")
                 if matches!(params["entry"]["level"].as_str(), Some("error" | "warning")) =>
             {

@@ -1,26 +1,26 @@
-//! Signing in, and what users see and change.
+//! Tests signing in, and that permissions limit what a user can read and write.
 
 use super::{
     browser::Browser,
     dashboard::Dashboard,
-    locator::{button, field, role},
+    locator::{button, field, link, role},
 };
 
 #[test]
-fn users_see_and_change_what_their_roles_allow() {
+fn permissions_limit_reads_and_writes() {
     let Some(browser) = Browser::shared() else { return };
     let mut dashboard = Dashboard::start();
     let keys = ["app/open/a", "app/seen/b", "app/secret/c", "other"];
-    dashboard.put_all(keys.map(|key| (key, "old")));
-    dashboard.turn_authentication_on(&[("READWRITE", "app/open/"), ("READ", "app/seen/")]);
+    dashboard.put_all(keys.map(|key| (key, format!("value of {key}"))));
+    dashboard.enable_authentication(&[("READWRITE", "app/open/"), ("READ", "app/seen/")]);
     let page = browser.open(&dashboard.url(""));
     for status in ["400", "401", "403"] {
         page.allow_problem(&format!("status of {status}"));
     }
-    page.fill(field("User"), "ann");
+    page.fill(field("Username"), "ann");
     page.fill(field("Password"), "wrong");
     page.press("Enter");
-    page.wait_text("The name or the password is wrong");
+    page.wait_text("Incorrect username or password");
     page.fill(field("Password"), "secret");
     page.screenshot("sign-in");
     page.press("Enter");
@@ -30,7 +30,7 @@ fn users_see_and_change_what_their_roles_allow() {
     assert!(!page.text().contains("secret") && !page.text().contains("other"), "{}", page.text());
     for (key, is_allowed) in [("app/open/a", true), ("app/seen/b", false)] {
         page.eval(&format!("location.hash = '#/keys?key={key}'"));
-        page.wait_text("old");
+        page.wait_text(&format!("value of {key}"));
         page.click(button("Edit"));
         page.fill(field("Value"), "new");
         page.click(button("Save…"));
@@ -38,10 +38,16 @@ fn users_see_and_change_what_their_roles_allow() {
         page.wait_text(if is_allowed {
             "Saved as revision"
         } else {
-            "Not saved: your user may not"
+            "Save failed: permission denied"
         });
-        assert_eq!(dashboard.get(key).unwrap(), if is_allowed { "new" } else { "old" });
+        let expected = if is_allowed { "new".to_owned() } else { format!("value of {key}") };
+        assert_eq!(dashboard.get(key).unwrap(), expected);
     }
     page.eval("location.hash = '#/keys?key=other'");
-    page.wait_text("Your user may not read this key");
+    page.wait_text("You do not have permission to read this key");
+    page.eval("location.hash = '#/watch?key=app/'");
+    page.wait_text("You do not have permission to read all keys under app/.");
+    page.wait(link("app/seen/"));
+    page.click(link("app/open/"));
+    page.wait_text("Live");
 }

@@ -1,4 +1,5 @@
-//! All views: small screens, colours, and what the views "Watch" and "Cluster" show.
+//! Tests the Watch and Cluster views, and the layout of all views across screen sizes and color
+//! schemes.
 
 use super::{
     browser::Browser,
@@ -7,7 +8,7 @@ use super::{
 };
 
 #[test]
-fn changes_are_watched() {
+fn watch_view_streams_and_pauses_changes() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();
     dashboard.put_all([("app/a", "earlier"), ("other", "x")]);
@@ -21,26 +22,51 @@ fn changes_are_watched() {
     assert!(!page.text().contains("unrelated"));
     page.click(button("Pause"));
     dashboard.put("app/c", "while paused");
-    page.wait(button("Continue (1 new)"));
+    page.wait(button("Resume (1 new)"));
     assert!(!page.text().contains("while paused"));
-    page.click(button("Continue (1 new)"));
+    page.click(button("Resume (1 new)"));
     page.wait_text("while paused");
 }
 
 #[test]
-fn the_cluster_is_shown() {
+fn watch_view_starts_on_an_empty_history() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    let page = browser.open(&dashboard.url("#/watch?since=all"));
+    page.wait_text("There is no history yet.");
+    dashboard.put("key", "first value");
+    page.wait_text("first value");
+}
+
+#[test]
+fn cluster_view_shows_members_and_load() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();
     let page = browser.open(&dashboard.url(""));
     page.click(link("Cluster"));
     page.wait_text("1 member");
-    page.wait_text("n1");
-    page.wait_text("leader");
+    let member = page.text_of(".block-table tbody tr");
+    assert!(member.starts_with("n1") && member.contains("leader"), "{member}");
+    page.wait_text("Load on n1");
+    page.wait_text("Actor mailboxes");
+    // Rates and request counts appear only after the second scrape.
+    page.wait_text("Requests by type");
+    page.wait_until(
+        "/^[\\d.,]+\\/s$/.test(document.querySelector('.figure .reading').textContent)",
+    );
+    page.set_size(1280, 1300);
+    page.screenshot("cluster-load");
 }
 
-/// Only the content of a view scrolls, and never sideways. `SCREENSHOTS` shows how it looks.
+/// Lists the scroll containers whose content overflows horizontally. Such overflow does not show in
+/// the width of the document.
+const OVERFLOWING: &str = "[...document.querySelectorAll('main, .tree, .keys-detail, .watch-list')]\
+    .filter(element => element.scrollWidth > element.clientWidth)\
+    .map(element => element.className)";
+
+/// Only the content of a view scrolls, and never horizontally. Set `SCREENSHOTS` to see the result.
 #[test]
-fn all_views_fit_a_phone() {
+fn views_fit_desktop_and_phone_screens() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();
     let long = "word ".repeat(100);
@@ -63,6 +89,7 @@ fn all_views_fit_a_phone() {
                 let needed = page.eval(&format!("document.documentElement.scroll{side}"));
                 assert!(needed.as_u64().unwrap() <= limit.into(), "{name}: {side} is {needed}");
             }
+            assert_eq!(page.eval(OVERFLOWING), serde_json::json!([]), "{name} at {width} pixels");
         }
     }
 }
