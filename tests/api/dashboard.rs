@@ -1,12 +1,17 @@
-//! The dashboard's files, and the routes that exist for it: where they are served and who may use them.
-//! `tests/browser/` tests the pages themselves.
+//! Tests how the dashboard's files and supporting routes are served, and who can access them.
+//! `tests/browser/` tests the dashboard itself.
+
+use std::{fs, path::Path, time::Duration};
 
 use serde_json::{Value, json};
 
 use crate::support::{
+    clock::poll,
     http::{Client, Request, Response},
     server::{Server, free_addrs},
 };
+
+const READY_TIMEOUT: Duration = Duration::from_secs(30);
 
 fn get(http: &mut Client, target: &str, headers: &[(&str, &str)]) -> Response {
     let request = Request::new("GET", target);
@@ -16,7 +21,7 @@ fn get(http: &mut Client, target: &str, headers: &[(&str, &str)]) -> Response {
 }
 
 #[test]
-fn the_page_is_served_with_a_strict_policy() {
+fn index_has_a_strict_content_security_policy() {
     let server = Server::start(&[]);
     let mut http = Client::new(server.client_addr());
     let page = get(&mut http, "/ui/", &[]);
@@ -27,21 +32,42 @@ fn the_page_is_served_with_a_strict_policy() {
     let policy = page.header("Content-Security-Policy").expect("a policy");
     assert!(policy.starts_with("default-src 'none'; script-src 'self';"), "{policy}");
     assert!(!policy.contains("unsafe"), "{policy}");
-    let text = page.text();
-    let links =
-        text.split('"').filter(|part| [".js", ".css"].iter().any(|end| part.ends_with(end)));
-    for name in links {
-        let file = get(&mut http, &format!("/ui/{name}"), &[]);
-        assert_eq!(file.status(), 200, "{name}");
-        let tag = file.header("ETag").expect("a tag").to_owned();
-        let again = get(&mut http, &format!("/ui/{name}"), &[("If-None-Match", &tag)]);
-        assert_eq!((again.status(), again.text().as_str()), (304, ""), "{name}");
+}
+
+#[test]
+fn every_file_is_served_and_revalidated() {
+    let server = Server::start(&[]);
+    let mut http = Client::new(server.client_addr());
+    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("ui");
+    let (mut pending, mut served) = (vec![root.clone()], Vec::new());
+    while let Some(path) = pending.pop() {
+        if path.is_dir() {
+            pending.extend(fs::read_dir(&path).unwrap().map(|entry| entry.unwrap().path()));
+            continue;
+        }
+        let target = format!("/ui/{}", path.strip_prefix(&root).unwrap().display());
+        let content = fs::read_to_string(&path).unwrap();
+        let file = get(&mut http, &target, &[("If-None-Match", "\"stale\"")]);
+        assert_eq!((file.status(), file.text()), (200, content), "{target}");
+        let etag = file.header("ETag").expect("an ETag");
+        let cached = get(&mut http, &target, &[("If-None-Match", etag)]);
+        assert_eq!((cached.status(), cached.text().as_str()), (304, ""), "{target}");
+        served.push(target);
     }
+    assert!(served.iter().any(|target| target == "/ui/views/keys/index.js"), "{served:?}");
+}
+
+#[test]
+fn other_requests_are_redirected_or_rejected() {
+    let server = Server::start(&[]);
+    let mut http = Client::new(server.client_addr());
     for (target, accept, status, location) in [
         ("/", "text/html,*/*", 302, Some("/ui/")),
         ("/", "*/*", 404, None),
         ("/ui", "*/*", 302, Some("/ui/")),
         ("/ui/no.js", "*/*", 404, None),
+        ("/ui/views", "*/*", 404, None),
+        ("/ui/views/", "*/*", 404, None),
         ("/uix", "*/*", 404, None),
     ] {
         let response = get(&mut http, target, &[("Accept", accept)]);
@@ -51,14 +77,14 @@ fn the_page_is_served_with_a_strict_policy() {
     assert_eq!(http.send(&Request::new("POST", "/ui/")).unwrap().status(), 405);
 }
 
-/// Returns the status of `/ui/`, `/kv?prefix` and `/cluster`.
+/// Returns the status codes of `/ui/`, `/kv?prefix` and `/cluster`.
 fn statuses(addr: std::net::SocketAddr) -> [u16; 3] {
     let mut http = Client::new(addr);
     ["/ui/", "/kv?prefix", "/cluster"].map(|target| get(&mut http, target, &[]).status())
 }
 
 #[test]
-fn it_can_be_confined_or_removed() {
+fn dashboard_can_be_restricted_or_disabled() {
     let [http, probes] = free_addrs();
     let listeners = [
         format!("--listen-client-http-urls=http://{http}"),
@@ -72,19 +98,25 @@ fn it_can_be_confined_or_removed() {
     ] {
         let mut server = Server::prepare(&[flag, &listeners[0], &listeners[1]]);
         server.spawn();
-        server.wait_listening(); // with gRPC alone
+        server.wait_listening(); // the client port serves only gRPC
+        // The other listeners may open later than the client port.
+        for addr in [http, probes] {
+            let is_ready =
+                || (Client::new(addr).get("/readyz").ok()?.status() == 200).then_some(());
+            assert!(poll(READY_TIMEOUT, is_ready).is_some(), "{addr} is not ready with {flag}");
+        }
         assert_eq!((statuses(http), statuses(probes)), (at_http, at_probes), "{flag}");
     }
 }
 
 #[test]
-fn users_see_what_their_roles_allow() {
+fn listings_are_filtered_by_permissions() {
     let server = Server::start(&[]);
     let mut http = Client::new(server.client_addr());
     for key in ["app/a", "app/db/x", "app/db/y", "other"] {
         http.send(&Request::new("PUT", &format!("/kv/{key}")).body("v")).unwrap();
     }
-    // Keys from "/app/db/" to "/app/db0", in base64.
+    // The range from "/app/db/" to "/app/db0", in base64.
     let permission =
         json!({"permType": "READ", "key": "L2FwcC9kYi8=", "range_end": "L2FwcC9kYjA="});
     for (rpc, message) in [
