@@ -1,10 +1,10 @@
-//! Measures what applying operations costs in memory, without disk, network or actors: v2 sets, with a
-//! clone of the state published after every few as Store does, gets, recursive listings, snapshots,
-//! compaction, and the memory used by each key.
+//! Measures the in-memory cost of operations, without disk, network or actors: v2 sets (publishing
+//! a clone of the state every few operations, as Store does), gets, recursive listings, snapshots,
+//! compaction, and memory per key.
 //!
 //! `cargo bench --bench apply`. `BENCH_KEYS` is the number of keys in the large state (1,000,000);
-//! values are 256 bytes. The tables show the median over chunks of 1,024 operations, and the slowest
-//! chunk.
+//! values are 256 bytes. The tables show the median over chunks of 1,024 operations, and the
+//! slowest chunk.
 //!
 //! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
@@ -127,14 +127,14 @@ fn main() {
     print_values("drop the last clone of a state of 10 k keys", &summary(&drop_times));
 }
 
-/// The state and the published clone that readers use, like in Store.
+/// The state and the published clone that readers use, as in Store.
 struct Store {
     state: State,
     published: ArcSwap<State>,
     random: Random,
 }
 
-/// Proposals that were built beforehand, so that only applying them is measured.
+/// Prebuilt proposals, so that only applying them is measured.
 #[derive(Default)]
 struct ProposalChunk(Vec<Proposal>);
 
@@ -218,8 +218,8 @@ impl Store {
         self.state.apply(index, Term(1), Some(&proposal));
     }
 
-    /// Compacts the whole history and frees it in steps of [`CHUNK`] revisions, publishing after each.
-    /// Returns nanoseconds per revision.
+    /// Compacts the whole history and frees it in steps of [`CHUNK`] revisions, publishing after
+    /// each. Returns nanoseconds per revision.
     fn compact_all(&mut self) -> [f64; 2] {
         self.compact();
         let mut times = Vec::new();

@@ -1,10 +1,11 @@
-//! Measures what the continuous backup costs the leader: sets on a member without a backup and on one that stores it in
-//! a folder, every second.
+//! Measures the overhead of continuous backup on the leader: compares v2 sets on a member without a
+//! backup and on one that backs up to a directory every second.
 //!
 //! `cargo bench --bench backup`, with these environment variables:
 //! - `BENCH_SECONDS`: how long each member is measured in each round (10)
-//! - `BENCH_ROUNDS`: the number of rounds (5). The table shows medians, and the median of the rounds' ratios.
-//! - `BENCH_PROGRAM`: the program to measure, by default that of this build
+//! - `BENCH_ROUNDS`: the number of rounds (5). The table shows medians, and the median of the
+//!   per-round ratios.
+//! - `BENCH_PROGRAM`: the binary to measure, by default the one from this build
 //! - `BENCH_DIR`: the directory for the data and the backup, by default the target directory
 //!
 //! The results are in docs/performance.md.
@@ -53,7 +54,7 @@ fn main() {
     let (mut without, mut with) = (Vec::new(), Vec::new());
     for round in 0..setting("BENCH_ROUNDS", 5) {
         let backup = tempfile::tempdir_in(parent).expect("a temporary directory");
-        // The order alternates, so that a drift of the machine affects both alike.
+        // Alternate the order, so that drift in the machine's speed affects both equally.
         if round % 2 == 0 {
             without.push(measure(None));
             with.push(measure(Some(backup.path())));

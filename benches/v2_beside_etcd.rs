@@ -1,21 +1,21 @@
-//! Compares a single member with a single-member etcd through the v2 API. Both run in turn on the same
-//! disk under the same load, and every response is checked.
+//! Compares a single member with a single-member etcd through the v2 API. Both run in turn on the
+//! same disk under the same load, and every response is checked.
 //!
 //! `cargo bench --bench v2_beside_etcd`, with these environment variables:
-//! - `ETCD`: the etcd program (3.4 or 3.5) to compare with, by default the one on `PATH`. Without one,
-//!   only callboard is measured.
+//! - `ETCD`: the etcd binary (3.4 or 3.5) to compare with, by default the one on `PATH`. Without
+//!   one, only callboard is measured.
 //! - `BENCH_SECONDS`: how long each workload runs in each round (3)
-//! - `BENCH_ROUNDS`: how often each server is started afresh for the small workloads (3). The tables
-//!   show medians.
-//! - `BENCH_KEYS`: the number of keys in the large workloads, which run once for each server (500000; 0
-//!   skips them)
+//! - `BENCH_ROUNDS`: how many times each server is started from scratch for the small workloads
+//!   (3). The tables show medians.
+//! - `BENCH_KEYS`: the number of keys in the large workloads, which run once for each server
+//!   (500000; 0 skips them)
 //! - `BENCH_ONLY`: parts of workload names, separated by commas. Only matching workloads are run.
-//! - `BENCH_PROGRAM`: the program to measure, by default that of this build
+//! - `BENCH_PROGRAM`: the binary to measure, by default the one from this build
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
 //!
-//! There are 10,000 keys with values of 256 bytes. "CPU" is the CPU time of all the server's threads,
-//! user and system. It varies least between runs; what matters is its ratio to etcd in the same run.
-//! "client" is the CPU time of the load generator.
+//! There are 10,000 keys with values of 256 bytes. "CPU" is the CPU time of all the server's
+//! threads, user and system. It varies least between runs; what matters is its ratio to etcd in the
+//! same run. "client" is the CPU time of the load generator.
 //!
 //! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
@@ -130,8 +130,9 @@ async fn closed_loop(
     values
 }
 
-/// Starts long-polls that all wait for one key. The key is set when the heads of all responses have
-/// arrived, which means that all are waiting. Each long-poll that ends is counted and started again.
+/// Starts long-polls that all wait on one key. The key is set once all response headers have
+/// arrived, which means that all polls are waiting. Each completed long-poll is counted and
+/// restarted.
 fn polls_of_one_key(server: &Server, stats: &Rc<LoadStats>) -> Vec<JoinHandle<()>> {
     const PATH: &str = "/bench/woken";
     let address = server.address();
@@ -173,8 +174,8 @@ fn polls_of_one_key(server: &Server, stats: &Rc<LoadStats>) -> Vec<JoinHandle<()
     tasks
 }
 
-/// Starts long-polls on keys of their own. Each setter sets one of its keys, waits for the response and
-/// the event, and starts that long-poll again.
+/// Starts long-polls on separate keys. Each setter sets one of its keys, waits for the response and
+/// the event, and restarts that long-poll.
 fn polls_of_own_keys(server: &Server, stats: &Rc<LoadStats>) -> Vec<JoinHandle<()>> {
     let address = server.address();
     let setter = |number: usize| {
@@ -247,7 +248,7 @@ async fn run_idle_polls(server: &Server, name: &str, time: Duration, table: &mut
     );
     table.add("set, 64 clients, before parking", name, &COLUMNS, before);
     let beside = closed_loop(server, &requests, 64, None, time, set).await;
-    table.add("set, 64 clients, beside 10,000 parked", name, &COLUMNS, beside);
+    table.add("set, 64 clients, with 10,000 parked", name, &COLUMNS, beside);
     // The long-polls must still receive events.
     let mut setter = Connection::open(server.address()).await.expect("a connection to the server");
     for number in (0..IDLE_POLLS).step_by(IDLE_POLLS / 100) {
@@ -258,8 +259,8 @@ async fn run_idle_polls(server: &Server, name: &str, time: Duration, table: &mut
     }
 }
 
-/// Measures many keys: filling, overwriting, memory, restart, and what a snapshot does to a constant
-/// light load.
+/// Measures a large keyspace: filling, overwriting, memory use, restart time, and the effect of a
+/// snapshot on a steady light load.
 async fn run_large(
     mut server: Server,
     program: &Program,
@@ -288,7 +289,7 @@ async fn run_large(
     table.add("large: set, 2,000 a second", name, &COLUMNS, before);
 
     server.kill();
-    // etcd has no command for a snapshot, so it is started with one after every 5,000 sets.
+    // etcd has no command to trigger a snapshot, so it is configured to take one every 5,000 sets.
     let snapshot_flags: &[&str] = if program.is_etcd() { &["--snapshot-count=5000"] } else { &[] };
     let elapsed = server.restart(snapshot_flags);
     let restarted = server.resident();
@@ -300,7 +301,7 @@ async fn run_large(
         v2::check(false, &v2::path(key), response.status, body).expect("nothing was lost");
     }
     tokio::time::sleep(Duration::from_secs(2)).await;
-    let columns = ["seconds", "RSS MiB", "2 s on"];
+    let columns = ["seconds", "RSS MiB", "after 2 s"];
     let memory = [mebibytes(restarted), mebibytes(server.resident())];
     let values = vec![elapsed.as_secs_f64(), memory[0], memory[1]];
     table.add("large: restart after kill -9", name, &columns, values);

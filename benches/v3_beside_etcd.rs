@@ -1,18 +1,20 @@
-//! Compares Callboard with etcd through the v3 API, over gRPC. Both run in turn on the same disk under
-//! the same load, and every response is checked.
+//! Compares Callboard with etcd through the v3 API, over gRPC. Both run in turn on the same disk
+//! under the same load, and every response is checked.
 //!
 //! `cargo bench --bench v3_beside_etcd`, with these environment variables:
-//! - `ETCD`: the etcd program (3.4 or 3.5) to compare with, by default the one on `PATH`. Without one, only callboard is
-//!   measured.
+//! - `ETCD`: the etcd binary (3.4 or 3.5) to compare with, by default the one on `PATH`. Without
+//!   one, only callboard is measured.
 //! - `BENCH_SECONDS`: how long each workload runs in each round (3)
-//! - `BENCH_ROUNDS`: how often each server is started afresh (3). The table shows medians.
+//! - `BENCH_ROUNDS`: how many times each server is started from scratch (3). The table shows
+//!   medians.
 //! - `BENCH_KEYS`: the number of keys in the large workloads (1000000; 0 skips them)
 //! - `BENCH_ONLY`: parts of workload names, separated by commas. Only matching workloads are run.
-//! - `BENCH_PROGRAM`: the program to measure, by default that of this build
+//! - `BENCH_PROGRAM`: the binary to measure, by default the one from this build
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
 //!
-//! There are 10,000 keys with values of 256 bytes. "CPU" is the CPU time of all the server's threads, user and system: what
-//! matters is its ratio to etcd in the same run. "client" is the CPU time of the load generator, which limits the throughput.
+//! There are 10,000 keys with values of 256 bytes. "CPU" is the CPU time of all the server's
+//! threads, user and system: what matters is its ratio to etcd in the same run. "client" is the CPU
+//! time of the load generator, which limits the throughput.
 //!
 //! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
@@ -69,9 +71,10 @@ enum Op {
     },
     /// 100 keys.
     Range,
-    /// Puts a key if it has not changed since it was read: the update of Kubernetes' API server.
+    /// Puts a key if it has not changed since it was read, like an update by the Kubernetes API
+    /// server.
     Update,
-    /// Extends a lease on a stream.
+    /// Renews a lease on a stream.
     KeepAlive,
 }
 
@@ -150,7 +153,7 @@ impl Run<'_> {
             stats.finish(tasks).await;
             self.table.add("1,000 watches of a key: event", &self.program.name, &COLUMNS, values);
             let _idle = watch(&channel, (KEYS..KEYS + IDLE_WATCHES).map(key)).await?;
-            self.measure(server, ("put beside 10,000 idle watches", 64, 8, Op::Put)).await?;
+            self.measure(server, ("put with 10,000 idle watches", 64, 8, Op::Put)).await?;
         }
         Ok(())
     }
@@ -172,7 +175,7 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Puts all keys. Returns its connection.
+    /// Puts all keys, and returns the connection used.
     async fn fill(&self, server: &Server) -> Result<Channel, String> {
         let channel = Channel::open(server.address()).await?;
         let puts = stream::iter(0..self.keys).map(|number| put(&channel, key(number)));
@@ -214,7 +217,7 @@ async fn put(channel: &Channel, key: Bytes) -> Result<(), String> {
     if revision > 1 { Ok(()) } else { Err(format!("revision {revision} after a put")) }
 }
 
-/// Reads `count` keys from this one on. Returns the revision of the first.
+/// Reads `count` keys starting at key `number`. Returns the revision of the first.
 async fn range(
     channel: &Channel,
     number: usize,
@@ -230,11 +233,11 @@ async fn range(
         Some(first) if response.kvs.len() == count && first.value == VALUE => {
             Ok(first.mod_revision)
         }
-        _ => Err(format!("{} keys in place of {count}", response.kvs.len())),
+        _ => Err(format!("expected {count} keys, got {}", response.kvs.len())),
     }
 }
 
-/// Calls one operation after the other until the clients are stopped.
+/// Runs operations in a closed loop until the clients are stopped.
 async fn run_client(
     channel: &Channel,
     stats: &LoadStats,
@@ -293,7 +296,11 @@ async fn update(channel: &Channel, client: usize, revision: i64) -> Result<i64, 
     };
     let response: TxnResponse = channel.call(TXN, &request).await?;
     let revision = response.header.map_or(0, |header| header.revision);
-    if response.succeeded { Ok(revision) } else { Err("somebody else changed the key".to_owned()) }
+    if response.succeeded {
+        Ok(revision)
+    } else {
+        Err("the key was modified concurrently".to_owned())
+    }
 }
 
 struct Lease {
@@ -314,7 +321,7 @@ impl Lease {
         self.stream.send(&LeaseKeepAliveRequest { id: self.id }, false)?;
         let response: Option<LeaseKeepAliveResponse> = self.stream.receive().await?;
         let ttl = response.map_or(0, |response| response.ttl);
-        if ttl == 600 { Ok(()) } else { Err(format!("a TTL of {ttl}")) }
+        if ttl == 600 { Ok(()) } else { Err(format!("unexpected TTL {ttl}")) }
     }
 }
 
@@ -329,13 +336,14 @@ async fn watch(channel: &Channel, keys: impl Iterator<Item = Bytes>) -> Result<C
         stream.send(&WatchRequest { request_union: Some(create) }, false)?;
         let created = stream.receive::<WatchResponse>().await?;
         if !created.is_some_and(|response| response.created) {
-            return Err("a watch is not created".to_owned());
+            return Err("failed to create a watch".to_owned());
         }
     }
     Ok(stream)
 }
 
-/// Starts watches that all see one key, on a few streams. The key is put again when all have seen the last put.
+/// Starts watches on a single key, spread over a few streams. The key is put again once all watches
+/// have seen the previous put.
 async fn watches_of_one_key(
     channel: &Channel,
     stats: &Rc<LoadStats>,
@@ -352,7 +360,8 @@ async fn watches_of_one_key(
             while let Ok(Some(response)) = stream.receive::<WatchResponse>().await {
                 for event in &response.events {
                     let is_right = event.kv.as_ref().is_some_and(|kv| kv.fields().value == VALUE);
-                    let outcome = if is_right { Ok(()) } else { Err("a wrong event".to_owned()) };
+                    let outcome =
+                        if is_right { Ok(()) } else { Err("unexpected event".to_owned()) };
                     stats.record(put_at.get(), outcome);
                     events.set(events.get() + 1);
                 }

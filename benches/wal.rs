@@ -1,8 +1,8 @@
-//! Measures what a write costs in the log. Batches of 1, 8 and 64 entries of 300 bytes, each with a
-//! hard state as RaftNode sends it, are appended and synced: on the real disk, and on one that does
-//! nothing.
+//! Measures the cost of a WAL write. Appends and syncs batches of 1, 8 and 64 entries of 300 bytes,
+//! each with a hard state as RaftNode sends it, on the real disk and on a null disk.
 //!
-//! `cargo bench --bench wal`. The real disk is the one with the target directory, or with `BENCH_DIR`.
+//! `cargo bench --bench wal`. The real disk is the one that holds the target directory, or
+//! `BENCH_DIR`.
 //!
 //! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]

@@ -1,10 +1,11 @@
-//! The audit log: a file with a line of JSON for each change and each refused request.
+//! The audit log: a file with one JSON line for each change and each rejected request.
 //!
-//! A line has the user, the client's address, the API, the operation and its result, but never a value, a password or a
-//! token. [`operation`] describes the request, [`mod@line`] encodes it, and the thread in `writer` owns the file.
+//! A line records the user, the client address, the API, the operation and its result, but never a
+//! value, password or token. [`operation`] describes the request, [`mod@line`] encodes it, and the
+//! thread in `writer` owns the file.
 //!
-//! The APIs never wait for the file. The queue of encoded lines is bounded in lines and in bytes. Lines that do not fit are
-//! counted, and the file says how many are missing.
+//! Request handlers never wait for the file. The queue of encoded lines is bounded by count and by
+//! size. Lines that do not fit are dropped and counted, and the file records how many are missing.
 
 use std::{
     io,
@@ -26,37 +27,37 @@ mod writer;
 pub use line::AuditEvent;
 pub use operation::{AuditedKeys, AuditedOperation};
 
-/// Lines that wait for the writer, at most.
+/// The maximum number of queued lines.
 const LINES_MAX: usize = 16_384;
-/// Bytes of these lines, at most.
+/// The maximum total size of queued lines.
 const BYTES_MAX: usize = 16 << 20;
-/// How long closing waits for room in the queue, and then for the end of the thread. A disk that hangs must not keep the
-/// process from stopping.
+/// How long closing waits for room in the queue, and then for the thread to exit. A hung disk must
+/// not block shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The settings of the audit log.
+/// The audit log configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditLogConfig {
     /// `--audit-log`.
     pub path: PathBuf,
-    /// `--audit-log-max-bytes`: a file that would become longer is rotated first.
+    /// `--audit-log-max-bytes`: the file is rotated before it would exceed this size.
     pub max_bytes: u64,
     /// `--audit-log-max-files`: the number of rotated files to keep.
     pub max_files: u32,
 }
 
-/// The counters of the audit log.
+/// The audit log's counters.
 #[derive(Debug, Default)]
 pub struct AuditMetrics {
-    /// Lines that were written.
+    /// Lines written.
     pub written: AtomicU64,
-    /// Lines that were lost, because the queue was full or writing failed.
+    /// Lines dropped because the queue was full or a write failed.
     pub dropped: AtomicU64,
     /// Failed writes and rotations.
     pub errors: AtomicU64,
-    /// Bytes that wait for the writer.
+    /// The size of the queued lines in bytes.
     waiting: AtomicUsize,
-    /// Lost lines that the file does not mention yet.
+    /// Dropped lines that have not been reported in the file yet.
     unreported: AtomicU64,
 }
 
@@ -67,7 +68,7 @@ impl AuditMetrics {
     }
 }
 
-/// A command to the writer.
+/// A command for the writer thread.
 enum AuditWriterCommand {
     Line(Vec<u8>),
     Stop,
@@ -81,16 +82,16 @@ pub struct AuditLog {
     thread: Mutex<Option<AuditWriterThread>>,
 }
 
-/// The writer's thread.
+/// The writer thread.
 #[derive(Debug)]
 struct AuditWriterThread {
     thread: JoinHandle<()>,
-    /// Disconnected when the thread has ended.
+    /// Disconnects when the thread exits.
     ended: Receiver<()>,
 }
 
 impl AuditLog {
-    /// Opens or creates the file, and starts the thread that writes it.
+    /// Opens or creates the file, and starts the writer thread.
     pub fn open(config: &AuditLogConfig) -> io::Result<AuditLog> {
         let (log, commands) = AuditLog::without_writer(LINES_MAX);
         let mut writer = writer::AuditWriter::open(config.clone(), Arc::clone(&log.metrics))?;
@@ -104,7 +105,7 @@ impl AuditLog {
         Ok(log)
     }
 
-    /// Creates a log and the receiver of its commands.
+    /// Creates a log without a writer thread, and returns the receiving end of its queue.
     fn without_writer(lines_max: usize) -> (AuditLog, Receiver<AuditWriterCommand>) {
         let (queue, commands) = crossbeam_channel::bounded(lines_max);
         let (metrics, thread) = (Arc::default(), Mutex::default());
@@ -116,11 +117,11 @@ impl AuditLog {
         &self.metrics
     }
 
-    /// Writes an event in the background. Never blocks.
+    /// Queues an event for writing. Never blocks.
     pub fn record(&self, event: &AuditEvent<'_>) {
         let waiting = &self.metrics.waiting;
         if self.queue.is_full() || waiting.load(Ordering::Relaxed) >= BYTES_MAX {
-            return self.metrics.lines_lost(1); // without encoding it
+            return self.metrics.lines_lost(1); // skip the cost of encoding
         }
         let line = line::encode(event);
         let len = line.len();
@@ -137,7 +138,7 @@ impl AuditLog {
         }
     }
 
-    /// Writes the waiting lines and stops the thread. Blocks until that is done, at most for a few seconds.
+    /// Writes the queued lines and stops the thread. Blocks for at most a few seconds.
     pub fn close(&self) {
         self.close_within(CLOSE_TIMEOUT);
     }
@@ -145,11 +146,12 @@ impl AuditLog {
     fn close_within(&self, timeout: Duration) {
         let running = self.thread.lock().unwrap_or_else(PoisonError::into_inner).take();
         let Some(AuditWriterThread { thread, ended }) = running else { return };
-        _ = self.queue.send_timeout(AuditWriterCommand::Stop, timeout); // the thread may have ended, or be stuck
+        // The thread may have exited or be stuck.
+        _ = self.queue.send_timeout(AuditWriterCommand::Stop, timeout);
         if let Err(RecvTimeoutError::Disconnected) = ended.recv_timeout(timeout) {
-            _ = thread.join(); // a panic in it would have stopped the process
+            _ = thread.join(); // a panic would have aborted the process
         } else {
-            tracing::error!("the audit log cannot be written: the waiting lines are lost");
+            tracing::error!("timed out writing the audit log; queued lines are lost");
         }
     }
 }
@@ -172,7 +174,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_queue_loses_lines_and_the_file_mentions_them() {
+    fn full_queue_drops_lines_and_reports_them() {
         let dir = tempfile::tempdir().unwrap();
         let (log, commands) = AuditLog::without_writer(4);
         for number in 0..10 {
@@ -196,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn waiting_bytes_are_bounded_too() {
+    fn queued_bytes_are_bounded() {
         let (log, commands) = AuditLog::without_writer(1 << 20);
         let mut operation = AuditedOperation::of("txn");
         for _ in 0..operation::PARTS_MAX {
@@ -232,7 +234,7 @@ mod tests {
             assert!(std::fs::metadata(&path).unwrap().len() <= 4096);
             assert!(!lines(&path).is_empty());
         }
-        // The next start continues the same file.
+        // After a restart, lines are appended to the same file.
         let log = AuditLog::open(&settings).unwrap();
         let before = lines(&settings.path).len();
         log.record(&event(&AuditedOperation::of("put").key(b"k")));
@@ -240,9 +242,9 @@ mod tests {
         assert_eq!(lines(&settings.path).len(), before + 1);
     }
 
-    /// A pipe that nobody reads behaves like a disk that hangs.
+    /// A pipe without a reader behaves like a hung disk.
     #[test]
-    fn closing_does_not_wait_for_a_disk_that_hangs() {
+    fn close_does_not_wait_for_a_hung_disk() {
         use rustix::fs::{CWD, FileType, Mode, mknodat};
         let dir = tempfile::tempdir().unwrap();
         let settings = settings(dir.path(), u64::MAX, 1);

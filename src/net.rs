@@ -11,19 +11,19 @@ use rustix::{
     net::{AddressFamily, SocketFlags, SocketType, getsockname, socket_with, sockopt},
 };
 
-/// A listening socket, and whether to accept connections with TLS, without it, or both.
+/// A listening socket, and whether it accepts TLS connections, plaintext connections, or both.
 #[derive(Debug)]
 pub struct BoundSocket {
     /// The socket.
     pub socket: TcpListener,
-    /// Accept connections without TLS.
+    /// Accept plaintext connections.
     pub plain: bool,
-    /// Accept connections with TLS.
+    /// Accept TLS connections.
     pub tls: bool,
 }
 
-/// Listens at all `hosts`: host, port, and whether to use TLS. Hosts with the same address share one socket. The error
-/// has the index of the host that failed.
+/// Listens on all `hosts`, each given as host, port, and whether to use TLS. Hosts with the same
+/// address share one socket. The error includes the index of the host that failed.
 pub fn bind_all(hosts: &[(&str, u16, bool)]) -> Result<Vec<BoundSocket>, (usize, io::Error)> {
     let mut sockets: Vec<(SocketAddr, BoundSocket)> = Vec::new();
     for (index, &(host, port, tls)) in hosts.iter().enumerate() {
@@ -40,23 +40,23 @@ pub fn bind_all(hosts: &[(&str, u16, bool)]) -> Result<Vec<BoundSocket>, (usize,
     Ok(sockets.into_iter().map(|(_, bound)| bound).collect())
 }
 
-/// Listens at the first address of `host` that can be bound.
+/// Listens on the first address of `host` that can be bound.
 ///
-/// As in etcd, IPv4 comes before IPv6: `localhost` is 127.0.0.1 even if the system lists `::1` first. As in Go,
-/// `0.0.0.0` and `::` both stand for all IPv4 and IPv6 addresses.
+/// As in etcd, IPv4 is preferred over IPv6: `localhost` is 127.0.0.1 even if the system lists `::1`
+/// first. As in Go, `0.0.0.0` and `::` both mean all IPv4 and IPv6 addresses.
 pub fn bind(host: impl ToSocketAddrs) -> io::Result<TcpListener> {
     listen_at_first(&resolve(&host)?).map(|(_, socket)| socket)
 }
 
-/// Lets the system choose a free port at the address of `host`, and reserves it as long as the returned socket is open.
-/// Nothing listens at the port until [`bind`] is called for it.
+/// Reserves an ephemeral port on `host` for as long as the returned socket stays open. Nothing
+/// listens on the port until [`bind`] is called for it.
 pub fn reserve_port(host: &str) -> io::Result<(OwnedFd, u16)> {
     let (_, socket) = first_success(&resolve(&(host, 0))?, open)?;
     let address = SocketAddr::try_from(getsockname(&socket)?)?;
     Ok((socket, address.port()))
 }
 
-/// Returns the addresses of `host`, in the order in which they are tried.
+/// Resolves `host` and returns its addresses in order of preference.
 fn resolve(host: &impl ToSocketAddrs) -> io::Result<Vec<SocketAddr>> {
     let addresses = host.to_socket_addrs()?.map(|address| {
         if address.ip().is_unspecified() {
@@ -79,12 +79,13 @@ fn listen_at_first(addresses: &[SocketAddr]) -> io::Result<(SocketAddr, TcpListe
     })
 }
 
-/// Calls `open` with each address until it succeeds. Returns the last error if it never does.
+/// Calls `open` with each address until one succeeds. Returns the last error if all fail.
 fn first_success<T>(
     addresses: &[SocketAddr],
     open: impl Fn(SocketAddr) -> io::Result<T>,
 ) -> io::Result<(SocketAddr, T)> {
-    let mut last_error = io::Error::new(io::ErrorKind::InvalidInput, "the name has no address");
+    let mut last_error =
+        io::Error::new(io::ErrorKind::InvalidInput, "host name resolves to no addresses");
     for &address in addresses {
         match open(address) {
             Ok(opened) => return Ok((address, opened)),
@@ -94,7 +95,7 @@ fn first_success<T>(
     Err(last_error)
 }
 
-/// Returns a socket that is bound to `address`, but does not listen yet.
+/// Returns a socket that is bound to `address` but not listening yet.
 fn open(address: SocketAddr) -> io::Result<OwnedFd> {
     let open = |family, address: SocketAddr| -> Result<OwnedFd, Errno> {
         let socket = socket_with(family, SocketType::STREAM, SocketFlags::CLOEXEC, None)?;
@@ -107,7 +108,7 @@ fn open(address: SocketAddr) -> io::Result<OwnedFd> {
     };
     let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
     let opened = match open(family, address) {
-        // The system has no IPv6, so IPv4 covers all its addresses.
+        // The system has no IPv6, so the IPv4 wildcard covers all of its addresses.
         Err(Errno::AFNOSUPPORT | Errno::ADDRNOTAVAIL) if address.ip().is_unspecified() => {
             open(AddressFamily::INET, (Ipv4Addr::UNSPECIFIED, address.port()).into())
         }

@@ -1,7 +1,8 @@
-//! Sets up the log. It has etcd's format, one or several outputs, and a level that can be changed at run time.
+//! Sets up logging: etcd's log format, one or more outputs, and a level that can be changed at
+//! runtime.
 //!
-//! Each line begins with etcd's fields `level`, `ts`, `caller` and `msg`, because alerts and log parsers use them. The
-//! fields of the event follow.
+//! Each line starts with etcd's fields `level`, `ts`, `caller` and `msg`, because alerts and log
+//! parsers rely on them. The event's own fields follow.
 
 use std::fmt::{self, Write as _};
 use std::fs::{File, OpenOptions};
@@ -22,45 +23,45 @@ use tracing_subscriber::{Layer, Registry, reload};
 
 use crate::config::{Config, LogFormat, LogOutput};
 
-/// Libraries that log only warnings and errors, unless the level is `trace`. Release builds then log their events up to
-/// the level `debug`; finer ones are not compiled in.
+/// Libraries that are limited to warnings and errors unless the level is `trace`. Even then,
+/// release builds only log their events down to `debug`; finer levels are not compiled in.
 const QUIET_TARGETS: [&str; 5] = ["actix_server", "actix_web", "actix_rt", "mio", "h2"];
 
-/// The HTTP parser, which logs an error for each invalid request. It only logs at the levels `debug` and `trace`,
-/// because clients could fill the log otherwise.
+/// The HTTP parser, which logs an error for every invalid request. It is only enabled at the
+/// `debug` and `trace` levels, because clients could otherwise flood the log.
 const HTTP_PARSER_TARGET: &str = "actix_http";
 
-/// Why the log cannot be set up, or its level cannot be changed.
+/// An error setting up logging or changing the log level.
 #[derive(Debug, thiserror::Error)]
 pub enum TelemetryError {
-    /// No level has this name.
+    /// The level name is unknown.
     #[error(
         "setting log-level: value {0:?}: allowed: trace, debug, info, warn, error, dpanic, panic, fatal"
     )]
     Level(String),
-    /// A file of `log-outputs` cannot be written.
+    /// A file in `log-outputs` cannot be opened for writing.
     #[error(
         "setting log-outputs: value {path:?}: {error}; allowed: stderr, stdout, and files that can be written"
     )]
     Open {
-        /// The file.
+        /// The file's path.
         path: String,
-        /// The cause.
+        /// The underlying error.
         error: io::Error,
     },
-    /// The process has a log already, or the log no longer exists.
+    /// A logger is already installed, or the logger no longer exists.
     #[error("log: {0}")]
     Install(String),
 }
 
-/// A handle to the log of this process, to change its level.
+/// A handle for changing the log level of this process.
 #[derive(Clone, Debug)]
 pub struct Telemetry {
     filter: reload::Handle<Targets, Registry>,
 }
 
 impl Telemetry {
-    /// Sets up the log of this process. Fails if it is called a second time.
+    /// Sets up logging for this process. Fails if called twice.
     pub fn init(config: &Config) -> Result<Telemetry, TelemetryError> {
         let outputs = Outputs::open(&config.log_outputs)?;
         let (subscriber, telemetry) = subscriber(&config.log_level, config.log_format, outputs)?;
@@ -91,8 +92,8 @@ where
     Ok((tracing_subscriber::registry().with(lines), Telemetry { filter: handle }))
 }
 
-/// Parses the name of one of etcd's levels, in upper or lower case. etcd has three levels above `error`, which end the
-/// process. They do not exist here, so they mean `error`.
+/// Parses one of etcd's level names, ignoring case. etcd has three levels above `error`, which
+/// terminate the process. Callboard has no such levels and treats them as `error`.
 fn parse_level(text: &str) -> Option<LevelFilter> {
     Some(match text.to_ascii_lowercase().as_str() {
         "trace" => LevelFilter::TRACE,
@@ -156,7 +157,8 @@ where
                 if let Some(caller) = caller {
                     write!(writer, "{caller}\t")?;
                 }
-                // Control characters in data from clients could add lines or change the terminal.
+                // Control characters in client data could forge log lines or manipulate the
+                // terminal.
                 write!(writer, "{}", printable(&msg))?;
                 let others: Vec<String> = fields.others().map(|(n, v)| member(n, v)).collect();
                 if !others.is_empty() {
@@ -189,7 +191,7 @@ fn level_name(level: Level) -> &'static str {
     }
 }
 
-/// Returns the file name and its folder, as in etcd's `caller`.
+/// Returns the file name with its parent directory, as in etcd's `caller`.
 fn short_path(path: &str) -> &str {
     match path.rmatch_indices('/').nth(1) {
         Some((at, _)) => &path[at + 1..],
@@ -211,7 +213,8 @@ impl LogFields {
         }
     }
 
-    /// Returns all fields but the message. Those with the name of one of etcd's fields get the prefix `field-`.
+    /// Returns all fields except the message. A field whose name collides with one of etcd's gets
+    /// the prefix `field-`.
     fn others(&self) -> impl Iterator<Item = (&'static str, &Value)> {
         self.0.iter().filter(|(name, _)| *name != "message" && !name.starts_with("log.")).map(
             |(name, value)| {
@@ -229,7 +232,7 @@ impl LogFields {
 }
 
 impl LogFields {
-    /// Adds a field. Omits those that name the source line in the `raft` crate.
+    /// Adds a field, unless it is one of the `raft` crate's source location fields.
     fn push(&mut self, field: &Field, value: Value) {
         const RAFT_SOURCE_PREFIX: &str = "slog.";
         if !field.name().starts_with(RAFT_SOURCE_PREFIX) {
@@ -241,7 +244,8 @@ impl LogFields {
 impl Visit for LogFields {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
         let mut text = String::new();
-        // Only the value's `Debug` can fail. The log then has what it wrote before.
+        // Only the value's `Debug` implementation can fail. Its partial output is logged in that
+        // case.
         let _ = write!(text, "{value:?}");
         self.push(field, text.into());
     }
@@ -265,7 +269,7 @@ impl Visit for LogFields {
     }
 }
 
-/// The outputs of the log. Each line is written to all of them.
+/// The log outputs. Each line is written to all of them.
 #[derive(Clone, Debug)]
 struct Outputs(Arc<Vec<Output>>);
 
@@ -273,7 +277,8 @@ struct Outputs(Arc<Vec<Output>>);
 enum Output {
     Stderr,
     Stdout,
-    /// A file that is open for appending: lines of several threads do not mix, and logrotate can truncate the file.
+    /// A file opened in append mode, so that lines from different threads do not interleave and
+    /// logrotate can truncate it.
     File(File),
 }
 
@@ -295,8 +300,8 @@ impl Outputs {
 }
 
 impl Write for Outputs {
-    /// Writes a line to all outputs. Ignores errors like a closed pipe or a full disk, so that the other outputs
-    /// still get the line and the server keeps running.
+    /// Writes a line to all outputs. Ignores errors such as a closed pipe or a full disk, so that
+    /// the other outputs still receive the line and the server keeps running.
     fn write(&mut self, line: &[u8]) -> io::Result<usize> {
         for output in self.0.iter() {
             let _ = match output {
@@ -327,7 +332,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns the lines that `events` writes to a log in memory.
+    /// Returns the lines that `events` writes to an in-memory log.
     fn logged(level: &str, format: LogFormat, events: impl FnOnce(&Telemetry)) -> Vec<String> {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&lines);
@@ -351,7 +356,7 @@ mod tests {
     }
 
     #[test]
-    fn json_lines_have_etcd_s_format() {
+    fn json_lines_use_the_etcd_format() {
         let lines = logged("info", LogFormat::Json, |_| {
             tracing::info!(term = 3, name = "n\"1", ok = true, "became leader");
             tracing::warn!(msg = "forged", level = "forged", "two\nlines");
@@ -409,7 +414,7 @@ mod tests {
     }
 
     #[test]
-    fn levels_are_parsed_in_any_case() {
+    fn levels_are_case_insensitive() {
         for (text, level) in [
             ("INFO", Some(LevelFilter::INFO)),
             ("Warning", Some(LevelFilter::WARN)),

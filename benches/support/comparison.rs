@@ -1,12 +1,12 @@
-//! The results of several programs under the same load, side by side.
+//! A side-by-side comparison of several servers under the same load.
 
 use super::{
     server::Program,
     stats::{format_number, median, print_heading, print_row},
 };
 
-/// The programs in the order in which a round runs them. The order alternates between rounds, so that a
-/// drift of the machine affects all of them alike.
+/// Returns the programs in the order for this round. The order alternates between rounds, so that
+/// drift in the machine's speed affects all of them equally.
 pub fn order_of_round(programs: &[Program], round: usize) -> impl Iterator<Item = &Program> {
     let count = programs.len();
     let is_forward = round.div_ceil(2).is_multiple_of(2);
@@ -50,8 +50,8 @@ impl Table {
         Some((0..columns).map(median_of).collect())
     }
 
-    /// Prints a row for each program in each workload, and the ratio of the last program (callboard) to
-    /// the first (etcd).
+    /// Prints a row for each program in each workload, and the ratio of the last program
+    /// (callboard) to the first (etcd).
     pub fn print(&self, programs: &[Program]) {
         let mut columns_before: &[&str] = &[];
         for (workload, columns) in &self.workloads {

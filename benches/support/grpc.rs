@@ -1,5 +1,6 @@
-//! A gRPC client for generating load, on the `h2` crate. It runs on one tokio thread. Its CPU time for a call is about that of the
-//! server, so on two cores it can be the bottleneck: compare the CPU time of servers rather than their throughput.
+//! A gRPC load generator built on the `h2` crate. It runs on one tokio thread and uses about as
+//! much CPU time per call as the server, so on two cores it can be the bottleneck. Compare the
+//! servers' CPU time rather than their throughput.
 
 use std::net::SocketAddr;
 
@@ -12,12 +13,12 @@ use http::{HeaderMap, Method, Request, header::CONTENT_TYPE};
 use prost::Message;
 use tokio::{net::TcpStream, task::spawn_local};
 
-/// Flow control windows that no response fills.
+/// A flow control window large enough that no response fills it.
 const WINDOW_BYTES: u32 = 64 << 20;
-/// The bytes before each message: whether it is compressed, and its length.
+/// The size of the message prefix: the compression flag and the length.
 const HEAD_BYTES: usize = 5;
 
-/// A connection, for any number of calls at the same time.
+/// A connection that multiplexes any number of concurrent calls.
 #[derive(Clone)]
 pub struct Channel(SendRequest<Bytes>);
 
@@ -61,7 +62,7 @@ impl Channel {
     }
 }
 
-/// A running RPC.
+/// An RPC in progress.
 pub struct Call {
     sender: SendStream<Bytes>,
     response: Option<h2::client::ResponseFuture>,
@@ -80,7 +81,7 @@ impl Call {
         self.sender.send_data(frame.freeze(), is_last).map_err(text)
     }
 
-    /// Waits for the next message. `None`: the call has ended successfully.
+    /// Waits for the next message. Returns `None` when the call has completed successfully.
     pub async fn receive<R: Message + Default>(&mut self) -> Result<Option<R>, String> {
         if let Some(response) = self.response.take() {
             let response = response.await.map_err(text)?;

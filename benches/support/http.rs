@@ -1,9 +1,8 @@
-//! A small HTTP/1.1 client for generating load. Requests are byte strings that were built beforehand,
-//! and only the status and the length of a response are parsed. There is one request at a time, without
-//! pipelining.
+//! A small HTTP/1.1 load generator. Requests are prebuilt byte strings, and only the status and
+//! length of a response are parsed. It sends one request at a time, without pipelining.
 //!
-//! It runs on one tokio thread and makes about two system calls per request, so that on two cores the
-//! server is the bottleneck and not the client.
+//! It runs on one tokio thread and makes about two system calls per request, so that on two cores
+//! the server is the bottleneck and not the client.
 
 use std::{io, net::SocketAddr, ops::Range};
 
@@ -13,7 +12,7 @@ use tokio::net::TcpStream;
 pub struct Connection {
     stream: TcpStream,
     buffer: Vec<u8>,
-    /// Bytes of `buffer` that were received.
+    /// The number of bytes received into `buffer`.
     filled: usize,
 }
 
@@ -78,8 +77,7 @@ impl Connection {
             let received = &self.buffer[head..self.filled];
             let body = match length {
                 Length::Bytes(len) if received.len() >= len => Some(head..head + len),
-                // Values in the benches contain no line ends, so only the last chunk can look like
-                // this.
+                // Benchmark values contain no line breaks, so only the final chunk can match this.
                 Length::Chunked if received.ends_with(b"\r\n0\r\n\r\n") => {
                     let first = received.iter().position(|&b| b == b'\n').unwrap_or(0) + 1;
                     Some(head + first..self.filled - b"\r\n0\r\n\r\n".len())

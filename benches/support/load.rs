@@ -21,7 +21,7 @@ use super::{
     v2::{Op, Requests},
 };
 
-/// The columns of the values that [`LoadStats::measure`] returns.
+/// The column headings for the values that [`LoadStats::measure`] returns.
 pub const COLUMNS: [&str; 9] = [
     "ops/s",
     "p50 µs",
@@ -33,7 +33,7 @@ pub const COLUMNS: [&str; 9] = [
     "fsync/set",
     "client µs",
 ];
-/// The time before the measurement starts, in which connections are opened and buffers grow.
+/// The warm-up time before measuring, during which connections open and buffers grow.
 const WARM_UP: Duration = Duration::from_millis(500);
 
 /// Counters that all clients share.
@@ -117,9 +117,9 @@ fn fsyncs(server: &Server) -> f64 {
     server.metric("etcd_disk_wal_fsync_duration_seconds_count")
 }
 
-/// Starts `count` clients, each of which sends its next request when it has the response to the last
-/// one. `choose` returns the next operation. With `interval`, a client starts at most one operation per
-/// interval.
+/// Starts `count` closed-loop clients: each sends its next request after receiving the previous
+/// response. `choose` returns the next operation. With `interval`, a client starts at most one
+/// operation per interval.
 pub fn clients(
     server: &Server,
     requests: &Rc<Requests>,
@@ -165,8 +165,8 @@ pub fn clients(
     (0..count).map(client).collect()
 }
 
-/// Sets every key once, in a scattered order, with 64 clients. Returns keys per second and the server's
-/// CPU time per key in microseconds.
+/// Sets every key once, in a scattered order, with 64 clients. Returns keys per second and the
+/// server's CPU time per key in microseconds.
 pub async fn fill(server: &Server, keys: usize) -> (f64, f64) {
     const STRIDE: usize = 1_000_003; // a prime, so that every key is visited once
     let stats = Rc::new(LoadStats::default());

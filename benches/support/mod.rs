@@ -1,8 +1,9 @@
-//! Shared code of the benches: a clock, medians, process statistics and tables, and for some benches a
-//! disk, clients for HTTP and gRPC, and a server process.
+//! Code shared by the benchmarks: a clock, medians, process statistics, tables, a null disk, HTTP
+//! and gRPC clients, and a server process.
 //!
-//! Each bench is a program of its own and uses only a part of this. Results are printed and never
-//! asserted, because they depend on the machine. A wrong response is always reported as an error.
+//! Each benchmark is a separate binary and uses only part of this module. Results are printed and
+//! never asserted, because they depend on the machine. An incorrect response is always reported as
+//! an error.
 #![allow(dead_code, reason = "each bench uses only a part of this module")]
 
 pub mod comparison;
@@ -17,8 +18,8 @@ pub mod v2;
 
 use std::time::{Duration, Instant};
 
-/// Whether the program was started by `cargo bench`, which passes `--bench`. `cargo test --all-targets`
-/// also runs the benches, but then they do nothing.
+/// Whether the program was started by `cargo bench`, which passes `--bench`. `cargo test
+/// --all-targets` also runs the benches, but then they do nothing.
 pub fn is_bench() -> bool {
     std::env::args().any(|argument| argument == "--bench")
 }
@@ -51,7 +52,7 @@ pub fn is_wanted(name: &str) -> bool {
     only.is_empty() || only.split(',').any(|part| name.contains(part.trim()))
 }
 
-/// A xorshift64* generator: random enough for choosing keys, and the same in each run.
+/// A xorshift64* generator: random enough for choosing keys, and reproducible.
 pub struct Random(u64);
 
 impl Random {

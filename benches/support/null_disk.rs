@@ -1,10 +1,11 @@
-//! A disk that discards what is written and syncs immediately, so that only our own code is measured.
+//! A disk that discards what is written and syncs immediately, so that only our own code is
+//! measured.
 
 use std::path::Path;
 
 use callboard::storage::disk::{DIR_MODE, Disk, DiskError, DiskFile, DiskLock, LockError};
 
-/// A disk for writing only: everything that is read back is zero.
+/// A write-only disk: reads return zeros.
 pub struct NullDisk;
 
 struct NullFile(u64);

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-/// The unit of the CPU times in `stat`; it is the same on every Linux that we run on.
+/// The unit of the CPU times in `stat`, which is the same on all supported Linux systems.
 const TICKS_PER_SECOND: f64 = 100.0;
 
 /// The page size on x86-64 and on most 64-bit ARM systems.
@@ -15,7 +15,7 @@ pub fn resident(process: &str) -> u64 {
     pages * PAGE_BYTES
 }
 
-/// CPU seconds of all threads of a process, including ended ones, user and system.
+/// The user and system CPU seconds of all threads of a process, including those that have exited.
 pub fn cpu(process: u32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     let after_name = text.rsplit_once(')').map_or("", |(_, rest)| rest);
@@ -28,15 +28,15 @@ pub fn cpu(process: u32) -> f64 {
     ticks as f64 / TICKS_PER_SECOND
 }
 
-/// CPU seconds of the calling thread, user and system, in nanosecond resolution.
+/// The user and system CPU seconds of the calling thread, with nanosecond resolution.
 pub fn own_cpu() -> f64 {
     std::thread::yield_now(); // the kernel updates the value only when it schedules
     let text = fs::read_to_string("/proc/thread-self/schedstat").unwrap_or_default();
     text.split(' ').next().and_then(|ns| ns.parse::<f64>().ok()).unwrap_or(0.0) / 1e9
 }
 
-/// The process that does the work of `process`. If `process` is a script that starts the server, this
-/// is its only child, or that one's only child, and so on.
+/// Returns the process that does the actual work. If `process` is a wrapper script, this follows
+/// the chain of only children down to the server.
 pub fn innermost(process: u32) -> u32 {
     let children = fs::read_to_string(format!("/proc/{process}/task/{process}/children"));
     let children: Vec<u32> =

@@ -1,5 +1,5 @@
-//! Starts the server to measure, callboard or etcd, as a process of its own with loopback ports and an
-//! empty directory. Both are started with the same flags.
+//! Starts the server under test, Callboard or etcd, as a separate process with loopback ports and
+//! an empty directory. Both get the same flags.
 
 use std::{
     fs::OpenOptions,
@@ -14,7 +14,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{now, pause, process};
 
-/// A program that serves the v2 API.
+/// A server binary that serves the v2 API.
 #[derive(Clone, Debug)]
 pub struct Program {
     /// The name in the tables.
@@ -24,14 +24,14 @@ pub struct Program {
 }
 
 impl Program {
-    /// The program in `$BENCH_PROGRAM`, or else the release binary of this package.
+    /// The binary in `$BENCH_PROGRAM`, or else this package's release binary.
     pub fn callboard() -> Program {
         let path = std::env::var_os("BENCH_PROGRAM");
         let path = PathBuf::from(path.unwrap_or_else(|| env!("CARGO_BIN_EXE_callboard").into()));
         Program { name: "callboard".to_owned(), path, is_etcd: false }
     }
 
-    /// The etcd program in `$ETCD`, or the one on `$PATH`, if it can be run.
+    /// The etcd binary in `$ETCD` or on `$PATH`, if it can be run.
     pub fn etcd() -> Option<Program> {
         let path = PathBuf::from(std::env::var_os("ETCD").unwrap_or_else(|| "etcd".into()));
         let output = Command::new(&path).arg("--version").stderr(Stdio::null()).output().ok()?;
@@ -60,16 +60,18 @@ pub struct Server {
     followers: Vec<Server>,
 }
 
-/// The longest time a start may take.
+/// The startup timeout.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Server {
-    /// Starts the server with an empty directory below `parent` and waits until it answers requests.
+    /// Starts the server with an empty directory below `parent`, and waits until it serves
+    /// requests.
     pub fn start(program: &Program, parent: &Path) -> Server {
         Server::start_cluster(program, parent, 1)
     }
 
-    /// Starts several members. Returns the leader, whose CPU time and memory include those of the others.
+    /// Starts a cluster and returns the leader, whose CPU time and memory figures include the
+    /// followers'.
     pub fn start_cluster(program: &Program, parent: &Path, size: usize) -> Server {
         let addresses = free_addresses(2 * size);
         let (clients, cluster) = addresses.split_at(size);
@@ -89,8 +91,8 @@ impl Server {
         leader
     }
 
-    /// Starts the server again after [`Server::kill`], with more flags. Returns the time until it
-    /// answered a linearizable read.
+    /// Restarts the server after [`Server::kill`] with additional flags. Returns the time until it
+    /// served a linearizable read.
     pub fn restart(&mut self, flags: &[&str]) -> Duration {
         let started = now();
         self.spawn(flags);
@@ -107,7 +109,8 @@ impl Server {
         if self.program.is_etcd {
             command.args(["--enable-v2=true", "--logger=zap", "--log-level=error"]);
         } else {
-            command.args(["serve", "--max-connections-per-address=0"]); // all clients have the same address
+            // All clients have the same address.
+            command.args(["serve", "--max-connections-per-address=0"]);
         }
         command
             .arg(format!("--name=n{}", peer.port()))
@@ -137,11 +140,11 @@ impl Server {
         while !is_serving(self.client) {
             if let Some(status) = child.try_wait().expect("the status of our child") {
                 let log = std::fs::read_to_string(&log_path).unwrap_or_default();
-                panic!("{} ended before it answered requests: {status}\n{log}", self.program.name);
+                panic!("{} exited before serving requests: {status}\n{log}", self.program.name);
             }
             assert!(
                 started.elapsed() < START_TIMEOUT,
-                "{} does not answer requests",
+                "{} is not serving requests",
                 self.program.name
             );
             pause(Duration::from_millis(2));
@@ -176,7 +179,7 @@ impl Server {
             .sum()
     }
 
-    /// Asks callboard for a snapshot without waiting for it.
+    /// Requests a snapshot from Callboard without waiting for it.
     pub fn request_snapshot(&self) {
         self.signal(Signal::USR1);
     }
@@ -198,7 +201,8 @@ impl Server {
 
 impl Drop for Server {
     fn drop(&mut self) {
-        // A program that `packaging/train` has built writes its counters when it ends by itself.
+        // An instrumented binary built by `packaging/train` writes its profile only on a clean
+        // exit.
         if std::env::var_os("LLVM_PROFILE_FILE").is_some()
             && let Some(mut child) = self.child.take()
         {
@@ -213,8 +217,8 @@ fn is_serving(address: SocketAddr) -> bool {
     get(address, "/v2/keys/?quorum=true").is_some_and(|response| response.contains("200 OK"))
 }
 
-/// Sends one request on a new connection and returns head and body. It uses HTTP/1.0, so the response
-/// is not chunked.
+/// Sends one request on a new connection and returns head and body. It uses HTTP/1.0, so the
+/// response is not chunked.
 fn get(address: SocketAddr, target: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;

@@ -1,4 +1,4 @@
-//! Builds v2 requests beforehand, and checks the responses.
+//! Prebuilds v2 requests and checks the responses.
 
 use std::fmt::Write as _;
 
@@ -20,7 +20,7 @@ impl Op {
     }
 }
 
-/// The requests for the first keys, built beforehand.
+/// Prebuilt requests for the first keys.
 pub struct Requests {
     sets: Vec<Vec<u8>>,
     gets: Vec<Vec<u8>>,
@@ -87,8 +87,8 @@ pub fn get(path: &str, query: &str) -> Vec<u8> {
     format!("GET /v2/keys{path}{query} HTTP/1.1\r\nHost: bench\r\n\r\n").into_bytes()
 }
 
-/// A request that waits for a change of the key at `path`: the next one if `since` is 0, otherwise the
-/// first from revision `since` on.
+/// A request that waits for a change to the key at `path`: the next change if `since` is 0,
+/// otherwise the first at or after revision `since`.
 pub fn poll(path: &str, since: u64) -> Vec<u8> {
     let mut query = "?wait=true".to_owned();
     if since != 0 {

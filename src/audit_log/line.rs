@@ -1,5 +1,5 @@
-//! Encodes an event as a line of JSON. Missing values are left out. A key that is not UTF-8 is written in base64, under
-//! another name.
+//! Encodes an event as one line of JSON. Absent values are omitted. A key that is not valid UTF-8
+//! is written in base64, under a different field name.
 
 use std::net::SocketAddr;
 
@@ -8,12 +8,12 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use super::operation::{AuditedKeys, AuditedOperation, PARTS_MAX};
 use crate::types::UnixNanos;
 
-/// A change, or a refused request.
+/// A change or a rejected request.
 #[derive(Clone, Debug)]
 pub struct AuditEvent<'a> {
-    /// When the request ended.
+    /// When the request completed.
     pub time: UnixNanos,
-    /// The API.
+    /// The API that received the request.
     pub api: &'a str,
     /// The user. Empty if the client did not authenticate.
     pub user: &'a str,
@@ -23,7 +23,7 @@ pub struct AuditEvent<'a> {
     pub remote: Option<SocketAddr>,
     /// The operation.
     pub operation: &'a AuditedOperation,
-    /// Whether the compares of a transaction succeeded, if that is known.
+    /// Whether a transaction's comparisons succeeded, if known.
     pub succeeded: Option<bool>,
     /// `ok`, or an error code.
     pub result: &'a str,
@@ -55,7 +55,7 @@ impl Default for AuditEvent<'_> {
     }
 }
 
-/// Returns the line, with the newline.
+/// Encodes an event, including the trailing newline.
 pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
     let mut line = Object(Vec::with_capacity(256));
     line.text("time", &rfc3339(event.time));
@@ -107,7 +107,7 @@ pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
     line.finish_line()
 }
 
-/// Returns a line that says how many lines are missing before it.
+/// Encodes a line that reports how many preceding lines were dropped.
 pub fn lost(time: UnixNanos, lines: u64) -> Vec<u8> {
     let mut line = Object(Vec::new());
     line.text("time", &rfc3339(time));
@@ -121,7 +121,7 @@ fn rfc3339(UnixNanos(nanos): UnixNanos) -> String {
     time.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string()
 }
 
-/// A JSON object that is being written.
+/// A JSON object under construction.
 struct Object(Vec<u8>);
 
 impl Object {
@@ -226,7 +226,7 @@ mod tests {
     }
 
     #[test]
-    fn a_transaction_has_the_writes_of_the_branch_that_was_taken() {
+    fn transaction_lists_the_writes_of_the_executed_branch() {
         let mut operation = AuditedOperation::of("txn");
         operation.parts = (0..40).map(|_| AuditedKeys::new("put", b"a", b"")).collect();
         operation.failure_parts = vec![AuditedKeys::new("delete", b"b", b"c")];

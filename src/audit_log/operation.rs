@@ -1,42 +1,43 @@
-//! Describes a request for the audit log. Created before the request is handled, so it has copies, which are cut short.
+//! Describes a request for the audit log. The description is created before the request is handled,
+//! so it holds truncated copies of keys and names.
 
-/// Writes of a transaction that are listed, at most.
+/// The maximum number of writes listed for a transaction.
 pub const PARTS_MAX: usize = 32;
-/// Bytes of a key or a name that are written, at most.
+/// The maximum number of bytes logged for a key or name.
 pub const TEXT_BYTES_MAX: usize = 1024;
 
-/// An operation with the keys and names that it concerns.
+/// An operation, with the keys and names that it affects.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct AuditedOperation {
     /// The name of the operation: `put`, `lease-grant`, …
     pub op: &'static str,
-    /// Whether it is always logged. Of other operations only refusals are.
+    /// Whether the operation is always logged. Otherwise it is logged only when rejected.
     pub is_logged: bool,
-    /// The range of keys, if there is one.
+    /// The key range, if any.
     pub keys: Option<AuditedKeys>,
-    /// Users, roles, leases and members that it concerns, each with the name of its JSON field.
+    /// The users, roles, leases and members affected, each with its JSON field name.
     pub detail: Vec<(&'static str, String)>,
-    /// The writes of a transaction if its compares succeed.
+    /// The writes in a transaction's success branch.
     pub parts: Vec<AuditedKeys>,
-    /// The writes of a transaction if its compares fail.
+    /// The writes in a transaction's failure branch.
     pub failure_parts: Vec<AuditedKeys>,
 }
 
-/// A range of keys, and what is done with them.
+/// A key range and the operation on it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditedKeys {
-    /// `put` or `delete`. Empty if [`AuditedOperation::op`] says it.
+    /// `put` or `delete`. Empty if [`AuditedOperation::op`] already names the operation.
     pub op: &'static str,
     /// The first [`TEXT_BYTES_MAX`] bytes of the key.
     pub key: Vec<u8>,
-    /// The length of the whole key.
+    /// The length of the key before truncation.
     pub key_bytes: usize,
-    /// The first [`TEXT_BYTES_MAX`] bytes of the range's end. Empty for a single key.
+    /// The first [`TEXT_BYTES_MAX`] bytes of the range end. Empty for a single key.
     pub range_end: Vec<u8>,
 }
 
 impl AuditedKeys {
-    /// Creates a range, and cuts long keys.
+    /// Creates a range, truncating long keys.
     pub fn new(op: &'static str, key: &[u8], range_end: &[u8]) -> AuditedKeys {
         let cut = |bytes: &[u8]| bytes[..bytes.len().min(TEXT_BYTES_MAX)].to_vec();
         AuditedKeys { op, key: cut(key), key_bytes: key.len(), range_end: cut(range_end) }
@@ -49,7 +50,7 @@ impl AuditedOperation {
         AuditedOperation { op, is_logged: true, ..AuditedOperation::default() }
     }
 
-    /// Creates an operation of which only refusals are logged.
+    /// Creates an operation that is logged only when rejected.
     pub fn refusals_only(op: &'static str) -> AuditedOperation {
         AuditedOperation { op, ..AuditedOperation::default() }
     }
@@ -60,7 +61,7 @@ impl AuditedOperation {
         self.range(key, b"")
     }
 
-    /// Sets the range of keys.
+    /// Sets the key range.
     #[must_use]
     pub fn range(mut self, key: &[u8], range_end: &[u8]) -> AuditedOperation {
         self.keys = Some(AuditedKeys::new("", key, range_end));
@@ -85,7 +86,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn long_names_are_cut_between_characters() {
+    fn long_names_are_truncated_at_a_character_boundary() {
         let operation =
             AuditedOperation::of("user-add").details("name", format!("x{}", "ä".repeat(1000)));
         assert_eq!(operation.detail[0].1.len(), TEXT_BYTES_MAX - 1);

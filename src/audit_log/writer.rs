@@ -1,10 +1,11 @@
-//! Writes and rotates the file of the audit log, on a thread of its own.
+//! Writes and rotates the audit log file on a dedicated thread.
 //!
-//! Lines that wait together share a write. A file that would become too long is rotated: `audit.log` becomes `audit.log.1`,
-//! that becomes `.2`, and the last one is removed.
+//! Queued lines are batched into one write. The file is rotated before it would exceed its size
+//! limit: `audit.log` becomes `audit.log.1`, which becomes `.2`, and the oldest file is removed.
 //!
-//! After a failed write the lines are counted as lost, and the next ones are tried again. Only the first of several failures
-//! is logged. If the rotation fails, the file grows until a later attempt succeeds, and no rotated file is lost.
+//! If a write fails, its lines are counted as dropped, and writing is attempted again with the next
+//! lines. Only the first of consecutive failures is logged. If rotation fails, the file keeps
+//! growing until a later attempt succeeds, and no rotated file is lost.
 
 use std::{
     ffi::OsString,
@@ -20,12 +21,12 @@ use crossbeam_channel::Receiver;
 use super::{AuditLogConfig, AuditMetrics, AuditWriterCommand, line};
 use crate::{clock::wall_clock, types::UnixNanos};
 
-/// The size of a write.
+/// The target size of a write.
 const WRITE_BYTES: usize = 64 * 1024;
-/// The delay in nanoseconds before a failed rotation is tried again.
+/// The delay in nanoseconds before a failed rotation is retried.
 const ROTATE_RETRY: u64 = 10_000_000_000;
 
-/// The open file with its state.
+/// Owns the open audit log file.
 pub struct AuditWriter {
     config: AuditLogConfig,
     metrics: Arc<AuditMetrics>,
@@ -34,21 +35,21 @@ pub struct AuditWriter {
     len: u64,
     /// The file does not end with a newline.
     torn: bool,
-    /// The last write failed, and that was logged.
+    /// The last write failed, and the failure has been logged.
     failing: bool,
     /// When the last rotation failed. `None` if it succeeded.
     rotation_failed: Option<UnixNanos>,
 }
 
 impl AuditWriter {
-    /// Opens the file, or creates it with access for its owner alone.
+    /// Opens the file, or creates it with owner-only permissions.
     pub fn open(config: AuditLogConfig, metrics: Arc<AuditMetrics>) -> io::Result<AuditWriter> {
         let file = options().open(&config.path)?;
         let (len, torn) = end_of(&file)?;
         Ok(AuditWriter { config, metrics, file, len, torn, failing: false, rotation_failed: None })
     }
 
-    /// Writes lines until a stop command, or until all senders are dropped.
+    /// Writes lines until it receives a stop command or all senders are dropped.
     pub fn run(&mut self, commands: &Receiver<AuditWriterCommand>) {
         let mut bytes = Vec::with_capacity(WRITE_BYTES);
         let mut stopped = false;
@@ -84,9 +85,11 @@ impl AuditWriter {
         }
     }
 
-    /// Returns whether so many more bytes exceed the limit. An empty file always has room for a line.
+    /// Returns whether `more` additional bytes would exceed the size limit. An empty file always
+    /// accepts a line.
     fn is_full(&self, more: usize) -> bool {
-        let is_paused = |since: UnixNanos| wall_clock().0.abs_diff(since.0) < ROTATE_RETRY; // the clock may be changed
+        // The clock may jump in either direction.
+        let is_paused = |since: UnixNanos| wall_clock().0.abs_diff(since.0) < ROTATE_RETRY;
         self.len.saturating_add(more as u64) > self.config.max_bytes
             && !self.rotation_failed.is_some_and(is_paused)
     }
@@ -102,7 +105,7 @@ impl AuditWriter {
         }
     }
 
-    /// Writes so many lines, and resets both arguments.
+    /// Writes the batch of `lines` lines in `bytes`, and resets both arguments.
     fn write(&mut self, bytes: &mut Vec<u8>, lines: &mut u64) {
         if *lines > 0 {
             match self.append(bytes) {
@@ -147,11 +150,11 @@ impl AuditWriter {
         self.metrics.errors.fetch_add(1, Ordering::Relaxed);
         if !std::mem::replace(&mut self.failing, true) {
             let path = self.config.path.display();
-            tracing::error!(%path, %error, "the audit log cannot be written: lines are lost until it can");
+            tracing::error!(%path, %error, "cannot write the audit log; dropping lines");
         }
     }
 
-    /// Renames the files and begins a new one.
+    /// Renames the existing files and starts a new one.
     fn rotate(&mut self) {
         if self.len == 0 {
             return;
@@ -163,7 +166,7 @@ impl AuditWriter {
         self.metrics.errors.fetch_add(1, Ordering::Relaxed);
         if self.rotation_failed.replace(wall_clock()).is_none() {
             let path = self.config.path.display();
-            tracing::error!(%path, %error, "the audit log cannot be rotated: it grows until it can");
+            tracing::error!(%path, %error, "cannot rotate the audit log; it will keep growing");
         }
     }
 
@@ -174,11 +177,11 @@ impl AuditWriter {
             (self.len, self.torn) = end_of(&self.file)?;
             return Ok(());
         }
-        // The new file comes first: if it cannot be created, nothing changes.
+        // Create the new file first, so that nothing changes if that fails.
         let new = self.named("new");
         match fs::remove_file(&new) {
             Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
-            _ => {} // a process that ended during a rotation has left it
+            _ => {} // left over from an interrupted rotation
         }
         let file = options().create_new(true).open(&new)?;
         if let Err(error) = self.rename_old().and_then(|()| fs::rename(&new, &self.config.path)) {
@@ -194,7 +197,8 @@ impl AuditWriter {
         if last == 0 {
             return Ok(()); // the new file replaces the old one
         }
-        // Files above a free number stay, so repeated failures rename nothing twice.
+        // Files beyond the first unused number stay in place, so repeated failures never rename a
+        // file twice.
         let is_free = |number: &u32| fs::symlink_metadata(self.numbered(*number)).is_err();
         let free = (1..last).find(is_free).unwrap_or(last);
         for number in (1..free).rev() {
@@ -231,7 +235,8 @@ fn options() -> OpenOptions {
     options
 }
 
-/// Returns the length of a file, and whether its last line is incomplete because a process ended while writing it.
+/// Returns the length of a file, and whether its last line is incomplete because a process died
+/// while writing it.
 fn end_of(file: &File) -> io::Result<(u64, bool)> {
     let len = file.metadata()?.len();
     let mut last = [b'\n'];
@@ -249,14 +254,14 @@ mod tests {
 
     const LINE: usize = 1000;
 
-    /// Returns a writer whose files have at most four lines, and which keeps three rotated files.
+    /// Returns a writer that fits four lines in a file and keeps three rotated files.
     fn writer(dir: &Path) -> AuditWriter {
         let path = dir.join("audit.log");
         let config = AuditLogConfig { path, max_bytes: 4 * LINE as u64, max_files: 3 };
         AuditWriter::open(config, Arc::default()).unwrap()
     }
 
-    /// Writes a line for each letter.
+    /// Writes one line per letter.
     fn write(writer: &mut AuditWriter, letters: &str) {
         let (queue, commands) = crossbeam_channel::unbounded();
         for letter in letters.bytes() {
@@ -269,13 +274,13 @@ mod tests {
         writer.run(&commands);
     }
 
-    /// Returns the letters of a file's lines.
+    /// Returns the first letter of each line in a file.
     fn letters(path: PathBuf) -> String {
         let text = fs::read_to_string(path).unwrap_or_default();
         text.lines().map(|line| &line[..1]).collect()
     }
 
-    /// Returns the letters of the file and of the rotated files, beginning with the newest.
+    /// Returns the letters of the current file and of the rotated files, newest first.
     fn all(writer: &AuditWriter) -> [String; 4] {
         let rotated = |number| letters(writer.numbered(number));
         [letters(writer.config.path.clone()), rotated(1), rotated(2), rotated(3)]
@@ -286,7 +291,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moved_or_removed_file_is_created_anew() {
+    fn moved_or_removed_file_is_recreated() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = writer(dir.path());
         write(&mut writer, "aaaabbbbcc");
@@ -301,7 +306,7 @@ mod tests {
         assert_eq!(letters(moved), "dddd");
         write(&mut writer, "eef");
         assert_eq!(all(&writer), ["f", "eeee", "bbbb", "aaaa"]);
-        // Another file is at the path.
+        // The file is replaced by a different one.
         let other = dir.path().join("other");
         fs::write(&other, "of another").unwrap();
         fs::rename(&other, &writer.config.path).unwrap();
@@ -311,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn a_file_that_cannot_be_rotated_grows() {
+    fn file_keeps_growing_if_rotation_fails() {
         let dir = tempfile::tempdir().unwrap();
         let mut writer = writer(dir.path());
         write(&mut writer, "aaaabbbbccccdddd");
@@ -322,14 +327,15 @@ mod tests {
         write(&mut writer, "eeeeffff");
         assert_eq!(all(&writer)[1..], full[1..]);
         assert_eq!(letters(writer.config.path.clone()), "ddddeeeeffff");
-        assert_eq!(errors(&writer), 1, "it is not tried again for a while");
+        assert_eq!(errors(&writer), 1, "rotation is not retried immediately");
         assert!(!writer.failing, "all lines are written");
         fs::remove_dir(&blocked).unwrap();
         writer.rotation_failed = Some(UnixNanos(wall_clock().0 - ROTATE_RETRY));
         write(&mut writer, "g");
         assert_eq!(all(&writer), ["g", "ddddeeeeffff", "cccc", "bbbb"]);
 
-        // A directory has the name of a rotated file: repeated attempts lose nothing.
+        // A directory occupies the name of a rotated file. Repeated attempts must not lose
+        // anything.
         fs::remove_file(writer.numbered(3)).unwrap();
         fs::create_dir(writer.numbered(3)).unwrap();
         for more in ["gggh", "hhhi", "iiij"] {
@@ -343,7 +349,7 @@ mod tests {
     }
 
     #[test]
-    fn an_incomplete_line_is_ended_before_the_next() {
+    fn incomplete_line_is_terminated_before_the_next() {
         let dir = tempfile::tempdir().unwrap();
         fs::write(dir.path().join("audit.log"), "whole\nhal").unwrap();
         let mut writer = writer(dir.path());

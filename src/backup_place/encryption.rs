@@ -1,8 +1,10 @@
-//! Encrypts the files of a backup with a key of the user's.
+//! Encrypts backup files with a user-supplied key.
 //!
-//! A file has the line `callboard encrypted 1`, 32 random bytes, and the content in parts of 64 KiB, each sealed with AES-256-GCM and
-//! followed by its tag of 16 bytes. The key of a file is derived with HKDF-SHA-256 from the user's key and the random bytes. The nonce
-//! of a part is its number, 11 bytes big-endian, and a byte that is 1 for the last part: so no part can be moved, repeated or left out.
+//! A file consists of the line `callboard encrypted 1`, a random 32-byte salt, and the content in
+//! 64 KiB chunks, each sealed with AES-256-GCM and followed by its 16-byte tag. The file key is
+//! derived from the user's key and the salt with HKDF-SHA-256. A chunk's nonce is its number (11
+//! bytes, big-endian) followed by a byte that is 1 for the last chunk, so chunks cannot be
+//! reordered, repeated or dropped.
 
 use std::{
     fs,
@@ -24,17 +26,17 @@ const KEY_LEN: usize = 32;
 const PART_LEN: usize = 64 << 10;
 const TAG_LEN: usize = 16;
 
-/// The user's key.
+/// The user-supplied encryption key.
 #[derive(Clone)]
 pub struct BackupKey([u8; KEY_LEN]);
 
 impl BackupKey {
-    /// Reads a key from a file: 32 bytes as hexadecimal digits or in base64.
+    /// Reads a 32-byte key, in hexadecimal or base64, from a file.
     pub fn read(path: &Path) -> io::Result<BackupKey> {
         let text = fs::read_to_string(path)?;
         BackupKey::parse(&text).ok_or_else(|| {
-            let text =
-                "it must have 32 bytes as 64 hexadecimal digits; `openssl rand -hex 32` makes them";
+            let text = "invalid key: expected 64 hexadecimal digits (32 bytes); generate one with \
+                        `openssl rand -hex 32`";
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })
     }
@@ -50,7 +52,7 @@ impl BackupKey {
         Some(BackupKey(bytes.try_into().ok()?))
     }
 
-    /// Returns the key of a file with these random bytes.
+    /// Derives the key for the file with this salt.
     fn of_file(&self, salt: &[u8]) -> io::Result<LessSafeKey> {
         struct Len;
         impl KeyType for Len {
@@ -67,11 +69,11 @@ impl BackupKey {
     }
 }
 
-/// A target whose files are encrypted. Their names are not.
+/// A target that encrypts file contents. File names are not encrypted.
 pub struct EncryptedTarget {
     /// Stores the encrypted files.
     pub inner: Box<dyn BackupTarget>,
-    /// The key.
+    /// The encryption key.
     pub key: BackupKey,
 }
 
@@ -94,7 +96,7 @@ impl BackupTarget for EncryptedTarget {
         let len = HEAD.len() + SALT_LEN;
         let is_complete = content.by_ref().take(len as u64).read_to_end(&mut head)? == len;
         if !is_complete || !head.starts_with(HEAD) {
-            return Err(damaged("it is not encrypted; leave out the key"));
+            return Err(damaged("file is not encrypted; omit the key"));
         }
         let key = self.key.of_file(&head[HEAD.len()..])?;
         let parts = Parts { content, key, next: None, number: 0 };
@@ -110,7 +112,7 @@ fn damaged(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// The parts of a file, in order. One is read ahead, to know which is the last.
+/// Splits a file into chunks. Reads one chunk ahead to recognize the last one.
 struct Parts<R> {
     content: R,
     key: LessSafeKey,
@@ -119,8 +121,8 @@ struct Parts<R> {
 }
 
 impl<R: Read> Parts<R> {
-    /// Returns the next part of this length, which only the last may lack, with its nonce. `None` at the end. A file has at least
-    /// one part.
+    /// Returns the next chunk and its nonce, or `None` at the end. Only the last chunk can be
+    /// shorter than `len`. Every file has at least one chunk.
     fn next(&mut self, len: usize) -> io::Result<Option<(Vec<u8>, Nonce)>> {
         let mut read = || -> io::Result<Vec<u8>> {
             let mut part = Vec::with_capacity(len);
@@ -145,7 +147,7 @@ impl<R: Read> Parts<R> {
     }
 }
 
-/// Encrypts what is read from it.
+/// A reader that encrypts its input.
 struct Sealed<R> {
     parts: Parts<R>,
     ready: Vec<u8>,
@@ -165,7 +167,7 @@ impl<R: Read> Read for Sealed<R> {
     }
 }
 
-/// Decrypts what is read from it.
+/// A reader that decrypts its input.
 struct Opened<R> {
     parts: Parts<R>,
     ready: Vec<u8>,
@@ -179,9 +181,8 @@ impl<R: Read> Read for Opened<R> {
                 return Ok(0);
             };
             let opened = self.parts.key.open_in_place(nonce, Aad::empty(), &mut part);
-            let len = opened
-                .map_err(|_| damaged("the key is another one, or the file is damaged"))?
-                .len();
+            let len =
+                opened.map_err(|_| damaged("decryption failed: wrong key or corrupt file"))?.len();
             part.truncate(len);
             (self.ready, self.read) = (part, 0);
         }
@@ -189,7 +190,7 @@ impl<R: Read> Read for Opened<R> {
     }
 }
 
-/// Copies the rest of `ready` after `read`, as far as it fits.
+/// Copies as much of `ready[*read..]` into `buffer` as fits, and advances `read`.
 fn copy(ready: &[u8], read: &mut usize, buffer: &mut [u8]) -> usize {
     let len = buffer.len().min(ready.len() - *read);
     buffer[..len].copy_from_slice(&ready[*read..*read + len]);
@@ -237,7 +238,7 @@ mod tests {
     }
 
     #[test]
-    fn files_are_encrypted_and_any_change_is_found() {
+    fn files_are_encrypted_and_tampering_is_detected() {
         let key = |byte| BackupKey([byte; KEY_LEN]);
         let memory = Memory::default();
         let mut target = EncryptedTarget { inner: Box::new(memory.clone()), key: key(1) };
@@ -251,7 +252,7 @@ mod tests {
             for cut in [file.len() - 1, file.len().saturating_sub(sealed), HEAD.len() + SALT_LEN, 3]
             {
                 memory.0.lock().unwrap().insert("a".to_owned(), file[..cut].to_vec());
-                assert!(read(&mut target).is_err(), "{len} bytes, cut at {cut}");
+                assert!(read(&mut target).is_err(), "{len} bytes, truncated at {cut}");
             }
             for at in [0, HEAD.len(), HEAD.len() + SALT_LEN, file.len() - 1] {
                 let mut changed = file.clone();
@@ -261,13 +262,13 @@ mod tests {
             }
             memory.0.lock().unwrap().insert("a".to_owned(), file);
             target.key = key(2);
-            assert!(read(&mut target).is_err(), "another key");
+            assert!(read(&mut target).is_err(), "wrong key");
             target.key = key(1);
         }
     }
 
     #[test]
-    fn keys_are_read_in_usual_forms() {
+    fn keys_are_parsed_from_hex_and_base64() {
         let hex = "00ff".repeat(16);
         let bytes: Vec<u8> = [0, 0xff].repeat(16);
         for text in [

@@ -1,8 +1,4 @@
-//! Opens the place of a backup by its name: a folder, or a bucket of S3 or a compatible service.
-//!
-//! The settings of a bucket are the usual variables: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`, `AWS_REGION`,
-//! `AWS_ENDPOINT_URL` and so on. Without keys in variables, they are read from the file that other tools use,
-//! `~/.aws/credentials`.
+//! Opens a backup destination: a directory, or a bucket on S3 or an S3-compatible service.
 
 use std::{
     env, fs,
@@ -33,12 +29,12 @@ pub use encryption::BackupKey;
 use encryption::EncryptedTarget;
 
 const BUCKET_SCHEME: &str = "s3://";
-/// Files are sent in parts of this size. A bucket takes at most 10,000 parts: files up to 80 GB.
+/// The part size for multipart uploads. S3 allows 10,000 parts, which limits a file to 80 GB.
 const PART_BYTES: usize = 8 << 20;
-/// Parts that are sent at the same time.
+/// The number of parts uploaded concurrently.
 const PARTS_AT_ONCE: usize = 3;
 
-/// Why a place cannot be used.
+/// An error opening a backup destination.
 #[derive(Debug, thiserror::Error)]
 #[error("{place}: {reason}")]
 pub struct PlaceError {
@@ -46,7 +42,8 @@ pub struct PlaceError {
     reason: String,
 }
 
-/// Opens a place, whose files are encrypted if there is a key. `writer` is the member that writes there; 0 for readers.
+/// Opens a backup destination, whose files are encrypted if a key is given. `writer` is the ID of
+/// the member that writes to it, or 0 for a reader.
 pub fn open(
     place: &str,
     key: Option<BackupKey>,
@@ -74,7 +71,7 @@ fn open_plain(place: &str, writer: MemberId) -> Result<Box<dyn BackupTarget>, Pl
     Ok(Box::new(FolderTarget::new(Arc::new(RealDisk), Path::new(folder), writer)))
 }
 
-/// A bucket, or a part of it below a prefix.
+/// An S3 bucket, or a prefix within one.
 struct Bucket {
     runtime: Runtime,
     store: Box<dyn ObjectStore>,
@@ -136,7 +133,7 @@ impl BackupTarget for Bucket {
             let upload = self.store.put_multipart(&path).await.map_err(without_keys)?;
             let mut writer = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
             if let Err(error) = send_parts(&mut writer, first, content).await {
-                _ = writer.abort().await; // else its parts stay, and cost money
+                _ = writer.abort().await; // otherwise the parts remain and are billed
                 return Err(error);
             }
             writer.finish().await.map_err(without_keys)?;
@@ -160,7 +157,8 @@ impl BackupTarget for Bucket {
     }
 }
 
-/// Converts an error of a bucket. Of its XML only code and message stay: S3 repeats the key's id and token in the rest.
+/// Converts an S3 error, keeping only the code and message of its XML body. S3 echoes the access
+/// key ID and the session token in the other elements.
 fn without_keys(error: object_store::Error) -> io::Error {
     let text = error.to_string();
     let element = |name: &str| Some(text.split_once(name)?.1.split_once('<')?.0);
@@ -169,7 +167,7 @@ fn without_keys(error: object_store::Error) -> io::Error {
     io::Error::other(format!("{start}{}", details.join(": ")))
 }
 
-/// Sends `part`, and then the rest of the content.
+/// Uploads `part`, followed by the rest of the content.
 async fn send_parts(
     writer: &mut WriteMultipart,
     mut part: Vec<u8>,
@@ -183,7 +181,7 @@ async fn send_parts(
     Ok(())
 }
 
-/// Reads a file of a bucket.
+/// A blocking reader for an S3 object.
 struct ObjectReader<'a> {
     runtime: &'a Runtime,
     stream: BoxStream<'static, object_store::Result<Bytes>>,
@@ -202,16 +200,16 @@ impl Read for ObjectReader<'_> {
     }
 }
 
-/// The keys of a profile.
+/// The credentials of an AWS profile.
 #[derive(PartialEq)]
 struct Keys {
     id: String,
     secret: String,
-    /// Only temporary keys have one.
+    /// The session token; only temporary credentials have one.
     token: Option<String>,
 }
 
-/// Reads the keys of the profile that `AWS_PROFILE` names, or of `default`.
+/// Reads the credentials of the profile named by `AWS_PROFILE`, or of `default`.
 fn keys_from_file() -> Option<Keys> {
     let path = env::var_os("AWS_SHARED_CREDENTIALS_FILE").map(PathBuf::from);
     let path = path.or_else(|| Some(env::home_dir()?.join(".aws/credentials")))?;
@@ -243,7 +241,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn keys_are_read_from_the_profile() {
+    fn credentials_are_read_from_the_named_profile() {
         let text = "[other]\naws_access_key_id=x\n\r\n[ default ]\r\n# a comment\r\naws_access_key_id = a\r\n\
                     aws_secret_access_key = b=c\r\n[last]\naws_secret_access_key = z\n";
         let keys = |token| Some(Keys { id: "a".into(), secret: "b=c".into(), token });
@@ -255,17 +253,17 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_no_keys() {
+    fn errors_do_not_leak_credentials() {
         let body = "400: <Error><Code>ExpiredToken</Code><Token-0>secret</Token-0><Message>Old.</Message></Error>";
         let error = without_keys(object_store::Error::Generic { store: "S3", source: body.into() });
         assert_eq!(error.to_string(), "Generic S3 error: 400: ExpiredToken: Old.");
     }
 
     #[test]
-    fn other_places_are_refused() {
+    fn unsupported_schemes_are_rejected() {
         let error =
             open("ftp://host/backup", None, MemberId(0)).err().map(|error| error.to_string());
-        let expected = "ftp://host/backup: ftp:// is not supported; name a folder or s3://BUCKET";
+        let expected = "ftp://host/backup: ftp:// is not supported; use a directory or s3://BUCKET";
         assert_eq!(error.as_deref(), Some(expected));
         assert!(open("/mnt/backup", None, MemberId(0)).is_ok());
     }

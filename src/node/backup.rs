@@ -1,4 +1,4 @@
-//! Starts BackupWriter, and connects it to this member.
+//! Starts BackupWriter and connects it to this member.
 
 use std::{
     io,
@@ -35,19 +35,19 @@ use crate::{
     types::Index,
 };
 
-/// How long RaftNode may take to return a part of the log.
+/// How long to wait for RaftNode to return a batch of log entries.
 const LOG_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long a stop of the member waits for the last changes to be stored.
+/// How long shutdown waits for the last changes to be uploaded.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The running BackupWriter.
+/// A handle to the running BackupWriter.
 pub(super) struct BackupHandle {
     log: Sender<StoreLog>,
     copies: Sender<StoreCopy>,
 }
 
 impl BackupHandle {
-    /// Starts it.
+    /// Starts both backup threads and the task that measures the lag.
     pub(super) fn start(
         settings: &BackupSettings,
         disk: &Arc<dyn Disk>,
@@ -106,22 +106,22 @@ impl BackupHandle {
         Ok(BackupHandle { log, copies: copy_requests })
     }
 
-    /// Returns a sender of requests for full copies.
+    /// Returns a sender for full backup requests.
     pub(super) fn copies(&self) -> Sender<StoreCopy> {
         self.copies.clone()
     }
 
-    /// Stores the last changes, unless that takes too long. The next leader stores them then.
+    /// Uploads the last changes. If that exceeds `STOP_TIMEOUT`, they are left to the next leader.
     pub(super) async fn stop(&self) {
         let Some(stored) = store_log(&self.log, Index(u64::MAX)) else { return };
         let wait = tokio::task::spawn_blocking(move || stored.recv_timeout(STOP_TIMEOUT).is_ok());
         if !wait.await.unwrap_or_default() {
-            tracing::warn!("stopping before the last changes are in the backup");
+            tracing::warn!("shutting down before the latest changes were backed up");
         }
     }
 }
 
-/// Sets the metric of the lag every second.
+/// Updates the lag metric every second.
 async fn measure_lag(
     mut timer: LagTimer,
     status: BackupStatus,
@@ -136,7 +136,8 @@ async fn measure_lag(
     }
 }
 
-/// A new leader counts once it has applied an entry of its term, and so all entries of earlier leaders.
+/// Returns a provider of the leader's state. A new leader only counts once it has applied an entry
+/// of its own term, and therefore all entries of earlier leaders.
 fn leading_state(published: &Arc<PublishedState>) -> LeadingState {
     let published = Arc::clone(published);
     Box::new(move || {
@@ -145,7 +146,7 @@ fn leading_state(published: &Arc<PublishedState>) -> LeadingState {
     })
 }
 
-/// Asks the thread that stores the log. `None` if it has stopped.
+/// Sends a request to the log archiver's thread. Returns `None` if the thread has exited.
 fn store_log(log: &Sender<StoreLog>, up_to: Index) -> Option<Receiver<Option<StoredLog>>> {
     let (response, stored) = crossbeam_channel::bounded(1);
     log.send(StoreLog { up_to, response }).ok()?;
@@ -167,7 +168,8 @@ fn log_reader(raft_node: Addr<RaftNode>) -> LogReader {
     })
 }
 
-/// Runs `callboard backup verify` as a process of its own, whose memory does not count for this one.
+/// Runs `callboard backup verify` in a separate process, so that its memory use is not added to the
+/// server's.
 fn verify(settings: &BackupSettings, copy: &FileName) -> Result<(), String> {
     let mut command = Command::new("/proc/self/exe");
     command.args(["backup", "verify", "--from", &settings.to, "--copy", &copy.to_string()]);

@@ -1,4 +1,4 @@
-//! The continuous backup of a real member, and what `callboard backup` does with it.
+//! Tests continuous backup on a real member, and the `callboard backup` commands.
 
 use std::{
     path::Path,
@@ -21,7 +21,7 @@ fn backup(args: &[&str], variables: &[(&str, String)]) -> Output {
     Command::new(program).arg("backup").args(args).envs(variables).output().unwrap()
 }
 
-/// Adds the key to a command line.
+/// Adds `--key-file` to a command line.
 fn with_key<'a>(args: &[&'a str], key: &'a str) -> Vec<&'a str> {
     let (command, rest) = args.split_first().unwrap();
     [&[*command, "--key-file", key], rest].concat()
@@ -41,17 +41,17 @@ fn get(server: &Server, key: &str) -> String {
     Client::new(server.client_addr()).get(&format!("/kv/{key}")).unwrap().text()
 }
 
-/// Waits until a backup has a revision.
+/// Waits until the backup reaches `revision`.
 fn wait_for(place: &str, variables: &[(&str, String)], revision: u64) {
     let wanted = format!("to {revision}\n");
     let listed = || {
         let listed = text(&backup(&["list", "--from", place], variables));
         listed.contains(&wanted).then_some(())
     };
-    poll(WAIT, listed).expect("the backup has the revision");
+    poll(WAIT, listed).expect("the backup reaches the revision");
 }
 
-/// Starts a server with the restored data of another one, which has ended.
+/// Starts a server from a restored data directory.
 fn start_restored(folder: &Path) -> Server {
     let mut server = Server::prepare(&[]);
     std::fs::rename(folder, server.data_dir()).unwrap();
@@ -61,7 +61,7 @@ fn start_restored(folder: &Path) -> Server {
 }
 
 #[test]
-fn any_revision_is_restored_from_a_folder() {
+fn any_revision_can_be_restored_from_a_directory() {
     let folder = tempfile::tempdir().unwrap();
     let place = folder.path().join("backup").display().to_string();
     let key = folder.path().join("key").display().to_string();
@@ -77,7 +77,7 @@ fn any_revision_is_restored_from_a_folder() {
     put(&server, "other", "new"); // revision 6
     wait_for(&place, &[], 6);
 
-    // One folder is put back while the cluster runs.
+    // Restore one prefix into the running cluster.
     let args = ["restore", "--from", &place, "--to", "4", "--only", "/app", "--"];
     let args = [&args[..], &["--endpoints", &endpoint, "--yes"]].concat();
     let output = backup(&with_key(&args, &key), &[]);
@@ -87,8 +87,9 @@ fn any_revision_is_restored_from_a_folder() {
     let output = backup(&["now", "--endpoints", &endpoint], &[]);
     assert!(output.status.success(), "{}", text(&output));
     put(&server, "last", "x"); // revision 8
-    server.terminate(); // stores what is missing
+    server.terminate(); // uploads the remaining changes
     let output = backup(&with_key(&["verify", "--from", &place], &key), &[]);
+    assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("revision 8"), "{}", text(&output));
 
     let restored = folder.path().join("data").display().to_string();
@@ -105,11 +106,11 @@ fn any_revision_is_restored_from_a_folder() {
     for (args, expected) in [
         (&["list"][..], "where is the backup?"),
         (&["list", "--from", "/nowhere"], "/nowhere has no backup"),
-        (&["verify", "--from", &place], "it is encrypted; name the key"),
-        (&["verify", "--from", &place, "--to", "900"], "does not reach that moment"),
+        (&["verify", "--from", &place], "file is encrypted; specify the key"),
+        (&["verify", "--from", &place, "--to", "900"], "revision 900 is outside the backup's"),
         (&["verify", "--from", &place, "--to", "soon"], "--to: allowed: a revision"),
         (&["verify", "--from", &place, "--time", "5"], "for a revision use --revision"),
-        (&["verify", "--from", &place, "--time", "1h"], "does not reach that moment"),
+        (&["verify", "--from", &place, "--time", "1h"], "is outside the backup's range"),
         (&["restore", "--from", &place], "--data-dir DIR or --only FOLDER"),
         (&with_key(&["restore", "--from", &place, "--data-dir", &occupied], &key), "is locked by"),
     ] {
@@ -131,7 +132,7 @@ fn wait_for_any(place: &str) {
 }
 
 #[test]
-fn a_bucket_that_fails_for_a_while_misses_nothing() {
+fn bucket_outage_loses_no_changes() {
     let bucket = Bucket::new();
     let variables = bucket.variables();
     let mut server = Server::prepare(&["--backup-to=s3://b/backups", "--backup-interval=100ms"]);
@@ -139,17 +140,18 @@ fn a_bucket_that_fails_for_a_while_misses_nothing() {
     server.wait_ready();
     put(&server, "a", "1");
     let is_verified = || bucket.names().into_iter().find(|name| name.ends_with(".verified"));
-    poll(WAIT, is_verified).expect("a verified full copy");
+    poll(WAIT, is_verified).expect("a verified full backup");
     bucket.set_failing(true);
     for value in 2..30 {
         put(&server, "a", &value.to_string());
     }
-    // The lag grows while the member is still in its first call of the bucket, which it repeats.
+    // The lag grows while the member is still retrying its first request to the bucket.
     poll(WAIT, || (lag_seconds(&server) > 0).then_some(())).expect("the lag grows");
     bucket.set_failing(false);
     wait_for("s3://b/backups", &variables, 30);
-    poll(WAIT, || (lag_seconds(&server) == 0).then_some(())).expect("the lag ends");
+    poll(WAIT, || (lag_seconds(&server) == 0).then_some(())).expect("the lag returns to 0");
     let output = backup(&["verify", "--from", "s3://b/backups", "--to", "17"], &variables);
+    assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("revision 17"), "{}", text(&output));
     assert!(bucket.names().iter().all(|name| name.starts_with("backups/")));
 }

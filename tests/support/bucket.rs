@@ -1,4 +1,4 @@
-//! A bucket like those of S3, in memory. It checks no signatures.
+//! An in-memory mock of an S3 bucket. It does not verify signatures.
 
 use std::{
     collections::BTreeMap,
@@ -14,7 +14,7 @@ use std::{
 
 use super::fake::ReceivedRequest;
 
-/// The bucket. Clones share it.
+/// The mock bucket. Clones share the same contents.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     addr: SocketAddr,
@@ -23,7 +23,7 @@ pub struct Bucket {
 }
 
 impl Bucket {
-    /// Starts to listen on a loopback port, until the test process ends.
+    /// Starts listening on a loopback port, until the test process exits.
     pub fn new() -> Bucket {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = listener.local_addr().unwrap();
@@ -42,7 +42,7 @@ impl Bucket {
         bucket
     }
 
-    /// Returns the variables with which a process uses it.
+    /// Returns the environment variables that point a process at this bucket.
     pub fn variables(&self) -> [(&'static str, String); 4] {
         [
             ("AWS_ENDPOINT_URL", format!("http://{}", self.addr)),
@@ -52,12 +52,12 @@ impl Bucket {
         ]
     }
 
-    /// Refuses all requests, or accepts them again.
+    /// Sets whether all requests fail with status 503.
     pub fn set_failing(&self, is_failing: bool) {
         self.is_failing.store(is_failing, Ordering::Release);
     }
 
-    /// Returns the names of the files.
+    /// Returns the names of all objects.
     pub fn names(&self) -> Vec<String> {
         self.files.lock().unwrap().keys().cloned().collect()
     }
@@ -115,5 +115,5 @@ fn respond(mut request: ReceivedRequest, status: &str, body: &[u8]) {
         "HTTP/1.1 {status}\r\nConnection: close\r\nETag: \"x\"\r\n\
          Last-Modified: Thu, 01 Jan 2026 00:00:00 GMT\r\nContent-Length: {len}\r\n\r\n"
     ));
-    _ = request.stream().write_all(body); // the client may have left
+    _ = request.stream().write_all(body); // the client may have disconnected
 }

@@ -1,4 +1,4 @@
-//! The threads of BackupWriter.
+//! The two BackupWriter threads.
 
 use std::{io, thread, time::Duration};
 
@@ -15,7 +15,7 @@ use crate::{
     types::{Index, UnixNanos},
 };
 
-/// How often new entries of the log are collected.
+/// How often new log entries are collected.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Asks for the log up to an entry. It is stored unless it is already.
@@ -27,7 +27,8 @@ pub struct StoreLog {
     pub response: Sender<Option<StoredLog>>,
 }
 
-/// Starts the thread that stores the log: after each `interval`, and earlier when much has changed.
+/// Starts the thread that archives the log. It uploads once per `interval`, or earlier if a file
+/// fills up.
 pub fn spawn_changes(
     writer: ChangeWriter,
     inbox: Receiver<StoreLog>,
@@ -60,13 +61,14 @@ pub fn spawn_changes(
                 writer.collect(clock());
             }
             if let Some(StoreLog { response, .. }) = request {
-                _ = response.send(writer.stored()); // a member that stops does not wait for ever
+                // The requester may have timed out during shutdown.
+                _ = response.send(writer.stored());
             }
         }
     })
 }
 
-/// Starts the thread that stores full copies. It looks after each `interval` whether something is due.
+/// Starts the thread that takes full backups. It checks for pending work once per `interval`.
 pub fn spawn_copies(
     writer: CopyWriter,
     inbox: Receiver<StoreCopy>,
@@ -101,7 +103,7 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
     thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
 }
 
-/// Logs the first of several errors in a row, and when they end.
+/// Logs the first error in a series of failures, and the recovery.
 #[derive(Default)]
 struct FailureLog {
     has_failed: bool,
@@ -111,11 +113,11 @@ impl FailureLog {
     fn note<T>(&mut self, result: Result<T, BackupError>) -> Result<T, String> {
         let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
         match &result {
-            Ok(_) if had_failed => tracing::info!("the backup works again"),
-            // The other thread logs why.
+            Ok(_) if had_failed => tracing::info!("backup recovered"),
+            // The log archiver's thread logs the cause of `LogNotArchived`.
             Ok(_) | Err(BackupError::LogNotStored) => {}
             Err(error) if !had_failed => {
-                tracing::error!(%error, "the backup has failed; tried again until it works");
+                tracing::error!(%error, "backup failed; retrying");
             }
             Err(_) => {}
         }

@@ -1,8 +1,8 @@
-//! Stores the log as it grows.
+//! Archives the Raft log as it grows.
 //!
-//! [`ChangeWriter::collect`] takes new entries and compresses them, many times a second: then RaftNode need not keep them.
-//! [`ChangeWriter::store`] stores the files that this makes. Those that the target has not taken are stored first the next time, in
-//! the same order.
+//! [`LogArchiver::collect`] fetches and compresses new entries several times a second, so that
+//! RaftNode does not have to keep them. [`LogArchiver::flush`] uploads the resulting files. Files
+//! whose upload failed are retried first by the next call, in their original order.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -24,66 +24,69 @@ use crate::{
     types::{ClusterId, Index, UnixNanos},
 };
 
-/// Reads committed entries of the log, from the first to the last. `None` if this member no longer has all of them at hand.
+/// Reads an inclusive range of committed log entries. Returns `None` if some of them are no longer
+/// in this member's memory.
 pub type LogReader = Box<dyn FnMut(Index, Index) -> Option<Vec<Entry>> + Send>;
 
-/// Compressed bytes that wait for a target. With more the log is given up, and a new full copy follows.
+/// The limit on compressed bytes waiting for upload. Beyond it, the pending log is discarded and a
+/// new full backup is taken.
 const WAITING_BYTES_MAX: usize = 64 << 20;
 
-/// A file of this size is stored without waiting for the next interval.
+/// A file that reaches this size is uploaded without waiting for the next interval.
 const FILE_BYTES: usize = 8 << 20;
 
-/// How often the files are listed, to notice that some have disappeared.
+/// How often the target is listed to detect missing files.
 const CHECK_INTERVAL: Duration = Duration::from_mins(5);
 
-/// The part of the log that is stored without a gap.
+/// A contiguous range of log entries that has been archived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StoredLog {
-    /// The generation of its files.
+    /// The generation of the files that hold the range.
     pub generation: u64,
-    /// The first entry. Earlier ones may be stored, too.
+    /// The first entry. Earlier entries may be archived too.
     pub first: Index,
-    /// The last entry; the one before `first` if there is none.
+    /// The last entry, or the one before `first` if the range is empty.
     pub last: Index,
 }
 
 impl StoredLog {
-    /// Whether it continues a full copy without a gap.
+    /// Returns whether the range continues a full backup without a gap.
     pub fn follows(&self, copy: &FileName) -> bool {
         self.generation == copy.generation && self.first <= copy.last.next()
     }
 }
 
-/// What [`ChangeWriter`] uses.
+/// The dependencies of a [`LogArchiver`].
 pub struct ChangeDeps {
-    /// The cluster, the name of whose backup begins with its id.
+    /// Cluster ID; prefixes backup file names.
     pub cluster: ClusterId,
-    /// Where backups are stored.
+    /// The backup destination.
     pub target: Box<dyn BackupTarget>,
-    /// The state of this member.
+    /// Provides this member's state.
     pub state: LeadingState,
-    /// The log of this member.
+    /// Reads this member's log.
     pub log: LogReader,
-    /// Receives what is stored.
+    /// Updated with the archived range.
     pub status: BackupStatus,
-    /// Counts bytes and failures.
+    /// Counts uploaded bytes and failures.
     pub metrics: Arc<Metrics>,
 }
 
-/// Stores the log; see the head of the module.
+/// Archives the log; see the module documentation.
 pub struct ChangeWriter {
     deps: ChangeDeps,
-    /// `None`: this member does not lead and has stored all, or it has not read the names of the files yet.
+    /// `None` if this member is not the leader and has uploaded everything, or has not listed the
+    /// target yet.
     progress: Option<Progress>,
-    /// When the files were last listed.
+    /// When the target was last listed.
     checked_at: UnixNanos,
 }
 
 struct Progress {
     stored: StoredLog,
-    /// Complete files that are not stored.
+    /// Finished files that have not been uploaded yet.
     waiting: VecDeque<(FileName, Vec<u8>)>,
-    /// The next file, with its name so far.
+    /// The file being written, with its provisional name.
     open: Option<(FileName, LogEncoder)>,
 }
 
@@ -92,13 +95,13 @@ impl Progress {
         Progress { stored, waiting: VecDeque::new(), open: None }
     }
 
-    /// Begins after this state, of whose log nothing is stored.
+    /// Starts an empty range that begins right after `state`.
     fn after(state: &State, generation: u64) -> Progress {
         let (first, last) = (state.applied_index.next(), state.applied_index);
         Progress::new(StoredLog { generation, first, last })
     }
 
-    /// Returns the last entry that was collected.
+    /// Returns the index of the last collected entry.
     fn last(&self) -> Index {
         let open = self.open.as_ref().map(|(name, _)| name.last);
         open.or(self.waiting.back().map(|(name, _)| name.last)).unwrap_or(self.stored.last)
@@ -111,31 +114,32 @@ impl Progress {
 }
 
 impl ChangeWriter {
-    /// Creates it.
+    /// Creates an archiver. The target is not accessed until the first [`Self::flush`].
     pub fn new(deps: ChangeDeps) -> ChangeWriter {
         ChangeWriter { deps, progress: None, checked_at: UnixNanos(0) }
     }
 
-    /// Returns what is stored. `None` while this member does not lead.
+    /// Returns the archived range, or `None` while this member is not the leader.
     pub fn stored(&self) -> Option<StoredLog> {
         self.progress.as_ref().map(|progress| progress.stored)
     }
 
-    /// Whether so much has changed that it should be stored now.
+    /// Returns whether the open file is large enough to be uploaded now.
     pub fn is_file_full(&self) -> bool {
         let open = self.progress.as_ref().and_then(|progress| progress.open.as_ref());
         open.is_some_and(|(_, encoder)| encoder.size() >= FILE_BYTES)
     }
 
-    /// Takes what was committed since the last call. Does nothing before the first [`Self::store`].
+    /// Collects the entries committed since the last call. Does nothing before the first
+    /// [`Self::flush`].
     pub fn collect(&mut self, now: UnixNanos) {
         if let Some(state) = (self.deps.state)() {
             self.collect_until(&state, now);
         }
     }
 
-    /// Stores all that was committed until now. A member that no longer leads stores what it has collected, because RaftNode
-    /// need not have that any more if it leads again.
+    /// Uploads everything committed so far. A member that has lost leadership still uploads what it
+    /// has collected, because RaftNode may no longer have those entries if it is elected again.
     pub fn store(&mut self, now: UnixNanos) -> Result<(), BackupError> {
         let result = self.try_store(now);
         self.deps.status.set_log(self.stored());
@@ -178,8 +182,8 @@ impl ChangeWriter {
         let Some(entries) = entries else {
             tracing::warn!(
                 since = %progress.stored.last,
-                "too much was changed since the last backup: a new full copy begins, and moments between the two cannot be \
-                 restored"
+                "too many changes since the last backup upload; starting a new full backup, and \
+                 points in time between the two will not be restorable"
             );
             *progress = Progress::after(state, progress.stored.generation);
             return;
@@ -196,7 +200,7 @@ impl ChangeWriter {
         progress.open = Some((FileName { first, ..name }, encoder));
     }
 
-    /// Stores the files that wait, and the open one.
+    /// Finishes the open file and uploads all pending files.
     fn put_files(&mut self) -> Result<(), BackupError> {
         let Some(progress) = &mut self.progress else { return Ok(()) };
         if let Some((name, encoder)) = progress.open.take() {
@@ -210,17 +214,20 @@ impl ChangeWriter {
         Ok(())
     }
 
-    /// Finds where the last leader has stopped. `None` if this member no longer leads.
+    /// Finds where the previous leader stopped. Returns `None` if this member is no longer the
+    /// leader.
     fn find_end(&mut self) -> Result<Option<Progress>, BackupError> {
         let catalog = list(&mut *self.deps.target, self.deps.cluster)?;
-        // Read after the list, the state of a leader has all entries that other leaders have stored.
+        // Read the state after listing: a leader's state then includes every entry that other
+        // leaders have archived.
         let Some(state) = (self.deps.state)() else { return Ok(None) };
         let Some(end) = catalog.files.last() else { return Ok(Some(Progress::after(&state, 0))) };
         let generation = end.generation;
         if !self.matches_log(end, &state)? {
             tracing::warn!(
                 file = %end,
-                "the backup does not match this member's log, as after a start from older data: a new full copy begins"
+                "backup does not match this member's log (was it started from older data?); \
+                 starting a new full backup"
             );
             return Ok(Some(Progress::after(&state, generation.saturating_add(1))));
         }
@@ -233,7 +240,8 @@ impl ChangeWriter {
         }))
     }
 
-    /// Whether a file ends with an entry of this member's log, as far as that is in memory.
+    /// Returns whether a file's last entry matches this member's log, as far as the entries still
+    /// in memory can tell.
     fn matches_log(&mut self, file: &FileName, state: &State) -> Result<bool, BackupError> {
         if file.last > state.applied_index
             || file.term > state.applied_term
@@ -259,18 +267,18 @@ impl ChangeWriter {
         }
     }
 
-    /// Begins a new generation if the files no longer lead to what was stored.
+    /// Starts a new generation if the files in the target no longer cover the archived range.
     fn check_files(&mut self) -> Result<(), BackupError> {
         self.deps.status.set_log(self.stored());
         let Some((stored, last)) = self.stored().zip(self.deps.status.restorable()) else {
-            return Ok(()); // a full copy is due anyway
+            return Ok(()); // a full backup is due anyway
         };
         let catalog = list(&mut *self.deps.target, self.deps.cluster)?;
         let end = catalog.chains.last().map(Chain::end);
         let is_whole =
             end.is_some_and(|end| end.generation == stored.generation && end.last >= last);
         if !is_whole && let Some(state) = (self.deps.state)() {
-            tracing::warn!("files of the backup have disappeared: a new full copy begins");
+            tracing::warn!("backup files are missing; starting a new full backup");
             let newest = catalog.files.last().map_or(0, |name| name.generation);
             let generation = newest.max(stored.generation).saturating_add(1);
             self.progress = Some(Progress::after(&state, generation));

@@ -1,7 +1,8 @@
-//! Stores full copies of the state, verifies them, and removes files that are no longer needed.
+//! Takes full backups of the state, verifies them, and deletes expired files.
 //!
-//! Each step does what is due and returns an error if the target fails; the next step then starts from what is there. What was
-//! stored is never changed, so an interruption leaves nothing that looks complete and is not.
+//! Each step performs whatever work is due and returns an error if the target fails; the next step
+//! resumes from what the target contains. Stored files are never modified, so an interruption
+//! cannot leave a partial file that looks complete.
 
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
@@ -26,47 +27,49 @@ use crate::{
     types::{ClusterId, Index, MemberId, UnixNanos},
 };
 
-/// Stores the log up to an entry if it is not stored yet, and returns what is. `None` if this member does not lead, or if the
-/// target fails.
+/// Archives the log up to an index, unless it is archived already, and returns the archived range.
+/// Returns `None` if this member is not the leader or the target fails.
 pub type LogStorer = Box<dyn FnMut(Index) -> Option<StoredLog> + Send>;
 
-/// Restores a full copy from the files before it, if there are any, and compares both.
+/// Verifies a full backup by rebuilding its state from the preceding files, if there are any, and
+/// comparing the two.
 pub type CopyVerifier = Box<dyn FnMut(&FileName) -> Result<(), String> + Send>;
 
-/// What [`CopyWriter`] uses.
+/// The dependencies of a [`FullBackupWriter`].
 pub struct CopyDeps {
-    /// The cluster, the name of whose backup begins with its id.
+    /// Cluster ID; prefixes backup file names.
     pub cluster: ClusterId,
-    /// This member.
+    /// This member's ID.
     pub member: MemberId,
-    /// Where backups are stored.
+    /// The backup destination.
     pub target: Box<dyn BackupTarget>,
-    /// The state of this member.
+    /// Provides this member's state.
     pub state: LeadingState,
-    /// Stores the log.
+    /// Flushes the log archive.
     pub store_log: LogStorer,
-    /// Verifies a copy.
+    /// Verifies a full backup.
     pub verify: CopyVerifier,
     /// The disk for temporary files.
     pub disk: Arc<dyn Disk>,
-    /// An existing folder for them.
+    /// An existing directory for temporary files.
     pub scratch: PathBuf,
-    /// The time between full copies.
+    /// The interval between full backups.
     pub copy_interval: Duration,
     /// How long files are kept.
     pub retention: Retention,
-    /// Receives the newest verified copy.
+    /// Updated with the latest verified full backup.
     pub status: BackupStatus,
-    /// Counts bytes and failures.
+    /// Counts uploaded bytes and failures.
     pub metrics: Arc<Metrics>,
 }
 
-/// Stores full copies; see the head of the module.
+/// Takes full backups; see the module documentation.
 pub struct CopyWriter {
     deps: CopyDeps,
-    /// The newest full copy. `None`: this member does not lead, has not read the names of the files yet, or there is none.
+    /// The latest full backup. `None` if there is none, this member is not the leader, or it has
+    /// not listed the target yet.
     newest: Option<Copy>,
-    /// Copies in a row that could not be stored.
+    /// The number of consecutive full backups that failed.
     failed_copies: u32,
 }
 
@@ -76,34 +79,34 @@ struct Copy {
     next: NextStep,
 }
 
-/// What is to be done after a copy was stored.
+/// The work that remains after a full backup has been uploaded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum NextStep {
     Verify,
-    /// It could not be verified at this time, and is replaced after [`RETRY_AFTER`].
+    /// Verification failed at this time. The backup is replaced after [`RETRY_AFTER`].
     Replace(UnixNanos),
     RemoveOutdated,
     Nothing,
 }
 
-/// The time after which a copy that could not be verified is replaced by a new one.
+/// The delay before a full backup that failed verification is replaced.
 const RETRY_AFTER: Duration = Duration::from_mins(10);
 
 impl CopyWriter {
-    /// Creates it.
+    /// Creates a writer. The target is not accessed until the first [`Self::step`].
     pub fn new(deps: CopyDeps) -> CopyWriter {
         CopyWriter { deps, newest: None, failed_copies: 0 }
     }
 
-    /// Returns the time until the next step: `interval`, doubled for each copy in a row that could not be stored, because
-    /// each attempt writes the whole state to this member's disk.
+    /// Returns the delay before the next step: `interval`, doubled for each consecutive failed
+    /// backup. It backs off because every attempt writes the whole state to this member's disk.
     pub fn pause(&self, interval: Duration) -> Duration {
         let doubled = interval.saturating_mul(2_u32.saturating_pow(self.failed_copies));
         doubled.min(RETRY_AFTER).max(interval)
     }
 
-    /// Does what is due. Returns the newest copy if it is verified; with `wants_copy` that is a new one. `None` while this member
-    /// does not lead.
+    /// Performs the work that is due, and returns the latest full backup once it is verified. With
+    /// `is_forced`, it always takes a new one. Returns `None` while this member is not the leader.
     pub fn step(
         &mut self,
         clock: impl Fn() -> UnixNanos,
@@ -123,13 +126,13 @@ impl CopyWriter {
         wants_copy: bool,
     ) -> Result<Option<FileName>, BackupError> {
         let stored = self.store_log(Index(0))?;
-        // Read after the stored log, the state is not older than its beginning.
+        // Read the state second, so that it is not older than the start of the archived range.
         let Some(state) = (self.deps.state)() else { return Ok(None) };
-        let now = clock(); // the time of this state: the wait for the log may have been long
+        let now = clock(); // read only now, because flushing the log may have taken a long time
         if self.newest.is_none() {
             self.newest = self.find_newest()?;
         }
-        // After a jump of the clock a time can be far in the future.
+        // After a clock jump, a timestamp can be far in the future.
         let age = |time: UnixNanos| Duration::from_nanos(now.0.abs_diff(time.0));
         let is_current = |copy: &Copy| {
             let has_failed =
@@ -145,10 +148,10 @@ impl CopyWriter {
             self.failed_copies = 0;
             Copy { name, next: NextStep::Verify }
         };
-        drop(state); // it would keep all that is overwritten during the verification in memory
+        drop(state); // holding it would pin every version overwritten during verification
         self.newest = Some(copy);
         if copy.next == NextStep::Verify {
-            // It is compared with the files before it, so these must lead up to it.
+            // Verification replays the preceding files, so they must reach this backup.
             self.store_log(copy.name.last)?;
             self.newest = Some(Copy { next: NextStep::Replace(now), ..copy });
             let verified = (self.deps.verify)(&copy.name);
@@ -164,17 +167,14 @@ impl CopyWriter {
             self.newest = Some(Copy { next: NextStep::Nothing, ..copy });
         }
         if let NextStep::Replace(_) = copy.next {
-            return Err(BackupError::Damaged(
-                copy.name.to_string(),
-                "its verification has failed".into(),
-            ));
+            return Err(BackupError::Damaged(copy.name.to_string(), "verification failed".into()));
         }
         Ok(Some(copy.name))
     }
 
-    /// Finds the copy that the last leader has stored, and perhaps not verified.
+    /// Finds the latest full backup in the target. The previous leader may not have verified it.
     fn find_newest(&mut self) -> Result<Option<Copy>, BackupError> {
-        let names = self.deps.target.list().map_err(BackupError::of("the list of files"))?;
+        let names = self.deps.target.list().map_err(BackupError::of("listing backup files"))?;
         let files = names.iter().filter_map(|name| FileName::parse(name));
         let newest = files.filter(|name| name.cluster == self.deps.cluster && name.is_full()).max();
         let verified = newest.filter(|name| names.contains(&name.verified_mark()));
@@ -183,13 +183,13 @@ impl CopyWriter {
         Ok(newest.map(|name| Copy { name, next }))
     }
 
-    /// Stores the log up to an entry at least.
+    /// Archives the log at least up to `up_to`.
     fn store_log(&mut self, up_to: Index) -> Result<StoredLog, BackupError> {
         let stored = (self.deps.store_log)(up_to);
         stored.filter(|stored| stored.last >= up_to).ok_or(BackupError::LogNotStored)
     }
 
-    /// Stores a full copy.
+    /// Writes `state` to a temporary file and uploads it as a full backup.
     fn copy_state(&mut self, state: &State, name: &FileName) -> Result<(), BackupError> {
         let CopyDeps { disk, scratch, cluster, member, target, metrics, .. } = &mut self.deps;
         let path = name.snapshot().path(scratch);
@@ -200,13 +200,14 @@ impl CopyWriter {
         let stored = put(&mut **target, name, content, &metrics.backup.bytes);
         disk.remove(&path)?;
         stored?;
-        tracing::info!(revision = %name.revision, "stored a full copy in the backup");
+        tracing::info!(revision = %name.revision, "stored a full backup");
         Ok(())
     }
 
     fn remove_outdated(&mut self, now: UnixNanos) -> Result<(), BackupError> {
         let catalog = list(&mut *self.deps.target, self.deps.cluster)?;
-        // A clock that jumps ahead must not outdate everything: at most two intervals have passed since the copy before.
+        // A forward clock jump must not expire everything, so assume that at most two intervals
+        // have passed since the previous full backup.
         let Some(before) = catalog.chains.iter().nth_back(1) else { return Ok(()) };
         let intervals = (self.deps.copy_interval.as_nanos() as u64).saturating_mul(2);
         let now = now.min(UnixNanos(before.full.time.0.saturating_add(intervals)));

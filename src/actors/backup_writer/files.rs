@@ -1,4 +1,4 @@
-//! Names, lists and stores the files of a backup.
+//! Names, lists and uploads backup files.
 
 use std::io::{self, Read};
 
@@ -12,13 +12,13 @@ use crate::{
     types::{ClusterId, UnixNanos},
 };
 
-/// Lists the files of a cluster.
+/// Lists the backup files of a cluster.
 pub fn list(target: &mut dyn BackupTarget, cluster: ClusterId) -> Result<Catalog, BackupError> {
-    let names = target.list().map_err(BackupError::of("the list of files"))?;
+    let names = target.list().map_err(BackupError::of("listing backup files"))?;
     Ok(Catalog::by_cluster(names).remove(&cluster).unwrap_or_default())
 }
 
-/// Returns the name of a full copy of this state.
+/// Returns the file name for a full backup of `state`.
 pub fn name_of(state: &State, cluster: ClusterId, generation: u64, now: UnixNanos) -> FileName {
     let name = FileName {
         cluster,
@@ -32,7 +32,8 @@ pub fn name_of(state: &State, cluster: ClusterId, generation: u64, now: UnixNano
     name.rounded()
 }
 
-/// Stores a file and reads it back, because a target may confirm what it has not stored. A file that differs is removed.
+/// Uploads a file and reads it back, because a target may acknowledge data that it has not stored.
+/// Deletes the file if it differs.
 pub fn put(
     target: &mut dyn BackupTarget,
     name: &FileName,
@@ -46,7 +47,7 @@ pub fn put(
     stored.map_err(BackupError::of(&name))?;
     let compared = compare(target, &name, content.sum).map_err(BackupError::of(&name));
     if let Err(BackupError::Damaged(..)) = compared {
-        _ = target.delete(&name); // the first error says more
+        _ = target.delete(&name); // the mismatch is the more useful error
     }
     compared
 }
@@ -57,7 +58,10 @@ fn compare(target: &mut dyn BackupTarget, name: &str, expected: Checksum) -> io:
     let mut file = SummingReader { content, sum: Checksum::default() };
     io::copy(&mut io::BufReader::with_capacity(BUFFER_BYTES, &mut file), &mut io::sink())?;
     if file.sum != expected {
-        return Err(io::Error::new(io::ErrorKind::InvalidData, "it differs from what was sent"));
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "stored file differs from the uploaded data",
+        ));
     }
     Ok(())
 }
@@ -68,7 +72,7 @@ struct Checksum {
     crc: u32,
 }
 
-/// Computes the checksum of what is read.
+/// Computes the checksum of the bytes read through it.
 struct SummingReader<R> {
     content: R,
     sum: Checksum,

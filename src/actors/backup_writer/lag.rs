@@ -1,5 +1,5 @@
-//! Measures how much would be lost with all members. It runs apart from the threads that store, which may hang in a call
-//! of the target.
+//! Measures the backup lag: how much data would be lost if all members were lost. It runs
+//! separately from the upload threads, which can hang in a call to the target.
 
 use std::{
     collections::VecDeque,
@@ -10,12 +10,13 @@ use std::{
 use super::changes::StoredLog;
 use crate::{storage::backup::FileName, types::Index};
 
-/// The most samples. Later ones are joined with the last, which makes the lag seem greater, never less.
+/// The maximum number of samples. Further samples are merged into the last one, which can overstate
+/// the lag but never understates it.
 const SAMPLES_MAX: usize = 3600;
-/// How much the lag may exceed `backup-interval` before the first warning.
+/// How far the lag may exceed `backup-interval` before the first warning.
 const TOLERATED_SECONDS: u64 = 60;
 
-/// The files that both threads know to be stored. Clones share it.
+/// The upload progress of both threads. Clones share the same status.
 #[derive(Clone, Debug, Default)]
 pub struct BackupStatus(Arc<Mutex<StoredFiles>>);
 
@@ -26,7 +27,8 @@ struct StoredFiles {
 }
 
 impl BackupStatus {
-    /// Returns the last entry that can be restored. `None` if no verified copy leads to the stored log.
+    /// Returns the last restorable entry, or `None` if the archived log does not continue a
+    /// verified full backup.
     pub fn restorable(&self) -> Option<Index> {
         let files = self.lock();
         let (log, copy) = files.log.zip(files.verified_copy)?;
@@ -46,18 +48,18 @@ impl BackupStatus {
     }
 }
 
-/// Tracks the age of the oldest change that cannot be restored.
+/// Tracks the age of the oldest change that is not restorable yet.
 #[derive(Debug)]
 pub struct LagTimer {
     now_seconds: u64,
-    /// Applied entries that cannot be restored, each with the second in which it was first seen.
+    /// Applied indexes that are not restorable yet, each with the second it was first seen.
     samples: VecDeque<(Index, u64)>,
     tolerated_seconds: u64,
     warn_at_seconds: u64,
 }
 
 impl LagTimer {
-    /// Creates a timer for a backup that stores the log after each `interval`.
+    /// Creates a timer for a backup that uploads the log once per `interval`.
     pub fn new(interval: Duration) -> LagTimer {
         let tolerated_seconds = interval.as_secs() + TOLERATED_SECONDS;
         LagTimer {
@@ -68,8 +70,9 @@ impl LagTimer {
         }
     }
 
-    /// Lets a second pass, and returns the lag in seconds. Warns when it is too great, and again each time it has doubled.
-    /// `applied` is `None` while this member does not lead.
+    /// Advances the timer by one second and returns the lag in seconds. Logs a warning when the lag
+    /// exceeds the tolerance, and again each time it doubles. `applied` is `None` while this member
+    /// is not the leader.
     pub fn tick(&mut self, applied: Option<Index>, restorable: Option<Index>) -> u64 {
         self.now_seconds += 1;
         match applied {
@@ -84,7 +87,7 @@ impl LagTimer {
         if lag_seconds >= self.warn_at_seconds {
             tracing::warn!(
                 lag_seconds,
-                "the backup is behind: the latest changes cannot be restored from it"
+                "backup is lagging; the latest changes cannot be restored from it"
             );
             self.warn_at_seconds = 2 * lag_seconds;
         } else if lag_seconds < self.tolerated_seconds {
@@ -99,7 +102,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_lag_is_the_age_of_the_oldest_missing_entry() {
+    fn lag_is_the_age_of_the_oldest_unarchived_entry() {
         let mut timer = LagTimer::new(Duration::from_secs(10));
         for (applied, restorable, expected) in [
             (Some(5), None, 0),

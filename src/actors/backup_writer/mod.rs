@@ -1,13 +1,16 @@
-//! BackupWriter copies the state and the log to a place outside the cluster, while this member leads.
+//! BackupWriter backs up the state and the log to a destination outside the cluster while this
+//! member is the leader.
 //!
-//! It has two threads, and no other actor waits for them. [`changes`] stores the log as it grows, [`copies`] stores full copies,
-//! verifies them, and removes what is outdated: for large data that takes minutes, in which the log must not fall behind.
+//! It has two threads, and no other actor waits for them. [`log_archiver`] archives the log as it
+//! grows. [`full_backup`] takes full backups, verifies them and deletes expired files. That takes
+//! minutes for a large store, and the log archive must not fall behind in the meantime.
 //!
-//! The log comes from RaftNode, which keeps a limited part in memory, and so do the files that wait for the target. If it was away
-//! for longer than that reaches back, there is a gap, and a new full copy begins after it.
+//! Log entries come from RaftNode, which keeps a limited number in memory; the files waiting for
+//! upload are bounded too. If the destination is unavailable for longer than these buffers cover,
+//! the archive has a gap, and a new full backup is taken after it.
 //!
-//! Both parts are tested with a disk that fails at each step. [`actor`] has the threads and the clock, [`lag`] measures
-//! what is missing.
+//! Both parts are tested against a disk that fails at every step. [`actor`] has the threads and the
+//! clock, and [`lag`] measures how far the backup is behind.
 
 pub mod actor;
 pub mod changes;
@@ -27,22 +30,23 @@ use crate::{
     types::Index,
 };
 
-/// Asks for a full copy now. The response is its name, or why there is none.
+/// Requests an immediate full backup. The response is the name of its file.
 #[derive(Debug)]
 pub struct StoreCopy(pub ReplySender<Result<String, String>>);
 
-/// Asks RaftNode for committed entries of its log, at most for some megabytes. The response is `None` if they are no longer
-/// in memory. BackupWriter has the entries before `from`: RaftNode need not keep them any longer.
+/// Requests committed log entries from RaftNode, at most a few megabytes at a time. The response is
+/// `None` if they are no longer in memory. It also tells RaftNode that BackupWriter no longer needs
+/// the entries before `from`.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct ReadLog {
-    /// The first entry.
+    /// The index of the first entry.
     pub from: Index,
-    /// The last entry.
+    /// The index of the last entry.
     pub to: Index,
     /// Receives the entries.
     pub response: Sender<Option<Vec<Entry>>>,
 }
 
-/// The applied state of this member. `None` while it does not lead.
+/// Returns this member's applied state, or `None` while it is not the leader.
 pub type LeadingState = Box<dyn Fn() -> Option<Arc<State>> + Send>;

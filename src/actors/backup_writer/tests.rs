@@ -1,5 +1,5 @@
-//! Runs BackupWriter against a target that fails and stops at each of its steps, while leaders change and time jumps. After
-//! each fault everything that the backup offers must restore exactly.
+//! Runs BackupWriter against a target that fails or crashes at every step, with leader changes and
+//! clock jumps. After each fault, every restore point in the backup must restore exactly.
 
 use std::{
     collections::BTreeMap,
@@ -32,21 +32,21 @@ use crate::{
 
 const SECOND: u64 = 1_000_000_000;
 
-/// A cluster: all committed entries, and the state after each.
+/// A model of a cluster: all committed entries, and the state after each.
 #[derive(Clone, Default)]
 struct Cluster {
     entries: Vec<Entry>,
     states: BTreeMap<Revision, u32>,
     state: Option<Arc<State>>,
-    /// How many of the last entries are in memory.
+    /// How many of the most recent entries are still in memory.
     in_memory: usize,
     has_lost_lead: bool,
-    /// Applies to the files with this ending.
+    /// A fault that applies to files with this suffix.
     put_fault: Option<(&'static str, PutFault)>,
 }
 
 impl Cluster {
-    /// Commits an entry at a time.
+    /// Commits a put at `time`.
     fn put(&mut self, time: UnixNanos) {
         let mut state = self.state.take().map_or_else(|| State::new(Vec::new()), |s| (*s).clone());
         let index = state.applied_index.next();
@@ -101,7 +101,7 @@ fn scratch_disk() -> Arc<dyn Disk> {
     Arc::new(disk)
 }
 
-/// What a target does with a file instead of storing it.
+/// What a faulty target does instead of storing a file.
 #[derive(Clone, Copy, Debug)]
 enum PutFault {
     Refuse,
@@ -110,7 +110,7 @@ enum PutFault {
     FlipBit,
 }
 
-/// A folder with the cluster's `put_fault`.
+/// A directory target that injects the cluster's `put_fault`.
 struct FaultyTarget(FolderTarget, SharedCluster);
 
 impl BackupTarget for FaultyTarget {
@@ -140,7 +140,7 @@ impl BackupTarget for FaultyTarget {
     }
 }
 
-/// Both parts of BackupWriter. Production runs each on its thread.
+/// Both parts of BackupWriter. In production, each runs on its own thread.
 struct Writer {
     changes: Arc<Mutex<ChangeWriter>>,
     copies: CopyWriter,
@@ -196,7 +196,7 @@ impl Writer {
     }
 }
 
-/// Restores every revision that the backup offers, and returns their number.
+/// Restores and checks every revision in the backup, and returns how many there are.
 fn check_all(target: &SimDisk, cluster: &Cluster) -> usize {
     let (mut folder, disk) = (open(&target.fork(), 0), scratch_disk());
     let names = folder.list().unwrap();
@@ -216,7 +216,7 @@ fn check_all(target: &SimDisk, cluster: &Cluster) -> usize {
 }
 
 #[test]
-fn whatever_is_offered_restores_exactly() {
+fn every_restore_point_restores_exactly() {
     let (mut restored, mut faults) = (0, 0);
     for fault_step in 0..90_u64 {
         let target = SimDisk::new();
@@ -245,7 +245,7 @@ fn whatever_is_offered_restores_exactly() {
                 target.heal();
                 if fault_step % 2 == 0 {
                     target.crash(Crash::Random { seed: fault_step });
-                    writer = Writer::new(&cluster, &target); // another member leads now
+                    writer = Writer::new(&cluster, &target); // another member is now the leader
                 }
             }
         }
@@ -256,14 +256,14 @@ fn whatever_is_offered_restores_exactly() {
         let catalog = Catalog::by_cluster(folder.list().unwrap()).remove(&ClusterId(7)).unwrap();
         assert_eq!(catalog.chains.last().unwrap().end().revision, newest, "nothing is missing");
     }
-    assert!(faults > 30 && restored > 500, "{faults} faults, {restored} restored moments");
+    assert!(faults > 30 && restored > 500, "{faults} faults, {restored} restored revisions");
 }
 
 fn catalog(target: &SimDisk) -> Catalog {
     files::list(&mut open(target, 0), ClusterId(7)).unwrap()
 }
 
-/// Returns the first and last revision of each stretch without a gap.
+/// Returns the first and last revision of each contiguous range.
 fn ranges(target: &SimDisk) -> Vec<(u64, u64)> {
     catalog(target)
         .chains
@@ -273,7 +273,7 @@ fn ranges(target: &SimDisk) -> Vec<(u64, u64)> {
 }
 
 #[test]
-fn a_new_copy_follows_a_gap() {
+fn gap_triggers_a_new_full_backup() {
     let target = SimDisk::new();
     let cluster = SharedCluster::new(Mutex::new(Cluster { in_memory: 5, ..Cluster::default() }));
     let mut writer = Writer::new(&cluster, &target);
@@ -288,7 +288,7 @@ fn a_new_copy_follows_a_gap() {
 }
 
 #[test]
-fn a_member_that_leads_again_goes_on_without_a_gap() {
+fn reelected_leader_resumes_without_a_gap() {
     for stores_meanwhile in [false, true] {
         let target = SimDisk::new();
         let cluster =
@@ -314,7 +314,7 @@ fn a_member_that_leads_again_goes_on_without_a_gap() {
     }
 }
 
-/// A cluster with its backup.
+/// A cluster and its backup.
 struct Fixture {
     cluster: SharedCluster,
     target: SimDisk,
@@ -329,7 +329,8 @@ impl Fixture {
         Fixture { writer: Writer::new(&cluster, &target), cluster, target }
     }
 
-    /// Commits entries at a time, and lets the writer do what is due. Returns whether it succeeded.
+    /// Commits entries at `second`, then runs one step of the writer. Returns whether the step
+    /// succeeded.
     fn commit(&mut self, entries: usize, second: u64) -> bool {
         let now = UnixNanos(second * SECOND);
         (0..entries).for_each(|_| lock(&self.cluster).put(now));
@@ -346,7 +347,7 @@ impl Fixture {
 }
 
 #[test]
-fn a_file_that_the_target_only_claims_to_have_is_stored_again() {
+fn lost_or_corrupt_upload_is_retried() {
     for ending in [".log", ".full"] {
         for fault in [PutFault::Drop, PutFault::Cut, PutFault::FlipBit] {
             let mut backup = Fixture::new();
@@ -362,7 +363,7 @@ fn a_file_that_the_target_only_claims_to_have_is_stored_again() {
 }
 
 #[test]
-fn a_log_without_a_full_copy_does_not_count_and_copies_are_tried_less_often() {
+fn failed_full_backups_back_off_and_leave_nothing_restorable() {
     let (mut backup, interval) = (Fixture::new(), Duration::from_secs(100));
     lock(&backup.cluster).put_fault = Some((".full", PutFault::Refuse));
     for pause in [200, 400, 600, 600] {
@@ -377,7 +378,7 @@ fn a_log_without_a_full_copy_does_not_count_and_copies_are_tried_less_often() {
 }
 
 #[test]
-fn a_file_that_disappears_is_noticed() {
+fn missing_file_is_detected() {
     for lost in 0..3 {
         let mut backup = Fixture::new();
         assert!((1..=3).all(|second| backup.commit(1, second)));
@@ -389,14 +390,15 @@ fn a_file_that_disappears_is_noticed() {
         open(&backup.target, 0).delete(&name).unwrap();
         check(800).unwrap();
         assert_eq!(backup.writer.status.restorable(), None);
-        assert!(backup.commit(1, 4), "at this time no copy is due by its age");
+        assert!(backup.commit(1, 4), "no full backup is due by age at this time");
         assert_eq!(ranges(&backup.target).last(), Some(&(5, 5)));
     }
 }
 
 #[test]
-fn a_cluster_that_was_set_back_does_not_continue_its_lost_log() {
-    // Before it is first stored again, the new log is shorter than the lost one, as long, or longer.
+fn rolled_back_cluster_starts_a_new_generation() {
+    // By the time of its first upload, the new log is shorter than the lost one, equally long, or
+    // longer.
     for entries in [1, 4, 6] {
         let mut backup = Fixture::new();
         assert!(backup.commit(1, 1));
@@ -415,13 +417,13 @@ fn a_cluster_that_was_set_back_does_not_continue_its_lost_log() {
 }
 
 #[test]
-fn the_next_leader_verifies_a_copy_if_the_last_one_did_not() {
+fn new_leader_verifies_an_unverified_full_backup() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1));
     let (copy, mut folder) = (catalog(&backup.target).files[0], open(&backup.target, 0));
-    folder.put(&copy.to_string(), &mut &b"damaged"[..]).unwrap();
+    folder.put(&copy.to_string(), &mut &b"corrupt"[..]).unwrap();
     backup.change_leader();
-    assert!(backup.commit(1, 2), "it is not read again");
+    assert!(backup.commit(1, 2), "a verified backup is not read again");
     folder.delete(&copy.verified_mark()).unwrap();
     backup.change_leader();
     assert!(!backup.commit(1, 3));
@@ -429,16 +431,16 @@ fn the_next_leader_verifies_a_copy_if_the_last_one_did_not() {
 }
 
 #[test]
-fn an_earlier_copy_replaces_a_damaged_one() {
+fn restore_falls_back_to_an_earlier_full_backup() {
     let mut backup = Fixture::new();
     assert!([1, 11, 12].into_iter().all(|second| backup.commit(1, second)));
     let newest = catalog(&backup.target).chains[1].full.to_string();
-    open(&backup.target, 0).put(&newest, &mut &b"damaged"[..]).unwrap();
+    open(&backup.target, 0).put(&newest, &mut &b"corrupt"[..]).unwrap();
     assert_eq!(backup.restored_moments(), 3);
 }
 
 #[test]
-fn a_clock_that_jumps_ahead_removes_nothing_recent_and_stops_no_copies() {
+fn forward_clock_jump_neither_expires_recent_files_nor_stops_backups() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1) && backup.commit(1, 11) && backup.commit(1, 1_000_000));
     assert_eq!(backup.restored_moments(), 3);

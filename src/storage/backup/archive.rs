@@ -1,8 +1,9 @@
-//! The format of the files in a backup: a line that names the type, the content compressed with LZ4 (its frame format), and the
-//! SHA-256 of both.
+//! The backup file format: a header line that names the file type, the content in the LZ4 frame
+//! format, and a SHA-256 of both.
 //!
-//! The content of a full copy is a snapshot file as members have it. The content of a log file is a sequence of entries,
-//! each preceded by its length as 4 bytes little-endian. Entries are encoded as in the log on disk.
+//! The content of a full backup is a member's snapshot file. The content of a log file is a
+//! sequence of entries, each prefixed with its length (4 bytes, little-endian) and encoded as in
+//! the WAL.
 
 use std::io::{self, Read, Write as _};
 
@@ -17,21 +18,23 @@ const LOG: &[u8] = b"callboard backup 1, log\n";
 /// The first line of an encrypted file.
 pub const ENCRYPTED: &[u8] = b"callboard encrypted 1\n";
 const HASH_LEN: usize = 32;
-/// The longest encoded entry. Proposals are much shorter; a longer one is damage that no checksum has noticed.
+/// The maximum size of an encoded entry. Proposals are much smaller, so a larger one indicates
+/// corruption that the checksum missed.
 const ENTRY_BYTES_MAX: usize = 1 << 30;
 const BUFFER_BYTES: usize = 64 << 10;
 
-/// Encodes a full copy while it is read. `snapshot` is the content of a snapshot file.
+/// Returns a reader that encodes `snapshot`, the content of a snapshot file, as a full backup.
 pub fn encode_full<R: Read>(snapshot: R) -> impl Read {
     Encoder::new(FULL, snapshot)
 }
 
-/// Reads the content of a full copy. The end is an error of the kind `InvalidData` if a byte of the file is wrong.
+/// Returns a reader for the content of a full backup. If the file is corrupt, reading fails with
+/// `InvalidData`, at the latest at the end.
 pub fn decode_full<R: Read>(file: R) -> io::Result<impl Read> {
     Decoder::new(FULL, file)
 }
 
-/// Calls `each` with every entry of a part of the log. Verifies the whole file before the first call.
+/// Calls `each` with every entry of a log file. Verifies the whole file before the first call.
 pub fn decode_log<R: Read, E: From<io::Error>>(
     file: R,
     mut each: impl FnMut(Entry) -> Result<(), E>,
@@ -43,7 +46,7 @@ pub fn decode_log<R: Read, E: From<io::Error>>(
         let len = rest.get(..4).map(|len| u32::from_le_bytes([len[0], len[1], len[2], len[3]]));
         let len = len.map_or(usize::MAX, |len| len as usize);
         if len > ENTRY_BYTES_MAX || rest.len() < 4 + len {
-            return Err(damaged("an entry is cut short").into());
+            return Err(damaged("truncated log entry").into());
         }
         let entry = rmp_serde::from_slice(&rest[4..4 + len]);
         each(entry.map_err(|error| damaged(&error.to_string()))?)?;
@@ -56,10 +59,10 @@ fn damaged(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
-/// Encodes a part of the log in memory, as it grows.
+/// Encodes a log file incrementally in memory.
 pub struct LogEncoder {
     frame: FrameEncoder<Vec<u8>>,
-    /// An encoded entry.
+    /// A reusable buffer for one encoded entry.
     buffer: Vec<u8>,
 }
 
@@ -80,12 +83,12 @@ impl LogEncoder {
         self.frame.write_all(&self.buffer).expect("plain data into memory");
     }
 
-    /// Returns the size so far.
+    /// Returns the compressed size so far.
     pub fn size(&self) -> usize {
         self.frame.get_ref().len()
     }
 
-    /// Returns the file.
+    /// Returns the finished file.
     pub fn finish(self) -> Vec<u8> {
         let mut file = self.frame.finish().expect("plain data into memory");
         let hash = Sha256::digest(&file);
@@ -94,13 +97,13 @@ impl LogEncoder {
     }
 }
 
-/// Compresses and hashes what is read from it.
+/// A reader that compresses and hashes its input.
 struct Encoder<R> {
     content: R,
-    /// `None` after the last byte of the content.
+    /// `None` once the content is exhausted.
     frame: Option<FrameEncoder<Vec<u8>>>,
     hash: Sha256,
-    /// Encoded bytes, of which some were read.
+    /// Encoded output, of which the first `read` bytes have been consumed.
     ready: Vec<u8>,
     read: usize,
 }
@@ -112,7 +115,7 @@ impl<R: Read> Encoder<R> {
         Encoder { content, frame, hash, ready: head.to_vec(), read: 0 }
     }
 
-    /// Encodes the next part. Returns false after the last one.
+    /// Encodes the next chunk. Returns false after the last one.
     fn encode(&mut self) -> io::Result<bool> {
         let Some(mut frame) = self.frame.take() else { return Ok(false) };
         let mut buffer = vec![0; BUFFER_BYTES];
@@ -146,7 +149,7 @@ impl<R: Read> Read for Encoder<R> {
     }
 }
 
-/// Decompresses a file, and checks its hash at the end.
+/// A reader that decompresses a file and verifies its hash at the end.
 struct Decoder<R: Read> {
     frame: FrameDecoder<HashedReader<R>>,
 }
@@ -156,14 +159,14 @@ impl<R: Read> Decoder<R> {
         let mut file = HashedReader { file, hash: Sha256::new(), held: Vec::new(), is_done: false };
         let mut found = vec![0; head.len()];
         file.read_exact(&mut found).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => damaged("it is too short"),
+            io::ErrorKind::UnexpectedEof => damaged("file is too short"),
             _ => error,
         })?;
         if found.starts_with(ENCRYPTED) {
-            return Err(damaged("it is encrypted; name the key with --key-file"));
+            return Err(damaged("file is encrypted; specify the key with --key-file"));
         }
         if found != head {
-            return Err(damaged("it is of another type or version"));
+            return Err(damaged("unexpected file type or version"));
         }
         Ok(Decoder { frame: FrameDecoder::new(file) })
     }
@@ -179,20 +182,21 @@ impl<R: Read> Read for Decoder<R> {
             error
         })?;
         if len == 0 && !buffer.is_empty() {
-            // Nothing may follow the compressed content but the hash, which this reads and checks.
+            // Only the hash may follow the compressed content; this read verifies it.
             if self.frame.get_mut().read(&mut [0])? > 0 {
-                return Err(damaged("it is longer than it was"));
+                return Err(damaged("unexpected data after the end of the content"));
             }
         }
         Ok(len)
     }
 }
 
-/// Returns a file without the hash at its end. The end is an error if the hash is wrong.
+/// A reader that strips the trailing hash from a file, and fails at the end if the hash does not
+/// match.
 struct HashedReader<R> {
     file: R,
     hash: Sha256,
-    /// Bytes that may be the hash, because no others have followed yet.
+    /// Bytes held back because they could be the hash, until more data follows.
     held: Vec<u8>,
     is_done: bool,
 }
@@ -208,7 +212,7 @@ impl<R: Read> Read for HashedReader<R> {
             if len == 0 {
                 self.is_done = true;
                 if self.held != self.hash.finalize_reset()[..] {
-                    return Err(damaged("its checksum is wrong"));
+                    return Err(damaged("checksum mismatch"));
                 }
                 return Ok(0);
             }
@@ -261,14 +265,14 @@ mod tests {
     }
 
     #[test]
-    fn files_are_read_as_they_were_written_and_any_damage_is_found() {
+    fn files_round_trip_and_corruption_is_detected() {
         let content: Vec<u8> =
             (0..200_000_u32).map(|at| (at.wrapping_mul(at) >> 7) as u8).collect();
         let (log, mut full) = (encode_log(entries()), Vec::new());
         encode_full(&content[..]).read_to_end(&mut full).unwrap();
         assert_eq!(read_log(&log).unwrap(), entries());
         assert_eq!(read_full(&full).unwrap(), content);
-        assert!(read_log(&full).is_err() && read_full(&log).is_err(), "of another type");
+        assert!(read_log(&full).is_err() && read_full(&log).is_err(), "wrong file type");
         for at in 0..log.len() {
             let mut damaged = log.clone();
             damaged[at] ^= 1 << (at % 8);
@@ -282,7 +286,7 @@ mod tests {
     }
 
     #[test]
-    fn files_without_content_are_valid() {
+    fn empty_files_are_valid() {
         assert_eq!(read_log(&encode_log(Vec::new())).unwrap(), []);
         let mut file = Vec::new();
         encode_full(&b""[..]).read_to_end(&mut file).unwrap();

@@ -1,36 +1,37 @@
-//! Finds the files from which a moment can be restored, by their names.
+//! Determines from file names alone which files are needed to reach a restore point.
 
 use std::collections::BTreeMap;
 
 use super::{BackupError, FileName};
 use crate::types::{ClusterId, Index, Revision, UnixNanos};
 
-/// A moment to restore.
+/// The point in a cluster's history to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Moment {
-    /// The newest.
+    /// The latest state in the backup.
     Newest,
     /// The state at a revision.
     Revision(Revision),
-    /// The state at a time: with all changes until then, by the clocks of the members that made them.
+    /// The state at a point in time: all changes up to then, according to the clocks of the members
+    /// that proposed them.
     Time(UnixNanos),
 }
 
-/// The files of one cluster.
+/// The backup files of one cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Catalog {
-    /// The full copies, with the parts of the log that follow each. The newest is the last.
+    /// The full backups, each with the log files that follow it, oldest first.
     pub chains: Vec<Chain>,
     /// All files, sorted.
     pub files: Vec<FileName>,
 }
 
-/// A full copy of the state, and the log after it without a gap.
+/// A full backup and the contiguous log that follows it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Chain {
-    /// The full copy.
+    /// The full backup.
     pub full: FileName,
-    /// The parts of the log, in order. They may overlap.
+    /// The log files, in order. They may overlap.
     pub logs: Vec<FileName>,
 }
 
@@ -40,13 +41,13 @@ impl Chain {
         self.logs.last().unwrap_or(&self.full)
     }
 
-    /// Whether the state of a later full copy can be restored from here.
+    /// Returns whether this chain can rebuild the state of a later full backup.
     pub fn leads_to(&self, copy: &FileName) -> bool {
         self.full < *copy && copy.position() <= self.end().position()
     }
 
-    /// Whether the state at a moment can be restored from here. `is_newest` is whether nothing later is known: then the
-    /// last state also holds for all times after it.
+    /// Returns whether this chain covers `point`. If `is_newest` is set, the backup has nothing
+    /// later, so the chain's final state also applies to all later times.
     fn reaches(&self, moment: Moment, is_newest: bool) -> bool {
         match moment {
             Moment::Newest => is_newest,
@@ -59,7 +60,7 @@ impl Chain {
 }
 
 impl Catalog {
-    /// Sorts the files of a backup by cluster. Other names are ignored.
+    /// Groups backup files by cluster. Ignores names that are not backup files.
     pub fn by_cluster(names: impl IntoIterator<Item = String>) -> BTreeMap<ClusterId, Catalog> {
         let mut files: BTreeMap<ClusterId, Vec<FileName>> = BTreeMap::new();
         for name in names.into_iter().filter_map(|name| FileName::parse(&name)) {
@@ -68,7 +69,7 @@ impl Catalog {
         files.into_iter().map(|(cluster, files)| (cluster, Catalog::new(files))).collect()
     }
 
-    /// Finds the chains in the files of one cluster.
+    /// Builds the chains from the files of one cluster.
     pub fn new(mut files: Vec<FileName>) -> Catalog {
         files.sort_unstable();
         let mut logs: Vec<&FileName> = files.iter().filter(|name| !name.is_full()).collect();
@@ -78,16 +79,17 @@ impl Catalog {
         Catalog { chains: chains.collect(), files }
     }
 
-    /// Returns the chains that reach a moment, the one that needs the least work first.
+    /// Returns the chains that cover `point`, starting with the cheapest to restore.
     pub fn chains_to(&self, moment: Moment) -> impl Iterator<Item = &Chain> {
         let newest = self.chains.last().map(|chain| chain.end().position());
         let chains = self.chains.iter().rev();
         chains.filter(move |chain| chain.reaches(moment, Some(chain.end().position()) == newest))
     }
 
-    /// Returns the chain from which a moment is restored with the least work.
+    /// Returns the chain from which `point` is cheapest to restore.
     pub fn find(&self, moment: Moment) -> Result<&Chain, BackupError> {
-        // Times are shown in whole seconds, and the one that is shown for a full copy must find it.
+        // Times are displayed in whole seconds, and the time displayed for a full backup must
+        // select it.
         let is_shown_so = |chain: &&Chain| matches!(moment, Moment::Time(time) if shown_time(time) == shown_time(chain.full.time));
         let found = self.chains_to(moment).next().or_else(|| self.chains.iter().find(is_shown_so));
         found.ok_or_else(|| {
@@ -99,7 +101,7 @@ impl Catalog {
         })
     }
 
-    /// Describes which moments there are, in the unit of `moment`.
+    /// Describes the restorable ranges, as times or revisions to match `point`.
     fn ranges(&self, moment: Moment) -> String {
         let describe = |name: &FileName| match moment {
             Moment::Time(_) => shown_time(name.time),
@@ -108,7 +110,7 @@ impl Catalog {
         let mut ranges: Vec<String> = Vec::new();
         let mut end = (0, Index(0));
         for chain in &self.chains {
-            // A chain that the one before it reaches adds nothing.
+            // A chain that the previous one already reaches adds nothing.
             if chain.full.position() > end {
                 ranges.push(format!("{} to {}", describe(&chain.full), describe(chain.end())));
             }
@@ -118,7 +120,7 @@ impl Catalog {
     }
 }
 
-/// Returns the parts of the log that lead on from a full copy without a gap, as few as possible. `logs` is sorted by the
+/// Returns the fewest log files that continue a full backup without a gap. `logs` must be sorted by
 /// first entry.
 fn logs_after(logs: &[&FileName], full: &FileName) -> Vec<FileName> {
     let (mut chain, mut end) = (Vec::new(), full.last);
@@ -136,7 +138,7 @@ fn logs_after(logs: &[&FileName], full: &FileName) -> Vec<FileName> {
     }
 }
 
-/// Formats a time in UTC.
+/// Formats a time in UTC, in whole seconds.
 pub fn shown_time(time: UnixNanos) -> String {
     let time = i64::try_from(time.0).unwrap_or(i64::MAX);
     let time = jiff::Timestamp::from_nanosecond(time.into()).unwrap_or_default();
@@ -148,7 +150,8 @@ mod tests {
     use super::*;
     use crate::types::Term;
 
-    /// `3` is a full copy at index 3, `4-6` a part of the log. Revision and seconds are the same numbers.
+    /// Builds a file name: `3` is a full backup at index 3, `4-6` a log file. The revision and the
+    /// time in seconds equal the last index.
     fn file(text: &str) -> FileName {
         let (first, last) = match text.split_once('-') {
             Some((first, last)) => (Some(Index(first.parse().unwrap())), last),
@@ -171,14 +174,14 @@ mod tests {
     }
 
     #[test]
-    fn a_chain_goes_on_until_a_gap() {
+    fn chain_ends_at_the_first_gap() {
         for (files, expected) in [
             ("", vec![]),
             ("4-6", vec![]),
             ("3", vec!["3:"]),
             ("3 4-6 7-9 11-12", vec!["3: 4-6 7-9"]),
             ("7-9 4-6 3", vec!["3: 4-6 7-9"]),
-            // Two members wrote the same part.
+            // Two members archived the same entries.
             ("3 4-6 4-8 7-9 9-12", vec!["3: 4-8 9-12"]),
             ("3 2-6 5-5 6-7", vec!["3: 2-6 6-7"]),
             ("3 4-6 6 7-9", vec!["3: 4-6 7-9", "6: 7-9"]),
@@ -195,7 +198,7 @@ mod tests {
     }
 
     #[test]
-    fn a_full_copy_is_found_by_its_shown_time() {
+    fn full_backup_is_found_by_its_displayed_time() {
         let copy = FileName { time: UnixNanos(3_500_000_000), ..file("3") };
         let catalog = Catalog::new(vec![copy, file("20")]);
         assert_eq!(catalog.find(Moment::Time(UnixNanos(3_000_000_000))).unwrap().full, copy);
@@ -203,7 +206,7 @@ mod tests {
     }
 
     #[test]
-    fn a_moment_is_restored_from_the_newest_full_copy_before_it() {
+    fn restore_uses_the_latest_preceding_full_backup() {
         let catalog = catalog("3 4-6 6 7-9 20 21-30");
         let find = |moment| catalog.find(moment).map(|chain| chain.full.last.0);
         let seconds = |seconds: u64| Moment::Time(UnixNanos(seconds * 1_000_000_000));
@@ -213,10 +216,11 @@ mod tests {
             assert_eq!(find(seconds(number)).unwrap(), expected);
         }
         let error = find(Moment::Revision(Revision(12))).unwrap_err().to_string();
-        assert_eq!(error, "the backup does not reach that moment: it has 3 to 9, 20 to 30");
+        assert_eq!(error, "revision 12 is outside the backup's range (3 to 9, 20 to 30)");
         assert_eq!(find(seconds(1000)).unwrap(), 20, "nothing has changed since");
         let error = find(seconds(12)).unwrap_err().to_string();
-        assert!(error.ends_with("1970-01-01T00:00:20Z to 1970-01-01T00:00:30Z"), "{error}");
+        assert!(error.starts_with("1970-01-01T00:00:12Z is outside"), "{error}");
+        assert!(error.ends_with("1970-01-01T00:00:20Z to 1970-01-01T00:00:30Z)"), "{error}");
         assert!(matches!(Catalog::default().find(Moment::Newest), Err(BackupError::Missing(_))));
     }
 }

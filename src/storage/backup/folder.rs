@@ -1,4 +1,4 @@
-//! A backup in a folder, which may be a network file system.
+//! A backup target in a directory, which may be on a network file system.
 
 use std::{
     io::{self, Read},
@@ -12,11 +12,11 @@ use crate::{
     types::MemberId,
 };
 
-/// The beginning of temporary names.
+/// The prefix of temporary file names.
 const TEMPORARY: char = '.';
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// A folder that has backups.
+/// A directory that holds backups.
 pub struct FolderTarget {
     disk: Arc<dyn Disk>,
     root: PathBuf,
@@ -24,13 +24,14 @@ pub struct FolderTarget {
 }
 
 impl FolderTarget {
-    /// Returns the folder at `root`. It is created with the first file. Each member that writes has a temporary file for
-    /// each type of files there, which its next file replaces after an interruption.
+    /// Returns a target for the directory `root`, which is created by the first upload. Each
+    /// writing member uses one temporary file per file type; if an upload is interrupted, the
+    /// member's next upload replaces the leftover.
     pub fn new(disk: Arc<dyn Disk>, root: &Path, writer: MemberId) -> FolderTarget {
         FolderTarget { disk, root: root.to_owned(), writer }
     }
 
-    /// Creates a folder and its parents durably.
+    /// Durably creates a directory and its parents.
     fn create_folder(&self, folder: &Path) -> Result<(), DiskError> {
         let mut parents = Vec::new();
         let mut missing = folder;
@@ -70,7 +71,7 @@ impl BackupTarget for FolderTarget {
         let mut names = Vec::new();
         for folder in self.disk.list(&self.root).map_err(to_io)? {
             if folder.len() != 16 || u64::from_str_radix(&folder, 16).is_err() {
-                continue; // not the id of a cluster
+                continue; // not a cluster ID
             }
             let files = self.disk.list(&self.root.join(&folder)).map_err(to_io)?;
             let files = files.into_iter().filter(|file| !file.starts_with(TEMPORARY));
@@ -87,7 +88,7 @@ impl BackupTarget for FolderTarget {
         let temporary = folder.join(temporary);
         self.create_folder(folder).map_err(to_io)?;
         if self.disk.exists(&temporary).map_err(to_io)? {
-            self.disk.remove(&temporary).map_err(to_io)?; // of an interrupted attempt
+            self.disk.remove(&temporary).map_err(to_io)?; // left by an interrupted upload
         }
         let stored = self.store(&temporary, content);
         if stored.is_err() {
@@ -112,14 +113,14 @@ impl BackupTarget for FolderTarget {
     }
 }
 
-/// Reads a file from its start to its end.
+/// Reads a [`DiskFile`] sequentially.
 pub struct FileReader {
     file: Box<dyn DiskFile>,
     offset: u64,
 }
 
 impl FileReader {
-    /// Reads an open file.
+    /// Creates a reader positioned at the start of `file`.
     pub fn new(file: Box<dyn DiskFile>) -> FileReader {
         FileReader { file, offset: 0 }
     }

@@ -1,11 +1,13 @@
-//! Backups outside the data directory: full copies of the state, and the log between them. Any moment since the oldest
-//! full copy can be restored.
+//! Backups outside the data directory: full backups of the state, and an archive of the log between
+//! them. Any point in time since the oldest full backup can be restored.
 //!
-//! A backup has a folder for each cluster. Files in it are written once, under their final name or not at all. Their names
-//! say what they contain ([`FileName`]), so [`Catalog`] finds a way to each moment without reading any file. Members that
-//! lead one after the other may write parts of the log twice; that does no harm, because committed entries never change.
+//! A backup has one directory per cluster. Files are written once, and appear under their final
+//! name atomically. A file's name describes its content ([`FileName`]), so [`Catalog`] can plan any
+//! restore without reading a file. Successive leaders may archive the same entries twice, which is
+//! harmless because committed entries never change.
 //!
-//! [`archive`] is the format of the files, [`restore()`] reads them, [`retention`] decides which of them are still needed.
+//! [`archive`] defines the file format, [`restore()`] reads the files, and [`retention`] decides
+//! which ones are still needed.
 
 pub mod archive;
 pub mod catalog;
@@ -27,77 +29,85 @@ use super::{
 };
 use crate::types::{Index, Revision};
 
-/// Where backups are stored: a folder or a bucket. Names have the form `CLUSTER/FILE`.
+/// A backup destination: a directory or a bucket. File names have the form `CLUSTER/FILE`.
 pub trait BackupTarget: Send {
-    /// Returns the names of all complete files below a folder, or of all, in any order.
+    /// Returns the names of all complete files, in any order.
     fn list(&mut self) -> io::Result<Vec<String>>;
 
-    /// Stores a file durably, or nothing. Reads the content to its end.
+    /// Stores a file atomically and durably. Reads `content` to the end.
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()>;
 
-    /// Opens a file.
+    /// Opens a file for reading.
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>>;
 
-    /// Deletes a file. It is no error if there is none.
+    /// Deletes a file. Succeeds if the file does not exist.
     fn delete(&mut self, name: &str) -> io::Result<()>;
 }
 
-/// Why a backup could not be read or written.
+/// An error reading or writing a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The target failed.
+    /// An operation on the target failed.
     #[error("{name}: {source}")]
     Target {
-        /// The file, or what was done.
+        /// The file name, or a description of the operation.
         name: String,
-        /// The error of the target.
+        /// The underlying error.
         source: io::Error,
     },
-    /// The file is not what was written, or the key is another.
+    /// The file is corrupt, or the encryption key is wrong.
     #[error("{0} cannot be used: {1}")]
     Damaged(String, String),
-    /// There is no backup, or none of this cluster.
-    #[error("there is no backup{0}")]
+    /// There is no backup, or none for this cluster.
+    #[error("no backup found{0}")]
     Missing(String),
-    /// The backup has several clusters.
-    #[error("there are backups of several clusters, name one with --cluster: {0}")]
+    /// The destination holds backups of several clusters.
+    #[error("found backups of several clusters; select one with --cluster: {0}")]
     Ambiguous(String),
-    /// The moment is before the first one, or after the last one.
-    #[error("the backup does not reach that moment: it has {0}")]
-    OutOfReach(String),
-    /// Two files contradict each other.
-    #[error("entry {index} of {name} does not follow the entry before it")]
+    /// The backup does not cover the restore point.
+    #[error("{point} is outside the backup's range ({ranges})")]
+    OutOfRange {
+        /// The requested restore point.
+        point: String,
+        /// The ranges that can be restored.
+        ranges: String,
+    },
+    /// The log files are inconsistent.
+    #[error("entry {index} of {name} does not follow the previous entry")]
     Gap {
-        /// The file.
+        /// The file name.
         name: String,
-        /// The entry.
+        /// The index of the entry.
         index: Index,
     },
-    /// The changes before a full copy are not in the backup.
-    #[error("the changes until now cannot be stored; the log of the member says why")]
+    /// The log that precedes a full backup could not be archived.
+    #[error("cannot archive the latest changes; see the member's log for the cause")]
     LogNotStored,
-    /// The restored state is not the one that was backed up.
-    #[error("at revision {0} the restored data differs from that of the cluster")]
+    /// A full backup was requested from a member that is not the leader.
+    #[error("this member is not the leader; send the request to the leader")]
+    NotLeader,
+    /// The restored state differs from the one that was backed up.
+    #[error("restored data differs from the cluster's data at revision {0}")]
     Differs(Revision),
-    /// The disk for temporary files failed.
+    /// An operation on a temporary file failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A full copy cannot be written or read.
+    /// The snapshot in a full backup cannot be written or read.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// A full copy cannot be loaded.
+    /// The state in a full backup cannot be loaded.
     #[error(transparent)]
     State(#[from] StateFileError),
-    /// The records of a state are wrong.
+    /// The state's records are invalid.
     #[error(transparent)]
     Codec(#[from] CodecError),
 }
 
 impl BackupError {
-    /// Returns a function that adds the file's name to an error of the target.
+    /// Returns a function that converts a target's error and attaches the file name.
     pub fn of(name: &str) -> impl FnOnce(io::Error) -> BackupError + use<> {
         let name = name.to_owned();
-        // What the archive's reader found is in the error's text.
+        // The decoders report corruption as `InvalidData`, with the details in the message.
         move |source| match source.kind() {
             io::ErrorKind::InvalidData => BackupError::Damaged(name, source.to_string()),
             _ => BackupError::Target { name, source },

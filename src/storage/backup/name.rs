@@ -1,4 +1,4 @@
-//! The names of the files in a backup.
+//! Backup file names.
 
 use crate::{
     storage::snapshot::SnapshotName,
@@ -7,28 +7,31 @@ use crate::{
 
 const NANOS_PER_MILLI: u64 = 1_000_000;
 
-/// The name of a file in a backup, and so what it contains.
+/// The name of a backup file, which describes its content.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FileName {
-    /// The cluster.
+    /// Cluster ID; prefixes backup file names.
     pub cluster: ClusterId,
-    /// Only files of one generation continue each other. The next begins when the backup no longer matches the cluster, as
-    /// after a start from older data: the same indexes then have other entries.
+    /// Only files of the same generation form a chain. A new generation starts when the backup no
+    /// longer matches the cluster, for example after a start from older data, when the same indexes
+    /// hold different entries.
     pub generation: u64,
-    /// The last entry of the log that the file includes.
+    /// The last log entry that the file covers.
     pub last: Index,
-    /// The first entry, if the file is a part of the log. `None`: it is a full copy of the state.
+    /// The first entry of a log file. `None` for a full backup.
     pub first: Option<Index>,
     /// The term of the last entry.
     pub term: Term,
     /// The revision after the last entry.
     pub revision: Revision,
-    /// When the file was made, in whole milliseconds: all changes until then are in it or in earlier files.
+    /// When the file was created, in whole milliseconds. All changes up to then are in this file or
+    /// earlier ones.
     pub time: UnixNanos,
 }
 
 impl FileName {
-    /// Parses the name that [`Display`](std::fmt::Display) writes. `None` for every other file.
+    /// Parses a name as written by [`Display`](std::fmt::Display). Returns `None` for any other
+    /// name.
     pub fn parse(text: &str) -> Option<FileName> {
         let (cluster, file) = text.split_once('/')?;
         let (parts, is_full) = match file.strip_suffix(".full") {
@@ -51,28 +54,28 @@ impl FileName {
         (name.to_string() == text).then_some(name)
     }
 
-    /// Returns the same name with the time in whole milliseconds, as the text has it.
+    /// Truncates the time to whole milliseconds, the precision of the textual name.
     #[must_use]
     pub fn rounded(self) -> FileName {
         FileName { time: UnixNanos(self.time.0 / NANOS_PER_MILLI * NANOS_PER_MILLI), ..self }
     }
 
-    /// Whether the file is a full copy of the state.
+    /// Returns whether the file is a full backup.
     pub fn is_full(&self) -> bool {
         self.first.is_none()
     }
 
-    /// Returns the generation and the last entry, by which files are ordered.
+    /// Returns the generation and the last index, which determine the order of files.
     pub fn position(&self) -> (u64, Index) {
         (self.generation, self.last)
     }
 
-    /// Returns the name of the empty file that says that this full copy was verified.
+    /// Returns the name of the empty marker file that records that this full backup was verified.
     pub fn verified_mark(&self) -> String {
         format!("{self}.verified")
     }
 
-    /// Returns the name of the snapshot in a full copy.
+    /// Returns the name of the snapshot inside a full backup.
     pub fn snapshot(&self) -> SnapshotName {
         SnapshotName { index: self.last, term: self.term }
     }
@@ -98,7 +101,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_are_read_as_they_are_written() {
+    fn names_round_trip() {
         let full = FileName {
             cluster: ClusterId(0xab),
             generation: 0,

@@ -1,4 +1,4 @@
-//! Restores the state at a moment: loads a full copy, and applies the log up to there.
+//! Point-in-time recovery: loads a full backup and replays the log up to the restore point.
 
 use std::{io::Read as _, path::Path, sync::Arc};
 
@@ -18,7 +18,7 @@ use crate::{
     types::{Index, Revision, UnixNanos},
 };
 
-/// History that a compaction has removed is freed after each entry, so many revisions at a time.
+/// The number of compacted revisions to free after each replayed entry.
 const FREED_AT_ONCE: usize = 64;
 const BUFFER_BYTES: usize = 1 << 20;
 
@@ -27,14 +27,16 @@ const BUFFER_BYTES: usize = 1 << 20;
 pub struct Restored {
     /// The state.
     pub state: State,
-    /// The metadata of the full copy: the cluster, and the member that made it.
+    /// The metadata of the full backup: the cluster, and the member that took it.
     pub meta: SnapshotMeta,
-    /// The time of the last change that was applied. `None`: the full copy has it.
+    /// The time of the last replayed change. `None` if nothing was replayed on top of the full
+    /// backup.
     pub last_change: Option<UnixNanos>,
 }
 
-/// Restores a moment. `scratch` is an existing folder for a temporary file, which is removed. If a full copy is damaged, an
-/// earlier one that also leads to the moment is used.
+/// Restores the state at `point`. `scratch` is an existing directory for a temporary file, which is
+/// removed afterward. If a full backup is corrupt, falls back to an earlier one whose chain also
+/// covers `point`.
 pub fn restore(
     target: &mut dyn BackupTarget,
     catalog: &Catalog,
@@ -62,15 +64,15 @@ pub fn restore(
     Ok(Restored { state: replay.state, meta, last_change: replay.last_change })
 }
 
-/// Verifies a full copy: restores its state from the files before it and compares both. If there are none that lead to it, it
-/// is only loaded.
+/// Verifies a full backup by rebuilding its state from the preceding files and comparing the two.
+/// If no chain leads to it, only checks that it can be loaded.
 pub fn verify_copy(
     target: &mut dyn BackupTarget,
     copy: &FileName,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<(), BackupError> {
-    let names = target.list().map_err(BackupError::of("the list of files"))?;
+    let names = target.list().map_err(BackupError::of("listing backup files"))?;
     let catalog = Catalog::by_cluster(names).remove(&copy.cluster).unwrap_or_default();
     match catalog.chains.iter().rfind(|chain| chain.leads_to(copy)) {
         Some(chain) => verify(target, chain, copy, disk, scratch),
@@ -78,7 +80,7 @@ pub fn verify_copy(
     }
 }
 
-/// Restores the state of `expected`, a full copy, from an earlier chain, and compares both.
+/// Rebuilds the state of the full backup `expected` from an earlier chain, and compares the two.
 fn verify(
     target: &mut dyn BackupTarget,
     chain: &Chain,
@@ -86,9 +88,9 @@ fn verify(
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<(), BackupError> {
-    let (copy, _) = load_full(target, expected, disk, scratch)?;
-    let expected_digest = codec::digest(&copy);
-    drop(copy); // two large states need not be in memory at the same time
+    let (loaded, _) = load_full(target, expected, disk, scratch)?;
+    let expected_digest = codec::digest(&loaded);
+    drop(loaded); // avoid holding two large states in memory
     let (state, _) = load_full(target, &chain.full, disk, scratch)?;
     let moment = Moment::Newest;
     let mut replay = Replay { state, moment, last_change: None, is_done: false };
@@ -106,7 +108,7 @@ fn verify(
     Ok(())
 }
 
-/// Loads a full copy.
+/// Loads a full backup.
 fn load_full(
     target: &mut dyn BackupTarget,
     name: &FileName,
@@ -115,7 +117,7 @@ fn load_full(
 ) -> Result<(State, SnapshotMeta), BackupError> {
     let text = name.to_string();
     let path = name.snapshot().path(scratch);
-    let mut copy = || -> Result<(), BackupError> {
+    let mut download = || -> Result<(), BackupError> {
         if disk.exists(&path)? {
             disk.remove(&path)?;
         }
@@ -133,7 +135,7 @@ fn load_full(
             offset += len as u64;
         }
     };
-    let loaded = copy().and_then(|()| {
+    let loaded = download().and_then(|()| {
         let mut reader = SnapshotReader::open(&**disk, &path)?;
         let meta = reader.meta().clone();
         Ok((state_file::load(&mut reader, |_, _| {})?, meta))
@@ -142,17 +144,17 @@ fn load_full(
     loaded
 }
 
-/// Applies the log to a state, up to a moment.
+/// Applies log entries to a state, up to a restore point.
 struct Replay {
     state: State,
     moment: Moment,
     last_change: Option<UnixNanos>,
-    /// Whether the next entry is after the moment.
+    /// Whether the next entry is past the restore point.
     is_done: bool,
 }
 
 impl Replay {
-    /// Whether a change with this revision and time is after the moment.
+    /// Returns whether a change with this revision and time is past the restore point.
     fn is_after(&self, revision: Revision, time: Option<UnixNanos>) -> bool {
         match self.moment {
             Moment::Newest => false,
@@ -204,7 +206,8 @@ impl Replay {
             self.is_done = true;
             return Ok(());
         }
-        // An entry can make several revisions: only afterwards is it known whether that was too many.
+        // An entry can create several revisions, so overshooting is only detected after applying
+        // it.
         let before = matches!(self.moment, Moment::Revision(_)).then(|| self.state.clone());
         self.state.apply(entry.index, entry.term, proposal.as_ref());
         if let Some(before) = before
@@ -219,7 +222,7 @@ impl Replay {
     }
 }
 
-/// An error while a part of the log is read.
+/// An error while replaying a log file.
 enum LogError {
     Io(std::io::Error),
     Backup(BackupError),

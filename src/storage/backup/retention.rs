@@ -1,25 +1,27 @@
-//! Decides which files of a backup are still needed.
+//! Decides which backup files are still needed.
 
 use std::time::Duration;
 
 use super::{Catalog, FileName};
 use crate::types::UnixNanos;
 
-/// How long each moment of the past can be reached: `--backup-keep`.
+/// The retention policy, as set by `--backup-keep`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retention {
-    /// Every moment can be restored for so long.
+    /// How far back point-in-time recovery reaches.
     pub every_moment: Duration,
-    /// After that one full copy is kept for each interval, until it has the age: interval and age. Ascending.
+    /// Pairs of an interval and a maximum age, in ascending order. Beyond the recovery window, one
+    /// full backup per interval is kept until it reaches that age.
     pub copies: Vec<(Duration, Duration)>,
 }
 
 impl Retention {
-    /// Returns the files that are no longer needed at `now`. The newest full copy and all after it are always needed.
+    /// Returns the files that are no longer needed at `now`. The latest full backup and all later
+    /// files are always kept.
     pub fn outdated(&self, catalog: &Catalog, now: UnixNanos) -> Vec<FileName> {
         let age = |name: &FileName| Duration::from_nanos(now.0.saturating_sub(name.time.0));
         let fulls = || catalog.chains.iter().map(|chain| &chain.full);
-        // The oldest moment that must be reachable lies after this copy.
+        // The full backup that precedes the start of the recovery window.
         let start = fulls().rev().find(|full| age(full) >= self.every_moment).or(fulls().next());
         let Some(start) = start else { return Vec::new() };
         let newest = fulls().next_back();
@@ -63,10 +65,10 @@ mod tests {
     }
 
     #[test]
-    fn recent_moments_and_some_copies_are_kept() {
+    fn recovery_window_and_periodic_full_backups_are_kept() {
         let hours = Duration::from_hours;
         let retention = Retention { every_moment: hours(6), copies: vec![(hours(12), hours(48))] };
-        // A copy every 4 hours, the log between them every hour.
+        // A full backup every 4 hours, and a log file every hour.
         let files: Vec<FileName> = (1..=60)
             .flat_map(|hour| [Some(file(hour, false)), (hour % 4 == 0).then(|| file(hour, true))])
             .flatten()
@@ -81,7 +83,7 @@ mod tests {
     }
 
     #[test]
-    fn the_newest_copy_stays_however_old_it_is() {
+    fn latest_full_backup_is_kept_regardless_of_age() {
         let retention = Retention { every_moment: Duration::from_hours(1), copies: Vec::new() };
         let catalog = Catalog::new(vec![file(1, true), file(2, true), file(3, false)]);
         let outdated = retention.outdated(&catalog, UnixNanos(1000 * HOUR));

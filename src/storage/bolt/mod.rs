@@ -1,8 +1,8 @@
-//! The file format of bbolt, in which etcd stores its data: pages that hold named buckets, each an ordered map
-//! from bytes to bytes. The contents of the buckets are encoded by [`super::etcd_db`].
+//! The file format of bbolt, etcd's storage engine: pages that hold named buckets, each an ordered
+//! map from bytes to bytes. [`super::etcd_db`] encodes the contents of the buckets.
 //!
-//! A file is written sequentially, with one page in memory. A file that is read may come from anywhere, so
-//! every number in it is checked before it is used.
+//! A file is written sequentially, with one page in memory. Input files are untrusted, so every
+//! number is validated before use.
 
 mod page;
 mod reader;

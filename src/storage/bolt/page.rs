@@ -1,41 +1,41 @@
-//! The encoding of pages. All numbers are little-endian.
+//! The page encoding. All numbers are little-endian.
 //!
-//! A page begins with a header. A page that is too small for its contents continues in the pages after it.
-//! Pages 0 and 1 are meta pages, of which the one with the higher transaction number is valid. The other pages
-//! in use are branches and leaves of trees.
+//! A page starts with a header. Contents that do not fit continue in the overflow pages that follow
+//! it. Pages 0 and 1 are meta pages; the one with the higher transaction ID is current. All other
+//! pages in use are branch or leaf pages.
 
-/// Size of the pages that are written here. Other sizes can be read too.
+/// The page size for writing. The reader supports other sizes too.
 pub(super) const PAGE_BYTES: usize = 4096;
-/// Size of a page's header.
+/// The size of a page header.
 pub(super) const HEAD_BYTES: usize = 16;
-/// Size of the element that describes a key of a branch or leaf. The elements come first, then the bytes of all
-/// keys.
+/// The size of the element that describes one key of a branch or leaf. All elements come first,
+/// followed by the key data.
 pub(super) const ELEMENT_BYTES: usize = 16;
-/// Size of the meta data after the header of a meta page.
+/// The size of the metadata that follows the header of a meta page.
 pub(super) const META_BYTES: usize = 64;
 
-/// Kinds of pages.
+/// Page types.
 pub(super) const BRANCH: u16 = 1;
 pub(super) const LEAF: u16 = 2;
 const META: u16 = 4;
-/// Flag of a leaf's item that is a bucket.
+/// The flag that marks a leaf item as a bucket.
 pub(super) const BUCKET: u32 = 1;
 
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
-/// Replaces the number of the page that lists the free pages. bbolt then finds them by itself.
+/// The freelist page number that means "no freelist". bbolt then rebuilds the freelist by scanning.
 const NO_FREE_LIST: u64 = u64::MAX;
 
 /// The header of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Head {
-    /// The page's number.
+    /// The page number.
     pub page: u64,
-    /// The page's kind.
+    /// The page type.
     pub kind: u16,
-    /// Number of keys.
+    /// The number of keys.
     pub count: u16,
-    /// Number of pages that follow and belong to this one.
+    /// The number of overflow pages that follow this page.
     pub overflow: u32,
 }
 
@@ -49,7 +49,7 @@ impl Head {
         bytes
     }
 
-    /// Decodes a page's header. `None` if `bytes` is too short.
+    /// Decodes a page header. Returns `None` if `bytes` is too short.
     pub fn decode(bytes: &[u8]) -> Option<Head> {
         let [low, high] = [u16_at(bytes, 8)?, u16_at(bytes, 10)?];
         let overflow = u32_at(bytes, 12)?;
@@ -57,21 +57,21 @@ impl Head {
     }
 }
 
-/// The meta data of a database, with the position of its root.
+/// The metadata of a database, including the location of its root.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Meta {
-    /// Size of a page in bytes.
+    /// The page size in bytes.
     pub page_bytes: u32,
-    /// The root page of the tree of buckets.
+    /// The root page of the bucket tree.
     pub root: u64,
-    /// Number of pages in the file.
+    /// The number of pages in the file.
     pub pages: u64,
-    /// Number of the last transaction that wrote to the file.
+    /// The ID of the last transaction that wrote to the file.
     pub transaction: u64,
 }
 
 impl Meta {
-    /// Returns the beginning of the meta page `number`; the rest of the page is zero.
+    /// Encodes the start of meta page `number`; the rest of the page is zero.
     pub fn encode(self, number: u64) -> Vec<u8> {
         let mut bytes = Head { page: number, kind: META, count: 0, overflow: 0 }.encode().to_vec();
         for number in [MAGIC, VERSION, self.page_bytes, 0] {
@@ -85,7 +85,8 @@ impl Meta {
         bytes
     }
 
-    /// Decodes the meta data after a page's header. `None` if the checksum or the format is wrong.
+    /// Decodes the metadata that follows a page header. Returns `None` if the checksum or format is
+    /// wrong.
     pub fn decode(bytes: &[u8]) -> Option<Meta> {
         let summed = bytes.get(..META_BYTES - 8)?;
         let is_known = u32_at(bytes, 0)? == MAGIC && u32_at(bytes, 4)? == VERSION;
@@ -99,7 +100,7 @@ impl Meta {
     }
 }
 
-/// FNV-1a with 64 bits.
+/// Computes the 64-bit FNV-1a hash.
 fn checksum(bytes: &[u8]) -> u64 {
     bytes.iter().fold(0xcbf2_9ce4_8422_2325, |sum, &byte| {
         (sum ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)

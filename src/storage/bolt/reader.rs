@@ -1,7 +1,7 @@
-//! Reads a database file, which may be damaged or malicious.
+//! Reads a database file, which may be corrupt or malicious.
 //!
-//! No tree is followed over more pages than the file has, so a file whose pages refer to each other in a circle
-//! ends with an error. Only one page with its overflow is in memory.
+//! A tree walk never visits more pages than the file has, so a cycle of page references results in
+//! an error. Only one page and its overflow pages are in memory at a time.
 
 use std::path::Path;
 
@@ -12,80 +12,83 @@ use super::page::{
 };
 use crate::storage::disk::{Disk, DiskError, DiskFile};
 
-/// Limits of the page size.
+/// Bounds on the page size.
 const PAGE_BYTES_MIN: u64 = 512;
 const PAGE_BYTES_MAX: u64 = 1 << 20;
-/// The most levels of a tree. With two children for each branch, this is more than any file can have.
+/// The maximum tree depth. Even with only two children per branch, no file can reach it.
 const DEPTH_MAX: u32 = 64;
-/// The most bytes of a page with its overflow. More than the largest value that etcd accepts.
+/// The maximum size of a page including its overflow pages. Exceeds the largest value that etcd
+/// accepts.
 const RUN_BYTES_MAX: u64 = 1 << 30;
-/// Length of the SHA-256 that `etcdctl snapshot save` appends to the file.
+/// The length of the SHA-256 that `etcdctl snapshot save` appends to the file.
 const SUM_BYTES: u64 = 32;
 const SECTOR: u64 = 512;
-/// Memory for a page grows in steps of this size as the file is read, so a wrong length cannot exhaust it.
+/// The page buffer grows in steps of this size as the file is read, so a bogus length cannot
+/// exhaust memory.
 const STEP_BYTES: usize = 1 << 20;
 
-/// Why a database cannot be read. The caller adds the file's name.
+/// An error reading a database. The caller adds the file name.
 #[derive(Debug, thiserror::Error)]
 pub enum BoltError {
-    /// The disk failed. The file may be intact.
+    /// A disk operation failed. The file may be intact.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The file is no database, or is damaged.
+    /// The file is corrupt or not a database.
     #[error("page {page}: {damage}")]
     Damaged {
-        /// The page's number.
+        /// The page number.
         page: u64,
-        /// The damage.
+        /// What is wrong with the page.
         damage: PageDamage,
     },
 }
 
-/// How a page or the whole file is damaged.
+/// The kind of corruption in a page or in the whole file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PageDamage {
-    /// Neither of the two meta pages is valid.
-    #[error("this is no etcd database, or its beginning is damaged")]
+    /// Neither meta page is valid.
+    #[error("not an etcd database, or its meta pages are corrupt")]
     NoMeta,
     /// The file is shorter than its meta page says.
-    #[error("the file is incomplete: it should have {pages} pages of {page_bytes} bytes")]
+    #[error("file is truncated: expected {pages} pages of {page_bytes} bytes")]
     Cut {
-        /// Number of pages, according to the meta page.
+        /// The number of pages according to the meta page.
         pages: u64,
-        /// Size of a page in bytes.
+        /// The page size in bytes.
         page_bytes: u64,
     },
-    /// The file's length is no multiple of a page.
+    /// The file length is not a multiple of the page size.
     #[error(
-        "a length of {0} bytes is no multiple of a page: the file is incomplete, or no etcd database"
+        "size of {0} bytes is not a multiple of the page size: the file is truncated or not an \
+         etcd database"
     )]
     Length(u64),
-    /// The checksum at the end of the file is wrong.
-    #[error("expected sha256 as at the end of the file, got another: the file is damaged")]
+    /// The checksum at the end of the file does not match.
+    #[error("expected sha256 does not match the contents: the file is corrupt")]
     Sum,
-    /// A reference leads to a page that does not exist.
-    #[error("there is no such page")]
+    /// A reference points to a page that does not exist.
+    #[error("page does not exist")]
     Missing,
-    /// The page contains another page's number.
-    #[error("it has the number of page {0}")]
+    /// The page header has the wrong page number.
+    #[error("header has the wrong page number {0}")]
     Number(u64),
     /// The page is neither a branch nor a leaf.
-    #[error("it has kind {0}, but should be a branch or a leaf")]
+    #[error("expected a branch or leaf page, found type {0}")]
     Kind(u16),
-    /// The page claims more overflow than the file has.
-    #[error("it claims {0} further pages")]
+    /// The overflow pages extend past the end of the file.
+    #[error("invalid overflow count {0}")]
     Overflow(u32),
-    /// An item's key or value is not within the page.
+    /// An item's key or value lies outside the page.
     #[error("item {0} extends beyond the page")]
     Place(usize),
-    /// The keys do not ascend.
+    /// The keys are not in ascending order.
     #[error("item {0} is out of order")]
     Order(usize),
-    /// An item that should be a bucket is none.
+    /// An item in the bucket tree is not a bucket.
     #[error("item {0} is not a bucket")]
     NoBucket(usize),
-    /// The pages of a tree refer to each other in a circle.
-    #[error("the tree contains a page twice, or has too many levels")]
+    /// The pages of a tree form a cycle.
+    #[error("tree references a page twice or is too deep")]
     Looped,
 }
 
@@ -95,10 +98,10 @@ pub struct Database {
     meta: Meta,
 }
 
-/// An item of a bucket, with its page.
+/// An item of a bucket, and the page that holds it.
 #[derive(Clone, Copy, Debug)]
 pub struct Item<'a> {
-    /// The page's number.
+    /// The page number.
     pub page: u64,
     /// The key.
     pub key: &'a [u8],
@@ -106,7 +109,7 @@ pub struct Item<'a> {
     pub value: &'a [u8],
 }
 
-/// A page with its overflow.
+/// A page, including its overflow pages.
 struct Page<'a> {
     number: u64,
     head: Head,
@@ -116,12 +119,13 @@ struct Page<'a> {
 /// The root of a bucket.
 enum Root {
     Page(u64),
-    /// A small bucket, stored as a value in the page with this number.
+    /// A small bucket, stored inline as a value in the page with this number.
     Inline(u64, Vec<u8>),
 }
 
 impl Database {
-    /// Opens a database. If its length shows that a checksum follows the last page, the checksum is verified.
+    /// Opens a database. Verifies the trailing checksum if the file length indicates that there is
+    /// one.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<Database, BoltError> {
         let file = disk.open_read_only(path)?;
         let mut len = file.len()?;
@@ -141,18 +145,18 @@ impl Database {
         Ok(Database { file, meta })
     }
 
-    /// Returns whether the length of a file shows that a checksum follows the last page.
+    /// Returns whether the file length indicates that a checksum follows the last page.
     pub fn has_checksum(disk: &dyn Disk, path: &Path) -> Result<bool, BoltError> {
         Ok(disk.open_read_only(path)?.len()? % SECTOR == SUM_BYTES)
     }
 
-    /// Returns the number of the last transaction that wrote to the file. It is 1 if the file is unchanged
-    /// since [`super::write`] made it.
+    /// Returns the ID of the last transaction that wrote to the file. It is 1 if the file has not
+    /// been modified since [`super::write`] created it.
     pub fn transaction(&self) -> u64 {
         self.meta.transaction
     }
 
-    /// Returns the size of all pages in bytes. A checksum after the last page does not count.
+    /// Returns the total size of all pages in bytes, excluding any trailing checksum.
     pub fn size(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_bytes)
     }
@@ -169,7 +173,8 @@ impl Database {
         Ok(names)
     }
 
-    /// Calls `visit` with each item of a bucket, in order. Returns false if there is no such bucket.
+    /// Calls `visit` with each item of a bucket, in order. Returns false if there is no such
+    /// bucket.
     pub fn visit<E: From<BoltError>>(
         &self,
         bucket: &str,
@@ -202,7 +207,7 @@ impl Database {
         Ok(true)
     }
 
-    /// Calls `visit` with each leaf of the tree at `root`, in the order of the keys.
+    /// Calls `visit` with each leaf of the tree at `root`, in key order.
     fn walk<E: From<BoltError>>(
         &self,
         root: u64,
@@ -233,13 +238,13 @@ impl Database {
         Ok(())
     }
 
-    /// Reads a page with its overflow.
+    /// Reads a page and its overflow pages.
     fn read<'a>(&self, number: u64, buffer: &'a mut Vec<u8>) -> Result<Page<'a>, BoltError> {
         let page_bytes = u64::from(self.meta.page_bytes);
         if !(2..self.meta.pages).contains(&number) {
             return Err(damaged(number, PageDamage::Missing));
         }
-        let at = number * page_bytes; // does not overflow: the page was just found to be in the file
+        let at = number * page_bytes; // cannot overflow: the page is within the file
         buffer.clear();
         self.append(buffer, at, HEAD_BYTES)?;
         let head = Head::decode(buffer).ok_or(damaged(number, PageDamage::Missing))?;
@@ -253,13 +258,13 @@ impl Database {
         while (buffer.len() as u64) < len {
             let step = STEP_BYTES.min(len as usize - buffer.len());
             if self.append(buffer, at + buffer.len() as u64, step)? < step {
-                return Err(damaged(number, PageDamage::Missing)); // the file has just become shorter
+                return Err(damaged(number, PageDamage::Missing)); // truncated while being read
             }
         }
         Ok(Page { number, head, bytes: buffer })
     }
 
-    /// Appends the next bytes of the file to `buffer`. Returns their number.
+    /// Appends up to `len` bytes from offset `at` to `buffer`. Returns the number of bytes read.
     fn append(&self, buffer: &mut Vec<u8>, at: u64, len: usize) -> Result<usize, BoltError> {
         let start = buffer.len();
         buffer.resize(start + len, 0);
@@ -270,8 +275,8 @@ impl Database {
 }
 
 impl Page<'_> {
-    /// Calls `visit` with the index, the flags and the contents of each item of a leaf. `last_key` is the key
-    /// before the first item.
+    /// Calls `visit` with the index, flags and contents of each item of a leaf. `last_key` is the
+    /// key that precedes the first item.
     fn items<E: From<BoltError>>(
         &self,
         last_key: &mut Vec<u8>,
@@ -299,10 +304,10 @@ impl Page<'_> {
     }
 }
 
-/// Returns the root of the bucket that an item in the tree of buckets describes. `None` if the item is no
-/// bucket.
+/// Returns the root of the bucket that an item in the bucket tree describes, or `None` if the item
+/// is not a bucket.
 fn root(flags: u32, item: Item<'_>) -> Option<Root> {
-    /// Length of the root page's number and a counter.
+    /// The size of the root page number plus the sequence counter.
     const BUCKET_HEADER_BYTES: usize = 16;
     if flags & BUCKET == 0 {
         return None;
@@ -313,8 +318,8 @@ fn root(flags: u32, item: Item<'_>) -> Option<Root> {
     })
 }
 
-/// Returns the valid meta data with the higher transaction number. The second meta page is at the second page,
-/// whose position depends on the page size, so all possible sizes are tried.
+/// Returns the valid metadata with the higher transaction ID. The offset of the second meta page
+/// depends on the page size, so every possible size is tried.
 fn find_meta(file: &dyn DiskFile, len: u64) -> Result<Option<Meta>, BoltError> {
     let mut found: Option<Meta> = None;
     let sizes = std::iter::successors(Some(PAGE_BYTES_MIN), |size| Some(size * 2));
@@ -338,7 +343,7 @@ fn find_meta(file: &dyn DiskFile, len: u64) -> Result<Option<Meta>, BoltError> {
     Ok(found)
 }
 
-/// Verifies that the bytes after `len` are the SHA-256 of those before.
+/// Verifies that the bytes after offset `len` are the SHA-256 of the bytes before it.
 fn check_sum(file: &dyn DiskFile, len: u64) -> Result<(), BoltError> {
     let mut sum = Sha256::new();
     let mut buffer = vec![0; 64 << 10];
@@ -347,7 +352,7 @@ fn check_sum(file: &dyn DiskFile, len: u64) -> Result<(), BoltError> {
         let wanted = (buffer.len() as u64).min(len - at) as usize;
         let read = file.read_at(&mut buffer[..wanted], at)?;
         if read == 0 {
-            return Err(damaged(0, PageDamage::Sum)); // the file has just become shorter
+            return Err(damaged(0, PageDamage::Sum)); // truncated while being read
         }
         sum.update(&buffer[..read]);
         at += read as u64;

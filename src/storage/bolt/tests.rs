@@ -1,4 +1,5 @@
-//! Databases that were written are read again. Damaged ones give an error, and never more data than there was.
+//! Tests that databases round-trip, and that a corrupt database yields an error and never more data
+//! than was written.
 
 use std::{collections::BTreeMap, ops::ControlFlow, path::Path};
 
@@ -57,7 +58,7 @@ fn buckets_round_trip() {
         ("three levels", numbered(30_000, 13, |_| 40)),
         ("values larger than pages", numbered(40, 13, |n| n as usize * 977)),
         ("keys larger than pages", numbered(30, 5000, |_| 3)),
-        ("a page that is just full", numbered(2, 0, |_| (PAGE_BYTES - 16) / 2 - 20)),
+        ("an exactly full page", numbered(2, 0, |_| (PAGE_BYTES - 16) / 2 - 20)),
     ] {
         let small = numbered(3, 1, |_| 1);
         let buckets = [("a", small.clone()), ("b", items.clone()), ("c", small.clone())];
@@ -71,17 +72,20 @@ fn buckets_round_trip() {
     }
 }
 
-/// bbolt panics if a branch has a single child and something below it is deleted.
+/// bbolt panics when a key is deleted below a branch that has a single child.
 #[test]
-fn a_branch_has_two_children() {
+fn every_branch_has_at_least_two_children() {
+    let mut branches = 0;
     for count in (100..700).step_by(7) {
         let bytes = database(&[("b", numbered(count, 1000, |_| 900))]);
         for page in bytes.chunks(PAGE_BYTES).skip(2) {
             let is_branch = page[8] == 1 && page[9] == 0;
+            branches += usize::from(is_branch);
             assert!(!is_branch || page[10] >= 2, "{count} items");
         }
         assert!(read(&bytes, "b").unwrap().is_some_and(|items| items.len() == count as usize));
     }
+    assert!(branches > 0, "no branch page was checked");
 }
 
 #[test]
@@ -98,10 +102,10 @@ fn writing_stops_when_the_sink_breaks() {
     assert!(written.is_break() && chunks == 3);
 }
 
-/// The pages have no checksum, so a flipped bit may go unnoticed. Reading must then return an error or data,
-/// but not panic.
+/// Pages have no checksum, so a flipped bit can go undetected. Reading must then return an error or
+/// data, but not panic.
 #[test]
-fn a_damaged_file_gives_an_error_or_data_but_no_panic() {
+fn corrupt_file_never_causes_a_panic() {
     let bytes = database(&[("a", numbered(2, 1, |_| 5000)), ("b", numbered(300, 4, |_| 10))]);
     // The zeros after a page's contents are never read.
     for at in (0..bytes.len()).filter(|&at| bytes[at] != 0 || at % PAGE_BYTES < 64) {
@@ -113,13 +117,13 @@ fn a_damaged_file_gives_an_error_or_data_but_no_panic() {
         }
     }
     for len in (0..bytes.len()).step_by(61) {
-        assert!(read(&bytes[..len], "a").is_err(), "cut to {len}");
+        assert!(read(&bytes[..len], "a").is_err(), "truncated to {len}");
     }
 }
 
-/// A branch that is its own child, or whose children are all the same page, gives an error.
+/// A branch that is its own child, or whose children are all the same page, is an error.
 #[test]
-fn circular_references_give_an_error() {
+fn circular_references_are_rejected() {
     let bytes = database(&[("b", numbered(3000, 13, |_| 40))]);
     let branch = bytes.chunks(PAGE_BYTES).position(|page| page[8] == 1 && page[9] == 0).unwrap();
     for target in [branch, 2, 3] {

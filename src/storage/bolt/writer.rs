@@ -1,21 +1,21 @@
 //! Writes a database sequentially.
 //!
-//! The meta pages come first and contain the number of pages. So the contents are produced twice: first to
-//! count the pages, then to write them. Memory holds the largest item, one open page for each level of a tree,
-//! and the chunk that is written next.
+//! The meta pages come first and contain the page count, so the contents are generated twice: once
+//! to count the pages and once to write them. Memory use is limited to the largest item, one open
+//! page per tree level, and the next output chunk.
 
 use std::ops::ControlFlow;
 
 use super::page::{BRANCH, BUCKET, ELEMENT_BYTES, HEAD_BYTES, Head, LEAF, Meta, PAGE_BYTES};
 
-/// The output is passed on in chunks of about this size.
+/// The approximate size of an output chunk.
 const CHUNK_BYTES: usize = 64 << 10;
 
-/// Receives the next bytes of the file. Breaks to cancel the writing.
+/// Receives the next bytes of the file. Returns `Break` to cancel writing.
 type Sink<'a> = &'a mut dyn FnMut(&[u8]) -> ControlFlow<()>;
 
-/// Writes a database with the buckets that `fill` adds. `fill` is called twice and must add the same both
-/// times.
+/// Writes a database with the buckets that `fill` adds. `fill` is called twice and must add the
+/// same contents both times.
 pub fn write(fill: impl Fn(&mut Writer<'_>) -> ControlFlow<()>, sink: Sink<'_>) -> ControlFlow<()> {
     let mut layout = Writer::new(None);
     fill(&mut layout)?;
@@ -40,7 +40,7 @@ pub fn write(fill: impl Fn(&mut Writer<'_>) -> ControlFlow<()>, sink: Sink<'_>) 
 
 /// Writes a database, or only counts its pages.
 pub struct Writer<'a> {
-    /// `None` while pages are counted.
+    /// `None` during the counting pass.
     sink: Option<Sink<'a>>,
     out: Vec<u8>,
     /// The number of the next page.
@@ -53,7 +53,7 @@ impl<'a> Writer<'a> {
         Writer { sink, out: Vec::new(), next: 2, buckets: Vec::new() }
     }
 
-    /// Adds a bucket. Names must ascend.
+    /// Adds a bucket. Buckets must be added in ascending order of name.
     pub fn bucket(
         &mut self,
         name: &'static str,
@@ -61,7 +61,7 @@ impl<'a> Writer<'a> {
     ) -> ControlFlow<()> {
         assert!(
             self.buckets.last().is_none_or(|last| last.0 < name),
-            "the names of buckets must ascend"
+            "bucket names must be in ascending order"
         );
         let mut bucket = Bucket::new(self);
         fill(&mut bucket)?;
@@ -70,12 +70,12 @@ impl<'a> Writer<'a> {
         ControlFlow::Continue(())
     }
 
-    /// Writes the tree of buckets. Returns its root page.
+    /// Writes the bucket tree and returns its root page.
     fn finish(&mut self) -> ControlFlow<(), u64> {
         let buckets = std::mem::take(&mut self.buckets);
         let mut tree = Bucket::new(self);
         for (name, root) in buckets {
-            let value = [root.to_le_bytes(), [0; 8]].concat(); // followed by a counter that etcd does not use
+            let value = [root.to_le_bytes(), [0; 8]].concat(); // etcd does not use the sequence
             tree.push(BUCKET, name.as_bytes(), &value)?;
         }
         let root = tree.finish()?;
@@ -83,7 +83,7 @@ impl<'a> Writer<'a> {
         ControlFlow::Continue(root)
     }
 
-    /// Appends a page, with as many pages after it as the contents need. Returns its number.
+    /// Appends a page with as many overflow pages as the contents need, and returns its number.
     fn page(
         &mut self,
         kind: u16,
@@ -120,23 +120,23 @@ impl<'a> Writer<'a> {
 pub struct Bucket<'b, 'a> {
     writer: &'b mut Writer<'a>,
     leaf: Leaf,
-    /// The open branch of each level, beginning above the leaves.
+    /// The open branch of each level, starting just above the leaves.
     branches: Vec<Branch>,
 }
 
-/// The leaf that is being filled.
+/// The leaf being filled.
 #[derive(Default)]
 struct Leaf {
     first: Vec<u8>,
     /// Flags, key length and value length of each item.
     items: Vec<(u32, usize, usize)>,
-    /// Keys and values. Empty while pages are counted.
+    /// Keys and values. Empty during the counting pass.
     data: Vec<u8>,
-    /// Size of the page without its header.
+    /// The size of the page without its header.
     bytes: usize,
 }
 
-/// A branch that is being filled: the first key and the number of each child page.
+/// A branch being filled: the first key and page number of each child.
 #[derive(Default)]
 struct Branch {
     children: Vec<(Vec<u8>, u64)>,
@@ -148,7 +148,7 @@ impl<'b, 'a> Bucket<'b, 'a> {
         Bucket { writer, leaf: Leaf::default(), branches: Vec::new() }
     }
 
-    /// Adds an item. Keys must ascend.
+    /// Adds an item. Keys must be added in ascending order.
     pub fn put(&mut self, key: &[u8], value: &[u8]) -> ControlFlow<()> {
         self.push(0, key, value)
     }

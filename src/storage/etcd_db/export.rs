@@ -1,7 +1,7 @@
-//! Writes a state as an etcd database, in chunks, with the checksum that `etcdctl snapshot save` expects.
+//! Streams a state as an etcd database, with the checksum that `etcdctl snapshot save` expects.
 //!
-//! The state is read twice, but not copied. Besides, memory holds a reference to each key version that
-//! compaction has kept, and the open pages.
+//! The state is read twice but not copied. The only additional memory is the open pages and one
+//! reference to each key version that survived compaction.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -34,18 +34,18 @@ use crate::{
     types::MemberId,
 };
 
-/// The cluster version in the database. An etcd of another minor version treats the file as that of an older
-/// cluster.
+/// The cluster version written to the database. An etcd with a different minor version treats the
+/// file as coming from an older cluster.
 const CLUSTER_VERSION: &[u8] = b"3.5.0";
 
-/// The version of etcd's storage schema, which etcd writes since 3.6 and `etcdutl snapshot status` shows.
-/// Earlier versions ignore it.
+/// The version of etcd's storage schema. etcd 3.6 and later write it, and `etcdutl snapshot status`
+/// displays it; earlier versions ignore it.
 const STORAGE_VERSION: &[u8] = b"3.6.0";
 
 type Flow = ControlFlow<()>;
 
-/// Writes `state` as an etcd database of the member in `meta`. Returns the SHA-256 of all bytes, which belongs
-/// at the end of the file. `None` if `sink` has cancelled the export.
+/// Writes `state` as the etcd database of the member in `meta`. Returns the SHA-256 of all bytes,
+/// which the caller appends to the file, or `None` if `sink` canceled the export.
 pub fn export(
     meta: &SnapshotMeta,
     state: &State,
@@ -152,12 +152,12 @@ fn write_extras(bucket: &mut Bucket<'_, '_>, meta: &SnapshotMeta, state: &State)
     .map_or(ControlFlow::Break(()), ControlFlow::Continue)
 }
 
-/// Writes the leases. A key with a v2 TTL has a lease in etcd too, and expires with it. A directory with a TTL
+/// Writes the leases. A key with a v2 TTL gets an etcd lease and expires with it. A directory's TTL
 /// cannot be converted.
 fn leases(bucket: &mut Bucket<'_, '_>, state: &State) -> Flow {
     let is_convertible = |lease: &&LeaseRecord| !matches!(lease.holder, LeaseHolder::Dir(_));
     let leases = || state.leases().map(|lease| &**lease).filter(is_convertible);
-    // Ordered like their bytes: negative ids follow the positive ones.
+    // Keys are in byte order, so negative IDs follow the positive ones.
     let (positive, negative) =
         (leases().filter(|lease| lease.id.0 >= 0), leases().filter(|lease| lease.id.0 < 0));
     positive.chain(negative).try_for_each(|lease| {
@@ -170,7 +170,7 @@ fn leases(bucket: &mut Bucket<'_, '_>, state: &State) -> Flow {
     })
 }
 
-/// A member in the JSON format of etcd.
+/// A member in etcd's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct MemberJson<'a> {
@@ -199,7 +199,7 @@ fn members(bucket: &mut Bucket<'_, '_>, state: &State) -> Flow {
     members.iter().try_for_each(|(id, member)| bucket.put(id.as_bytes(), member))
 }
 
-/// Raft's configuration in the JSON format of etcd.
+/// The Raft configuration in etcd's JSON format.
 #[derive(Serialize)]
 struct ConfStateJson<'a> {
     voters: &'a [MemberId],
@@ -208,7 +208,7 @@ struct ConfStateJson<'a> {
     auto_leave: bool,
 }
 
-/// Writes the applied index and term, the members' votes, and the compacted revision.
+/// Writes the applied index and term, the Raft configuration, and the compacted revision.
 fn write_position(bucket: &mut Bucket<'_, '_>, meta: &SnapshotMeta, state: &State) -> Flow {
     let conf_state = ConfStateJson {
         voters: &meta.conf_state.voters,

@@ -1,5 +1,6 @@
-//! Reads a state from the database of an etcd member, or from one that [`super::export()`] wrote. The contents
-//! are not trusted: invalid data gives an error with the page, the bucket and the reason.
+//! Loads a state from an etcd member's database, or from one written by [`super::export()`]. The
+//! contents are untrusted: invalid data results in an error that names the page, the bucket and the
+//! reason.
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
@@ -30,27 +31,27 @@ use crate::{
     types::{ClusterId, Index, LeaseId, MemberId, Revision, UnixNanos},
 };
 
-/// Why a database cannot be loaded as a state.
+/// An error loading a database as a state.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdDbError {
     /// The file cannot be read as a database.
     #[error(transparent)]
     Bolt(#[from] BoltError),
     /// A required bucket is missing.
-    #[error("there is no bucket `{0}`: this is not the database of an etcd member")]
+    #[error("bucket `{0}` is missing: not an etcd member's database")]
     NoBucket(&'static str),
     /// An item is invalid.
     #[error("page {page}, bucket `{bucket}`: {fault}")]
     Item {
-        /// The page of the item.
+        /// The page that holds the item.
         page: u64,
-        /// The bucket of the item.
+        /// The bucket that holds the item.
         bucket: &'static str,
-        /// The error.
+        /// What is wrong with the item.
         fault: ItemError,
     },
     /// The buckets belong to different states.
-    #[error("the bucket `callboard` is at revision {expected}, but the keys are at {found}")]
+    #[error("bucket `callboard` is at revision {expected}, but the keys are at {found}")]
     Revision {
         /// The revision of the last key.
         found: Revision,
@@ -70,40 +71,40 @@ impl EtcdDbError {
     }
 }
 
-/// Why an item of a bucket is invalid.
+/// The reason that a bucket item is invalid.
 #[derive(Debug, thiserror::Error)]
 pub enum ItemError {
     /// The key of a row is not a revision.
-    #[error("the key of a row is not a revision")]
+    #[error("row key is not a revision")]
     Row,
     /// A Protobuf message cannot be decoded.
-    #[error("a message cannot be read: {0}")]
+    #[error("cannot decode message: {0}")]
     Message(DecodeError),
-    /// The version, revision or name of a key is impossible.
-    #[error("the version of a key contradicts its revision")]
+    /// A key's version, revision or name is invalid.
+    #[error("key version is inconsistent with its revision")]
     Version,
     /// The revisions have a gap.
-    #[error("found revision {found} instead of {expected}")]
+    #[error("expected revision {expected}, found {found}")]
     Revision {
-        /// The revision in the row.
+        /// The row's revision.
         found: Revision,
-        /// The next revision.
+        /// The expected next revision.
         expected: Revision,
     },
-    /// A number has a wrong length or is out of range.
+    /// A number has the wrong length or is out of range.
     #[error("`{0}` is not a valid number")]
     Number(&'static str),
     /// A name or a password hash is not UTF-8.
-    #[error("a name or a password hash is not valid UTF-8")]
+    #[error("name or password hash is not valid UTF-8")]
     Text,
-    /// One of Callboard's own records is invalid.
+    /// A record in the `callboard` bucket is invalid.
     #[error(transparent)]
     Own(#[from] CodecError),
-    /// The description of the state cannot be decoded.
-    #[error("the description of the state cannot be read: {0}")]
+    /// The snapshot metadata cannot be decoded.
+    #[error("cannot decode the snapshot metadata: {0}")]
     Meta(#[from] rmp_serde::decode::Error),
-    /// A newer version of the program wrote the records.
-    #[error("its records are of version {0}, this program reads version {STATE_VERSION}")]
+    /// The records were written by a newer version of Callboard.
+    #[error("records have version {0}, but this binary reads version {STATE_VERSION}")]
     Newer(u32),
 }
 
@@ -112,30 +113,30 @@ pub enum ItemError {
 pub struct ImportedDatabase {
     /// The state.
     pub state: State,
-    /// The cluster and member that wrote the file. Both ids are 0 if etcd wrote it.
+    /// The cluster and member that wrote the file. Both IDs are 0 if etcd wrote it.
     pub meta: SnapshotMeta,
     /// True if etcd wrote the file.
     pub is_from_etcd: bool,
-    /// What an operator should know about the data, one sentence each.
+    /// Notices for the operator about the imported data, one sentence each.
     pub notices: Vec<String>,
 }
 
 impl ImportedDatabase {
-    /// Returns the notices as lines to print.
+    /// Formats the notices for printing, one per line.
     pub fn notice_lines(&self) -> String {
         self.notices.iter().fold(String::new(), |lines, notice| lines + "notice: " + notice + "\n")
     }
 }
 
-/// Reads a database. One that Callboard has exported gives back the same state. One of etcd gives a state
-/// without members, whose leases begin at `time`.
+/// Loads a database. A database exported by Callboard yields the original state. One written by
+/// etcd yields a state without members, whose leases start at `time`.
 pub fn load(
     disk: &dyn Disk,
     path: &Path,
     time: UnixNanos,
 ) -> Result<ImportedDatabase, EtcdDbError> {
     let database = Database::open(disk, path)?;
-    // etcd keeps Callboard's bucket when it opens the file, but does not update it.
+    // etcd preserves Callboard's bucket when it opens the file, but does not update it.
     let is_untouched = database.transaction() <= 1;
     if is_untouched && let Some(loaded) = load_exported(&database, time)? {
         return Ok(loaded);
@@ -153,7 +154,7 @@ pub fn load(
     Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices: Vec::new() })
 }
 
-/// Loads a database that Callboard has exported. `None` if it lacks Callboard's own bucket.
+/// Loads a database exported by Callboard. Returns `None` if the `callboard` bucket is missing.
 fn load_exported(
     database: &Database,
     time: UnixNanos,
@@ -177,7 +178,7 @@ fn load_exported(
     let expected = state.revision;
     let last = expected.0.max(state.applied_index.0).max(state.applied_term.0);
     if i64::try_from(last).is_err() {
-        return Err(item_error(ItemError::Number("revision"))); // no revision could follow
+        return Err(item_error(ItemError::Number("revision"))); // the next revision would overflow
     }
     if state.compacted > expected {
         return Err(EtcdDbError::Revision { found: state.compacted, expected });
@@ -192,7 +193,8 @@ fn load_exported(
     Ok(Some(ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() }))
 }
 
-/// Calls `visit` with the key and value of each item of a bucket. Returns false if there is no such bucket.
+/// Calls `visit` with the key and value of each item of a bucket. Returns false if there is no such
+/// bucket.
 fn each(
     database: &Database,
     bucket: &'static str,
@@ -209,8 +211,8 @@ fn rows(database: &Database, replay: &mut Replay) -> Result<(), EtcdDbError> {
     if found { Ok(()) } else { Err(EtcdDbError::NoBucket(bucket::KEY)) }
 }
 
-/// Returns the compacted revision. A compaction that etcd has begun but not finished counts, since etcd would
-/// finish it at its next start.
+/// Returns the compacted revision. A compaction that etcd scheduled but did not finish counts as
+/// done, because etcd would finish it on its next startup.
 fn compacted(database: &Database) -> Result<Revision, EtcdDbError> {
     let mut compacted = Revision(0);
     each(database, bucket::META, |key, value| {
@@ -224,7 +226,7 @@ fn compacted(database: &Database) -> Result<Revision, EtcdDbError> {
     Ok(compacted)
 }
 
-/// Returns the index of the last entry of etcd's log whose effects are in a database; 0 if it does not say.
+/// Returns the index of the last etcd log entry applied to a database, or 0 if it is not recorded.
 pub fn consistent_index(disk: &dyn Disk, path: &Path) -> Result<Index, EtcdDbError> {
     let mut index = Index(0);
     each(&Database::open(disk, path)?, bucket::META, |key, value| {

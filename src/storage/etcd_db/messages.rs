@@ -1,5 +1,6 @@
-//! The Protobuf messages in etcd's buckets, as far as they are needed, and the rows of revisions. Defined here
-//! a second time, because storage must not depend on the API code and its generated types.
+//! The subset of the Protobuf messages in etcd's buckets that Callboard needs, and the encoding of
+//! revision rows. The messages are duplicated here because storage must not depend on the API code
+//! and its generated types.
 
 use bytes::Bytes;
 use prost::{
@@ -47,7 +48,7 @@ pub(super) struct Alarm {
     pub kind: i32,
 }
 
-/// `authpb.User`. Has no `Debug`, so that the password hash is never printed.
+/// `authpb.User`. Does not implement `Debug`, so that the password hash is never printed.
 #[derive(Clone, PartialEq, Message)]
 #[prost(skip_debug)]
 pub(super) struct User {
@@ -93,13 +94,12 @@ pub(super) const READ: i32 = 0;
 pub(super) const WRITE: i32 = 1;
 pub(super) const READ_WRITE: i32 = 2;
 
-/// Last byte in the key of a row that deletes a key.
+/// The last byte of a row key that marks a tombstone.
 const DELETED: u8 = b't';
-/// Length of the key of a row, without that byte.
+/// The length of a row key without the tombstone marker.
 const ROW_KEY_BYTES: usize = 17;
 
-/// Appends the key of a revision's row: the revision, the number of the change in it, and a mark if the change
-/// is a deletion.
+/// Appends a row key: the revision, the sub-revision, and a tombstone marker for a deletion.
 pub fn push_key(out: &mut Vec<u8>, row: &RevisionRow<'_>) {
     push_revision(out, row.revision, row.sub);
     if row.written.is_none() {
@@ -113,8 +113,8 @@ pub(super) fn push_revision(out: &mut Vec<u8>, revision: Revision, sub: u32) {
     out.extend_from_slice(&u64::from(sub).to_be_bytes());
 }
 
-/// Parses the key of a row: the revision, the number of the change in it, and whether it is a deletion. `None`
-/// if the key is invalid.
+/// Parses a row key into the revision, the sub-revision, and whether it is a tombstone. Returns
+/// `None` if the key is invalid.
 pub(super) fn parse_row_key(key: &[u8]) -> Option<(Revision, u32, bool)> {
     let (position, mark) = key.split_at_checked(ROW_KEY_BYTES)?;
     let (revision, rest) = position.split_first_chunk()?;
@@ -128,8 +128,8 @@ pub(super) fn parse_row_key(key: &[u8]) -> Option<(Revision, u32, bool)> {
     Some((Revision(u64::from_be_bytes(*revision)), sub, deleted))
 }
 
-/// Appends the value of a revision's row: the key and its new version, or the key alone for a deletion. The
-/// value is not copied before.
+/// Appends a row value: the key and its new version, or only the key for a deletion. Avoids an
+/// intermediate copy of the value.
 pub fn push_value(out: &mut Vec<u8>, row: &RevisionRow<'_>) {
     push_bytes(out, 1, row.key);
     if let Some(written) = row.written {

@@ -1,9 +1,9 @@
-//! Converts a state to the database of an etcd member, and back. This module knows the buckets of etcd 3.4 and
-//! 3.5 and their contents; the file format is in [`super::bolt`].
+//! Converts a state to and from an etcd member's database. This module covers the buckets of etcd
+//! 3.4 and 3.5 and their contents; [`super::bolt`] implements the file format.
 //!
-//! Data that etcd's buckets cannot hold is in a bucket of our own: directories and TTLs of v2, the v2 action of
-//! each change, and the members. It is valid only until etcd writes to the file, because etcd keeps this bucket
-//! but does not update it.
+//! Data that does not fit etcd's buckets goes in a separate `callboard` bucket: v2 directories and
+//! TTLs, the v2 action of each change, and the members. That bucket is valid only until etcd writes
+//! to the file, because etcd preserves it but does not update it.
 
 mod export;
 mod import;
@@ -18,18 +18,18 @@ pub use import::{EtcdDbError, ImportedDatabase, ItemError, consistent_index, loa
 pub use messages::{push_key, push_value};
 pub use status::{DatabaseStatus, status};
 
-/// The names of the buckets. They ascend in a file.
+/// The bucket names, in file order.
 mod bucket {
     pub const ALARM: &str = "alarm";
     pub const AUTH: &str = "auth";
     pub const ROLES: &str = "authRoles";
     pub const USERS: &str = "authUsers";
-    /// Callboard's own bucket. Keys are 8 bytes big-endian, counted from 0. The first item is a
-    /// [`crate::storage::snapshot::SnapshotMeta`], the others are the records of
+    /// Callboard's own bucket. Keys are 8-byte big-endian sequence numbers starting at 0. The first
+    /// item is a [`crate::storage::snapshot::SnapshotMeta`]; the rest are the records of
     /// [`crate::storage::mvcc::codec::encode_extras`].
     pub const OWN: &str = "callboard";
     pub const CLUSTER: &str = "cluster";
-    /// One row for each change of a key, with its revision.
+    /// One row per change of a key, indexed by revision.
     pub const KEY: &str = "key";
     pub const LEASE: &str = "lease";
     pub const MEMBERS: &str = "members";
@@ -37,7 +37,7 @@ mod bucket {
     pub const META: &str = "meta";
 }
 
-/// Keys in the buckets.
+/// Well-known keys within the buckets.
 mod name {
     pub const AUTH_ENABLED: &[u8] = b"authEnabled";
     pub const AUTH_REVISION: &[u8] = b"authRevision";

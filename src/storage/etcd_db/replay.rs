@@ -22,13 +22,13 @@ use crate::{
     types::{LeaseId, Revision, UnixNanos},
 };
 
-/// Applies the rows in the order of their revisions.
+/// Applies rows in revision order.
 pub(super) struct Replay {
     state: State,
-    /// The time for revisions of which no other time is known.
+    /// The timestamp for revisions whose actual time is unknown.
     time: UnixNanos,
     extras: BTreeMap<Revision, RevisionExtras>,
-    /// The revision of the last row, and the changes of it so far.
+    /// The revision of the last row, and its changes so far.
     open: Option<Revision>,
     changes: SmallVec<[Change; 1]>,
 }
@@ -44,14 +44,14 @@ impl Replay {
         Replay { state, time, extras, open: None, changes: SmallVec::new() }
     }
 
-    /// Applies the next row. An interrupted compaction may have left several rows of a key at or below the
-    /// compacted revision; the last one is valid.
+    /// Applies the next row. An interrupted compaction may have left several rows for a key at or
+    /// below the compacted revision; the last one wins.
     pub fn row(&mut self, key: &[u8], value: &[u8]) -> Result<(), ItemError> {
         // The first change of a store has revision 2.
         let position = parse_row_key(key).filter(|position| position.0 > Revision(1));
         let (revision, sub, deleted) = position.ok_or(ItemError::Row)?;
-        // `etcdutl snapshot restore --bump-revision` raises the revision by adding an empty row, and compacts
-        // up to it.
+        // `etcdutl snapshot restore --bump-revision` bumps the revision by adding an empty row and
+        // compacting up to it.
         if value.is_empty() && revision <= self.state.compacted {
             return Ok(());
         }
@@ -109,7 +109,7 @@ impl Replay {
         Ok(KeyRecord::with_sub(&row.key, &row.value, head, sub))
     }
 
-    /// Completes the present revision.
+    /// Commits the current revision.
     fn commit(&mut self) {
         let Some(revision) = self.open.take() else { return };
         let changes = std::mem::take(&mut self.changes);

@@ -1,4 +1,4 @@
-//! Describes a database as `etcdctl snapshot status` does.
+//! Summarizes a database, like `etcdctl snapshot status`.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use crate::{
     types::Revision,
 };
 
-/// What a database contains.
+/// A summary of a database's contents.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct DatabaseStatus {
     /// The CRC-32C of all names, keys and values, as etcd computes it.
@@ -21,7 +21,7 @@ pub struct DatabaseStatus {
     pub bytes: u64,
 }
 
-/// Reads a whole database. Memory does not grow with its size.
+/// Scans a whole database, using a constant amount of memory.
 pub fn status(disk: &dyn Disk, path: &Path) -> Result<DatabaseStatus, EtcdDbError> {
     let database = Database::open(disk, path)?;
     let mut status = DatabaseStatus { bytes: database.size(), ..DatabaseStatus::default() };

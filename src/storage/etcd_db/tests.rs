@@ -1,4 +1,4 @@
-//! Exported states are imported again, and damaged databases give an error.
+//! Tests that exported states round-trip and that corrupt databases are rejected.
 
 use std::{fmt::Write as _, ops::ControlFlow, path::Path};
 
@@ -84,8 +84,8 @@ fn change(change: &Change) -> String {
     format!("{:?} -> {:?}", side(&change.before), side(&change.after))
 }
 
-/// Describes everything that a database keeps of a state. Not kept are the times of revisions and the expiry of
-/// old versions' leases, which the import can only estimate.
+/// Describes everything about a state that a database preserves. That excludes revision timestamps
+/// and the lease expiry of old versions, which the import can only estimate.
 fn describe(state: &State) -> String {
     let mut text = format!("{} {}\n", state.applied_index, state.applied_term);
     _ = writeln!(text, "{} after {}", state.revision, state.compacted);
@@ -167,7 +167,7 @@ fn exported_states_are_imported_unchanged() {
         let loaded = read(&bytes).unwrap_or_else(|error| panic!("seed {seed}: {error}"));
         let meta = meta_of(&store.state, ClusterId(1), MemberId(7));
         assert!(!loaded.is_from_etcd && loaded.meta == meta, "seed {seed}");
-        // Versions that are compacted but not freed yet are not exported.
+        // Versions that are compacted but not yet freed are not exported.
         store.state.free_compacted(usize::MAX);
         assert_same_lines(&describe(&loaded.state), &describe(&store.state), seed);
         let again = file(&loaded.state);
@@ -222,9 +222,9 @@ fn users_alarms_and_directories_are_imported_unchanged() {
     assert_same_lines(&describe(&loaded.state), &describe(&state), 0);
 }
 
-/// etcd increments the transaction number as soon as it opens a database for writing.
+/// etcd increments the transaction ID as soon as it opens a database for writing.
 #[test]
-fn a_database_that_etcd_has_opened_is_imported_as_etcds() {
+fn database_opened_by_etcd_is_imported_as_an_etcd_database() {
     let store = full_store();
     let mut bytes = file(&store.state);
     bytes.truncate(bytes.len() - 32);
@@ -243,7 +243,7 @@ fn a_database_that_etcd_has_opened_is_imported_as_etcds() {
     assert_eq!((state.dirs.len(), state.alarms.len()), (0, 0));
     let versions = |state: &State| state.keys.iter().map(version).collect::<Vec<_>>();
     assert_eq!(versions(&state), versions(&before));
-    // A v2 TTL of a key becomes a v3 lease; that of a directory is lost.
+    // A key's v2 TTL becomes a v3 lease; a directory's TTL is lost.
     let leases: Vec<&LeaseRecord> = state.leases().map(|lease| &**lease).collect();
     assert!(leases.iter().all(|lease| lease.is_v3()), "{leases:?}");
     assert_eq!(leases.len(), 2, "{leases:?}");
@@ -263,8 +263,8 @@ fn a_database_that_etcd_has_opened_is_imported_as_etcds() {
     }
 }
 
-/// Returns the database of an etcd that holds `state`, as `etcdutl snapshot restore --bump-revision
-/// --mark-compacted` writes it.
+/// Returns an etcd database that holds `state`, as written by `etcdutl snapshot restore
+/// --bump-revision --mark-compacted`.
 fn database_with_bumped_revision(state: &State, by: u64) -> Vec<u8> {
     let mut mark = Vec::new();
     push_revision(&mut mark, Revision(state.revision.0 + by), 0);
@@ -293,9 +293,10 @@ fn database_with_bumped_revision(state: &State, by: u64) -> Vec<u8> {
     bytes
 }
 
-/// After a bumped restore, no client that watched the lost cluster sees a revision twice.
+/// After a restore with a bumped revision, clients that watched the lost cluster never see a
+/// revision reused.
 #[test]
-fn a_revision_that_etcdutl_raised_is_imported() {
+fn revision_bumped_by_etcdutl_is_imported() {
     for deleted_last in [false, true] {
         let mut store = new_store();
         store.put("a", "1");
@@ -316,14 +317,14 @@ fn a_revision_that_etcdutl_raised_is_imported() {
         after.put("a", "3");
         assert_eq!(after.state.revision, revision.next());
         assert_eq!(after.state.key(b"a").map(|key| key.version), Some(3));
-        // An export of the result is imported again.
+        // The result can be exported and imported again.
         let again = read(&file(&after.state)).unwrap().state;
         assert_eq!((again.revision, again.compacted), (revision.next(), revision));
     }
 }
 
 #[test]
-fn damage_is_an_error_or_changes_nothing() {
+fn corruption_is_rejected_or_has_no_effect() {
     let store = full_store();
     let bytes = file(&store.state);
     let whole = describe(&read(&bytes).unwrap().state);
@@ -332,13 +333,15 @@ fn damage_is_an_error_or_changes_nothing() {
         damaged[at] ^= 1 << (at % 8);
         assert!(read(&damaged).is_err(), "byte {at}");
     }
-    for len in (0..bytes.len()).rev().step_by(97).chain([bytes.len() - 32]) {
+    for len in (0..bytes.len()).rev().step_by(97) {
         if let Ok(loaded) = read(&bytes[..len]) {
-            assert_eq!(describe(&loaded.state), whole, "cut to {len}");
+            assert_eq!(describe(&loaded.state), whole, "truncated to {len}");
         }
     }
-    // A copied database has no checksum, so damage may go unnoticed. It must not cause a panic.
+    // A database file copied from disk has no checksum, so corruption can go undetected. It must
+    // not cause a panic.
     let bytes = &bytes[..bytes.len() - 32];
+    assert_eq!(describe(&read(bytes).unwrap().state), whole, "without the checksum");
     for at in (0..bytes.len()).filter(|&at| bytes[at] != 0) {
         for flip in [1, 0x80] {
             let mut damaged = bytes.to_vec();

@@ -1,4 +1,4 @@
-//! Converts the users and roles of etcd's v2 API. They are JSON in the v2 store:
+//! Converts the users and roles of etcd's v2 API, which the v2 store holds as JSON:
 //!
 //! | path | value |
 //! |-|-|
@@ -17,7 +17,7 @@ use crate::{
     },
 };
 
-/// The tree of the v2 store that has users and roles.
+/// The subtree of the v2 store that holds users and roles.
 pub(super) const ROOT: &str = "/2";
 
 #[derive(Deserialize)]
@@ -43,10 +43,11 @@ struct Patterns {
     write: Option<Vec<String>>,
 }
 
-/// Returns the users and roles of a store that has everything below [`ROOT`].
+/// Converts the users and roles in `store`, which holds the nodes below [`ROOT`].
 pub(super) fn convert(store: &State) -> Result<AuthState, EtcdV2Error> {
     let mut auth = AuthState::default();
-    // Each is new, so no change fails; the role `root` is not stored.
+    // Every user and role is new, so these changes cannot fail. etcd does not store the `root`
+    // role.
     for record in &store.keys {
         let path = String::from_utf8_lossy(record.key());
         if let Some(name) = path.strip_prefix("/2/roles/") {
@@ -69,7 +70,7 @@ pub(super) fn convert(store: &State) -> Result<AuthState, EtcdV2Error> {
     if !is_enabled {
         return Ok(auth);
     }
-    // Enabling it as v2 does would create the role `guest` again, if it was deleted.
+    // Enabling authentication the v2 way would recreate the `guest` role if it had been deleted.
     let users = auth.users().iter().map(|(name, user)| (name.clone(), (**user).clone()));
     let roles = auth.roles().iter().map(|(name, role)| (name.clone(), (**role).clone()));
     Ok(AuthState::imported(true, auth.revision(), users.collect(), roles.collect()))

@@ -1,4 +1,4 @@
-//! Why the v2 store of an etcd member cannot be read.
+//! Errors from reading an etcd member's v2 store.
 
 use std::path::PathBuf;
 
@@ -9,56 +9,57 @@ use crate::{
     types::Index,
 };
 
-/// Why the v2 store of an etcd member cannot be read.
+/// An error reading an etcd member's v2 store.
 #[derive(Debug, thiserror::Error)]
 pub enum EtcdV2Error {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// The directory is one of Callboard.
+    /// The directory belongs to Callboard, not etcd.
     #[error(
-        "this is a data directory of Callboard, not of etcd; restore a snapshot of its folder member/snap instead"
+        "this is a Callboard data directory, not an etcd one; restore a snapshot from its \
+         member/snap directory instead"
     )]
     Own,
-    /// There is no log.
+    /// The directory has no WAL.
     #[error(
-        "this is no data directory of etcd: {} has no .wal files; if etcd had its log elsewhere (--wal-dir), copy it \
-         there", .0.display()
+        "not an etcd data directory: {} has no .wal files; if etcd used a separate --wal-dir, \
+         copy the files there", .0.display()
     )]
     NoLog(PathBuf),
-    /// A segment of the log between two others is missing.
+    /// A WAL segment is missing between two others.
     #[error("{} is missing: the log has a gap", .0.display())]
     MissingSegment(PathBuf),
-    /// The log is damaged.
+    /// The WAL is corrupt.
     #[error("{}, byte {offset}: {damage}", .path.display())]
     Log {
-        /// The segment.
+        /// The segment's path.
         path: PathBuf,
         /// The offset of the record in the segment.
         offset: usize,
-        /// The damage.
+        /// What is wrong with the segment.
         damage: LogDamage,
     },
-    /// A snapshot is damaged, and no older one can be used.
+    /// A snapshot is corrupt, and no older one is usable.
     #[error("{}: {damage}", .path.display())]
     Snapshot {
-        /// The snapshot.
+        /// The snapshot's path.
         path: PathBuf,
-        /// The damage.
+        /// What is wrong with the snapshot.
         damage: SnapshotDamage,
     },
     /// The log does not continue from the snapshot.
-    #[error("the log has no entry {expected}, the first after the newest snapshot")]
+    #[error("the log has no entry {expected}, which is needed after the latest snapshot")]
     Gap {
-        /// The entry that is missing.
+        /// The index of the missing entry.
         expected: Index,
     },
-    /// An entry of the log is invalid.
-    #[error("entry {index} of the log: {fault}")]
+    /// A log entry is invalid.
+    #[error("log entry {index}: {fault}")]
     Entry {
         /// The entry's index.
         index: Index,
-        /// The error.
+        /// What is wrong with the entry.
         fault: EntryFault,
     },
     /// A member, a user or a role is invalid.
@@ -66,90 +67,90 @@ pub enum EtcdV2Error {
     Value {
         /// The path in the store.
         path: String,
-        /// The reason.
+        /// The underlying error.
         reason: serde_json::Error,
     },
     /// The v2 store has no keys, and the v3 store cannot be read.
     #[error("the v2 store is empty, and the v3 store cannot be read: {}: {error}", .path.display())]
     V3Store {
-        /// The database.
+        /// The database's path.
         path: PathBuf,
-        /// The error.
+        /// The underlying error.
         error: EtcdDbError,
     },
-    /// The v2 store has no keys, and the v3 store lacks changes of the log.
+    /// The v2 store has no keys, and the v3 store is behind the log.
     #[error(
-        "{missing} changes of the v3 store are only in the log: start and stop etcd in order, or use `callboard \
-         snapshot save`"
+        "{missing} changes to the v3 store exist only in the log; start etcd and shut it down \
+         gracefully, or use `callboard snapshot save`"
     )]
     V3Behind {
-        /// The number of changes.
+        /// The number of changes missing from the v3 store.
         missing: usize,
     },
-    /// The v2 API cannot show a path.
-    #[error("{0:?} has more than {DEPTH_MAX} parts, or an invalid one: delete it in etcd first")]
+    /// A path cannot be represented in the v2 API.
+    #[error("{0:?} has more than {DEPTH_MAX} segments or an invalid one; delete it in etcd first")]
     Path(String),
 }
 
-/// How the log is damaged.
+/// The kind of corruption in the WAL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LogDamage {
     /// A record's checksum is wrong, or it cannot be decoded.
-    #[error("a record is damaged; if the directory was copied while etcd ran, copy it again")]
+    #[error("corrupt record; if the directory was copied while etcd was running, copy it again")]
     Record,
-    /// The segment's first checksum is not that of the end of the previous segment.
-    #[error("the segment does not continue the one before it")]
+    /// The segment's initial checksum does not match the end of the previous segment.
+    #[error("segment does not continue the previous one")]
     Chain,
-    /// The kind of a record is unknown.
-    #[error("a record has the unknown kind {0}")]
+    /// A record has an unknown type.
+    #[error("unknown record type {0}")]
     Kind(i64),
     /// The message in a record is invalid.
-    #[error("a record cannot be read: {0}")]
+    #[error("cannot decode record: {0}")]
     Message(DecodeError),
     /// The segment is too large.
-    #[error("the segment has {0} bytes, more than any of etcd")]
+    #[error("segment size of {0} bytes exceeds anything etcd writes")]
     Size(u64),
 }
 
-/// How a snapshot is damaged.
+/// The kind of corruption in a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotDamage {
-    /// The checksum is wrong.
-    #[error("the checksum is wrong: the file is damaged or incomplete")]
+    /// The checksum does not match.
+    #[error("checksum mismatch: the file is corrupt or truncated")]
     Checksum,
     /// The message is invalid.
-    #[error("the snapshot cannot be read: {0}")]
+    #[error("cannot decode the snapshot: {0}")]
     Message(#[from] DecodeError),
     /// The store's JSON is invalid.
-    #[error("the v2 store cannot be read: {0}")]
+    #[error("cannot parse the v2 store: {0}")]
     Json(#[from] serde_json::Error),
     /// The index of the last entry or of the store is too large.
-    #[error("the index {0} is impossible")]
+    #[error("index {0} is out of range")]
     Index(u64),
-    /// A node has an index above that of the store.
-    #[error("{0:?} has an index that the store has not reached")]
+    /// A node's index is greater than the store's.
+    #[error("{0:?} has an index greater than the store's")]
     NodeIndex(String),
     /// A path occurs twice, or is not in a directory.
-    #[error("{0:?} is there twice, or not in a directory")]
+    #[error("{0:?} is duplicated or not in a directory")]
     Path(String),
     /// The file is too large.
-    #[error("the file has {0} bytes, more than can be read")]
+    #[error("file size of {0} bytes exceeds the limit")]
     Size(u64),
 }
 
-/// Why an entry of the log cannot be applied.
+/// The reason that a log entry cannot be applied.
 #[derive(Debug, thiserror::Error)]
 pub enum EntryFault {
     /// The message is invalid.
-    #[error("it cannot be read: {0}")]
+    #[error("cannot decode entry: {0}")]
     Message(#[from] DecodeError),
-    /// The description of a member is invalid.
-    #[error("the member in it cannot be read: {0}")]
+    /// The member's JSON is invalid.
+    #[error("cannot parse member: {0}")]
     Member(#[from] serde_json::Error),
     /// The method is unknown.
-    #[error("it has the unknown method {0:?}")]
+    #[error("unknown method {0:?}")]
     Method(String),
-    /// The kind of entry is unknown.
-    #[error("it has the unknown kind {0}")]
+    /// The entry type is unknown.
+    #[error("unknown entry type {0}")]
     Kind(i32),
 }

@@ -1,4 +1,4 @@
-//! Reads a data directory: the newest snapshot that can be used, the log after it, and the v3 store.
+//! Loads a data directory: the latest usable snapshot, the log after it, and the v3 store.
 
 use std::path::Path;
 
@@ -25,7 +25,8 @@ use crate::{
     types::{ClusterId, Index, MemberId, UnixNanos},
 };
 
-/// Memory for a file grows in steps of this size as it is read, so a wrong length cannot exhaust it.
+/// The buffer grows in steps of this size as the file is read, so a bogus length cannot exhaust
+/// memory.
 const STEP_BYTES: u64 = 16 << 20;
 
 /// Returns whether `path` is a directory.
@@ -33,7 +34,8 @@ pub fn is_directory(disk: &dyn Disk, path: &Path) -> bool {
     disk.list(path).is_ok()
 }
 
-/// Reads the keys, users and roles of a member. `time` is now; changes without a known time get it.
+/// Loads a member's keys, users and roles. `time` is the current time, which is assigned to changes
+/// whose time is unknown.
 pub fn load(
     disk: &dyn Disk,
     folder: &Path,
@@ -53,7 +55,7 @@ pub fn load(
     Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices })
 }
 
-/// Returns the newest valid snapshot, or an empty one, with the log after it.
+/// Returns the latest valid snapshot, or an empty one, and the log after it.
 fn find_snapshot(disk: &dyn Disk, member: &Path) -> Result<(Snapshot, Log), EtcdV2Error> {
     let wal = member.join("wal");
     let mut damage = None;
@@ -71,7 +73,8 @@ fn find_snapshot(disk: &dyn Disk, member: &Path) -> Result<(Snapshot, Log), Etcd
     Ok((Snapshot { index: Index(0), tree: StoredTree::default() }, log))
 }
 
-/// Returns the log. If it does not continue from an older snapshot, the damage of the newer one is the reason.
+/// Returns the log. If the log does not continue from an older snapshot, reports the corruption of
+/// the newer snapshot as the cause.
 fn with_damage(
     log: Result<Log, EtcdV2Error>,
     damage: Option<EtcdV2Error>,
@@ -82,7 +85,7 @@ fn with_damage(
     })
 }
 
-/// Applies the log. Returns the state, and the entries that change the v3 store.
+/// Replays the log. Returns the state, and the indexes of the entries that modify the v3 store.
 fn replay(
     snapshot: Snapshot,
     log: &Log,
@@ -111,20 +114,20 @@ fn replay(
     let has_nodes = !state.keys.is_empty() || !state.dirs.is_empty();
     if is_backup && has_nodes && state.raise_revision(BACKUP_INDEX_MARGIN).is_ok() {
         notices.push(format!(
-            "this is a backup of etcdctl, which lacks changes of members: the index is raised by {BACKUP_INDEX_MARGIN}, \
-             so that it is not lower than it was"
+            "this is an `etcdctl backup`, which omits membership changes; the index is raised by \
+             {BACKUP_INDEX_MARGIN} so that it does not go backward"
         ));
     }
     Ok((state, v3_entries))
 }
 
-/// What an entry of the log changes.
+/// The change that a log entry makes.
 enum Change {
     Request(Box<AnyRequest>),
     Member(ConfChange),
 }
 
-/// Decodes all entries but the empty ones, with which a leader begins its term.
+/// Decodes all entries except the empty ones that a leader appends at the start of its term.
 fn decode(log: &Log) -> Result<Vec<(Index, Change)>, EtcdV2Error> {
     // Only a request can be empty.
     let entries = log.entries.iter().filter(|entry| entry.kind != 0 || !entry.data.is_empty());
@@ -144,8 +147,9 @@ fn decode(log: &Log) -> Result<Vec<(Index, Change)>, EtcdV2Error> {
     decoded.collect()
 }
 
-/// Returns the time of each change. Only `SYNC` has one: the leader proposes it twice in a second while there are
-/// keys with a TTL. So a change has the time of the next `SYNC`, and those after the last one have `now`.
+/// Returns the time of each change. Only `SYNC` requests carry a time; the leader proposes one
+/// twice a second while any key has a TTL. Each change therefore gets the time of the next `SYNC`,
+/// and changes after the last one get `now`.
 fn times(changes: &[(Index, Change)], now: UnixNanos) -> Vec<UnixNanos> {
     let mut time = now;
     let mut times: Vec<UnixNanos> = changes
@@ -164,7 +168,7 @@ fn times(changes: &[(Index, Change)], now: UnixNanos) -> Vec<UnixNanos> {
     times
 }
 
-/// Reads a file. The inner error is its size, if that is above `bytes_max`.
+/// Reads a whole file. If it is larger than `bytes_max`, the inner error holds its size.
 pub(super) fn read_file(
     disk: &dyn Disk,
     path: &Path,

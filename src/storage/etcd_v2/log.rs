@@ -1,6 +1,6 @@
-//! Reads etcd's log.
+//! Reads etcd's WAL.
 //!
-//! A segment is a sequence of records, and zeros up to its end if it was preallocated. Each record is:
+//! A segment is a sequence of records, followed by zeros if it was preallocated. Each record is:
 //!
 //! | bytes | field |
 //! |-|-|
@@ -9,12 +9,13 @@
 //! | length | [`Record`]: kind, checksum, data |
 //! | padding | zeros up to a multiple of 8; none before etcd 3.0 |
 //!
-//! The checksum is the CRC-32C of the data of all records so far. A segment begins with a record of kind
-//! [`CRC`], which has the checksum at the end of the segment before it.
+//! The checksum is the CRC-32C of the data of all records so far. A segment begins with a record of
+//! type [`CRC`], which holds the checksum at the end of the previous segment.
 //!
-//! An invalid record at the end of the newest segment is *torn* if nothing valid follows it, and the file ends
-//! within it or one of its sectors was never written. Then etcd has not acknowledged it, or it was written while
-//! the directory was copied. Anything else is damage.
+//! An invalid record at the end of the newest segment is *torn* if nothing valid follows it, and
+//! either the file ends inside it or one of its sectors was never written. In that case etcd never
+//! acknowledged it, or it was being written while the directory was copied. Anything else is
+//! corruption.
 
 use std::path::Path;
 
@@ -31,7 +32,7 @@ use crate::{
     types::{Index, MemberId},
 };
 
-/// Kinds of records.
+/// Record types.
 const METADATA: i64 = 1;
 const ENTRY: i64 = 2;
 const HARD_STATE: i64 = 3;
@@ -40,7 +41,7 @@ const SNAPSHOT: i64 = 5;
 
 const HEAD_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
-/// etcd begins a new segment after 64 MB, and an entry has at most 10 MB.
+/// etcd starts a new segment after 64 MB, and an entry is at most 10 MB.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 
 /// The log after a snapshot.
@@ -48,14 +49,14 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 pub(super) struct Log {
     /// The member that wrote the log.
     pub member: Option<MemberId>,
-    /// The entries after the snapshot, without a gap.
+    /// The contiguous entries after the snapshot.
     pub entries: Vec<Entry>,
 }
 
-/// A segment's name: its number, and the index of its first entry.
+/// A segment's name: its sequence number and the index of its first entry.
 type SegmentName = (u64, u64);
 
-/// Reads the entries after `snapshot`, the index of the last entry that is in the snapshot.
+/// Reads the entries after `snapshot`, the index of the last entry included in the snapshot.
 pub(super) fn read(disk: &dyn Disk, folder: &Path, snapshot: Index) -> Result<Log, EtcdV2Error> {
     let names = if disk.exists(folder)? { disk.list(folder)? } else { Vec::new() };
     let segments: Vec<SegmentName> = names.iter().filter_map(|name| parse_name(name)).collect();
@@ -101,7 +102,7 @@ fn parse_name(name: &str) -> Option<SegmentName> {
 }
 
 enum AddError {
-    /// The log lacks this entry.
+    /// This entry is missing from the log.
     Gap(Index),
     Damage(LogDamage),
 }
@@ -123,7 +124,7 @@ impl Log {
                     if at > count {
                         return Err(AddError::Gap(Index(snapshot.0 + 1 + count)));
                     }
-                    // An entry replaces the one with its index and all later ones.
+                    // An entry overwrites the existing entry at its index and all later ones.
                     self.entries.truncate(at as usize);
                     self.entries.push(entry);
                 }
@@ -149,7 +150,7 @@ struct Segment {
 }
 
 impl Segment {
-    /// Returns the next record. `None` at the end of the segment, also if the last record is torn.
+    /// Returns the next record, or `None` at the end of the segment or at a torn last record.
     fn next(&mut self) -> Result<Option<Record>, LogDamage> {
         let rest = &self.bytes[self.offset..];
         let is_end = rest.iter().take(HEAD_BYTES).all(|&byte| byte == 0);
@@ -158,7 +159,7 @@ impl Segment {
         }
         if let Some((record, end)) = record_at(&self.bytes, self.offset) {
             let crc = match record.kind {
-                // The first segment that is read continues from an unknown checksum.
+                // The first segment read continues from an unknown checksum.
                 CRC if self.crc != 0 && self.crc != record.crc => return Err(LogDamage::Chain),
                 CRC => record.crc,
                 _ => crc32c::crc32c_append(self.crc, &record.data),
@@ -171,7 +172,7 @@ impl Segment {
         if self.is_newest && self.is_torn() { Ok(None) } else { Err(LogDamage::Record) }
     }
 
-    /// Returns whether the invalid record at `offset` is the torn end of the log.
+    /// Returns whether the invalid record at `offset` is the torn tail of the log.
     fn is_torn(&self) -> bool {
         let end = length_at(&self.bytes, self.offset)
             .and_then(|(length, padding)| self.offset.checked_add(HEAD_BYTES + length + padding));
@@ -190,13 +191,14 @@ impl Segment {
         (is_cut || has_unwritten_sector()) && !self.has_valid_record()
     }
 
-    /// Returns whether a valid record is at `offset`, where only its length can be wrong, or follows. A record is
-    /// valid if its checksum continues the one at `offset`, or that of the record before it.
+    /// Returns whether there is a valid record at `offset` (with only its length corrupt) or after
+    /// it. A record is valid if its checksum continues either the checksum at `offset` or that of
+    /// the preceding record.
     fn has_valid_record(&self) -> bool {
         let continues = |crc, next: &Message<'_>| {
             !next.data.is_empty() && crc32c::crc32c_append(crc, next.data) == next.crc
         };
-        // A wrong length of the padding before it can lead up to 7 bytes too far.
+        // A corrupt padding length in the previous record can overshoot by up to 7 bytes.
         (self.offset.saturating_sub(7)..self.bytes.len()).any(|at| {
             let Some(found) = Message::parse(&self.bytes, at) else { return false };
             let padded = at + (found.end - at).next_multiple_of(8);
@@ -208,7 +210,7 @@ impl Segment {
     }
 }
 
-/// The message of a record that was found without its length.
+/// The message of a record, parsed without relying on its length field.
 struct Message<'a> {
     crc: u32,
     data: &'a [u8],
@@ -217,7 +219,8 @@ struct Message<'a> {
 }
 
 impl<'a> Message<'a> {
-    /// Parses the record at `offset` if its message has the fields of a [`Record`], in their order.
+    /// Parses the record at `offset` if its message has the fields of a [`Record`] in the usual
+    /// order.
     fn parse(bytes: &'a [u8], offset: usize) -> Option<Message<'a>> {
         let mut rest = bytes.get(offset + HEAD_BYTES..)?.strip_prefix(&[0x08])?;
         decode_varint(&mut rest).ok().filter(|kind| (1..=5).contains(kind))?;
@@ -240,8 +243,8 @@ fn length_at(bytes: &[u8], offset: usize) -> Option<(usize, usize)> {
     Some((usize::try_from(length).ok()?, padding))
 }
 
-/// Returns the record at `offset` and the offset after it. `None` if it cannot be one. The checksum is not
-/// verified.
+/// Returns the record at `offset` and the offset after it, or `None` if it is malformed. Does not
+/// verify the checksum.
 fn record_at(bytes: &Bytes, offset: usize) -> Option<(Record, usize)> {
     let (length, padding) = length_at(bytes, offset)?;
     let start = offset + HEAD_BYTES;
@@ -321,7 +324,7 @@ mod tests {
         assert_eq!(read(&first[..16], 3).unwrap(), "", "the first segment is not needed");
         let cut = segment(0, &[metadata(), entry(1, "a")]).0;
         let error = read(&cut, 0).unwrap_err().to_string();
-        assert!(error.ends_with("the segment does not continue the one before it"), "{error}");
+        assert!(error.ends_with("segment does not continue the previous one"), "{error}");
         let third = "0000000000000002-0000000000000003";
         let error = read_entries(&[(FIRST, &first), (third, &second)], 0).unwrap_err().to_string();
         assert!(error.contains("0000000000000001-….wal is missing"), "{error}");
@@ -330,7 +333,7 @@ mod tests {
     }
 
     #[test]
-    fn a_torn_end_is_ignored_and_damage_reported() {
+    fn torn_tail_is_ignored_and_corruption_is_reported() {
         let long = "x".repeat(1500);
         let records = [metadata(), entry(1, "a"), entry(2, &long), entry(3, "c")];
         let (bytes, _) = segment(0, &records);
@@ -340,8 +343,8 @@ mod tests {
             ["", "1=a", &format!("1=a 2={long}"), &format!("1=a 2={long} 3=c")][whole].to_owned()
         };
         for len in 0..=bytes.len() {
-            // A copy that ends within a record, and a preallocated file of which the rest was not written. Seven
-            // bytes may be padding.
+            // Test both a copy that ends inside a record and a preallocated file whose remainder
+            // was never written. Up to seven bytes may be padding.
             let found = read_entries(&[(FIRST, &bytes[..len])], 0).unwrap();
             assert!(found == expected(len) || found == expected(len + 7), "{len}: {found}");
             let written = len / 512 * 512;

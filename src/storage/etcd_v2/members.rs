@@ -1,5 +1,5 @@
-//! The members of an etcd cluster, as far as they matter for the index: etcd keeps them in the v2 store, where each
-//! successful change of them raises the index.
+//! Tracks etcd's cluster membership as far as it affects the index: etcd keeps the members in the
+//! v2 store, so every successful membership change increments the index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,22 +8,22 @@ use serde::Deserialize;
 use super::messages::ConfChange;
 use crate::types::MemberId;
 
-/// The tree of the v2 store that has the members and the version of the cluster.
+/// The subtree of the v2 store that holds the members and the cluster version.
 pub(super) const ROOT: &str = "/0";
 
-/// Kinds of a [`ConfChange`].
+/// The types of [`ConfChange`].
 const ADD: i32 = 0;
 const REMOVE: i32 = 1;
 const UPDATE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
-/// A member as JSON, in the store and in changes.
+/// A member's JSON, as it appears in the store and in configuration changes.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq)]
 #[serde(default)]
 struct Member {
     #[serde(rename = "peerURLs")]
     peer_urls: Option<Vec<String>>,
-    /// Only in a change: a learner becomes a voter.
+    /// Only in a configuration change: promotes a learner to a voter.
     #[serde(rename = "isPromote")]
     is_promotion: bool,
 }
@@ -33,12 +33,12 @@ struct Member {
 pub(super) struct Members {
     by_id: BTreeMap<MemberId, Member>,
     removed: BTreeSet<MemberId>,
-    /// The version of etcd that all members have at least.
+    /// The cluster version: the lowest etcd version among the members.
     version: String,
 }
 
 impl Members {
-    /// Adds a file of the store, whose path is below [`ROOT`].
+    /// Loads a file from the store whose path is below [`ROOT`].
     pub fn load(&mut self, path: &str, value: &str) -> Result<(), serde_json::Error> {
         let parts: Vec<&str> = path.split('/').skip(2).collect();
         match parts[..] {
@@ -54,7 +54,8 @@ impl Members {
         Ok(())
     }
 
-    /// Applies a change of the members. Returns by how much the index rises: 0 if etcd refuses the change.
+    /// Applies a membership change. Returns the index increment, which is 0 if etcd rejects the
+    /// change.
     pub fn change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
         let id = MemberId(change.member);
         let exists = self.by_id.contains_key(&id);
@@ -63,7 +64,7 @@ impl Members {
                 self.by_id.remove(&id);
                 self.removed.insert(id);
             }
-            // The member is deleted, and its id is noted.
+            // One change deletes the member, and another records its ID as removed.
             return Ok(if exists { 2 } else { 0 });
         }
         let member: Member = serde_json::from_slice(&change.context)?;
@@ -87,12 +88,12 @@ impl Members {
         Ok(1)
     }
 
-    /// Returns by how much the index rises when a member publishes its name and client URLs.
+    /// Returns the index increment when a member publishes its name and client URLs.
     pub fn publish(&self, id: MemberId) -> u64 {
         u64::from(self.by_id.contains_key(&id))
     }
 
-    /// Applies a request whose path is below [`ROOT`]. Returns by how much the index rises.
+    /// Applies a request whose path is below [`ROOT`]. Returns the index increment.
     pub fn set(&mut self, path: &str, value: &str) -> u64 {
         let parts: Vec<&str> = path.split('/').skip(2).collect();
         match parts[..] {
@@ -110,7 +111,7 @@ impl Members {
         self.by_id.contains_key(&id)
     }
 
-    /// Returns whether the cluster has etcd 3.5, which cannot update directories.
+    /// Returns whether the cluster runs etcd 3.5, which cannot update directories.
     pub fn refuses_directory_updates(&self) -> bool {
         self.version.starts_with("3.5.")
     }
@@ -129,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn only_successful_changes_raise_the_index() {
+    fn only_successful_changes_increment_the_index() {
         let mut members = Members::default();
         members.load("/0/members/a/raftAttributes", r#"{"peerURLs":["http://a"]}"#).unwrap();
         members.load("/0/members/a/attributes", r#"{"name":"a"}"#).unwrap();

@@ -1,4 +1,5 @@
-//! Adds the keys of a member's v3 store to those of its v2 store. In etcd they are apart; here they are one keyspace.
+//! Merges a member's v3 store with its v2 store. They are separate in etcd, but share one keyspace
+//! in Callboard.
 
 use std::path::Path;
 
@@ -13,12 +14,13 @@ use crate::{
     types::{Index, UnixNanos},
 };
 
-/// The position of v2 keys among the changes of their revision. A v3 key with the same revision comes before, since no
-/// transaction has so many changes.
+/// The sub-revision assigned to v2 keys. A v3 key with the same revision always sorts first,
+/// because no transaction has this many changes.
 const V2_KEY_SUB: u32 = 1 << 30;
 
-/// Adds the v3 store in `database` to the state of the v2 store. `v3_entries` are the entries of the log that change
-/// the v3 store. What cannot be added is told in `notices`.
+/// Merges the v3 store in `database` into the state of the v2 store. `v3_entries` are the indexes
+/// of the log entries that modify the v3 store. Anything that cannot be merged is reported in
+/// `notices`.
 pub(super) fn add_v3_store(
     disk: &dyn Disk,
     database: &Path,
@@ -30,7 +32,7 @@ pub(super) fn add_v3_store(
     let is_v2_empty = v2.keys.is_empty() && v2.dirs.is_empty() && v2.auth.users().is_empty();
     let loaded =
         if disk.exists(database)? {
-            // A backup without the v3 store has a database without its bucket.
+            // In a backup without the v3 store, the database has no `key` bucket.
             match etcd_db::load(disk, database, time) {
                 Err(EtcdDbError::NoBucket(_)) => None,
                 loaded => Some(loaded.and_then(|loaded| {
@@ -63,18 +65,19 @@ pub(super) fn add_v3_store(
             return Err(EtcdV2Error::V3Behind { missing });
         }
         notices.push(format!(
-            "the v3 store is not restored: {path} lacks {missing} changes that are only in the log; stop etcd in order \
-             before copying its directory"
+            "the v3 store is not restored: {path} lacks {missing} changes that exist only in the \
+             log; shut down etcd gracefully before copying its directory"
         ));
         return Ok(v2);
     }
     if is_v2_empty {
-        notices.push("the v2 store is empty; this is the v3 store".to_owned());
+        notices.push("the v2 store is empty; only the v3 store is restored".to_owned());
         return Ok(v3);
     }
     if let Some(key) = conflict(&v2, &v3) {
         notices.push(format!(
-            "the v3 store is not restored: {:?} is in both stores; restore {path} by itself into another directory",
+            "the v3 store is not restored: {:?} exists in both stores; restore {path} separately \
+             into another directory",
             String::from_utf8_lossy(key),
         ));
         return Ok(v2);
@@ -83,14 +86,14 @@ pub(super) fn add_v3_store(
     notices.push(format!("{v2_keys} keys are from the v2 store, {v3_keys} from the v3 store"));
     if !v2.auth.users().is_empty() && !v3.auth.users().is_empty() {
         notices.push(
-            "users and roles are those of the v2 API; those of the v3 API are not restored"
+            "users and roles are taken from the v2 API; those of the v3 API are not restored"
                 .to_owned(),
         );
     }
     Ok(merge(v2, v3))
 }
 
-/// Returns a v3 key that would replace or hide a key or directory of v2, or be hidden by one.
+/// Returns a v3 key that would replace or hide a v2 key or directory, or be hidden by one.
 fn conflict<'a>(v2: &State, v3: &'a State) -> Option<&'a [u8]> {
     let is_taken = |key: &[u8]| {
         let mut parents = (1..key.len()).filter(|&at| key[at] == b'/').map(|at| &key[..at]);
@@ -99,8 +102,8 @@ fn conflict<'a>(v2: &State, v3: &'a State) -> Option<&'a [u8]> {
     v3.keys.iter().map(KeyRecord::key).find(|key| is_taken(key))
 }
 
-/// Adds the keys, directories and leases of `v2` to `v3`. The revision is the higher one of both. There is no history,
-/// because revisions have other meanings in each.
+/// Adds the keys, directories and leases of `v2` to `v3`. The result has the higher of the two
+/// revisions, and no history, because the revisions of the two stores are unrelated.
 fn merge(v2: State, v3: State) -> State {
     let revision = v2.revision.max(v3.revision);
     let auth = if v2.auth.users().is_empty() { v3.auth.clone() } else { v2.auth.clone() };
@@ -130,7 +133,7 @@ mod tests {
     use crate::storage::test_store::TestStore;
 
     #[test]
-    fn both_stores_become_one_unless_a_name_is_in_both() {
+    fn stores_are_merged_unless_a_key_conflicts() {
         for (key, is_taken) in [
             ("/v3", false),
             ("v2/file", false),

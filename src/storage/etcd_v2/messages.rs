@@ -1,5 +1,5 @@
-//! The Protobuf messages in etcd's log and v2 snapshots, as far as they are needed. Texts are bytes, since etcd
-//! does not check that keys and values are UTF-8.
+//! The subset of the Protobuf messages in etcd's WAL and v2 snapshots that Callboard needs. String
+//! fields are declared as bytes, because etcd does not require keys and values to be UTF-8.
 
 use bytes::Bytes;
 use prost::{DecodeError, Message};
@@ -15,7 +15,7 @@ pub(super) struct Record {
     pub data: Bytes,
 }
 
-/// `etcdserverpb.Metadata`: the member that writes a log.
+/// `etcdserverpb.Metadata`: identifies the member that wrote a log.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Metadata {
     #[prost(uint64, tag = "1")]
@@ -25,7 +25,7 @@ pub(super) struct Metadata {
 /// `raftpb.Entry`.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Entry {
-    /// 0: a request, 1: a change of the members.
+    /// 0: a request, 1: a membership change.
     #[prost(int32, tag = "1")]
     pub kind: i32,
     #[prost(uint64, tag = "2")]
@@ -36,10 +36,10 @@ pub(super) struct Entry {
     pub data: Bytes,
 }
 
-/// `raftpb.ConfChange`: a change of one member.
+/// `raftpb.ConfChange`: a change to one member.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct ConfChange {
-    /// 0: added, 1: removed, 2: changed, 3: added as learner.
+    /// 0: add, 1: remove, 2: update, 3: add as learner.
     #[prost(int32, tag = "2")]
     pub kind: i32,
     #[prost(uint64, tag = "3")]
@@ -49,7 +49,7 @@ pub(super) struct ConfChange {
     pub context: Bytes,
 }
 
-/// `snappb.Snapshot`: the file of a snapshot.
+/// `snappb.Snapshot`: a snapshot file.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct SnapshotFile {
     #[prost(uint32, tag = "1")]
@@ -58,7 +58,7 @@ pub(super) struct SnapshotFile {
     pub data: Bytes,
 }
 
-/// `raftpb.Snapshot`: the data in the file.
+/// `raftpb.Snapshot`: the payload of a snapshot file.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct Snapshot {
     /// The v2 store as JSON.
@@ -75,8 +75,8 @@ pub(super) struct SnapshotMetadata {
     pub index: u64,
 }
 
-/// `etcdserverpb.Request`: a request of the v2 API. All fields are listed, because a request is told from other
-/// messages by whether it can be read.
+/// `etcdserverpb.Request`: a v2 API request. All fields are declared, because a request is
+/// distinguished from other messages by whether it decodes.
 #[derive(Clone, PartialEq, Message)]
 #[expect(clippy::struct_excessive_bools, reason = "etcd's message has them")]
 pub(super) struct Request {
@@ -96,7 +96,7 @@ pub(super) struct Request {
     pub prev_index: u64,
     #[prost(bool, optional, tag = "8")]
     pub prev_exist: Option<bool>,
-    /// Nanoseconds since 1970; 0: none.
+    /// Nanoseconds since the Unix epoch, or 0 for none.
     #[prost(int64, tag = "9")]
     pub expiration: i64,
     #[prost(bool, tag = "10")]
@@ -109,7 +109,8 @@ pub(super) struct Request {
     pub sorted: bool,
     #[prost(bool, tag = "14")]
     pub quorum: bool,
-    /// The leader's time, in nanoseconds since 1970. Only in `SYNC`, which removes expired nodes.
+    /// The leader's time in nanoseconds since the Unix epoch. Only set in `SYNC`, which removes
+    /// expired nodes.
     #[prost(int64, tag = "15")]
     pub time: i64,
     #[prost(bool, tag = "16")]
@@ -118,8 +119,8 @@ pub(super) struct Request {
     pub refresh: Option<bool>,
 }
 
-/// `etcdserverpb.InternalRaftRequest`: a request of either API, in the log of etcd 2.3 and later. Of the v3
-/// requests, only those that change keys or leases are listed.
+/// `etcdserverpb.InternalRaftRequest`: a v2 or v3 request in the log of etcd 2.3 and later. Only
+/// the v3 requests that modify keys or leases are declared.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct AnyRequest {
     #[prost(message, optional, tag = "2")]
@@ -134,10 +135,10 @@ pub(super) struct AnyRequest {
     pub lease_grant: Option<Bytes>,
     #[prost(bytes = "bytes", optional, tag = "9")]
     pub lease_revoke: Option<Bytes>,
-    /// etcd 3.5 sets the cluster's version with this.
+    /// Used by etcd 3.5 to set the cluster version.
     #[prost(message, optional, tag = "1300")]
     pub cluster_version: Option<ClusterVersion>,
-    /// etcd 3.5 publishes a member's name and client URLs with this.
+    /// Used by etcd 3.5 to publish a member's name and client URLs.
     #[prost(message, optional, tag = "1301")]
     pub member_attributes: Option<MemberAttributes>,
 }
@@ -163,8 +164,8 @@ impl Request {
 }
 
 impl AnyRequest {
-    /// Decodes the data of an entry. Before etcd 2.3 it was a [`Request`] by itself. Its second field is then
-    /// the method, and not a message.
+    /// Decodes an entry's data. Before etcd 2.3 this was a bare [`Request`], whose second field is
+    /// the method instead of a message.
     pub fn from_entry(data: &Bytes) -> Result<AnyRequest, DecodeError> {
         match Request::decode(data.clone()) {
             Ok(request) if request.has_known_method() => {

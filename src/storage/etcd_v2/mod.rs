@@ -1,45 +1,47 @@
-//! Reads the v2 store from the data directory of an etcd member: of etcd 2, and of etcd 3.0 to 3.5 with
-//! `--enable-v2`. The directory is only read. It may be one of a running member, copied while it wrote, or the
-//! result of `etcdctl backup`.
+//! Reads the v2 store from an etcd member's data directory. Supports etcd 2, and etcd 3.0 to 3.5
+//! with `--enable-v2`. The directory is never modified. It may belong to a running member, be a
+//! copy taken while the member was writing, or be the output of `etcdctl backup`.
 //!
 //! # Files
 //!
 //! | path | contents |
 //! |-|-|
-//! | `member/snap/TERM-INDEX.snap` | the v2 store after the entry INDEX of the log: [`snapshot`], [`store_json`] |
-//! | `member/wal/SEQUENCE-INDEX.wal` | the log, whose first entry has this INDEX: [`log`] |
+//! | `member/snap/TERM-INDEX.snap` | the v2 store as of entry INDEX: [`snapshot`], [`store_json`] |
+//! | `member/wal/SEQUENCE-INDEX.wal` | a log segment that starts at entry INDEX: [`log`] |
 //! | `member/snap/db` | the v3 store, a database that [`super::etcd_db`] reads |
 //!
 //! # The store
 //!
-//! It is one tree with one index, which each successful change raises by one:
+//! The store is a single tree with a single index, which every successful change increments:
 //!
 //! | path | contents |
 //! |-|-|
-//! | `/0` | members and the version of the cluster: [`members`] |
+//! | `/0` | members and the cluster version: [`members`] |
 //! | `/1` | what clients see as `/v2/keys` |
 //! | `/2` | users and roles: [`auth`] |
 //!
-//! So the index of a key depends on changes of members and users, too. [`replay`] applies the log's entries
-//! after the newest snapshot exactly as etcd does. A change outside `/1` becomes a revision without changes.
+//! A key's index therefore also depends on changes to members and users. [`replay`] applies the log
+//! entries after the latest snapshot exactly as etcd does. A change outside `/1` becomes an empty
+//! revision.
 //!
 //! # The result
 //!
-//! Keys and directories have the indexes, values and expiration times that they had in etcd. Changes after the
-//! snapshot are in the history, so that clients can continue to wait for them; everything before counts as
-//! compacted.
+//! Keys and directories keep the indexes, values and expiration times they had in etcd. Changes
+//! after the snapshot are kept in the history, so clients can resume their watches; everything
+//! earlier counts as compacted.
 //!
-//! All entries of the log are applied, also those after the last one that it knows to be committed. A member
-//! learns that from its peers or notes it later, so acknowledged changes may be among them.
+//! All log entries are applied, including those after the last commit index in the log. A member
+//! learns the commit index from its peers, or persists it later, so those entries may include
+//! acknowledged changes.
 //!
-//! `etcdctl backup` leaves out entries that changed members, and with them their part of the index. Since it is
-//! not known how many there were, the index is then raised by [`BACKUP_INDEX_MARGIN`].
+//! `etcdctl backup` omits membership changes, and with them their contribution to the index. Their
+//! number is unknown, so the index is raised by [`BACKUP_INDEX_MARGIN`] in that case.
 //!
-//! # Damage
+//! # Corruption
 //!
-//! The contents are not trusted. A torn end of the log is normal, see [`log`]; everything else that contradicts
-//! a checksum or a rule of the format is an error. A damaged snapshot is passed over if an older one and the log
-//! have the same data, as in etcd.
+//! The contents are untrusted. A torn tail in the log is normal (see [`log`]); any other checksum
+//! mismatch or format violation is an error. As in etcd, a corrupt snapshot is skipped if an older
+//! snapshot and the log provide the same data.
 
 mod auth;
 mod error;
@@ -57,6 +59,6 @@ mod tests;
 pub use error::EtcdV2Error;
 pub use load::{is_directory, load};
 
-/// How much the index of a backup is raised: more than the members that a cluster changes or restarts between
-/// two snapshots.
+/// The amount by which the index of a backup is raised. Exceeds the number of membership changes
+/// and restarts that a cluster sees between two snapshots.
 const BACKUP_INDEX_MARGIN: u64 = 1000;

@@ -1,7 +1,7 @@
-//! Applies the entries of etcd's log to a v2 store, so that every change gets the index that it has in etcd.
+//! Replays etcd's log entries on a v2 store, so that every change gets the same index as in etcd.
 //!
-//! Keys and users are changed by the code of our own v2 API, which follows etcd's rules. Both have the store's
-//! index as their revision.
+//! Keys and users are modified by Callboard's own v2 implementation, which follows etcd's rules.
+//! Both use the store's index as their revision.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -35,28 +35,29 @@ use crate::{
     types::{LeaseId, MemberId, Revision, UnixNanos},
 };
 
-/// The tree of the v2 store that clients see as `/v2/keys`.
+/// The subtree of the v2 store that clients see as `/v2/keys`.
 const KEYS_ROOT: &str = "/1";
-/// The year 2000. etcd takes an earlier expiration time of a new node for none.
+/// The start of the year 2000. For a new node, etcd treats an earlier expiration time as no
+/// expiration.
 const EXPIRATION_MIN: i64 = 946_684_800_000_000_000;
 
 /// A v2 store to which entries are applied.
 pub(super) struct Replay {
-    /// What clients see. Its revision is [`Replay::index`], but at least 1.
+    /// The keys that clients see. The revision is [`Replay::index`], but at least 1.
     keys: State,
-    /// Everything below [`auth::ROOT`], with its full paths.
+    /// All nodes below [`auth::ROOT`], with their full paths.
     users: State,
     members: Members,
     /// The index of the last change.
     index: Revision,
-    /// The leases of `keys` by their end. Some may no longer exist.
+    /// The leases in `keys`, ordered by expiry. Some may no longer exist.
     expiries: BTreeSet<(UnixNanos, LeaseId)>,
 }
 
 impl Replay {
-    /// Starts with the store of a snapshot, or with an empty one. `time` is now.
+    /// Starts from a snapshot's store, or from an empty one. `time` is the current time.
     pub fn new(tree: StoredTree, time: UnixNanos) -> Result<Replay, serde_json::Error> {
-        // No key of ours has a revision below 2, and an empty store has revision 1.
+        // In Callboard, no key has a revision below 2, and an empty store has revision 1.
         let index = if tree.nodes.is_empty() { 0 } else { tree.index.max(2) };
         let index = Revision(index);
         let mut keys = State::bootstrap(Vec::new());
@@ -84,7 +85,7 @@ impl Replay {
         Ok(replay)
     }
 
-    /// Applies a request of either API. Those of v3 have no effect here. `time` is the time of the request.
+    /// Applies a request made at `time`. v3 requests have no effect here.
     pub fn apply(&mut self, request: AnyRequest, time: UnixNanos) -> Result<(), EntryFault> {
         if let Some(request) = request.v2 {
             return self.apply_v2(request, time);
@@ -100,7 +101,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies a change of the members.
+    /// Applies a membership change.
     pub fn change_member(
         &mut self,
         change: &ConfChange,
@@ -150,7 +151,7 @@ impl Replay {
         Ok(())
     }
 
-    /// Applies a write. As in etcd, one that fails changes nothing.
+    /// Applies a write. As in etcd, a failed write changes nothing.
     fn change_keys(&mut self, path: &[u8], op: V2Op, end: Option<i64>, time: UnixNanos) {
         if matches!(op, V2Op::Update(_))
             && self.members.refuses_directory_updates()
@@ -175,7 +176,7 @@ impl Replay {
         }
     }
 
-    /// Removes all nodes that expired until `time`, each in a change of its own.
+    /// Removes all nodes that have expired by `time`, each in a separate change.
     fn expire(&mut self, time: UnixNanos) {
         while let Some(&(end, id)) = self.expiries.first().filter(|(end, _)| *end <= time) {
             self.expiries.pop_first();
@@ -186,7 +187,7 @@ impl Replay {
         }
     }
 
-    /// Raises the index for changes outside the keys. They become revisions without changes.
+    /// Advances the index for changes that do not affect keys. They become empty revisions.
     fn skip(&mut self, count: u64, time: UnixNanos) {
         for _ in 0..count {
             self.index = self.index.next();
@@ -204,7 +205,7 @@ impl Replay {
     }
 }
 
-/// Returns the operation that a request asks for; `None` if it only reads.
+/// Converts a request to an operation. Returns `None` for a read.
 fn operation(request: Request, time: UnixNanos) -> Result<Option<V2Op>, EntryFault> {
     let Request { method, value, dir, prev_value, prev_index, prev_exist, .. } = request;
     let has_condition = prev_index > 0 || !prev_value.is_empty();
@@ -235,7 +236,7 @@ fn value_of(op: &V2Op) -> &[u8] {
     }
 }
 
-/// Adds a node of a snapshot.
+/// Adds a node from a snapshot.
 fn load_node(state: &mut State, path: &[u8], node: &StoredNode, time: UnixNanos) {
     let path = Bytes::copy_from_slice(path);
     let [create_revision, mod_revision] =
@@ -264,7 +265,7 @@ fn load_node(state: &mut State, path: &[u8], node: &StoredNode, time: UnixNanos)
     }
 }
 
-/// Returns the part of `path` after `root`, which is `/` for the root itself. `None` if it is elsewhere.
+/// Returns `path` relative to `root` (`/` for the root itself), or `None` if it is outside `root`.
 fn below<'a>(path: &'a [u8], root: &str) -> Option<&'a [u8]> {
     match path.strip_prefix(root.as_bytes())? {
         [] => Some(b"/"),
@@ -272,7 +273,7 @@ fn below<'a>(path: &'a [u8], root: &str) -> Option<&'a [u8]> {
     }
 }
 
-/// Returns a path without empty, `.` and `..` parts, as etcd's store does.
+/// Normalizes a path by resolving empty, `.` and `..` segments, as etcd's store does.
 fn clean(path: &[u8]) -> Vec<u8> {
     let mut parts: Vec<&[u8]> = Vec::new();
     for part in path.split(|&byte| byte == b'/') {

@@ -1,4 +1,4 @@
-//! Reads the file of a v2 snapshot: a checksum, the index of its last entry, and the store as JSON.
+//! Reads a v2 snapshot file: a checksum, the index of its last entry, and the store as JSON.
 
 use std::{
     ffi::OsStr,
@@ -16,12 +16,12 @@ use super::{
 };
 use crate::{storage::disk::Disk, types::Index};
 
-/// The JSON of a store, with all its values, is smaller than this.
+/// An upper bound on the size of a store's JSON, including all values.
 const FILE_BYTES_MAX: u64 = 16 << 30;
 
 /// A snapshot of the v2 store.
 pub(super) struct Snapshot {
-    /// The last entry of the log that is in the snapshot.
+    /// The last log entry included in the snapshot.
     pub index: Index,
     pub tree: StoredTree,
 }
@@ -29,7 +29,7 @@ pub(super) struct Snapshot {
 /// Returns the paths of the snapshots, newest first.
 pub(super) fn list(disk: &dyn Disk, folder: &Path) -> Result<Vec<PathBuf>, EtcdV2Error> {
     let names = if disk.exists(folder)? { disk.list(folder)? } else { Vec::new() };
-    // Names begin with term and index, both with leading zeros.
+    // Names start with the term and index, both zero-padded.
     let snapshots =
         names.iter().rev().filter(|name| Path::new(name).extension() == Some(OsStr::new("snap")));
     Ok(snapshots.map(|name| folder.join(name)).collect())
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_damage_is_noticed() {
+    fn all_corruption_is_detected() {
         let json = r#"{"Root":{"Path":"/","Children":{}},"CurrentIndex":5}"#;
         let metadata = Some(messages::SnapshotMetadata { index: 7 });
         let data = messages::Snapshot { data: json.into(), metadata }.encode_to_vec();
@@ -69,7 +69,7 @@ mod tests {
         let snapshot = parse(bytes.clone().into()).unwrap();
         assert_eq!((snapshot.index, snapshot.tree.index), (Index(7), 5));
         for len in 0..bytes.len() {
-            assert!(parse(bytes[..len].to_vec().into()).is_err(), "cut to {len}");
+            assert!(parse(bytes[..len].to_vec().into()).is_err(), "truncated to {len}");
         }
         for at in 0..bytes.len() {
             for flip in [1, 0x80] {

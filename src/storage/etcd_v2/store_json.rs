@@ -6,8 +6,8 @@
 //!  "CurrentIndex": 30, …}
 //! ```
 //!
-//! A node without `Children` is a file. The year 1 stands for no expiration. The events of the last 1000 changes
-//! are in the file, too, and are ignored.
+//! A node without `Children` is a file. The year 1 means no expiration. The file also contains the
+//! events of the last 1000 changes, which are ignored.
 
 use std::{borrow::Cow, fmt};
 
@@ -20,7 +20,7 @@ use serde::{
 use super::error::SnapshotDamage;
 use crate::{storage::mvcc::watch::DEPTH_MAX, types::UnixNanos};
 
-/// No cluster comes near this index.
+/// An upper bound on the index, far beyond what any cluster reaches.
 pub(super) const INDEX_MAX: u64 = 1 << 59;
 
 /// A file or directory.
@@ -29,7 +29,7 @@ pub(super) struct StoredNode {
     pub path: String,
     pub created: u64,
     pub modified: u64,
-    /// When the node expires; `None`: never.
+    /// When the node expires, or `None` if it is permanent.
     pub expires: Option<UnixNanos>,
     pub value: String,
     pub is_dir: bool,
@@ -40,7 +40,7 @@ pub(super) struct StoredNode {
 pub(super) struct StoredTree {
     /// The index of the last change.
     pub index: u64,
-    /// Ordered by path. Each is in a directory, except for the root.
+    /// Sorted by path. Every node except the root is in a directory.
     pub nodes: Vec<StoredNode>,
 }
 
@@ -48,7 +48,7 @@ impl StoredTree {
     /// Parses the JSON of a store.
     pub fn parse(json: &[u8]) -> Result<StoredTree, SnapshotDamage> {
         let mut deserializer = serde_json::Deserializer::from_slice(json);
-        deserializer.disable_recursion_limit(); // `NodeSeed` has its own
+        deserializer.disable_recursion_limit(); // `NodeSeed` enforces its own limit
         let mut tree = StoredTree::default();
         TreeSeed(&mut tree).deserialize(&mut deserializer)?;
         deserializer.end()?;
@@ -81,7 +81,7 @@ impl StoredTree {
     }
 }
 
-/// Parses the object of the store into a tree.
+/// Deserializes the store's top-level object into a tree.
 struct TreeSeed<'a>(&'a mut StoredTree);
 
 #[derive(Deserialize)]
@@ -124,7 +124,7 @@ impl<'de> Visitor<'de> for TreeSeed<'_> {
     }
 }
 
-/// Parses a node and everything below it, and adds them to a list.
+/// Deserializes a node and its descendants, and appends them to a list.
 struct NodeSeed<'a> {
     nodes: &'a mut Vec<StoredNode>,
     depth: usize,
@@ -183,7 +183,7 @@ impl<'de> Visitor<'de> for NodeSeed<'_> {
     }
 }
 
-/// Parses the children of a directory. Returns false for the `null` of a file.
+/// Deserializes a directory's children. Yields false for `null`, which marks a file.
 struct ChildrenSeed<'a>(NodeSeed<'a>);
 
 impl<'de> DeserializeSeed<'de> for ChildrenSeed<'_> {
@@ -211,7 +211,7 @@ impl<'de> Visitor<'de> for ChildrenSeed<'_> {
 
     fn visit_map<A: MapAccess<'de>>(self, mut map: A) -> Result<bool, A::Error> {
         let NodeSeed { nodes, depth } = self.0;
-        // One more for the `/1` before each key.
+        // Allow one extra level for the `/1` prefix of every key.
         if depth > DEPTH_MAX + 1 {
             return Err(A::Error::custom(format!("directories are nested {depth} deep")));
         }
@@ -222,7 +222,8 @@ impl<'de> Visitor<'de> for ChildrenSeed<'_> {
     }
 }
 
-/// Parses an expiration time. Times before 1970 are in the past, except for Go's zero time, which is never.
+/// Parses an expiration time. Times before 1970 count as expired, except for Go's zero time, which
+/// means never.
 fn parse_time(text: &str) -> Result<Option<UnixNanos>, jiff::Error> {
     const NEVER: &str = "0001-01-01T00:00:00Z";
     if text == NEVER {
@@ -239,7 +240,7 @@ mod tests {
 
     use super::*;
 
-    /// Returns a store with so many directories in each other, and a file in the last one.
+    /// Returns a store with `depth` nested directories and a file in the innermost one.
     fn nested(depth: usize) -> String {
         let mut json = r#"{"Root":{"Path":"/","Children":{"a":"#.to_owned();
         let mut path = String::new();
@@ -269,12 +270,12 @@ mod tests {
         let root = StoredNode { path: "/".to_owned(), is_dir: true, ..StoredNode::default() };
         assert_eq!(tree, StoredTree { index: 30, nodes: vec![root, file] });
         for len in 0..json.len() {
-            assert!(StoredTree::parse(&json.as_bytes()[..len]).is_err(), "cut to {len}");
+            assert!(StoredTree::parse(&json.as_bytes()[..len]).is_err(), "truncated to {len}");
         }
     }
 
     #[test]
-    fn limits() {
+    fn invalid_stores_are_rejected() {
         assert_eq!(
             StoredTree::parse(nested(DEPTH_MAX + 1).as_bytes()).unwrap().nodes.len(),
             DEPTH_MAX + 2
@@ -282,13 +283,9 @@ mod tests {
         let error = StoredTree::parse(nested(2000).as_bytes()).unwrap_err();
         assert!(error.to_string().contains("nested 258 deep"), "{error}");
         for (nodes, index, expected) in [
-            (
-                r#""a":{"Path":"/a","ModifiedIndex":4}"#,
-                3,
-                "an index that the store has not reached",
-            ),
-            (r#""a":{"Path":"/a"}"#, u64::MAX, "is impossible"),
-            (r#""a":{"Path":"/a"},"b":{"Path":"/a"}"#, 3, "is there twice"),
+            (r#""a":{"Path":"/a","ModifiedIndex":4}"#, 3, "an index greater than the store's"),
+            (r#""a":{"Path":"/a"}"#, u64::MAX, "is out of range"),
+            (r#""a":{"Path":"/a"},"b":{"Path":"/a"}"#, 3, "is duplicated"),
             (r#""a":{"Path":"/a/b"}"#, 3, "not in a directory"),
             (r#""a":{"Path":"/a"},"b":{"Path":"/a/b"}"#, 3, "not in a directory"),
             (r#""a":{"Path":""}"#, 3, "not in a directory"),

@@ -1,5 +1,6 @@
-//! Reads data directories that etcd 2.3, 3.4 and 3.5 have written. All three got the same requests: every kind of
-//! change, with a snapshot after every 40 entries. `expected.txt` is what that etcd returned at the end.
+//! Loads data directories written by etcd 2.3, 3.4 and 3.5. All three received the same requests,
+//! covering every kind of change, with a snapshot every 40 entries. `expected.txt` is what each
+//! etcd returned at the end.
 
 use std::{fmt::Write as _, io::Read as _, path::Path};
 
@@ -59,11 +60,11 @@ fn load_files(files: &[(&str, &[u8])]) -> Result<ImportedDatabase, EtcdV2Error> 
     for (name, bytes) in files {
         disk.put(&Path::new("/etcd/member").join(name), bytes);
     }
-    // The simulated disk has no folders.
+    // The simulated disk has no directories.
     load(&disk, Path::new("/etcd/member"), NOW)
 }
 
-/// Describes a state in the form of `expected.txt`.
+/// Describes a state in the format of `expected.txt`.
 fn describe(state: &State) -> String {
     let mut lines: Vec<(String, String)> = Vec::new();
     let time = |time: UnixNanos| {
@@ -90,7 +91,7 @@ fn describe(state: &State) -> String {
 }
 
 #[test]
-fn a_member_has_the_same_data_from_any_snapshot() {
+fn any_snapshot_yields_the_same_data() {
     for golden in GOLDEN {
         let [log, old, new] = [golden.log, golden.old_snapshot, golden.new_snapshot].map(unzip);
         let broken = (NEW, &new[..new.len() - 1]);
@@ -100,7 +101,7 @@ fn a_member_has_the_same_data_from_any_snapshot() {
             ("the log alone", vec![log], 0),
             ("an old snapshot", vec![log, old], 40),
             ("the newest snapshot", vec![log, old, new], 104),
-            ("a broken snapshot", vec![log, old, broken], 40),
+            ("a corrupt snapshot", vec![log, old, broken], 40),
         ] {
             let loaded = load_files(&files).unwrap();
             assert_eq!(describe(&loaded.state), golden.expected, "etcd {version}: {name}");
@@ -115,7 +116,7 @@ fn a_member_has_the_same_data_from_any_snapshot() {
     }
 }
 
-/// A client that waited for changes continues after the restore.
+/// A client that was watching for changes can resume after the restore.
 #[test]
 fn changes_after_the_snapshot_are_in_the_history() {
     let golden = &GOLDEN[1];
@@ -190,16 +191,16 @@ fn both_stores_of_a_member_are_restored() {
     assert!(notices.contains("those of the v3 API are not restored"), "{notices}");
 }
 
-/// A copy of a running member may end anywhere, and a damaged file must not cause a panic.
+/// A copy taken from a running member may end anywhere, and a corrupt file must not cause a panic.
 #[test]
-fn a_cut_log_is_read_and_a_damaged_one_causes_no_panic() {
+fn truncated_log_loads_and_corrupt_log_never_panics() {
     let golden = &GOLDEN[0];
     let log = unzip(golden.log);
     let mut last = Revision(1);
     for len in (0..log.len()).step_by(97) {
         let revision = load_files(&[(LOG, &log[..len])]).unwrap().state.revision;
         let is_backup = revision.0 > 1000; // before the first member is in the log
-        assert!(revision >= last || is_backup, "cut to {len}");
+        assert!(revision >= last || is_backup, "truncated to {len}");
         last = if is_backup { last } else { revision };
     }
     assert!(last > Revision(95), "{last}");
@@ -215,8 +216,8 @@ fn a_cut_log_is_read_and_a_damaged_one_causes_no_panic() {
 }
 
 #[test]
-fn other_directories_are_refused() {
+fn other_directories_are_rejected() {
     let error = |files: &[(&str, &[u8])]| load_files(files).unwrap_err().to_string();
-    assert!(error(&[]).contains("this is no data directory of etcd: /etcd/member/wal has no .wal"));
-    assert!(error(&[("format", &b""[..])]).starts_with("this is a data directory of Callboard"));
+    assert!(error(&[]).contains("not an etcd data directory: /etcd/member/wal has no .wal"));
+    assert!(error(&[("format", &b""[..])]).starts_with("this is a Callboard data directory"));
 }

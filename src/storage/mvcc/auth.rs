@@ -1,9 +1,10 @@
-//! Users and roles: which keys each user may read and write. The rights of each user are computed when users or
-//! roles change, so a check only searches a sorted list.
+//! Users and roles, which determine the keys that each user may read and write. Each user's
+//! effective permissions are computed when users or roles change, so a check is only a search in a
+//! sorted list.
 //!
-//! A verified password or a token is valid from an auth revision on. It becomes invalid if the user is created
-//! again or gets a new password, or if authentication is turned off, at a later revision: see
-//! [`AuthState::rights_of`].
+//! A verified password or a token is tied to the auth revision at which it was checked or issued.
+//! It becomes invalid if, at a later revision, the user is recreated or gets a new password, or
+//! authentication is disabled. See [`AuthState::rights_of`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -22,16 +23,16 @@ mod v2;
 pub use key_set::KeySpan;
 pub use v2::{GUEST, V2AuthError, V2AuthOutcome, keys_of_pattern, patterns};
 
-/// Why a change of users or roles failed.
+/// The reason that a change to users or roles failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AuthError {
-    /// Authentication cannot be enabled without a user `root`.
+    /// Authentication cannot be enabled without a `root` user.
     #[error("root user does not exist")]
     RootUserNotExist,
-    /// Authentication cannot be enabled while the user `root` lacks the role `root`.
+    /// Authentication cannot be enabled while the `root` user lacks the `root` role.
     #[error("root user does not have root role")]
     RootRoleNotExist,
-    /// A user with this name exists already.
+    /// A user with this name already exists.
     #[error("user name already exists")]
     UserAlreadyExist,
     /// The user's name is empty.
@@ -40,7 +41,7 @@ pub enum AuthError {
     /// The user does not exist.
     #[error("user name not found")]
     UserNotFound,
-    /// A role with this name exists already.
+    /// A role with this name already exists.
     #[error("role name already exists")]
     RoleAlreadyExist,
     /// The role does not exist.
@@ -55,34 +56,35 @@ pub enum AuthError {
     /// The role does not have the permission.
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
-    /// The permission has no key, or the end of its range is before the start.
+    /// The permission has no key, or its range ends before it starts.
     #[error("permission not given")]
     PermissionNotGiven,
-    /// Authentication is off.
+    /// Authentication is disabled.
     #[error("authentication is not enabled")]
     NotEnabled,
-    /// The user `root`, the role `root`, or its assignment cannot be removed while authentication is on.
+    /// The `root` user, the `root` role and the grant of that role cannot be removed while
+    /// authentication is enabled.
     #[error("invalid auth management")]
     InvalidManagement,
-    /// An error by the rules of the v2 API.
+    /// An error specific to the v2 API.
     #[error(transparent)]
     V2(V2AuthError),
 }
 
-/// The name of the user, and of the role, with all permissions.
+/// The name of both the user and the role that have all permissions.
 pub const ROOT: &str = "root";
 
-/// Users and roles, and whether authentication is on.
+/// Users, roles, and whether authentication is enabled.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthState {
     enabled: bool,
     /// Incremented by every change; initially 1.
     revision: u64,
-    /// The revision at which authentication was last turned off.
+    /// The revision at which authentication was last disabled.
     disabled_at: u64,
     users: BTreeMap<String, Arc<User>>,
     roles: BTreeMap<String, Arc<Role>>,
-    /// The rights of each user, computed from the other fields.
+    /// Each user's effective permissions, derived from the other fields.
     #[serde(skip)]
     rights: BTreeMap<String, Arc<Rights>>,
 }
@@ -94,14 +96,14 @@ pub struct User {
     pub password_hash: Option<PasswordHash>,
     /// The names of the user's roles.
     pub roles: BTreeSet<String>,
-    /// The auth revision at which the user was created or got its password.
+    /// The auth revision at which the user was created or the password was last set.
     pub since: u64,
 }
 
 /// A role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
-    /// Ordered by key and range end. Each range occurs once.
+    /// Sorted by key and range end, without duplicate ranges.
     pub permissions: Vec<Permission>,
 }
 
@@ -119,7 +121,7 @@ impl Default for AuthState {
 }
 
 impl AuthState {
-    /// Returns whether authentication is on.
+    /// Returns whether authentication is enabled.
     pub fn enabled(&self) -> bool {
         self.enabled
     }
@@ -129,8 +131,8 @@ impl AuthState {
         self.revision
     }
 
-    /// Returns a number that changes with every change of users or roles, and when authentication is turned on
-    /// or off.
+    /// Returns a number that changes whenever users or roles change, or authentication is enabled
+    /// or disabled.
     pub fn stamp(&self) -> u64 {
         self.revision << 1 | u64::from(self.enabled)
     }
@@ -145,20 +147,20 @@ impl AuthState {
         &self.roles
     }
 
-    /// Returns the rights of `user`, who was authenticated at `auth_revision`. `None` if the user does not
-    /// exist or must authenticate again.
+    /// Returns the permissions of `user`, who authenticated at `auth_revision`. Returns `None` if
+    /// the user does not exist or must authenticate again.
     pub fn rights_of(&self, user: &str, auth_revision: u64) -> Option<&Arc<Rights>> {
         let since = self.users.get(user)?.since.max(self.disabled_at);
         self.rights.get(user).filter(|_| auth_revision >= since)
     }
 
-    /// Returns the rights that a role gives. Empty if the role does not exist.
+    /// Returns the permissions that a role grants. Empty if the role does not exist.
     pub fn rights_of_role(&self, role: &str) -> Rights {
         self.rights_from([role].into_iter())
     }
 
-    /// Returns the users and roles of an etcd database. Passwords count as set at `revision`, so earlier tokens
-    /// are invalid.
+    /// Builds the state from the users and roles of an etcd database. Passwords are treated as set
+    /// at `revision`, so earlier tokens are invalid.
     pub(crate) fn imported(
         enabled: bool,
         revision: u64,
@@ -171,7 +173,7 @@ impl AuthState {
         AuthState { enabled, revision, users, roles, ..AuthState::default() }.restored()
     }
 
-    /// Computes the rights of all users, after decoding.
+    /// Recomputes the effective permissions of all users after decoding.
     pub(crate) fn restored(mut self) -> AuthState {
         self.refresh(|_| true);
         self
@@ -225,7 +227,7 @@ impl AuthState {
         Ok(())
     }
 
-    /// Changes a user's password. As in etcd, a user without a password stays without one.
+    /// Changes a user's password. As in etcd, a user created without a password does not get one.
     pub(crate) fn change_password(
         &mut self,
         name: &str,
@@ -241,7 +243,7 @@ impl AuthState {
         Ok(())
     }
 
-    /// Gives a role to a user. Has no effect if the user has the role already.
+    /// Grants a role to a user. Has no effect if the user already has the role.
     pub(crate) fn grant_role(&mut self, user: &str, role: &str) -> Result<(), AuthError> {
         let role_exists = role == ROOT || self.roles.contains_key(role);
         let user_entry = self.users.get_mut(user).ok_or(AuthError::UserNotFound)?;
@@ -341,7 +343,7 @@ impl AuthState {
         self.refresh(|user| holders.contains(user));
     }
 
-    /// Computes the rights of the users that `wanted` accepts.
+    /// Recomputes the effective permissions of the users selected by `wanted`.
     fn refresh(&mut self, wanted: impl Fn(&str) -> bool) {
         for (name, user) in self.users.iter().filter(|(name, _)| wanted(name)) {
             let rights = self.rights_from(user.roles.iter().map(String::as_str));
@@ -397,19 +399,19 @@ impl Rights {
         self.root || self.write.covers(key, b"")
     }
 
-    /// Returns whether all keys of a list may be written. `next` returns the first key of the list that is not
-    /// below its argument.
+    /// Returns whether every key in a list may be written. `next` returns the first key in the list
+    /// that is greater than or equal to its argument.
     pub fn may_write_each<'a>(&self, next: impl FnMut(&[u8]) -> Option<&'a Bytes>) -> bool {
         self.root || self.write.covers_each(next)
     }
 
-    /// Returns whether all keys of a list may be read. `next` returns the first key of the list that is not
-    /// below its argument.
+    /// Returns whether every key in a list may be read. `next` returns the first key in the list
+    /// that is greater than or equal to its argument.
     pub fn may_read_each<'a>(&self, next: impl FnMut(&[u8]) -> Option<&'a Bytes>) -> bool {
         self.root || self.read.covers_each(next)
     }
 
-    /// Returns the part of an interval that may be read, in ascending order.
+    /// Returns the readable parts of an interval, in ascending order.
     pub fn readable_part(&self, keys: &KeySpan) -> Vec<KeySpan> {
         if self.root {
             return vec![keys.clone()];

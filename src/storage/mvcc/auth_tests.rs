@@ -1,4 +1,4 @@
-//! Tests the rights of users and roles.
+//! Tests the effective permissions of users and roles.
 
 use super::*;
 
@@ -13,7 +13,8 @@ fn permission(key: &str, end: &str, read: bool, write: bool) -> Permission {
     Permission { keys: keys(key, end), read, write }
 }
 
-/// A lease may have many keys. They are not checked one by one: the next key after each interval is enough.
+/// A lease can have many keys. Instead of checking each one, it is enough to check the first key
+/// after each interval.
 #[test]
 fn covers_each_searches_once_for_each_interval() {
     let ranges = [keys("b", "d"), keys("f", ""), keys("x", "\0")];
@@ -75,7 +76,7 @@ fn adjacent_ranges_are_merged_but_gaps_are_not() {
 }
 
 #[test]
-fn rights_are_updated_with_every_change() {
+fn permissions_are_updated_by_every_change() {
     let mut auth = AuthState::default();
     let may = |auth: &AuthState| {
         let rights = auth.rights_of("ann", u64::MAX).cloned().unwrap_or_default();
@@ -120,10 +121,7 @@ fn earlier_logins_are_invalid_after_a_password_change() {
     assert!(auth.rights_of("ann", login_revision).is_some());
     auth.add_role("r").unwrap();
     auth.grant_role("ann", "r").unwrap();
-    assert!(
-        auth.rights_of("ann", login_revision).is_some(),
-        "a change of roles keeps tokens valid"
-    );
+    assert!(auth.rights_of("ann", login_revision).is_some(), "changing roles keeps tokens valid");
     auth.change_password("ann", &hash).unwrap();
     assert!(auth.rights_of("ann", login_revision).is_none());
     assert!(auth.rights_of(ROOT, login_revision).is_some());

@@ -1,9 +1,10 @@
-//! Encodes a state as a sequence of records for snapshots, and decodes it.
+//! Encodes a state as a sequence of snapshot records, and decodes it.
 //!
-//! Each record is a MessagePack array whose first element is the record's kind. The order is: one head, the
-//! leases, the directory markers, the compacted revision, the revisions of history, the keys, and one tail with
-//! counts. A version of a key that is part of history is written only there. Everywhere else, it is referred to
-//! by its revision and its position among the changes. See docs/on-disk-format.md for the layout.
+//! Each record is a MessagePack array whose first element is the record type. The order is: one
+//! head, the leases, the directory markers, the compacted revision, the revisions in the history,
+//! the keys, and one tail with record counts. A key version that is part of the history is written
+//! only there; other records refer to it by its revision and its position among that revision's
+//! changes. See docs/on-disk-format.md for the layout.
 
 mod extras;
 mod fast_path;
@@ -33,27 +34,27 @@ use crate::{
     types::{Index, LeaseId, MemberId, Revision, Term, UnixNanos},
 };
 
-/// Why a sequence of records is not a valid state.
+/// The reason that a sequence of records is not a valid state.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
     /// A record cannot be decoded.
-    #[error("record {number} of the state cannot be read: {source}")]
+    #[error("cannot decode record {number} of the state: {source}")]
     Malformed {
-        /// The record's number, from 0.
+        /// The zero-based record number.
         number: u64,
-        /// The error of the decoder.
+        /// The decoder's error.
         source: rmp_serde::decode::Error,
     },
-    /// A record can be decoded, but is invalid or not allowed at its position.
+    /// A record decodes, but is invalid or not allowed at its position.
     #[error("record {number} of the state: {what}")]
     Misplaced {
-        /// The record's number, from 0.
+        /// The zero-based record number.
         number: u64,
-        /// The error.
+        /// What is wrong with the record.
         what: &'static str,
     },
     /// The sequence ends without a tail.
-    #[error("the state ends before its tail")]
+    #[error("the state is truncated: its tail record is missing")]
     Incomplete,
 }
 
@@ -89,7 +90,7 @@ struct Tail {
     keys: u64,
 }
 
-/// A version of a key: either the version itself, or its position in history.
+/// A key version: either stored inline, or a reference into the history.
 #[derive(Serialize, Deserialize)]
 struct KeyWire<'a> {
     at: Option<(Revision, u32)>,
@@ -108,7 +109,7 @@ struct InlineKey<'a> {
     version: u64,
     lease: LeaseId,
     expires: UnixNanos,
-    /// Greater than 0 only for later changes of a v3 transaction.
+    /// The sub-revision. Nonzero only for the later changes of a v3 transaction.
     #[serde(default, skip_serializing_if = "is_first")]
     sub: u32,
 }
@@ -219,7 +220,7 @@ fn buffered<E>(
     }
 }
 
-/// Writes the records that precede history.
+/// Writes the records that precede the history.
 fn encode_front<E>(
     state: &State,
     put: &mut impl FnMut(&dyn ErasedSerialize) -> Result<(), E>,
@@ -241,7 +242,7 @@ fn encode_front<E>(
     state.dirs.iter().try_for_each(|dir| put(&(DIR, &**dir)))
 }
 
-/// Makes it possible to serialize records of different types with one closure.
+/// An object-safe `Serialize`, so that one closure can encode records of different types.
 trait ErasedSerialize {
     fn write(&self, out: &mut Vec<u8>);
 }
@@ -252,13 +253,14 @@ impl<T: Serialize> ErasedSerialize for T {
     }
 }
 
-/// Returns a CRC-32C over all records, which is the same for equal states on every member. Omits the record of
-/// the compacted revision: members whose data came from etcd or from an early snapshot do not have it.
+/// Returns a CRC-32C over all records, which is the same for equal states on every member. Omits
+/// the record of the compacted revision, because members whose data came from etcd or from an older
+/// snapshot do not have it.
 pub fn digest(state: &State) -> u32 {
     digest_with(state, &mut |_| ())
 }
 
-/// Like [`digest`], and calls `on_record` with the length of each record.
+/// Like [`digest`], but also calls `on_record` with the length of each record.
 pub fn digest_with(state: &State, on_record: &mut dyn FnMut(usize)) -> u32 {
     let mut crc = 0;
     let Ok(()) = encode_with(state, None, |record| {
@@ -290,7 +292,8 @@ fn revision_wire<'a>(state: &State, record: &'a RevisionRecord) -> RevisionWire<
     let changes = record.changes.iter().map(|change| ChangeWire {
         before: change.before.as_ref().map(|before| {
             if before.mod_revision == record.revision {
-                // Put and deleted by the same transaction: the reader does not know this revision yet.
+                // Put and deleted by the same transaction: the reader has not loaded this revision
+                // yet, so it cannot resolve a reference.
                 return KeyWire { at: None, inline: Some(InlineKey::from_record(before)) };
             }
             key_wire(state, before)
@@ -327,7 +330,7 @@ fn dir_wire<'a>(
     }
 }
 
-/// Returns the state that a head describes, without the data of the other records.
+/// Returns the state that a head record describes, without the data from the other records.
 fn state_of(head: &Head) -> State {
     State {
         applied_index: head.applied_index,
@@ -471,8 +474,8 @@ impl Loader {
         self.resolve(&wire)
     }
 
-    /// Returns the version that `wire` contains or refers to. A position must be in the history that was read
-    /// so far.
+    /// Returns the version that `wire` contains or refers to. A reference must point into the
+    /// history loaded so far.
     fn resolve(&self, wire: &KeyWire<'_>) -> Result<KeyRecord, CodecError> {
         if let Some(inline) = &wire.inline {
             return self.inline(inline);
@@ -485,7 +488,8 @@ impl Loader {
         found.ok_or_else(|| self.misplaced("refers to a version that is not in history"))
     }
 
-    /// Returns the version in `wire` after checking its revision. The first change of a state has revision 2.
+    /// Returns the version in `wire` after checking its revision. The first change of a state has
+    /// revision 2.
     fn inline(&self, wire: &InlineKey<'_>) -> Result<KeyRecord, CodecError> {
         let last = self.head.as_ref().map_or(Revision(0), |head| head.revision);
         if !(Revision(2)..=last).contains(&wire.modified) {

@@ -1,15 +1,16 @@
-//! Compaction: history up to a revision is given up.
+//! Compaction: discards the history up to a revision.
 
 use super::State;
 use crate::{storage::tree::Tree, types::Revision};
 
-/// The highest revision to which [`State::raise_revision`] goes. No cluster gets there by its own writes, and the
-/// leases of v2 TTLs, which are numbered by revisions, stay far below the end of their numbers.
+/// The highest revision that [`State::raise_revision`] allows. No cluster reaches it through its
+/// own writes, and it keeps the lease IDs of v2 TTLs, which are derived from revisions, far from
+/// overflowing.
 const RAISED_REVISION_MAX: u64 = 1 << 60;
 
-/// The revision cannot be raised that far.
+/// The requested increase would exceed the maximum revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("revision {revision} cannot be raised by {by}: {RAISED_REVISION_MAX} is the highest")]
+#[error("revision {revision} cannot be raised by {by}: the maximum is {RAISED_REVISION_MAX}")]
 pub struct RaiseRevisionError {
     /// The current revision.
     pub revision: Revision,
@@ -17,10 +18,10 @@ pub struct RaiseRevisionError {
     pub by: u64,
 }
 
-/// Why a compaction failed.
+/// The reason that a compaction failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactError {
-    /// The revision is compacted already.
+    /// The revision is already compacted.
     #[error("required revision has been compacted")]
     AlreadyCompacted,
     /// The revision does not exist yet.
@@ -43,9 +44,10 @@ impl State {
         Ok(revision)
     }
 
-    /// Raises the revision by `by`, and compacts all history up to the new revision. Used for a restored state:
-    /// clients may have seen later revisions of the lost cluster than the restored one. Their watches then end
-    /// with an error instead of silently missing changes, and no revision is used twice.
+    /// Raises the revision by `by` and compacts all history up to the new revision. This is used
+    /// after a restore, because clients may have seen revisions of the lost cluster that are later
+    /// than the restored one. Their watches then fail instead of silently missing changes, and no
+    /// revision is reused.
     pub fn raise_revision(&mut self, by: u64) -> Result<(), RaiseRevisionError> {
         let raised =
             self.revision.0.checked_add(by).filter(|&raised| raised <= RAISED_REVISION_MAX);
@@ -65,7 +67,7 @@ mod tests {
     use crate::storage::{mvcc::codec, test_store::TestStore};
 
     #[test]
-    fn a_raised_revision_has_the_keys_but_no_history() {
+    fn raising_the_revision_keeps_keys_and_drops_history() {
         let mut store = TestStore::new();
         store.put("a", "1");
         store.put("a", "2");
@@ -82,7 +84,7 @@ mod tests {
     }
 
     #[test]
-    fn a_revision_cannot_be_raised_to_the_end_of_all_numbers() {
+    fn revision_cannot_be_raised_beyond_the_maximum() {
         for by in [u64::MAX, i64::MAX as u64, RAISED_REVISION_MAX] {
             let mut store = TestStore::new();
             assert!(store.state.raise_revision(by).is_err());

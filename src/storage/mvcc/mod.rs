@@ -1,8 +1,9 @@
-//! The MVCC keyspace: the replicated state, the effects of entries on it, its history and its compaction.
+//! The MVCC keyspace: the replicated state, the effects of entries on it, its history and its
+//! compaction.
 //!
-//! Cloning a [`State`] only copies a few references, and a clone never changes. The Store actor modifies one
-//! state and publishes clones. No code here uses a clock, files, threads or randomness, so the same entries
-//! produce the same state on every member.
+//! Cloning a [`State`] only copies a few references, and a clone never changes. The Store actor
+//! modifies one state and publishes clones. No code here uses a clock, files, threads or
+//! randomness, so the same entries produce the same state on every member.
 
 pub mod auth;
 pub mod codec;

@@ -1,8 +1,8 @@
-//! The records of the keyspace: versions of keys, directory markers, leases and revisions. The record of a
-//! revision serves as history, as the event for watchers, and as the result of a write.
+//! The records of the keyspace: key versions, directory markers, leases and revisions. A revision's
+//! record serves as history, as the event for watchers, and as the result of a write.
 //!
-//! Records are immutable. The current state, history, published states, watchers and snapshots share them by
-//! reference.
+//! Records are immutable. The current state, the history, published states, watchers and snapshots
+//! share them by reference.
 
 use std::{fmt, ops::Deref, sync::Arc};
 
@@ -16,34 +16,34 @@ use crate::{
     types::{LeaseId, Revision, UnixNanos},
 };
 
-/// A version of a key. Metadata, key and value share one allocation, so that each comparison during a lookup in
-/// the tree costs only one cache miss. Clones share the memory.
+/// A version of a key. Metadata, key and value share one allocation, so that each comparison during
+/// a lookup in the tree costs only one cache miss. Clones share the memory.
 #[derive(Clone, PartialEq)]
 pub struct KeyRecord(ThinArc<(KeyHead, u32, u32), u8>);
 
 /// The metadata of a version of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct KeyHead {
-    /// The revision that created the key, after its last deletion.
+    /// The revision that most recently created the key.
     pub create_revision: Revision,
     /// The revision that wrote this version.
     pub mod_revision: Revision,
     /// 1 for a new key, incremented by each write.
     pub version: u64,
-    /// The lease to which the key is attached; 0: none.
+    /// The lease that the key is attached to, or 0 for none.
     pub lease: LeaseId,
-    /// When the lease expires, by the proposer's clock at the time of the write; 0: never. Only an estimate for
-    /// a v3 lease that is renewed.
+    /// When the lease expires, by the proposer's clock at the time of the write, or 0 for never.
+    /// For a v3 lease, which can be renewed, this is only an estimate.
     pub expires: UnixNanos,
 }
 
 impl KeyRecord {
-    /// Returns a version of `key` that is the first or only change of its revision.
+    /// Creates a version of `key` that is the first or only change of its revision.
     pub fn new(key: &[u8], value: &[u8], head: KeyHead) -> Self {
         KeyRecord::with_sub(key, value, head, 0)
     }
 
-    /// Returns a version of `key` with its position among the changes of its revision.
+    /// Creates a version of `key` with a sub-revision.
     pub fn with_sub(key: &[u8], value: &[u8], head: KeyHead, sub: u32) -> Self {
         /// Longer data is assembled on the heap.
         const STACK_BYTES: usize = 512;
@@ -57,7 +57,7 @@ impl KeyRecord {
         self.0.header.header.1 as usize
     }
 
-    /// Returns the position among the changes of the revision, from 0: etcd's sub-revision.
+    /// Returns the sub-revision: the zero-based position among the revision's changes.
     pub fn sub(&self) -> u32 {
         self.0.header.header.2
     }
@@ -72,7 +72,7 @@ impl KeyRecord {
         &self.0.slice[self.key_len()..]
     }
 
-    /// Returns the length of key and value together.
+    /// Returns the combined length of key and value.
     pub fn len(&self) -> usize {
         self.0.slice.len()
     }
@@ -98,26 +98,27 @@ impl fmt::Debug for KeyRecord {
     }
 }
 
-/// A marker for a directory of the v2 tree that exists independently of the keys below it: one that v2 has
-/// created, given a TTL, or needed as a parent. v3 does not see markers.
+/// A marker for a v2 directory that exists independently of the keys below it, because v2 created
+/// it, gave it a TTL, or needed it as a parent. Markers are invisible to v3.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct DirRecord {
-    /// The path, like `/a/b`, without a trailing slash.
+    /// The path without a trailing slash, such as `/a/b`.
     pub path: Bytes,
     /// The revision that created the directory.
     pub create_revision: Revision,
-    /// Equal to `create_revision`: as in etcd, a change of a directory's TTL does not change it.
+    /// Always equal to `create_revision`: as in etcd, changing a directory's TTL does not update
+    /// it.
     pub mod_revision: Revision,
-    /// The lease with which the directory expires; 0: none.
+    /// The lease that the directory expires with, or 0 for none.
     pub lease: LeaseId,
-    /// When the directory expires, by the proposer's clock; 0: never.
+    /// When the directory expires, by the proposer's clock, or 0 for never.
     pub expires: UnixNanos,
 }
 
 /// A lease: a time to live for keys or for one directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct LeaseRecord {
-    /// The id; never 0.
+    /// The ID; never 0.
     pub id: LeaseId,
     /// The granted TTL in seconds.
     pub ttl: u64,
@@ -130,8 +131,8 @@ pub struct LeaseRecord {
 }
 
 impl LeaseRecord {
-    /// Returns whether this is a v3 lease, which clients renew. The leader's timers decide when it expires,
-    /// instead of `expires`.
+    /// Returns whether this is a v3 lease, which clients renew. Its expiry is decided by the
+    /// leader's timers, not by `expires`.
     pub fn is_v3(&self) -> bool {
         matches!(self.holder, LeaseHolder::Keys)
     }
@@ -146,8 +147,8 @@ pub struct Attached {
     pub key: Bytes,
 }
 
-/// The keys or directory that a lease removes when it ends. The lease of a v2 TTL has exactly one key or
-/// directory.
+/// The keys or directory that are removed when a lease ends. The lease of a v2 TTL has exactly one
+/// key or directory.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum LeaseHolder {
     /// A single key.
@@ -158,29 +159,30 @@ pub enum LeaseHolder {
     Keys,
 }
 
-/// The kind of change that a revision makes, in v2's terms.
+/// The kind of change that a revision makes, in v2 terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Action {
     /// A v2 set or a v3 put.
     Set,
     /// A v2 create, including `POST`.
     Create,
-    /// v2 update.
+    /// A v2 update.
     Update,
-    /// v2 compare-and-swap.
+    /// A v2 compare-and-swap.
     CompareAndSwap,
     /// A v2 or v3 deletion.
     Delete,
-    /// v2 compare-and-delete.
+    /// A v2 compare-and-delete.
     CompareAndDelete,
-    /// The end of a lease.
+    /// A lease expired or was revoked.
     Expire,
-    /// A v3 transaction with puts and deletions. Each change shows which it is.
+    /// A v3 transaction with puts and deletions. Each change indicates which of the two it is.
     Txn,
 }
 
 impl Action {
-    /// Returns the action with this number, as snapshots store it. Numbers follow the order of the variants.
+    /// Returns the action that snapshots store as `number`. Numbers follow the order of the
+    /// variants.
     pub fn from_number(number: u8) -> Option<Action> {
         const ALL: [Action; 8] = [
             Action::Set,
@@ -195,11 +197,11 @@ impl Action {
         ALL.get(usize::from(number)).copied()
     }
 
-    /// Returns the action of a revision that v3 has made.
+    /// Returns the action for a revision created through v3.
     pub fn of(changes: &[Change]) -> Action {
         let deletes = changes.iter().filter(|change| change.after.is_none()).count();
         match deletes {
-            // Only a transaction can change keys in another order than their own.
+            // Only a transaction can change keys out of key order.
             _ if !changes.is_sorted_by(|a, b| a.key() < b.key()) => Action::Txn,
             0 => Action::Set,
             _ if deletes == changes.len() => Action::Delete,
@@ -207,7 +209,7 @@ impl Action {
         }
     }
 
-    /// Returns the name in v2's JSON.
+    /// Returns the action's name in v2 JSON.
     pub fn name(self) -> &'static str {
         match self {
             Action::Set => "set",
@@ -222,7 +224,7 @@ impl Action {
     }
 }
 
-/// The change of one key in a revision. At least one of the versions is present.
+/// A change to one key in a revision. At least one of the two versions is present.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Change {
     /// The previous version. `None` if the key did not exist.
@@ -242,20 +244,21 @@ impl Change {
     }
 }
 
-/// A change of a directory. v2 reports it instead of the key changes of the same revision.
+/// A change to a directory. v2 reports it instead of the key changes of the same revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DirChange {
     /// The directory's path.
     pub path: Bytes,
-    /// The directory after the change, if it still exists. v2 shows the new revision as its `modifiedIndex`.
+    /// The directory after the change, if it still exists. v2 shows the new revision as its
+    /// `modifiedIndex`.
     pub after: Option<Arc<DirRecord>>,
     /// The previous node: the directory itself, or a file that it replaces.
     pub before: Option<DirBefore>,
-    /// The paths of all removed directories, ascending, after a recursive deletion or an expiry.
+    /// The sorted paths of all directories removed by a recursive deletion or an expiry.
     pub removed_dirs: Vec<Bytes>,
 }
 
-/// The node that was at the path of a directory before its change.
+/// The node that occupied a directory's path before the change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DirBefore {
     /// A directory.
@@ -273,17 +276,17 @@ pub struct RevisionRecord {
     pub time: UnixNanos,
     /// The kind of change.
     pub action: Action,
-    /// True for a v2 refresh, of which v2 watchers are not notified.
+    /// True for a v2 refresh, which does not notify v2 watchers.
     pub refresh: bool,
-    /// The changed keys in ascending order. Those of an [`Action::Txn`] are in the order of its operations and
-    /// may contain a key several times.
+    /// The changes in key order. For an [`Action::Txn`], they are in operation order, and a key may
+    /// appear more than once.
     pub changes: SmallVec<[Change; 1]>,
-    /// The change of a directory, if v2 reports the revision as one.
+    /// The directory change, if v2 reports the revision as one.
     pub dir: Option<Box<DirChange>>,
 }
 
 impl RevisionRecord {
-    /// Returns the first change of `key` in this revision.
+    /// Returns the first change to `key` in this revision.
     pub fn change_of(&self, key: &[u8]) -> Option<&Change> {
         if self.action == Action::Txn {
             return self.changes.iter().find(|change| change.key() == key);
@@ -292,17 +295,17 @@ impl RevisionRecord {
         Some(&self.changes[at])
     }
 
-    /// Returns the estimated bytes that a compaction of this revision frees: the superseded versions and the
+    /// Estimates the bytes that compacting this revision frees: the superseded versions and the
     /// record itself.
     pub fn superseded_bytes(&self) -> usize {
-        const RECORD_BYTES: usize = 240; // two records and their entries in trees, measured
+        const RECORD_BYTES: usize = 240; // measured: two records and their tree entries
         let values: usize =
             self.changes.iter().filter_map(|c| c.before.as_ref()).map(KeyRecord::len).sum();
         RECORD_BYTES + values
     }
 }
 
-/// A key in an inner node of the tree. Short keys are stored inside the node.
+/// A key in an inner tree node. Short keys are stored inline.
 pub(crate) type KeySeparator = SmallVec<[u8; 32]>;
 
 impl Item for KeyRecord {

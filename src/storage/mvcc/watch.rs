@@ -1,9 +1,9 @@
-//! Decides which events of a revision a v2 watcher receives. Used for the replay of history and for live
-//! delivery, so that both return the same events.
+//! Decides which events of a revision a v2 watcher receives. History replay and live delivery both
+//! use it, so they return the same events.
 //!
-//! The rules are those of etcd's v2 watcher hub. In a few cases, etcd's replay differs from its live delivery
-//! by accident (hidden keys, prefixes that end within a path segment). Here, the rule for live delivery applies
-//! to both.
+//! The rules are those of etcd's v2 watcher hub. In a few cases etcd's replay unintentionally
+//! differs from its live delivery (hidden keys, and prefixes that end inside a path segment).
+//! Callboard applies the live delivery rule to both.
 
 use std::sync::{Arc, OnceLock};
 
@@ -15,13 +15,14 @@ use crate::types::Revision;
 /// The path that a v2 watcher watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct WatchPattern {
-    /// The normalised path; `/` for the root.
+    /// The normalized path; `/` for the root.
     pub path: Bytes,
-    /// Includes everything below the path, except for nodes that a segment beginning with `_` hides.
+    /// Whether to include everything below the path, except nodes hidden by a segment that starts
+    /// with `_`.
     pub recursive: bool,
 }
 
-/// Selects one event of a revision: the change of a directory, or that of one key.
+/// Selects one event of a revision: its directory change, or the change to one key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum EventSelector {
     /// The revision's [`super::record::DirChange`].
@@ -42,7 +43,7 @@ pub struct SharedEvent {
 }
 
 impl SharedEvent {
-    /// Returns an event that is not encoded yet.
+    /// Creates an event that has not been encoded yet.
     pub fn new(record: Arc<RevisionRecord>, part: EventSelector) -> Arc<SharedEvent> {
         Arc::new(SharedEvent { record, part, v2_json: OnceLock::new() })
     }
@@ -58,20 +59,20 @@ impl SharedEvent {
     }
 }
 
-/// A revision, shared by all watchers of key ranges that receive it and encoded at most once.
+/// A revision, shared by all range watchers that receive it and encoded at most once.
 #[derive(Debug)]
 pub struct SharedRecord {
     /// The revision.
     pub record: Arc<RevisionRecord>,
-    /// The encoded v3 events, without and with the previous versions. Set by the first connection that sends
-    /// them.
+    /// The encoded v3 events, without and with the previous versions. Set by the first connection
+    /// that sends them.
     pub v3_events: [OnceLock<Vec<Bytes>>; 2],
     /// The encoded response header. Set by the first connection that sends it.
     pub v3_header: OnceLock<Bytes>,
 }
 
 impl SharedRecord {
-    /// Returns a revision that is not encoded yet.
+    /// Creates a shared revision that has not been encoded yet.
     pub fn new(record: Arc<RevisionRecord>) -> Arc<SharedRecord> {
         let (v3_events, v3_header) = Default::default();
         Arc::new(SharedRecord { record, v3_events, v3_header })
@@ -79,8 +80,8 @@ impl SharedRecord {
 }
 
 impl RevisionRecord {
-    /// Returns the v2 events of this revision: that of a directory, or one for each key. Keys that v2 cannot
-    /// show (see [`is_tree_key`]) have none.
+    /// Returns the v2 events of this revision: one for a directory, or one per key. Keys that are
+    /// invisible to v2 (see [`is_tree_key`]) have no event.
     pub fn v2_events(&self) -> impl Iterator<Item = EventSelector> + '_ {
         let has_dir = self.dir.is_some();
         let changes = if has_dir { 0 } else { self.changes.len() };
@@ -106,7 +107,8 @@ impl RevisionRecord {
             && self.dir.as_ref().is_some_and(|dir| dir.after.is_none())
     }
 
-    /// Returns whether `path`, a file or a directory, was removed together with this revision's directory.
+    /// Returns whether `path`, a file or a directory, was removed together with this revision's
+    /// directory.
     pub fn removed_with_dir(&self, path: &[u8]) -> bool {
         self.removes_dir()
             && (self.change_of(path).is_some()
@@ -116,12 +118,13 @@ impl RevisionRecord {
     }
 }
 
-/// How a watcher receives an event. Makes a difference for removed directories only.
+/// How a watcher receives an event. This only matters for removed directories.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum DeliveryMode {
-    /// When it happens. The removal of a directory is delivered to watchers of paths that existed below it.
+    /// As it happens. A directory's removal is delivered to watchers of paths that existed below
+    /// it.
     Live,
-    /// From history. The removal of a directory is delivered to watchers of any path below it.
+    /// From the history. A directory's removal is delivered to watchers of any path below it.
     Replay,
 }
 
@@ -158,7 +161,8 @@ impl WatchPattern {
     }
 }
 
-/// Returns the part of `path` below `dir`, without the slash between them. `None` if `path` is not below `dir`.
+/// Returns the part of `path` below `dir`, without the slash between them. `None` if `path` is not
+/// below `dir`.
 pub fn below<'a>(dir: &[u8], path: &'a [u8]) -> Option<&'a [u8]> {
     if dir == b"/" {
         return path.strip_prefix(b"/").filter(|rest| !rest.is_empty());
@@ -171,8 +175,8 @@ pub fn is_below(dir: &[u8], path: &[u8]) -> bool {
     below(dir, path).is_some()
 }
 
-/// Returns the range of paths below `dir`, for example `/a/` to `/a0`, since `0` is the byte after `/`. The end
-/// is exclusive.
+/// Returns the range of paths below `dir`, for example `/a/` to `/a0`, since `0` is the byte after
+/// `/`. The end is exclusive.
 pub fn bounds_below(dir: &[u8]) -> (Vec<u8>, Vec<u8>) {
     let stem = if dir == b"/" { &b""[..] } else { dir };
     ([stem, b"/"].concat(), [stem, b"0"].concat())
@@ -182,11 +186,11 @@ fn is_hidden_below(below: &[u8]) -> bool {
     below.split(|&b| b == b'/').any(|part| part.starts_with(b"_"))
 }
 
-/// The most segments in a path of the v2 tree. Limits the recursion over the tree.
+/// The maximum number of segments in a v2 path. Bounds recursion over the tree.
 pub const DEPTH_MAX: usize = 256;
 
-/// Returns whether v2 can show `key`: it must begin with a slash, have no empty, `.` or `..` segments, and at
-/// most [`DEPTH_MAX`] segments.
+/// Returns whether `key` is visible to v2: it must start with a slash, have no empty, `.` or `..`
+/// segments, and have at most [`DEPTH_MAX`] segments.
 pub fn is_tree_key(key: &[u8]) -> bool {
     let Some(path) = key.strip_prefix(b"/") else { return false };
     let mut depth = 0;
@@ -215,7 +219,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_v2_can_show() {
+    fn only_well_formed_paths_are_visible_to_v2() {
         for (key, expected) in [
             ("/a", true),
             ("/a/b", true),

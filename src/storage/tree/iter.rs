@@ -1,4 +1,4 @@
-//! Iteration over a range of a tree, from both ends.
+//! Double-ended iteration over a range of a tree.
 
 use std::iter::FusedIterator;
 use std::ops::Bound;
@@ -9,15 +9,15 @@ use smallvec::SmallVec;
 use super::Item;
 use super::node::{Node, end_in, start_in};
 
-/// The subtrees that remain to be visited: one slice for each level, the deepest last. Trees that fit in memory
-/// have fewer than eight levels in practice; a deeper path is stored on the heap.
+/// The subtrees that remain to be visited: one slice for each level, the deepest last. Trees that
+/// fit in memory have fewer than eight levels in practice; a deeper path is stored on the heap.
 type Path<'a, T> = SmallVec<[slice::Iter<'a, Node<T>>; 8]>;
 
 /// Iterates over the items of a range in ascending order. Created by `Tree::range`.
 ///
-/// The remaining items are, in this order: the rest of the front leaf, the subtrees to its right, the subtrees
-/// between, the subtrees left of the back leaf, and the rest of the back leaf. Each end consumes its own side
-/// first and then that of the other, so the ends cannot cross.
+/// The remaining items are, in this order: the rest of the front leaf, the subtrees to its right,
+/// the subtrees between, the subtrees left of the back leaf, and the rest of the back leaf. Each
+/// end consumes its own side first and then the opposite side, so the ends cannot cross.
 pub struct Iter<'a, T: Item> {
     front: slice::Iter<'a, T>,
     front_path: Path<'a, T>,
@@ -40,7 +40,8 @@ impl<'a, T: Item> Iter<'a, T> {
             back: [].iter(),
         };
         let mut node = root;
-        // A range whose end comes before its start is empty: `get` then finds its slices reversed.
+        // If the end precedes the start, the slice bounds are reversed, `get` returns `None`, and
+        // the range is empty.
         loop {
             match node {
                 Node::Leaf(items) => {

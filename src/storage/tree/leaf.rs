@@ -1,7 +1,8 @@
-//! A leaf: its items in ascending order, with a tag for each.
+//! A leaf: items in ascending order, each with a tag.
 //!
-//! A tag is a hash of the item's key. A search compares tags, which lie side by side, and then usually a single key.
-//! Keys alone would cost a cache miss for each comparison, because most items only point to theirs.
+//! A tag is a hash of the item's key. A search compares the tags, which are contiguous in memory,
+//! and then usually just one key. Comparing keys directly would cost a cache miss each time,
+//! because most items only hold a pointer to their key.
 
 use std::ops::Deref;
 
@@ -9,14 +10,15 @@ use smallvec::SmallVec;
 
 use super::Item;
 
-/// The most items in a leaf. Copying a leaf increments the reference count of every item, with a cache miss for
-/// each, so leaves are small. Measured together with `INNER_MAX`; see the module's documentation.
+/// The maximum number of items in a leaf. Copying a leaf increments every item's reference count,
+/// at one cache miss each, so leaves are small. Tuned together with `INNER_MAX`; see the `tree`
+/// module documentation.
 pub(super) const LEAF_MAX: usize = 16;
 
 #[derive(Clone)]
 pub(super) struct Leaf<T: Item> {
     items: SmallVec<[T; LEAF_MAX]>,
-    /// The tag of each item. The rest is unused.
+    /// The tag of each item. The remaining slots are unused.
     tags: [u32; LEAF_MAX],
 }
 
@@ -43,7 +45,7 @@ impl<T: Item> Leaf<T> {
         similar.find(|&at| self[at].key() == key)
     }
 
-    /// Returns the position of the item with this key, or the one at which it must be inserted.
+    /// Returns the position of the item with this key, or the position at which to insert it.
     pub(super) fn search(&self, key: &T::Key) -> Result<usize, usize> {
         self.find(key).ok_or_else(|| self.partition_point(|item| item.key() < key))
     }
@@ -55,7 +57,7 @@ impl<T: Item> Leaf<T> {
         self.items.insert(at, item);
     }
 
-    /// Replaces an item by another with the same key, and returns it.
+    /// Replaces an item with another that has the same key, and returns the old one.
     pub(super) fn replace(&mut self, at: usize, item: T) -> T {
         std::mem::replace(&mut self.items[at], item)
     }
@@ -70,7 +72,7 @@ impl<T: Item> Leaf<T> {
         self.items.remove(at)
     }
 
-    /// Removes the items from `at` on, and returns them as another leaf.
+    /// Splits off the items from `at` onward into a new leaf.
     pub(super) fn split_off(&mut self, at: usize) -> Leaf<T> {
         let mut right = Leaf::default();
         right.tags[..self.len() - at].copy_from_slice(&self.tags[at..self.len()]);

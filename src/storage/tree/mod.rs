@@ -1,11 +1,13 @@
-//! A persistent B+tree: an ordered map that is cloned in constant time, and whose clones never change.
+//! A persistent B+tree: an ordered map that can be cloned in constant time, and whose clones are
+//! unaffected by later changes.
 //!
-//! The store changes its trees and publishes a clone after each batch. A reader of a clone sees one consistent
-//! state, takes no lock and never delays the writer. Clones share their nodes. A change copies the shared nodes
-//! on the path from the root to its leaf. Further changes in the same batch find these copies unshared and
-//! modify them in place, and a tree that was never cloned copies nothing.
+//! The store changes its trees and publishes a clone after each batch. A reader of a clone sees one
+//! consistent state, takes no lock and never delays the writer. Clones share their nodes. A change
+//! copies the shared nodes on the path from the root to its leaf. Further changes in the same batch
+//! find these copies unshared and modify them in place, and a tree that was never cloned copies
+//! nothing.
 //!
-//! For a tree of n items, with nodes of at most B:
+//! Complexity for a tree of n items with at most B entries per node:
 //!
 //! | | |
 //! |---|---|
@@ -17,20 +19,21 @@
 //! | `prune_below` of k items | O(k + log n) |
 //! | `from_sorted` | O(n) |
 //!
-//! Invariants: keys ascend strictly. All leaves have the same depth. Each node is at least about a third full,
-//! except for the root and the right edge. Items that are appended in ascending order, like those of a history,
-//! leave full nodes behind.
+//! Invariants: keys are strictly ascending. All leaves have the same depth. Each node is at least
+//! about a third full, except for the root and the right edge. Appending items in ascending order,
+//! as the history does, produces full nodes.
 //!
-//! Items are stored in leaves only. Inner nodes hold separators: keys without values, which may outlive the
-//! item that they were taken from. The cost of a lookup in a large tree is mostly cache misses, so items and
-//! separators that contain the bytes of their key, instead of a pointer to them, nearly halve the time. For the same
-//! reason a leaf has hashes of its keys, and an inner node abbreviations: a lookup reads one key of each, not four.
+//! Items are stored only in leaves. Inner nodes hold separators: keys without values, which may
+//! outlive the item they were taken from. Lookup cost in a large tree is dominated by cache misses,
+//! so storing key bytes inline in items and separators, instead of behind a pointer, nearly halves
+//! the time. For the same reason, leaves store hashes of their keys and inner nodes store
+//! abbreviated keys, so a lookup reads one key per node instead of four.
 //!
-//! The node sizes were measured with a million items behind `Arc`s, overwritten at random, with a clone
-//! published after every 1, 8 or 64 of them; runs differ by 5 to 10 %. Nodes of 16 were about a tenth faster
-//! than leaves of 20 and 24, and 15 to 40 % faster than either kind of node at 32. Smaller nodes were no faster
-//! and need more memory. An item takes 17 bytes, including 8 for its `Arc`, in a tree that is built from sorted
-//! items, and 26 in one that is built in random order.
+//! The node sizes were tuned with a million items behind `Arc`s, overwritten at random, with a
+//! clone published after every 1, 8 or 64 of them; runs differ by 5 to 10 %. Nodes of 16 were about
+//! a tenth faster than leaves of 20 and 24, and 15 to 40 % faster than either kind of node at 32.
+//! Smaller nodes were no faster and need more memory. An item takes 17 bytes, including 8 for its
+//! `Arc`, in a tree that is built from sorted items, and 26 in one that is built in random order.
 //!
 //! A tree has a single writer, which owns it, and does no locking.
 
@@ -50,12 +53,12 @@ pub use iter::Iter;
 use leaf::{LEAF_MAX, Leaf};
 use node::{INNER_MAX, Inner, Inserted, Node};
 
-/// An item of a [`Tree`], which contains its own key. Must be cheap to clone; usually an `Arc`.
+/// An item of a [`Tree`]. It contains its own key and must be cheap to clone; usually an `Arc`.
 pub trait Item: Clone {
     /// The type by which items are ordered: `[u8]`, `u64`, `i64`…
     type Key: Ord + ?Sized;
-    /// The type of the keys in inner nodes. A separator outlives its item, so it must not keep the item's value
-    /// alive.
+    /// The type of the keys in inner nodes. A separator outlives its item, so it must not keep the
+    /// item's value alive.
     type Separator: Clone + Borrow<Self::Key>;
 
     /// Returns the key of the item.
@@ -64,18 +67,19 @@ pub trait Item: Clone {
     /// Returns the same key, to be stored in an inner node.
     fn separator(&self) -> Self::Separator;
 
-    /// Returns a number that is different for nearly all keys. It is stored beside the item, to find it without reading
-    /// the keys of others.
+    /// Returns a hash that differs for nearly all keys. It is stored next to the item, so that the
+    /// item can be found without reading other items' keys.
     fn tag(key: &Self::Key) -> u32;
 
-    /// Returns the bytes of a key that is ordered as they are, which makes searches faster. Empty for other types of keys.
+    /// Returns the key's bytes if keys are ordered bytewise, which speeds up searches. Empty for
+    /// other key types.
     fn ordered_bytes(_key: &Self::Key) -> &[u8] {
         &[]
     }
 }
 
-/// Returns a hash of a key's bytes, for [`Item::tag`]. It need not resist attacks: if all keys of a leaf had the same tag,
-/// a search would compare them one after the other.
+/// Hashes a key's bytes for [`Item::tag`]. The hash does not need to be collision-resistant: if all
+/// keys in a leaf had the same tag, a search would just compare them one by one.
 pub fn tag_of_bytes(key: &[u8]) -> u32 {
     /// The multiplier of rustc's own hash function.
     const MULTIPLIER: u64 = 0x517c_c1b7_2722_0a95;
@@ -86,7 +90,7 @@ pub fn tag_of_bytes(key: &[u8]) -> u32 {
     (add(hash, rest) >> 32) as u32
 }
 
-/// An ordered map of items, with one item for each key. See the module's documentation.
+/// An ordered map with one item per key. See the module documentation.
 pub struct Tree<T: Item> {
     root: Node<T>,
     len: usize,
@@ -137,12 +141,12 @@ impl<T: Item> Tree<T> {
         self.root.last()
     }
 
-    /// Returns the item with the highest key below `key`.
+    /// Returns the item with the greatest key less than `key`.
     pub fn last_before(&self, key: &T::Key) -> Option<&T> {
         self.root.last_within(Bound::Excluded(key))
     }
 
-    /// Returns the item with the highest key that is not above `key`.
+    /// Returns the item with the greatest key less than or equal to `key`.
     pub fn last_at_or_before(&self, key: &T::Key) -> Option<&T> {
         self.root.last_within(Bound::Included(key))
     }
@@ -152,7 +156,7 @@ impl<T: Item> Tree<T> {
         self.range(Bound::Unbounded, Bound::Unbounded)
     }
 
-    /// Returns the items from the key `start` on.
+    /// Returns the items from the key `start` onward.
     pub fn from(&self, start: &T::Key) -> Iter<'_, T> {
         self.range(Bound::Included(start), Bound::Unbounded)
     }
@@ -192,8 +196,8 @@ impl<T: Item> Tree<T> {
         removed
     }
 
-    /// Removes the items with the lowest keys: those below `key`, but at most `max`. Returns them in ascending
-    /// order. Used to compact a history; removes whole leaves at once.
+    /// Removes up to `max` of the lowest items whose keys are less than `key`, and returns them in
+    /// ascending order. Used to compact the history; removes whole leaves at a time.
     pub fn prune_below(&mut self, key: &T::Key, max: usize) -> Vec<T> {
         let mut pruned = Vec::new();
         if max == 0 || self.first().is_none_or(|first| first.key() >= key) {
@@ -211,7 +215,7 @@ impl<T: Item> Tree<T> {
         pruned
     }
 
-    /// Replaces a root that has a single child by that child.
+    /// Replaces a root that has a single child with that child.
     fn lower_root(&mut self) {
         while let Node::Inner(inner) = &self.root
             && let [child] = inner.children.as_slice()
@@ -232,7 +236,7 @@ pub struct Builder<T: Item> {
 }
 
 impl<T: Item> Builder<T> {
-    /// Appends an item. Panics if its key is not above all earlier ones.
+    /// Appends an item. Panics unless its key is greater than all earlier keys.
     pub fn push(&mut self, item: T) {
         if let Some(last) = self.last() {
             assert!(last.key() < item.key(), "items are not in strictly ascending order");
@@ -277,7 +281,7 @@ impl<T: Item> Builder<T> {
             let mut nodes = level.into_iter();
             level = Vec::with_capacity(remaining.div_ceil(INNER_MAX));
             while remaining > 0 {
-                // An inner node needs at least two children, so a single one must not remain.
+                // An inner node needs at least two children, so do not leave a single one over.
                 let count = if remaining == INNER_MAX + 1 {
                     INNER_MAX - 1
                 } else {

@@ -1,7 +1,7 @@
 //! The nodes of a tree: search, insertion, removal, and rebalancing.
 //!
-//! All changes use `Arc::make_mut`: a node that is shared with another tree is copied first, an unshared node
-//! is changed in place.
+//! All changes use `Arc::make_mut`: a node that is shared with another tree is copied first, an
+//! unshared node is changed in place.
 
 use std::borrow::Borrow;
 use std::ops::Bound;
@@ -13,13 +13,14 @@ use super::Item;
 use super::leaf::{LEAF_MAX, Leaf};
 use super::separators::Separators;
 
-/// The fewest items in a leaf that is neither the root nor on the right edge. Well below half, so that
-/// alternating insertions and removals do not split and merge the same leaf again and again.
+/// The minimum number of items in a leaf that is neither the root nor on the right edge. It is well
+/// below half, so that alternating insertions and removals do not repeatedly split and merge the
+/// same leaf.
 pub(super) const LEAF_MIN: usize = LEAF_MAX / 3;
-/// The most children of an inner node.
+/// The maximum number of children of an inner node.
 pub(super) const INNER_MAX: usize = 16;
-/// The fewest children of an inner node that is not on the right edge. The root and nodes on the right edge
-/// have at least two.
+/// The minimum number of children of an inner node that is not on the right edge. The root and
+/// nodes on the right edge have at least two.
 pub(super) const INNER_MIN: usize = INNER_MAX / 3;
 
 type Children<T> = SmallVec<[Node<T>; INNER_MAX]>;
@@ -29,14 +30,14 @@ pub(super) enum Node<T: Item> {
     Inner(Arc<Inner<T>>),
 }
 
-/// An inner node. Between two children is a separator: greater than every key on its left, and not greater than
-/// any key on its right. There may be no item with this key any more.
+/// An inner node. The separator between two children is greater than every key on its left, and
+/// less than or equal to every key on its right. An item with that key may no longer exist.
 pub(super) struct Inner<T: Item> {
-    /// In an `Arc` of their own, because replacing an item copies the children of all nodes above it, but not
-    /// their separators.
+    /// Kept in a separate `Arc`, because replacing an item copies the children of all its ancestors
+    /// but not their separators.
     pub(super) separators: Arc<Separators<T>>,
     pub(super) children: Children<T>,
-    /// The number of items in the subtree. Makes it possible to count a range without visiting it.
+    /// The number of items in the subtree, which allows counting a range without visiting it.
     pub(super) items: usize,
 }
 
@@ -207,8 +208,8 @@ impl<T: Item> Node<T> {
         }
     }
 
-    /// Removes an item. Afterwards this node itself may be too small, and the caller must rebalance it; nodes
-    /// below it are not.
+    /// Removes an item. This node may be underfull afterward, in which case the caller must
+    /// rebalance it. Its descendants are already balanced.
     pub(super) fn remove(&mut self, key: &T::Key) -> Option<T> {
         match self {
             Node::Leaf(items) => {
@@ -228,14 +229,16 @@ impl<T: Item> Node<T> {
         }
     }
 
-    /// Moves the first items into `pruned`: those below `key`, until `pruned` has `max` items. Afterwards this
-    /// node may be empty and nodes on the left edge too small, until `rebalance_left_edge` is called.
+    /// Moves the lowest items, those less than `key`, into `pruned` until it holds `max` items.
+    /// Afterward this node may be empty, and nodes on the left edge may be underfull until
+    /// `rebalance_left_edge` is called.
     pub(super) fn prune(&mut self, key: &T::Key, max: usize, pruned: &mut Vec<T>) {
         match self {
             Node::Leaf(items) => {
                 let count = end_in(items, Bound::Excluded(key)).min(max - pruned.len());
                 if count == items.len() {
-                    // The whole leaf goes. It may be shared, and need not be copied to be emptied.
+                    // The whole leaf is removed. It may be shared, so avoid copying it just to
+                    // empty it.
                     pruned.extend(std::mem::take(items).iter().cloned());
                 } else if count > 0 {
                     let items = Arc::make_mut(items);
@@ -267,11 +270,13 @@ impl<T: Item> Node<T> {
         }
     }
 
-    /// Rebalances the nodes on the left edge below this one, which must have two children or be a leaf.
+    /// Rebalances the nodes on the left edge below this one, which must have two children or be a
+    /// leaf.
     pub(super) fn rebalance_left_edge(&mut self) {
         let mut node = self;
         while let Node::Inner(inner) = node {
-            // One more than the minimum, because rebalancing the next level may remove a child from this one.
+            // One more than the minimum, because rebalancing the next level may remove a child from
+            // this one.
             if inner.children[0].len() <= inner.children[0].len_min() {
                 Arc::make_mut(inner).rebalance(0);
             }
@@ -290,7 +295,8 @@ impl<T: Item> Inner<T> {
         Self { separators: Arc::new(Separators::new(separators)), children, items }
     }
 
-    /// Returns the number of items below the children before `at`. Adds up the side with fewer children.
+    /// Returns the number of items under the children before `at`. Sums whichever side has fewer
+    /// children.
     fn items_left_of(&self, at: usize) -> usize {
         let (left, right) = self.children.split_at(at);
         if left.len() <= right.len() {
@@ -313,7 +319,8 @@ impl<T: Item> Inner<T> {
         &self.children[self.index_for(key)]
     }
 
-    /// Returns the child in which a range starts, or at the end of which it starts.
+    /// Returns the child in which a range starts; the start may be just past that child's last
+    /// item.
     pub(super) fn start_for(&self, start: Bound<&T::Key>) -> usize {
         match start {
             Bound::Included(key) | Bound::Excluded(key) => self.index_for(key),
@@ -321,7 +328,7 @@ impl<T: Item> Inner<T> {
         }
     }
 
-    /// Returns the child in which a range ends, or at the start of which it ends.
+    /// Returns the child in which a range ends; the end may be just before that child's first item.
     pub(super) fn end_for(&self, end: Bound<&T::Key>) -> usize {
         match end {
             Bound::Included(key) | Bound::Excluded(key) => self.index_for(key),
@@ -346,16 +353,17 @@ impl<T: Item> Inner<T> {
         let mut children: Vec<_> = self.children.drain(..).collect();
         separators.insert(at, separator);
         children.insert(at + 1, right);
-        // Nothing will be added to a node left of the right edge, so the left part keeps as many children as
-        // possible. The right part gets two: with one, that child would have no sibling for rebalancing.
+        // Nothing will be added to a node left of the right edge, so the left part keeps as many
+        // children as possible. The right part gets two: with one, that child would have no sibling
+        // for rebalancing.
         let left_len = if right_edge { children.len() - 2 } else { children.len() / 2 };
         let (left, separator, right) = split_children(separators, children, left_len);
         *self = left;
         Inserted::Split(separator, Node::Inner(Arc::new(right)))
     }
 
-    /// Merges child `at` with a sibling or, if they are too large for one node, distributes their contents
-    /// evenly. The node must have at least two children.
+    /// Merges child `at` with a sibling or, if they are too large for one node, distributes their
+    /// contents evenly. The node must have at least two children.
     fn rebalance(&mut self, at: usize) {
         let at = at.min(self.children.len() - 2);
         let [left, right] = &mut self.children[at..at + 2] else { unreachable!("two children") };
@@ -402,8 +410,8 @@ impl<T: Item> Inner<T> {
     }
 }
 
-/// Splits children into two nodes, of which the left one gets `left_len` children. Also returns the separator
-/// between them.
+/// Splits children into two nodes, of which the left one gets `left_len` children. Also returns the
+/// separator between them.
 fn split_children<T: Item>(
     mut separators: Vec<T::Separator>,
     mut children: Vec<Node<T>>,
@@ -419,7 +427,7 @@ fn add_item<T: Item>(items: &mut Leaf<T>, at: usize, item: T, right_edge: bool) 
         items.insert(at, item);
         return Inserted::Added;
     }
-    // Appending to the tree leaves full leaves behind, because nothing will be added to them.
+    // When appending, keep the left leaf full, because nothing more will be added to it.
     let left_len = if right_edge && at == LEAF_MAX { LEAF_MAX } else { LEAF_MAX / 2 };
     let mut right = items.split_off(left_len);
     if at < left_len {

@@ -1,8 +1,9 @@
-//! The separators of an inner node, and the search among them.
+//! The separators of an inner node, and searching among them.
 //!
-//! Keys that are close in the tree mostly begin alike. So each separator has an abbreviation: its first four bytes after
-//! those that all of them share. Abbreviations lie side by side, and a search compares whole keys only where they are
-//! equal. Otherwise each of its four comparisons would cost a cache miss, or two for a long key.
+//! Neighboring keys usually share a prefix. Each separator therefore has an abbreviation: the first
+//! four bytes after the prefix common to all separators. Abbreviations are contiguous in memory,
+//! and a search compares full keys only when they are equal. Otherwise each of its four comparisons
+//! would cost a cache miss, or two for a long key.
 
 use std::{borrow::Borrow, cmp::Ordering, ops::Deref};
 
@@ -12,13 +13,13 @@ use super::{INNER_MAX, Item};
 
 type Keys<T> = SmallVec<[<T as Item>::Separator; INNER_MAX - 1]>;
 
-/// The ascending keys between the children of an inner node.
+/// The sorted keys between the children of an inner node.
 #[derive(Clone)]
-#[repr(C)] // the abbreviations and the first key, which each search reads, stay together
+#[repr(C)] // keeps the abbreviations next to the first key; every search reads both
 pub(super) struct Separators<T: Item> {
-    /// The abbreviation of each key. The rest is `u32::MAX`.
+    /// The abbreviation of each key. The remaining slots hold `u32::MAX`.
     abbreviations: [u32; INNER_MAX - 1],
-    /// The number of bytes with which all keys begin.
+    /// The length of the prefix common to all keys.
     shared_len: u32,
     keys: Keys<T>,
 }
@@ -37,13 +38,13 @@ impl<T: Item> Separators<T> {
         Separators { abbreviations, shared_len: shared_len as u32, keys }
     }
 
-    /// Changes the keys, and computes their abbreviations again.
+    /// Modifies the keys and recomputes their abbreviations.
     pub(super) fn edit(&mut self, change: impl FnOnce(&mut Keys<T>)) {
         change(&mut self.keys);
         *self = Separators::new(std::mem::take(&mut self.keys));
     }
 
-    /// Returns the number of separators that are not above `key`.
+    /// Returns the number of separators less than or equal to `key`.
     pub(super) fn count_up_to(&self, key: &T::Key) -> usize {
         let count = |keys: &[T::Separator]| keys.partition_point(|other| other.borrow() <= key);
         let (bytes, shared_len) = (T::ordered_bytes(key), self.shared_len as usize);
@@ -72,7 +73,7 @@ impl<T: Item> Deref for Separators<T> {
     }
 }
 
-/// Returns the first four bytes as a number, with zeros for missing ones. Greater bytes never have a smaller number.
+/// Returns the first four bytes, zero-padded, as a number. The mapping preserves order.
 fn abbreviate(bytes: &[u8]) -> u32 {
     u32::from_be_bytes(std::array::from_fn(|at| bytes.get(at).copied().unwrap_or(0)))
 }
@@ -104,7 +105,8 @@ mod tests {
     }
 
     proptest! {
-        /// Few different bytes make keys that begin alike, end within the shared part, or have equal abbreviations.
+        /// A small alphabet produces keys that share a prefix, end inside the common prefix, or
+        /// have equal abbreviations.
         #[test]
         fn the_search_agrees_with_a_comparison_of_whole_keys(
             start in vec(select(&[0_u8, 1, 0xff][..]), 0..40),

@@ -11,7 +11,7 @@ use super::leaf::LEAF_MAX;
 use super::node::{INNER_MAX, INNER_MIN, LEAF_MIN, Node};
 use super::{Item, Tree, tag_of_bytes};
 
-/// An item with a value that distinguishes it from other items of the same key.
+/// An item with a value that distinguishes it from other items with the same key.
 #[derive(Clone, Debug, PartialEq)]
 struct Entry(Arc<(u16, u32)>);
 
@@ -27,7 +27,7 @@ impl Item for Entry {
         self.0.0
     }
 
-    /// Not unique within a leaf.
+    /// Deliberately collides within a leaf.
     fn tag(key: &u16) -> u32 {
         u32::from(key % 5)
     }
@@ -51,7 +51,7 @@ fn check_shape<T: Item>(tree: &Tree<T>) {
     assert!(leaf_depths.iter().all(|&depth| depth == leaf_depths[0]), "leaves at several depths");
 }
 
-/// Checks a subtree and counts its items. Their keys must be at `low` or above, and below `high`.
+/// Checks a subtree and counts its items. Their keys must be in the range `low..high`.
 fn check_node<T: Item>(
     node: &Node<T>,
     low: Option<&T::Key>,
@@ -105,7 +105,8 @@ fn depth(tree: &Tree<Entry>) -> usize {
     depth
 }
 
-/// Returns the expected result of `range`. `BTreeMap::range` panics if the end comes before the start.
+/// Returns the expected result of `range`. `BTreeMap::range` panics if the end comes before the
+/// start.
 fn model_range(model: &Model, start: Bound<&u16>, end: Bound<&u16>) -> Vec<Entry> {
     let after_start = |key: &u16| match start {
         Bound::Included(start) => key >= start,
@@ -134,11 +135,11 @@ fn check_same(tree: &Tree<Entry>, model: &Model) {
     assert!(tree.iter().rev().eq(model.values().rev()), "backward");
 }
 
-/// Few enough that keys repeat, and enough for a tree of three levels.
+/// Small enough that keys repeat, and large enough for a three-level tree.
 const KEYS: u16 = 2_000;
 
-/// Most steps change a run of keys: with single random changes, the tree would never become deep, or empty
-/// again.
+/// Most steps change a run of keys. With single random changes, the tree would never grow deep or
+/// become empty again.
 #[derive(Clone, Debug)]
 enum Step {
     Insert { first: u16, stride: u16, count: u16 },
@@ -183,8 +184,8 @@ fn bound() -> impl Strategy<Value = Bound<u16>> {
 proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
-    /// A tree contains the same items as a `BTreeMap` after every step, its structure is valid, and earlier
-    /// clones do not change.
+    /// A tree contains the same items as a `BTreeMap` after every step, its structure is valid, and
+    /// earlier clones do not change.
     #[test]
     fn steps_agree_with_the_model(start in 0..KEYS, steps in vec(step(), 1..40)) {
         let mut tree = ascending(0..start);
@@ -223,7 +224,7 @@ proptest! {
         }
     }
 
-    /// Lookups and ranges return the same as a `BTreeMap`, from either end and from both in turn.
+    /// Lookups and ranges match a `BTreeMap`, from either end and alternating between both.
     #[test]
     fn reads_agree_with_the_model(
         keys in vec(0..KEYS, 0..1_500),
@@ -265,8 +266,8 @@ proptest! {
     }
 }
 
-/// A history that only grows fills its leaves, whether it is built at once or item by item, and so stays
-/// shallow.
+/// An append-only history fills its leaves and stays shallow, whether it is bulk-loaded or built
+/// item by item.
 #[test]
 fn ascending_items_fill_the_leaves() {
     let count = LEAF_MAX * INNER_MAX * 3;
@@ -294,7 +295,8 @@ fn leaf_lens(node: &Node<Entry>) -> Vec<usize> {
     }
 }
 
-/// Tries all numbers of items around those at which a level begins, or at which a single node would remain.
+/// Tries every item count around the points where a new level starts or a single node would be left
+/// over.
 #[test]
 fn from_sorted_with_every_number_of_items() {
     let level = LEAF_MAX * INNER_MAX;
@@ -306,8 +308,8 @@ fn from_sorted_with_every_number_of_items() {
     }
 }
 
-/// Pruning at any position leaves a valid left edge, whether siblings can be merged (half full leaves) or not
-/// (full leaves).
+/// Pruning at any position leaves a valid left edge, whether siblings can be merged (half full
+/// leaves) or not (full leaves).
 #[test]
 fn prune_at_every_position() {
     let full = ascending(0..1_500);
@@ -327,20 +329,20 @@ fn prune_at_every_position() {
 
 #[test]
 #[should_panic(expected = "strictly ascending")]
-fn from_sorted_refuses_a_key_twice_within_a_leaf() {
+fn from_sorted_rejects_a_duplicate_within_a_leaf() {
     ascending([1, 2, 2]);
 }
 
 #[test]
 #[should_panic(expected = "strictly ascending")]
-fn from_sorted_refuses_disorder_between_leaves() {
+fn from_sorted_rejects_a_duplicate_across_leaves() {
     let last = LEAF_MAX as u16 - 1;
     ascending((0..=last).chain([last]));
 }
 
 /// After most items are removed from a large tree, it is as shallow as a small one.
 #[test]
-fn removes_make_the_tree_shallow_again() {
+fn removals_reduce_the_depth() {
     let mut tree = ascending(0..4_096);
     assert!(depth(&tree) >= 2);
     for at in 0..4_090_u16 {
@@ -374,7 +376,7 @@ fn differing(one: &Tree<Entry>, other: &Tree<Entry>) -> usize {
 
 /// A change copies the nodes on its path and shares all others. Without a clone, it copies nothing.
 #[test]
-fn a_change_copies_no_more_than_its_path() {
+fn change_copies_only_its_path() {
     let mut tree = ascending(0..4_096);
     let path = depth(&tree) + 1;
     let before = addresses(&tree);
@@ -398,7 +400,7 @@ fn a_change_copies_no_more_than_its_path() {
 
 /// Replacing an item does not copy the separators.
 #[test]
-fn a_replacement_copies_no_separator() {
+fn replacement_does_not_copy_separators() {
     let mut tree = ascending(0..4_096);
     let clone = tree.clone();
     tree.insert(entry(1_000, 1));

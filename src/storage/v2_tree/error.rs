@@ -2,7 +2,7 @@
 
 use crate::types::Revision;
 
-/// The codes of etcd's v2 store (its `error/error.go`) that the store itself returns.
+/// The error codes of etcd's v2 store (`error/error.go`) that this store can return.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum V2Code {
@@ -14,25 +14,27 @@ pub enum V2Code {
     NotFile = 102,
     /// 104: a parent in the path is a file.
     NotDir = 104,
-    /// 105: the path exists already.
+    /// 105: the path already exists.
     NodeExist = 105,
     /// 107: the root cannot be changed.
     RootReadOnly = 107,
     /// 108: the directory has children.
     DirNotEmpty = 108,
-    /// 300: the quota is used up. etcd uses this code for all errors that the request has not caused.
+    /// 300: the storage quota is exceeded. etcd uses this code for all errors not caused by the
+    /// request.
     NoSpace = 300,
     /// 401: the requested history is compacted.
     EventIndexCleared = 401,
 }
 
-/// An error of the v2 store. Nothing was changed.
+/// An error from the v2 store. Nothing was modified.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("v2 error {}: {}", *code as u16, String::from_utf8_lossy(cause))]
 pub struct V2StoreError {
     /// The error code.
     pub code: V2Code,
-    /// The path or comparison that caused the error; may be empty. Bytes, because a path need not be UTF-8.
+    /// The path or comparison that caused the error; may be empty. Stored as bytes because a path
+    /// need not be UTF-8.
     pub cause: Vec<u8>,
     /// The state's revision at the time of the error.
     pub index: Revision,

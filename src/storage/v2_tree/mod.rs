@@ -1,7 +1,7 @@
 //! The v2 API's view of the keyspace: files and directories, with the semantics of etcd's v2 store.
 //!
-//! `read` reads a state, `write` changes one, `node` converts records to v2's nodes and events, and `rights`
-//! checks permissions.
+//! `read` reads a state, `write` changes one, `node` converts records to v2's nodes and events, and
+//! `permissions` authorizes requests.
 
 pub mod error;
 pub mod node;

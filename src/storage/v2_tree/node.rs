@@ -21,8 +21,9 @@ pub struct V2Node {
     pub kind: V2Kind,
     /// When the node expires; `None` if it is permanent.
     pub expires: Option<UnixNanos>,
-    /// TTL in seconds, for a current key on a v3 lease. If `expires` has passed, the lease was renewed since,
-    /// but only the leader knows until when. The node is then shown with its full TTL.
+    /// The TTL in seconds, for a current key on a v3 lease. If `expires` has passed, the lease has
+    /// been renewed, but only the leader knows the new expiry, so the node is shown with its full
+    /// TTL.
     pub v3_lease_ttl: Option<u64>,
     /// `modifiedIndex`. 0 for the root.
     pub modified: Revision,
@@ -50,7 +51,7 @@ pub struct V2Event {
     pub node: V2Node,
     /// The node before the change, if there was one.
     pub prev_node: Option<V2Node>,
-    /// The time of the write, from which on `ttl` is counted.
+    /// The time of the write, from which `ttl` is calculated.
     pub time: UnixNanos,
 }
 
@@ -125,7 +126,7 @@ impl V2Node {
         }
     }
 
-    /// Returns the node of a file with the present expiry of its v3 lease.
+    /// Returns the node of a file, with the current expiry of its v3 lease.
     pub(super) fn current(state: &State, record: &KeyRecord) -> V2Node {
         let mut node = V2Node::file(record);
         if record.lease.0 != 0
@@ -136,8 +137,9 @@ impl V2Node {
         node
     }
 
-    /// Returns the node of a file before an event at `time`. If it was on a v3 lease whose recorded expiry has
-    /// passed, the lease was renewed, but it is no longer known until when. No expiry is shown then.
+    /// Returns the node of a file as it was before an event at `time`. If it was on a v3 lease
+    /// whose recorded expiry has passed, the lease had been renewed and its actual expiry is no
+    /// longer known, so none is shown.
     fn before(record: &KeyRecord, time: UnixNanos) -> V2Node {
         let node = V2Node::file(record);
         let has_v2_lease = is_v2_lease(record.lease, record.mod_revision);

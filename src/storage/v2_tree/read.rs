@@ -1,4 +1,4 @@
-//! Reads of the v2 API.
+//! The read operations of the v2 API.
 
 use std::{collections::BTreeSet, ops::Bound};
 
@@ -14,8 +14,8 @@ use crate::{
     types::Revision,
 };
 
-/// Returns the node at `path`, which must be normalised. A directory is returned with its visible children, and
-/// if `recursive` is set, with everything visible below it. Children are in byte order of their keys.
+/// Returns the node at `path`, which must be normalized. A directory includes its visible children,
+/// or all visible descendants if `recursive` is set. Children are sorted bytewise by key.
 pub fn get(state: &State, path: &[u8], recursive: bool) -> Result<V2Node, V2StoreError> {
     if let Some(file) = file(state, path) {
         return Ok(file);
@@ -35,9 +35,9 @@ pub fn is_dir(state: &State, path: &[u8]) -> bool {
     path == b"/" || state.dirs.contains(path) || first_key_below(state, path).is_some()
 }
 
-/// Returns whether a listing of `path` reads at most `max` keys and markers, and at most `bytes_max` bytes of
-/// keys with their values. Everything below `path` counts, even if only the children are listed, because the
-/// search for them passes over the rest.
+/// Returns whether listing `path` reads at most `max` keys and markers, and at most `bytes_max`
+/// bytes of keys and values. All descendants count even in a non-recursive listing, because finding
+/// the children has to skip over the rest.
 pub fn has_at_most(state: &State, path: &[u8], max: usize, bytes_max: usize) -> bool {
     let (from, to) = bounds_below(path);
     let bounds = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
@@ -66,8 +66,9 @@ pub(super) fn dir_node(state: &State, path: &[u8]) -> Option<V2Node> {
     dir_record(state, path).map(|dir| V2Node::dir(&dir))
 }
 
-/// Returns the marker of the directory at `path`. A directory that exists only because v3 has written keys
-/// below it has no marker. One is then made up, with the create revision of the first of these keys.
+/// Returns the marker of the directory at `path`. A directory that exists only because v3 wrote
+/// keys below it has no marker, so one is synthesized with the create revision of the first such
+/// key.
 pub(super) fn dir_record(state: &State, path: &[u8]) -> Option<std::sync::Arc<DirRecord>> {
     if let Some(dir) = state.dirs.get(path) {
         return Some(std::sync::Arc::clone(dir));
@@ -82,7 +83,7 @@ pub(super) fn dir_record(state: &State, path: &[u8]) -> Option<std::sync::Arc<Di
     }))
 }
 
-/// Returns the create revision of the first key below `path` that v2 shows.
+/// Returns the create revision of the first key below `path` that is visible to v2.
 fn first_key_below(state: &State, path: &[u8]) -> Option<Revision> {
     let (from, to) = bounds_below(path);
     state
@@ -92,7 +93,8 @@ fn first_key_below(state: &State, path: &[u8]) -> Option<Revision> {
         .map(|record| record.create_revision)
 }
 
-/// Returns the error for a `path` without a node: a parent is a file (104), or the first missing parent (100).
+/// Returns the error for a `path` that does not exist: 104 if an ancestor is a file, or 100 for the
+/// first missing ancestor.
 pub(super) fn missing(state: &State, path: &[u8]) -> V2StoreError {
     let mut ends: Vec<usize> = (1..path.len()).filter(|&at| path[at] == b'/').collect();
     ends.push(path.len());
@@ -110,7 +112,7 @@ pub(super) fn missing(state: &State, path: &[u8]) -> V2StoreError {
     V2StoreError { code: V2Code::KeyNotFound, cause: path.to_vec(), index: state.revision }
 }
 
-/// Returns the visible children of `dir`, in byte order of their keys.
+/// Returns the visible children of `dir`, sorted bytewise by key.
 fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
     let (mut nodes, mut dirs) = (Vec::new(), BTreeSet::new());
     let (from, to) = bounds_below(dir);
@@ -122,7 +124,8 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
             match rest.iter().position(|&b| b == b'/') {
                 None => {
                     if !rest.starts_with(b"_") {
-                        // The iterator continues after a file. Only a directory needs a jump.
+                        // The iterator simply continues after a file. Only a directory requires a
+                        // seek.
                         nodes.push(V2Node::current(state, record));
                     }
                     None

@@ -1,13 +1,13 @@
-//! The permissions that v2 requests need. Checked when a request is accepted, and again when its entry is
-//! applied.
+//! The permissions that v2 requests require. They are checked when a request is accepted, and again
+//! when its entry is applied.
 //!
-//! A request needs read permission for everything that it returns or compares, and write permission for
-//! everything that it changes. So listing, deleting or expiring a directory needs permission for all keys below
-//! it.
+//! A request needs read permission for everything that it returns or compares, and write permission
+//! for everything that it changes. Listing, deleting or expiring a directory therefore needs
+//! permission for all keys below it.
 //!
-//! As in etcd, a request for `/a/` is covered by a permission for `/a/*`, whether `/a` is a directory or a
-//! file. Paths in the log have no trailing slash, so permissions that depend on the slash are checked only
-//! before the write is proposed.
+//! As in etcd, a permission for `/a/*` covers a request for `/a/`, whether `/a` is a directory or a
+//! file. Paths in the log have no trailing slash, so permissions that depend on the slash are
+//! checked only before the write is proposed.
 
 use std::ops::Bound;
 
@@ -20,7 +20,8 @@ use crate::{
     },
 };
 
-/// Returns whether `check` accepts the caller's permissions. Always true while authentication is off.
+/// Returns whether `check` accepts the caller's permissions. Always true while authentication is
+/// disabled.
 pub fn is_authorized(
     state: &State,
     caller: &V2AuthInfo,
@@ -48,7 +49,7 @@ pub struct RequestPath<'a> {
 }
 
 impl<'a> RequestPath<'a> {
-    /// Returns a path as it is in the log.
+    /// Wraps a path from the log, which never has a trailing slash.
     fn from_log(path: &'a [u8]) -> RequestPath<'a> {
         RequestPath { path, has_slash: false }
     }
@@ -59,7 +60,7 @@ impl<'a> RequestPath<'a> {
     }
 }
 
-/// Returns whether `rights` allow reading a path, and with `recursive` everything below it.
+/// Returns whether `permissions` allow reading a path and, with `recursive`, everything below it.
 pub fn may_read_path(
     state: &State,
     rights: &Rights,
@@ -71,14 +72,14 @@ pub fn may_read_path(
         && (rights.may_read(&below) || !(recursive || is_listing(state, request.path, &below)))
 }
 
-/// Returns whether `rights` allow a write whose path is in the log.
+/// Returns whether `permissions` allow a write to a path taken from the log.
 pub fn may_write(state: &State, rights: &Rights, path: &[u8], op: &V2Op) -> bool {
     may_request_write(state, rights, RequestPath::from_log(path), op)
 }
 
-/// Returns whether `rights` allow a write. Creating a child in order needs permission only for the keys below
-/// the path. Writing a directory needs permission for everything below it, because it may set a TTL that
-/// deletes all of that.
+/// Returns whether `permissions` allow a write. Creating an in-order key needs permission only for
+/// the keys below the path. Writing a directory needs permission for everything below it, because
+/// the write may set a TTL that deletes all of it.
 pub fn may_request_write(
     state: &State,
     rights: &Rights,
@@ -97,7 +98,7 @@ pub fn may_request_write(
         && (!compares || may_read_path(state, rights, request, false))
 }
 
-/// Returns whether `rights` allow returning the new and the previous node of a write.
+/// Returns whether `permissions` allow returning the new and previous nodes of a write.
 pub fn may_read_result(rights: &Rights, request: RequestPath<'_>, op: &V2Op) -> bool {
     let below = below(request.path);
     match op {
@@ -139,8 +140,9 @@ mod tests {
         types::{MemberId, Term, UnixNanos},
     };
 
-    /// Returns a state with the files `/t/x`, `/f` and `/one/child`, and the empty directory `/empty`. Guests
-    /// may read and write everything below `/t/`, as well as `/f`, `/one` and `/empty`.
+    /// Returns a state with the files `/t/x`, `/f` and `/one/child`, and the empty directory
+    /// `/empty`. Guests may read and write everything below `/t/`, as well as `/f`, `/one` and
+    /// `/empty`.
     fn state_with_guest() -> State {
         let mut state = State::new(Vec::new());
         let write = |dir| V2Write { dir, value: Bytes::new(), ttl: None, refresh: false };

@@ -21,7 +21,7 @@ impl OutcomeCounter {
     }
 }
 
-/// The counters of `/v2/stats/store`, since the start of the process.
+/// The counters of `/v2/stats/store`, since process startup.
 #[derive(Debug, Default)]
 pub struct V2Stats {
     /// Reads through `/v2/keys`.
@@ -40,7 +40,7 @@ pub struct V2Stats {
     pub compare_and_deletes: OutcomeCounter,
     /// Expired keys and directories.
     pub expires: AtomicU64,
-    /// Watchers that are waiting at present.
+    /// Watchers that are currently waiting.
     pub watchers: AtomicU64,
 }
 

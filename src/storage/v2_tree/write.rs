@@ -1,6 +1,6 @@
-//! Writes of the v2 API: the operations of etcd's v2 store. Each makes exactly one revision, or returns an
-//! error and changes nothing. The order of the checks is that of etcd's `store.go`, because it determines which
-//! error is returned.
+//! The write operations of the v2 API, matching etcd's v2 store. Each creates exactly one revision,
+//! or returns an error and changes nothing. Checks run in the same order as in etcd's `store.go`,
+//! because the order determines which error is returned.
 
 use std::{ops::Bound, sync::Arc};
 
@@ -24,19 +24,20 @@ use crate::{
     types::{LeaseId, Revision, UnixNanos},
 };
 
-/// The lease of a v2 TTL gets this id plus the revision, or the next free id if a client has chosen that one.
+/// The lease ID of a v2 TTL is this value plus the revision, or the next free ID if a client has
+/// already chosen that one.
 const FIRST_V2_LEASE: i64 = 1 << 62;
 
-/// Returns whether a lease belongs to a v2 TTL. Decided by the id, because the lease may no longer exist; a
-/// client's lease with such an id is mistaken for one. `modified` is the revision of the last write to the
-/// lease's key.
+/// Returns whether a lease belongs to a v2 TTL. This is inferred from the ID, because the lease may
+/// no longer exist, so a client's lease with such an ID is misclassified. `modified` is the
+/// revision of the last write to the lease's key.
 pub(super) fn is_v2_lease(lease: LeaseId, modified: Revision) -> bool {
     const TAKEN_IDS_MAX: i64 = 1 << 10;
     let last = FIRST_V2_LEASE.saturating_add(modified.0 as i64).saturating_add(TAKEN_IDS_MAX);
     (FIRST_V2_LEASE..=last).contains(&lease.0)
 }
 
-/// Returns the id for the lease of a v2 TTL that `revision` sets.
+/// Returns the lease ID for a v2 TTL set at `revision`.
 pub(in crate::storage) fn free_lease_id(state: &State, revision: Revision) -> LeaseId {
     let mut id = LeaseId(FIRST_V2_LEASE + revision.0 as i64);
     while state.leases.contains(&id) {
@@ -51,8 +52,8 @@ pub struct V2WriteTxn<'a> {
     time: UnixNanos,
     /// Leases that were granted or revoked.
     pub leases: SmallVec<[LeaseChange; 2]>,
-    /// The time at which a granted lease ends. `None`: its TTL after `time`. Entries of etcd's log have the exact
-    /// time.
+    /// The expiry of a granted lease, or `None` for its TTL counted from `time`. Set when replaying
+    /// etcd's log, whose entries carry the exact time.
     pub lease_end: Option<UnixNanos>,
 }
 
@@ -92,8 +93,8 @@ impl<'a> V2WriteTxn<'a> {
         }
     }
 
-    /// Removes an expired lease with its key or directory, in a revision of its own. `None` if the lease no
-    /// longer exists or is a v3 lease.
+    /// Removes an expired lease and its key or directory in a separate revision. Returns `None` if
+    /// the lease no longer exists or is a v3 lease.
     pub fn expire(&mut self, id: LeaseId) -> Option<Arc<RevisionRecord>> {
         let lease = Arc::clone(self.state.leases.get(&id)?);
         match &lease.holder {
@@ -180,7 +181,8 @@ impl<'a> V2WriteTxn<'a> {
                 self.revoke(before.lease);
                 let (lease, expires) =
                     self.grant(write.ttl, || LeaseHolder::Dir(before.path.clone()));
-                // As in etcd, the directory keeps its `modifiedIndex`, but the event has the new one.
+                // As in etcd, the directory keeps its `modifiedIndex`, but the event has the new
+                // one.
                 let after = Arc::new(DirRecord { lease, expires, ..DirRecord::clone(&before) });
                 self.state.dirs.insert(Arc::clone(&after));
                 let change = DirChange {
@@ -271,8 +273,8 @@ impl<'a> V2WriteTxn<'a> {
             || self.state.keys.range(bounds.0, bounds.1).any(|record| is_tree_key(record.key()))
     }
 
-    /// Returns markers for the parents of `path` that have none, from the top down. Error 104 if a parent is a
-    /// file.
+    /// Returns markers for the ancestors of `path` that have none, from the top down. Fails with
+    /// error 104 if an ancestor is a file.
     fn missing_parents(&self, path: &[u8]) -> Result<Vec<Arc<DirRecord>>, V2StoreError> {
         let parent = &path[..path.iter().rposition(|&b| b == b'/').unwrap_or(0)];
         if parent.is_empty() || self.state.dirs.contains(parent) {
@@ -300,8 +302,8 @@ impl<'a> V2WriteTxn<'a> {
         Ok(missing)
     }
 
-    /// Adds missing markers to the parents of `path`, so that they remain when their last child is removed.
-    /// Markers are missing only if v3 has written the keys.
+    /// Adds missing markers for the ancestors of `path`, so that they survive the removal of their
+    /// last child. Markers are missing only if the keys were written through v3.
     fn ensure_parents(&mut self, path: &[u8]) {
         if let Ok(parents) = self.missing_parents(path) {
             self.add_dirs(parents);
@@ -314,7 +316,8 @@ impl<'a> V2WriteTxn<'a> {
         }
     }
 
-    /// Writes a new version of an existing file, which keeps its create revision and, on a refresh, its value.
+    /// Writes a new version of an existing file, which keeps its create revision and, on a refresh,
+    /// its value.
     fn rewrite(
         &mut self,
         action: Action,
@@ -363,7 +366,7 @@ impl<'a> V2WriteTxn<'a> {
         self.commit(action, false, smallvec![change], None)
     }
 
-    /// Removes a directory with everything that v2 shows below it.
+    /// Removes a directory and everything below it that is visible to v2.
     fn remove_dir(&mut self, action: Action, before: Arc<DirRecord>) -> Arc<RevisionRecord> {
         let (from, to) = bounds_below(&before.path);
         let bounds = (Bound::Included(&from[..]), Bound::Excluded(&to[..]));
@@ -401,8 +404,8 @@ impl<'a> V2WriteTxn<'a> {
         self.state.remove_key(record.key());
     }
 
-    /// Grants a lease for `ttl` seconds from the proposal's time. Returns its id and expiry; both are 0 without
-    /// a TTL.
+    /// Grants a lease for `ttl` seconds from the proposal's time. Returns its ID and expiry; both
+    /// are 0 without a TTL.
     fn grant(
         &mut self,
         ttl: Option<u64>,
@@ -412,14 +415,15 @@ impl<'a> V2WriteTxn<'a> {
         let id = free_lease_id(self.state, self.state.revision.next());
         let end = self.time.0.saturating_add(ttl.saturating_mul(1_000_000_000));
         let end = self.lease_end.map_or(end, |end| end.0);
-        let expires = UnixNanos(end.min(i64::MAX as u64)); // the year 2262 stands for ever
+        let expires = UnixNanos(end.min(i64::MAX as u64)); // clamped to the year 2262
         let lease = LeaseRecord { id, ttl, expires, holder: holder(), remaining: None };
         self.state.leases.insert(Arc::new(lease));
         self.leases.push(LeaseChange::Granted(id, ttl));
         (id, expires)
     }
 
-    /// Takes a key that is removed or replaced off its lease. The lease is removed too if it is a v2 TTL.
+    /// Detaches a removed or replaced key from its lease. Also removes the lease if it belongs to a
+    /// v2 TTL.
     fn detach(&mut self, record: &KeyRecord) {
         self.leases.extend(self.state.detach(record).map(LeaseChange::Revoked));
     }

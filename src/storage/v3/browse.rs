@@ -1,6 +1,6 @@
-//! Reads for people who look around: what is directly below a folder, and which keys contain a text.
+//! Queries for browsing the keyspace: listing a folder, and searching keys for a substring.
 //!
-//! Both get the keys that the user may read as ascending intervals, and see nothing else.
+//! Both take the keys that the user may read as sorted intervals, and never look outside them.
 
 use bytes::Bytes;
 
@@ -9,25 +9,25 @@ use crate::{
     storage::mvcc::{State, auth::KeySpan, record::KeyRecord},
 };
 
-/// The number of keys after which a search returns what it has found.
+/// The number of keys that a search scans before returning a partial result.
 const SEARCHED_KEYS_MAX: usize = 500_000;
 
-/// What is directly below a folder.
+/// An immediate child of a folder.
 #[derive(Clone, Debug, PartialEq)]
 pub enum FolderEntry {
-    /// A key without a further slash.
+    /// A key with no further slash.
     Key(KeyRecord),
-    /// All keys that begin with `prefix`, which ends with the next slash.
+    /// All keys that start with `prefix`, which ends at the next slash.
     Folder {
-        /// The start of the keys.
+        /// The common prefix of the keys.
         prefix: Bytes,
-        /// Their number.
+        /// The number of keys.
         keys: usize,
     },
 }
 
 impl FolderEntry {
-    /// Returns the key, or the start of the folder's keys.
+    /// Returns the key, or the folder's prefix.
     pub fn name(&self) -> &[u8] {
         match self {
             FolderEntry::Key(record) => record.key(),
@@ -36,17 +36,18 @@ impl FolderEntry {
     }
 }
 
-/// A part of a folder or of the results of a search.
+/// One page of a folder listing or of search results.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Page<T> {
     /// The entries, in key order.
     pub entries: Vec<T>,
-    /// The next part begins after this key or folder. `None` if this is the last part.
+    /// The next page starts after this key or folder. `None` on the last page.
     pub next_after: Option<Bytes>,
 }
 
-/// Returns at most `limit` entries directly below `folder`, which is empty or ends with a slash, after the entry `after`.
-/// The time depends on the number of entries, not on that of the keys in their folders.
+/// Returns up to `limit` immediate children of `folder` that follow the entry `after`. `folder`
+/// must be empty or end with a slash. The cost depends on the number of entries, not on the number
+/// of keys in subfolders.
 pub fn list_folder(
     state: &State,
     readable: &[KeySpan],
@@ -81,8 +82,9 @@ pub fn count_keys(state: &State, readable: &[KeySpan], prefix: &[u8]) -> usize {
     parts.map(|part| state.keys.count(part.bounds().0, part.bounds().1)).sum()
 }
 
-/// Returns at most `limit` keys after `after` that contain `text`. ASCII letters match in any case. A page may be shorter
-/// although there are more, because a search ends after [`SEARCHED_KEYS_MAX`] keys.
+/// Returns up to `limit` keys after `after` that contain `text`, ignoring ASCII case. A page can be
+/// short even if more matches exist, because a search stops after scanning [`SEARCHED_KEYS_MAX`]
+/// keys.
 pub fn search_keys(
     state: &State,
     readable: &[KeySpan],
@@ -106,7 +108,7 @@ pub fn search_keys(
     Page { entries, next_after: None }
 }
 
-/// Returns the readable keys from `start` on.
+/// Returns the readable keys from `start` onward.
 fn records_from<'a>(
     state: &'a State,
     readable: &'a [KeySpan],
@@ -119,13 +121,13 @@ fn records_from<'a>(
         .flat_map(|span| state.keys_in(&span))
 }
 
-/// Returns the folder directly below `folder` that contains `key`, if there is one.
+/// Returns the immediate subfolder of `folder` that contains `key`, if any.
 fn first_folder<'a>(folder: &[u8], key: &'a [u8]) -> Option<&'a [u8]> {
     let slash = key.get(folder.len()..)?.iter().position(|&byte| byte == b'/')?;
     Some(&key[..=folder.len() + slash])
 }
 
-/// Returns the first key behind an entry of `folder`.
+/// Returns the first possible key after an entry of `folder`.
 fn end_of_entry(folder: &[u8], entry: &[u8]) -> Vec<u8> {
     match first_folder(folder, entry) {
         Some(prefix) => prefix_range_end(prefix),
@@ -161,7 +163,7 @@ mod tests {
     }
 
     #[test]
-    fn a_folder_has_keys_and_folders_in_pages() {
+    fn folder_listing_is_paginated() {
         let store = sample_store();
         let all = [KeySpan::of_prefix(b"")];
         let some = [KeySpan::of_prefix(b"/a/b/c"), KeySpan::of_prefix(b"/b")];
@@ -198,7 +200,7 @@ mod tests {
     }
 
     #[test]
-    fn keys_are_found_by_a_part_in_any_case() {
+    fn search_matches_substrings_ignoring_case() {
         let store = sample_store();
         let find = |prefix: &str, text: &str, after: Option<&str>, limit| {
             let readable = [KeySpan::of_prefix(prefix.as_bytes())];

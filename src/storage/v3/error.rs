@@ -1,8 +1,8 @@
-//! Errors of v3 operations. The API converts them to etcd's codes and texts.
+//! Errors of v3 operations. The API converts them to etcd's codes and messages.
 
 use crate::storage::mvcc::auth::AuthError;
 
-/// Why a v3 operation failed. Nothing was changed.
+/// The reason that a v3 operation failed. Nothing was modified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum V3Error {
     /// `ignore_value` or `ignore_lease` is set, but the key does not exist.
@@ -11,7 +11,7 @@ pub enum V3Error {
     /// The lease does not exist.
     #[error("requested lease not found")]
     LeaseNotFound,
-    /// A lease with this id exists already.
+    /// A lease with this ID already exists.
     #[error("lease already exists")]
     LeaseExists,
     /// The requested revision was compacted.
@@ -20,10 +20,10 @@ pub enum V3Error {
     /// The requested revision does not exist yet.
     #[error("required revision is a future revision")]
     FutureRevision,
-    /// The quota is used up and its alarm is raised.
+    /// The storage quota is exceeded and the NOSPACE alarm is active.
     #[error("database space exceeded")]
     NoSpace,
-    /// The data of a member differs from that of the others, and its alarm is raised.
+    /// A member's data differs from the others', and the CORRUPT alarm is active.
     #[error("corrupt cluster")]
     Corrupt,
     /// Users or roles have changed since the request was authenticated.
@@ -32,7 +32,7 @@ pub enum V3Error {
     /// The user lacks a permission.
     #[error("permission denied")]
     PermissionDenied,
-    /// The change of users or roles is invalid.
+    /// The change to users or roles is invalid.
     #[error(transparent)]
     Auth(AuthError),
 }

@@ -27,8 +27,9 @@ pub fn revision_of(state: &State, requested: i64) -> Result<Revision, V3Error> {
     Ok(revision)
 }
 
-/// The keys of a range at a revision. Keeps only the differences to the state it was created from, so that
-/// state must be passed to all methods. It does not borrow the state, so both can be stored side by side.
+/// The keys of a range at a revision. It stores only the differences from the state it was created
+/// from, so that state must be passed to every method. It does not borrow the state, so the two can
+/// be stored together.
 pub struct RangeAtRevision {
     keys: KeyRange,
     changed: Vec<ChangedKey>,
@@ -36,16 +37,16 @@ pub struct RangeAtRevision {
 
 /// A key that changed after the revision.
 struct ChangedKey {
-    /// Any version of the key, to know its name.
+    /// Any version of the key; only its name is used.
     any_version: KeyRecord,
     /// The version at the revision. `None` if the key did not exist.
     old_version: Option<KeyRecord>,
 }
 
 impl RangeAtRevision {
-    /// Prepares to read `keys` at `revision`, which must come from [`revision_of`]. This is immediate at the
-    /// current revision. Otherwise it reads all revisions since then or, for a single key that has existed all
-    /// the time, only the changes of that key.
+    /// Prepares to read `keys` at `revision`, which must come from [`revision_of`]. At the current
+    /// revision this does no work. Otherwise it scans all later revisions or, for a single key that
+    /// has existed throughout, only that key's changes.
     pub fn new(state: &State, keys: &KeyRange, revision: Revision) -> RangeAtRevision {
         let mut range = RangeAtRevision { keys: keys.clone(), changed: Vec::new() };
         if revision == state.revision || keys.bounds().is_none() {
@@ -97,8 +98,8 @@ impl RangeAtRevision {
         keys
     }
 
-    /// Returns the keys in descending order. `None` if some have changed since the revision; the caller must
-    /// then reverse the ascending order.
+    /// Returns the keys in descending order, or `None` if any have changed since the revision. The
+    /// caller must then reverse the ascending order instead.
     pub fn descending<'a>(
         &'a self,
         state: &'a State,
@@ -116,7 +117,8 @@ impl RangeAtRevision {
 pub struct Keys<'a> {
     /// The next current key.
     next_current: Option<&'a KeyRecord>,
-    /// The current keys after that. `None` for a single key, because a lookup is faster than a range.
+    /// The remaining current keys. `None` for a single key, because a lookup is faster than a range
+    /// scan.
     current: Option<Iter<'a, KeyRecord>>,
     changed: &'a [ChangedKey],
 }
@@ -163,8 +165,8 @@ fn version_at(state: &State, now: &KeyRecord, revision: Revision) -> Option<KeyR
     Some(record.clone())
 }
 
-/// Returns all keys of `keys` that changed after `revision`, in ascending order. The first change after the
-/// revision contains the version before it.
+/// Returns all keys of `keys` that changed after `revision`, in ascending order. The first change
+/// after the revision contains the version before it.
 fn changed_since(state: &State, keys: &KeyRange, revision: Revision) -> Vec<ChangedKey> {
     let mut changes_by_key: BTreeMap<&[u8], (&KeyRecord, Option<&KeyRecord>)> = BTreeMap::new();
     for record in state.history.range(Bound::Excluded(&revision), Bound::Unbounded) {

@@ -3,7 +3,7 @@
 use super::*;
 use crate::storage::test_store::{TestStore, keys, shown};
 
-/// Keys are changed, deleted and created again. Every revision can still be read.
+/// Every revision stays readable after keys are changed, deleted and recreated.
 #[test]
 fn every_revision_can_be_read() {
     let mut store = TestStore::new();
@@ -68,7 +68,7 @@ fn revisions_before_the_compacted_one_cannot_be_read() {
     assert_eq!(store.read("a", 4), V3Error::Compacted.to_string());
 }
 
-/// An iteration can continue after any key.
+/// Iteration can resume after any key.
 #[test]
 fn iteration_continues_after_any_key() {
     let mut store = TestStore::new();

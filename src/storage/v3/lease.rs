@@ -24,7 +24,7 @@ pub(super) fn grant(writer: &mut V3WriteTxn<'_>, id: LeaseId, ttl: u64) -> Resul
     Ok(())
 }
 
-/// Returns a lease that begins at `time`.
+/// Creates a lease record that starts at `time`.
 pub fn new_lease(id: LeaseId, ttl: u64, time: UnixNanos) -> LeaseRecord {
     let expires = expiry(time, ttl);
     LeaseRecord { id, ttl, expires, holder: LeaseHolder::Keys, remaining: None }
@@ -45,7 +45,8 @@ pub(super) fn expire(writer: &mut V3WriteTxn<'_>, leases: &[LeaseId]) {
     }
 }
 
-/// Records the remaining time of leases. Not needed for a lease with its full TTL.
+/// Checkpoints the remaining TTL of leases. Nothing is recorded for a lease that has its full TTL
+/// left.
 pub(super) fn checkpoint(writer: &mut V3WriteTxn<'_>, leases: &[(LeaseId, u64)]) {
     let time = writer.time;
     for &(id, remaining) in leases {
@@ -59,7 +60,8 @@ pub(super) fn checkpoint(writer: &mut V3WriteTxn<'_>, leases: &[(LeaseId, u64)])
     }
 }
 
-/// Removes a v3 lease and deletes its keys in one revision. Returns false if there is no such lease.
+/// Removes a v3 lease and deletes its keys in one revision. Returns false if there is no such
+/// lease.
 fn remove_lease(writer: &mut V3WriteTxn<'_>, id: LeaseId) -> bool {
     if !writer.state().lease(id).is_some_and(|lease| lease.is_v3()) {
         return false;
@@ -75,14 +77,14 @@ fn remove_lease(writer: &mut V3WriteTxn<'_>, id: LeaseId) -> bool {
     true
 }
 
-/// Returns when a lease expires, as the v2 API shows it for a key that is written at `time`. If the recorded
-/// expiry has passed, the lease was renewed since, but only the leader knows until when; its full TTL is shown
-/// then.
+/// Returns the lease expiry that the v2 API shows for a key written at `time`. If the recorded
+/// expiry has passed, the lease has been renewed, but only the leader knows the new expiry, so the
+/// full TTL is shown.
 pub(super) fn v2_expiry(lease: &LeaseRecord, time: UnixNanos) -> UnixNanos {
     if lease.expires > time { lease.expires } else { expiry(time, lease.ttl) }
 }
 
 fn expiry(time: UnixNanos, ttl: u64) -> UnixNanos {
     let end = time.0.saturating_add(ttl.saturating_mul(1_000_000_000));
-    UnixNanos(end.min(i64::MAX as u64)) // the year 2262 stands for ever
+    UnixNanos(end.min(i64::MAX as u64)) // clamped to the year 2262
 }

@@ -1,5 +1,5 @@
-//! The operations of the v3 API, with the semantics of etcd's v3 store. [`range`] reads a present or past
-//! state, [`apply`] changes a state.
+//! The operations of the v3 API, with the semantics of etcd's v3 store. [`range`] reads the current
+//! or a past state, and [`apply`] modifies a state.
 
 mod apply;
 mod auth;

@@ -1,4 +1,4 @@
-//! etcd's `Range`: reads keys with filters, an order and a limit.
+//! etcd's `Range`: reads keys with filters, sorting and a limit.
 
 use std::cmp::Ordering;
 
@@ -19,7 +19,7 @@ pub struct RangeOutcome {
     pub keys: Vec<KeyRecord>,
     /// True if the response must not contain values.
     pub keys_only: bool,
-    /// True if the limit has cut off further keys.
+    /// True if more keys matched than the limit allows.
     pub more: bool,
     /// Number of keys in the range, regardless of limit and filters.
     pub count: u64,
@@ -52,7 +52,8 @@ pub fn range(state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
     if let Some(keys) = view.descending(state).filter(|_| is_descending) {
         outcome.keys = keys.filter(matches_filters).take(walk_limit).cloned().collect();
     } else {
-        // With a sort target but no order, etcd too takes the first keys in key order and sorts only these.
+        // With a sort target but no order, etcd also takes the first keys in key order and sorts
+        // only those.
         let ends_early = is_ascending(query) || in_key_order(query) && !has_filters(query);
         let walk_limit = if ends_early { walk_limit } else { usize::MAX };
         outcome.keys =
@@ -99,7 +100,7 @@ pub fn range_cost(state: &State, query: &V3Range) -> usize {
     keys.saturating_add(revisions)
 }
 
-/// Returns the most keys to return.
+/// Returns the maximum number of keys to return.
 pub fn limit_of(query: &V3Range) -> usize {
     if query.limit <= 0 { usize::MAX } else { query.limit as usize }
 }
@@ -129,7 +130,7 @@ fn passes(query: &V3Range, record: &KeyRecord) -> bool {
         && within(record.create_revision, query.min_create_revision, query.max_create_revision)
 }
 
-/// Sorts keys. Equal ones stay in key order, even if the order is descending.
+/// Sorts keys. Ties stay in ascending key order, even in a descending sort.
 fn sort(keys: &mut [KeyRecord], order: SortOrder, target: SortTarget) {
     let compare = |a: &KeyRecord, b: &KeyRecord| -> Ordering {
         match target {

@@ -1,4 +1,4 @@
-//! Tests the orders, limits, filters and counts of ranges.
+//! Tests sorting, limits, filters and counts of range requests.
 
 use super::*;
 use crate::storage::test_store::{TestStore, keys, query, shown};
@@ -99,7 +99,8 @@ fn the_count_ignores_the_limit() {
     }
 }
 
-/// Ranges at past revisions have the same orders and limits. The header contains the current revision.
+/// Ranges at past revisions have the same orders and limits. The header contains the current
+/// revision.
 #[test]
 fn past_revisions_have_the_same_orders_and_limits() {
     let store = sample_store();
@@ -116,9 +117,9 @@ fn past_revisions_have_the_same_orders_and_limits() {
     }
 }
 
-/// The cost decides on which thread a range is read.
+/// The cost determines which thread serves a range request.
 #[test]
-fn the_cost_of_a_range() {
+fn range_cost_counts_keys_and_revisions() {
     let mut store = TestStore::new();
     for number in 0..100 {
         store.put(&format!("{number:03}"), "");

@@ -1,6 +1,6 @@
-//! The keyspace as a table of revisions, like etcd's `key` bucket: one row for each version or deletion of a
-//! key that compaction has kept, ordered by revision and by position in it. The members compare a hash of this
-//! table to find differences.
+//! The keyspace as a table of revisions, like etcd's `key` bucket: one row for each key version or
+//! deletion that survived compaction, ordered by revision and sub-revision. Members compare a hash
+//! of this table to detect inconsistencies.
 
 use super::{RangeAtRevision, V3Error, historical_range};
 use crate::{
@@ -14,7 +14,7 @@ use crate::{
 pub struct RevisionRow<'a> {
     /// The revision of the change.
     pub revision: Revision,
-    /// The position among the changes of the revision.
+    /// The sub-revision: the position among the revision's changes.
     pub sub: u32,
     /// The changed key.
     pub key: &'a [u8],
@@ -22,11 +22,11 @@ pub struct RevisionRow<'a> {
     pub written: Option<&'a KeyRecord>,
 }
 
-/// Calls `visit` with every row up to `revision`, in order; 0 means the current revision. Returns the revision
-/// that was used.
+/// Calls `visit` with every row up to `revision`, in order; 0 means the current revision. Returns
+/// the revision that was used.
 ///
-/// Of the compacted rows, etcd's hash includes only those that are still current at `revision`. If no key
-/// exists at `revision`, it includes those that were current at the compacted revision.
+/// Of the compacted rows, etcd's hash includes only those that are still current at `revision`. If
+/// no key exists at `revision`, it includes those that were current at the compacted revision.
 pub fn revisions(
     state: &State,
     revision: i64,
@@ -42,7 +42,7 @@ pub fn revisions(
 }
 
 impl<'a> RevisionRow<'a> {
-    /// Returns the row of a version that compaction has kept.
+    /// Returns the row of a version that survived compaction.
     pub fn of(record: &'a KeyRecord) -> RevisionRow<'a> {
         let (revision, sub) = (record.mod_revision, record.sub());
         RevisionRow { revision, sub, key: record.key(), written: Some(record) }
@@ -54,9 +54,9 @@ pub fn compacted(state: &State) -> Vec<KeyRecord> {
     if state.compacted.0 == 0 { Vec::new() } else { compacted_rows(state, state.compacted) }
 }
 
-/// Returns the rows of all revisions after the compacted one, in order. Every revision has a row, because
-/// etcd's tools count revisions by their rows. A revision that changed only v2 directories is represented by a
-/// deletion of the empty key, which never exists.
+/// Returns the rows of all revisions after the compacted one, in order. Every revision has a row,
+/// because etcd's tools count revisions by their rows. A revision that changed only v2 directories
+/// is represented by a deletion of the empty key, which never exists.
 pub fn later_rows(state: &State) -> impl Iterator<Item = RevisionRow<'_>> {
     state.history_from(Revision(0)).flat_map(|made| {
         let revision = made.revision;
@@ -69,8 +69,8 @@ pub fn later_rows(state: &State) -> impl Iterator<Item = RevisionRow<'_>> {
     })
 }
 
-/// Returns the compacted versions that were still current at `at`. If no key existed at `at`, returns all
-/// compacted versions.
+/// Returns the compacted versions that were still current at `at`. If no key existed at `at`,
+/// returns all compacted versions.
 fn compacted_rows(state: &State, at: Revision) -> Vec<KeyRecord> {
     let all = KeyRange { key: "".into(), range_end: "\0".into() };
     let mut has_keys = false;

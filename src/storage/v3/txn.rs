@@ -1,8 +1,9 @@
-//! Transactions: evaluates the conditions, chooses a branch, and executes its operations, including nested
-//! transactions.
+//! Transactions: evaluates the conditions, chooses a branch, and executes its operations, including
+//! nested transactions.
 //!
-//! All conditions, including those of nested transactions, are evaluated on the state before the transaction.
-//! Each operation sees the changes of the earlier ones, and all changes share one revision.
+//! All conditions, including those of nested transactions, are evaluated on the state before the
+//! transaction. Each operation sees the changes of the earlier ones, and all changes share one
+//! revision.
 
 use std::cmp::Ordering;
 
@@ -96,8 +97,8 @@ impl<'a> Branch<'a> {
         })
     }
 
-    /// Returns whether a range of the branch reads a given revision. The state before the transaction is needed
-    /// then.
+    /// Returns whether any range in the branch reads at a specific revision, which requires the
+    /// state from before the transaction.
     fn reads_past(&self) -> bool {
         self.ops.iter().any(|step| match step {
             Step::Range(query) => query.revision > 0,
@@ -107,7 +108,7 @@ impl<'a> Branch<'a> {
     }
 }
 
-/// Executes a transaction that only reads.
+/// Executes a read-only transaction.
 pub fn read_txn(state: &State, txn: &V3Txn) -> Result<TxnOutcome, V3Error> {
     let branch = Branch::select(state, txn);
     branch.check(state)?;
@@ -118,7 +119,7 @@ fn read(state: &State, branch: &Branch<'_>) -> Result<TxnOutcome, V3Error> {
     let responses = branch.ops.iter().filter_map(|step| match step {
         Step::Range(query) => Some(range(state, query).map(OpOutcome::Range)),
         Step::Txn(inner) => Some(read(state, inner).map(OpOutcome::Txn)),
-        Step::Put(_) | Step::DeleteRange(_) => None, // a transaction that only reads has none
+        Step::Put(_) | Step::DeleteRange(_) => None, // absent from a read-only transaction
     });
     Ok(TxnOutcome { succeeded: branch.succeeded, responses: responses.collect::<Result<_, _>>()? })
 }
@@ -160,8 +161,8 @@ fn write(
     Ok(TxnOutcome { succeeded: branch.succeeded, responses })
 }
 
-/// Checks that a range can be read. In a transaction, unlike in a range request of its own, etcd also rejects
-/// negative revisions below the compacted one.
+/// Checks that a range can be read. Inside a transaction, unlike in a standalone range request,
+/// etcd also rejects negative revisions below the compacted one.
 fn check_range(state: &State, query: &V3Range) -> Result<(), V3Error> {
     let least = if state.compacted == Revision(0) { -1 } else { state.compacted.0 as i64 };
     if query.revision < 0 && query.revision < least {
@@ -170,7 +171,7 @@ fn check_range(state: &State, query: &V3Range) -> Result<(), V3Error> {
     revision_of(state, query.revision).map(drop)
 }
 
-/// Estimates the cost of a transaction that only reads: the number of keys and revisions to read.
+/// Estimates the cost of a read-only transaction: the number of keys and revisions to read.
 pub fn read_txn_cost(state: &State, txn: &V3Txn) -> usize {
     let compares = txn.compare.iter().map(|compare| match compare.keys.bounds() {
         Some((from, to)) if !compare.keys.is_one() => state.keys.count(from, to),
@@ -184,8 +185,8 @@ pub fn read_txn_cost(state: &State, txn: &V3Txn) -> usize {
     compares.chain(ops).fold(0, usize::saturating_add)
 }
 
-/// Returns whether all keys of the range meet the condition. An empty range is treated as a single missing key:
-/// its numbers are 0, and comparisons of its value are false, even for inequality.
+/// Returns whether all keys in the range meet the condition. An empty range is treated as a single
+/// missing key: its numeric fields are 0, and value comparisons are false, even for inequality.
 fn evaluate_compare(state: &State, compare: &V3Compare) -> bool {
     let range = RangeAtRevision::new(state, &compare.keys, state.revision);
     let mut keys = range.iter(state, None).peekable();

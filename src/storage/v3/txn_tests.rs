@@ -52,8 +52,8 @@ fn txn_op(txn: V3Txn) -> V3RequestOp {
     V3RequestOp::Txn(txn)
 }
 
-/// Formats an outcome: `4:a=1` for a range in a response of revision 4, `put 5`, `del 5 1:a=1`, and `{ … }` for
-/// a nested transaction.
+/// Formats an outcome: `4:a=1` for a range in a response of revision 4, `put 5`, `del 5 1:a=1`, and
+/// `{ … }` for a nested transaction.
 fn describe(outcome: &TxnOutcome) -> String {
     let op = |op: &OpOutcome| match op {
         OpOutcome::Range(outcome) => format!("{}:{}", outcome.revision, shown(&outcome.keys)),
@@ -109,7 +109,7 @@ fn conditions_on_all_fields() {
         ("b", value("1"), &[Greater, NotEqual]),
         ("b", value("20"), &[Less, NotEqual]),
         ("b", value(""), &[Greater, NotEqual]),
-        // A missing key: its numbers are 0, and comparisons of its value are false.
+        // A missing key: its numeric fields are 0, and value comparisons are false.
         ("c", version(0), &[Equal]),
         ("c", create(0), &[Equal]),
         ("c", modified(1), &[Less, NotEqual]),
@@ -211,9 +211,10 @@ fn outcomes_and_revisions_of_transactions() {
     }
 }
 
-/// If one operation cannot be executed, none is. An invalid operation in the other branch does no harm.
+/// If any operation cannot be executed, none is. An invalid operation in the other branch is
+/// ignored.
 #[test]
-fn a_transaction_is_executed_completely_or_not_at_all() {
+fn transactions_are_atomic() {
     let on = |put: V3Put, lease: i64| V3RequestOp::Put(V3Put { lease: LeaseId(lease), ..put });
     let ignoring_value =
         |key: &str| V3Put { ignore_value: true, value: Bytes::new(), ..put(key, "") };
@@ -265,8 +266,8 @@ fn ignored_fields_of_a_put_keep_their_values() {
     assert!(store.attached(7).is_empty());
 }
 
-/// The record of a revision lists the changes in the order of the operations. Its action shows whether that is
-/// the order of the keys.
+/// A revision's record lists the changes in operation order. Its action indicates whether that is
+/// also key order.
 #[test]
 fn changes_keep_the_order_of_the_operations() {
     let sides = |record: &RevisionRecord| -> String {
@@ -296,7 +297,8 @@ fn changes_keep_the_order_of_the_operations() {
     }
 }
 
-/// A key that one transaction deletes and puts again is a new key. Its earlier versions can still be read.
+/// A key that one transaction deletes and puts again is a new key. Its earlier versions can still
+/// be read.
 #[test]
 fn a_key_can_be_deleted_and_put_again_in_one_transaction() {
     let mut store = sample_store();
@@ -310,7 +312,7 @@ fn a_key_can_be_deleted_and_put_again_in_one_transaction() {
 }
 
 #[test]
-fn the_cost_of_a_transaction() {
+fn txn_cost_counts_conditions_and_both_branches() {
     let mut store = TestStore::new();
     for number in 0..50 {
         store.put(&format!("{number:03}"), "");

@@ -1,5 +1,5 @@
-//! Compares the v2 tree on the MVCC keyspace, and its watchers, with a simple model: after every random
-//! operation both must return the same.
+//! Compares the v2 tree on the MVCC keyspace, and its watchers, against a simple model. Both must
+//! return the same result after every random operation.
 
 mod model;
 mod operations;

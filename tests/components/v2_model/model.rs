@@ -1,5 +1,6 @@
-//! A model of etcd's v2 store, written as simply as possible: a tree of nodes, where each directory has
-//! its children by name. The operations follow etcd's `store.go`, the watchers etcd's `watcher_hub.go`.
+//! A model of etcd's v2 store, written as simply as possible: a tree of nodes, where each directory
+//! has its children by name. The operations follow etcd's `store.go`, the watchers etcd's
+//! `watcher_hub.go`.
 //!
 //! Where Callboard deliberately differs from etcd, so does the model, with a comment.
 
@@ -45,7 +46,7 @@ pub enum ViewContent {
     Listed(Vec<NodeView>),
 }
 
-/// A change of the store.
+/// A change to the store.
 #[derive(Clone, Debug, PartialEq)]
 pub struct Event {
     pub index: u64,
@@ -135,8 +136,8 @@ impl Node {
         std::iter::once(self.path.clone()).chain(descendants).collect()
     }
 
-    /// Returns the next node to expire at or before `now`, ordered by expiry time and then by the index
-    /// that set it.
+    /// Returns the next node to expire at or before `now`, ordered by expiry time and then by the
+    /// index that set it.
     fn first_due(&self, now: u64) -> Option<((u64, u64), String)> {
         let own_expiry =
             self.expires.filter(|(at, _)| *at <= now).map(|expiry| (expiry, self.path.clone()));
@@ -427,8 +428,8 @@ impl Watch {
                 || event.removed.contains(&self.path))
     }
 
-    /// Returns whether the watcher gets this event from the history. There, the deletion of a directory
-    /// is sent to watchers of all paths below it, whether they existed or not.
+    /// Returns whether the watcher gets this event from the history. There, the deletion of a
+    /// directory is sent to watchers of all paths below it, whether they existed or not.
     pub fn sees_in_history(&self, event: &Event) -> bool {
         let dir = Watch { path: event.node.key.clone(), recursive: true };
         let below_removed = !event.removed.is_empty() && dir.below(&self.path).is_some();

@@ -9,8 +9,8 @@ use proptest::prelude::*;
 
 use crate::v2_model::model::{Event, NodeView, Store, StoreError, ViewContent};
 
-/// Paths that interfere with each other: directories with the names of files of other operations, names
-/// that sort between a directory and its children, hidden ones at each level.
+/// Paths that interfere with each other: names used as both files and directories, names that sort
+/// between a directory and its children, and hidden names at every level.
 pub const PATHS: [&str; 18] = [
     "/",
     "/a",
@@ -48,7 +48,7 @@ pub enum Operation {
         recursive: bool,
     },
     CompareAndDelete(usize, Compare),
-    /// Lets time pass, then deletes expired keys.
+    /// Advances the clock, then deletes expired keys.
     Expire {
         seconds: u64,
     },
@@ -68,7 +68,7 @@ pub struct Write {
     refresh: bool,
 }
 
-/// Whether a condition is missing, fulfilled or not fulfilled.
+/// Whether each condition is absent, satisfied or violated.
 #[derive(Clone, Copy, Debug)]
 pub struct Compare {
     value: Condition,
@@ -214,7 +214,7 @@ pub fn proposal(command: Command, clock: &Clock) -> Proposal {
     Proposal { id: ProposalId(1), member: MemberId(1), time: clock.now(), command }
 }
 
-/// Converts a node of Callboard.
+/// Converts a Callboard node to the model's type.
 pub fn view(node: &V2Node) -> NodeView {
     let content = match &node.kind {
         V2Kind::File(record) => ViewContent::File(record.value().to_vec()),

@@ -24,7 +24,7 @@ struct Comparison {
     clock: Clock,
 }
 
-/// Everything that can be observed of a state.
+/// The observable properties of a state.
 #[derive(Debug, PartialEq)]
 struct Observation {
     digest: u32,
@@ -136,7 +136,8 @@ proptest! {
         prop_assert_eq!(&Observation::of(&restored.state), &observed);
         for operation in &after {
             comparison.run(operation);
-            restored.run(operation); // a member that started from the snapshot must get the same results
+            // A member that started from the snapshot must get the same results.
+            restored.run(operation);
         }
         comparison.compare_history();
         prop_assert_eq!(&Observation::of(&clone), &observed);
@@ -155,7 +156,8 @@ proptest! {
         }
         let (before, observed) = (comparison.state.clone(), Observation::of(&comparison.state));
         comparison.run(&Operation::Compact { percent });
-        let after_compaction = Observation::of(&comparison.state); // compacted revisions are hidden whether they are freed or not
+        // Compacted revisions are hidden whether they are freed or not.
+        let after_compaction = Observation::of(&comparison.state);
         while comparison.state.has_revisions_to_free() {
             comparison.state.free_compacted(freed_at_once);
         }

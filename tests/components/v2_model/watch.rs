@@ -1,4 +1,4 @@
-//! Compares the events that the Store's engine sends to v2 watchers with the model: from the history
+//! Compares the events that the Store engine sends to v2 watchers against the model, both replayed
 //! and live, in batches of any size.
 
 use std::collections::BTreeMap;
@@ -127,7 +127,7 @@ impl Comparison {
             let index = self.ahead.applied_index.next();
             self.ahead.apply(index, Term(1), Some(&proposal));
             if let callboard::command::Command::V2(command) = &proposal.command {
-                _ = self.model.apply(command, self.clock.now().0); // a refused write has no event
+                _ = self.model.apply(command, self.clock.now().0); // a rejected write has no event
             } else if let Operation::Expire { .. } = operation {
                 self.model.expire(self.clock.now().0);
             }
@@ -210,8 +210,8 @@ impl Comparison {
         }
     }
 
-    /// Live events must equal the events from the history, except for deletions of directories above a
-    /// path that did not exist.
+    /// Live events must equal the events from the history, except for deletions of directories
+    /// above a path that did not exist.
     fn compare_with_history(&self) {
         let state = self.engine.state();
         for watcher in self.watchers.values().filter(|watcher| !watcher.once) {

@@ -1,5 +1,5 @@
-//! Compares Callboard's state with the model after each operation: responses, all revisions, the state
-//! restored from a snapshot, and invariants.
+//! Compares Callboard's state with the model after each operation: responses, all revisions, the
+//! state restored from a snapshot, and invariants.
 
 use callboard::command::{
     Command, KeyRange, Proposal, ProposalId, V2Command, V3Command, V3Op, V3Range,
@@ -104,7 +104,8 @@ impl Comparison {
                 assert!(matches!(applied, Applied::V2(_)), "{applied:?}");
                 if self.state.revision > before {
                     assert_eq!(self.state.revision, before.next());
-                    self.model.set_keys(current_keys(&self.state)); // `v2_model` checks the result of v2 operations
+                    // `v2_model` checks the result of v2 operations.
+                    self.model.set_keys(current_keys(&self.state));
                 }
             }
         }
@@ -204,7 +205,8 @@ proptest! {
         restored.check_past(&queries);
         for operation in &after {
             comparison.run(operation);
-            restored.run(operation); // a member that started from the snapshot must get the same results
+            // A member that started from the snapshot must get the same results.
+            restored.run(operation);
         }
         prop_assert_eq!(codec::digest(&restored.state), codec::digest(&comparison.state));
         comparison.check_past(&queries);

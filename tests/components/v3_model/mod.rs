@@ -1,5 +1,5 @@
-//! Compares v3 operations on the keyspace, with v2 operations between them, with a simple model that
-//! keeps every revision completely.
+//! Compares v3 operations on the keyspace, interleaved with v2 operations, against a simple model
+//! that keeps a full copy of every revision.
 
 mod keyspace;
 mod model;

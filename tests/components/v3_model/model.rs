@@ -9,7 +9,7 @@ use callboard::command::{
 use callboard::storage::v3::V3Error;
 
 /// A key with its value and metadata.
-#[allow(clippy::struct_field_names, reason = "the names are the field's")]
+#[allow(clippy::struct_field_names, reason = "these are etcd's field names")]
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version {
     pub key: Vec<u8>,

@@ -102,8 +102,8 @@ fn compare() -> impl Strategy<Value = V3Compare> {
     (keys(), result, target).prop_map(|(keys, result, target)| V3Compare { keys, result, target })
 }
 
-/// Includes transactions that the API would refuse: applying a command must not rely on the API's
-/// checks.
+/// Includes transactions that the API would reject, because applying a command must not rely on the
+/// API's checks.
 fn txn() -> impl Strategy<Value = V3Txn> {
     let op = prop_oneof![
         3 => put().prop_map(V3RequestOp::Put),

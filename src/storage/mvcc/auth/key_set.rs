@@ -1,4 +1,4 @@
-//! Sets of keys, as the permissions of a role give them.
+//! Sets of keys, built from the permissions of roles.
 
 use std::ops::Bound;
 
@@ -6,27 +6,27 @@ use bytes::Bytes;
 
 use crate::command::{KeyRange, prefix_range_end};
 
-/// A set of keys, as ascending intervals that neither overlap nor touch.
+/// A set of keys, stored as sorted intervals that are neither overlapping nor adjacent.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(super) struct KeySet(Vec<KeySpan>);
 
-/// All keys from one to another.
+/// A half-open interval of keys.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KeySpan {
     /// The first key.
     pub from: Bytes,
-    /// The first key after the interval. `None` if it has no end.
+    /// The exclusive end, or `None` if the interval is unbounded.
     pub to: Option<Bytes>,
 }
 
 impl KeySpan {
-    /// Returns all keys that begin with `prefix`.
+    /// Returns the interval of all keys that start with `prefix`.
     pub fn of_prefix(prefix: &[u8]) -> KeySpan {
         let to = Some(prefix_range_end(prefix)).filter(|end| end != b"\0").map(Bytes::from);
         KeySpan { from: Bytes::copy_from_slice(prefix), to }
     }
 
-    /// Returns the keys that are in both intervals. `None` if there are none.
+    /// Returns the intersection of two intervals, or `None` if it is empty.
     pub fn intersection(&self, other: &KeySpan) -> Option<KeySpan> {
         let from = self.from.clone().max(other.from.clone());
         let to = match (&self.to, &other.to) {
@@ -44,7 +44,7 @@ impl KeySpan {
 }
 
 impl KeySet {
-    /// Returns the part of an interval that is in the set, in ascending order.
+    /// Returns the parts of an interval that are in the set, in ascending order.
     pub(super) fn intersection(&self, keys: &KeySpan) -> Vec<KeySpan> {
         self.0.iter().filter_map(|span| span.intersection(keys)).collect()
     }
@@ -75,8 +75,8 @@ impl KeySet {
         KeySet(merged)
     }
 
-    /// Returns whether the set contains all keys that `next` returns. Calls `next` at most once for each
-    /// interval plus once, regardless of the number of keys.
+    /// Returns whether the set contains all keys that `next` returns. Calls `next` at most once per
+    /// interval plus one more time, regardless of the number of keys.
     pub(super) fn covers_each<'a>(&self, mut next: impl FnMut(&[u8]) -> Option<&'a Bytes>) -> bool {
         let mut from: &[u8] = b"";
         while let Some(key) = next(from) {
@@ -91,8 +91,9 @@ impl KeySet {
         true
     }
 
-    /// Returns whether the set contains all keys from `key` to `end`, which are as in a [`KeyRange`]. An empty
-    /// range is treated as its first key, so that it cannot be used to avoid the check.
+    /// Returns whether the set contains all keys from `key` to `end`, interpreted as in a
+    /// [`KeyRange`]. An empty range is treated as its first key, so that it cannot bypass the
+    /// check.
     pub(super) fn covers(&self, key: &[u8], end: &[u8]) -> bool {
         let after = self.0.partition_point(|span| span.from <= key);
         let Some(span) = after.checked_sub(1).map(|at| &self.0[at]) else { return false };

@@ -1,6 +1,7 @@
-//! Users and roles with the rules of etcd's v2 API. They are the same users and roles as those of v3. A pattern
-//! of v2 is a range of keys: `/a/*` means all keys that begin with `/a/`. v2 does not show permissions that
-//! have no pattern, like other ranges or keys that are not UTF-8, and keeps them when it changes the role.
+//! Manages users and roles by the rules of etcd's v2 API. v2 and v3 share the same users and roles.
+//! A v2 pattern corresponds to a key range: `/a/*` means all keys that start with `/a/`.
+//! Permissions that no pattern can express, such as arbitrary ranges or non-UTF-8 keys, are hidden
+//! from v2 and preserved when v2 changes the role.
 
 use std::{collections::BTreeSet, sync::Arc};
 
@@ -11,10 +12,10 @@ use crate::command::{
     KeyRange, Permission, V2AuthChange, V2Permissions, V2RolePut, V2UserPut, prefix_range_end,
 };
 
-/// The role that applies to v2 requests without credentials. v3 has no such requests.
+/// The role that applies to v2 requests without credentials. v3 has no equivalent.
 pub const GUEST: &str = "guest";
 
-/// The result of a change through v2.
+/// The result of a change made through v2.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum V2AuthOutcome {
     /// The change has no further result.
@@ -29,31 +30,32 @@ pub enum V2AuthOutcome {
     RoleUpdated(Role),
 }
 
-/// Why a change through v2 failed. Nothing was changed. A number is an index in the list of the request.
+/// The reason that a change made through v2 failed. Nothing was modified. A number is an index into
+/// the request's list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum V2AuthError {
-    /// Authentication is on already.
+    /// Authentication is already enabled.
     #[error("already enabled")]
     AlreadyEnabled,
-    /// Authentication is off already.
+    /// Authentication is already disabled.
     #[error("already disabled")]
     AlreadyDisabled,
-    /// Authentication cannot be enabled without a user `root`.
+    /// Authentication cannot be enabled without a `root` user.
     #[error("no root user")]
     NoRoot,
     /// A new user needs a password.
     #[error("user without a password")]
     EmptyPassword,
-    /// The user exists already.
+    /// The user already exists.
     #[error("user exists")]
     UserExists,
     /// The user does not exist.
     #[error("no such user")]
     NoSuchUser,
-    /// The user `root` cannot be deleted while authentication is on.
-    #[error("the root user cannot be deleted while authentication is on")]
+    /// The `root` user cannot be deleted while authentication is enabled.
+    #[error("the root user cannot be deleted while authentication is enabled")]
     RootUser,
-    /// The user has the role already.
+    /// The user already has the role.
     #[error("duplicate role {0}")]
     DuplicateRole(usize),
     /// The user does not have the role.
@@ -62,19 +64,19 @@ pub enum V2AuthError {
     /// The request does not change the user.
     #[error("user not updated")]
     UserNotUpdated,
-    /// The role `root` cannot be changed.
+    /// The `root` role cannot be changed.
     #[error("the root role cannot be changed")]
     RootRole,
-    /// The role exists already.
+    /// The role already exists.
     #[error("role exists")]
     RoleExists,
     /// The role does not exist.
     #[error("no such role")]
     NoSuchRole,
-    /// The role has this read permission already.
+    /// The role already has this read permission.
     #[error("duplicate read permission {0}")]
     DuplicateRead(usize),
-    /// The role has this write permission already.
+    /// The role already has this write permission.
     #[error("duplicate write permission {0}")]
     DuplicateWrite(usize),
     /// The request does not change the role.
@@ -191,7 +193,7 @@ impl AuthState {
             }
             self.roles.insert(put.name.clone(), Arc::new(role_of(&put.permissions)));
             self.revision += 1;
-            self.refresh_holders(&put.name); // a user may have been given the role before it existed
+            self.refresh_holders(&put.name); // the role may have been granted before it existed
             return Ok(V2AuthOutcome::RoleCreated);
         }
         let before = before.ok_or(V2AuthError::NoSuchRole)?;
@@ -206,7 +208,7 @@ impl AuthState {
     }
 }
 
-/// Adds the role `root` if `name` is the user `root`, which must always have it.
+/// Adds the `root` role if `name` is the `root` user, who must always have it.
 fn with_required_role(name: &str, mut roles: BTreeSet<String>) -> BTreeSet<String> {
     if name == ROOT {
         roles.insert(ROOT.to_owned());
@@ -220,7 +222,8 @@ enum Access {
     Write,
 }
 
-/// Grants or revokes one kind of access to exactly these keys. Returns whether the role had it before.
+/// Grants or revokes one kind of access to exactly these keys. Returns whether the role had it
+/// before.
 fn set_access(role: &mut Role, keys: &KeyRange, access: Access, allowed: bool) -> bool {
     let position = role.permissions.binary_search_by(|permission| permission.keys.cmp(keys));
     let at = match position {
@@ -275,13 +278,13 @@ fn merged(before: &Role, put: &V2RolePut) -> Result<Role, V2AuthError> {
     Ok(role)
 }
 
-/// Returns the range of `/*`.
+/// Returns the key range for the pattern `/*`.
 fn below_root() -> KeyRange {
     KeyRange { key: Bytes::from_static(b"/"), range_end: Bytes::from_static(b"0") }
 }
 
-/// Returns the keys that a pattern matches: all with the prefix before its `*`, or the single key without one.
-/// `None` for an empty pattern.
+/// Returns the keys that a pattern matches: a prefix if it ends in `*`, otherwise a single key.
+/// Returns `None` for an empty pattern.
 pub fn keys_of_pattern(pattern: &str) -> Option<KeyRange> {
     let Some(prefix) = pattern.strip_suffix('*') else {
         return (!pattern.is_empty()).then(|| KeyRange::one(pattern.to_owned()));
@@ -294,8 +297,8 @@ pub fn keys_of_pattern(pattern: &str) -> Option<KeyRange> {
     Some(KeyRange { key: Bytes::from(prefix.to_owned()), range_end })
 }
 
-/// Returns the patterns that a role may read and write, each list sorted. Permissions without a pattern are
-/// left out.
+/// Returns the sorted patterns that a role may read and write. Omits permissions that no pattern
+/// can express.
 pub fn patterns(role: &Role) -> [Vec<String>; 2] {
     let patterns_with = |wanted: fn(&Permission) -> bool| {
         let matching = role.permissions.iter().filter(|permission| wanted(permission));
@@ -314,7 +317,7 @@ fn pattern_of(keys: &KeyRange) -> Option<String> {
         "\0" if keys.is_open() => "*".to_owned(),
         prefix => format!("{prefix}*"),
     };
-    // A single key may end in `*`. Its pattern would match other keys.
+    // A single key can end in `*`, but as a pattern it would match other keys too.
     (keys_of_pattern(&pattern).as_ref() == Some(keys)).then_some(pattern)
 }
 

@@ -46,17 +46,15 @@ fn updated(roles: &[&str]) -> V2AuthOutcome {
 #[test]
 fn patterns_convert_to_ranges_and_back() {
     for (pattern, key, end) in [
-        ("/a", "/a", ""),
-        ("/a/*", "/a/", "/a0"),
-        ("/a*", "/a", "/b"),
-        ("/*", "/", "0"),
-        ("*", "\0", "\0"),
-        ("a\u{7f}*", "a\u{7f}", "a\u{80}"),
+        ("/a", "/a", &b""[..]),
+        ("/a/*", "/a/", b"/a0"),
+        ("/a*", "/a", b"/b"),
+        ("/*", "/", b"0"),
+        ("*", "\0", b"\0"),
+        ("a\u{7f}*", "a\u{7f}", b"a\x80"),
     ] {
         let keys = keys_of_pattern(pattern).unwrap();
-        if pattern != "a\u{7f}*" {
-            assert_eq!((&keys.key[..], &keys.range_end[..]), (key.as_bytes(), end.as_bytes()));
-        }
+        assert_eq!((&keys.key[..], &keys.range_end[..]), (key.as_bytes(), end));
         assert_eq!(pattern_of(&keys).as_deref(), Some(pattern));
     }
     assert_eq!(keys_of_pattern(""), None);
@@ -93,14 +91,14 @@ fn users_are_created_and_changed() {
         assert_eq!(put_user(&mut auth, put), Err(expected));
     }
     assert_eq!(auth.revision(), revision, "failed requests change nothing");
-    // A role can be given to a user before it exists.
+    // A role can be granted before it exists.
     assert_eq!(put_user(&mut auth, update("bob", &["s", "r"], &[])), Ok(updated(&["r", "s"])));
     assert_eq!(put_role(&mut auth, role("s", &["/s/*"], &[])), Ok(V2AuthOutcome::RoleCreated));
     let rights = |auth: &AuthState| Rights::clone(auth.rights_of("bob", auth.revision()).unwrap());
     assert!(rights(&auth).may_read_key(b"/s/x") && !rights(&auth).may_write_key(b"/s/x"));
     assert_eq!(put_user(&mut auth, update("bob", &[], &["s"])), Ok(updated(&["r"])));
     assert!(!rights(&auth).may_read_key(b"/s/x"));
-    // A new password makes earlier logins invalid.
+    // A new password invalidates earlier logins.
     let before = auth.revision();
     assert_eq!(put_user(&mut auth, user("bob", "new", &[])), Ok(updated(&["r"])));
     assert!(auth.rights_of("bob", before).is_none() && rights(&auth) == Rights::default());

@@ -1,6 +1,6 @@
-//! Encodes the parts of a state that an etcd database cannot hold. The records are those of a snapshot, but
-//! without keys. Revisions are included only if their changes do not describe them completely, and without the
-//! changes themselves.
+//! Encodes the parts of a state that an etcd database cannot hold. The records are the same as in a
+//! snapshot, but without keys. A revision is included only if its changes do not fully describe it,
+//! and the changes themselves are omitted.
 
 use std::collections::BTreeMap;
 
@@ -19,13 +19,13 @@ use crate::{
     types::{Revision, UnixNanos},
 };
 
-/// Passes each of these records to `sink`, in order.
+/// Passes each extra record to `sink`, in order.
 pub fn encode_extras<E>(state: &State, sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
     let mut put = buffered(sink);
     encode_front(state, &mut put)?;
     let mut revisions = 0;
     for record in state.history_from(Revision(0)).filter(|record| !is_plain(record)) {
-        // A file that the directory has replaced is among the revision's changes.
+        // A file that the directory replaced is already among the revision's changes.
         let file = |_: &_| KeyWire { at: None, inline: None };
         put(&RevisionWire {
             kind: REVISION,
@@ -53,7 +53,7 @@ pub struct RevisionExtras {
     action: Action,
     refresh: bool,
     dir: Option<Box<DirChange>>,
-    /// True if the directory has replaced a file.
+    /// True if the directory replaced a file.
     replaced_file: bool,
 }
 
@@ -63,7 +63,8 @@ impl RevisionExtras {
         record.time = self.time;
         record.refresh = self.refresh;
         if record.action != Action::Txn {
-            record.action = self.action; // otherwise the changes are not in the order that the action implies
+            // The changes of a `Txn` are not in the order that other actions imply.
+            record.action = self.action;
         }
         record.dir = self.dir.map(|mut dir| {
             if self.replaced_file {
@@ -114,7 +115,7 @@ impl ExtrasLoader {
         Ok(())
     }
 
-    /// Returns the state without keys and history, and the additional parts of revisions.
+    /// Returns the state without keys or history, and the extras of each revision.
     pub fn finish(self) -> Result<(State, BTreeMap<Revision, RevisionExtras>), CodecError> {
         let Loader { head: Some(head), tail: Some(tail), leases, dirs, .. } = self.front else {
             return Err(CodecError::Incomplete);

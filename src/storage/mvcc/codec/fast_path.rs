@@ -1,6 +1,6 @@
-//! Decodes the most frequent records of a snapshot without serde, if they have the encoding that this program
-//! writes. The functions return `None` for any other encoding, and the loader then uses serde. The loader also
-//! checks the contents.
+//! Decodes the most common snapshot records without serde, provided they use the exact encoding
+//! that Callboard writes. The functions return `None` for any other encoding, and the loader falls
+//! back to serde. The loader also validates the contents.
 
 use super::{ChangeWire, InlineKey, KEY, KeyWire, REVISION, RevisionWire};
 use crate::{
@@ -8,7 +8,7 @@ use crate::{
     types::{LeaseId, Revision, UnixNanos},
 };
 
-/// Decodes a record with a key.
+/// Decodes a key record.
 pub(super) fn key(bytes: &[u8]) -> Option<KeyWire<'_>> {
     let mut reader = FastMsgpackReader::new(bytes);
     reader.literal(&[0x92, KEY])?;

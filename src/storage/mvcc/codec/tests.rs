@@ -1,4 +1,4 @@
-//! Tests the fast decoder, and the rejection of invalid records.
+//! Tests the fast decoder and the rejection of invalid records.
 
 use super::*;
 use crate::storage::test_store::TestStore;
@@ -90,7 +90,7 @@ fn the_record_of_the_compacted_revision_is_kept() {
     store.put("a", "1");
     store.delete("a");
     store.put("b", "1");
-    store.compact(3).expect("there is such a revision");
+    store.compact(3).expect("the revision exists");
     let mut records = Vec::new();
     let Ok(()) = encode(&store.state, |record| {
         records.push(record.to_vec());
@@ -101,14 +101,14 @@ fn the_record_of_the_compacted_revision_is_kept() {
         records.iter().try_for_each(|record| loader.push(record))?;
         loader.finish()
     };
-    let at = records.iter().position(|record| record[1] == COMPACTED).expect("it is there");
-    let loaded = load(&records).expect("as it was written");
+    let at = records.iter().position(|record| record[1] == COMPACTED).expect("the record exists");
+    let loaded = load(&records).expect("the records are unmodified");
     assert!(loaded.compacted_record().is_some_and(|record| record.changes[0].after.is_none()));
     assert_eq!(loaded.compacted_record(), store.state.compacted_record());
     assert_eq!(digest(&loaded), digest(&store.state));
 
     let without: Vec<_> = [&records[..at], &records[at + 1..]].concat();
-    let early = load(&without).expect("early snapshots have none");
+    let early = load(&without).expect("older snapshots lack the record");
     assert!(early.compacted_record().is_none());
     assert_eq!(digest(&early), digest(&store.state), "the digest ignores the record");
     let mut twice = records.clone();
