@@ -39,9 +39,9 @@ fn main() {
     let runtime = runtime.expect("a runtime");
     let measure = |backup: Option<&Path>| {
         let mut server = Server::start(&Program::callboard(), parent);
-        if let Some(folder) = backup {
+        if let Some(dir) = backup {
             server.kill();
-            let to = format!("--backup-to={}", folder.display());
+            let to = format!("--backup-to={}", dir.display());
             server.restart(&[&to, "--backup-interval=1s"]);
         }
         let values = runtime.block_on(LocalSet::new().run_until(sets(&server, time)));

@@ -19,11 +19,11 @@ use aws_lc_rs::{
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-use crate::storage::backup::{BackupTarget, archive::ENCRYPTED as HEAD};
+use crate::storage::backup::{BackupTarget, archive::ENCRYPTED as HEADER};
 
 const SALT_LEN: usize = 32;
 const KEY_LEN: usize = 32;
-const PART_LEN: usize = 64 << 10;
+const CHUNK_LEN: usize = 64 << 10;
 const TAG_LEN: usize = 16;
 
 /// The user-supplied encryption key.
@@ -53,7 +53,7 @@ impl BackupKey {
     }
 
     /// Derives the key for the file with this salt.
-    fn of_file(&self, salt: &[u8]) -> io::Result<LessSafeKey> {
+    fn file_key(&self, salt: &[u8]) -> io::Result<LessSafeKey> {
         struct Len;
         impl KeyType for Len {
             fn len(&self) -> usize {
@@ -85,22 +85,22 @@ impl BackupTarget for EncryptedTarget {
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
         let mut salt = [0; SALT_LEN];
         rand::fill(&mut salt).map_err(io::Error::other)?;
-        let parts = Parts { content, key: self.key.of_file(&salt)?, next: None, number: 0 };
-        let mut sealed = Sealed { parts, ready: [HEAD, &salt].concat(), read: 0 };
+        let chunks = Chunks { content, key: self.key.file_key(&salt)?, next: None, number: 0 };
+        let mut sealed = EncryptingReader { chunks, ready: [HEADER, &salt].concat(), read: 0 };
         self.inner.put(name, &mut sealed)
     }
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         let mut content = self.inner.get(name)?;
-        let mut head = Vec::new();
-        let len = HEAD.len() + SALT_LEN;
-        let is_complete = content.by_ref().take(len as u64).read_to_end(&mut head)? == len;
-        if !is_complete || !head.starts_with(HEAD) {
-            return Err(damaged("file is not encrypted; omit the key"));
+        let mut header = Vec::new();
+        let len = HEADER.len() + SALT_LEN;
+        let is_complete = content.by_ref().take(len as u64).read_to_end(&mut header)? == len;
+        if !is_complete || !header.starts_with(HEADER) {
+            return Err(corrupt("file is not encrypted; omit the key"));
         }
-        let key = self.key.of_file(&head[HEAD.len()..])?;
-        let parts = Parts { content, key, next: None, number: 0 };
-        Ok(Box::new(Opened { parts, ready: Vec::new(), read: 0 }))
+        let key = self.key.file_key(&header[HEADER.len()..])?;
+        let chunks = Chunks { content, key, next: None, number: 0 };
+        Ok(Box::new(DecryptingReader { chunks, ready: Vec::new(), read: 0 }))
     }
 
     fn delete(&mut self, name: &str) -> io::Result<()> {
@@ -108,83 +108,83 @@ impl BackupTarget for EncryptedTarget {
     }
 }
 
-fn damaged(text: &str) -> io::Error {
+fn corrupt(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
 /// Splits a file into chunks. Reads one chunk ahead to recognize the last one.
-struct Parts<R> {
+struct Chunks<R> {
     content: R,
     key: LessSafeKey,
     next: Option<Vec<u8>>,
     number: u64,
 }
 
-impl<R: Read> Parts<R> {
+impl<R: Read> Chunks<R> {
     /// Returns the next chunk and its nonce, or `None` at the end. Only the last chunk can be
     /// shorter than `len`. Every file has at least one chunk.
     fn next(&mut self, len: usize) -> io::Result<Option<(Vec<u8>, Nonce)>> {
         let mut read = || -> io::Result<Vec<u8>> {
-            let mut part = Vec::with_capacity(len);
-            self.content.by_ref().take(len as u64).read_to_end(&mut part)?;
-            Ok(part)
+            let mut chunk = Vec::with_capacity(len);
+            self.content.by_ref().take(len as u64).read_to_end(&mut chunk)?;
+            Ok(chunk)
         };
-        let part = match self.next.take() {
-            Some(part) if part.is_empty() => {
-                self.next = Some(part);
+        let chunk = match self.next.take() {
+            Some(chunk) if chunk.is_empty() => {
+                self.next = Some(chunk);
                 return Ok(None);
             }
-            Some(part) => part,
+            Some(chunk) => chunk,
             None => read()?,
         };
-        let next = if part.len() < len { Vec::new() } else { read()? };
+        let next = if chunk.len() < len { Vec::new() } else { read()? };
         let mut nonce = [0; NONCE_LEN];
         nonce[3..11].copy_from_slice(&self.number.to_be_bytes());
         nonce[11] = u8::from(next.is_empty());
         self.number += 1;
         self.next = Some(next);
-        Ok(Some((part, Nonce::assume_unique_for_key(nonce))))
+        Ok(Some((chunk, Nonce::assume_unique_for_key(nonce))))
     }
 }
 
 /// A reader that encrypts its input.
-struct Sealed<R> {
-    parts: Parts<R>,
+struct EncryptingReader<R> {
+    chunks: Chunks<R>,
     ready: Vec<u8>,
     read: usize,
 }
 
-impl<R: Read> Read for Sealed<R> {
+impl<R: Read> Read for EncryptingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.read == self.ready.len() {
-            let Some((mut part, nonce)) = self.parts.next(PART_LEN)? else { return Ok(0) };
-            let key = &self.parts.key;
-            key.seal_in_place_append_tag(nonce, Aad::empty(), &mut part)
+            let Some((mut chunk, nonce)) = self.chunks.next(CHUNK_LEN)? else { return Ok(0) };
+            let key = &self.chunks.key;
+            key.seal_in_place_append_tag(nonce, Aad::empty(), &mut chunk)
                 .map_err(io::Error::other)?;
-            (self.ready, self.read) = (part, 0);
+            (self.ready, self.read) = (chunk, 0);
         }
         Ok(copy(&self.ready, &mut self.read, buffer))
     }
 }
 
 /// A reader that decrypts its input.
-struct Opened<R> {
-    parts: Parts<R>,
+struct DecryptingReader<R> {
+    chunks: Chunks<R>,
     ready: Vec<u8>,
     read: usize,
 }
 
-impl<R: Read> Read for Opened<R> {
+impl<R: Read> Read for DecryptingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.read == self.ready.len() {
-            let Some((mut part, nonce)) = self.parts.next(PART_LEN + TAG_LEN)? else {
+            let Some((mut chunk, nonce)) = self.chunks.next(CHUNK_LEN + TAG_LEN)? else {
                 return Ok(0);
             };
-            let opened = self.parts.key.open_in_place(nonce, Aad::empty(), &mut part);
+            let opened = self.chunks.key.open_in_place(nonce, Aad::empty(), &mut chunk);
             let len =
-                opened.map_err(|_| damaged("decryption failed: wrong key or corrupt file"))?.len();
-            part.truncate(len);
-            (self.ready, self.read) = (part, 0);
+                opened.map_err(|_| corrupt("decryption failed: wrong key or corrupt file"))?.len();
+            chunk.truncate(len);
+            (self.ready, self.read) = (chunk, 0);
         }
         Ok(copy(&self.ready, &mut self.read, buffer))
     }
@@ -242,19 +242,20 @@ mod tests {
         let key = |byte| BackupKey([byte; KEY_LEN]);
         let memory = Memory::default();
         let mut target = EncryptedTarget { inner: Box::new(memory.clone()), key: key(1) };
-        for len in [0, 1, PART_LEN - 1, PART_LEN, PART_LEN + 1, 3 * PART_LEN] {
+        for len in [0, 1, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 3 * CHUNK_LEN] {
             let content: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
             target.put("a", &mut &content[..]).unwrap();
             assert_eq!(read(&mut target).unwrap(), content, "{len} bytes");
             let file = memory.0.lock().unwrap()["a"].clone();
-            assert!(len < 100 || !file.windows(9).any(|part| part == &content[..9]));
-            let sealed = PART_LEN + TAG_LEN;
-            for cut in [file.len() - 1, file.len().saturating_sub(sealed), HEAD.len() + SALT_LEN, 3]
+            assert!(len < 100 || !file.windows(9).any(|chunk| chunk == &content[..9]));
+            let sealed = CHUNK_LEN + TAG_LEN;
+            for cut in
+                [file.len() - 1, file.len().saturating_sub(sealed), HEADER.len() + SALT_LEN, 3]
             {
                 memory.0.lock().unwrap().insert("a".to_owned(), file[..cut].to_vec());
                 assert!(read(&mut target).is_err(), "{len} bytes, truncated at {cut}");
             }
-            for at in [0, HEAD.len(), HEAD.len() + SALT_LEN, file.len() - 1] {
+            for at in [0, HEADER.len(), HEADER.len() + SALT_LEN, file.len() - 1] {
                 let mut changed = file.clone();
                 changed[at] ^= 1;
                 memory.0.lock().unwrap().insert("a".to_owned(), changed);

@@ -13,11 +13,10 @@ use crossbeam_channel::{Receiver, Sender};
 use crate::{
     actors::{
         backup_writer::{
-            LeadingState, ReadLog, StoreCopy,
-            actor::{self, StoreLog},
-            changes::{ChangeDeps, ChangeWriter, LogReader, StoredLog},
-            copies::{CopyDeps, CopyWriter},
+            ArchiveLog, ArchivedLog, LeaderState, ReadLog, StoreCopy, actor,
+            full_backup::{FullBackupDeps, FullBackupWriter, VerifyError},
             lag::{BackupStatus, LagTimer},
+            log_archiver::{LogArchiver, LogArchiverDeps, LogReader},
         },
         raft_node::actor::RaftNode,
     },
@@ -42,8 +41,8 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A handle to the running BackupWriter.
 pub(super) struct BackupHandle {
-    log: Sender<StoreLog>,
-    copies: Sender<StoreCopy>,
+    log: Sender<ArchiveLog>,
+    full_backups: Sender<StoreCopy>,
 }
 
 impl BackupHandle {
@@ -66,54 +65,54 @@ impl BackupHandle {
             target.map_err(io::Error::other)
         };
         let status = BackupStatus::default();
-        let changes = ChangeWriter::new(ChangeDeps {
+        let archiver = LogArchiver::new(LogArchiverDeps {
             cluster: identity.cluster_id,
             target: open()?,
-            state: leading_state(published),
+            state: leader_state(published),
             log: log_reader(raft_node),
             status: status.clone(),
             metrics: Arc::clone(metrics),
         });
         let (log, log_inbox) = crossbeam_channel::bounded(8);
-        let copies = CopyWriter::new(CopyDeps {
+        let full_backups = FullBackupWriter::new(FullBackupDeps {
             cluster: identity.cluster_id,
             member: identity.member_id,
             target: open()?,
-            state: leading_state(published),
-            store_log: Box::new({
+            state: leader_state(published),
+            flush_log: Box::new({
                 let log = log.clone();
-                move |up_to| store_log(&log, up_to)?.recv().ok()?
+                move |up_to| flush_log(&log, up_to)?.recv().ok()?
             }),
             verify: Box::new({
                 let settings = settings.clone();
-                move |copy| verify(&settings, copy)
+                move |backup| verify(&settings, backup)
             }),
             disk: Arc::clone(disk),
             scratch: data_dir.backup_scratch(&**disk).map_err(io::Error::other)?,
-            copy_interval: settings.copy_interval,
+            full_interval: settings.copy_interval,
             status: status.clone(),
             retention: Retention {
-                every_moment: settings.every_moment,
-                copies: settings.copies.clone(),
+                recovery_window: settings.every_moment,
+                full_backups: settings.copies.clone(),
             },
             metrics: Arc::clone(metrics),
         });
-        actor::spawn_changes(changes, log_inbox, settings.interval, wall_clock)?;
-        let (copy_requests, copy_inbox) = crossbeam_channel::bounded(8);
-        actor::spawn_copies(copies, copy_inbox, settings.interval, wall_clock)?;
+        actor::spawn_log_archiver(archiver, log_inbox, settings.interval, wall_clock)?;
+        let (full_backup_requests, full_backup_inbox) = crossbeam_channel::bounded(8);
+        actor::spawn_full_backups(full_backups, full_backup_inbox, settings.interval, wall_clock)?;
         let timer = LagTimer::new(settings.interval);
-        tokio::spawn(measure_lag(timer, status, leading_state(published), Arc::clone(metrics)));
-        Ok(BackupHandle { log, copies: copy_requests })
+        tokio::spawn(measure_lag(timer, status, leader_state(published), Arc::clone(metrics)));
+        Ok(BackupHandle { log, full_backups: full_backup_requests })
     }
 
     /// Returns a sender for full backup requests.
     pub(super) fn copies(&self) -> Sender<StoreCopy> {
-        self.copies.clone()
+        self.full_backups.clone()
     }
 
     /// Uploads the last changes. If that exceeds `STOP_TIMEOUT`, they are left to the next leader.
     pub(super) async fn stop(&self) {
-        let Some(stored) = store_log(&self.log, Index(u64::MAX)) else { return };
+        let Some(stored) = flush_log(&self.log, Index(u64::MAX)) else { return };
         let wait = tokio::task::spawn_blocking(move || stored.recv_timeout(STOP_TIMEOUT).is_ok());
         if !wait.await.unwrap_or_default() {
             tracing::warn!("shutting down before the latest changes were backed up");
@@ -125,7 +124,7 @@ impl BackupHandle {
 async fn measure_lag(
     mut timer: LagTimer,
     status: BackupStatus,
-    state: LeadingState,
+    state: LeaderState,
     metrics: Arc<Metrics>,
 ) {
     let mut seconds = tokio::time::interval(Duration::from_secs(1));
@@ -138,7 +137,7 @@ async fn measure_lag(
 
 /// Returns a provider of the leader's state. A new leader only counts once it has applied an entry
 /// of its own term, and therefore all entries of earlier leaders.
-fn leading_state(published: &Arc<PublishedState>) -> LeadingState {
+fn leader_state(published: &Arc<PublishedState>) -> LeaderState {
     let published = Arc::clone(published);
     Box::new(move || {
         let state = published.state.load_full();
@@ -147,9 +146,9 @@ fn leading_state(published: &Arc<PublishedState>) -> LeadingState {
 }
 
 /// Sends a request to the log archiver's thread. Returns `None` if the thread has exited.
-fn store_log(log: &Sender<StoreLog>, up_to: Index) -> Option<Receiver<Option<StoredLog>>> {
+fn flush_log(log: &Sender<ArchiveLog>, up_to: Index) -> Option<Receiver<Option<ArchivedLog>>> {
     let (response, stored) = crossbeam_channel::bounded(1);
-    log.send(StoreLog { up_to, response }).ok()?;
+    log.send(ArchiveLog { up_to, response }).ok()?;
     Some(stored)
 }
 
@@ -170,16 +169,17 @@ fn log_reader(raft_node: Addr<RaftNode>) -> LogReader {
 
 /// Runs `callboard backup verify` in a separate process, so that its memory use is not added to the
 /// server's.
-fn verify(settings: &BackupSettings, copy: &FileName) -> Result<(), String> {
+fn verify(settings: &BackupSettings, backup: &FileName) -> Result<(), VerifyError> {
     let mut command = Command::new("/proc/self/exe");
-    command.args(["backup", "verify", "--from", &settings.to, "--copy", &copy.to_string()]);
+    command.args(["backup", "verify", "--from", &settings.to, "--copy", &backup.to_string()]);
     if let Some(path) = &settings.key_file {
         command.arg("--key-file").arg(path);
     }
-    let output = command.stdin(Stdio::null()).output().map_err(|error| error.to_string())?;
+    let output = command.stdin(Stdio::null()).output()?;
     if output.status.success() {
         return Ok(());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
-    Err(errors.lines().last().map_or_else(|| output.status.to_string(), str::to_owned))
+    let message = errors.lines().last().map_or_else(|| output.status.to_string(), str::to_owned);
+    Err(VerifyError::Failed(message))
 }

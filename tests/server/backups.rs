@@ -42,19 +42,19 @@ fn get(server: &Server, key: &str) -> String {
 }
 
 /// Waits until the backup reaches `revision`.
-fn wait_for(place: &str, variables: &[(&str, String)], revision: u64) {
+fn wait_for(target: &str, variables: &[(&str, String)], revision: u64) {
     let wanted = format!("to {revision}\n");
     let listed = || {
-        let listed = text(&backup(&["list", "--from", place], variables));
+        let listed = text(&backup(&["list", "--from", target], variables));
         listed.contains(&wanted).then_some(())
     };
     poll(WAIT, listed).expect("the backup reaches the revision");
 }
 
 /// Starts a server from a restored data directory.
-fn start_restored(folder: &Path) -> Server {
+fn start_restored(dir: &Path) -> Server {
     let mut server = Server::prepare(&[]);
-    std::fs::rename(folder, server.data_dir()).unwrap();
+    std::fs::rename(dir, server.data_dir()).unwrap();
     server.spawn();
     server.wait_ready();
     server
@@ -62,23 +62,23 @@ fn start_restored(folder: &Path) -> Server {
 
 #[test]
 fn any_revision_can_be_restored_from_a_directory() {
-    let folder = tempfile::tempdir().unwrap();
-    let place = folder.path().join("backup").display().to_string();
-    let key = folder.path().join("key").display().to_string();
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().join("backup").display().to_string();
+    let key = dir.path().join("key").display().to_string();
     std::fs::write(&key, format!("{}\n", "0fB3".repeat(16))).unwrap();
-    let flags = [format!("--backup-to={place}"), format!("--backup-key-file={key}")];
+    let flags = [format!("--backup-to={target}"), format!("--backup-key-file={key}")];
     let mut server = Server::start(&[&flags[0], &flags[1], "--backup-interval=100ms"]);
     let endpoint = format!("http://{}", server.client_addr());
     put(&server, "app/a", "1"); // revision 2
-    wait_for_any(&place);
+    wait_for_any(&target);
     for value in ["2", "3", "4"] {
         put(&server, "app/a", value);
     }
     put(&server, "other", "new"); // revision 6
-    wait_for(&place, &[], 6);
+    wait_for(&target, &[], 6);
 
     // Restore one prefix into the running cluster.
-    let args = ["restore", "--from", &place, "--to", "4", "--only", "/app", "--"];
+    let args = ["restore", "--from", &target, "--to", "4", "--only", "/app", "--"];
     let args = [&args[..], &["--endpoints", &endpoint, "--yes"]].concat();
     let output = backup(&with_key(&args, &key), &[]);
     assert!(output.status.success(), "{}", text(&output));
@@ -88,12 +88,12 @@ fn any_revision_can_be_restored_from_a_directory() {
     assert!(output.status.success(), "{}", text(&output));
     put(&server, "last", "x"); // revision 8
     server.terminate(); // uploads the remaining changes
-    let output = backup(&with_key(&["verify", "--from", &place], &key), &[]);
+    let output = backup(&with_key(&["verify", "--from", &target], &key), &[]);
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("revision 8"), "{}", text(&output));
 
-    let restored = folder.path().join("data").display().to_string();
-    let args = ["restore", "--from", &place, "--revision", "5", "--data-dir", &restored];
+    let restored = dir.path().join("data").display().to_string();
+    let args = ["restore", "--from", &target, "--revision", "5", "--data-dir", &restored];
     let output = backup(&with_key(&args, &key), &[]);
     assert!(output.status.success(), "{}", text(&output));
     let server = start_restored(Path::new(&restored));
@@ -106,13 +106,13 @@ fn any_revision_can_be_restored_from_a_directory() {
     for (args, expected) in [
         (&["list"][..], "where is the backup?"),
         (&["list", "--from", "/nowhere"], "/nowhere has no backup"),
-        (&["verify", "--from", &place], "file is encrypted; specify the key"),
-        (&["verify", "--from", &place, "--to", "900"], "revision 900 is outside the backup's"),
-        (&["verify", "--from", &place, "--to", "soon"], "--to: allowed: a revision"),
-        (&["verify", "--from", &place, "--time", "5"], "for a revision use --revision"),
-        (&["verify", "--from", &place, "--time", "1h"], "is outside the backup's range"),
-        (&["restore", "--from", &place], "--data-dir DIR or --only FOLDER"),
-        (&with_key(&["restore", "--from", &place, "--data-dir", &occupied], &key), "is locked by"),
+        (&["verify", "--from", &target], "file is encrypted; specify the key"),
+        (&["verify", "--from", &target, "--to", "900"], "revision 900 is outside the backup's"),
+        (&["verify", "--from", &target, "--to", "soon"], "--to: allowed: a revision"),
+        (&["verify", "--from", &target, "--time", "5"], "for a revision use --revision"),
+        (&["verify", "--from", &target, "--time", "1h"], "is outside the backup's range"),
+        (&["restore", "--from", &target], "--data-dir DIR or --only FOLDER"),
+        (&with_key(&["restore", "--from", &target, "--data-dir", &occupied], &key), "is locked by"),
     ] {
         let output = backup(args, &[]);
         assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
@@ -125,9 +125,9 @@ fn lag_seconds(server: &Server) -> u64 {
     lag.unwrap().parse().unwrap()
 }
 
-fn wait_for_any(place: &str) {
+fn wait_for_any(target: &str) {
     let listed =
-        || text(&backup(&["list", "--from", place], &[])).contains("revision").then_some(());
+        || text(&backup(&["list", "--from", target], &[])).contains("revision").then_some(());
     poll(WAIT, listed).expect("there is a backup");
 }
 

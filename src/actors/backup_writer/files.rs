@@ -41,12 +41,12 @@ pub fn put(
     sent_bytes: &IntCounter,
 ) -> Result<(), BackupError> {
     let name = name.to_string();
-    let mut content = SummingReader { content, sum: Checksum::default() };
+    let mut content = ChecksumReader { content, sum: Checksum::default() };
     let stored = target.put(&name, &mut content);
     sent_bytes.inc_by(content.sum.len);
     stored.map_err(BackupError::of(&name))?;
     let compared = compare(target, &name, content.sum).map_err(BackupError::of(&name));
-    if let Err(BackupError::Damaged(..)) = compared {
+    if let Err(BackupError::Corrupt(..)) = compared {
         _ = target.delete(&name); // the mismatch is the more useful error
     }
     compared
@@ -55,7 +55,7 @@ pub fn put(
 fn compare(target: &mut dyn BackupTarget, name: &str, expected: Checksum) -> io::Result<()> {
     const BUFFER_BYTES: usize = 128 << 10;
     let content = target.get(name)?.take(expected.len + 1);
-    let mut file = SummingReader { content, sum: Checksum::default() };
+    let mut file = ChecksumReader { content, sum: Checksum::default() };
     io::copy(&mut io::BufReader::with_capacity(BUFFER_BYTES, &mut file), &mut io::sink())?;
     if file.sum != expected {
         return Err(io::Error::new(
@@ -73,12 +73,12 @@ struct Checksum {
 }
 
 /// Computes the checksum of the bytes read through it.
-struct SummingReader<R> {
+struct ChecksumReader<R> {
     content: R,
     sum: Checksum,
 }
 
-impl<R: Read> Read for SummingReader<R> {
+impl<R: Read> Read for ChecksumReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = self.content.read(buffer)?;
         self.sum.len += len as u64;

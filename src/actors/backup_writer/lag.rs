@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::changes::StoredLog;
+use super::ArchivedLog;
 use crate::{storage::backup::FileName, types::Index};
 
 /// The maximum number of samples. Further samples are merged into the last one, which can overstate
@@ -22,8 +22,8 @@ pub struct BackupStatus(Arc<Mutex<StoredFiles>>);
 
 #[derive(Debug, Default)]
 struct StoredFiles {
-    log: Option<StoredLog>,
-    verified_copy: Option<FileName>,
+    log: Option<ArchivedLog>,
+    verified: Option<FileName>,
 }
 
 impl BackupStatus {
@@ -31,16 +31,16 @@ impl BackupStatus {
     /// verified full backup.
     pub fn restorable(&self) -> Option<Index> {
         let files = self.lock();
-        let (log, copy) = files.log.zip(files.verified_copy)?;
-        log.follows(&copy).then_some(log.last)
+        let (log, backup) = files.log.zip(files.verified)?;
+        log.follows(&backup).then_some(log.last)
     }
 
-    pub(super) fn set_log(&self, log: Option<StoredLog>) {
+    pub(super) fn set_log(&self, log: Option<ArchivedLog>) {
         self.lock().log = log;
     }
 
-    pub(super) fn set_verified_copy(&self, copy: Option<FileName>) {
-        self.lock().verified_copy = copy;
+    pub(super) fn set_verified(&self, backup: Option<FileName>) {
+        self.lock().verified = backup;
     }
 
     fn lock(&self) -> MutexGuard<'_, StoredFiles> {

@@ -13,10 +13,10 @@
 //! clock, and [`lag`] measures how far the backup is behind.
 
 pub mod actor;
-pub mod changes;
-pub mod copies;
 mod files;
+pub mod full_backup;
 pub mod lag;
+pub mod log_archiver;
 #[cfg(test)]
 mod tests;
 
@@ -26,13 +26,32 @@ use crossbeam_channel::Sender;
 
 use crate::{
     actors::mailbox::ReplySender,
-    storage::{mvcc::State, wal::Entry},
+    storage::{
+        backup::{BackupError, FileName},
+        mvcc::State,
+        wal::Entry,
+    },
     types::Index,
 };
 
 /// Requests an immediate full backup. The response is the name of its file.
 #[derive(Debug)]
-pub struct StoreCopy(pub ReplySender<Result<String, String>>);
+pub struct StoreCopy(pub ReplySender<Result<String, BackupError>>);
+
+impl From<BackupError> for String {
+    fn from(error: BackupError) -> String {
+        error.to_string()
+    }
+}
+
+/// Requests that the log be archived up to an entry, unless it is already.
+#[derive(Debug)]
+pub struct ArchiveLog {
+    /// The index of the last entry to archive.
+    pub up_to: Index,
+    /// Receives the archived range, or `None` while this member is not the leader.
+    pub response: Sender<Option<ArchivedLog>>,
+}
 
 /// Requests committed log entries from RaftNode, at most a few megabytes at a time. The response is
 /// `None` if they are no longer in memory. It also tells RaftNode that BackupWriter no longer needs
@@ -49,4 +68,22 @@ pub struct ReadLog {
 }
 
 /// Returns this member's applied state, or `None` while it is not the leader.
-pub type LeadingState = Box<dyn Fn() -> Option<Arc<State>> + Send>;
+pub type LeaderState = Box<dyn Fn() -> Option<Arc<State>> + Send>;
+
+/// A contiguous range of log entries that has been archived.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct ArchivedLog {
+    /// The generation of the files that hold the range.
+    pub generation: u64,
+    /// The first entry. Earlier entries may be archived too.
+    pub first: Index,
+    /// The last entry, or the one before `first` if the range is empty.
+    pub last: Index,
+}
+
+impl ArchivedLog {
+    /// Returns whether the range continues a full backup without a gap.
+    pub fn follows(&self, backup: &FileName) -> bool {
+        self.generation == backup.generation && self.first <= backup.last.next()
+    }
+}

@@ -10,19 +10,16 @@ use std::{
 };
 
 use super::{
-    changes::{ChangeDeps, ChangeWriter, LogReader},
-    copies::{CopyDeps, CopyWriter},
+    full_backup::{FullBackupDeps, FullBackupWriter, VerifyError},
     lag::BackupStatus,
+    log_archiver::{LogArchiver, LogArchiverDeps, LogReader},
     *,
 };
 use crate::{
     command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
     metrics::Metrics,
     storage::{
-        backup::{
-            BackupError, BackupTarget, Catalog, FileName, FolderTarget, Moment, restore,
-            retention::Retention,
-        },
+        backup::{BackupTarget, Catalog, DirectoryTarget, Moment, restore, retention::Retention},
         disk::Disk,
         mvcc::codec,
         sim_disk::{Crash, InjectedFault, SimDisk},
@@ -40,7 +37,7 @@ struct Cluster {
     state: Option<Arc<State>>,
     /// How many of the most recent entries are still in memory.
     in_memory: usize,
-    has_lost_lead: bool,
+    has_lost_leadership: bool,
     /// A fault that applies to files with this suffix.
     put_fault: Option<(&'static str, PutFault)>,
 }
@@ -69,11 +66,11 @@ fn lock(cluster: &SharedCluster) -> MutexGuard<'_, Cluster> {
     cluster.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn leading_state(cluster: &SharedCluster) -> LeadingState {
+fn leader_state(cluster: &SharedCluster) -> LeaderState {
     let cluster = Arc::clone(cluster);
     Box::new(move || {
         let cluster = lock(&cluster);
-        cluster.state.clone().filter(|_| !cluster.has_lost_lead)
+        cluster.state.clone().filter(|_| !cluster.has_lost_leadership)
     })
 }
 
@@ -86,13 +83,13 @@ fn log_reader(cluster: &SharedCluster) -> LogReader {
     })
 }
 
-fn check_copy(target: &SimDisk, copy: &FileName) -> Result<(), BackupError> {
-    let mut folder = open(target, 0);
-    restore::verify_copy(&mut folder, copy, &scratch_disk(), Path::new("/scratch"))
+fn verify_backup(target: &SimDisk, backup: &FileName) -> Result<(), BackupError> {
+    let mut dir = open(target, 0);
+    restore::verify_copy(&mut dir, backup, &scratch_disk(), Path::new("/scratch"))
 }
 
-fn open(target: &SimDisk, writer: u64) -> FolderTarget {
-    FolderTarget::new(Arc::new(target.clone()), Path::new("/backup"), MemberId(writer))
+fn open(target: &SimDisk, writer: u64) -> DirectoryTarget {
+    DirectoryTarget::new(Arc::new(target.clone()), Path::new("/backup"), MemberId(writer))
 }
 
 fn scratch_disk() -> Arc<dyn Disk> {
@@ -104,23 +101,23 @@ fn scratch_disk() -> Arc<dyn Disk> {
 /// What a faulty target does instead of storing a file.
 #[derive(Clone, Copy, Debug)]
 enum PutFault {
-    Refuse,
+    Reject,
     Drop,
-    Cut,
+    Truncate,
     FlipBit,
 }
 
 /// A directory target that injects the cluster's `put_fault`.
-struct FaultyTarget(FolderTarget, SharedCluster);
+struct FaultyTarget(DirectoryTarget, SharedCluster);
 
 impl BackupTarget for FaultyTarget {
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
         let mut bytes = Vec::new();
         content.read_to_end(&mut bytes)?;
-        match lock(&self.1).put_fault.filter(|(ending, _)| name.ends_with(ending)) {
-            Some((_, PutFault::Refuse)) => return Err(io::ErrorKind::StorageFull.into()),
+        match lock(&self.1).put_fault.filter(|(suffix, _)| name.ends_with(suffix)) {
+            Some((_, PutFault::Reject)) => return Err(io::ErrorKind::StorageFull.into()),
             Some((_, PutFault::Drop)) => return Ok(()),
-            Some((_, PutFault::Cut)) => bytes.truncate(40),
+            Some((_, PutFault::Truncate)) => bytes.truncate(40),
             Some((_, PutFault::FlipBit)) => bytes[40] ^= 1,
             None => {}
         }
@@ -142,8 +139,8 @@ impl BackupTarget for FaultyTarget {
 
 /// Both parts of BackupWriter. In production, each runs on its own thread.
 struct Writer {
-    changes: Arc<Mutex<ChangeWriter>>,
-    copies: CopyWriter,
+    archiver: Arc<Mutex<LogArchiver>>,
+    full_backups: FullBackupWriter,
     status: BackupStatus,
     now: Arc<Mutex<UnixNanos>>,
 }
@@ -151,64 +148,70 @@ struct Writer {
 impl Writer {
     fn new(cluster: &SharedCluster, target: &SimDisk) -> Writer {
         let status = BackupStatus::default();
-        let changes = Arc::new(Mutex::new(ChangeWriter::new(ChangeDeps {
+        let archiver = Arc::new(Mutex::new(LogArchiver::new(LogArchiverDeps {
             cluster: ClusterId(7),
             target: Box::new(FaultyTarget(open(target, 1), Arc::clone(cluster))),
             status: status.clone(),
-            state: leading_state(cluster),
+            state: leader_state(cluster),
             log: log_reader(cluster),
             metrics: Metrics::new(),
         })));
         let now = Arc::new(Mutex::new(UnixNanos(0)));
-        let copies = CopyWriter::new(CopyDeps {
+        let full_backups = FullBackupWriter::new(FullBackupDeps {
             cluster: ClusterId(7),
             member: MemberId(1),
             target: Box::new(FaultyTarget(open(target, 1), Arc::clone(cluster))),
             status: status.clone(),
-            state: leading_state(cluster),
-            store_log: Box::new({
-                let (changes, now) = (Arc::clone(&changes), Arc::clone(&now));
+            state: leader_state(cluster),
+            flush_log: Box::new({
+                let (archiver, now) = (Arc::clone(&archiver), Arc::clone(&now));
                 move |up_to| {
-                    let mut changes = changes.lock().unwrap();
-                    if changes.stored().is_none_or(|stored| stored.last < up_to) {
-                        _ = changes.store(*now.lock().unwrap());
+                    let mut archiver = archiver.lock().unwrap();
+                    if archiver.stored().is_none_or(|stored| stored.last < up_to) {
+                        _ = archiver.flush(*now.lock().unwrap());
                     }
-                    changes.stored()
+                    archiver.stored()
                 }
             }),
             verify: Box::new({
                 let target = target.clone();
-                move |copy| check_copy(&target, copy).map_err(|error| error.to_string())
+                move |backup| {
+                    verify_backup(&target, backup)
+                        .map_err(|error| VerifyError::Failed(error.to_string()))
+                }
             }),
             disk: scratch_disk(),
             scratch: "/scratch".into(),
-            copy_interval: Duration::from_secs(10),
-            retention: Retention { every_moment: Duration::from_secs(25), copies: Vec::new() },
+            full_interval: Duration::from_secs(10),
+            retention: Retention {
+                recovery_window: Duration::from_secs(25),
+                full_backups: Vec::new(),
+            },
             metrics: Metrics::new(),
         });
-        Writer { changes, copies, status, now }
+        Writer { archiver, full_backups, status, now }
     }
 
-    fn step(&mut self, now: UnixNanos, wants_copy: bool) -> Result<Option<FileName>, BackupError> {
+    fn step(&mut self, now: UnixNanos, is_forced: bool) -> Result<Option<FileName>, BackupError> {
         *self.now.lock().unwrap() = now;
-        self.changes.lock().unwrap().store(now)?;
-        self.copies.step(|| now, wants_copy)
+        self.archiver.lock().unwrap().flush(now)?;
+        self.full_backups.step(|| now, is_forced)
     }
 }
 
 /// Restores and checks every revision in the backup, and returns how many there are.
 fn check_all(target: &SimDisk, cluster: &Cluster) -> usize {
-    let (mut folder, disk) = (open(&target.fork(), 0), scratch_disk());
-    let names = folder.list().unwrap();
+    let (mut dir, disk) = (open(&target.fork(), 0), scratch_disk());
+    let names = dir.list().unwrap();
     let Some(catalog) = Catalog::by_cluster(names).remove(&ClusterId(7)) else { return 0 };
     let mut restored = 0;
     for (revision, digest) in &cluster.states {
-        let moment = Moment::Revision(*revision);
-        if catalog.find(moment).is_err() {
+        let point = Moment::Revision(*revision);
+        if catalog.find(point).is_err() {
             continue;
         }
         let scratch = Path::new("/scratch");
-        let found = restore(&mut folder, &catalog, moment, &disk, scratch).unwrap();
+        let found = restore(&mut dir, &catalog, point, &disk, scratch).unwrap();
         assert_eq!((found.state.revision, codec::digest(&found.state)), (*revision, *digest));
         restored += 1;
     }
@@ -229,7 +232,7 @@ fn every_restore_point_restores_exactly() {
             for _ in 0..round % 5 * 2 {
                 cluster.lock().unwrap().put(UnixNanos(now));
                 if round % 2 == 0 {
-                    writer.changes.lock().unwrap().collect(UnixNanos(now));
+                    writer.archiver.lock().unwrap().collect(UnixNanos(now));
                 }
             }
             if round == fault_step % 14 {
@@ -252,8 +255,8 @@ fn every_restore_point_restores_exactly() {
         restored += check_all(&target, &cluster.lock().unwrap());
         let newest = cluster.lock().unwrap().state.clone().unwrap().revision;
         writer.step(UnixNanos(now + SECOND), false).unwrap();
-        let mut folder = open(&target, 0);
-        let catalog = Catalog::by_cluster(folder.list().unwrap()).remove(&ClusterId(7)).unwrap();
+        let mut dir = open(&target, 0);
+        let catalog = Catalog::by_cluster(dir.list().unwrap()).remove(&ClusterId(7)).unwrap();
         assert_eq!(catalog.chains.last().unwrap().end().revision, newest, "nothing is missing");
     }
     assert!(faults > 30 && restored > 500, "{faults} faults, {restored} restored revisions");
@@ -277,8 +280,8 @@ fn gap_triggers_a_new_full_backup() {
     let target = SimDisk::new();
     let cluster = SharedCluster::new(Mutex::new(Cluster { in_memory: 5, ..Cluster::default() }));
     let mut writer = Writer::new(&cluster, &target);
-    for changes in [1, 5, 6, 5] {
-        for _ in 0..changes {
+    for entries in [1, 5, 6, 5] {
+        for _ in 0..entries {
             lock(&cluster).put(UnixNanos(SECOND));
         }
         writer.step(UnixNanos(SECOND), false).unwrap();
@@ -299,14 +302,14 @@ fn reelected_leader_resumes_without_a_gap() {
         writer.step(now, false).unwrap();
         for _ in 0..3 {
             lock(&cluster).put(now);
-            writer.changes.lock().unwrap().collect(now);
+            writer.archiver.lock().unwrap().collect(now);
         }
-        lock(&cluster).has_lost_lead = true;
-        writer.changes.lock().unwrap().collect(now);
+        lock(&cluster).has_lost_leadership = true;
+        writer.archiver.lock().unwrap().collect(now);
         if stores_meanwhile {
-            writer.changes.lock().unwrap().store(now).unwrap();
+            writer.archiver.lock().unwrap().flush(now).unwrap();
         }
-        lock(&cluster).has_lost_lead = false;
+        lock(&cluster).has_lost_leadership = false;
         lock(&cluster).put(now);
         writer.step(now, false).unwrap();
         assert_eq!(ranges(&target), [(2, 6)]);
@@ -341,23 +344,23 @@ impl Fixture {
         self.writer = Writer::new(&self.cluster, &self.target);
     }
 
-    fn restored_moments(&self) -> usize {
+    fn restore_points(&self) -> usize {
         check_all(&self.target, &lock(&self.cluster))
     }
 }
 
 #[test]
 fn lost_or_corrupt_upload_is_retried() {
-    for ending in [".log", ".full"] {
-        for fault in [PutFault::Drop, PutFault::Cut, PutFault::FlipBit] {
+    for suffix in [".log", ".full"] {
+        for fault in [PutFault::Drop, PutFault::Truncate, PutFault::FlipBit] {
             let mut backup = Fixture::new();
             assert!(backup.commit(1, 1));
-            lock(&backup.cluster).put_fault = Some((ending, fault));
-            assert!(!backup.commit(3, 11), "{ending} {fault:?}");
-            assert_eq!(ranges(&backup.target), [(2, if ending == ".log" { 2 } else { 5 })]);
+            lock(&backup.cluster).put_fault = Some((suffix, fault));
+            assert!(!backup.commit(3, 11), "{suffix} {fault:?}");
+            assert_eq!(ranges(&backup.target), [(2, if suffix == ".log" { 2 } else { 5 })]);
             lock(&backup.cluster).put_fault = None;
             assert!(backup.commit(1, 12));
-            assert_eq!(backup.restored_moments(), 5);
+            assert_eq!(backup.restore_points(), 5);
         }
     }
 }
@@ -365,16 +368,16 @@ fn lost_or_corrupt_upload_is_retried() {
 #[test]
 fn failed_full_backups_back_off_and_leave_nothing_restorable() {
     let (mut backup, interval) = (Fixture::new(), Duration::from_secs(100));
-    lock(&backup.cluster).put_fault = Some((".full", PutFault::Refuse));
-    for pause in [200, 400, 600, 600] {
+    lock(&backup.cluster).put_fault = Some((".full", PutFault::Reject));
+    for delay in [200, 400, 600, 600] {
         assert!(!backup.commit(1, 1));
         assert_eq!(backup.writer.status.restorable(), None);
-        assert_eq!(backup.writer.copies.pause(interval).as_secs(), pause);
+        assert_eq!(backup.writer.full_backups.delay(interval).as_secs(), delay);
     }
     lock(&backup.cluster).put_fault = None;
     assert!(backup.commit(1, 1));
     assert_eq!(backup.writer.status.restorable(), Some(Index(5)));
-    assert_eq!(backup.writer.copies.pause(interval), interval);
+    assert_eq!(backup.writer.full_backups.delay(interval), interval);
 }
 
 #[test]
@@ -384,7 +387,7 @@ fn missing_file_is_detected() {
         assert!((1..=3).all(|second| backup.commit(1, second)));
         let name = catalog(&backup.target).files[lost].to_string();
         let check =
-            |second| backup.writer.changes.lock().unwrap().store(UnixNanos(second * SECOND));
+            |second| backup.writer.archiver.lock().unwrap().flush(UnixNanos(second * SECOND));
         check(400).unwrap();
         assert_eq!(backup.writer.status.restorable(), Some(Index(3)));
         open(&backup.target, 0).delete(&name).unwrap();
@@ -412,7 +415,7 @@ fn rolled_back_cluster_starts_a_new_generation() {
         let first = 2 + entries as u64;
         assert_eq!(ranges(&backup.target), [(2, 6), (first, first + 9)]);
         lock(&backup.cluster).states.retain(|revision, _| revision.0 >= first);
-        assert_eq!(backup.restored_moments(), 10);
+        assert_eq!(backup.restore_points(), 10);
     }
 }
 
@@ -420,11 +423,11 @@ fn rolled_back_cluster_starts_a_new_generation() {
 fn new_leader_verifies_an_unverified_full_backup() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1));
-    let (copy, mut folder) = (catalog(&backup.target).files[0], open(&backup.target, 0));
-    folder.put(&copy.to_string(), &mut &b"corrupt"[..]).unwrap();
+    let (backup, mut dir) = (catalog(&backup.target).files[0], open(&backup.target, 0));
+    dir.put(&backup.to_string(), &mut &b"corrupt"[..]).unwrap();
     backup.change_leader();
     assert!(backup.commit(1, 2), "a verified backup is not read again");
-    folder.delete(&copy.verified_mark()).unwrap();
+    dir.delete(&backup.verified_marker()).unwrap();
     backup.change_leader();
     assert!(!backup.commit(1, 3));
     assert_eq!(backup.writer.status.restorable(), None);
@@ -436,14 +439,14 @@ fn restore_falls_back_to_an_earlier_full_backup() {
     assert!([1, 11, 12].into_iter().all(|second| backup.commit(1, second)));
     let newest = catalog(&backup.target).chains[1].full.to_string();
     open(&backup.target, 0).put(&newest, &mut &b"corrupt"[..]).unwrap();
-    assert_eq!(backup.restored_moments(), 3);
+    assert_eq!(backup.restore_points(), 3);
 }
 
 #[test]
 fn forward_clock_jump_neither_expires_recent_files_nor_stops_backups() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1) && backup.commit(1, 11) && backup.commit(1, 1_000_000));
-    assert_eq!(backup.restored_moments(), 3);
+    assert_eq!(backup.restore_points(), 3);
     assert!(backup.commit(1, 13));
     assert_eq!(ranges(&backup.target).last(), Some(&(5, 5)));
 }

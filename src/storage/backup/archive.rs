@@ -46,16 +46,16 @@ pub fn decode_log<R: Read, E: From<io::Error>>(
         let len = rest.get(..4).map(|len| u32::from_le_bytes([len[0], len[1], len[2], len[3]]));
         let len = len.map_or(usize::MAX, |len| len as usize);
         if len > ENTRY_BYTES_MAX || rest.len() < 4 + len {
-            return Err(damaged("truncated log entry").into());
+            return Err(corrupt("truncated log entry").into());
         }
         let entry = rmp_serde::from_slice(&rest[4..4 + len]);
-        each(entry.map_err(|error| damaged(&error.to_string()))?)?;
+        each(entry.map_err(|error| corrupt(&error.to_string()))?)?;
         rest = rest.slice(4 + len..);
     }
     Ok(())
 }
 
-fn damaged(text: &str) -> io::Error {
+fn corrupt(text: &str) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, text)
 }
 
@@ -109,10 +109,10 @@ struct Encoder<R> {
 }
 
 impl<R: Read> Encoder<R> {
-    fn new(head: &[u8], content: R) -> Encoder<R> {
+    fn new(header: &[u8], content: R) -> Encoder<R> {
         let frame = Some(FrameEncoder::new(Vec::new()));
-        let hash = Sha256::new().chain_update(head);
-        Encoder { content, frame, hash, ready: head.to_vec(), read: 0 }
+        let hash = Sha256::new().chain_update(header);
+        Encoder { content, frame, hash, ready: header.to_vec(), read: 0 }
     }
 
     /// Encodes the next chunk. Returns false after the last one.
@@ -151,22 +151,23 @@ impl<R: Read> Read for Encoder<R> {
 
 /// A reader that decompresses a file and verifies its hash at the end.
 struct Decoder<R: Read> {
-    frame: FrameDecoder<HashedReader<R>>,
+    frame: FrameDecoder<VerifyingReader<R>>,
 }
 
 impl<R: Read> Decoder<R> {
-    fn new(head: &[u8], file: R) -> io::Result<Decoder<R>> {
-        let mut file = HashedReader { file, hash: Sha256::new(), held: Vec::new(), is_done: false };
-        let mut found = vec![0; head.len()];
+    fn new(header: &[u8], file: R) -> io::Result<Decoder<R>> {
+        let mut file =
+            VerifyingReader { file, hash: Sha256::new(), held: Vec::new(), is_done: false };
+        let mut found = vec![0; header.len()];
         file.read_exact(&mut found).map_err(|error| match error.kind() {
-            io::ErrorKind::UnexpectedEof => damaged("file is too short"),
+            io::ErrorKind::UnexpectedEof => corrupt("file is too short"),
             _ => error,
         })?;
         if found.starts_with(ENCRYPTED) {
-            return Err(damaged("file is encrypted; specify the key with --key-file"));
+            return Err(corrupt("file is encrypted; specify the key with --key-file"));
         }
-        if found != head {
-            return Err(damaged("unexpected file type or version"));
+        if found != header {
+            return Err(corrupt("unexpected file type or version"));
         }
         Ok(Decoder { frame: FrameDecoder::new(file) })
     }
@@ -175,16 +176,16 @@ impl<R: Read> Decoder<R> {
 impl<R: Read> Read for Decoder<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         let len = self.frame.read(buffer).map_err(|error| {
-            let is_of_content = matches!(error.get_ref(), Some(source) if source.is::<Lz4Error>());
-            if is_of_content || error.kind() == io::ErrorKind::UnexpectedEof {
-                return damaged(&error.to_string());
+            let is_lz4_error = matches!(error.get_ref(), Some(source) if source.is::<Lz4Error>());
+            if is_lz4_error || error.kind() == io::ErrorKind::UnexpectedEof {
+                return corrupt(&error.to_string());
             }
             error
         })?;
         if len == 0 && !buffer.is_empty() {
             // Only the hash may follow the compressed content; this read verifies it.
             if self.frame.get_mut().read(&mut [0])? > 0 {
-                return Err(damaged("unexpected data after the end of the content"));
+                return Err(corrupt("unexpected data after the end of the content"));
             }
         }
         Ok(len)
@@ -193,7 +194,7 @@ impl<R: Read> Read for Decoder<R> {
 
 /// A reader that strips the trailing hash from a file, and fails at the end if the hash does not
 /// match.
-struct HashedReader<R> {
+struct VerifyingReader<R> {
     file: R,
     hash: Sha256,
     /// Bytes held back because they could be the hash, until more data follows.
@@ -201,7 +202,7 @@ struct HashedReader<R> {
     is_done: bool,
 }
 
-impl<R: Read> Read for HashedReader<R> {
+impl<R: Read> Read for VerifyingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         if self.is_done || buffer.is_empty() {
             return Ok(0);
@@ -212,7 +213,7 @@ impl<R: Read> Read for HashedReader<R> {
             if len == 0 {
                 self.is_done = true;
                 if self.held != self.hash.finalize_reset()[..] {
-                    return Err(damaged("checksum mismatch"));
+                    return Err(corrupt("checksum mismatch"));
                 }
                 return Ok(0);
             }
@@ -274,9 +275,9 @@ mod tests {
         assert_eq!(read_full(&full).unwrap(), content);
         assert!(read_log(&full).is_err() && read_full(&log).is_err(), "wrong file type");
         for at in 0..log.len() {
-            let mut damaged = log.clone();
-            damaged[at] ^= 1 << (at % 8);
-            for wrong in [&damaged[..], &log[..at]] {
+            let mut corrupt = log.clone();
+            corrupt[at] ^= 1 << (at % 8);
+            for wrong in [&corrupt[..], &log[..at]] {
                 let error = read_log(wrong).map(|entries| entries.len()).unwrap_err();
                 assert_eq!(error.kind(), io::ErrorKind::InvalidData, "at {at}: {error}");
             }

@@ -1,6 +1,6 @@
 //! Determines from file names alone which files are needed to reach a restore point.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, fmt};
 
 use super::{BackupError, FileName};
 use crate::types::{ClusterId, Index, Revision, UnixNanos};
@@ -15,6 +15,16 @@ pub enum Moment {
     /// The state at a point in time: all changes up to then, according to the clocks of the members
     /// that proposed them.
     Time(UnixNanos),
+}
+
+impl fmt::Display for Moment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Moment::Newest => f.write_str("the latest restore point"),
+            Moment::Revision(revision) => write!(f, "revision {revision}"),
+            Moment::Time(time) => f.write_str(&shown_time(*time)),
+        }
+    }
 }
 
 /// The backup files of one cluster.
@@ -42,14 +52,14 @@ impl Chain {
     }
 
     /// Returns whether this chain can rebuild the state of a later full backup.
-    pub fn leads_to(&self, copy: &FileName) -> bool {
-        self.full < *copy && copy.position() <= self.end().position()
+    pub fn leads_to(&self, backup: &FileName) -> bool {
+        self.full < *backup && backup.position() <= self.end().position()
     }
 
     /// Returns whether this chain covers `point`. If `is_newest` is set, the backup has nothing
     /// later, so the chain's final state also applies to all later times.
-    fn reaches(&self, moment: Moment, is_newest: bool) -> bool {
-        match moment {
+    fn reaches(&self, point: Moment, is_newest: bool) -> bool {
+        match point {
             Moment::Newest => is_newest,
             Moment::Revision(revision) => {
                 (self.full.revision..=self.end().revision).contains(&revision)
@@ -80,30 +90,34 @@ impl Catalog {
     }
 
     /// Returns the chains that cover `point`, starting with the cheapest to restore.
-    pub fn chains_to(&self, moment: Moment) -> impl Iterator<Item = &Chain> {
+    pub fn chains_to(&self, point: Moment) -> impl Iterator<Item = &Chain> {
         let newest = self.chains.last().map(|chain| chain.end().position());
         let chains = self.chains.iter().rev();
-        chains.filter(move |chain| chain.reaches(moment, Some(chain.end().position()) == newest))
+        chains.filter(move |chain| chain.reaches(point, Some(chain.end().position()) == newest))
     }
 
     /// Returns the chain from which `point` is cheapest to restore.
-    pub fn find(&self, moment: Moment) -> Result<&Chain, BackupError> {
+    pub fn find(&self, point: Moment) -> Result<&Chain, BackupError> {
         // Times are displayed in whole seconds, and the time displayed for a full backup must
         // select it.
-        let is_shown_so = |chain: &&Chain| matches!(moment, Moment::Time(time) if shown_time(time) == shown_time(chain.full.time));
-        let found = self.chains_to(moment).next().or_else(|| self.chains.iter().find(is_shown_so));
+        let has_displayed_time = |chain: &&Chain| match point {
+            Moment::Time(time) => shown_time(time) == shown_time(chain.full.time),
+            _ => false,
+        };
+        let found =
+            self.chains_to(point).next().or_else(|| self.chains.iter().find(has_displayed_time));
         found.ok_or_else(|| {
             if self.chains.is_empty() {
                 BackupError::Missing(String::new())
             } else {
-                BackupError::OutOfReach(self.ranges(moment))
+                BackupError::OutOfRange { point: point.to_string(), ranges: self.ranges(point) }
             }
         })
     }
 
     /// Describes the restorable ranges, as times or revisions to match `point`.
-    fn ranges(&self, moment: Moment) -> String {
-        let describe = |name: &FileName| match moment {
+    fn ranges(&self, point: Moment) -> String {
+        let describe = |name: &FileName| match point {
             Moment::Time(_) => shown_time(name.time),
             _ => name.revision.to_string(),
         };
@@ -199,16 +213,16 @@ mod tests {
 
     #[test]
     fn full_backup_is_found_by_its_displayed_time() {
-        let copy = FileName { time: UnixNanos(3_500_000_000), ..file("3") };
-        let catalog = Catalog::new(vec![copy, file("20")]);
-        assert_eq!(catalog.find(Moment::Time(UnixNanos(3_000_000_000))).unwrap().full, copy);
+        let backup = FileName { time: UnixNanos(3_500_000_000), ..file("3") };
+        let catalog = Catalog::new(vec![backup, file("20")]);
+        assert_eq!(catalog.find(Moment::Time(UnixNanos(3_000_000_000))).unwrap().full, backup);
         assert!(catalog.find(Moment::Time(UnixNanos(2_999_000_000))).is_err());
     }
 
     #[test]
     fn restore_uses_the_latest_preceding_full_backup() {
         let catalog = catalog("3 4-6 6 7-9 20 21-30");
-        let find = |moment| catalog.find(moment).map(|chain| chain.full.last.0);
+        let find = |point| catalog.find(point).map(|chain| chain.full.last.0);
         let seconds = |seconds: u64| Moment::Time(UnixNanos(seconds * 1_000_000_000));
         assert_eq!(find(Moment::Newest).unwrap(), 20);
         for (number, expected) in [(3, 3), (5, 3), (6, 6), (9, 6), (20, 20), (30, 20)] {

@@ -11,7 +11,7 @@
 
 pub mod archive;
 pub mod catalog;
-mod folder;
+mod directory;
 mod name;
 pub mod restore;
 pub mod retention;
@@ -20,7 +20,7 @@ use std::io::{self, Read};
 
 pub use self::{
     catalog::{Catalog, Chain, Moment},
-    folder::{FileReader, FolderTarget},
+    directory::{DirectoryTarget, FileReader},
     name::FileName,
     restore::{Restored, restore},
 };
@@ -57,7 +57,7 @@ pub enum BackupError {
     },
     /// The file is corrupt, or the encryption key is wrong.
     #[error("{0} cannot be used: {1}")]
-    Damaged(String, String),
+    Corrupt(String, String),
     /// There is no backup, or none for this cluster.
     #[error("no backup found{0}")]
     Missing(String),
@@ -82,7 +82,7 @@ pub enum BackupError {
     },
     /// The log that precedes a full backup could not be archived.
     #[error("cannot archive the latest changes; see the member's log for the cause")]
-    LogNotStored,
+    LogNotArchived,
     /// A full backup was requested from a member that is not the leader.
     #[error("this member is not the leader; send the request to the leader")]
     NotLeader,
@@ -109,7 +109,7 @@ impl BackupError {
         let name = name.to_owned();
         // The decoders report corruption as `InvalidData`, with the details in the message.
         move |source| match source.kind() {
-            io::ErrorKind::InvalidData => BackupError::Damaged(name, source.to_string()),
+            io::ErrorKind::InvalidData => BackupError::Corrupt(name, source.to_string()),
             _ => BackupError::Target { name, source },
         }
     }

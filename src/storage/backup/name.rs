@@ -71,7 +71,7 @@ impl FileName {
     }
 
     /// Returns the name of the empty marker file that records that this full backup was verified.
-    pub fn verified_mark(&self) -> String {
+    pub fn verified_marker(&self) -> String {
         format!("{self}.verified")
     }
 

@@ -19,7 +19,7 @@ use crate::{
 };
 
 /// The number of compacted revisions to free after each replayed entry.
-const FREED_AT_ONCE: usize = 64;
+const FREE_BATCH: usize = 64;
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// A restored state.
@@ -40,20 +40,20 @@ pub struct Restored {
 pub fn restore(
     target: &mut dyn BackupTarget,
     catalog: &Catalog,
-    moment: Moment,
+    point: Moment,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<Restored, BackupError> {
-    let best = catalog.find(moment)?;
-    let mut earlier = catalog.chains_to(moment).skip(1).filter(|chain| chain.leads_to(&best.full));
+    let best = catalog.find(point)?;
+    let mut earlier = catalog.chains_to(point).skip(1).filter(|chain| chain.leads_to(&best.full));
     let mut chain = best;
     let (state, meta) = loop {
         match load_full(target, &chain.full, disk, scratch) {
-            Err(error @ BackupError::Damaged(..)) => chain = earlier.next().ok_or(error)?,
+            Err(error @ BackupError::Corrupt(..)) => chain = earlier.next().ok_or(error)?,
             loaded => break loaded?,
         }
     };
-    let mut replay = Replay { state, moment, last_change: None, is_done: false };
+    let mut replay = Replay { state, point, last_change: None, is_done: false };
     replay.is_done = replay.is_after(Revision(replay.state.revision.0 + 1), None);
     for log in &chain.logs {
         if replay.is_done {
@@ -68,15 +68,15 @@ pub fn restore(
 /// If no chain leads to it, only checks that it can be loaded.
 pub fn verify_copy(
     target: &mut dyn BackupTarget,
-    copy: &FileName,
+    backup: &FileName,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<(), BackupError> {
     let names = target.list().map_err(BackupError::of("listing backup files"))?;
-    let catalog = Catalog::by_cluster(names).remove(&copy.cluster).unwrap_or_default();
-    match catalog.chains.iter().rfind(|chain| chain.leads_to(copy)) {
-        Some(chain) => verify(target, chain, copy, disk, scratch),
-        None => load_full(target, copy, disk, scratch).map(drop),
+    let catalog = Catalog::by_cluster(names).remove(&backup.cluster).unwrap_or_default();
+    match catalog.chains.iter().rfind(|chain| chain.leads_to(backup)) {
+        Some(chain) => verify(target, chain, backup, disk, scratch),
+        None => load_full(target, backup, disk, scratch).map(drop),
     }
 }
 
@@ -92,8 +92,8 @@ fn verify(
     let expected_digest = codec::digest(&loaded);
     drop(loaded); // avoid holding two large states in memory
     let (state, _) = load_full(target, &chain.full, disk, scratch)?;
-    let moment = Moment::Newest;
-    let mut replay = Replay { state, moment, last_change: None, is_done: false };
+    let point = Moment::Newest;
+    let mut replay = Replay { state, point, last_change: None, is_done: false };
     for log in &chain.logs {
         if replay.state.applied_index == expected.last {
             break;
@@ -147,7 +147,7 @@ fn load_full(
 /// Applies log entries to a state, up to a restore point.
 struct Replay {
     state: State,
-    moment: Moment,
+    point: Moment,
     last_change: Option<UnixNanos>,
     /// Whether the next entry is past the restore point.
     is_done: bool,
@@ -156,7 +156,7 @@ struct Replay {
 impl Replay {
     /// Returns whether a change with this revision and time is past the restore point.
     fn is_after(&self, revision: Revision, time: Option<UnixNanos>) -> bool {
-        match self.moment {
+        match self.point {
             Moment::Newest => false,
             Moment::Revision(wanted) => revision > wanted,
             Moment::Time(wanted) => time.is_some_and(|time| time > wanted),
@@ -200,7 +200,7 @@ impl Replay {
         let proposal = if encoded.is_empty() { None } else { Some(Proposal::decode(encoded)) };
         let proposal = proposal.transpose();
         let proposal =
-            proposal.map_err(|error| BackupError::Damaged(name.to_owned(), error.to_string()))?;
+            proposal.map_err(|error| BackupError::Corrupt(name.to_owned(), error.to_string()))?;
         let time = proposal.as_ref().map(|proposal| proposal.time);
         if self.is_after(Revision(0), time) {
             self.is_done = true;
@@ -208,7 +208,7 @@ impl Replay {
         }
         // An entry can create several revisions, so overshooting is only detected after applying
         // it.
-        let before = matches!(self.moment, Moment::Revision(_)).then(|| self.state.clone());
+        let before = matches!(self.point, Moment::Revision(_)).then(|| self.state.clone());
         self.state.apply(entry.index, entry.term, proposal.as_ref());
         if let Some(before) = before
             && self.is_after(self.state.revision, None)
@@ -216,7 +216,7 @@ impl Replay {
             (self.state, self.is_done) = (before, true);
             return Ok(());
         }
-        self.state.free_compacted(FREED_AT_ONCE);
+        self.state.free_compacted(FREE_BATCH);
         self.last_change = time.or(self.last_change);
         Ok(())
     }

@@ -9,24 +9,24 @@ use crate::types::UnixNanos;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Retention {
     /// How far back point-in-time recovery reaches.
-    pub every_moment: Duration,
+    pub recovery_window: Duration,
     /// Pairs of an interval and a maximum age, in ascending order. Beyond the recovery window, one
     /// full backup per interval is kept until it reaches that age.
-    pub copies: Vec<(Duration, Duration)>,
+    pub full_backups: Vec<(Duration, Duration)>,
 }
 
 impl Retention {
     /// Returns the files that are no longer needed at `now`. The latest full backup and all later
     /// files are always kept.
-    pub fn outdated(&self, catalog: &Catalog, now: UnixNanos) -> Vec<FileName> {
+    pub fn expired(&self, catalog: &Catalog, now: UnixNanos) -> Vec<FileName> {
         let age = |name: &FileName| Duration::from_nanos(now.0.saturating_sub(name.time.0));
         let fulls = || catalog.chains.iter().map(|chain| &chain.full);
         // The full backup that precedes the start of the recovery window.
-        let start = fulls().rev().find(|full| age(full) >= self.every_moment).or(fulls().next());
+        let start = fulls().rev().find(|full| age(full) >= self.recovery_window).or(fulls().next());
         let Some(start) = start else { return Vec::new() };
         let newest = fulls().next_back();
         let mut kept: Vec<&FileName> = Vec::new();
-        for (interval, age_max) in &self.copies {
+        for (interval, age_max) in &self.full_backups {
             let mut last_interval = None;
             for full in fulls().filter(|full| age(full) <= *age_max) {
                 let number = full.time.0 / interval.as_nanos().max(1) as u64;
@@ -67,15 +67,16 @@ mod tests {
     #[test]
     fn recovery_window_and_periodic_full_backups_are_kept() {
         let hours = Duration::from_hours;
-        let retention = Retention { every_moment: hours(6), copies: vec![(hours(12), hours(48))] };
+        let retention =
+            Retention { recovery_window: hours(6), full_backups: vec![(hours(12), hours(48))] };
         // A full backup every 4 hours, and a log file every hour.
         let files: Vec<FileName> = (1..=60)
             .flat_map(|hour| [Some(file(hour, false)), (hour % 4 == 0).then(|| file(hour, true))])
             .flatten()
             .collect();
         let catalog = Catalog::new(files.clone());
-        let outdated = retention.outdated(&catalog, UnixNanos(60 * HOUR));
-        let kept: Vec<&FileName> = files.iter().filter(|name| !outdated.contains(name)).collect();
+        let expired = retention.expired(&catalog, UnixNanos(60 * HOUR));
+        let kept: Vec<&FileName> = files.iter().filter(|name| !expired.contains(name)).collect();
         let fulls = kept.iter().filter(|name| name.is_full()).map(|name| name.revision.0);
         assert_eq!(fulls.collect::<Vec<_>>(), [12, 24, 36, 48, 52, 56, 60]);
         let logs = kept.iter().filter(|name| !name.is_full()).map(|name| name.revision.0);
@@ -84,10 +85,11 @@ mod tests {
 
     #[test]
     fn latest_full_backup_is_kept_regardless_of_age() {
-        let retention = Retention { every_moment: Duration::from_hours(1), copies: Vec::new() };
+        let retention =
+            Retention { recovery_window: Duration::from_hours(1), full_backups: Vec::new() };
         let catalog = Catalog::new(vec![file(1, true), file(2, true), file(3, false)]);
-        let outdated = retention.outdated(&catalog, UnixNanos(1000 * HOUR));
-        assert_eq!(outdated, [file(1, true)]);
-        assert_eq!(retention.outdated(&Catalog::default(), UnixNanos(5)), []);
+        let expired = retention.expired(&catalog, UnixNanos(1000 * HOUR));
+        assert_eq!(expired, [file(1, true)]);
+        assert_eq!(retention.expired(&Catalog::default(), UnixNanos(5)), []);
     }
 }

@@ -7,7 +7,7 @@
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
 use super::{
-    LeadingState,
+    ArchivedLog, LeaderState,
     files::{list, name_of, put},
     lag::BackupStatus,
 };
@@ -30,7 +30,7 @@ pub type LogReader = Box<dyn FnMut(Index, Index) -> Option<Vec<Entry>> + Send>;
 
 /// The limit on compressed bytes waiting for upload. Beyond it, the pending log is discarded and a
 /// new full backup is taken.
-const WAITING_BYTES_MAX: usize = 64 << 20;
+const PENDING_BYTES_MAX: usize = 64 << 20;
 
 /// A file that reaches this size is uploaded without waiting for the next interval.
 const FILE_BYTES: usize = 8 << 20;
@@ -38,32 +38,14 @@ const FILE_BYTES: usize = 8 << 20;
 /// How often the target is listed to detect missing files.
 const CHECK_INTERVAL: Duration = Duration::from_mins(5);
 
-/// A contiguous range of log entries that has been archived.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct StoredLog {
-    /// The generation of the files that hold the range.
-    pub generation: u64,
-    /// The first entry. Earlier entries may be archived too.
-    pub first: Index,
-    /// The last entry, or the one before `first` if the range is empty.
-    pub last: Index,
-}
-
-impl StoredLog {
-    /// Returns whether the range continues a full backup without a gap.
-    pub fn follows(&self, copy: &FileName) -> bool {
-        self.generation == copy.generation && self.first <= copy.last.next()
-    }
-}
-
 /// The dependencies of a [`LogArchiver`].
-pub struct ChangeDeps {
+pub struct LogArchiverDeps {
     /// Cluster ID; prefixes backup file names.
     pub cluster: ClusterId,
     /// The backup destination.
     pub target: Box<dyn BackupTarget>,
     /// Provides this member's state.
-    pub state: LeadingState,
+    pub state: LeaderState,
     /// Reads this member's log.
     pub log: LogReader,
     /// Updated with the archived range.
@@ -73,8 +55,8 @@ pub struct ChangeDeps {
 }
 
 /// Archives the log; see the module documentation.
-pub struct ChangeWriter {
-    deps: ChangeDeps,
+pub struct LogArchiver {
+    deps: LogArchiverDeps,
     /// `None` if this member is not the leader and has uploaded everything, or has not listed the
     /// target yet.
     progress: Option<Progress>,
@@ -83,44 +65,44 @@ pub struct ChangeWriter {
 }
 
 struct Progress {
-    stored: StoredLog,
+    stored: ArchivedLog,
     /// Finished files that have not been uploaded yet.
-    waiting: VecDeque<(FileName, Vec<u8>)>,
+    pending: VecDeque<(FileName, Vec<u8>)>,
     /// The file being written, with its provisional name.
     open: Option<(FileName, LogEncoder)>,
 }
 
 impl Progress {
-    fn new(stored: StoredLog) -> Progress {
-        Progress { stored, waiting: VecDeque::new(), open: None }
+    fn new(stored: ArchivedLog) -> Progress {
+        Progress { stored, pending: VecDeque::new(), open: None }
     }
 
     /// Starts an empty range that begins right after `state`.
     fn after(state: &State, generation: u64) -> Progress {
         let (first, last) = (state.applied_index.next(), state.applied_index);
-        Progress::new(StoredLog { generation, first, last })
+        Progress::new(ArchivedLog { generation, first, last })
     }
 
     /// Returns the index of the last collected entry.
     fn last(&self) -> Index {
         let open = self.open.as_ref().map(|(name, _)| name.last);
-        open.or(self.waiting.back().map(|(name, _)| name.last)).unwrap_or(self.stored.last)
+        open.or(self.pending.back().map(|(name, _)| name.last)).unwrap_or(self.stored.last)
     }
 
-    fn waiting_bytes(&self) -> usize {
+    fn pending_bytes(&self) -> usize {
         let open = self.open.as_ref().map_or(0, |(_, encoder)| encoder.size());
-        open + self.waiting.iter().map(|(_, file)| file.len()).sum::<usize>()
+        open + self.pending.iter().map(|(_, file)| file.len()).sum::<usize>()
     }
 }
 
-impl ChangeWriter {
+impl LogArchiver {
     /// Creates an archiver. The target is not accessed until the first [`Self::flush`].
-    pub fn new(deps: ChangeDeps) -> ChangeWriter {
-        ChangeWriter { deps, progress: None, checked_at: UnixNanos(0) }
+    pub fn new(deps: LogArchiverDeps) -> LogArchiver {
+        LogArchiver { deps, progress: None, checked_at: UnixNanos(0) }
     }
 
     /// Returns the archived range, or `None` while this member is not the leader.
-    pub fn stored(&self) -> Option<StoredLog> {
+    pub fn stored(&self) -> Option<ArchivedLog> {
         self.progress.as_ref().map(|progress| progress.stored)
     }
 
@@ -140,8 +122,8 @@ impl ChangeWriter {
 
     /// Uploads everything committed so far. A member that has lost leadership still uploads what it
     /// has collected, because RaftNode may no longer have those entries if it is elected again.
-    pub fn store(&mut self, now: UnixNanos) -> Result<(), BackupError> {
-        let result = self.try_store(now);
+    pub fn flush(&mut self, now: UnixNanos) -> Result<(), BackupError> {
+        let result = self.try_flush(now);
         self.deps.status.set_log(self.stored());
         let metrics = &self.deps.metrics.backup;
         if result.is_err() {
@@ -152,7 +134,7 @@ impl ChangeWriter {
         result
     }
 
-    fn try_store(&mut self, now: UnixNanos) -> Result<(), BackupError> {
+    fn try_flush(&mut self, now: UnixNanos) -> Result<(), BackupError> {
         if (self.deps.state)().is_none() {
             self.put_files()?;
             self.progress = None;
@@ -177,7 +159,7 @@ impl ChangeWriter {
         if state.applied_index < first {
             return;
         }
-        let is_full = progress.waiting_bytes() > WAITING_BYTES_MAX;
+        let is_full = progress.pending_bytes() > PENDING_BYTES_MAX;
         let entries = if is_full { None } else { (self.deps.log)(first, state.applied_index) };
         let Some(entries) = entries else {
             tracing::warn!(
@@ -204,12 +186,12 @@ impl ChangeWriter {
     fn put_files(&mut self) -> Result<(), BackupError> {
         let Some(progress) = &mut self.progress else { return Ok(()) };
         if let Some((name, encoder)) = progress.open.take() {
-            progress.waiting.push_back((name, encoder.finish()));
+            progress.pending.push_back((name, encoder.finish()));
         }
-        while let Some((name, file)) = progress.waiting.front() {
+        while let Some((name, file)) = progress.pending.front() {
             put(&mut *self.deps.target, name, &file[..], &self.deps.metrics.backup.bytes)?;
             progress.stored.last = name.last;
-            progress.waiting.pop_front();
+            progress.pending.pop_front();
         }
         Ok(())
     }
@@ -234,7 +216,7 @@ impl ChangeWriter {
         Ok(Some(match catalog.chains.last().filter(|chain| chain.full.generation == generation) {
             Some(chain) => {
                 let (first, last) = (chain.full.last.next(), chain.end().last);
-                Progress::new(StoredLog { generation, first, last })
+                Progress::new(ArchivedLog { generation, first, last })
             }
             None => Progress::after(&state, generation),
         }))
@@ -262,7 +244,7 @@ impl ChangeWriter {
             })
         });
         match read.map_err(BackupError::of(&name)) {
-            Err(BackupError::Damaged(..)) => Ok(false),
+            Err(BackupError::Corrupt(..)) => Ok(false),
             read => read.map(|()| stored == Some(own)),
         }
     }
@@ -275,9 +257,9 @@ impl ChangeWriter {
         };
         let catalog = list(&mut *self.deps.target, self.deps.cluster)?;
         let end = catalog.chains.last().map(Chain::end);
-        let is_whole =
+        let is_intact =
             end.is_some_and(|end| end.generation == stored.generation && end.last >= last);
-        if !is_whole && let Some(state) = (self.deps.state)() {
+        if !is_intact && let Some(state) = (self.deps.state)() {
             tracing::warn!("backup files are missing; starting a new full backup");
             let newest = catalog.files.last().map_or(0, |name| name.generation);
             let generation = newest.max(stored.generation).saturating_add(1);

@@ -7,8 +7,7 @@
 use std::{io, path::PathBuf, sync::Arc, time::Duration};
 
 use super::{
-    LeadingState,
-    changes::StoredLog,
+    ArchivedLog, LeaderState,
     files::{list, name_of, put},
     lag::BackupStatus,
 };
@@ -29,14 +28,25 @@ use crate::{
 
 /// Archives the log up to an index, unless it is archived already, and returns the archived range.
 /// Returns `None` if this member is not the leader or the target fails.
-pub type LogStorer = Box<dyn FnMut(Index) -> Option<StoredLog> + Send>;
+pub type FlushLog = Box<dyn FnMut(Index) -> Option<ArchivedLog> + Send>;
 
 /// Verifies a full backup by rebuilding its state from the preceding files, if there are any, and
 /// comparing the two.
-pub type CopyVerifier = Box<dyn FnMut(&FileName) -> Result<(), String> + Send>;
+pub type Verifier = Box<dyn FnMut(&FileName) -> Result<(), VerifyError> + Send>;
+
+/// The reason that a full backup could not be verified.
+#[derive(Debug, thiserror::Error)]
+pub enum VerifyError {
+    /// The verifier's process could not be run.
+    #[error(transparent)]
+    Spawn(#[from] io::Error),
+    /// The verifier failed, with this message.
+    #[error("{0}")]
+    Failed(String),
+}
 
 /// The dependencies of a [`FullBackupWriter`].
-pub struct CopyDeps {
+pub struct FullBackupDeps {
     /// Cluster ID; prefixes backup file names.
     pub cluster: ClusterId,
     /// This member's ID.
@@ -44,17 +54,17 @@ pub struct CopyDeps {
     /// The backup destination.
     pub target: Box<dyn BackupTarget>,
     /// Provides this member's state.
-    pub state: LeadingState,
+    pub state: LeaderState,
     /// Flushes the log archive.
-    pub store_log: LogStorer,
+    pub flush_log: FlushLog,
     /// Verifies a full backup.
-    pub verify: CopyVerifier,
+    pub verify: Verifier,
     /// The disk for temporary files.
     pub disk: Arc<dyn Disk>,
     /// An existing directory for temporary files.
     pub scratch: PathBuf,
     /// The interval between full backups.
-    pub copy_interval: Duration,
+    pub full_interval: Duration,
     /// How long files are kept.
     pub retention: Retention,
     /// Updated with the latest verified full backup.
@@ -64,17 +74,17 @@ pub struct CopyDeps {
 }
 
 /// Takes full backups; see the module documentation.
-pub struct CopyWriter {
-    deps: CopyDeps,
+pub struct FullBackupWriter {
+    deps: FullBackupDeps,
     /// The latest full backup. `None` if there is none, this member is not the leader, or it has
     /// not listed the target yet.
-    newest: Option<Copy>,
+    newest: Option<FullBackup>,
     /// The number of consecutive full backups that failed.
-    failed_copies: u32,
+    failed_backups: u32,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Copy {
+struct FullBackup {
     name: FileName,
     next: NextStep,
 }
@@ -85,23 +95,23 @@ enum NextStep {
     Verify,
     /// Verification failed at this time. The backup is replaced after [`RETRY_AFTER`].
     Replace(UnixNanos),
-    RemoveOutdated,
+    DeleteExpired,
     Nothing,
 }
 
 /// The delay before a full backup that failed verification is replaced.
 const RETRY_AFTER: Duration = Duration::from_mins(10);
 
-impl CopyWriter {
+impl FullBackupWriter {
     /// Creates a writer. The target is not accessed until the first [`Self::step`].
-    pub fn new(deps: CopyDeps) -> CopyWriter {
-        CopyWriter { deps, newest: None, failed_copies: 0 }
+    pub fn new(deps: FullBackupDeps) -> FullBackupWriter {
+        FullBackupWriter { deps, newest: None, failed_backups: 0 }
     }
 
     /// Returns the delay before the next step: `interval`, doubled for each consecutive failed
     /// backup. It backs off because every attempt writes the whole state to this member's disk.
-    pub fn pause(&self, interval: Duration) -> Duration {
-        let doubled = interval.saturating_mul(2_u32.saturating_pow(self.failed_copies));
+    pub fn delay(&self, interval: Duration) -> Duration {
+        let doubled = interval.saturating_mul(2_u32.saturating_pow(self.failed_backups));
         doubled.min(RETRY_AFTER).max(interval)
     }
 
@@ -110,22 +120,22 @@ impl CopyWriter {
     pub fn step(
         &mut self,
         clock: impl Fn() -> UnixNanos,
-        wants_copy: bool,
+        is_forced: bool,
     ) -> Result<Option<FileName>, BackupError> {
         if (self.deps.state)().is_none() {
-            (self.newest, self.failed_copies) = (None, 0);
-            self.deps.status.set_verified_copy(None);
+            (self.newest, self.failed_backups) = (None, 0);
+            self.deps.status.set_verified(None);
             return Ok(None);
         }
-        self.work(clock, wants_copy).inspect_err(|_| self.deps.metrics.backup.failures.inc())
+        self.work(clock, is_forced).inspect_err(|_| self.deps.metrics.backup.failures.inc())
     }
 
     fn work(
         &mut self,
         clock: impl Fn() -> UnixNanos,
-        wants_copy: bool,
+        is_forced: bool,
     ) -> Result<Option<FileName>, BackupError> {
-        let stored = self.store_log(Index(0))?;
+        let stored = self.flush_log(Index(0))?;
         // Read the state second, so that it is not older than the start of the archived range.
         let Some(state) = (self.deps.state)() else { return Ok(None) };
         let now = clock(); // read only now, because flushing the log may have taken a long time
@@ -134,64 +144,69 @@ impl CopyWriter {
         }
         // After a clock jump, a timestamp can be far in the future.
         let age = |time: UnixNanos| Duration::from_nanos(now.0.abs_diff(time.0));
-        let is_current = |copy: &Copy| {
+        let is_current = |backup: &FullBackup| {
             let has_failed =
-                matches!(copy.next, NextStep::Replace(time) if age(time) >= RETRY_AFTER);
-            let is_recent = age(copy.name.time) < self.deps.copy_interval;
-            stored.follows(&copy.name) && is_recent && !has_failed && !wants_copy
+                matches!(backup.next, NextStep::Replace(time) if age(time) >= RETRY_AFTER);
+            let is_recent = age(backup.name.time) < self.deps.full_interval;
+            stored.follows(&backup.name) && is_recent && !has_failed && !is_forced
         };
-        let mut copy = if let Some(copy) = self.newest.filter(is_current) {
-            copy
+        let mut backup = if let Some(backup) = self.newest.filter(is_current) {
+            backup
         } else {
             let name = name_of(&state, self.deps.cluster, stored.generation, now);
-            self.copy_state(&state, &name).inspect_err(|_| self.failed_copies += 1)?;
-            self.failed_copies = 0;
-            Copy { name, next: NextStep::Verify }
+            self.upload(&state, &name).inspect_err(|_| self.failed_backups += 1)?;
+            self.failed_backups = 0;
+            FullBackup { name, next: NextStep::Verify }
         };
         drop(state); // holding it would pin every version overwritten during verification
-        self.newest = Some(copy);
-        if copy.next == NextStep::Verify {
+        self.newest = Some(backup);
+        if backup.next == NextStep::Verify {
             // Verification replays the preceding files, so they must reach this backup.
-            self.store_log(copy.name.last)?;
-            self.newest = Some(Copy { next: NextStep::Replace(now), ..copy });
-            let verified = (self.deps.verify)(&copy.name);
-            self.deps.status.set_verified_copy(verified.is_ok().then_some(copy.name));
-            verified.map_err(|reason| BackupError::Damaged(copy.name.to_string(), reason))?;
-            copy.next = NextStep::RemoveOutdated;
-            self.newest = Some(copy);
+            self.flush_log(backup.name.last)?;
+            self.newest = Some(FullBackup { next: NextStep::Replace(now), ..backup });
+            let verified = (self.deps.verify)(&backup.name);
+            self.deps.status.set_verified(verified.is_ok().then_some(backup.name));
+            verified.map_err(|error| {
+                BackupError::Corrupt(backup.name.to_string(), error.to_string())
+            })?;
+            backup.next = NextStep::DeleteExpired;
+            self.newest = Some(backup);
         }
-        if copy.next == NextStep::RemoveOutdated {
-            let mark = copy.name.verified_mark();
-            self.deps.target.put(&mark, &mut io::empty()).map_err(BackupError::of(&mark))?;
-            self.remove_outdated(now)?;
-            self.newest = Some(Copy { next: NextStep::Nothing, ..copy });
+        if backup.next == NextStep::DeleteExpired {
+            let marker = backup.name.verified_marker();
+            self.deps.target.put(&marker, &mut io::empty()).map_err(BackupError::of(&marker))?;
+            self.delete_expired(now)?;
+            self.newest = Some(FullBackup { next: NextStep::Nothing, ..backup });
         }
-        if let NextStep::Replace(_) = copy.next {
-            return Err(BackupError::Damaged(copy.name.to_string(), "verification failed".into()));
+        if let NextStep::Replace(_) = backup.next {
+            return Err(BackupError::Corrupt(
+                backup.name.to_string(),
+                "verification failed".into(),
+            ));
         }
-        Ok(Some(copy.name))
+        Ok(Some(backup.name))
     }
 
     /// Finds the latest full backup in the target. The previous leader may not have verified it.
-    fn find_newest(&mut self) -> Result<Option<Copy>, BackupError> {
+    fn find_newest(&mut self) -> Result<Option<FullBackup>, BackupError> {
         let names = self.deps.target.list().map_err(BackupError::of("listing backup files"))?;
         let files = names.iter().filter_map(|name| FileName::parse(name));
         let newest = files.filter(|name| name.cluster == self.deps.cluster && name.is_full()).max();
-        let verified = newest.filter(|name| names.contains(&name.verified_mark()));
-        self.deps.status.set_verified_copy(verified);
+        let verified = newest.filter(|name| names.contains(&name.verified_marker()));
+        self.deps.status.set_verified(verified);
         let next = if verified.is_some() { NextStep::Nothing } else { NextStep::Verify };
-        Ok(newest.map(|name| Copy { name, next }))
+        Ok(newest.map(|name| FullBackup { name, next }))
     }
 
     /// Archives the log at least up to `up_to`.
-    fn store_log(&mut self, up_to: Index) -> Result<StoredLog, BackupError> {
-        let stored = (self.deps.store_log)(up_to);
-        stored.filter(|stored| stored.last >= up_to).ok_or(BackupError::LogNotStored)
+    fn flush_log(&mut self, up_to: Index) -> Result<ArchivedLog, BackupError> {
+        let stored = (self.deps.flush_log)(up_to);
+        stored.filter(|stored| stored.last >= up_to).ok_or(BackupError::LogNotArchived)
     }
 
     /// Writes `state` to a temporary file and uploads it as a full backup.
-    fn copy_state(&mut self, state: &State, name: &FileName) -> Result<(), BackupError> {
-        let CopyDeps { disk, scratch, cluster, member, target, metrics, .. } = &mut self.deps;
+    fn upload(&mut self, state: &State, name: &FileName) -> Result<(), BackupError> {
+        let FullBackupDeps { disk, scratch, cluster, member, target, metrics, .. } = &mut self.deps;
         let path = name.snapshot().path(scratch);
         let meta = state_file::meta_of(state, *cluster, *member);
         state_file::save_with(disk, scratch, &meta, state, &mut background::pauses())?;
@@ -204,16 +219,16 @@ impl CopyWriter {
         Ok(())
     }
 
-    fn remove_outdated(&mut self, now: UnixNanos) -> Result<(), BackupError> {
+    fn delete_expired(&mut self, now: UnixNanos) -> Result<(), BackupError> {
         let catalog = list(&mut *self.deps.target, self.deps.cluster)?;
         // A forward clock jump must not expire everything, so assume that at most two intervals
         // have passed since the previous full backup.
         let Some(before) = catalog.chains.iter().nth_back(1) else { return Ok(()) };
-        let intervals = (self.deps.copy_interval.as_nanos() as u64).saturating_mul(2);
+        let intervals = (self.deps.full_interval.as_nanos() as u64).saturating_mul(2);
         let now = now.min(UnixNanos(before.full.time.0.saturating_add(intervals)));
-        for name in self.deps.retention.outdated(&catalog, now) {
-            let mark = name.is_full().then(|| name.verified_mark());
-            for file in mark.into_iter().chain([name.to_string()]) {
+        for name in self.deps.retention.expired(&catalog, now) {
+            let marker = name.is_full().then(|| name.verified_marker());
+            for file in marker.into_iter().chain([name.to_string()]) {
                 self.deps.target.delete(&file).map_err(BackupError::of(&file))?;
             }
         }

@@ -13,28 +13,28 @@ use crate::{
 };
 
 /// The prefix of temporary file names.
-const TEMPORARY: char = '.';
+const TEMPORARY_PREFIX: char = '.';
 const BUFFER_BYTES: usize = 1 << 20;
 
 /// A directory that holds backups.
-pub struct FolderTarget {
+pub struct DirectoryTarget {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     writer: MemberId,
 }
 
-impl FolderTarget {
+impl DirectoryTarget {
     /// Returns a target for the directory `root`, which is created by the first upload. Each
     /// writing member uses one temporary file per file type; if an upload is interrupted, the
     /// member's next upload replaces the leftover.
-    pub fn new(disk: Arc<dyn Disk>, root: &Path, writer: MemberId) -> FolderTarget {
-        FolderTarget { disk, root: root.to_owned(), writer }
+    pub fn new(disk: Arc<dyn Disk>, root: &Path, writer: MemberId) -> DirectoryTarget {
+        DirectoryTarget { disk, root: root.to_owned(), writer }
     }
 
     /// Durably creates a directory and its parents.
-    fn create_folder(&self, folder: &Path) -> Result<(), DiskError> {
+    fn create_dir(&self, dir: &Path) -> Result<(), DiskError> {
         let mut parents = Vec::new();
-        let mut missing = folder;
+        let mut missing = dir;
         while !self.disk.exists(missing)?
             && let Some(parent) = missing.parent()
         {
@@ -42,7 +42,7 @@ impl FolderTarget {
             missing = parent;
         }
         if !parents.is_empty() {
-            self.disk.create_dir(folder)?;
+            self.disk.create_dir(dir)?;
         }
         parents.into_iter().try_for_each(|parent| self.disk.sync_dir(parent))
     }
@@ -63,30 +63,30 @@ impl FolderTarget {
     }
 }
 
-impl BackupTarget for FolderTarget {
+impl BackupTarget for DirectoryTarget {
     fn list(&mut self) -> io::Result<Vec<String>> {
         if !self.disk.exists(&self.root).map_err(to_io)? {
             return Ok(Vec::new());
         }
         let mut names = Vec::new();
-        for folder in self.disk.list(&self.root).map_err(to_io)? {
-            if folder.len() != 16 || u64::from_str_radix(&folder, 16).is_err() {
+        for dir in self.disk.list(&self.root).map_err(to_io)? {
+            if dir.len() != 16 || u64::from_str_radix(&dir, 16).is_err() {
                 continue; // not a cluster ID
             }
-            let files = self.disk.list(&self.root.join(&folder)).map_err(to_io)?;
-            let files = files.into_iter().filter(|file| !file.starts_with(TEMPORARY));
-            names.extend(files.map(|file| format!("{folder}/{file}")));
+            let files = self.disk.list(&self.root.join(&dir)).map_err(to_io)?;
+            let files = files.into_iter().filter(|file| !file.starts_with(TEMPORARY_PREFIX));
+            names.extend(files.map(|file| format!("{dir}/{file}")));
         }
         Ok(names)
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
         let path = self.root.join(name);
-        let folder = path.parent().unwrap_or(&self.root);
-        let temporary = Path::new(&format!("{TEMPORARY}{:x}", self.writer))
+        let dir = path.parent().unwrap_or(&self.root);
+        let temporary = Path::new(&format!("{TEMPORARY_PREFIX}{:x}", self.writer))
             .with_extension(path.extension().unwrap_or_default());
-        let temporary = folder.join(temporary);
-        self.create_folder(folder).map_err(to_io)?;
+        let temporary = dir.join(temporary);
+        self.create_dir(dir).map_err(to_io)?;
         if self.disk.exists(&temporary).map_err(to_io)? {
             self.disk.remove(&temporary).map_err(to_io)?; // left by an interrupted upload
         }
@@ -96,7 +96,7 @@ impl BackupTarget for FolderTarget {
             return stored;
         }
         self.disk.rename(&temporary, &path).map_err(to_io)?;
-        self.disk.sync_dir(folder).map_err(to_io)
+        self.disk.sync_dir(dir).map_err(to_io)
     }
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
