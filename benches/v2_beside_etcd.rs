@@ -247,8 +247,8 @@ async fn run_idle_polls(server: &Server, name: &str, time: Duration, table: &mut
         vec![each(connected, idle), each(waiting, connected), waiting as f64 / f64::from(1 << 20)],
     );
     table.add("set, 64 clients, before parking", name, &COLUMNS, before);
-    let beside = closed_loop(server, &requests, 64, None, time, set).await;
-    table.add("set, 64 clients, with 10,000 parked", name, &COLUMNS, beside);
+    let parked = closed_loop(server, &requests, 64, None, time, set).await;
+    table.add("set, 64 clients, with 10,000 parked", name, &COLUMNS, parked);
     // The long-polls must still receive events.
     let mut setter = Connection::open(server.address()).await.expect("a connection to the server");
     for number in (0..IDLE_POLLS).step_by(IDLE_POLLS / 100) {

@@ -56,13 +56,13 @@ pub struct AuditMetrics {
     /// Failed writes and rotations.
     pub errors: AtomicU64,
     /// The size of the queued lines in bytes.
-    waiting: AtomicUsize,
+    queued: AtomicUsize,
     /// Dropped lines that have not been reported in the file yet.
     unreported: AtomicU64,
 }
 
 impl AuditMetrics {
-    fn lines_lost(&self, lines: u64) {
+    fn count_dropped(&self, lines: u64) {
         self.dropped.fetch_add(lines, Ordering::Relaxed);
         self.unreported.fetch_add(lines, Ordering::Relaxed);
     }
@@ -119,21 +119,21 @@ impl AuditLog {
 
     /// Queues an event for writing. Never blocks.
     pub fn record(&self, event: &AuditEvent<'_>) {
-        let waiting = &self.metrics.waiting;
-        if self.queue.is_full() || waiting.load(Ordering::Relaxed) >= BYTES_MAX {
-            return self.metrics.lines_lost(1); // skip the cost of encoding
+        let queued = &self.metrics.queued;
+        if self.queue.is_full() || queued.load(Ordering::Relaxed) >= BYTES_MAX {
+            return self.metrics.count_dropped(1); // skip the cost of encoding
         }
         let line = line::encode(event);
         let len = line.len();
-        if waiting.fetch_add(len, Ordering::Relaxed).saturating_add(len) > BYTES_MAX {
-            waiting.fetch_sub(len, Ordering::Relaxed);
-            return self.metrics.lines_lost(1);
+        if queued.fetch_add(len, Ordering::Relaxed).saturating_add(len) > BYTES_MAX {
+            queued.fetch_sub(len, Ordering::Relaxed);
+            return self.metrics.count_dropped(1);
         }
         match self.queue.try_send(AuditWriterCommand::Line(line)) {
             Ok(()) => {}
             Err(TrySendError::Full(_) | TrySendError::Disconnected(_)) => {
-                waiting.fetch_sub(len, Ordering::Relaxed);
-                self.metrics.lines_lost(1);
+                queued.fetch_sub(len, Ordering::Relaxed);
+                self.metrics.count_dropped(1);
             }
         }
     }
@@ -160,7 +160,7 @@ impl AuditLog {
 mod tests {
     use super::*;
 
-    fn settings(dir: &std::path::Path, max_bytes: u64, max_files: u32) -> AuditLogConfig {
+    fn config(dir: &std::path::Path, max_bytes: u64, max_files: u32) -> AuditLogConfig {
         AuditLogConfig { path: dir.join("audit.log"), max_bytes, max_files }
     }
 
@@ -182,42 +182,42 @@ mod tests {
             log.record(&event(&operation));
         }
         assert_eq!(log.metrics.dropped.load(Ordering::Relaxed), 6);
-        let settings = settings(dir.path(), 1 << 20, 1);
+        let config = config(dir.path(), 1 << 20, 1);
         let mut writer =
-            writer::AuditWriter::open(settings.clone(), Arc::clone(&log.metrics)).unwrap();
+            writer::AuditWriter::open(config.clone(), Arc::clone(&log.metrics)).unwrap();
         let metrics = Arc::clone(&log.metrics);
         drop(log);
         writer.run(&commands);
-        let lines = lines(&settings.path);
+        let lines = lines(&config.path);
         let keys: Vec<_> = lines.iter().filter_map(|line| line["key"].as_str()).collect();
         assert_eq!(keys, ["k0", "k1", "k2", "k3"]);
         let lost: Vec<_> = lines.iter().filter_map(|line| line["lost"].as_u64()).collect();
         assert_eq!(lost, [6], "{lines:?}");
         assert_eq!(metrics.written.load(Ordering::Relaxed), 4);
-        assert_eq!(metrics.waiting.load(Ordering::Relaxed), 0);
+        assert_eq!(metrics.queued.load(Ordering::Relaxed), 0);
     }
 
     #[test]
     fn queued_bytes_are_bounded() {
         let (log, commands) = AuditLog::without_writer(1 << 20);
         let mut operation = AuditedOperation::of("txn");
-        for _ in 0..operation::PARTS_MAX {
+        for _ in 0..operation::WRITES_MAX {
             operation.parts.push(AuditedKeys::new("put", &[0xff; 1000], b""));
         }
         let len = line::encode(&event(&operation)).len();
         let many = BYTES_MAX / len + 10;
         (0..many).for_each(|_| log.record(&event(&operation)));
-        let waiting: usize =
+        let queued: usize =
             commands.try_iter().filter(|c| matches!(c, AuditWriterCommand::Line(_))).count();
-        assert!(waiting * len <= BYTES_MAX && waiting > many - 20, "{waiting} of {many}");
-        assert_eq!(log.metrics.dropped.load(Ordering::Relaxed), (many - waiting) as u64);
+        assert!(queued * len <= BYTES_MAX && queued > many - 20, "{queued} of {many}");
+        assert_eq!(log.metrics.dropped.load(Ordering::Relaxed), (many - queued) as u64);
     }
 
     #[test]
     fn files_are_rotated_and_the_oldest_is_removed() {
         let dir = tempfile::tempdir().unwrap();
-        let settings = settings(dir.path(), 4096, 2);
-        let log = AuditLog::open(&settings).unwrap();
+        let config = config(dir.path(), 4096, 2);
+        let log = AuditLog::open(&config).unwrap();
         let operation = AuditedOperation::of("put").key(&[b'k'; 300]);
         (0..100).for_each(|_| log.record(&event(&operation)));
         log.close();
@@ -235,11 +235,11 @@ mod tests {
             assert!(!lines(&path).is_empty());
         }
         // After a restart, lines are appended to the same file.
-        let log = AuditLog::open(&settings).unwrap();
-        let before = lines(&settings.path).len();
+        let log = AuditLog::open(&config).unwrap();
+        let before = lines(&config.path).len();
         log.record(&event(&AuditedOperation::of("put").key(b"k")));
         log.close();
-        assert_eq!(lines(&settings.path).len(), before + 1);
+        assert_eq!(lines(&config.path).len(), before + 1);
     }
 
     /// A pipe without a reader behaves like a hung disk.
@@ -247,14 +247,14 @@ mod tests {
     fn close_does_not_wait_for_a_hung_disk() {
         use rustix::fs::{CWD, FileType, Mode, mknodat};
         let dir = tempfile::tempdir().unwrap();
-        let settings = settings(dir.path(), u64::MAX, 1);
-        mknodat(CWD, &settings.path, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();
+        let config = config(dir.path(), u64::MAX, 1);
+        mknodat(CWD, &config.path, FileType::Fifo, Mode::from_raw_mode(0o600), 0).unwrap();
         for many in [1000, LINES_MAX + 2000] {
-            let log = AuditLog::open(&settings).unwrap();
+            let log = AuditLog::open(&config).unwrap();
             let operation = AuditedOperation::of("put").key(&[b'k'; 300]);
             (0..many).for_each(|_| log.record(&event(&operation)));
             log.close_within(Duration::from_millis(100)); // the thread is not joined
-            assert!(log.metrics.waiting.load(Ordering::Relaxed) > 0);
+            assert!(log.metrics.queued.load(Ordering::Relaxed) > 0);
         }
     }
 

@@ -36,12 +36,13 @@ const HTTP_PARSER_TARGET: &str = "actix_http";
 pub enum TelemetryError {
     /// The level name is unknown.
     #[error(
-        "setting log-level: value {0:?}: allowed: trace, debug, info, warn, error, dpanic, panic, fatal"
+        "invalid value {0:?} for log-level: expected trace, debug, info, warn, error, dpanic, \
+         panic or fatal"
     )]
     Level(String),
     /// A file in `log-outputs` cannot be opened for writing.
     #[error(
-        "setting log-outputs: value {path:?}: {error}; allowed: stderr, stdout, and files that can be written"
+        "invalid value {path:?} for log-outputs: {error}; expected stderr, stdout or a writable file"
     )]
     Open {
         /// The file's path.
@@ -50,7 +51,7 @@ pub enum TelemetryError {
         error: io::Error,
     },
     /// A logger is already installed, or the logger no longer exists.
-    #[error("log: {0}")]
+    #[error("cannot configure logging: {0}")]
     Install(String),
 }
 
@@ -428,8 +429,8 @@ mod tests {
 
     #[test]
     fn lines_are_written_to_every_output() {
-        let folder = tempfile::tempdir().unwrap();
-        let paths = [folder.path().join("a.log"), folder.path().join("b.log")];
+        let dir = tempfile::tempdir().unwrap();
+        let paths = [dir.path().join("a.log"), dir.path().join("b.log")];
         let outputs: Vec<LogOutput> = paths.iter().cloned().map(LogOutput::File).collect();
         let mut opened = Outputs::open(&outputs).unwrap();
         opened.write_all(b"one\n").unwrap();
@@ -437,8 +438,8 @@ mod tests {
         for path in &paths {
             assert_eq!(std::fs::read_to_string(path).unwrap(), "one\ntwo\n");
         }
-        let missing = LogOutput::File(folder.path().join("none").join("c.log"));
+        let missing = LogOutput::File(dir.path().join("none").join("c.log"));
         let error = Outputs::open(&[missing]).unwrap_err().to_string();
-        assert!(error.starts_with("setting log-outputs: value "), "{error}");
+        assert!(error.contains("c.log\" for log-outputs: "), "{error}");
     }
 }

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-use super::operation::{AuditedKeys, AuditedOperation, PARTS_MAX};
+use super::operation::{AuditedKeys, AuditedOperation, WRITES_MAX};
 use crate::types::UnixNanos;
 
 /// A change or a rejected request.
@@ -86,7 +86,7 @@ pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
     if !parts.is_empty() {
         line.name("writes");
         line.0.push(b'[');
-        for (at, part) in parts.iter().take(PARTS_MAX).enumerate() {
+        for (at, part) in parts.iter().take(WRITES_MAX).enumerate() {
             if at > 0 {
                 line.0.push(b',');
             }
@@ -96,8 +96,8 @@ pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
             line.0.extend(inner.finish());
         }
         line.0.push(b']');
-        if parts.len() > PARTS_MAX {
-            line.raw("writes_left_out", &(parts.len() - PARTS_MAX).to_string());
+        if parts.len() > WRITES_MAX {
+            line.raw("writes_left_out", &(parts.len() - WRITES_MAX).to_string());
         }
     }
     line.text("result", event.result);
@@ -244,6 +244,6 @@ mod tests {
         let text = encoded(&AuditEvent { succeeded: None, ..event });
         assert!(text.contains(r#""writes_left_out":9"#), "{text}");
         let parsed: serde_json::Value = serde_json::from_str(&text).unwrap();
-        assert_eq!(parsed["writes"].as_array().unwrap().len(), PARTS_MAX);
+        assert_eq!(parsed["writes"].as_array().unwrap().len(), WRITES_MAX);
     }
 }

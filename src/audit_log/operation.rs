@@ -2,7 +2,7 @@
 //! so it holds truncated copies of keys and names.
 
 /// The maximum number of writes listed for a transaction.
-pub const PARTS_MAX: usize = 32;
+pub const WRITES_MAX: usize = 32;
 /// The maximum number of bytes logged for a key or name.
 pub const TEXT_BYTES_MAX: usize = 1024;
 

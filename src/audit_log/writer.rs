@@ -24,7 +24,7 @@ use crate::{clock::wall_clock, types::UnixNanos};
 /// The target size of a write.
 const WRITE_BYTES: usize = 64 * 1024;
 /// The delay in nanoseconds before a failed rotation is retried.
-const ROTATE_RETRY: u64 = 10_000_000_000;
+const ROTATE_RETRY_NANOS: u64 = 10_000_000_000;
 
 /// Owns the open audit log file.
 pub struct AuditWriter {
@@ -34,9 +34,9 @@ pub struct AuditWriter {
     /// The length of the file.
     len: u64,
     /// The file does not end with a newline.
-    torn: bool,
+    is_torn: bool,
     /// The last write failed, and the failure has been logged.
-    failing: bool,
+    is_failing: bool,
     /// When the last rotation failed. `None` if it succeeded.
     rotation_failed: Option<UnixNanos>,
 }
@@ -45,8 +45,16 @@ impl AuditWriter {
     /// Opens the file, or creates it with owner-only permissions.
     pub fn open(config: AuditLogConfig, metrics: Arc<AuditMetrics>) -> io::Result<AuditWriter> {
         let file = options().open(&config.path)?;
-        let (len, torn) = end_of(&file)?;
-        Ok(AuditWriter { config, metrics, file, len, torn, failing: false, rotation_failed: None })
+        let (len, is_torn) = end_of(&file)?;
+        Ok(AuditWriter {
+            config,
+            metrics,
+            file,
+            len,
+            is_torn,
+            is_failing: false,
+            rotation_failed: None,
+        })
     }
 
     /// Writes lines until it receives a stop command or all senders are dropped.
@@ -60,7 +68,7 @@ impl AuditWriter {
             while let Some(command) = next {
                 match command {
                     AuditWriterCommand::Line(line) => {
-                        self.metrics.waiting.fetch_sub(line.len(), Ordering::Relaxed);
+                        self.metrics.queued.fetch_sub(line.len(), Ordering::Relaxed);
                         if self.is_full(bytes.len() + line.len()) {
                             self.write(&mut bytes, &mut lines);
                             self.rotate();
@@ -89,7 +97,7 @@ impl AuditWriter {
     /// accepts a line.
     fn is_full(&self, more: usize) -> bool {
         // The clock may jump in either direction.
-        let is_paused = |since: UnixNanos| wall_clock().0.abs_diff(since.0) < ROTATE_RETRY;
+        let is_paused = |since: UnixNanos| wall_clock().0.abs_diff(since.0) < ROTATE_RETRY_NANOS;
         self.len.saturating_add(more as u64) > self.config.max_bytes
             && !self.rotation_failed.is_some_and(is_paused)
     }
@@ -110,7 +118,7 @@ impl AuditWriter {
         if *lines > 0 {
             match self.append(bytes) {
                 Ok(()) => _ = self.metrics.written.fetch_add(*lines, Ordering::Relaxed),
-                Err(()) => self.metrics.lines_lost(*lines),
+                Err(()) => self.metrics.count_dropped(*lines),
             }
         }
         bytes.clear();
@@ -118,7 +126,7 @@ impl AuditWriter {
     }
 
     fn append(&mut self, bytes: &mut Vec<u8>) -> Result<(), ()> {
-        if self.torn {
+        if self.is_torn {
             bytes.insert(0, b'\n');
         }
         let mut rest = &bytes[..];
@@ -136,19 +144,19 @@ impl AuditWriter {
                 Err(error) => return self.write_failed(rest.len() < bytes.len(), &error),
             }
         }
-        (self.torn, self.failing) = (false, false);
+        (self.is_torn, self.is_failing) = (false, false);
         Ok(())
     }
 
     fn write_failed(&mut self, is_partial: bool, error: &io::Error) -> Result<(), ()> {
-        self.torn |= is_partial;
+        self.is_torn |= is_partial;
         self.failed(error);
         Err(())
     }
 
     fn failed(&mut self, error: &io::Error) {
         self.metrics.errors.fetch_add(1, Ordering::Relaxed);
-        if !std::mem::replace(&mut self.failing, true) {
+        if !std::mem::replace(&mut self.is_failing, true) {
             let path = self.config.path.display();
             tracing::error!(%path, %error, "cannot write the audit log; dropping lines");
         }
@@ -174,7 +182,7 @@ impl AuditWriter {
         if !self.is_at_path()? {
             // The file was moved or removed, so there is nothing to rename.
             self.file = options().open(&self.config.path)?;
-            (self.len, self.torn) = end_of(&self.file)?;
+            (self.len, self.is_torn) = end_of(&self.file)?;
             return Ok(());
         }
         // Create the new file first, so that nothing changes if that fails.
@@ -188,7 +196,7 @@ impl AuditWriter {
             _ = fs::remove_file(&new);
             return Err(error);
         }
-        (self.file, self.len, self.torn) = (file, 0, false);
+        (self.file, self.len, self.is_torn) = (file, 0, false);
         Ok(())
     }
 
@@ -267,7 +275,7 @@ mod tests {
         for letter in letters.bytes() {
             let mut line = vec![letter; LINE - 1];
             line.push(b'\n');
-            writer.metrics.waiting.fetch_add(line.len(), Ordering::Relaxed);
+            writer.metrics.queued.fetch_add(line.len(), Ordering::Relaxed);
             queue.send(AuditWriterCommand::Line(line)).unwrap();
         }
         drop(queue);
@@ -328,9 +336,9 @@ mod tests {
         assert_eq!(all(&writer)[1..], full[1..]);
         assert_eq!(letters(writer.config.path.clone()), "ddddeeeeffff");
         assert_eq!(errors(&writer), 1, "rotation is not retried immediately");
-        assert!(!writer.failing, "all lines are written");
+        assert!(!writer.is_failing, "all lines are written");
         fs::remove_dir(&blocked).unwrap();
-        writer.rotation_failed = Some(UnixNanos(wall_clock().0 - ROTATE_RETRY));
+        writer.rotation_failed = Some(UnixNanos(wall_clock().0 - ROTATE_RETRY_NANOS));
         write(&mut writer, "g");
         assert_eq!(all(&writer), ["g", "ddddeeeeffff", "cccc", "bbbb"]);
 

@@ -423,11 +423,11 @@ fn rolled_back_cluster_starts_a_new_generation() {
 fn new_leader_verifies_an_unverified_full_backup() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1));
-    let (backup, mut dir) = (catalog(&backup.target).files[0], open(&backup.target, 0));
-    dir.put(&backup.to_string(), &mut &b"corrupt"[..]).unwrap();
+    let (full, mut dir) = (catalog(&backup.target).files[0], open(&backup.target, 0));
+    dir.put(&full.to_string(), &mut &b"corrupt"[..]).unwrap();
     backup.change_leader();
     assert!(backup.commit(1, 2), "a verified backup is not read again");
-    dir.delete(&backup.verified_marker()).unwrap();
+    dir.delete(&full.verified_marker()).unwrap();
     backup.change_leader();
     assert!(!backup.commit(1, 3));
     assert_eq!(backup.writer.status.restorable(), None);

@@ -10,5 +10,5 @@ mod reader;
 mod tests;
 mod writer;
 
-pub use reader::{BoltError, Database, Item, PageDamage};
+pub use reader::{BoltError, Database, Item, PageCorruption};
 pub use writer::{Bucket, Writer, write};

@@ -7,7 +7,7 @@
 /// The page size for writing. The reader supports other sizes too.
 pub(super) const PAGE_BYTES: usize = 4096;
 /// The size of a page header.
-pub(super) const HEAD_BYTES: usize = 16;
+pub(super) const HEADER_BYTES: usize = 16;
 /// The size of the element that describes one key of a branch or leaf. All elements come first,
 /// followed by the key data.
 pub(super) const ELEMENT_BYTES: usize = 16;
@@ -24,11 +24,11 @@ pub(super) const BUCKET: u32 = 1;
 const MAGIC: u32 = 0xed0c_daed;
 const VERSION: u32 = 2;
 /// The freelist page number that means "no freelist". bbolt then rebuilds the freelist by scanning.
-const NO_FREE_LIST: u64 = u64::MAX;
+const NO_FREELIST: u64 = u64::MAX;
 
 /// The header of a page.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
+pub(super) struct PageHeader {
     /// The page number.
     pub page: u64,
     /// The page type.
@@ -39,9 +39,9 @@ pub(super) struct Head {
     pub overflow: u32,
 }
 
-impl Head {
-    pub fn encode(self) -> [u8; HEAD_BYTES] {
-        let mut bytes = [0; HEAD_BYTES];
+impl PageHeader {
+    pub fn encode(self) -> [u8; HEADER_BYTES] {
+        let mut bytes = [0; HEADER_BYTES];
         bytes[..8].copy_from_slice(&self.page.to_le_bytes());
         bytes[8..10].copy_from_slice(&self.kind.to_le_bytes());
         bytes[10..12].copy_from_slice(&self.count.to_le_bytes());
@@ -50,10 +50,10 @@ impl Head {
     }
 
     /// Decodes a page header. Returns `None` if `bytes` is too short.
-    pub fn decode(bytes: &[u8]) -> Option<Head> {
+    pub fn decode(bytes: &[u8]) -> Option<PageHeader> {
         let [low, high] = [u16_at(bytes, 8)?, u16_at(bytes, 10)?];
         let overflow = u32_at(bytes, 12)?;
-        Some(Head { page: u64_at(bytes, 0)?, kind: low, count: high, overflow })
+        Some(PageHeader { page: u64_at(bytes, 0)?, kind: low, count: high, overflow })
     }
 }
 
@@ -73,14 +73,15 @@ pub(super) struct Meta {
 impl Meta {
     /// Encodes the start of meta page `number`; the rest of the page is zero.
     pub fn encode(self, number: u64) -> Vec<u8> {
-        let mut bytes = Head { page: number, kind: META, count: 0, overflow: 0 }.encode().to_vec();
+        let mut bytes =
+            PageHeader { page: number, kind: META, count: 0, overflow: 0 }.encode().to_vec();
         for number in [MAGIC, VERSION, self.page_bytes, 0] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
-        for number in [self.root, 0, NO_FREE_LIST, self.pages, self.transaction] {
+        for number in [self.root, 0, NO_FREELIST, self.pages, self.transaction] {
             bytes.extend_from_slice(&number.to_le_bytes());
         }
-        let sum = checksum(&bytes[HEAD_BYTES..]);
+        let sum = checksum(&bytes[HEADER_BYTES..]);
         bytes.extend_from_slice(&sum.to_le_bytes());
         bytes
     }

@@ -8,7 +8,7 @@ use std::path::Path;
 use sha2::{Digest as _, Sha256};
 
 use super::page::{
-    BRANCH, BUCKET, ELEMENT_BYTES, HEAD_BYTES, Head, LEAF, META_BYTES, Meta, u32_at, u64_at,
+    BRANCH, BUCKET, ELEMENT_BYTES, HEADER_BYTES, LEAF, META_BYTES, Meta, PageHeader, u32_at, u64_at,
 };
 use crate::storage::disk::{Disk, DiskError, DiskFile};
 
@@ -21,7 +21,7 @@ const DEPTH_MAX: u32 = 64;
 /// accepts.
 const RUN_BYTES_MAX: u64 = 1 << 30;
 /// The length of the SHA-256 that `etcdctl snapshot save` appends to the file.
-const SUM_BYTES: u64 = 32;
+const CHECKSUM_BYTES: u64 = 32;
 const SECTOR: u64 = 512;
 /// The page buffer grows in steps of this size as the file is read, so a bogus length cannot
 /// exhaust memory.
@@ -34,24 +34,24 @@ pub enum BoltError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The file is corrupt or not a database.
-    #[error("page {page}: {damage}")]
-    Damaged {
+    #[error("page {page}: {corruption}")]
+    Corrupt {
         /// The page number.
         page: u64,
         /// What is wrong with the page.
-        damage: PageDamage,
+        corruption: PageCorruption,
     },
 }
 
 /// The kind of corruption in a page or in the whole file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum PageDamage {
+pub enum PageCorruption {
     /// Neither meta page is valid.
     #[error("not an etcd database, or its meta pages are corrupt")]
     NoMeta,
     /// The file is shorter than its meta page says.
     #[error("file is truncated: expected {pages} pages of {page_bytes} bytes")]
-    Cut {
+    Truncated {
         /// The number of pages according to the meta page.
         pages: u64,
         /// The page size in bytes.
@@ -65,7 +65,7 @@ pub enum PageDamage {
     Length(u64),
     /// The checksum at the end of the file does not match.
     #[error("expected sha256 does not match the contents: the file is corrupt")]
-    Sum,
+    Checksum,
     /// A reference points to a page that does not exist.
     #[error("page does not exist")]
     Missing,
@@ -80,7 +80,7 @@ pub enum PageDamage {
     Overflow(u32),
     /// An item's key or value lies outside the page.
     #[error("item {0} extends beyond the page")]
-    Place(usize),
+    OutOfBounds(usize),
     /// The keys are not in ascending order.
     #[error("item {0} is out of order")]
     Order(usize),
@@ -89,7 +89,7 @@ pub enum PageDamage {
     NoBucket(usize),
     /// The pages of a tree form a cycle.
     #[error("tree references a page twice or is too deep")]
-    Looped,
+    Cycle,
 }
 
 /// An open database file.
@@ -112,7 +112,7 @@ pub struct Item<'a> {
 /// A page, including its overflow pages.
 struct Page<'a> {
     number: u64,
-    head: Head,
+    header: PageHeader,
     bytes: &'a [u8],
 }
 
@@ -131,23 +131,23 @@ impl Database {
         let mut len = file.len()?;
         match len % SECTOR {
             0 => {}
-            SUM_BYTES => {
-                len -= SUM_BYTES;
-                check_sum(&*file, len)?;
+            CHECKSUM_BYTES => {
+                len -= CHECKSUM_BYTES;
+                verify_checksum(&*file, len)?;
             }
-            _ => return Err(damaged(0, PageDamage::Length(len))),
+            _ => return Err(corrupt(0, PageCorruption::Length(len))),
         }
-        let meta = find_meta(&*file, len)?.ok_or(damaged(0, PageDamage::NoMeta))?;
+        let meta = find_meta(&*file, len)?.ok_or(corrupt(0, PageCorruption::NoMeta))?;
         let (pages, page_bytes) = (meta.pages, u64::from(meta.page_bytes));
         if pages > len / page_bytes {
-            return Err(damaged(0, PageDamage::Cut { pages, page_bytes }));
+            return Err(corrupt(0, PageCorruption::Truncated { pages, page_bytes }));
         }
         Ok(Database { file, meta })
     }
 
     /// Returns whether the file length indicates that a checksum follows the last page.
     pub fn has_checksum(disk: &dyn Disk, path: &Path) -> Result<bool, BoltError> {
-        Ok(disk.open_read_only(path)?.len()? % SECTOR == SUM_BYTES)
+        Ok(disk.open_read_only(path)?.len()? % SECTOR == CHECKSUM_BYTES)
     }
 
     /// Returns the ID of the last transaction that wrote to the file. It is 1 if the file has not
@@ -186,7 +186,7 @@ impl Database {
                 if item.key == bucket.as_bytes() {
                     found = Some(
                         root(flags, item)
-                            .ok_or(damaged(page.number, PageDamage::NoBucket(number)))?,
+                            .ok_or(corrupt(page.number, PageCorruption::NoBucket(number)))?,
                     );
                 }
                 Ok::<_, BoltError>(())
@@ -199,8 +199,9 @@ impl Database {
                 self.walk(root, |page| page.items(&mut last_key, |_, _, item| visit(item)))?;
             }
             Some(Root::Inline(number, bytes)) => {
-                let head = Head::decode(&bytes).ok_or(damaged(number, PageDamage::Place(0)))?;
-                let page = Page { number, head, bytes: &bytes };
+                let header = PageHeader::decode(&bytes)
+                    .ok_or(corrupt(number, PageCorruption::OutOfBounds(0)))?;
+                let page = Page { number, header, bytes: &bytes };
                 page.items(&mut last_key, |_, _, item| visit(item))?;
             }
         }
@@ -218,21 +219,22 @@ impl Database {
         let mut buffer = Vec::new();
         while let Some((number, depth)) = stack.pop() {
             let page = self.read(number, &mut buffer)?;
-            let looped = damaged(number, PageDamage::Looped);
-            pages_left = match pages_left.checked_sub(1 + u64::from(page.head.overflow)) {
+            let cycle = corrupt(number, PageCorruption::Cycle);
+            pages_left = match pages_left.checked_sub(1 + u64::from(page.header.overflow)) {
                 Some(pages_left) if depth <= DEPTH_MAX => pages_left,
-                _ => return Err(looped.into()),
+                _ => return Err(cycle.into()),
             };
-            match page.head.kind {
+            match page.header.kind {
                 LEAF => visit(&page)?,
                 BRANCH => {
-                    for at in (0..usize::from(page.head.count)).rev() {
-                        let child = u64_at(page.bytes, HEAD_BYTES + at * ELEMENT_BYTES + 8);
-                        let child = child.ok_or(damaged(number, PageDamage::Place(at)))?;
+                    for at in (0..usize::from(page.header.count)).rev() {
+                        let child = u64_at(page.bytes, HEADER_BYTES + at * ELEMENT_BYTES + 8);
+                        let child =
+                            child.ok_or(corrupt(number, PageCorruption::OutOfBounds(at)))?;
                         stack.push((child, depth + 1));
                     }
                 }
-                kind => return Err(damaged(number, PageDamage::Kind(kind)).into()),
+                kind => return Err(corrupt(number, PageCorruption::Kind(kind)).into()),
             }
         }
         Ok(())
@@ -242,26 +244,26 @@ impl Database {
     fn read<'a>(&self, number: u64, buffer: &'a mut Vec<u8>) -> Result<Page<'a>, BoltError> {
         let page_bytes = u64::from(self.meta.page_bytes);
         if !(2..self.meta.pages).contains(&number) {
-            return Err(damaged(number, PageDamage::Missing));
+            return Err(corrupt(number, PageCorruption::Missing));
         }
         let at = number * page_bytes; // cannot overflow: the page is within the file
         buffer.clear();
-        self.append(buffer, at, HEAD_BYTES)?;
-        let head = Head::decode(buffer).ok_or(damaged(number, PageDamage::Missing))?;
-        if head.page != number {
-            return Err(damaged(number, PageDamage::Number(head.page)));
+        self.append(buffer, at, HEADER_BYTES)?;
+        let header = PageHeader::decode(buffer).ok_or(corrupt(number, PageCorruption::Missing))?;
+        if header.page != number {
+            return Err(corrupt(number, PageCorruption::Number(header.page)));
         }
-        let len = (u64::from(head.overflow) + 1) * page_bytes;
-        if u64::from(head.overflow) >= self.meta.pages - number || len > RUN_BYTES_MAX {
-            return Err(damaged(number, PageDamage::Overflow(head.overflow)));
+        let len = (u64::from(header.overflow) + 1) * page_bytes;
+        if u64::from(header.overflow) >= self.meta.pages - number || len > RUN_BYTES_MAX {
+            return Err(corrupt(number, PageCorruption::Overflow(header.overflow)));
         }
         while (buffer.len() as u64) < len {
             let step = STEP_BYTES.min(len as usize - buffer.len());
             if self.append(buffer, at + buffer.len() as u64, step)? < step {
-                return Err(damaged(number, PageDamage::Missing)); // truncated while being read
+                return Err(corrupt(number, PageCorruption::Missing)); // truncated while being read
             }
         }
-        Ok(Page { number, head, bytes: buffer })
+        Ok(Page { number, header, bytes: buffer })
     }
 
     /// Appends up to `len` bytes from offset `at` to `buffer`. Returns the number of bytes read.
@@ -282,11 +284,11 @@ impl Page<'_> {
         last_key: &mut Vec<u8>,
         mut visit: impl FnMut(usize, u32, Item<'_>) -> Result<(), E>,
     ) -> Result<(), E> {
-        for at in 0..usize::from(self.head.count) {
+        for at in 0..usize::from(self.header.count) {
             let (flags, key, value) =
-                self.item(at).ok_or(damaged(self.number, PageDamage::Place(at)))?;
+                self.item(at).ok_or(corrupt(self.number, PageCorruption::OutOfBounds(at)))?;
             if key <= &last_key[..] {
-                return Err(damaged(self.number, PageDamage::Order(at)).into());
+                return Err(corrupt(self.number, PageCorruption::Order(at)).into());
             }
             last_key.clear();
             last_key.extend_from_slice(key);
@@ -296,7 +298,7 @@ impl Page<'_> {
     }
 
     fn item(&self, at: usize) -> Option<(u32, &[u8], &[u8])> {
-        let element = HEAD_BYTES + at * ELEMENT_BYTES;
+        let element = HEADER_BYTES + at * ELEMENT_BYTES;
         let number = |at| u32_at(self.bytes, element + at).map(|number| number as usize);
         let (position, key, value) = (element.checked_add(number(4)?)?, number(8)?, number(12)?);
         let (key, rest) = self.bytes.get(position..)?.split_at_checked(key)?;
@@ -325,9 +327,9 @@ fn find_meta(file: &dyn DiskFile, len: u64) -> Result<Option<Meta>, BoltError> {
     let sizes = std::iter::successors(Some(PAGE_BYTES_MIN), |size| Some(size * 2));
     let positions = sizes.take_while(|&size| size <= PAGE_BYTES_MAX);
     for at in [0].into_iter().chain(positions) {
-        let mut bytes = [0; HEAD_BYTES + META_BYTES];
+        let mut bytes = [0; HEADER_BYTES + META_BYTES];
         let read = if at < len { file.read_at(&mut bytes, at)? } else { 0 };
-        let meta = bytes[..read].get(HEAD_BYTES..).and_then(Meta::decode);
+        let meta = bytes[..read].get(HEADER_BYTES..).and_then(Meta::decode);
         let is_at_its_position = |meta: &Meta| {
             let page_bytes = u64::from(meta.page_bytes);
             let is_size = page_bytes.is_power_of_two()
@@ -344,7 +346,7 @@ fn find_meta(file: &dyn DiskFile, len: u64) -> Result<Option<Meta>, BoltError> {
 }
 
 /// Verifies that the bytes after offset `len` are the SHA-256 of the bytes before it.
-fn check_sum(file: &dyn DiskFile, len: u64) -> Result<(), BoltError> {
+fn verify_checksum(file: &dyn DiskFile, len: u64) -> Result<(), BoltError> {
     let mut sum = Sha256::new();
     let mut buffer = vec![0; 64 << 10];
     let mut at = 0;
@@ -352,19 +354,19 @@ fn check_sum(file: &dyn DiskFile, len: u64) -> Result<(), BoltError> {
         let wanted = (buffer.len() as u64).min(len - at) as usize;
         let read = file.read_at(&mut buffer[..wanted], at)?;
         if read == 0 {
-            return Err(damaged(0, PageDamage::Sum)); // truncated while being read
+            return Err(corrupt(0, PageCorruption::Checksum)); // truncated while being read
         }
         sum.update(&buffer[..read]);
         at += read as u64;
     }
-    let mut stored = [0; SUM_BYTES as usize];
+    let mut stored = [0; CHECKSUM_BYTES as usize];
     let read = file.read_at(&mut stored, len)?;
     if read < stored.len() || stored[..] != sum.finalize()[..] {
-        return Err(damaged(0, PageDamage::Sum));
+        return Err(corrupt(0, PageCorruption::Checksum));
     }
     Ok(())
 }
 
-fn damaged(page: u64, damage: PageDamage) -> BoltError {
-    BoltError::Damaged { page, damage }
+fn corrupt(page: u64, corruption: PageCorruption) -> BoltError {
+    BoltError::Corrupt { page, corruption }
 }

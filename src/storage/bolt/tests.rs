@@ -110,9 +110,9 @@ fn corrupt_file_never_causes_a_panic() {
     // The zeros after a page's contents are never read.
     for at in (0..bytes.len()).filter(|&at| bytes[at] != 0 || at % PAGE_BYTES < 64) {
         for flip in [1, 0x80] {
-            let mut damaged = bytes.clone();
-            damaged[at] ^= flip;
-            let read = read(&damaged, if at % 2 == 0 { "a" } else { "b" });
+            let mut corrupt = bytes.clone();
+            corrupt[at] ^= flip;
+            let read = read(&corrupt, if at % 2 == 0 { "a" } else { "b" });
             assert!(!matches!(read, Err(BoltError::Disk(_))), "byte {at}");
         }
     }
@@ -127,13 +127,13 @@ fn circular_references_are_rejected() {
     let bytes = database(&[("b", numbered(3000, 13, |_| 40))]);
     let branch = bytes.chunks(PAGE_BYTES).position(|page| page[8] == 1 && page[9] == 0).unwrap();
     for target in [branch, 2, 3] {
-        let mut damaged = bytes.clone();
-        let page = &mut damaged[branch * PAGE_BYTES..];
+        let mut corrupt = bytes.clone();
+        let page = &mut corrupt[branch * PAGE_BYTES..];
         let count = usize::from(u16::from_le_bytes([page[10], page[11]]));
         for child in 0..count {
             page[16 + child * 16 + 8..][..8].copy_from_slice(&(target as u64).to_le_bytes());
         }
-        let error = read(&damaged, "b").unwrap_err().to_string();
+        let error = read(&corrupt, "b").unwrap_err().to_string();
         assert!(error.contains("twice") || error.contains("out of order"), "{error}");
     }
 }

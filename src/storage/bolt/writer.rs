@@ -6,7 +6,9 @@
 
 use std::ops::ControlFlow;
 
-use super::page::{BRANCH, BUCKET, ELEMENT_BYTES, HEAD_BYTES, Head, LEAF, Meta, PAGE_BYTES};
+use super::page::{
+    BRANCH, BUCKET, ELEMENT_BYTES, HEADER_BYTES, LEAF, Meta, PAGE_BYTES, PageHeader,
+};
 
 /// The approximate size of an output chunk.
 const CHUNK_BYTES: usize = 64 << 10;
@@ -92,12 +94,12 @@ impl<'a> Writer<'a> {
         write: impl FnOnce(&mut Vec<u8>),
     ) -> ControlFlow<(), u64> {
         let page = self.next;
-        let pages = (HEAD_BYTES + body_bytes).div_ceil(PAGE_BYTES);
+        let pages = (HEADER_BYTES + body_bytes).div_ceil(PAGE_BYTES);
         self.next += pages as u64;
         if self.sink.is_some() {
             let end = self.out.len() + pages * PAGE_BYTES;
-            let head = Head { page, kind, count: count as u16, overflow: pages as u32 - 1 };
-            self.out.extend_from_slice(&head.encode());
+            let header = PageHeader { page, kind, count: count as u16, overflow: pages as u32 - 1 };
+            self.out.extend_from_slice(&header.encode());
             write(&mut self.out);
             self.out.resize(end, 0);
             if end >= CHUNK_BYTES {
@@ -155,7 +157,7 @@ impl<'b, 'a> Bucket<'b, 'a> {
 
     fn push(&mut self, flags: u32, key: &[u8], value: &[u8]) -> ControlFlow<()> {
         let bytes = ELEMENT_BYTES + key.len() + value.len();
-        if !self.leaf.items.is_empty() && HEAD_BYTES + self.leaf.bytes + bytes > PAGE_BYTES {
+        if !self.leaf.items.is_empty() && HEADER_BYTES + self.leaf.bytes + bytes > PAGE_BYTES {
             self.end_leaf()?;
         }
         let leaf = &mut self.leaf;
@@ -200,7 +202,7 @@ impl<'b, 'a> Bucket<'b, 'a> {
         branch.bytes += ELEMENT_BYTES + first.len();
         branch.children.push((first, page));
         // bbolt panics if a branch has a single child, so two are always kept for the next branch.
-        if HEAD_BYTES + branch.bytes > PAGE_BYTES && branch.children.len() >= 4 {
+        if HEADER_BYTES + branch.bytes > PAGE_BYTES && branch.children.len() >= 4 {
             let last_two = branch.children.split_off(branch.children.len() - 2);
             let full = std::mem::replace(branch, Branch::new(last_two));
             self.end_branch(level, full)?;

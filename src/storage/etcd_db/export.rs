@@ -73,7 +73,7 @@ fn fill(
     })?;
     writer.bucket(bucket::ROLES, |bucket| roles(bucket, state))?;
     writer.bucket(bucket::USERS, |bucket| users(bucket, state))?;
-    writer.bucket(bucket::OWN, |bucket| write_extras(bucket, meta, state))?;
+    writer.bucket(bucket::CALLBOARD, |bucket| write_extras(bucket, meta, state))?;
     writer.bucket(bucket::CLUSTER, |bucket| bucket.put(name::CLUSTER_VERSION, CLUSTER_VERSION))?;
     writer.bucket(bucket::KEY, |bucket| {
         let (mut key, mut value) = (Vec::new(), Vec::new());

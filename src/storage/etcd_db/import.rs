@@ -4,10 +4,11 @@
 
 use std::{collections::BTreeMap, path::Path, sync::Arc};
 
-use prost::{DecodeError, Message as _};
+use prost::Message as _;
 
 use super::{
     bucket,
+    error::{EtcdDbError, ItemError},
     messages::{self, Lease, READ, READ_WRITE, WRITE},
     name,
     replay::Replay,
@@ -15,12 +16,12 @@ use super::{
 use crate::{
     command::{KeyRange, PasswordHash, Permission},
     storage::{
-        bolt::{BoltError, Database, PageDamage},
+        bolt::Database,
         disk::Disk,
         mvcc::{
             State,
             auth::{AuthState, Role, User},
-            codec::{CodecError, ExtrasLoader},
+            codec::ExtrasLoader,
             record::LeaseRecord,
         },
         snapshot::SnapshotMeta,
@@ -30,83 +31,6 @@ use crate::{
     },
     types::{ClusterId, Index, LeaseId, MemberId, Revision, UnixNanos},
 };
-
-/// An error loading a database as a state.
-#[derive(Debug, thiserror::Error)]
-pub enum EtcdDbError {
-    /// The file cannot be read as a database.
-    #[error(transparent)]
-    Bolt(#[from] BoltError),
-    /// A required bucket is missing.
-    #[error("bucket `{0}` is missing: not an etcd member's database")]
-    NoBucket(&'static str),
-    /// An item is invalid.
-    #[error("page {page}, bucket `{bucket}`: {fault}")]
-    Item {
-        /// The page that holds the item.
-        page: u64,
-        /// The bucket that holds the item.
-        bucket: &'static str,
-        /// What is wrong with the item.
-        fault: ItemError,
-    },
-    /// The buckets belong to different states.
-    #[error("bucket `callboard` is at revision {expected}, but the keys are at {found}")]
-    Revision {
-        /// The revision of the last key.
-        found: Revision,
-        /// The revision in Callboard's own bucket.
-        expected: Revision,
-    },
-}
-
-impl EtcdDbError {
-    /// Returns whether the file does not look like a database at all.
-    pub fn is_foreign(&self) -> bool {
-        let damage = match self {
-            EtcdDbError::Bolt(BoltError::Damaged { damage, .. }) => Some(damage),
-            _ => None,
-        };
-        matches!(damage, Some(PageDamage::NoMeta | PageDamage::Length(_)))
-    }
-}
-
-/// The reason that a bucket item is invalid.
-#[derive(Debug, thiserror::Error)]
-pub enum ItemError {
-    /// The key of a row is not a revision.
-    #[error("row key is not a revision")]
-    Row,
-    /// A Protobuf message cannot be decoded.
-    #[error("cannot decode message: {0}")]
-    Message(DecodeError),
-    /// A key's version, revision or name is invalid.
-    #[error("key version is inconsistent with its revision")]
-    Version,
-    /// The revisions have a gap.
-    #[error("expected revision {expected}, found {found}")]
-    Revision {
-        /// The row's revision.
-        found: Revision,
-        /// The expected next revision.
-        expected: Revision,
-    },
-    /// A number has the wrong length or is out of range.
-    #[error("`{0}` is not a valid number")]
-    Number(&'static str),
-    /// A name or a password hash is not UTF-8.
-    #[error("name or password hash is not valid UTF-8")]
-    Text,
-    /// A record in the `callboard` bucket is invalid.
-    #[error(transparent)]
-    Own(#[from] CodecError),
-    /// The snapshot metadata cannot be decoded.
-    #[error("cannot decode the snapshot metadata: {0}")]
-    Meta(#[from] rmp_serde::decode::Error),
-    /// The records were written by a newer version of Callboard.
-    #[error("records have version {0}, but this binary reads version {STATE_VERSION}")]
-    Newer(u32),
-}
 
 /// The contents of a database.
 #[derive(Debug)]
@@ -161,7 +85,7 @@ fn load_exported(
 ) -> Result<Option<ImportedDatabase>, EtcdDbError> {
     let mut meta: Option<SnapshotMeta> = None;
     let mut extras_loader = ExtrasLoader::default();
-    let found = each(database, bucket::OWN, |_, value| {
+    let found = each(database, bucket::CALLBOARD, |_, value| {
         if meta.is_some() {
             return Ok(extras_loader.push(value)?);
         }
@@ -173,7 +97,7 @@ fn load_exported(
         Ok(())
     })?;
     let (true, Some(meta)) = (found, meta) else { return Ok(None) };
-    let item_error = |fault| EtcdDbError::Item { page: 0, bucket: bucket::OWN, fault };
+    let item_error = |reason| EtcdDbError::Item { page: 0, bucket: bucket::CALLBOARD, reason };
     let (state, extras) = extras_loader.finish().map_err(|error| item_error(error.into()))?;
     let expected = state.revision;
     let last = expected.0.max(state.applied_index.0).max(state.applied_term.0);
@@ -202,7 +126,7 @@ fn each(
 ) -> Result<bool, EtcdDbError> {
     database.visit(bucket, |item| {
         let visited = visit(item.key, item.value);
-        visited.map_err(|fault| EtcdDbError::Item { page: item.page, bucket, fault })
+        visited.map_err(|reason| EtcdDbError::Item { page: item.page, bucket, reason })
     })
 }
 

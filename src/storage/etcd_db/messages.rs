@@ -95,7 +95,7 @@ pub(super) const WRITE: i32 = 1;
 pub(super) const READ_WRITE: i32 = 2;
 
 /// The last byte of a row key that marks a tombstone.
-const DELETED: u8 = b't';
+const TOMBSTONE: u8 = b't';
 /// The length of a row key without the tombstone marker.
 const ROW_KEY_BYTES: usize = 17;
 
@@ -103,7 +103,7 @@ const ROW_KEY_BYTES: usize = 17;
 pub fn push_key(out: &mut Vec<u8>, row: &RevisionRow<'_>) {
     push_revision(out, row.revision, row.sub);
     if row.written.is_none() {
-        out.push(DELETED);
+        out.push(TOMBSTONE);
     }
 }
 
@@ -122,7 +122,7 @@ pub(super) fn parse_row_key(key: &[u8]) -> Option<(Revision, u32, bool)> {
     let sub = u32::try_from(u64::from_be_bytes(*sub)).ok()?;
     let deleted = match mark {
         [] => false,
-        [DELETED] => true,
+        [TOMBSTONE] => true,
         _ => return None,
     };
     Some((Revision(u64::from_be_bytes(*revision)), sub, deleted))

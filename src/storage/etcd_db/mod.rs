@@ -5,6 +5,7 @@
 //! TTLs, the v2 action of each change, and the members. That bucket is valid only until etcd writes
 //! to the file, because etcd preserves it but does not update it.
 
+mod error;
 mod export;
 mod import;
 mod messages;
@@ -13,8 +14,9 @@ mod status;
 #[cfg(test)]
 mod tests;
 
+pub use error::{EtcdDbError, ItemError};
 pub use export::export;
-pub use import::{EtcdDbError, ImportedDatabase, ItemError, consistent_index, load};
+pub use import::{ImportedDatabase, consistent_index, load};
 pub use messages::{push_key, push_value};
 pub use status::{DatabaseStatus, status};
 
@@ -27,7 +29,7 @@ mod bucket {
     /// Callboard's own bucket. Keys are 8-byte big-endian sequence numbers starting at 0. The first
     /// item is a [`crate::storage::snapshot::SnapshotMeta`]; the rest are the records of
     /// [`crate::storage::mvcc::codec::encode_extras`].
-    pub const OWN: &str = "callboard";
+    pub const CALLBOARD: &str = "callboard";
     pub const CLUSTER: &str = "cluster";
     /// One row per change of a key, indexed by revision.
     pub const KEY: &str = "key";

@@ -7,7 +7,7 @@ use prost::Message as _;
 use smallvec::SmallVec;
 
 use super::{
-    import::ItemError,
+    error::ItemError,
     messages::{KeyValue, parse_row_key},
 };
 use crate::{

@@ -253,8 +253,8 @@ fn database_opened_by_etcd_is_imported_as_an_etcd_database() {
     assert_eq!(state.auth().roles(), before.auth().roles());
     assert!(state.auth().enabled());
     let may = |state: &State, user: &str, keys: &KeyRange| {
-        let rights = state.auth().rights_of(user, state.auth().revision()).unwrap();
-        (rights.may_read(keys), rights.may_write(keys))
+        let permissions = state.auth().rights_of(user, state.auth().revision()).unwrap();
+        (permissions.may_read(keys), permissions.may_write(keys))
     };
     for user in ["root", "cert"] {
         for range in ["a", "b", "c..d", "a..b"] {
@@ -329,9 +329,9 @@ fn corruption_is_rejected_or_has_no_effect() {
     let bytes = file(&store.state);
     let whole = describe(&read(&bytes).unwrap().state);
     for at in (0..bytes.len()).step_by(211) {
-        let mut damaged = bytes.clone();
-        damaged[at] ^= 1 << (at % 8);
-        assert!(read(&damaged).is_err(), "byte {at}");
+        let mut corrupt = bytes.clone();
+        corrupt[at] ^= 1 << (at % 8);
+        assert!(read(&corrupt).is_err(), "byte {at}");
     }
     for len in (0..bytes.len()).rev().step_by(97) {
         if let Ok(loaded) = read(&bytes[..len]) {
@@ -344,9 +344,9 @@ fn corruption_is_rejected_or_has_no_effect() {
     assert_eq!(describe(&read(bytes).unwrap().state), whole, "without the checksum");
     for at in (0..bytes.len()).filter(|&at| bytes[at] != 0) {
         for flip in [1, 0x80] {
-            let mut damaged = bytes.to_vec();
-            damaged[at] ^= flip;
-            _ = read(&damaged);
+            let mut corrupt = bytes.to_vec();
+            corrupt[at] ^= flip;
+            _ = read(&corrupt);
         }
     }
 }

@@ -4,7 +4,7 @@
 //! |-|-|
 //! | `/2/enabled` | `true` or `false` |
 //! | `/2/users/NAME` | `{"user": "NAME", "password": "bcrypt hash", "roles": ["NAME", …]}` |
-//! | `/2/roles/NAME` | `{"role": "NAME", "permissions": {"kv": {"read": ["/a/*", …], "write": […]}}}` |
+//! | `/2/roles/NAME` | `{"role": "NAME", "permissions": {"kv": {"read": ["/a/*"], "write": []}}}` |
 
 use serde::{Deserialize, de::DeserializeOwned};
 

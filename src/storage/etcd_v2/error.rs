@@ -20,7 +20,7 @@ pub enum EtcdV2Error {
         "this is a Callboard data directory, not an etcd one; restore a snapshot from its \
          member/snap directory instead"
     )]
-    Own,
+    CallboardDirectory,
     /// The directory has no WAL.
     #[error(
         "not an etcd data directory: {} has no .wal files; if etcd used a separate --wal-dir, \
@@ -31,22 +31,22 @@ pub enum EtcdV2Error {
     #[error("{} is missing: the log has a gap", .0.display())]
     MissingSegment(PathBuf),
     /// The WAL is corrupt.
-    #[error("{}, byte {offset}: {damage}", .path.display())]
+    #[error("{}, byte {offset}: {corruption}", .path.display())]
     Log {
         /// The segment's path.
         path: PathBuf,
         /// The offset of the record in the segment.
         offset: usize,
         /// What is wrong with the segment.
-        damage: LogDamage,
+        corruption: LogCorruption,
     },
     /// A snapshot is corrupt, and no older one is usable.
-    #[error("{}: {damage}", .path.display())]
+    #[error("{}: {corruption}", .path.display())]
     Snapshot {
         /// The snapshot's path.
         path: PathBuf,
         /// What is wrong with the snapshot.
-        damage: SnapshotDamage,
+        corruption: SnapshotCorruption,
     },
     /// The log does not continue from the snapshot.
     #[error("the log has no entry {expected}, which is needed after the latest snapshot")]
@@ -55,12 +55,12 @@ pub enum EtcdV2Error {
         expected: Index,
     },
     /// A log entry is invalid.
-    #[error("log entry {index}: {fault}")]
+    #[error("log entry {index}: {reason}")]
     Entry {
         /// The entry's index.
         index: Index,
         /// What is wrong with the entry.
-        fault: EntryFault,
+        reason: EntryError,
     },
     /// A member, a user or a role is invalid.
     #[error("{path} in the v2 store is invalid: {reason}")]
@@ -94,7 +94,7 @@ pub enum EtcdV2Error {
 
 /// The kind of corruption in the WAL.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum LogDamage {
+pub enum LogCorruption {
     /// A record's checksum is wrong, or it cannot be decoded.
     #[error("corrupt record; if the directory was copied while etcd was running, copy it again")]
     Record,
@@ -114,7 +114,7 @@ pub enum LogDamage {
 
 /// The kind of corruption in a snapshot.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotDamage {
+pub enum SnapshotCorruption {
     /// The checksum does not match.
     #[error("checksum mismatch: the file is corrupt or truncated")]
     Checksum,
@@ -140,7 +140,7 @@ pub enum SnapshotDamage {
 
 /// The reason that a log entry cannot be applied.
 #[derive(Debug, thiserror::Error)]
-pub enum EntryFault {
+pub enum EntryError {
     /// The message is invalid.
     #[error("cannot decode entry: {0}")]
     Message(#[from] DecodeError),

@@ -2,12 +2,11 @@
 
 use std::path::Path;
 
-use bytes::Bytes;
 use prost::Message as _;
 
 use super::{
     BACKUP_INDEX_MARGIN,
-    error::{EntryFault, EtcdV2Error},
+    error::{EntryError, EtcdV2Error},
     log::{self, Log},
     merge,
     messages::{AnyRequest, ConfChange},
@@ -16,18 +15,9 @@ use super::{
     store_json::StoredTree,
 };
 use crate::{
-    storage::{
-        disk::{Disk, DiskError},
-        etcd_db::ImportedDatabase,
-        mvcc::State,
-        state_file::meta_of,
-    },
+    storage::{disk::Disk, etcd_db::ImportedDatabase, mvcc::State, state_file::meta_of},
     types::{ClusterId, Index, MemberId, UnixNanos},
 };
-
-/// The buffer grows in steps of this size as the file is read, so a bogus length cannot exhaust
-/// memory.
-const STEP_BYTES: u64 = 16 << 20;
 
 /// Returns whether `path` is a directory.
 pub fn is_directory(disk: &dyn Disk, path: &Path) -> bool {
@@ -36,16 +26,12 @@ pub fn is_directory(disk: &dyn Disk, path: &Path) -> bool {
 
 /// Loads a member's keys, users and roles. `time` is the current time, which is assigned to changes
 /// whose time is unknown.
-pub fn load(
-    disk: &dyn Disk,
-    folder: &Path,
-    time: UnixNanos,
-) -> Result<ImportedDatabase, EtcdV2Error> {
-    if disk.exists(&folder.join("format"))? {
-        return Err(EtcdV2Error::Own);
+pub fn load(disk: &dyn Disk, dir: &Path, time: UnixNanos) -> Result<ImportedDatabase, EtcdV2Error> {
+    if disk.exists(&dir.join("format"))? {
+        return Err(EtcdV2Error::CallboardDirectory);
     }
-    let member = folder.join("member");
-    let member = if disk.exists(&member)? { &member } else { folder };
+    let member = dir.join("member");
+    let member = if disk.exists(&member)? { &member } else { dir };
     let (snapshot, log) = find_snapshot(disk, member)?;
     let mut notices = Vec::new();
     let (v2, v3_entries) = replay(snapshot, &log, time, &mut notices)?;
@@ -58,29 +44,29 @@ pub fn load(
 /// Returns the latest valid snapshot, or an empty one, and the log after it.
 fn find_snapshot(disk: &dyn Disk, member: &Path) -> Result<(Snapshot, Log), EtcdV2Error> {
     let wal = member.join("wal");
-    let mut damage = None;
+    let mut corruption = None;
     for path in snapshot::list(disk, &member.join("snap"))? {
         match snapshot::read(disk, &path) {
             Ok(snapshot) => {
                 let log = log::read(disk, &wal, snapshot.index);
-                return with_damage(log, damage).map(|log| (snapshot, log));
+                return blame_corrupt_snapshot(log, corruption).map(|log| (snapshot, log));
             }
-            Err(error @ EtcdV2Error::Snapshot { .. }) => damage = damage.or(Some(error)),
+            Err(error @ EtcdV2Error::Snapshot { .. }) => corruption = corruption.or(Some(error)),
             Err(error) => return Err(error),
         }
     }
-    let log = with_damage(log::read(disk, &wal, Index(0)), damage)?;
+    let log = blame_corrupt_snapshot(log::read(disk, &wal, Index(0)), corruption)?;
     Ok((Snapshot { index: Index(0), tree: StoredTree::default() }, log))
 }
 
 /// Returns the log. If the log does not continue from an older snapshot, reports the corruption of
 /// the newer snapshot as the cause.
-fn with_damage(
+fn blame_corrupt_snapshot(
     log: Result<Log, EtcdV2Error>,
-    damage: Option<EtcdV2Error>,
+    corruption: Option<EtcdV2Error>,
 ) -> Result<Log, EtcdV2Error> {
-    log.map_err(|error| match (error, damage) {
-        (EtcdV2Error::Gap { .. }, Some(damage)) => damage,
+    log.map_err(|error| match (error, corruption) {
+        (EtcdV2Error::Gap { .. }, Some(corruption)) => corruption,
         (error, _) => error,
     })
 }
@@ -107,7 +93,7 @@ fn replay(
             }
             Change::Member(change) => replay.change_member(&change, time),
         };
-        applied.map_err(|fault| EtcdV2Error::Entry { index, fault })?;
+        applied.map_err(|reason| EtcdV2Error::Entry { index, reason })?;
     }
     let is_backup = log.member.is_some_and(|member| !replay.has_member(member));
     let mut state = replay.finish()?;
@@ -135,14 +121,14 @@ fn decode(log: &Log) -> Result<Vec<(Index, Change)>, EtcdV2Error> {
         let change = match entry.kind {
             0 => AnyRequest::from_entry(&entry.data)
                 .map(|request| Change::Request(Box::new(request)))
-                .map_err(EntryFault::Message),
+                .map_err(EntryError::Message),
             1 if !entry.data.is_empty() => ConfChange::decode(entry.data.clone())
                 .map(Change::Member)
-                .map_err(EntryFault::Message),
-            kind => Err(EntryFault::Kind(kind)),
+                .map_err(EntryError::Message),
+            kind => Err(EntryError::Kind(kind)),
         };
         let index = Index(entry.index);
-        change.map(|change| (index, change)).map_err(|fault| EtcdV2Error::Entry { index, fault })
+        change.map(|change| (index, change)).map_err(|reason| EtcdV2Error::Entry { index, reason })
     });
     decoded.collect()
 }
@@ -166,28 +152,4 @@ fn times(changes: &[(Index, Change)], now: UnixNanos) -> Vec<UnixNanos> {
         .collect();
     times.reverse();
     times
-}
-
-/// Reads a whole file. If it is larger than `bytes_max`, the inner error holds its size.
-pub(super) fn read_file(
-    disk: &dyn Disk,
-    path: &Path,
-    bytes_max: u64,
-) -> Result<Result<Bytes, u64>, DiskError> {
-    let file = disk.open_read_only(path)?;
-    let len = file.len()?;
-    if len > bytes_max {
-        return Ok(Err(len));
-    }
-    let mut bytes = Vec::new();
-    loop {
-        let start = bytes.len();
-        let step = (len - start as u64).min(STEP_BYTES) as usize;
-        bytes.resize(start + step, 0);
-        let read = file.read_at(&mut bytes[start..], start as u64)?;
-        bytes.truncate(start + read);
-        if read < step || bytes.len() as u64 == len {
-            return Ok(Ok(bytes.into()));
-        }
-    }
 }

@@ -23,8 +23,8 @@ use bytes::Bytes;
 use prost::{Message as _, encoding::decode_varint};
 
 use super::{
-    error::{EtcdV2Error, LogDamage},
-    load::read_file,
+    error::{EtcdV2Error, LogCorruption},
+    file::read_file,
     messages::{Entry, Metadata, Record},
 };
 use crate::{
@@ -39,7 +39,7 @@ const HARD_STATE: i64 = 3;
 const CRC: i64 = 4;
 const SNAPSHOT: i64 = 5;
 
-const HEAD_BYTES: usize = 8;
+const HEADER_BYTES: usize = 8;
 const SECTOR_BYTES: usize = 512;
 /// etcd starts a new segment after 64 MB, and an entry is at most 10 MB.
 const SEGMENT_BYTES_MAX: u64 = 1 << 30;
@@ -57,37 +57,42 @@ pub(super) struct Log {
 type SegmentName = (u64, u64);
 
 /// Reads the entries after `snapshot`, the index of the last entry included in the snapshot.
-pub(super) fn read(disk: &dyn Disk, folder: &Path, snapshot: Index) -> Result<Log, EtcdV2Error> {
-    let names = if disk.exists(folder)? { disk.list(folder)? } else { Vec::new() };
+pub(super) fn read(disk: &dyn Disk, dir: &Path, snapshot: Index) -> Result<Log, EtcdV2Error> {
+    let names = if disk.exists(dir)? { disk.list(dir)? } else { Vec::new() };
     let segments: Vec<SegmentName> = names.iter().filter_map(|name| parse_name(name)).collect();
     if segments.is_empty() {
-        return Err(EtcdV2Error::NoLog(folder.to_owned()));
+        return Err(EtcdV2Error::NoLog(dir.to_owned()));
     }
     let first = segments.iter().rposition(|&(_, index)| index <= snapshot.0);
     let first = first.ok_or(EtcdV2Error::Gap { expected: snapshot.next() })?;
     let mut log = Log::default();
     let mut crc = 0;
-    let path = |(sequence, index)| folder.join(format!("{sequence:016x}-{index:016x}.wal"));
+    let path = |(sequence, index)| dir.join(format!("{sequence:016x}-{index:016x}.wal"));
     for (at, &name) in segments.iter().enumerate().skip(first) {
         if at > first && name.0 != segments[at - 1].0 + 1 {
             let missing = segments[at - 1].0 + 1;
-            return Err(EtcdV2Error::MissingSegment(folder.join(format!("{missing:016x}-….wal"))));
+            return Err(EtcdV2Error::MissingSegment(dir.join(format!("{missing:016x}-….wal"))));
         }
         let path = path(name);
-        let bytes = read_file(disk, &path, SEGMENT_BYTES_MAX)?.map_err(|size| {
-            EtcdV2Error::Log { path: path.clone(), offset: 0, damage: LogDamage::Size(size) }
-        })?;
+        let bytes =
+            read_file(disk, &path, SEGMENT_BYTES_MAX)?.map_err(|size| EtcdV2Error::Log {
+                path: path.clone(),
+                offset: 0,
+                corruption: LogCorruption::Size(size),
+            })?;
         let mut segment = Segment { bytes, offset: 0, crc, is_newest: at + 1 == segments.len() };
         loop {
             let offset = segment.offset;
             let added = match segment.next() {
                 Ok(Some(record)) => log.add(&record, snapshot),
                 Ok(None) => break,
-                Err(damage) => Err(damage.into()),
+                Err(corruption) => Err(corruption.into()),
             };
             added.map_err(|error| match error {
                 AddError::Gap(expected) => EtcdV2Error::Gap { expected },
-                AddError::Damage(damage) => EtcdV2Error::Log { path: path.clone(), offset, damage },
+                AddError::Corruption(corruption) => {
+                    EtcdV2Error::Log { path: path.clone(), offset, corruption }
+                }
             })?;
         }
         crc = segment.crc;
@@ -104,12 +109,12 @@ fn parse_name(name: &str) -> Option<SegmentName> {
 enum AddError {
     /// This entry is missing from the log.
     Gap(Index),
-    Damage(LogDamage),
+    Corruption(LogCorruption),
 }
 
-impl From<LogDamage> for AddError {
-    fn from(damage: LogDamage) -> AddError {
-        AddError::Damage(damage)
+impl From<LogCorruption> for AddError {
+    fn from(corruption: LogCorruption) -> AddError {
+        AddError::Corruption(corruption)
     }
 }
 
@@ -118,7 +123,7 @@ impl Log {
         let data = record.data.clone();
         match record.kind {
             ENTRY => {
-                let entry = Entry::decode(data).map_err(LogDamage::Message)?;
+                let entry = Entry::decode(data).map_err(LogCorruption::Message)?;
                 if let Some(at) = entry.index.checked_sub(snapshot.0 + 1) {
                     let count = self.entries.len() as u64;
                     if at > count {
@@ -130,11 +135,11 @@ impl Log {
                 }
             }
             METADATA => {
-                let metadata = Metadata::decode(data).map_err(LogDamage::Message)?;
+                let metadata = Metadata::decode(data).map_err(LogCorruption::Message)?;
                 self.member = Some(MemberId(metadata.member));
             }
             HARD_STATE | CRC | SNAPSHOT => {}
-            kind => return Err(LogDamage::Kind(kind).into()),
+            kind => return Err(LogCorruption::Kind(kind).into()),
         }
         Ok(())
     }
@@ -151,16 +156,16 @@ struct Segment {
 
 impl Segment {
     /// Returns the next record, or `None` at the end of the segment or at a torn last record.
-    fn next(&mut self) -> Result<Option<Record>, LogDamage> {
+    fn next(&mut self) -> Result<Option<Record>, LogCorruption> {
         let rest = &self.bytes[self.offset..];
-        let is_end = rest.iter().take(HEAD_BYTES).all(|&byte| byte == 0);
-        if is_end && (rest.len() >= HEAD_BYTES || rest.is_empty()) {
+        let is_end = rest.iter().take(HEADER_BYTES).all(|&byte| byte == 0);
+        if is_end && (rest.len() >= HEADER_BYTES || rest.is_empty()) {
             return Ok(None);
         }
         if let Some((record, end)) = record_at(&self.bytes, self.offset) {
             let crc = match record.kind {
                 // The first segment read continues from an unknown checksum.
-                CRC if self.crc != 0 && self.crc != record.crc => return Err(LogDamage::Chain),
+                CRC if self.crc != 0 && self.crc != record.crc => return Err(LogCorruption::Chain),
                 CRC => record.crc,
                 _ => crc32c::crc32c_append(self.crc, &record.data),
             };
@@ -169,17 +174,17 @@ impl Segment {
                 return Ok(Some(record));
             }
         }
-        if self.is_newest && self.is_torn() { Ok(None) } else { Err(LogDamage::Record) }
+        if self.is_newest && self.is_torn() { Ok(None) } else { Err(LogCorruption::Record) }
     }
 
     /// Returns whether the invalid record at `offset` is the torn tail of the log.
     fn is_torn(&self) -> bool {
         let end = length_at(&self.bytes, self.offset)
-            .and_then(|(length, padding)| self.offset.checked_add(HEAD_BYTES + length + padding));
-        let is_cut = end.is_none_or(|end| end > self.bytes.len());
+            .and_then(|(length, padding)| self.offset.checked_add(HEADER_BYTES + length + padding));
+        let is_truncated = end.is_none_or(|end| end > self.bytes.len());
         let end = end.unwrap_or(usize::MAX).min(self.bytes.len());
         let has_unwritten_sector = || {
-            let mut from = self.offset + HEAD_BYTES;
+            let mut from = self.offset + HEADER_BYTES;
             std::iter::from_fn(|| {
                 let to = (from / SECTOR_BYTES + 1) * SECTOR_BYTES;
                 let sector = self.bytes.get(from..to.min(end)).filter(|sector| !sector.is_empty());
@@ -188,7 +193,7 @@ impl Segment {
             })
             .any(|sector| sector.iter().all(|&byte| byte == 0))
         };
-        (is_cut || has_unwritten_sector()) && !self.has_valid_record()
+        (is_truncated || has_unwritten_sector()) && !self.has_valid_record()
     }
 
     /// Returns whether there is a valid record at `offset` (with only its length corrupt) or after
@@ -222,7 +227,7 @@ impl<'a> Message<'a> {
     /// Parses the record at `offset` if its message has the fields of a [`Record`] in the usual
     /// order.
     fn parse(bytes: &'a [u8], offset: usize) -> Option<Message<'a>> {
-        let mut rest = bytes.get(offset + HEAD_BYTES..)?.strip_prefix(&[0x08])?;
+        let mut rest = bytes.get(offset + HEADER_BYTES..)?.strip_prefix(&[0x08])?;
         decode_varint(&mut rest).ok().filter(|kind| (1..=5).contains(kind))?;
         rest = rest.strip_prefix(&[0x10])?;
         let crc = u32::try_from(decode_varint(&mut rest).ok()?).ok()?;
@@ -237,7 +242,7 @@ impl<'a> Message<'a> {
 
 /// Returns the lengths of the message and the padding of the record at `offset`.
 fn length_at(bytes: &[u8], offset: usize) -> Option<(usize, usize)> {
-    let head = bytes.get(offset..)?.first_chunk::<HEAD_BYTES>()?;
+    let head = bytes.get(offset..)?.first_chunk::<HEADER_BYTES>()?;
     let length = u64::from_le_bytes(*head) & (u64::MAX >> 8);
     let padding = if head[7] & 0x80 == 0 { 0 } else { usize::from(head[7] & 7) };
     Some((usize::try_from(length).ok()?, padding))
@@ -247,7 +252,7 @@ fn length_at(bytes: &[u8], offset: usize) -> Option<(usize, usize)> {
 /// verify the checksum.
 fn record_at(bytes: &Bytes, offset: usize) -> Option<(Record, usize)> {
     let (length, padding) = length_at(bytes, offset)?;
-    let start = offset + HEAD_BYTES;
+    let start = offset + HEADER_BYTES;
     let end = start.checked_add(length)?;
     if end > bytes.len() {
         return None;
@@ -358,9 +363,9 @@ mod tests {
         }
         for at in 0..bytes.len() {
             for flip in [1, 0x80] {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= flip;
-                match read_entries(&[(FIRST, &damaged)], 0) {
+                let mut corrupt = bytes.clone();
+                corrupt[at] ^= flip;
+                match read_entries(&[(FIRST, &corrupt)], 0) {
                     Ok(found) => assert!(
                         found == expected(bytes.len()) || at >= ends[2],
                         "byte {at} ^ {flip}: {found}"

@@ -112,7 +112,7 @@ impl Members {
     }
 
     /// Returns whether the cluster runs etcd 3.5, which cannot update directories.
-    pub fn refuses_directory_updates(&self) -> bool {
+    pub fn rejects_directory_updates(&self) -> bool {
         self.version.starts_with("3.5.")
     }
 }
@@ -136,7 +136,7 @@ mod tests {
         members.load("/0/members/a/attributes", r#"{"name":"a"}"#).unwrap();
         members.load("/0/removed_members/b", "").unwrap();
         members.load("/0/version", "3.5.0").unwrap();
-        assert!(members.refuses_directory_updates());
+        assert!(members.rejects_directory_updates());
         for (kind, id, context, expected) in [
             (ADD, 0xc, r#"{"peerURLs":["http://a"]}"#, 0), // the URL is taken
             (ADD, 0xb, r#"{"peerURLs":["http://b"]}"#, 0), // the id was removed
@@ -149,8 +149,8 @@ mod tests {
             (REMOVE, 0xc, "", 2),
             (REMOVE, 0xc, "", 0),
         ] {
-            let rise = members.change(&change(kind, id, context)).unwrap();
-            assert_eq!(rise, expected, "{kind} {id:x} {context}");
+            let increment = members.change(&change(kind, id, context)).unwrap();
+            assert_eq!(increment, expected, "{kind} {id:x} {context}");
         }
         assert_eq!(members.set("/0/members/a/attributes", "{}"), 1);
         assert_eq!(members.set("/0/members/c/attributes", "{}"), 0);

@@ -45,6 +45,7 @@
 
 mod auth;
 mod error;
+mod file;
 mod load;
 mod log;
 mod members;

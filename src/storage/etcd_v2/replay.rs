@@ -10,7 +10,7 @@ use smallvec::SmallVec;
 
 use super::{
     auth,
-    error::{EntryFault, EtcdV2Error},
+    error::{EntryError, EtcdV2Error},
     members::{self, Members},
     messages::{AnyRequest, ConfChange, Request},
     store_json::{StoredNode, StoredTree},
@@ -26,11 +26,7 @@ use crate::{
             },
             watch::is_tree_key,
         },
-        v2_tree::{
-            node::ttl_left,
-            read,
-            write::{V2WriteTxn, free_lease_id},
-        },
+        v2_tree::{lease_id::free_lease_id, node::ttl_left, read, write::V2WriteTxn},
     },
     types::{LeaseId, MemberId, Revision, UnixNanos},
 };
@@ -86,17 +82,17 @@ impl Replay {
     }
 
     /// Applies a request made at `time`. v3 requests have no effect here.
-    pub fn apply(&mut self, request: AnyRequest, time: UnixNanos) -> Result<(), EntryFault> {
+    pub fn apply(&mut self, request: AnyRequest, time: UnixNanos) -> Result<(), EntryError> {
         if let Some(request) = request.v2 {
             return self.apply_v2(request, time);
         }
         if let Some(set) = request.cluster_version {
-            let rise = self.members.set("/0/version", &set.version);
-            self.skip(rise, time);
+            let increment = self.members.set("/0/version", &set.version);
+            self.skip(increment, time);
         }
         if let Some(set) = request.member_attributes {
-            let rise = self.members.publish(MemberId(set.member));
-            self.skip(rise, time);
+            let increment = self.members.publish(MemberId(set.member));
+            self.skip(increment, time);
         }
         Ok(())
     }
@@ -106,9 +102,9 @@ impl Replay {
         &mut self,
         change: &ConfChange,
         time: UnixNanos,
-    ) -> Result<(), EntryFault> {
-        let rise = self.members.change(change)?;
-        self.skip(rise, time);
+    ) -> Result<(), EntryError> {
+        let increment = self.members.change(change)?;
+        self.skip(increment, time);
         Ok(())
     }
 
@@ -128,7 +124,7 @@ impl Replay {
         Ok(State { auth, ..self.keys })
     }
 
-    fn apply_v2(&mut self, request: Request, time: UnixNanos) -> Result<(), EntryFault> {
+    fn apply_v2(&mut self, request: Request, time: UnixNanos) -> Result<(), EntryError> {
         if &request.method[..] == b"SYNC" {
             self.expire(UnixNanos(request.time.max(0) as u64));
             return Ok(());
@@ -140,8 +136,8 @@ impl Replay {
             self.change_keys(path, op, end, time);
         } else if below(&path, members::ROOT).is_some() {
             let (path, value) = (String::from_utf8_lossy(&path), value_of(&op));
-            let rise = self.members.set(&path, &String::from_utf8_lossy(value));
-            self.skip(rise, time);
+            let increment = self.members.set(&path, &String::from_utf8_lossy(value));
+            self.skip(increment, time);
         } else {
             self.users.revision = self.index;
             let command = V2Command { path, op, caller: None };
@@ -154,7 +150,7 @@ impl Replay {
     /// Applies a write. As in etcd, a failed write changes nothing.
     fn change_keys(&mut self, path: &[u8], op: V2Op, end: Option<i64>, time: UnixNanos) {
         if matches!(op, V2Op::Update(_))
-            && self.members.refuses_directory_updates()
+            && self.members.rejects_directory_updates()
             && self.keys.key(path).is_none()
             && read::is_dir(&self.keys, path)
         {
@@ -206,7 +202,7 @@ impl Replay {
 }
 
 /// Converts a request to an operation. Returns `None` for a read.
-fn operation(request: Request, time: UnixNanos) -> Result<Option<V2Op>, EntryFault> {
+fn operation(request: Request, time: UnixNanos) -> Result<Option<V2Op>, EntryError> {
     let Request { method, value, dir, prev_value, prev_index, prev_exist, .. } = request;
     let has_condition = prev_index > 0 || !prev_value.is_empty();
     let compare = V2Compare { prev_value: prev_value.to_vec(), prev_index };
@@ -225,7 +221,7 @@ fn operation(request: Request, time: UnixNanos) -> Result<Option<V2Op>, EntryFau
         (b"DELETE", _) if has_condition => V2Op::CompareAndDelete(compare),
         (b"DELETE", _) => V2Op::Delete { dir, recursive: request.recursive },
         (b"QGET", _) => return Ok(None),
-        _ => return Err(EntryFault::Method(String::from_utf8_lossy(&method).into_owned())),
+        _ => return Err(EntryError::Method(String::from_utf8_lossy(&method).into_owned())),
     }))
 }
 

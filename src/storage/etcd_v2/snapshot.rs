@@ -9,8 +9,8 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::{
-    error::{EtcdV2Error, SnapshotDamage},
-    load::read_file,
+    error::{EtcdV2Error, SnapshotCorruption},
+    file::read_file,
     messages,
     store_json::{INDEX_MAX, StoredTree},
 };
@@ -27,30 +27,30 @@ pub(super) struct Snapshot {
 }
 
 /// Returns the paths of the snapshots, newest first.
-pub(super) fn list(disk: &dyn Disk, folder: &Path) -> Result<Vec<PathBuf>, EtcdV2Error> {
-    let names = if disk.exists(folder)? { disk.list(folder)? } else { Vec::new() };
+pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, EtcdV2Error> {
+    let names = if disk.exists(dir)? { disk.list(dir)? } else { Vec::new() };
     // Names start with the term and index, both zero-padded.
     let snapshots =
         names.iter().rev().filter(|name| Path::new(name).extension() == Some(OsStr::new("snap")));
-    Ok(snapshots.map(|name| folder.join(name)).collect())
+    Ok(snapshots.map(|name| dir.join(name)).collect())
 }
 
 /// Reads a snapshot.
 pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Snapshot, EtcdV2Error> {
     let bytes = read_file(disk, path, FILE_BYTES_MAX)?;
-    let snapshot = bytes.map_err(SnapshotDamage::Size).and_then(parse);
-    snapshot.map_err(|damage| EtcdV2Error::Snapshot { path: path.to_owned(), damage })
+    let snapshot = bytes.map_err(SnapshotCorruption::Size).and_then(parse);
+    snapshot.map_err(|corruption| EtcdV2Error::Snapshot { path: path.to_owned(), corruption })
 }
 
-fn parse(bytes: Bytes) -> Result<Snapshot, SnapshotDamage> {
-    let file = messages::SnapshotFile::decode(bytes).map_err(|_| SnapshotDamage::Checksum)?;
+fn parse(bytes: Bytes) -> Result<Snapshot, SnapshotCorruption> {
+    let file = messages::SnapshotFile::decode(bytes).map_err(|_| SnapshotCorruption::Checksum)?;
     if file.data.is_empty() || crc32c::crc32c(&file.data) != file.crc {
-        return Err(SnapshotDamage::Checksum);
+        return Err(SnapshotCorruption::Checksum);
     }
     let snapshot = messages::Snapshot::decode(file.data)?;
     let index = snapshot.metadata.map_or(0, |metadata| metadata.index);
     if index > INDEX_MAX {
-        return Err(SnapshotDamage::Index(index));
+        return Err(SnapshotCorruption::Index(index));
     }
     Ok(Snapshot { index: Index(index), tree: StoredTree::parse(&snapshot.data)? })
 }
@@ -73,9 +73,9 @@ mod tests {
         }
         for at in 0..bytes.len() {
             for flip in [1, 0x80] {
-                let mut damaged = bytes.clone();
-                damaged[at] ^= flip;
-                assert!(parse(damaged.into()).is_err(), "byte {at} ^ {flip}");
+                let mut corrupt = bytes.clone();
+                corrupt[at] ^= flip;
+                assert!(parse(corrupt.into()).is_err(), "byte {at} ^ {flip}");
             }
         }
     }

@@ -1,8 +1,9 @@
 //! Parses the JSON in which etcd saves its v2 store: nested nodes, each with its path.
 //!
 //! ```json
-//! {"Root": {"Path": "/", "CreatedIndex": 0, "ModifiedIndex": 0, "ExpireTime": "0001-01-01T00:00:00Z",
-//!           "Value": "", "Children": {"1": {"Path": "/1", …}}},
+//! {"Root": {"Path": "/", "CreatedIndex": 0, "ModifiedIndex": 0,
+//!           "ExpireTime": "0001-01-01T00:00:00Z", "Value": "",
+//!           "Children": {"1": {"Path": "/1", …}}},
 //!  "CurrentIndex": 30, …}
 //! ```
 //!
@@ -17,7 +18,7 @@ use serde::{
     de::{DeserializeSeed, Deserializer, Error as _, IgnoredAny, MapAccess, Visitor},
 };
 
-use super::error::SnapshotDamage;
+use super::error::SnapshotCorruption;
 use crate::{storage::mvcc::watch::DEPTH_MAX, types::UnixNanos};
 
 /// An upper bound on the index, far beyond what any cluster reaches.
@@ -46,7 +47,7 @@ pub(super) struct StoredTree {
 
 impl StoredTree {
     /// Parses the JSON of a store.
-    pub fn parse(json: &[u8]) -> Result<StoredTree, SnapshotDamage> {
+    pub fn parse(json: &[u8]) -> Result<StoredTree, SnapshotCorruption> {
         let mut deserializer = serde_json::Deserializer::from_slice(json);
         deserializer.disable_recursion_limit(); // `NodeSeed` enforces its own limit
         let mut tree = StoredTree::default();
@@ -57,14 +58,14 @@ impl StoredTree {
         Ok(tree)
     }
 
-    fn check(&self) -> Result<(), SnapshotDamage> {
+    fn check(&self) -> Result<(), SnapshotCorruption> {
         if self.index > INDEX_MAX {
-            return Err(SnapshotDamage::Index(self.index));
+            return Err(SnapshotCorruption::Index(self.index));
         }
         for (at, node) in self.nodes.iter().enumerate() {
             let path = &node.path[..];
             if node.created.max(node.modified) > self.index {
-                return Err(SnapshotDamage::NodeIndex(path.to_owned()));
+                return Err(SnapshotCorruption::NodeIndex(path.to_owned()));
             }
             let parent = path.rsplit_once('/').map(|(parent, _)| parent);
             let parent = parent.map(|parent| if parent.is_empty() { "/" } else { parent });
@@ -74,7 +75,7 @@ impl StoredTree {
             });
             let is_repeated = at > 0 && self.nodes[at - 1].path == path;
             if is_repeated || !is_in_directory {
-                return Err(SnapshotDamage::Path(path.to_owned()));
+                return Err(SnapshotCorruption::Path(path.to_owned()));
             }
         }
         Ok(())

@@ -206,9 +206,9 @@ fn truncated_log_loads_and_corrupt_log_never_panics() {
     assert!(last > Revision(95), "{last}");
     let end = log.iter().rposition(|&byte| byte != 0).unwrap();
     for at in (0..end).step_by(41) {
-        let mut damaged = log.clone();
-        damaged[at] ^= 1 << (at % 8);
-        if let Ok(loaded) = load_files(&[(LOG, &damaged[..])]) {
+        let mut corrupt = log.clone();
+        corrupt[at] ^= 1 << (at % 8);
+        if let Ok(loaded) = load_files(&[(LOG, &corrupt[..])]) {
             let index = loaded.state.revision.0 % 1000;
             assert!(index == 104 || at > end - 600, "byte {at}: index {index}");
         }

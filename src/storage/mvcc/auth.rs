@@ -86,7 +86,7 @@ pub struct AuthState {
     roles: BTreeMap<String, Arc<Role>>,
     /// Each user's effective permissions, derived from the other fields.
     #[serde(skip)]
-    rights: BTreeMap<String, Arc<Rights>>,
+    effective: BTreeMap<String, Arc<Rights>>,
 }
 
 /// A user.
@@ -115,7 +115,7 @@ impl Default for AuthState {
             disabled_at: 0,
             users: BTreeMap::new(),
             roles: BTreeMap::new(),
-            rights: BTreeMap::new(),
+            effective: BTreeMap::new(),
         }
     }
 }
@@ -151,12 +151,12 @@ impl AuthState {
     /// the user does not exist or must authenticate again.
     pub fn rights_of(&self, user: &str, auth_revision: u64) -> Option<&Arc<Rights>> {
         let since = self.users.get(user)?.since.max(self.disabled_at);
-        self.rights.get(user).filter(|_| auth_revision >= since)
+        self.effective.get(user).filter(|_| auth_revision >= since)
     }
 
     /// Returns the permissions that a role grants. Empty if the role does not exist.
     pub fn rights_of_role(&self, role: &str) -> Rights {
-        self.rights_from([role].into_iter())
+        self.permissions_from([role].into_iter())
     }
 
     /// Builds the state from the users and roles of an etcd database. Passwords are treated as set
@@ -213,7 +213,7 @@ impl AuthState {
         self.revision += 1;
         let user = User { password_hash, roles: BTreeSet::new(), since: self.revision };
         self.users.insert(name.to_owned(), Arc::new(user));
-        self.rights.insert(name.to_owned(), Arc::default());
+        self.effective.insert(name.to_owned(), Arc::default());
         Ok(())
     }
 
@@ -222,7 +222,7 @@ impl AuthState {
             return Err(AuthError::InvalidManagement);
         }
         self.users.remove(name).ok_or(AuthError::UserNotFound)?;
-        self.rights.remove(name);
+        self.effective.remove(name);
         self.revision += 1;
         Ok(())
     }
@@ -346,12 +346,12 @@ impl AuthState {
     /// Recomputes the effective permissions of the users selected by `wanted`.
     fn refresh(&mut self, wanted: impl Fn(&str) -> bool) {
         for (name, user) in self.users.iter().filter(|(name, _)| wanted(name)) {
-            let rights = self.rights_from(user.roles.iter().map(String::as_str));
-            self.rights.insert(name.clone(), Arc::new(rights));
+            let effective = self.permissions_from(user.roles.iter().map(String::as_str));
+            self.effective.insert(name.clone(), Arc::new(effective));
         }
     }
 
-    fn rights_from<'a>(&self, roles: impl Iterator<Item = &'a str> + Clone) -> Rights {
+    fn permissions_from<'a>(&self, roles: impl Iterator<Item = &'a str> + Clone) -> Rights {
         let permissions = roles.clone().filter_map(|role| self.roles.get(role));
         let permissions = permissions.flat_map(|role| &role.permissions);
         let keys_with = |wanted: fn(&Permission) -> bool| {

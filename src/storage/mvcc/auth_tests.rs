@@ -79,8 +79,12 @@ fn adjacent_ranges_are_merged_but_gaps_are_not() {
 fn permissions_are_updated_by_every_change() {
     let mut auth = AuthState::default();
     let may = |auth: &AuthState| {
-        let rights = auth.rights_of("ann", u64::MAX).cloned().unwrap_or_default();
-        (rights.may_read(&keys("a", "")), rights.may_write(&keys("a", "")), rights.is_root())
+        let permissions = auth.rights_of("ann", u64::MAX).cloned().unwrap_or_default();
+        (
+            permissions.may_read(&keys("a", "")),
+            permissions.may_write(&keys("a", "")),
+            permissions.is_root(),
+        )
     };
     let none = (false, false, false);
     assert_eq!(may(&auth), none);

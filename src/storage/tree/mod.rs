@@ -51,7 +51,10 @@ use std::sync::Arc;
 
 pub use iter::Iter;
 use leaf::{LEAF_MAX, Leaf};
-use node::{INNER_MAX, Inner, Inserted, Node};
+use node::{Inner, Inserted, Node};
+
+/// The maximum number of children of an inner node.
+const INNER_MAX: usize = 16;
 
 /// An item of a [`Tree`]. It contains its own key and must be cheap to clone; usually an `Arc`.
 pub trait Item: Clone {

@@ -9,16 +9,14 @@ use std::sync::Arc;
 
 use smallvec::SmallVec;
 
-use super::Item;
 use super::leaf::{LEAF_MAX, Leaf};
 use super::separators::Separators;
+use super::{INNER_MAX, Item};
 
 /// The minimum number of items in a leaf that is neither the root nor on the right edge. It is well
 /// below half, so that alternating insertions and removals do not repeatedly split and merge the
 /// same leaf.
 pub(super) const LEAF_MIN: usize = LEAF_MAX / 3;
-/// The maximum number of children of an inner node.
-pub(super) const INNER_MAX: usize = 16;
 /// The minimum number of children of an inner node that is not on the right edge. The root and
 /// nodes on the right edge have at least two.
 pub(super) const INNER_MIN: usize = INNER_MAX / 3;

@@ -8,8 +8,8 @@ use proptest::collection::vec;
 use proptest::prelude::*;
 
 use super::leaf::LEAF_MAX;
-use super::node::{INNER_MAX, INNER_MIN, LEAF_MIN, Node};
-use super::{Item, Tree, tag_of_bytes};
+use super::node::{INNER_MIN, LEAF_MIN, Node};
+use super::{INNER_MAX, Item, Tree, tag_of_bytes};
 
 /// An item with a value that distinguishes it from other items with the same key.
 #[derive(Clone, Debug, PartialEq)]

@@ -4,6 +4,7 @@
 //! `permissions` authorizes requests.
 
 pub mod error;
+pub(super) mod lease_id;
 pub mod node;
 pub mod read;
 pub mod rights;

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::write::is_v2_lease;
+use super::lease_id::is_v2_lease;
 use crate::{
     storage::mvcc::{
         State,

@@ -154,7 +154,8 @@ fn children(state: &State, dir: &[u8], recursive: bool) -> Vec<V2Node> {
             dirs.insert(path.clone());
         }
         next = if marker.path.len() == end {
-            [&path[..], b"\0"].concat() // the marker is the directory itself, and the next one may be its sibling
+            // The marker is the directory itself, and the next one may be its sibling.
+            [&path[..], b"\0"].concat()
         } else {
             bounds_below(&path).1
         };

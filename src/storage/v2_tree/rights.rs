@@ -33,9 +33,9 @@ pub fn is_authorized(
     }
     match caller {
         V2AuthInfo::Guest => check(&auth.rights_of_role(GUEST)),
-        V2AuthInfo::User(user) => {
-            auth.rights_of(&user.user, user.auth_revision).is_some_and(|rights| check(rights))
-        }
+        V2AuthInfo::User(user) => auth
+            .rights_of(&user.user, user.auth_revision)
+            .is_some_and(|permissions| check(permissions)),
     }
 }
 
@@ -63,18 +63,18 @@ impl<'a> RequestPath<'a> {
 /// Returns whether `permissions` allow reading a path and, with `recursive`, everything below it.
 pub fn may_read_path(
     state: &State,
-    rights: &Rights,
+    permissions: &Rights,
     request: RequestPath<'_>,
     recursive: bool,
 ) -> bool {
     let below = below(request.path);
-    request.is_covered(&below, |key| rights.may_read_key(key))
-        && (rights.may_read(&below) || !(recursive || is_listing(state, request.path, &below)))
+    request.is_covered(&below, |key| permissions.may_read_key(key))
+        && (permissions.may_read(&below) || !(recursive || is_listing(state, request.path, &below)))
 }
 
 /// Returns whether `permissions` allow a write to a path taken from the log.
-pub fn may_write(state: &State, rights: &Rights, path: &[u8], op: &V2Op) -> bool {
-    may_request_write(state, rights, RequestPath::from_log(path), op)
+pub fn may_write(state: &State, permissions: &Rights, path: &[u8], op: &V2Op) -> bool {
+    may_request_write(state, permissions, RequestPath::from_log(path), op)
 }
 
 /// Returns whether `permissions` allow a write. Creating an in-order key needs permission only for
@@ -82,28 +82,29 @@ pub fn may_write(state: &State, rights: &Rights, path: &[u8], op: &V2Op) -> bool
 /// the write may set a TTL that deletes all of it.
 pub fn may_request_write(
     state: &State,
-    rights: &Rights,
+    permissions: &Rights,
     request: RequestPath<'_>,
     op: &V2Op,
 ) -> bool {
     let below = below(request.path);
     let (compares, changes_subtree) = match op {
-        V2Op::CreateInOrder(_) => return rights.may_write(&below),
+        V2Op::CreateInOrder(_) => return permissions.may_write(&below),
         V2Op::Set(write) | V2Op::Create(write) | V2Op::Update(write) => (false, write.dir),
         V2Op::Delete { dir, recursive } => (false, *dir || *recursive),
         V2Op::CompareAndSwap { .. } | V2Op::CompareAndDelete(_) => (true, false),
     };
-    request.is_covered(&below, |key| rights.may_write_key(key))
-        && (rights.may_write(&below) || !(changes_subtree || is_directory(state, request.path)))
-        && (!compares || may_read_path(state, rights, request, false))
+    request.is_covered(&below, |key| permissions.may_write_key(key))
+        && (permissions.may_write(&below)
+            || !(changes_subtree || is_directory(state, request.path)))
+        && (!compares || may_read_path(state, permissions, request, false))
 }
 
 /// Returns whether `permissions` allow returning the new and previous nodes of a write.
-pub fn may_read_result(rights: &Rights, request: RequestPath<'_>, op: &V2Op) -> bool {
+pub fn may_read_result(permissions: &Rights, request: RequestPath<'_>, op: &V2Op) -> bool {
     let below = below(request.path);
     match op {
-        V2Op::CreateInOrder(_) => rights.may_read(&below),
-        _ => request.is_covered(&below, |key| rights.may_read_key(key)),
+        V2Op::CreateInOrder(_) => permissions.may_read(&below),
+        _ => request.is_covered(&below, |key| permissions.may_read_key(key)),
     }
 }
 
@@ -194,8 +195,8 @@ mod tests {
             ("/", false, true, false),
         ] {
             let at = RequestPath { path: path.as_bytes(), has_slash: slash };
-            let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |rights| {
-                may_read_path(&state, rights, at, recursive)
+            let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |permissions| {
+                may_read_path(&state, permissions, at, recursive)
             });
             assert_eq!(is_allowed, expected, "{path} {slash} {recursive}");
         }
@@ -211,8 +212,8 @@ mod tests {
         }
         Arc::make_mut(&mut state.auth).delete_role(GUEST).unwrap();
         let at = RequestPath::from_log(b"/t/x");
-        let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |rights| {
-            may_read_path(&state, rights, at, false)
+        let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |permissions| {
+            may_read_path(&state, permissions, at, false)
         });
         assert!(!is_allowed, "without the role, guests have no permissions");
     }
@@ -248,8 +249,8 @@ mod tests {
             ("/two", V2Op::Set(file()), false),
             ("/", V2Op::CreateInOrder(file()), false),
         ] {
-            let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |rights| {
-                may_write(&state, rights, path.as_bytes(), &op)
+            let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |permissions| {
+                may_write(&state, permissions, path.as_bytes(), &op)
             });
             assert_eq!(is_allowed, expected, "{path} {op:?}");
         }
@@ -264,8 +265,8 @@ mod tests {
             ("/two", V2Op::Set(file()), false),
         ] {
             let at = RequestPath { path: path.as_bytes(), has_slash: true };
-            let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |rights| {
-                may_request_write(&state, rights, at, &op)
+            let is_allowed = is_authorized(&state, &V2AuthInfo::Guest, |permissions| {
+                may_request_write(&state, permissions, at, &op)
             });
             assert_eq!(is_allowed, expected, "{path}/ {op:?}");
         }

@@ -7,7 +7,7 @@ use std::{ops::Bound, sync::Arc};
 use bytes::Bytes;
 use smallvec::{SmallVec, smallvec};
 
-use super::{V2Code, V2StoreError, read};
+use super::{V2Code, V2StoreError, lease_id::free_lease_id, read};
 use crate::{
     command::{V2Command, V2Compare, V2Op, V2Write},
     storage::{
@@ -23,28 +23,6 @@ use crate::{
     },
     types::{LeaseId, Revision, UnixNanos},
 };
-
-/// The lease ID of a v2 TTL is this value plus the revision, or the next free ID if a client has
-/// already chosen that one.
-const FIRST_V2_LEASE: i64 = 1 << 62;
-
-/// Returns whether a lease belongs to a v2 TTL. This is inferred from the ID, because the lease may
-/// no longer exist, so a client's lease with such an ID is misclassified. `modified` is the
-/// revision of the last write to the lease's key.
-pub(super) fn is_v2_lease(lease: LeaseId, modified: Revision) -> bool {
-    const TAKEN_IDS_MAX: i64 = 1 << 10;
-    let last = FIRST_V2_LEASE.saturating_add(modified.0 as i64).saturating_add(TAKEN_IDS_MAX);
-    (FIRST_V2_LEASE..=last).contains(&lease.0)
-}
-
-/// Returns the lease ID for a v2 TTL set at `revision`.
-pub(in crate::storage) fn free_lease_id(state: &State, revision: Revision) -> LeaseId {
-    let mut id = LeaseId(FIRST_V2_LEASE + revision.0 as i64);
-    while state.leases.contains(&id) {
-        id = LeaseId(id.0 + 1);
-    }
-    id
-}
 
 /// A v2 write in progress.
 pub struct V2WriteTxn<'a> {

@@ -81,13 +81,13 @@ impl RangeAtRevision {
     }
 
     /// Returns the keys in ascending order: all, or those after the key `after`.
-    pub fn iter<'a>(&'a self, state: &'a State, after: Option<&[u8]>) -> Keys<'a> {
-        let Some((from, to)) = self.keys.bounds() else { return Keys::default() };
+    pub fn iter<'a>(&'a self, state: &'a State, after: Option<&[u8]>) -> RangeIter<'a> {
+        let Some((from, to)) = self.keys.bounds() else { return RangeIter::default() };
         let from = after.map_or(from, Bound::Excluded);
         let first = after.map_or(0, |after| {
             self.changed.partition_point(|changed| changed.any_version.key() <= after)
         });
-        let mut keys = Keys { changed: &self.changed[first..], ..Keys::default() };
+        let mut keys = RangeIter { changed: &self.changed[first..], ..RangeIter::default() };
         if self.keys.is_one() {
             keys.next_current = if after.is_none() { state.key(&self.keys.key) } else { None };
         } else {
@@ -114,7 +114,7 @@ impl RangeAtRevision {
 
 /// Iterates over the keys of a [`RangeAtRevision`] in ascending order.
 #[derive(Default)]
-pub struct Keys<'a> {
+pub struct RangeIter<'a> {
     /// The next current key.
     next_current: Option<&'a KeyRecord>,
     /// The remaining current keys. `None` for a single key, because a lookup is faster than a range
@@ -123,14 +123,14 @@ pub struct Keys<'a> {
     changed: &'a [ChangedKey],
 }
 
-impl<'a> Keys<'a> {
+impl<'a> RangeIter<'a> {
     fn take_current(&mut self) -> Option<&'a KeyRecord> {
         let following = self.current.as_mut().and_then(Iterator::next);
         std::mem::replace(&mut self.next_current, following)
     }
 }
 
-impl<'a> Iterator for Keys<'a> {
+impl<'a> Iterator for RangeIter<'a> {
     type Item = &'a KeyRecord;
 
     fn next(&mut self) -> Option<&'a KeyRecord> {

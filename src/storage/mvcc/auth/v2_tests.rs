@@ -94,14 +94,15 @@ fn users_are_created_and_changed() {
     // A role can be granted before it exists.
     assert_eq!(put_user(&mut auth, update("bob", &["s", "r"], &[])), Ok(updated(&["r", "s"])));
     assert_eq!(put_role(&mut auth, role("s", &["/s/*"], &[])), Ok(V2AuthOutcome::RoleCreated));
-    let rights = |auth: &AuthState| Rights::clone(auth.rights_of("bob", auth.revision()).unwrap());
-    assert!(rights(&auth).may_read_key(b"/s/x") && !rights(&auth).may_write_key(b"/s/x"));
+    let effective =
+        |auth: &AuthState| Rights::clone(auth.rights_of("bob", auth.revision()).unwrap());
+    assert!(effective(&auth).may_read_key(b"/s/x") && !effective(&auth).may_write_key(b"/s/x"));
     assert_eq!(put_user(&mut auth, update("bob", &[], &["s"])), Ok(updated(&["r"])));
-    assert!(!rights(&auth).may_read_key(b"/s/x"));
+    assert!(!effective(&auth).may_read_key(b"/s/x"));
     // A new password invalidates earlier logins.
     let before = auth.revision();
     assert_eq!(put_user(&mut auth, user("bob", "new", &[])), Ok(updated(&["r"])));
-    assert!(auth.rights_of("bob", before).is_none() && rights(&auth) == Rights::default());
+    assert!(auth.rights_of("bob", before).is_none() && effective(&auth) == Rights::default());
     let delete = |name: &str| V2AuthChange::DeleteUser { name: name.to_owned() };
     assert_eq!(auth.change_v2(&delete("bob")), Ok(V2AuthOutcome::Done));
     assert_eq!(auth.change_v2(&delete("bob")), Err(V2AuthError::NoSuchUser));
@@ -144,9 +145,9 @@ fn roles_are_created_and_changed() {
     put_role(&mut auth, grant(&[], &["/z", "/b"])).unwrap();
     put_role(&mut auth, revoke(&["/a/*", "/z"], &["/a/*"])).unwrap();
     assert_eq!(visible_patterns(&auth), [vec![], vec!["/b", "/z"]]);
-    let rights = auth.rights_of_role("w");
-    assert!(rights.may_write_key(b"/z") && !rights.may_read_key(b"/a/x"));
-    assert!(rights.may_read(&other) && rights.may_write(&other));
+    let effective = auth.rights_of_role("w");
+    assert!(effective.may_write_key(b"/z") && !effective.may_read_key(b"/a/x"));
+    assert!(effective.may_read(&other) && effective.may_write(&other));
     let delete = |name: &str| V2AuthChange::DeleteRole { name: name.to_owned() };
     assert_eq!(auth.change_v2(&delete("w")), Ok(V2AuthOutcome::Done));
     assert_eq!(auth.change_v2(&delete("w")), Err(V2AuthError::NoSuchRole));
