@@ -75,29 +75,29 @@ pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
         line.text(name, value);
     }
     let lists = [(&event.operation.parts, true), (&event.operation.failure_parts, false)];
-    let parts: Vec<&AuditedKeys> = lists
+    let writes: Vec<&AuditedKeys> = lists
         .iter()
         .filter(|(_, on_success)| event.succeeded.is_none_or(|succeeded| succeeded == *on_success))
-        .flat_map(|(parts, _)| parts.iter())
+        .flat_map(|(writes, _)| writes.iter())
         .collect();
     if let Some(succeeded) = event.succeeded {
         line.raw("succeeded", if succeeded { "true" } else { "false" });
     }
-    if !parts.is_empty() {
+    if !writes.is_empty() {
         line.name("writes");
         line.0.push(b'[');
-        for (at, part) in parts.iter().take(WRITES_MAX).enumerate() {
+        for (at, write) in writes.iter().take(WRITES_MAX).enumerate() {
             if at > 0 {
                 line.0.push(b',');
             }
             let mut inner = Object(Vec::new());
-            inner.text("op", part.op);
-            inner.keys(part);
+            inner.text("op", write.op);
+            inner.keys(write);
             line.0.extend(inner.finish());
         }
         line.0.push(b']');
-        if parts.len() > WRITES_MAX {
-            line.raw("writes_left_out", &(parts.len() - WRITES_MAX).to_string());
+        if writes.len() > WRITES_MAX {
+            line.raw("writes_left_out", &(writes.len() - WRITES_MAX).to_string());
         }
     }
     line.text("result", event.result);
