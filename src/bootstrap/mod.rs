@@ -5,7 +5,6 @@
 //! initialized with the result, so later startups need neither.
 
 mod admit;
-mod base64;
 pub mod client;
 mod dns;
 mod error;

@@ -1,14 +1,14 @@
-//! Discovery by a token on a v3 server, through its JSON gateway, with the same keys as etcd 3.6.
+//! Cluster discovery through the JSON gateway of a v3 server, using the same keys as etcd 3.6.
 //!
-//! `/_etcd/registry/TOKEN/_config/size` has the size of the cluster. Each member creates the key
-//! `/_etcd/registry/TOKEN/members/ID`. The first members, ordered by create revision and limited to the size, form the
-//! cluster.
+//! `/_etcd/registry/TOKEN/_config/size` holds the cluster size. Each member registers by creating
+//! `/_etcd/registry/TOKEN/members/ID`. The first `size` members, ordered by create revision, form
+//! the cluster.
 
+use base64::{Engine as _, engine::general_purpose::STANDARD_PAD_INDIFFERENT as BASE64};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::base64;
 use super::client::Client;
 use super::error::BootstrapError;
 use super::v2_discovery::{RETRY_DELAY_MAX, RETRY_DELAY_MIN};
@@ -32,17 +32,17 @@ impl Token {
         format!("/_etcd/registry/{}/{rest}", self.name)
     }
 
-    /// Registers this member and waits until the cluster is complete. Returns the values of all members, in the order
-    /// of their registration.
+    /// Registers this member and waits until all members have registered. Returns their entries in
+    /// registration order.
     pub(super) async fn join(
         &self,
-        own: MemberId,
+        member_id: MemberId,
         entry: &str,
     ) -> Result<Vec<String>, BootstrapError> {
         let size = self.size().await?;
-        let own_key = self.key(&format!("members/{own:x}"));
+        let own_key = self.key(&format!("members/{member_id:x}"));
         self.list(size, &own_key).await?;
-        self.register(own, &own_key, entry).await?;
+        self.register(member_id, &own_key, entry).await?;
         let mut logged = usize::MAX;
         loop {
             let entries = self.list(size, &own_key).await?;
@@ -54,7 +54,7 @@ impl Token {
                 tracing::info!(
                     found = logged,
                     needed = size,
-                    "waiting for other members at the discovery token"
+                    "waiting for other members to register with the discovery service"
                 );
             }
             sleep(RETRY_DELAY_MIN).await;
@@ -63,23 +63,22 @@ impl Token {
 
     async fn size(&self) -> Result<usize, BootstrapError> {
         let size_error = |reason| BootstrapError::Size { token: self.name.clone(), reason };
-        let key = base64::encode(self.key("_config/size").as_bytes());
+        let key = BASE64.encode(self.key("_config/size"));
         let response = self.post("/v3/kv/range", &json!({ "key": key })).await?;
         let Some(value) = response["kvs"].get(0).map(|kv| text(&kv["value"])) else {
-            return Err(size_error("it has no size"));
+            return Err(size_error("no cluster size is set"));
         };
         match value.trim().parse() {
-            Ok(0) | Err(_) => Err(size_error("its size is not a number above 0")),
+            Ok(0) | Err(_) => Err(size_error("the cluster size is not a positive number")),
             Ok(size) => Ok(size),
         }
     }
 
-    /// Returns the values of the first `size` registered members. Fails if the cluster is complete without this member.
+    /// Returns the entries of the first `size` registered members. Fails if the cluster is full and
+    /// does not include this member.
     async fn list(&self, size: usize, own_key: &str) -> Result<Vec<String>, BootstrapError> {
-        let (from, to) = (self.key("members/"), self.key("members0")); // 0 follows /
-        let range = json!({
-            "key": base64::encode(from.as_bytes()), "range_end": base64::encode(to.as_bytes()),
-        });
+        let (from, to) = (self.key("members/"), self.key("members0")); // '0' follows '/' in ASCII
+        let range = json!({ "key": BASE64.encode(from), "range_end": BASE64.encode(to) });
         let response = self.post("/v3/kv/range", &range).await?;
         let entries = entries(&response, size);
         let has_own = entries.iter().any(|(_, key, _)| key == own_key);
@@ -90,15 +89,16 @@ impl Token {
         Ok(entries)
     }
 
-    /// Creates this member's key. An existing key with the same value is no error: a response was lost, or an earlier
-    /// start of the member gave up. Whether the member has lost its data is checked later, with the other members.
+    /// Creates this member's key. An existing key with the same value is not an error: either a
+    /// response was lost, or an earlier startup was aborted. Whether the member has lost its data
+    /// is checked later, against the other members.
     async fn register(
         &self,
-        own: MemberId,
+        member_id: MemberId,
         own_key: &str,
         entry: &str,
     ) -> Result<(), BootstrapError> {
-        let (key, value) = (base64::encode(own_key.as_bytes()), base64::encode(entry.as_bytes()));
+        let (key, value) = (BASE64.encode(own_key), BASE64.encode(entry));
         let create = json!({
             "compare": [{ "key": key, "target": "CREATE", "result": "EQUAL", "create_revision": "0" }],
             "success": [{ "request_put": { "key": key, "value": value } }],
@@ -109,10 +109,10 @@ impl Token {
         if response["succeeded"].as_bool() == Some(true) || text(existing) == entry {
             return Ok(());
         }
-        Err(BootstrapError::Duplicate { token: self.name.clone(), id: own })
+        Err(BootstrapError::Duplicate { token: self.name.clone(), id: member_id })
     }
 
-    /// Sends a request to one server after the other until one succeeds. Fails only after a 4xx response.
+    /// Tries each endpoint in turn, with backoff, until one succeeds. Fails only on a 4xx response.
     async fn post(&self, path: &str, request: &Value) -> Result<Value, BootstrapError> {
         let mut delay = RETRY_DELAY_MIN;
         loop {
@@ -137,10 +137,10 @@ impl Token {
                             body: body.chars().take(200).collect(),
                         });
                     }
-                    Ok(response) => format!("it answers {}", response.status().as_u16()),
+                    Ok(response) => format!("HTTP status {}", response.status().as_u16()),
                     Err(error) => error.to_string(),
                 };
-                tracing::warn!(endpoint, trouble, "retrying a request to the discovery server");
+                tracing::warn!(endpoint, trouble, "discovery request failed; retrying");
             }
             sleep(delay).await;
             delay = (delay * 2).min(RETRY_DELAY_MAX);
@@ -148,7 +148,7 @@ impl Token {
     }
 }
 
-/// Returns the first `size` registered members, in order: create revision, key and value.
+/// Returns the create revision, key and value of the first `size` registered members, in order.
 pub(super) fn entries(response: &Value, size: usize) -> Vec<(u64, String, String)> {
     let mut entries = Vec::new();
     for kv in response["kvs"].as_array().into_iter().flatten() {
@@ -159,13 +159,13 @@ pub(super) fn entries(response: &Value, size: usize) -> Vec<(u64, String, String
     entries
 }
 
-/// Decodes a base64 text of the gateway. Empty if it is invalid.
+/// Decodes a base64 field of a gateway response. Returns an empty string if it is invalid.
 fn text(value: &Value) -> String {
-    let bytes = base64::decode(value.as_str().unwrap_or_default()).unwrap_or_default();
+    let bytes = BASE64.decode(value.as_str().unwrap_or_default()).unwrap_or_default();
     String::from_utf8(bytes).unwrap_or_default()
 }
 
-/// Reads a 64-bit number, which the gateway sends as text. 0 if it is invalid.
+/// Parses a 64-bit integer, which the gateway encodes as a string. Returns 0 if it is invalid.
 fn number(value: &Value) -> u64 {
     value.as_u64().or_else(|| value.as_str()?.parse().ok()).unwrap_or(0)
 }
