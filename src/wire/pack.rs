@@ -1,38 +1,46 @@
-//! The part of MessagePack that messages between members use: integers, booleans, nil, binary and arrays.
+//! The MessagePack subset of the peer protocol: integers, booleans, nil, binary and arrays.
 //!
-//! The reader is safe for hostile input: it does not recurse, and an array cannot announce more elements than the
-//! remaining bytes can hold.
+//! `rmp` encodes and decodes the values. This layer adds what untrusted input requires: the reader
+//! never recurses, and it checks every length against the remaining input before the caller
+//! allocates.
+
+use std::fmt::Debug;
 
 use bytes::Bytes;
+use rmp::{
+    Marker,
+    decode::{self, NumValueReadError},
+    encode,
+};
 
-/// Why a value cannot be decoded.
+/// An error in decoding a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MsgpackError {
-    /// The bytes end inside a value.
-    #[error("it ends inside a value")]
-    Cut,
-    /// There are bytes after the last value.
-    #[error("{left} bytes follow the last value")]
+    /// The input ends in the middle of a value.
+    #[error("unexpected end of input")]
+    Truncated,
+    /// The input continues after the last value.
+    #[error("{left} trailing bytes after the last value")]
     Trailing {
-        /// Their number.
+        /// The number of trailing bytes.
         left: usize,
     },
-    /// The value has another type.
+    /// The value has the wrong type.
     #[error("expected {expected}, found marker {found:#04x}")]
     Type {
-        /// The expected value.
+        /// The name of the expected value.
         expected: &'static str,
         /// The first byte of the value, which determines its type.
         found: u8,
     },
-    /// A number is too large or too small.
+    /// A number is out of range.
     #[error("{what} is out of range")]
     Range {
         /// The name of the value.
         what: &'static str,
     },
-    /// An array has more elements than are allowed, or than the remaining bytes can hold.
-    #[error("{found} {what}, at most {max}")]
+    /// An array has more elements than the limit allows or the remaining input can hold.
+    #[error("too many {what}: {found} exceeds the limit of {max}")]
     Count {
         /// The name of the elements.
         what: &'static str,
@@ -42,115 +50,97 @@ pub enum MsgpackError {
         max: usize,
     },
     /// A record has the wrong number of fields.
-    #[error("{what} of {found} fields, expected {expected}")]
+    #[error("{what} has {found} fields, expected {expected}")]
     Fields {
         /// The name of the record.
         what: &'static str,
         /// The number of fields.
         found: usize,
-        /// The expected number.
+        /// The expected number of fields.
         expected: usize,
     },
+}
+
+/// Unwraps the result of an `rmp` encoder that wrote to a `Vec`.
+#[inline]
+fn infallible<T>(result: Result<T, impl Debug>) {
+    result.expect("writing to a Vec cannot fail");
 }
 
 /// Appends an unsigned integer in its shortest form.
 #[inline]
 pub fn put_uint(out: &mut Vec<u8>, value: u64) {
-    match value {
-        0..=0x7f => out.push(value as u8),
-        0x80..=0xff => out.extend_from_slice(&[0xcc, value as u8]),
-        0x100..=0xffff => put_marked(out, 0xcd, (value as u16).to_be_bytes()),
-        0x1_0000..=0xffff_ffff => put_marked(out, 0xce, (value as u32).to_be_bytes()),
-        _ => put_marked(out, 0xcf, value.to_be_bytes()),
-    }
+    infallible(encode::write_uint(out, value));
 }
 
-/// Appends an integer.
+/// Appends a signed integer. Negative values always take 64 bits, as in every released version.
 #[inline]
 pub fn put_int(out: &mut Vec<u8>, value: i64) {
     match u64::try_from(value) {
         Ok(value) => put_uint(out, value),
-        Err(_) => put_marked(out, 0xd3, value.to_be_bytes()),
+        Err(_) => infallible(encode::write_i64(out, value)),
     }
-}
-
-#[inline]
-fn put_marked<const N: usize>(out: &mut Vec<u8>, marker: u8, bytes: [u8; N]) {
-    out.push(marker);
-    out.extend_from_slice(&bytes);
 }
 
 /// Appends a boolean.
 #[inline]
 pub fn put_bool(out: &mut Vec<u8>, value: bool) {
-    out.push(if value { 0xc3 } else { 0xc2 });
+    infallible(encode::write_bool(out, value));
 }
 
 /// Appends nil.
 #[inline]
 pub fn put_nil(out: &mut Vec<u8>) {
-    out.push(0xc0);
+    infallible(encode::write_nil(out));
 }
 
-/// Appends bytes.
+/// Appends a binary value.
 #[inline]
 pub fn put_bin(out: &mut Vec<u8>, bytes: &[u8]) {
-    match bytes.len() {
-        len @ 0..=0xff => out.extend_from_slice(&[0xc4, len as u8]),
-        len @ 0x100..=0xffff => put_marked(out, 0xc5, (len as u16).to_be_bytes()),
-        len => {
-            let len = u32::try_from(len).expect("proposals are smaller than 4 GiB");
-            put_marked(out, 0xc6, len.to_be_bytes());
-        }
-    }
+    let len = u32::try_from(bytes.len()).expect("proposals are smaller than 4 GiB");
+    infallible(encode::write_bin_len(out, len));
     out.extend_from_slice(bytes);
 }
 
-/// Appends the head of an array. The caller then appends its elements.
+/// Appends an array header. The caller then appends the elements.
 #[inline]
 pub fn put_array(out: &mut Vec<u8>, len: usize) {
-    match len {
-        0..=0xf => out.push(0x90 | len as u8),
-        0x10..=0xffff => put_marked(out, 0xdc, (len as u16).to_be_bytes()),
-        _ => {
-            let len = u32::try_from(len).expect("a batch has fewer elements than that");
-            put_marked(out, 0xdd, len.to_be_bytes());
-        }
-    }
+    let len = u32::try_from(len).expect("a batch has fewer than 2^32 elements");
+    infallible(encode::write_array_len(out, len));
 }
 
-/// Appends the head of an array whose length is not known yet. The caller passes the returned position to
-/// [`end_array`].
+/// Appends the header of an array whose length is not yet known. The caller passes the returned
+/// position to [`end_array`].
 #[inline]
 pub fn begin_array(out: &mut Vec<u8>) -> usize {
-    put_marked(out, 0xdd, [0; 4]);
+    out.extend_from_slice(&[Marker::Array32.to_u8(), 0, 0, 0, 0]);
     out.len()
 }
 
-/// Writes the length of the array whose head ends at `start`.
+/// Fills in the length of the array whose header ends at `start`.
 #[inline]
 pub fn end_array(out: &mut [u8], start: usize, len: u32) {
     out[start - 4..start].copy_from_slice(&len.to_be_bytes());
 }
 
-/// Reads values from a buffer, one after the other.
+/// Reads consecutive values from a buffer. In each method, `what` names the value in errors.
 pub struct MsgpackReader {
     bytes: Bytes,
-    at: usize,
+    position: usize,
 }
 
 impl MsgpackReader {
     /// Creates a reader for `bytes`.
     pub fn new(bytes: Bytes) -> MsgpackReader {
-        MsgpackReader { bytes, at: 0 }
+        MsgpackReader { bytes, position: 0 }
     }
 
-    /// Returns the number of bytes that have not been read yet.
+    /// Returns the number of unread bytes.
     pub fn left(&self) -> usize {
-        self.bytes.len() - self.at
+        self.bytes.len() - self.position
     }
 
-    /// Fails if there are bytes left.
+    /// Fails if there are unread bytes.
     pub fn end(&self) -> Result<(), MsgpackError> {
         match self.left() {
             0 => Ok(()),
@@ -158,95 +148,83 @@ impl MsgpackReader {
         }
     }
 
-    fn byte(&mut self) -> Result<u8, MsgpackError> {
-        let byte = *self.bytes.get(self.at).ok_or(MsgpackError::Cut)?;
-        self.at += 1;
-        Ok(byte)
+    /// Returns the marker of the next value without consuming it.
+    #[inline]
+    fn peek(&self) -> Option<Marker> {
+        self.bytes.get(self.position).copied().map(Marker::from_u8)
     }
 
-    fn array_of<const N: usize>(&mut self) -> Result<[u8; N], MsgpackError> {
-        let bytes = self.bytes[self.at..].first_chunk::<N>().ok_or(MsgpackError::Cut)?;
-        self.at += N;
-        Ok(*bytes)
-    }
-
-    /// Reads an unsigned integer of any width. `what` is its name, for errors.
-    pub fn uint(&mut self, what: &'static str) -> Result<u64, MsgpackError> {
-        Ok(match self.byte()? {
-            small @ 0..=0x7f => u64::from(small),
-            0xcc => u64::from(self.byte()?),
-            0xcd => u64::from(u16::from_be_bytes(self.array_of()?)),
-            0xce => u64::from(u32::from_be_bytes(self.array_of()?)),
-            0xcf => u64::from_be_bytes(self.array_of()?),
-            found => return Err(MsgpackError::Type { expected: what, found }),
-        })
-    }
-
-    /// Reads an integer of any width.
-    pub fn int(&mut self, what: &'static str) -> Result<i64, MsgpackError> {
-        Ok(match self.byte()? {
-            0xd0 => i64::from(i8::from_be_bytes(self.array_of()?)),
-            0xd1 => i64::from(i16::from_be_bytes(self.array_of()?)),
-            0xd2 => i64::from(i32::from_be_bytes(self.array_of()?)),
-            0xd3 => i64::from_be_bytes(self.array_of()?),
-            negative @ 0xe0..=0xff => i64::from(negative as i8),
-            _ => {
-                self.at -= 1;
-                let value = self.uint(what)?;
-                return i64::try_from(value).map_err(|_| MsgpackError::Range { what });
+    /// Runs an `rmp` decoder on the unread bytes and advances past what it consumed.
+    #[inline]
+    fn read<T, E: Into<NumValueReadError>>(
+        &mut self,
+        what: &'static str,
+        decoder: impl FnOnce(&mut &[u8]) -> Result<T, E>,
+    ) -> Result<T, MsgpackError> {
+        let mut rest = &self.bytes[self.position..];
+        let value = decoder(&mut rest).map_err(|error| match error.into() {
+            NumValueReadError::InvalidMarkerRead(_) | NumValueReadError::InvalidDataRead(_) => {
+                MsgpackError::Truncated
             }
-        })
+            NumValueReadError::TypeMismatch(marker) => {
+                MsgpackError::Type { expected: what, found: marker.to_u8() }
+            }
+            NumValueReadError::OutOfRange => MsgpackError::Range { what },
+        })?;
+        self.position = self.bytes.len() - rest.len();
+        Ok(value)
     }
 
-    /// Reads an unsigned integer that fits into 8 bits.
+    /// Reads an unsigned integer of any width. Signed encodings are rejected.
+    pub fn uint(&mut self, what: &'static str) -> Result<u64, MsgpackError> {
+        use Marker::{FixNeg, I8, I16, I32, I64};
+        if let Some(signed @ (FixNeg(_) | I8 | I16 | I32 | I64)) = self.peek() {
+            return Err(MsgpackError::Type { expected: what, found: signed.to_u8() });
+        }
+        self.read(what, |rest| decode::read_int(rest))
+    }
+
+    /// Reads a signed integer of any width.
+    pub fn int(&mut self, what: &'static str) -> Result<i64, MsgpackError> {
+        self.read(what, |rest| decode::read_int(rest))
+    }
+
+    /// Reads an unsigned integer that fits in 8 bits.
     pub fn small(&mut self, what: &'static str) -> Result<u8, MsgpackError> {
         u8::try_from(self.uint(what)?).map_err(|_| MsgpackError::Range { what })
     }
 
     /// Reads a boolean.
     pub fn boolean(&mut self, what: &'static str) -> Result<bool, MsgpackError> {
-        match self.byte()? {
-            0xc2 => Ok(false),
-            0xc3 => Ok(true),
-            found => Err(MsgpackError::Type { expected: what, found }),
-        }
+        self.read(what, |rest| decode::read_bool(rest))
     }
 
-    /// Reads nil, if it is the next value, and returns whether it was.
+    /// Consumes the next value if it is nil, and returns whether it was.
     pub fn nil(&mut self) -> bool {
-        let is_nil = self.bytes.get(self.at) == Some(&0xc0);
-        self.at += usize::from(is_nil);
+        let is_nil = self.peek() == Some(Marker::Null);
+        self.position += usize::from(is_nil);
         is_nil
     }
 
-    /// Reads bytes. They are not copied, but share the reader's buffer.
+    /// Reads a binary value. The result shares the reader's buffer; nothing is copied.
     pub fn bin(&mut self, what: &'static str) -> Result<Bytes, MsgpackError> {
-        let len = match self.byte()? {
-            0xc4 => usize::from(self.byte()?),
-            0xc5 => usize::from(u16::from_be_bytes(self.array_of()?)),
-            0xc6 => u32::from_be_bytes(self.array_of()?) as usize,
-            found => return Err(MsgpackError::Type { expected: what, found }),
-        };
+        let len = self.read(what, |rest| decode::read_bin_len(rest))? as usize;
         if len > self.left() {
-            return Err(MsgpackError::Cut);
+            return Err(MsgpackError::Truncated);
         }
-        let start = self.at;
-        self.at += len;
-        Ok(if len == 0 { Bytes::new() } else { self.bytes.slice(start..self.at) })
+        let start = self.position;
+        self.position += len;
+        Ok(if len == 0 { Bytes::new() } else { self.bytes.slice(start..self.position) })
     }
 
-    /// Reads the head of an array and returns its length.
+    /// Reads an array header and returns the length, unchecked.
     fn array(&mut self, what: &'static str) -> Result<usize, MsgpackError> {
-        Ok(match self.byte()? {
-            short @ 0x90..=0x9f => usize::from(short & 0xf),
-            0xdc => usize::from(u16::from_be_bytes(self.array_of()?)),
-            0xdd => u32::from_be_bytes(self.array_of()?) as usize,
-            found => return Err(MsgpackError::Type { expected: what, found }),
-        })
+        Ok(self.read(what, |rest| decode::read_array_len(rest))? as usize)
     }
 
-    /// Reads the head of an array and returns its length. Fails if it is more than `max`, or if the remaining bytes
-    /// cannot hold so many elements of at least `bytes_min` bytes. So it is safe to allocate memory for that many.
+    /// Reads an array header and returns a length that is safe to allocate for. Fails if the length
+    /// exceeds `max`, or if the remaining input cannot hold that many elements of `bytes_min`
+    /// bytes.
     pub fn count(
         &mut self,
         what: &'static str,
@@ -258,7 +236,7 @@ impl MsgpackReader {
         if found > max { Err(MsgpackError::Count { what, found, max }) } else { Ok(found) }
     }
 
-    /// Reads the head of a record. Fails if it does not have `expected` fields.
+    /// Reads a record header. Fails unless the record has `expected` fields.
     pub fn record(&mut self, what: &'static str, expected: usize) -> Result<(), MsgpackError> {
         let found = self.array(what)?;
         if found == expected { Ok(()) } else { Err(MsgpackError::Fields { what, found, expected }) }
@@ -269,31 +247,76 @@ impl MsgpackReader {
 mod tests {
     use super::*;
 
+    fn reader(bytes: &[u8]) -> MsgpackReader {
+        MsgpackReader::new(Bytes::copy_from_slice(bytes))
+    }
+
+    fn encoded<T>(put: impl Fn(&mut Vec<u8>, T), value: T) -> Vec<u8> {
+        let mut out = Vec::new();
+        put(&mut out, value);
+        out
+    }
+
     #[test]
-    fn integers_of_every_width_are_decoded() {
-        let edges = [0, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000, 0xffff_ffff, 1 << 32, u64::MAX];
-        for value in edges {
-            let mut out = Vec::new();
-            put_uint(&mut out, value);
-            assert_eq!(out, rmp_serde::to_vec(&value).unwrap());
-            assert_eq!(MsgpackReader::new(out.into()).uint("it"), Ok(value));
-        }
-        for value in [0, 1, -1, -32, -33, -129, -40_000, i64::MIN, i64::MAX] {
-            let mut out = Vec::new();
-            put_int(&mut out, value);
-            assert_eq!(MsgpackReader::new(out.into()).int("it"), Ok(value));
-            let short = rmp_serde::to_vec(&value).unwrap();
-            assert_eq!(MsgpackReader::new(short.into()).int("it"), Ok(value));
+    fn encodings_match_the_released_bytes() {
+        let bin_header = |len: usize| {
+            let out = encoded(put_bin, &vec![0; len][..]);
+            out[..out.len() - len].to_vec()
+        };
+        for (found, expected) in [
+            (encoded(put_uint, 0x7f), &b"\x7f"[..]),
+            (encoded(put_uint, 0x80), b"\xcc\x80"),
+            (encoded(put_uint, 0x100), b"\xcd\x01\0"),
+            (encoded(put_uint, 0x1_0000), b"\xce\0\x01\0\0"),
+            (encoded(put_uint, 1 << 32), b"\xcf\0\0\0\x01\0\0\0\0"),
+            (encoded(put_int, 0xff), b"\xcc\xff"),
+            (encoded(put_int, -1), b"\xd3\xff\xff\xff\xff\xff\xff\xff\xff"),
+            (encoded(put_array, 0xf), b"\x9f"),
+            (encoded(put_array, 0x10), b"\xdc\0\x10"),
+            (encoded(put_array, 0xffff), b"\xdc\xff\xff"),
+            (encoded(put_array, 0x1_0000), b"\xdd\0\x01\0\0"),
+            (bin_header(0xff), b"\xc4\xff"),
+            (bin_header(0x100), b"\xc5\x01\0"),
+            (bin_header(0xffff), b"\xc5\xff\xff"),
+            (bin_header(0x1_0000), b"\xc6\0\x01\0\0"),
+        ] {
+            assert_eq!(found, expected);
         }
     }
 
     #[test]
-    fn bytes_are_decoded_without_copying() {
+    fn integers_of_every_width_are_decoded() {
+        let edges = [0, 0x7f, 0x80, 0xff, 0x100, 0xffff, 0x1_0000, 0xffff_ffff, 1 << 32, u64::MAX];
+        for value in edges {
+            assert_eq!(reader(&encoded(put_uint, value)).uint("n"), Ok(value));
+            let widest = [&[0xcf][..], &value.to_be_bytes()].concat();
+            assert_eq!(reader(&widest).uint("n"), Ok(value));
+        }
+        for value in [0, 1, -1, -32, -33, -129, -40_000, i64::MIN, i64::MAX] {
+            assert_eq!(reader(&encoded(put_int, value)).int("n"), Ok(value));
+            assert_eq!(reader(&rmp_serde::to_vec(&value).unwrap()).int("n"), Ok(value));
+        }
+    }
+
+    #[test]
+    fn invalid_values_are_rejected() {
+        for found in [0xff, 0xd0, 0xc0, 0xa1] {
+            let expected = MsgpackError::Type { expected: "n", found };
+            assert_eq!(reader(&[found, 1]).uint("n"), Err(expected));
+        }
+        let out_of_range = MsgpackError::Range { what: "n" };
+        assert_eq!(reader(&encoded(put_uint, u64::MAX)).int("n"), Err(out_of_range));
+        assert_eq!(reader(&encoded(put_uint, 256)).small("n"), Err(out_of_range));
+        assert_eq!(reader(b"").uint("n"), Err(MsgpackError::Truncated));
+        assert_eq!(reader(b"\xcd\x01").uint("n"), Err(MsgpackError::Truncated));
+        assert_eq!(reader(b"\xc6\xff\xff\xff\xff").bin("n"), Err(MsgpackError::Truncated));
+    }
+
+    #[test]
+    fn binary_values_are_decoded_without_copying() {
         for len in [0, 1, 0xff, 0x100, 0xffff, 0x1_0000] {
-            let mut out = Vec::new();
-            put_bin(&mut out, &vec![7; len]);
-            let bytes = Bytes::from(out);
-            let read = MsgpackReader::new(bytes.clone()).bin("it").unwrap();
+            let bytes = Bytes::from(encoded(put_bin, &vec![7; len][..]));
+            let read = MsgpackReader::new(bytes.clone()).bin("data").unwrap();
             assert_eq!(read, vec![7; len]);
             let end = bytes.as_ptr_range().end;
             assert!(len == 0 || read.as_ptr_range().end == end, "{len} bytes were copied");
@@ -301,15 +324,14 @@ mod tests {
     }
 
     #[test]
-    fn counts_that_the_bytes_cannot_hold_are_refused() {
-        let mut out = Vec::new();
-        put_array(&mut out, 70_000);
+    fn array_lengths_beyond_the_input_are_rejected() {
+        let mut out = encoded(put_array, 70_000);
         out.extend(vec![0; 69_999]);
-        let count = |max| MsgpackReader::new(out.clone().into()).count("things", 1, max);
-        let refused = |max| Err(MsgpackError::Count { what: "things", found: 70_000, max });
-        assert_eq!(count(usize::MAX), refused(69_999));
-        assert_eq!(count(10), refused(10));
+        let count = |max| reader(&out).count("items", 1, max);
+        let rejected = |max| Err(MsgpackError::Count { what: "items", found: 70_000, max });
+        assert_eq!(count(usize::MAX), rejected(69_999));
+        assert_eq!(count(10), rejected(10));
         out.push(0);
-        assert_eq!(MsgpackReader::new(out.into()).count("things", 1, 70_000), Ok(70_000));
+        assert_eq!(reader(&out).count("items", 1, 70_000), Ok(70_000));
     }
 }
