@@ -1,6 +1,7 @@
-//! `callboard cert`: creates a private certificate authority (CA), and certificates for members and clients.
+//! `callboard cert`: creates a private certificate authority (CA) and issues member and client
+//! certificates.
 //!
-//! The files are ordinary PEM files. The server accepts those of other tools just as well.
+//! The output is standard PEM. The server equally accepts certificates created by other tools.
 
 use std::{
     ffi::OsString,
@@ -15,39 +16,62 @@ use super::StdStreams;
 use crate::clock::wall_clock;
 use crate::config::ExitStatus;
 use crate::tls::{
-    KeyPairFiles,
-    authority::{self, CertificateAndKey, DAYS_MAX, Validity},
+    KeyFileError, KeyPairFiles,
+    ca::{self, CaError, CertificateAndKey, DAYS_MAX, Validity},
 };
+
+/// A failure of `callboard cert`. The message names the flag or file at fault.
+#[derive(Debug, thiserror::Error)]
+enum CertError {
+    #[error("--name={0:?}: expected 1 to 64 letters, digits or the characters . _ - @")]
+    InvalidName(String),
+    #[error("--name=root: a member certificate must not use the name of the root user")]
+    RootName,
+    #[error("--host: {0}")]
+    InvalidHost(CaError),
+    #[error("{} already exists; use --force to replace it", .0.display())]
+    Exists(PathBuf),
+    #[error("{} not found; create the CA first: callboard cert ca --dir {}", .path.display(), .dir.display())]
+    MissingCa { path: PathBuf, dir: PathBuf },
+    #[error("{}: {error}", .path.display())]
+    Issue { path: PathBuf, error: CaError },
+    #[error("cannot {operation} {}: {error}", .path.display())]
+    Io { operation: &'static str, path: PathBuf, error: io::Error },
+    #[error(transparent)]
+    CreateCa(CaError),
+    #[error(transparent)]
+    Write(#[from] KeyFileError),
+}
 
 pub(super) fn command() -> Command {
     Command::new("cert")
-        .about("Create a private CA, and certificates for members and clients")
+        .about("Create a private CA and issue member and client certificates")
         .disable_version_flag(true)
         .disable_help_subcommand(true)
         .subcommand_required(true)
-        .subcommand(kind("ca", "3650").about("Create the CA: ca.crt and ca.key"))
+        .subcommand(subcommand("ca", "3650").about("Create the CA (ca.crt and ca.key)"))
         .subcommand(
-            kind("member", "365")
-                .about("Create a member's certificate, signed by the CA: member-NAME.crt")
-                .arg(name("The member's name, which is the certificate's CN"))
+            subcommand("member", "365")
+                .about("Issue a member certificate signed by the CA (member-NAME.crt)")
+                .arg(name("Member name, used as the certificate's common name (CN)"))
                 .arg(
                     Arg::new("host")
                         .long("host")
                         .required(true)
                         .value_delimiter(',')
                         .action(ArgAction::Append)
-                        .help("The member's addresses and DNS names, separated by commas"),
+                        .help("Comma-separated IP addresses and DNS names of the member"),
                 ),
         )
         .subcommand(
-            kind("client", "365")
-                .about("Create a client's certificate, signed by the CA: client-NAME.crt")
-                .arg(name("The user name, which is the certificate's CN")),
+            subcommand("client", "365")
+                .about("Issue a client certificate signed by the CA (client-NAME.crt)")
+                .arg(name("User name, used as the certificate's common name (CN)")),
         )
 }
 
-/// Returns a subcommand with the flags that all of them have.
-fn kind(name: &'static str, days: &'static str) -> Command {
+/// Returns a subcommand with the common flags.
+fn subcommand(name: &'static str, days: &'static str) -> Command {
     Command::new(name)
         .disable_version_flag(true)
         .arg(
@@ -55,14 +79,14 @@ fn kind(name: &'static str, days: &'static str) -> Command {
                 .long("dir")
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
-                .help("The folder for the new files, which also has those of the CA"),
+                .help("Directory for the CA files and the new certificate"),
         )
         .arg(
             Arg::new("days")
                 .long("days")
                 .default_value(days)
                 .value_parser(value_parser!(u32).range(1..=i64::from(DAYS_MAX)))
-                .help("How many days the certificate is valid"),
+                .help("Validity period in days"),
         )
         .arg(
             Arg::new("force")
@@ -102,7 +126,7 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
         Some(("member", args)) => create_member(args),
         Some(("client", args)) => create_client(args),
         Some((_, args)) => create_ca(args),
-        None => return ExitStatus::Usage.code(), // cannot happen: a subcommand is required
+        None => return ExitStatus::Usage.code(), // unreachable: clap requires a subcommand
     };
     match result {
         Ok(text) => {
@@ -116,12 +140,12 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
     }
 }
 
-/// Returns the message of a clap error on one line, without the usage text.
+/// Formats a clap error as a single line, without the usage text.
 pub(super) fn in_one_line(error: &clap::Error) -> String {
     if error.kind() == clap::error::ErrorKind::MissingSubcommand
         || error.kind() == clap::error::ErrorKind::InvalidSubcommand
     {
-        return "allowed: ca, member, client".to_owned();
+        return "expected a subcommand: ca, member or client".to_owned();
     }
     let text = error.to_string();
     let text = text.strip_prefix("error: ").unwrap_or(&text);
@@ -129,55 +153,56 @@ pub(super) fn in_one_line(error: &clap::Error) -> String {
     paragraph.split_whitespace().collect::<Vec<_>>().join(" ")
 }
 
-fn create_ca(args: &ArgMatches) -> Result<String, String> {
+fn create_ca(args: &ArgMatches) -> Result<String, CertError> {
     let files = CertificateFiles::new(args, "ca")?;
     let validity = validity(args);
-    let pair = authority::new_authority(validity).map_err(|error| error.to_string())?;
+    let pair = ca::create(validity).map_err(CertError::CreateCa)?;
     fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&files.dir)
-        .map_err(|error| io_error("create", &files.dir, &error))?;
+        .map_err(|error| CertError::Io { operation: "create", path: files.dir.clone(), error })?;
     files.write(&pair)?;
     Ok(format!(
-        "{}Keep {} secret, and away from machines that run members or clients: with it anyone can create \
-         certificates for any member or user.\n",
+        "{}Keep {} secret and off the machines that run members or clients: anyone who has it can \
+         issue certificates for any member or user.\n",
         files.summary(validity),
         files.key.display(),
     ))
 }
 
-fn create_member(args: &ArgMatches) -> Result<String, String> {
+fn create_member(args: &ArgMatches) -> Result<String, CertError> {
     let name = valid_name(args)?;
     if name == "root" {
-        return Err("--name=root: a member must not have the name of the user root".to_owned());
+        return Err(CertError::RootName);
     }
     let files = CertificateFiles::new(args, &format!("member-{name}"))?;
     let hosts: Vec<String> = args.get_many("host").unwrap_or_default().cloned().collect();
     let (ca, validity) = (files.read_ca()?, validity(args));
-    let pair = authority::for_member(&ca, name, &hosts, validity);
-    files.write(&pair.map_err(|error| files.with_source(&error))?)?;
+    let pair = ca::issue_member(&ca, name, &hosts, validity);
+    files.write(&pair.map_err(|error| files.attribute(error))?)?;
     let (cert, key, ca) = (files.cert.display(), files.key.display(), files.ca_path());
     Ok(format!(
-        "{}Flags of `callboard serve` for clients, together with https URLs in listen-client-urls and advertise-client-urls:\n  \
+        "{}For client connections, use https URLs in listen-client-urls and advertise-client-urls, \
+         and pass these flags to `callboard serve`:\n  \
          --cert-file={cert} --key-file={key} --client-cert-auth --trusted-ca-file={ca}\n\
-         Flags for other members, together with https URLs in listen-peer-urls and initial-advertise-peer-urls. Only use them if \
-         the CA signs no certificates for clients:\n  \
+         For peer connections, use https URLs in listen-peer-urls and initial-advertise-peer-urls, \
+         and pass these flags, but only if this CA issues no client certificates:\n  \
          --peer-cert-file={cert} --peer-key-file={key} --peer-client-cert-auth --peer-trusted-ca-file={ca}\n",
         files.summary(validity),
         ca = ca.display(),
     ))
 }
 
-fn create_client(args: &ArgMatches) -> Result<String, String> {
+fn create_client(args: &ArgMatches) -> Result<String, CertError> {
     let name = valid_name(args)?;
     let files = CertificateFiles::new(args, &format!("client-{name}"))?;
     let (ca, validity) = (files.read_ca()?, validity(args));
-    let pair = authority::for_client(&ca, name, validity);
-    files.write(&pair.map_err(|error| files.with_source(&error))?)?;
+    let pair = ca::issue_client(&ca, name, validity);
+    files.write(&pair.map_err(|error| files.attribute(error))?)?;
     let (cert, key, ca) = (files.cert.display(), files.key.display(), files.ca_path());
     Ok(format!(
-        "{}Flags of client commands and curl:\n  --cacert {} --cert {cert} --key {key}\n",
+        "{}Pass these flags to client commands or curl:\n  --cacert {} --cert {cert} --key {key}\n",
         files.summary(validity),
         ca.display(),
     ))
@@ -188,18 +213,18 @@ fn validity(args: &ArgMatches) -> Validity {
     Validity { now: wall_clock().0 / 1_000_000_000, days }
 }
 
-/// Returns the name. It becomes part of file names, so only some characters are allowed.
-fn valid_name(args: &ArgMatches) -> Result<&str, String> {
+/// Returns the value of `--name`. It becomes part of file names, so its characters are restricted.
+fn valid_name(args: &ArgMatches) -> Result<&str, CertError> {
     let name = args.get_one::<String>("name").map_or("", String::as_str);
     let is_allowed = |c: char| c.is_ascii_alphanumeric() || "._-@".contains(c);
-    // The common name in an X.509 certificate has at most 64 characters.
+    // X.509 limits the common name to 64 characters.
     if name.is_empty() || name.len() > 64 || !name.chars().all(is_allowed) {
-        return Err(format!("--name={name:?}: allowed: 1 to 64 letters, digits and . _ - @"));
+        return Err(CertError::InvalidName(name.to_owned()));
     }
     Ok(name)
 }
 
-/// The paths of a new certificate and its key. The files of the CA are in the same folder.
+/// The paths of a new certificate and its key. The CA files are in the same directory.
 struct CertificateFiles {
     dir: PathBuf,
     cert: PathBuf,
@@ -208,16 +233,14 @@ struct CertificateFiles {
 }
 
 impl CertificateFiles {
-    /// Returns the paths for files named `stem`. Fails if one exists, unless `--force` is set.
-    fn new(args: &ArgMatches, stem: &str) -> Result<CertificateFiles, String> {
+    /// Returns the paths for files named `stem`. Fails if either exists, unless `--force` is set.
+    fn new(args: &ArgMatches, stem: &str) -> Result<CertificateFiles, CertError> {
         let dir = args.get_one::<PathBuf>("dir").cloned().unwrap_or_default();
         let path = |extension| dir.join(format!("{stem}.{extension}"));
         let (cert, key, force) = (path("crt"), path("key"), args.get_flag("force"));
         let existing = [&cert, &key].into_iter().find(|path| path.exists());
         match existing {
-            Some(path) if !force => {
-                Err(format!("{}: exists already; --force replaces it", path.display()))
-            }
+            Some(path) if !force => Err(CertError::Exists(path.clone())),
             _ => Ok(CertificateFiles { dir, cert, key, force }),
         }
     }
@@ -226,15 +249,13 @@ impl CertificateFiles {
         self.dir.join("ca.crt")
     }
 
-    fn read_ca(&self) -> Result<CertificateAndKey, String> {
+    fn read_ca(&self) -> Result<CertificateAndKey, CertError> {
         let read = |path: &Path| {
             fs::read_to_string(path).map_err(|error| match error.kind() {
-                io::ErrorKind::NotFound => format!(
-                    "{}: not found; create the CA first: callboard cert ca --dir {}",
-                    path.display(),
-                    self.dir.display()
-                ),
-                _ => io_error("read", path, &error),
+                io::ErrorKind::NotFound => {
+                    CertError::MissingCa { path: path.to_owned(), dir: self.dir.clone() }
+                }
+                _ => CertError::Io { operation: "read", path: path.to_owned(), error },
             })
         };
         Ok(CertificateAndKey {
@@ -243,21 +264,21 @@ impl CertificateFiles {
         })
     }
 
-    /// Writes both files. Only replaces existing ones with `--force`.
-    fn write(&self, pair: &CertificateAndKey) -> Result<(), String> {
+    /// Writes both files. Existing files are replaced only with `--force`.
+    fn write(&self, pair: &CertificateAndKey) -> Result<(), KeyFileError> {
         let files =
             KeyPairFiles { cert: (&self.cert, &pair.certificate), key: (&self.key, &pair.key) };
-        let result = if self.force { files.replace() } else { files.create() };
-        result.map_err(|(path, error)| io_error("write", &path, &error))
+        if self.force { files.replace() } else { files.create() }
     }
 
-    /// Formats an error with the flag or the file that caused it.
-    fn with_source(&self, error: &authority::AuthorityError) -> String {
-        use authority::AuthorityError::{Host, Key};
+    /// Attributes an error to the flag or file that caused it.
+    fn attribute(&self, error: CaError) -> CertError {
         match error {
-            Host(_) => format!("--host: {error}"),
-            Key(_) => format!("{}: {error}", self.dir.join("ca.key").display()),
-            _ => format!("{}: {error}", self.ca_path().display()),
+            CaError::InvalidHost(_) => CertError::InvalidHost(error),
+            CaError::KeyPem(_) | CaError::UnsupportedKey(_) => {
+                CertError::Issue { path: self.dir.join("ca.key"), error }
+            }
+            _ => CertError::Issue { path: self.ca_path(), error },
         }
     }
 
@@ -265,10 +286,6 @@ impl CertificateFiles {
         let (cert, key) = (self.cert.display(), self.key.display());
         format!("Created {cert} and {key}, valid for {} days.\n", validity.days)
     }
-}
-
-fn io_error(operation: &str, path: &Path, error: &io::Error) -> String {
-    format!("cannot {operation} {}: {error}", path.display())
 }
 
 #[cfg(test)]
@@ -303,7 +320,7 @@ mod tests {
         let before = fs::read(&key).unwrap();
         let (code, _, err) = run_with(&member);
         assert_eq!(code, 1);
-        assert!(err.contains("member-n1.crt: exists already; --force replaces it"), "{err}");
+        assert!(err.contains("member-n1.crt already exists; use --force to replace it"), "{err}");
         assert_eq!(fs::read(&key).unwrap(), before);
         fs::set_permissions(&key, fs::Permissions::from_mode(0o644)).unwrap();
         assert_eq!(run_with(&[&member[..], &["--force"]].concat()).0, 0);
@@ -313,7 +330,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_reported_on_one_line_with_what_is_allowed() {
+    fn errors_are_one_line_and_say_what_is_expected() {
         let root = tempfile::tempdir().unwrap();
         let dir = root.path().join("certs").display().to_string();
         let in_dir = |rest: &[&'static str]| -> Vec<String> {
@@ -332,15 +349,15 @@ mod tests {
         check(in_dir(&alice), 1, "create the CA first");
         assert_eq!(run_with(&["ca", "--dir", &dir, "--days", "100"]).0, 0);
         check(in_dir(&alice), 1, "the CA certificate expires in ");
-        check(in_dir(&["client", "--name", "../a"]), 1, "allowed: 1 to 64 letters");
-        check(in_dir(&["client", "--name", ""]), 1, "allowed: 1 to 64 letters");
-        check(in_dir(&["member", "--name", "root", "--host", "a"]), 1, "the user root");
-        let odd = ["member", "--days=1", "--name=n", "--host=a b"];
-        check(in_dir(&odd), 1, "--host: \"a b\" is not a host");
+        check(in_dir(&["client", "--name", "../a"]), 1, "expected 1 to 64 letters");
+        check(in_dir(&["client", "--name", ""]), 1, "expected 1 to 64 letters");
+        check(in_dir(&["member", "--name", "root", "--host", "a"]), 1, "the root user");
+        let invalid_host = ["member", "--days=1", "--name=n", "--host=a b"];
+        check(in_dir(&invalid_host), 1, "--host: invalid host \"a b\"");
         check(in_dir(&["member", "--name", "n"]), 2, "--host");
         check(in_dir(&["ca", "--days", "0"]), 2, "0 is not in 1..=36500");
-        check(Vec::new(), 2, "allowed: ca, member, client");
-        check(vec!["x".to_owned()], 2, "allowed: ca, member, client");
+        check(Vec::new(), 2, "ca, member or client");
+        check(vec!["x".to_owned()], 2, "ca, member or client");
         check(vec!["ca".to_owned()], 2, "--dir");
     }
 

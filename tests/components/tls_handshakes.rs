@@ -1,8 +1,8 @@
-//! TLS handshakes between server and client over an in-memory pipe: which certificates are accepted,
-//! and what happens when certificate files change.
+//! TLS handshakes over an in-memory pipe: which certificates are accepted, and how changed
+//! certificate files are reloaded.
 
+mod go_compatibility;
 mod key_files;
-mod unusual;
 
 use std::{
     fs,
@@ -22,33 +22,33 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 
 const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 
-/// A certificate authority and the directory for the certificates that it signs.
-struct Authority {
+/// A CA and the directory for the certificates that it issues.
+struct CaFixture {
     dir: PathBuf,
-    signing: certs::Authority,
+    issuer: certs::Authority,
 }
 
-impl Authority {
-    fn new(dir: &Path, name: &str) -> Authority {
-        Authority { dir: dir.to_owned(), signing: certs::Authority::new(name) }
+impl CaFixture {
+    fn new(dir: &Path, name: &str) -> CaFixture {
+        CaFixture { dir: dir.to_owned(), issuer: certs::Authority::new(name) }
     }
 
-    /// Writes the authority's own certificate.
+    /// Writes the CA certificate.
     fn ca_file(&self) -> Option<FileSetting> {
-        write(&self.dir, "trusted-ca-file", &self.signing.pem)
+        write(&self.dir, "trusted-ca-file", &self.issuer.pem)
     }
 
-    /// Signs a certificate and writes it with its key.
+    /// Issues a certificate and writes it with its key.
     fn sign(&self, spec: CertificateSpec<'_>) -> (Option<FileSetting>, Option<FileSetting>) {
         let name = format!("signed-{}", fs::read_dir(&self.dir).unwrap().count());
-        self.signing.sign(&self.dir, &name, spec);
+        self.issuer.sign(&self.dir, &name, spec);
         let file = |name, file: String| Some(FileSetting { name, path: self.dir.join(file) });
         (file("cert-file", format!("{name}.crt")), file("key-file", format!("{name}.key")))
     }
 
-    /// Writes a revocation list with one serial number.
+    /// Writes a CRL that revokes one serial number.
     fn revoke(&self, serial: u64) -> Option<FileSetting> {
-        write(&self.dir, "client-crl-file", &self.signing.revoke(serial))
+        write(&self.dir, "client-crl-file", &self.issuer.revoke(serial))
     }
 }
 
@@ -65,7 +65,7 @@ fn dir() -> tempfile::TempDir {
 }
 
 /// Performs a handshake and sends a byte in each direction. Returns the negotiated protocol, or the
-/// error of the side that refused first.
+/// error of the side that failed first.
 async fn handshake(server: &TlsConfig, client: &TlsConfig, host: &str) -> Result<String, String> {
     match handshake_results(server, client, host).await? {
         (Ok(()), Ok(protocol)) => Ok(protocol),
@@ -110,43 +110,42 @@ fn with_certificate(files: (Option<FileSetting>, Option<FileSetting>)) -> TlsCon
 #[tokio::test]
 async fn certificates_are_accepted_or_rejected_as_configured() {
     let dir = dir();
-    let authority = Authority::new(dir.path(), "ours");
-    let other_authority = Authority::new(dir.path(), "theirs");
-    let server = with_certificate(authority.sign(VALID));
+    let ca = CaFixture::new(dir.path(), "ours");
+    let other_ca = CaFixture::new(dir.path(), "theirs");
+    let server = with_certificate(ca.sign(VALID));
     let requiring_certificate =
-        TlsConfig { ca_file: authority.ca_file(), client_cert_auth: true, ..server.clone() };
-    let plain = TlsConfig { ca_file: authority.ca_file(), ..TlsConfig::default() };
-    let with =
-        |spec| TlsConfig { ca_file: authority.ca_file(), ..with_certificate(authority.sign(spec)) };
+        TlsConfig { ca_file: ca.ca_file(), client_cert_auth: true, ..server.clone() };
+    let plain = TlsConfig { ca_file: ca.ca_file(), ..TlsConfig::default() };
+    let with = |spec| TlsConfig { ca_file: ca.ca_file(), ..with_certificate(ca.sign(spec)) };
     let named = |cn: &[&str], hosts: &[&str]| TlsConfig {
         allowed_cn: cn.iter().map(ToString::to_string).collect(),
         allowed_hostname: hosts.iter().map(ToString::to_string).collect(),
         ..requiring_certificate.clone()
     };
-    let from_other_authority =
-        TlsConfig { ca_file: authority.ca_file(), ..with_certificate(other_authority.sign(VALID)) };
+    let from_other_ca =
+        TlsConfig { ca_file: ca.ca_file(), ..with_certificate(other_ca.sign(VALID)) };
     let optional = TlsConfig { client_cert_auth: false, ..requiring_certificate.clone() };
-    let revoking = TlsConfig { crl_file: authority.revoke(66), ..requiring_certificate.clone() };
+    let revoking = TlsConfig { crl_file: ca.revoke(66), ..requiring_certificate.clone() };
     let allowing_server = |cn: &[&str], hosts: &[&str]| TlsConfig {
         allowed_cn: cn.iter().map(ToString::to_string).collect(),
         allowed_hostname: hosts.iter().map(ToString::to_string).collect(),
         ..plain.clone()
     };
-    let revoking_server = TlsConfig { crl_file: authority.revoke(7), ..plain.clone() };
+    let revoking_server = TlsConfig { crl_file: ca.revoke(7), ..plain.clone() };
     let skipping_verification = TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() };
     let expired = CertificateSpec { until: 2020, ..VALID };
     let early = CertificateSpec { from: 2999, ..VALID };
     for (name, server, client, host, expected) in [
         ("plain TLS", &server, &plain, "localhost", true),
-        ("another host", &server, &plain, "example", false),
-        ("anyone is believed", &server, &skipping_verification, "example", true),
-        ("a certificate", &requiring_certificate, &with(VALID), "localhost", true),
+        ("wrong server name", &server, &plain, "example", false),
+        ("verification disabled", &server, &skipping_verification, "example", true),
+        ("client certificate", &requiring_certificate, &with(VALID), "localhost", true),
         ("no certificate", &requiring_certificate, &plain, "localhost", false),
-        ("another authority", &requiring_certificate, &from_other_authority, "localhost", false),
+        ("untrusted CA", &requiring_certificate, &from_other_ca, "localhost", false),
         ("expired", &requiring_certificate, &with(expired), "localhost", false),
         ("not valid yet", &requiring_certificate, &with(early), "localhost", false),
         ("optional, none", &optional, &plain, "localhost", true),
-        ("optional, bad", &optional, &from_other_authority, "localhost", false),
+        ("optional, bad", &optional, &from_other_ca, "localhost", false),
         ("revoked", &revoking, &with(CertificateSpec { serial: 66, ..VALID }), "localhost", false),
         (
             "not revoked",
@@ -159,11 +158,11 @@ async fn certificates_are_accepted_or_rejected_as_configured() {
         ("wrong name", &named(&["other"], &[]), &with(VALID), "localhost", false),
         ("right host", &named(&[], &["localhost"]), &with(VALID), "localhost", true),
         ("wrong host", &named(&[], &["example"]), &with(VALID), "localhost", false),
-        ("calls the right name", &server, &allowing_server(&["member"], &[]), "localhost", true),
-        ("calls a wrong name", &server, &allowing_server(&["other"], &[]), "localhost", false),
-        ("calls the right host", &server, &allowing_server(&[], &["localhost"]), "localhost", true),
-        ("calls a wrong host", &server, &allowing_server(&[], &["example"]), "localhost", false),
-        ("calls who was revoked", &server, &revoking_server, "localhost", false),
+        ("allowed server CN", &server, &allowing_server(&["member"], &[]), "localhost", true),
+        ("other server CN", &server, &allowing_server(&["other"], &[]), "localhost", false),
+        ("allowed server host", &server, &allowing_server(&[], &["localhost"]), "localhost", true),
+        ("other server host", &server, &allowing_server(&[], &["example"]), "localhost", false),
+        ("revoked server", &server, &revoking_server, "localhost", false),
     ] {
         let result = handshake(server, client, host).await;
         assert_eq!(result.is_ok(), expected, "{name}: {result:?}");
@@ -178,8 +177,8 @@ async fn versions_and_cipher_suites_are_respected() {
     const AES: &str = "TLS_ECDHE_ECDSA_WITH_AES_128_GCM_SHA256";
     const CHACHA: &str = "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305";
     let dir = dir();
-    let authority = Authority::new(dir.path(), "ours");
-    let server = with_certificate(authority.sign(VALID));
+    let ca = CaFixture::new(dir.path(), "ours");
+    let server = with_certificate(ca.sign(VALID));
     let suites = |min, max, names: &[&str]| Suites {
         min,
         max,
@@ -191,37 +190,38 @@ async fn versions_and_cipher_suites_are_respected() {
         (suites(v13, v13, &[]), suites(v12, v12, &[]), false),
         (suites(v12, v12, &[AES]), suites(v12, v13, &[AES]), true),
         (suites(v12, v12, &[AES]), suites(v12, v12, &[CHACHA]), false),
-        (suites(v12, v13, &[AES]), suites(v12, v13, &[CHACHA]), true), // possible with TLS 1.3
+        (suites(v12, v13, &[AES]), suites(v12, v13, &[CHACHA]), true), // negotiates TLS 1.3
     ] {
         let server = TlsConfig { suites: server_suites, ..server.clone() };
         let client =
-            TlsConfig { ca_file: authority.ca_file(), suites: client_suites, ..Default::default() };
+            TlsConfig { ca_file: ca.ca_file(), suites: client_suites, ..Default::default() };
         let result = handshake(&server, &client, "localhost").await;
         assert_eq!(result.is_ok(), expected, "{:?} {:?}: {result:?}", server.suites, client.suites);
     }
-    let refused = |suites| match server_config(&TlsConfig { suites, ..server.clone() }, PROTOCOLS) {
+    let rejected = |suites| match server_config(&TlsConfig { suites, ..server.clone() }, PROTOCOLS)
+    {
         Ok(_) => "no error".to_owned(),
         Err(error) => error.to_string(),
     };
-    let text = refused(suites(v12, v13, &["TLS_RSA_WITH_AES_128_CBC_SHA"]));
+    let text = rejected(suites(v12, v13, &["TLS_RSA_WITH_AES_128_CBC_SHA"]));
     assert!(
-        text.starts_with("setting cipher-suites: allowed: at least one of TLS_ECDHE"),
+        text.starts_with("setting cipher-suites: expected at least one of TLS_ECDHE"),
         "{text}"
     );
-    let text = refused(suites(v13, v12, &[]));
-    assert_eq!(text, "setting tls-max-version: is less than tls-min-version");
+    let text = rejected(suites(v13, v12, &[]));
+    assert_eq!(text, "setting tls-max-version: must not be lower than tls-min-version");
 }
 
 #[tokio::test]
 async fn changed_files_are_reloaded_and_invalid_ones_ignored() {
     let dir = dir();
-    let authority = Authority::new(dir.path(), "ours");
-    let later = Authority::new(dir.path(), "later");
-    let settings = with_certificate(authority.sign(VALID));
+    let ca = CaFixture::new(dir.path(), "ours");
+    let later = CaFixture::new(dir.path(), "later");
+    let settings = with_certificate(ca.sign(VALID));
     let reloading = ReloadingConfig::<ServerConfig>::new(settings.clone(), PROTOCOLS).unwrap();
     let expiry = reloading.metrics.not_after.load(Ordering::Relaxed);
-    let is_trusted_by = async |authority: &Authority| {
-        let settings = TlsConfig { ca_file: authority.ca_file(), ..Default::default() };
+    let is_trusted_by = async |ca: &CaFixture| {
+        let settings = TlsConfig { ca_file: ca.ca_file(), ..Default::default() };
         let client: std::sync::Arc<ClientConfig> = client_config(&settings, PROTOCOLS).unwrap();
         let (client_pipe, server_pipe) = tokio::io::duplex(1 << 16);
         let accepting = TlsAcceptor::from(reloading.current()).accept(server_pipe);
@@ -229,7 +229,7 @@ async fn changed_files_are_reloaded_and_invalid_ones_ignored() {
         let connecting = TlsConnector::from(client).connect(host, client_pipe);
         tokio::join!(accepting, connecting).1.is_ok()
     };
-    assert!(is_trusted_by(&authority).await);
+    assert!(is_trusted_by(&ca).await);
     reloading.reload_if_changed();
     assert_eq!(reloading.metrics.reloads.load(Ordering::Relaxed), 0, "no reload without a change");
 
@@ -241,7 +241,7 @@ async fn changed_files_are_reloaded_and_invalid_ones_ignored() {
     };
     replace(later.sign(CertificateSpec { until: 2999, ..VALID }));
     reloading.reload_if_changed();
-    assert!(is_trusted_by(&later).await && !is_trusted_by(&authority).await);
+    assert!(is_trusted_by(&later).await && !is_trusted_by(&ca).await);
     assert_ne!(reloading.metrics.not_after.load(Ordering::Relaxed), expiry);
 
     let key_file = &settings.key_file.as_ref().unwrap().path;
@@ -256,7 +256,7 @@ async fn changed_files_are_reloaded_and_invalid_ones_ignored() {
     assert!(is_trusted_by(&later).await, "the old certificate is still served");
     assert_eq!(reloading.metrics.refusals.load(Ordering::Relaxed), 1);
     reloading.reload_if_changed();
-    assert_eq!(reloading.metrics.refusals.load(Ordering::Relaxed), 1, "one error for one change");
+    assert_eq!(reloading.metrics.refusals.load(Ordering::Relaxed), 1, "a change counts once");
     reloading.reload();
     assert_eq!(
         reloading.metrics.refusals.load(Ordering::Relaxed),
@@ -264,8 +264,8 @@ async fn changed_files_are_reloaded_and_invalid_ones_ignored() {
         "another error for an explicit reload"
     );
 
-    // A file that could not be read is read again even if its size and time are unchanged, because
-    // something else may have been missing.
+    // After a failure, the files are read again even if their size and modification time are
+    // unchanged, because the cause may have been transient.
     rewrite_key(&vec![b'x'; valid_key.len()]);
     reloading.reload_if_changed();
     let before = reloading.metrics.reloads.load(Ordering::Relaxed);
@@ -280,20 +280,20 @@ async fn changed_files_are_reloaded_and_invalid_ones_ignored() {
 #[test]
 fn configuration_errors_are_one_line() {
     let dir = dir();
-    let authority = Authority::new(dir.path(), "ours");
-    let valid_key = with_certificate(authority.sign(VALID));
-    let other = with_certificate(authority.sign(VALID));
+    let ca = CaFixture::new(dir.path(), "ours");
+    let valid_key = with_certificate(ca.sign(VALID));
+    let other = with_certificate(ca.sign(VALID));
     let missing = Some(FileSetting { name: "cert-file", path: dir.path().join("none") });
     let garbage = write(dir.path(), "cert-file", "garbage");
     for (settings, expected) in [
-        (TlsConfig { key_file: None, ..valid_key.clone() }, "setting key-file: is required"),
-        (TlsConfig { cert_file: None, ..valid_key.clone() }, "setting cert-file: is required"),
+        (TlsConfig { key_file: None, ..valid_key.clone() }, "setting key-file: required"),
+        (TlsConfig { cert_file: None, ..valid_key.clone() }, "setting cert-file: required"),
         (TlsConfig { cert_file: missing, ..valid_key.clone() }, "setting cert-file: \""),
         (TlsConfig { cert_file: garbage, ..valid_key.clone() }, "setting cert-file: \""),
         (TlsConfig { key_file: other.key_file, ..valid_key.clone() }, "setting key-file: \""),
         (
             TlsConfig { client_cert_auth: true, ..valid_key.clone() },
-            "setting trusted-ca-file: is required",
+            "setting trusted-ca-file: required",
         ),
     ] {
         let error: TlsError = server_config(&settings, PROTOCOLS).unwrap_err();
@@ -303,7 +303,7 @@ fn configuration_errors_are_one_line() {
 }
 
 #[test]
-fn a_generated_certificate_is_kept_until_it_expires_soon() {
+fn a_generated_certificate_is_reused_until_renewal_is_due() {
     const NOW: i64 = 1_800_000_000;
     const DAY: i64 = 86_400;
     let dir = dir();
@@ -347,7 +347,7 @@ fn a_generated_certificate_is_renewed_while_in_use() {
     NOW.store(first - 29 * DAY, Ordering::Relaxed);
     let cert = dir.path().join("client/cert.pem");
     let first_certificate = fs::read(&cert).unwrap();
-    // If the new certificate cannot be written, the old one stays, and the next attempt is an hour
+    // If the new certificate cannot be written, the old one is kept and renewal is retried an hour
     // later.
     let obstacle = dir.path().join("client/key.pem.new");
     fs::create_dir(&obstacle).unwrap();

@@ -1,6 +1,6 @@
 #!/bin/sh
-# Creates the keys and certificates in this folder again, in all the formats that openssl writes. They are
-# valid for a hundred years and used only by tests.
+# Regenerates the test keys and certificates in this directory, in every format that OpenSSL writes.
+# The certificates are valid for 100 years.
 set -e
 cd "$(dirname "$0")"
 openssl genrsa -out rsa.pkcs8.pem 2048
@@ -18,7 +18,7 @@ for key in rsa prime256v1 secp384r1 secp521r1 ed25519; do
     openssl req -x509 -key $key.pkcs8.pem -subj /CN=$key -days 36500 \
         -addext subjectAltName=DNS:localhost -out $key.crt
 done
-# Certificates with two common names, and with names in old encodings.
+# Certificates with two common names, and with names in legacy encodings.
 openssl req -x509 -key prime256v1.pkcs8.pem -subj /DC=example/CN=Users/CN=alice -days 36500 -out two-names.crt
 for encoding in 2048:utf16 4:latin1; do
     printf '[req]\ndistinguished_name = name\nstring_mask = MASK:%s\n[name]\n' "${encoding%:*}" >request.cnf

@@ -1,5 +1,4 @@
-//! Certificate authorities, the certificates that they sign, and a client that speaks HTTP/1.1 over
-//! TLS.
+//! Test CAs, the certificates that they issue, and a minimal HTTPS client.
 
 use std::fs;
 use std::io::{self, ErrorKind, Read as _, Write as _};
@@ -20,32 +19,32 @@ use x509_parser::{asn1_rs::Any, prelude::FromDer as _};
 
 use super::http::TIMEOUT;
 
-/// A certificate authority (CA) that signs certificates.
+/// A certificate authority (CA) for tests.
 pub struct Authority {
     issuer: Issuer<'static, KeyPair>,
-    /// The CA's own certificate in PEM.
+    /// The CA certificate, PEM-encoded.
     pub pem: String,
 }
 
-/// What a certificate should contain.
+/// The contents of a certificate to be issued.
 #[derive(Clone, Copy)]
 pub struct CertificateSpec<'a> {
     /// The common name.
     pub name: &'a str,
-    /// Host names and addresses.
+    /// The DNS names and IP addresses.
     pub hosts: &'a [&'a str],
-    /// The first year in which it is valid.
+    /// The first year of validity.
     pub from: i32,
-    /// The last year in which it is valid.
+    /// The last year of validity.
     pub until: i32,
     /// The serial number.
     pub serial: u64,
-    /// Allowed uses; empty allows any use.
+    /// The extended key usages. Empty means no restriction.
     pub usages: &'a [ExtendedKeyUsagePurpose],
-    /// Whether the certificate claims to belong to a CA.
+    /// Whether the certificate has `CA:TRUE`.
     pub is_authority: bool,
-    /// Whether it is an X.509 version 1 certificate, which has no extensions, so no hosts and no
-    /// usages.
+    /// Whether to issue an X.509 v1 certificate, which has no extensions and therefore ignores
+    /// `hosts` and `usages`.
     pub is_version_1: bool,
 }
 
@@ -64,32 +63,32 @@ pub const VALID: CertificateSpec<'_> = CertificateSpec {
 impl Authority {
     /// Creates a CA with a new key.
     pub fn new(name: &str) -> Authority {
-        Authority::valid(name, IsCa::Ca(BasicConstraints::Unconstrained), 3000)
+        Authority::with_limits(name, IsCa::Ca(BasicConstraints::Unconstrained), 3000)
     }
 
-    /// Creates a CA that may sign what `is_ca` allows, until the end of the year `until`. Its
-    /// certificate is also valid for localhost.
-    pub fn valid(name: &str, is_ca: IsCa, until: i32) -> Authority {
-        let (params, key) = authority(name, is_ca, until);
+    /// Creates a CA with the basic constraints `is_ca` that expires at the end of the year `until`.
+    /// Its certificate is also valid for localhost.
+    pub fn with_limits(name: &str, is_ca: IsCa, until: i32) -> Authority {
+        let (params, key) = ca_params(name, is_ca, until);
         let pem = params.self_signed(&key).unwrap().pem();
         Authority { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Creates an intermediate CA whose certificate this CA signs.
+    /// Creates an intermediate CA signed by this CA.
     pub fn intermediate(&self, name: &str, is_ca: IsCa, until: i32) -> Authority {
-        let (params, key) = authority(name, is_ca, until);
+        let (params, key) = ca_params(name, is_ca, until);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
         Authority { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Writes the CA's own certificate and key, in the same way as [`Authority::sign`].
-    pub fn write_own(&self, dir: &Path, file: &str) {
+    /// Writes the CA's certificate and key, named as in [`Authority::sign`].
+    pub fn write_ca_pair(&self, dir: &Path, file: &str) {
         write_file(dir, &format!("{file}.key"), &self.issuer.key().serialize_pem());
         write_file(dir, &format!("{file}.crt"), &self.pem);
     }
 
-    /// Writes `FILE.crt` and `FILE.key` into `dir`. The key comes first: for a moment the two do not
-    /// match.
+    /// Issues a certificate and writes `FILE.crt` and `FILE.key` to `dir`. The key is written
+    /// first, so an existing pair is briefly mismatched.
     pub fn sign(&self, dir: &Path, file: &str, spec: CertificateSpec<'_>) {
         let hosts: Vec<String> = spec.hosts.iter().map(ToString::to_string).collect();
         let mut params = CertificateParams::new(hosts).unwrap();
@@ -113,7 +112,7 @@ impl Authority {
         write_file(dir, &format!("{file}.crt"), &pem);
     }
 
-    /// Signs only these parts of a signed structure. Needed because rcgen cannot write version 1.
+    /// Re-signs a certificate or CRL with only the given fields, because rcgen cannot write v1.
     fn sign_parts(&self, der: &[u8], parts: Range<usize>) -> Vec<u8> {
         let signed = split(der);
         let content = wrap(0x30, &split(signed[0])[parts].concat());
@@ -122,13 +121,13 @@ impl Authority {
         wrap(0x30, &[&content, signed[1], &signature].concat())
     }
 
-    /// Returns the same list as [`Authority::revoke`], in version 1.
+    /// Like [`Authority::revoke`], but returns a v1 CRL.
     pub fn revoke_in_version_1(&self, serial: u64) -> String {
         let list = callboard::tls::pem::blocks(self.revoke(serial).as_bytes()).remove(0);
         pem("X509 CRL", &self.sign_parts(&list.der.unwrap(), 1..6))
     }
 
-    /// Returns a revocation list (CRL) in PEM with one serial number.
+    /// Returns a PEM-encoded CRL that revokes one serial number.
     pub fn revoke(&self, serial: u64) -> String {
         let list = CertificateRevocationListParams {
             this_update: date_time_ymd(2020, 1, 1),
@@ -147,7 +146,7 @@ impl Authority {
     }
 }
 
-fn authority(name: &str, is_ca: IsCa, until: i32) -> (CertificateParams, KeyPair) {
+fn ca_params(name: &str, is_ca: IsCa, until: i32) -> (CertificateParams, KeyPair) {
     let hosts = ["localhost", "127.0.0.1"].map(str::to_owned);
     let mut params = CertificateParams::new(hosts).unwrap();
     params.distinguished_name.push(DnType::CommonName, name);
@@ -193,8 +192,7 @@ pub fn write_file(dir: &Path, name: &str, text: &str) {
     fs::rename(temporary, dir.join(name)).unwrap();
 }
 
-/// Returns the TLS settings of a client that trusts the CA in `dir/CA.crt` and shows `certificate` if
-/// given.
+/// Returns a client configuration that trusts `dir/CA.crt` and presents `certificate`, if given.
 pub fn client_tls_config(dir: &Path, ca: &str, certificate: Option<&str>) -> Arc<ClientConfig> {
     let file = |name, file: String| Some(FileSetting { name, path: dir.join(file) });
     let config = TlsConfig {

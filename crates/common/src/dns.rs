@@ -1,6 +1,7 @@
-//! The DNS resolver, its lookups and SRV records.
+//! DNS resolution: the system resolver, lookups and SRV records.
 //!
-//! Lookups return boxed futures, because the resolver's code would otherwise be compiled again in each package that awaits one.
+//! Lookups return boxed futures so that the resolver's code is not instantiated again in every
+//! crate that awaits one.
 
 use std::{io, net::IpAddr};
 
@@ -46,7 +47,7 @@ pub fn lookup_ptr(
 /// The target of a DNS SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct SrvTarget {
-    /// The host name, with a dot at its end.
+    /// The host name, with a trailing dot.
     pub host: String,
     /// The port.
     pub port: u16,
@@ -54,7 +55,7 @@ pub struct SrvTarget {
     pub priority: u16,
 }
 
-/// Returns the targets of the SRV records among `records`.
+/// Returns the targets of the SRV records in `records`.
 pub fn srv_targets(records: &[Record]) -> impl Iterator<Item = SrvTarget> {
     records.iter().filter_map(|record| match &record.data {
         RData::SRV(srv) => {

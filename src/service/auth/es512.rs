@@ -1,5 +1,5 @@
-//! ES512 signatures for JWTs: ECDSA on P-521 with SHA-512 (RFC 7518 §3.4). The `jsonwebtoken` crate lacks this
-//! algorithm; the cryptography is that of aws-lc, as for TLS.
+//! ES512 signatures for JWTs: ECDSA on P-521 with SHA-512 (RFC 7518 §3.4). The `jsonwebtoken` crate
+//! lacks this algorithm, so this module uses aws-lc directly, the same library that TLS uses.
 
 use aws_lc_rs::{
     rand::SystemRandom,
@@ -10,13 +10,13 @@ use aws_lc_rs::{
 use base64::{Engine as _, engine::general_purpose::URL_SAFE_NO_PAD};
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
-/// A key pair, or only a public key.
+/// An ES512 public key and, optionally, its private key.
 pub struct Es512 {
     sign: Option<EcdsaKeyPair>,
     verify: ParsedPublicKey,
 }
 
-/// The header of a token.
+/// A JWT header.
 #[derive(Serialize, Deserialize)]
 struct Header<'a> {
     alg: &'a str,
@@ -27,8 +27,8 @@ struct Header<'a> {
 const ALG: &str = "ES512";
 
 impl Es512 {
-    /// Creates it from the point of a public key and, for signing, a private key in PKCS#8 or SEC 1 format. Returns
-    /// `None` if a key is not on P-521.
+    /// Loads a public key (an encoded curve point) and an optional private key in PKCS#8 or SEC1
+    /// format. Returns `None` unless they are P-521 keys.
     pub fn new(public: &[u8], private: Option<&[u8]>) -> Option<Es512> {
         let signing = &ECDSA_P521_SHA512_FIXED_SIGNING;
         let sign = match private {
@@ -39,17 +39,17 @@ impl Es512 {
         Some(Es512 { sign, verify })
     }
 
-    /// Whether there is a private key to sign with.
-    pub fn signs(&self) -> bool {
+    /// Returns whether a private key is available for signing.
+    pub fn can_sign(&self) -> bool {
         self.sign.is_some()
     }
 
-    /// Returns a signed token with these claims. `None` without a private key.
+    /// Returns a signed token with these claims, or `None` without a private key.
     pub fn sign(&self, claims: &impl Serialize) -> Option<String> {
         let key = self.sign.as_ref()?;
-        let head = serde_json::to_vec(&Header { alg: ALG, typ: Some("JWT") }).ok()?;
+        let header = serde_json::to_vec(&Header { alg: ALG, typ: Some("JWT") }).ok()?;
         let claims = serde_json::to_vec(claims).ok()?;
-        let mut token = URL_SAFE_NO_PAD.encode(head);
+        let mut token = URL_SAFE_NO_PAD.encode(header);
         token.push('.');
         URL_SAFE_NO_PAD.encode_string(claims, &mut token);
         let signature = key.sign(&SystemRandom::new(), token.as_bytes()).ok()?;
@@ -58,12 +58,12 @@ impl Es512 {
         Some(token)
     }
 
-    /// Returns the claims of a token with a valid signature. The caller must check its expiry.
+    /// Returns a token's claims if its signature is valid. The caller must check the expiry.
     pub fn verify<T: DeserializeOwned>(&self, token: &str) -> Option<T> {
         let (signed, signature) = token.rsplit_once('.')?;
-        let (head, claims) = signed.split_once('.')?;
-        let head = URL_SAFE_NO_PAD.decode(head).ok()?;
-        if serde_json::from_slice::<Header<'_>>(&head).ok()?.alg != ALG {
+        let (header, claims) = signed.split_once('.')?;
+        let header = URL_SAFE_NO_PAD.decode(header).ok()?;
+        if serde_json::from_slice::<Header<'_>>(&header).ok()?.alg != ALG {
             return None;
         }
         let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
@@ -76,7 +76,7 @@ impl Es512 {
 mod tests {
     use super::*;
 
-    /// The example of RFC 7515 §A.4: its key, and the signature of the text "Payload".
+    /// The key and signature from RFC 7515 §A.4, which signs the text "Payload".
     const X: &str =
         "AekpBQ8ST8a8VcfVOTNl353vSrDCLLJXmPk06wTjxrrjcBpXp5EOnYG_NjFZ6OvLFV1jSfS9tsz4qUxcWceqwQGk";
     const Y: &str =
@@ -87,7 +87,7 @@ mod tests {
         EHwJjyqOgzDO7iKvU8vcnwNrmxYbSW9ERBXukOXolLzeO_Jn";
 
     #[test]
-    fn the_example_of_the_rfc_is_verified() {
+    fn the_rfc_example_verifies() {
         let coordinate = |text| URL_SAFE_NO_PAD.decode(text).unwrap();
         let point = [vec![4], coordinate(X), coordinate(Y)].concat();
         let keys = Es512::new(&point, None).unwrap();
@@ -98,7 +98,7 @@ mod tests {
     }
 
     #[test]
-    fn only_tokens_with_a_valid_signature_are_read() {
+    fn forged_tokens_are_rejected() {
         use aws_lc_rs::signature::KeyPair as _;
 
         let signing = &ECDSA_P521_SHA512_FIXED_SIGNING;
@@ -111,7 +111,7 @@ mod tests {
         assert_eq!(keys.verify::<String>(&token).as_deref(), Some("root"));
 
         let (signed, signature) = token.rsplit_once('.').unwrap();
-        let (head, claims) = signed.split_once('.').unwrap();
+        let (header, claims) = signed.split_once('.').unwrap();
         let encode = |text: &str| URL_SAFE_NO_PAD.encode(text);
         for forged in [
             String::new(),
@@ -119,7 +119,7 @@ mod tests {
             "..".to_owned(),
             signed.to_owned(),
             format!("{signed}."),
-            format!("{head}.{}.{signature}", encode("\"eve\"")),
+            format!("{header}.{}.{signature}", encode("\"eve\"")),
             format!("{}.{claims}.{signature}", encode(r#"{"alg":"none"}"#)),
             format!("{}.{claims}.", encode(r#"{"alg":"none"}"#)),
             format!("{signed}.{}", &signature[..signature.len() - 4]),

@@ -1,5 +1,5 @@
-//! JSON Web Tokens (`--auth-token jwt,…`). The claims are etcd's: `username`, `revision` (of users and roles) and
-//! `exp`. Tokens signed by other programs may also have `nbf`.
+//! JSON Web Tokens (`--auth-token jwt,…`). The claims match etcd's: `username`, `revision` (the
+//! auth revision) and `exp`. Externally issued tokens may also have `nbf`.
 
 use std::{fmt, time::Duration};
 
@@ -16,7 +16,11 @@ use rustls::{
 use serde::{Deserialize, Deserializer, Serialize};
 use x509_parser::{asn1_rs::Any, prelude::*};
 
-use crate::{clock::wall_clock, service::auth::es512::Es512, tls::pem};
+use crate::{
+    clock::wall_clock,
+    service::auth::es512::Es512,
+    tls::pem::{self, PemError},
+};
 
 /// Signs and verifies tokens with the configured keys.
 pub struct Jwt {
@@ -26,11 +30,11 @@ pub struct Jwt {
 
 enum Keys {
     Es512(Es512),
-    Other(Box<Other>),
+    Library(Box<LibraryKeys>),
 }
 
-/// The keys of an algorithm that `jsonwebtoken` supports.
-struct Other {
+/// The keys for an algorithm that the `jsonwebtoken` crate supports.
+struct LibraryKeys {
     algorithm: Algorithm,
     sign: Option<EncodingKey>,
     verify: DecodingKey,
@@ -42,7 +46,7 @@ impl fmt::Debug for Jwt {
         let mut tuple = f.debug_tuple("Jwt");
         match &self.keys {
             Keys::Es512(_) => tuple.field(&"ES512"),
-            Keys::Other(other) => tuple.field(&other.algorithm),
+            Keys::Library(keys) => tuple.field(&keys.algorithm),
         };
         tuple.finish_non_exhaustive()
     }
@@ -62,11 +66,11 @@ pub struct Claims {
 struct NewClaims<'a> {
     username: &'a str,
     revision: u64,
-    /// The expiry, in seconds since 1970.
+    /// The expiry time, in Unix seconds.
     exp: u64,
 }
 
-/// The claims of a received token. Other programs may write numbers with a fraction.
+/// The claims of a received token. External issuers may write fractional numbers.
 #[derive(Deserialize)]
 struct TokenClaims {
     username: String,
@@ -77,15 +81,15 @@ struct TokenClaims {
     nbf: Option<u64>,
 }
 
-/// Reads a time in seconds since 1970. As in etcd, 0 means none. Anything but a number is an error.
+/// Deserializes a time in Unix seconds. As in etcd, 0 means unset. Non-numeric values are an error.
 fn seconds<'de, D: Deserializer<'de>>(from: D) -> Result<Option<u64>, D::Error> {
     let seconds = f64::deserialize(from)?;
-    Ok((seconds != 0.0).then_some(seconds as u64)) // times before 1970 become 0 seconds
+    Ok((seconds != 0.0).then_some(seconds as u64)) // negative times saturate to 0
 }
 
 impl TokenClaims {
-    /// Returns the claims if the token is valid at `now`, in seconds since 1970.
-    fn at(self, now: u64) -> Option<Claims> {
+    /// Returns the claims if the token is valid at `now` (Unix seconds).
+    fn valid_at(self, now: u64) -> Option<Claims> {
         let is_valid =
             self.exp.is_none_or(|exp| now < exp) && self.nbf.is_none_or(|nbf| now >= nbf);
         let revision = self.revision as u64;
@@ -93,44 +97,71 @@ impl TokenClaims {
     }
 }
 
-/// An unusable `--auth-token` option. Each text begins with the name of the option.
+/// An invalid `--auth-token` option. Each message begins with the option's name.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum KeyError {
     /// The algorithm is not supported.
     #[error(
-        "sign-method={0}: allowed: RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 ES512 HS256 HS384 HS512 EdDSA"
+        "sign-method={0}: expected one of RS256 RS384 RS512 PS256 PS384 PS512 ES256 ES384 ES512 \
+         HS256 HS384 HS512 EdDSA"
     )]
     Method(String),
-    /// HMAC needs a secret, which is in the file of `priv-key`.
-    #[error("priv-key: a file with the secret is needed for sign-method={0}")]
+    /// The HMAC secret, which is read from the `priv-key` file, is missing or empty.
+    #[error("priv-key: sign-method={0} requires a file that contains the secret")]
     NoSecret(String),
-    /// There is neither a private nor a public key.
-    #[error("priv-key: is missing, and pub-key, too")]
+    /// Neither a private nor a public key is configured.
+    #[error("priv-key: required unless pub-key is set")]
     NoKey,
     /// The private key is invalid or of the wrong type.
     #[error("priv-key: {0}")]
-    Private(String),
+    Private(InvalidKey),
     /// The public key is invalid or of the wrong type.
     #[error("pub-key: {0}")]
-    Public(String),
-    /// The public key does not belong to the private key.
-    #[error("pub-key: does not belong to priv-key; allowed: its own, or none")]
+    Public(InvalidKey),
+    /// The public key does not match the private key.
+    #[error("pub-key: does not match priv-key; use the matching public key or omit pub-key")]
     NoPair,
 }
 
-/// The reason why a token was not signed.
+/// The reason why a key file is unusable.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum InvalidKey {
+    /// The file is not valid PEM or has no usable private key.
+    #[error(transparent)]
+    Pem(#[from] PemError),
+    /// The file has neither a public key nor a certificate.
+    #[error("no PEM-encoded public key or certificate found")]
+    NoPublicKey,
+    /// The PEM block with this label cannot be parsed.
+    #[error("the {0} block is malformed")]
+    Malformed(String),
+    /// The key type does not suit the signing method.
+    #[error("wrong key type: sign-method={method} requires {expected}")]
+    WrongType {
+        /// The signing method.
+        method: String,
+        /// A description of the required key type.
+        expected: &'static str,
+    },
+    /// A trial signature with this signing method failed.
+    #[error("the key cannot sign with {0}")]
+    CannotSign(String),
+}
+
+/// An error in signing a token.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SignError {
-    /// There is only a public key.
+    /// Only a public key is configured.
     #[error("auth: token signing attempted with verify-only key")]
     VerifyOnly,
-    /// The signature could not be calculated.
+    /// The signature could not be computed.
     #[error("auth: token could not be signed")]
     Failed,
 }
 
 impl Jwt {
-    /// Creates it from the contents of key files. With a private key, the public one is optional.
+    /// Loads the keys from the contents of their files. The public key is optional if a private key
+    /// is given.
     pub fn new(
         method: &str,
         public: Option<&[u8]>,
@@ -138,26 +169,26 @@ impl Jwt {
         ttl: Duration,
     ) -> Result<Jwt, KeyError> {
         let jwt = Jwt { keys: keys(method, public, private)?, ttl };
-        if jwt.signs() {
-            // An unusable key is reported now, not at the first login.
+        if jwt.can_sign() {
+            // Report an unusable key at startup rather than at the first login.
             let far_future = 1 << 40;
-            let unusable = || KeyError::Private(format!("it does not sign by {method}"));
+            let unusable = || KeyError::Private(InvalidKey::CannotSign(method.to_owned()));
             let token = jwt.sign("probe", 0, far_future).map_err(|_| unusable())?;
             jwt.verify(&token).ok_or_else(unusable)?;
         }
         Ok(jwt)
     }
 
-    fn signs(&self) -> bool {
+    fn can_sign(&self) -> bool {
         match &self.keys {
-            Keys::Es512(keys) => keys.signs(),
-            Keys::Other(other) => other.sign.is_some(),
+            Keys::Es512(keys) => keys.can_sign(),
+            Keys::Library(keys) => keys.sign.is_some(),
         }
     }
 
-    /// Returns a token for a user. `now` is in seconds since 1970.
+    /// Issues a token for a user. `now` is in Unix seconds.
     pub fn sign(&self, user: &str, revision: u64, now: u64) -> Result<String, SignError> {
-        if !self.signs() {
+        if !self.can_sign() {
             return Err(SignError::VerifyOnly);
         }
         let exp = now.saturating_add(self.ttl.as_secs());
@@ -167,21 +198,21 @@ impl Jwt {
     fn encode(&self, claims: &impl Serialize) -> Option<String> {
         match &self.keys {
             Keys::Es512(keys) => keys.sign(claims),
-            Keys::Other(other) => other.sign.as_ref().and_then(|key| {
-                jsonwebtoken::encode(&Header::new(other.algorithm), claims, key).ok()
+            Keys::Library(keys) => keys.sign.as_ref().and_then(|key| {
+                jsonwebtoken::encode(&Header::new(keys.algorithm), claims, key).ok()
             }),
         }
     }
 
-    /// Returns the claims of a token that is signed and valid now.
+    /// Returns a token's claims if it is correctly signed and currently valid.
     pub fn verify(&self, token: &str) -> Option<Claims> {
         let claims: TokenClaims = match &self.keys {
             Keys::Es512(keys) => keys.verify(token)?,
-            Keys::Other(other) => {
-                jsonwebtoken::decode(token, &other.verify, &other.validation).ok()?.claims
+            Keys::Library(keys) => {
+                jsonwebtoken::decode(token, &keys.verify, &keys.validation).ok()?.claims
             }
         };
-        claims.at(wall_clock().0 / 1_000_000_000)
+        claims.valid_at(wall_clock().0 / 1_000_000_000)
     }
 }
 
@@ -201,12 +232,12 @@ impl PublicKey {
         Some(PublicKey { algorithm: algorithm.data.to_vec(), bits: bits.to_vec() })
     }
 
-    /// Reads a PEM file with a public key or a certificate.
-    fn read(file: &[u8]) -> Result<PublicKey, String> {
+    /// Parses a PEM file that contains a public key or a certificate.
+    fn read(file: &[u8]) -> Result<PublicKey, InvalidKey> {
         let blocks = pem::blocks(file);
         let labels = ["PUBLIC KEY", "RSA PUBLIC KEY", "CERTIFICATE"];
         let block = blocks.iter().find(|block| labels.contains(&&*block.label));
-        let block = block.ok_or("there is no public key and no certificate in PEM in the file")?;
+        let block = block.ok_or(InvalidKey::NoPublicKey)?;
         let der = block.der.clone()?;
         let key = match &*block.label {
             "RSA PUBLIC KEY" => PublicKey::parse(&public_key_to_spki(&alg_id::RSA_ENCRYPTION, der)),
@@ -215,19 +246,19 @@ impl PublicKey {
                 .and_then(|(_, certificate)| PublicKey::parse(certificate.public_key().raw)),
             _ => PublicKey::parse(&der),
         };
-        key.ok_or_else(|| format!("the block {} is damaged", block.label))
+        key.ok_or_else(|| InvalidKey::Malformed(block.label.clone()))
     }
 }
 
-/// Returns the type of key that a method needs, and its description for errors.
-fn kind(method: &str) -> Option<(AlgorithmIdentifier, &'static str)> {
+/// Returns the key type that a signing method requires, and its description for error messages.
+fn key_type(method: &str) -> Option<(AlgorithmIdentifier, &'static str)> {
     Some(match method {
-        "ES256" => (alg_id::ECDSA_P256, "an EC key on P-256"),
-        "ES384" => (alg_id::ECDSA_P384, "an EC key on P-384"),
-        "ES512" => (alg_id::ECDSA_P521, "an EC key on P-521"),
+        "ES256" => (alg_id::ECDSA_P256, "a P-256 EC key"),
+        "ES384" => (alg_id::ECDSA_P384, "a P-384 EC key"),
+        "ES512" => (alg_id::ECDSA_P521, "a P-521 EC key"),
         "EdDSA" => (alg_id::ED25519, "an Ed25519 key"),
         "RS256" | "RS384" | "RS512" | "PS256" | "PS384" | "PS512" => {
-            (alg_id::RSA_ENCRYPTION, "an RSA key of 2048 bits or more")
+            (alg_id::RSA_ENCRYPTION, "an RSA key of at least 2048 bits")
         }
         _ => return None,
     })
@@ -245,33 +276,34 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
         let secret = private.filter(|secret| !secret.is_empty());
         let secret = secret.ok_or_else(|| KeyError::NoSecret(method.to_owned()))?;
         let sign = Some(EncodingKey::from_secret(secret));
-        return Ok(other(algorithm, sign, DecodingKey::from_secret(secret)));
+        return Ok(library_keys(algorithm, sign, DecodingKey::from_secret(secret)));
     }
-    let (kind, description) = kind(method).ok_or_else(|| KeyError::Method(method.to_owned()))?;
-    let wrong_type =
-        format!("it is another kind of key; allowed for sign-method={method}: {description}");
+    let (key_type, expected) =
+        key_type(method).ok_or_else(|| KeyError::Method(method.to_owned()))?;
+    let wrong_type = InvalidKey::WrongType { method: method.to_owned(), expected };
     let public = public.map(PublicKey::read).transpose().map_err(KeyError::Public)?;
-    if public.as_ref().is_some_and(|key| key.algorithm != kind.as_ref()) {
+    if public.as_ref().is_some_and(|key| key.algorithm != key_type.as_ref()) {
         return Err(KeyError::Public(wrong_type));
     }
-    let private = private.map(pem::private_key).transpose().map_err(KeyError::Private)?;
-    let own = match &private {
+    let private = private.map(pem::private_key).transpose();
+    let private = private.map_err(|error| KeyError::Private(error.into()))?;
+    let derived = match &private {
         None => None,
         Some(key) => {
             let public = any_supported_type(key)
                 .ok()
                 .and_then(|key| key.public_key().map(|key| key.to_vec()));
             let public = public.and_then(|der| PublicKey::parse(&der));
-            let public = public.filter(|public| public.algorithm == kind.as_ref());
+            let public = public.filter(|public| public.algorithm == key_type.as_ref());
             Some(public.ok_or_else(|| KeyError::Private(wrong_type.clone()))?)
         }
     };
-    if let (Some(own), Some(public)) = (&own, &public)
-        && own.bits != public.bits
+    if let (Some(derived), Some(public)) = (&derived, &public)
+        && derived.bits != public.bits
     {
         return Err(KeyError::NoPair);
     }
-    let verify = own.or(public).ok_or(KeyError::NoKey)?.bits;
+    let verify = derived.or(public).ok_or(KeyError::NoKey)?.bits;
     let unusable = || KeyError::Private(wrong_type.clone());
     let curve = |curve: &'static EcdsaSigningAlgorithm| {
         let sign = private.as_ref().map(|key| ec_key(curve, key).ok_or_else(unusable)).transpose();
@@ -279,16 +311,16 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
     };
     let rsa = |algorithm| {
         let sign = private.as_ref().map(|key| EncodingKey::from_rsa_der(pkcs1(key)));
-        other(algorithm, sign, DecodingKey::from_rsa_der(&verify))
+        library_keys(algorithm, sign, DecodingKey::from_rsa_der(&verify))
     };
     Ok(match method {
         "ES256" => {
             let (sign, verify) = curve(&ECDSA_P256_SHA256_FIXED_SIGNING)?;
-            other(Algorithm::ES256, sign, verify)
+            library_keys(Algorithm::ES256, sign, verify)
         }
         "ES384" => {
             let (sign, verify) = curve(&ECDSA_P384_SHA384_FIXED_SIGNING)?;
-            other(Algorithm::ES384, sign, verify)
+            library_keys(Algorithm::ES384, sign, verify)
         }
         "ES512" => {
             let keys = Es512::new(&verify, private.as_ref().map(PrivateKeyDer::secret_der));
@@ -296,7 +328,7 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
         }
         "EdDSA" => {
             let sign = private.as_ref().map(|key| EncodingKey::from_ed_der(key.secret_der()));
-            other(Algorithm::EdDSA, sign, DecodingKey::from_ed_der(&verify))
+            library_keys(Algorithm::EdDSA, sign, DecodingKey::from_ed_der(&verify))
         }
         "RS256" => rsa(Algorithm::RS256),
         "RS384" => rsa(Algorithm::RS384),
@@ -307,15 +339,15 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
     })
 }
 
-/// Builds the keys of a method that `jsonwebtoken` supports. [`TokenClaims::at`] checks the times, for all methods
-/// alike.
-fn other(algorithm: Algorithm, sign: Option<EncodingKey>, verify: DecodingKey) -> Keys {
+/// Builds the keys for a method that `jsonwebtoken` supports. Its time checks are disabled, because
+/// [`TokenClaims::valid_at`] performs them for all methods.
+fn library_keys(algorithm: Algorithm, sign: Option<EncodingKey>, verify: DecodingKey) -> Keys {
     let mut validation = Validation::new(algorithm);
     validation.required_spec_claims.clear();
     validation.validate_exp = false;
     validation.validate_nbf = false;
     validation.validate_aud = false;
-    Keys::Other(Box::new(Other { algorithm, sign, verify, validation }))
+    Keys::Library(Box::new(LibraryKeys { algorithm, sign, verify, validation }))
 }
 
 /// Converts an elliptic-curve key to PKCS#8, which `jsonwebtoken` requires.
@@ -324,8 +356,8 @@ fn ec_key(curve: &'static EcdsaSigningAlgorithm, key: &PrivateKeyDer<'_>) -> Opt
     Some(EncodingKey::from_ec_der(key.to_pkcs8v1().ok()?.as_ref()))
 }
 
-/// Returns the PKCS#1 part of an RSA key, which `jsonwebtoken` requires. PKCS#8 is `SEQUENCE { version, algorithm,
-/// key }`.
+/// Returns an RSA key in PKCS#1, which `jsonwebtoken` requires. PKCS#8 wraps it as
+/// `SEQUENCE { version, algorithm, key }`.
 fn pkcs1<'a>(key: &'a PrivateKeyDer<'_>) -> &'a [u8] {
     let inner = |der: &'a [u8]| {
         let (_, info) = Any::from_der(der).ok()?;
@@ -362,7 +394,7 @@ mod tests {
     }
 
     #[test]
-    fn tokens_are_only_accepted_by_the_same_method_and_key() {
+    fn tokens_verify_only_with_the_same_method_and_key() {
         let (rsa, p256) = (pair(&PKCS_RSA_SHA256), pair(&PKCS_ECDSA_P256_SHA256));
         let (p384, p521) = (pair(&PKCS_ECDSA_P384_SHA384), pair(&PKCS_ECDSA_P521_SHA512));
         let (ed, secret) = (pair(&PKCS_ED25519), (String::new(), "a long secret".to_owned()));
@@ -387,10 +419,10 @@ mod tests {
         let created = all.map(|(method, keys)| (method, open(method, keys).unwrap()));
         for (signer, jwt) in &created {
             let token = jwt.sign("alice", 7, now()).unwrap();
-            for (reader, other) in &created {
-                let read = other.verify(&token).map(|claims| (claims.username, claims.revision));
-                let expected = (reader == signer).then(|| ("alice".to_owned(), 7));
-                assert_eq!(read, expected, "signed by {signer}, read by {reader}");
+            for (verifier, other) in &created {
+                let claims = other.verify(&token).map(|claims| (claims.username, claims.revision));
+                let expected = (verifier == signer).then(|| ("alice".to_owned(), 7));
+                assert_eq!(claims, expected, "signed with {signer}, verified with {verifier}");
             }
             assert_eq!(jwt.verify(&jwt.sign("alice", 7, now() - 61).unwrap()), None, "{signer}");
             assert_eq!(jwt.verify(""), None);
@@ -405,9 +437,8 @@ mod tests {
         }
     }
 
-    /// Tokens with any claims, as other programs sign them.
     #[test]
-    fn claims_of_tokens_from_other_programs() {
+    fn claims_of_externally_issued_tokens_are_validated() {
         let (_, p521) = pair(&PKCS_ECDSA_P521_SHA512);
         for jwt in [
             Jwt::new("HS256", None, Some(b"a long secret"), TTL).unwrap(),
@@ -453,21 +484,21 @@ mod tests {
                 Jwt::new(method, public.map(str::as_bytes), private.map(str::as_bytes), TTL);
             created.map(|jwt| jwt.sign("alice", 1, now()).err())
         };
-        let other_kind = "another kind of key; allowed for sign-method=ES256: an EC key on P-256";
+        let wrong_type = "wrong key type: sign-method=ES256 requires a P-256 EC key";
         for (method, public, private, expected) in [
             ("ES512", Some(&*one.0), Some(&*one.1), Ok(None)),
             ("ES512", None, Some(&*one.1), Ok(None)),
             ("ES512", Some(&*one.0), None, Ok(Some(SignError::VerifyOnly))),
             ("ES256", Some(&*small.0), None, Ok(Some(SignError::VerifyOnly))),
-            ("ES512", Some(&*one.0), Some(&*other.1), Err("pub-key: does not belong to priv-key")),
-            ("ES512", Some("nonsense"), None, Err("pub-key: there is no public key")),
-            ("ES512", Some(&*one.0), Some("nonsense"), Err("priv-key: there is no private key")),
-            ("ES256", Some(&*one.0), None, Err(other_kind)),
-            ("ES256", None, Some(&*one.1), Err(other_kind)),
-            ("ES256", None, None, Err("priv-key: is missing")),
-            ("HS256", None, None, Err("priv-key: a file with the secret")),
-            ("HS256", None, Some(""), Err("priv-key: a file with the secret")),
-            ("none", Some(&*one.0), None, Err("sign-method=none: allowed: RS256 ")),
+            ("ES512", Some(&*one.0), Some(&*other.1), Err("pub-key: does not match priv-key")),
+            ("ES512", Some("nonsense"), None, Err("pub-key: no PEM-encoded public key")),
+            ("ES512", Some(&*one.0), Some("nonsense"), Err("priv-key: no private key found")),
+            ("ES256", Some(&*one.0), None, Err(wrong_type)),
+            ("ES256", None, Some(&*one.1), Err(wrong_type)),
+            ("ES256", None, None, Err("priv-key: required unless")),
+            ("HS256", None, None, Err("priv-key: sign-method=HS256 requires a file")),
+            ("HS256", None, Some(""), Err("priv-key: sign-method=HS256 requires a file")),
+            ("none", Some(&*one.0), None, Err("sign-method=none: expected one of RS256 ")),
         ] {
             match (open(method, public, private), expected) {
                 (Ok(found), Ok(expected)) => assert_eq!(found, expected, "{method} {public:?}"),

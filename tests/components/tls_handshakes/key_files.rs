@@ -1,4 +1,4 @@
-//! Keys and certificates in every format that openssl writes, and the error messages for unusable ones.
+//! Keys and certificates in every format that OpenSSL writes, and the errors for unusable ones.
 
 use std::{fs, path::Path};
 
@@ -6,7 +6,7 @@ use callboard::tls::{TlsConfig, client_config, server_config};
 
 use super::{PROTOCOLS, dir, handshake, write};
 
-/// Reads a file of `tests/keys`, which openssl has written.
+/// Reads an OpenSSL-generated file from `tests/keys`.
 pub fn openssl(name: &str) -> String {
     fs::read_to_string(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/keys").join(name)).unwrap()
 }
@@ -36,10 +36,10 @@ async fn every_key_format_is_accepted() {
         let ca_file = write(dir.path(), "trusted-ca-file", &certificate);
         let client = TlsConfig { ca_file, ..TlsConfig::default() };
         for (format, server) in [
-            ("as it is", with(&certificate, &key_text)),
-            ("in one file", with(&both, &both)),
-            ("of Windows", with(&both.replace('\n', "\r\n"), &key_text.replace('\n', "\r\n"))),
-            ("with a mark", with(&certificate, &with_byte_order_mark)),
+            ("separate files", with(&certificate, &key_text)),
+            ("combined file", with(&both, &both)),
+            ("CRLF", with(&both.replace('\n', "\r\n"), &key_text.replace('\n', "\r\n"))),
+            ("byte order mark", with(&certificate, &with_byte_order_mark)),
         ] {
             let result = handshake(&server, &client, "localhost").await;
             assert_eq!(result.as_deref(), Ok("h2"), "{key}, {format}");
@@ -50,21 +50,17 @@ async fn every_key_format_is_accepted() {
     for (certificate, key, expected) in [
         (&rsa, openssl("rsa.encrypted.pem"), passphrase),
         (&rsa, openssl("rsa.encrypted-old.pem"), passphrase),
-        (
-            &rsa,
-            openssl("ed25519.pkcs8.pem"),
-            "key-file: the key does not belong to the certificate",
-        ),
-        (&rsa, rsa.clone(), "key-file: there is no private key in it; it has: CERTIFICATE"),
+        (&rsa, openssl("ed25519.pkcs8.pem"), "key-file: the key does not match the certificate"),
+        (&rsa, rsa.clone(), "key-file: no private key found; the file contains: CERTIFICATE"),
         (
             &openssl("rsa.pkcs8.pem"),
             rsa.clone(),
-            "cert-file: there is no certificate in it; it has",
+            "cert-file: no certificate found; the file contains",
         ),
         (
             &format!("{ec}{rsa}"),
             openssl("rsa.pkcs8.pem"),
-            "cert-file: the certificate of the key must be the first one",
+            "cert-file: the certificate that matches the key must come first",
         ),
     ] {
         let settings = with(certificate, &key);

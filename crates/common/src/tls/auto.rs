@@ -1,6 +1,6 @@
-//! Generates self-signed certificates for `--auto-tls` and `--peer-auto-tls`, and renews them.
+//! Generates and renews the self-signed certificates of `--auto-tls` and `--peer-auto-tls`.
 //!
-//! They encrypt connections, but do not prove the identity of the server.
+//! These certificates encrypt connections but do not authenticate the server.
 
 use std::{
     fs,
@@ -23,8 +23,8 @@ use rustls::{
 };
 
 use super::{
-    CertificateMetrics, CertificateReloader, FileSetting, KeyPairFiles, ReloadingConfig, TlsConfig,
-    TlsError, days_left,
+    CertificateMetrics, CertificateReloader, FileSetting, KeyFileError, KeyPairFiles,
+    ReloadingConfig, SettingError, TlsConfig, TlsError, days_left,
 };
 
 /// The files of a self-signed certificate.
@@ -32,15 +32,16 @@ use super::{
 pub struct SelfSigned {
     /// The certificate, `cert.pem`.
     pub cert_file: PathBuf,
-    /// The key, `key.pem`. Only its owner can read it.
+    /// The private key, `key.pem`, readable only by its owner.
     pub key_file: PathBuf,
 }
 
-/// Days before its expiry at which a certificate is replaced.
+/// A certificate is renewed this many days before it expires.
 const RENEW_DAYS: f64 = 30.0;
 
-/// Returns the files of the certificate in `dir`. Creates a new certificate if there is none or if it expires
-/// soon. It is valid for `hosts`, for `years` from `now` (Unix seconds). Errors name `setting`.
+/// Returns the certificate files in `dir`, first generating a certificate if there is none or it
+/// expires soon. A new certificate is valid for `hosts`, for `years` from `now` (Unix seconds).
+/// Errors refer to the option `setting`.
 pub fn self_signed(
     setting: &'static str,
     dir: &Path,
@@ -52,8 +53,7 @@ pub fn self_signed(
     if is_usable(&files, now) {
         return Ok(files);
     }
-    let setting_error =
-        |error: rcgen::Error| TlsError::Setting { setting, what: error.to_string() };
+    let setting_error = |error| TlsError::Setting { setting, error: SettingError::Generate(error) };
     let dir_error = |error| TlsError::File { setting, path: dir.to_owned(), error };
     let key = KeyPair::generate().map_err(setting_error)?;
     let params = params(hosts, years, now).map_err(setting_error)?;
@@ -62,12 +62,12 @@ pub fn self_signed(
     let (certificate, key) = (certificate.pem(), key.serialize_pem());
     KeyPairFiles { cert: (&files.cert_file, &certificate), key: (&files.key_file, &key) }
         .replace()
-        .map_err(|(path, error)| TlsError::File { setting, path, error })?;
+        .map_err(|KeyFileError { path, error }| TlsError::File { setting, path, error })?;
     tracing::info!(cert = ?files.cert_file, years, "created a self-signed certificate");
     Ok(files)
 }
 
-/// Whether both files exist and the certificate does not expire soon.
+/// Returns whether both files exist and the certificate is not due for renewal.
 fn is_usable(files: &SelfSigned, now: i64) -> bool {
     let Ok(pem) = fs::read(&files.cert_file) else { return false };
     let days = CertificateDer::from_pem_slice(&pem).ok().and_then(|cert| days_left(&cert, now));
@@ -89,7 +89,7 @@ fn params(hosts: &[String], years: u32, now: i64) -> Result<CertificateParams, r
         vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth];
     let day = jiff::Timestamp::from_second(now).unwrap_or_default();
     let day = jiff::tz::Offset::UTC.to_datetime(day).date();
-    // Valid from yesterday, as clocks differ.
+    // Backdated by a day to tolerate clock skew.
     let from = day.yesterday().unwrap_or(day);
     let month_day = |date: jiff::civil::Date| (date.month() as u8, date.day().min(28) as u8);
     let (month, first) = month_day(from);
@@ -100,37 +100,37 @@ fn params(hosts: &[String], years: u32, now: i64) -> Result<CertificateParams, r
     Ok(params)
 }
 
-/// How to generate the certificate of a port.
+/// The parameters of a listener's self-signed certificate.
 #[derive(Clone, Debug)]
 pub struct SelfSignedConfig {
-    /// The setting that requires it, for errors.
+    /// The option that enables it, for error messages.
     pub setting: &'static str,
-    /// The folder of its files.
+    /// The directory for the certificate and key.
     pub dir: PathBuf,
-    /// The addresses and DNS names that it is valid for.
+    /// The IP addresses and DNS names to include.
     pub hosts: Vec<String>,
-    /// How many years it is valid.
+    /// The validity period, in years.
     pub years: u32,
-    /// Returns Unix seconds.
+    /// Returns the current time in Unix seconds.
     pub clock: fn() -> i64,
 }
 
 impl SelfSignedConfig {
-    /// Returns the files of the certificate, and creates or renews it before if necessary.
+    /// Returns the certificate files, first generating or renewing them if necessary.
     fn files(&self) -> Result<SelfSigned, TlsError> {
         self_signed(self.setting, &self.dir, &self.hosts, self.years, (self.clock)())
     }
 }
 
-/// The TLS configuration of a port, and what keeps it up to date.
+/// A listener's TLS configuration and the reloaders that keep it current.
 pub struct PortCertificates {
     /// The current server configuration.
     pub certificates: Arc<ReloadingConfig<ServerConfig>>,
-    /// To be passed to [`watch_certificates`](super::watch_certificates), in this order.
+    /// Pass these to [`watch_certificates`](super::watch_certificates) in this order.
     pub reloaders: Vec<Arc<dyn CertificateReloader>>,
 }
 
-/// Loads the certificate that `settings` name. If they name none, generates one as `self_signed` says.
+/// Loads the configured certificate. If there is none, generates one from `self_signed`.
 pub fn port_certificates(
     mut settings: TlsConfig,
     self_signed: Option<SelfSignedConfig>,
@@ -145,35 +145,36 @@ pub fn port_certificates(
     let mut reloaders: Vec<Arc<dyn CertificateReloader>> = Vec::new();
     if let Some(config) = self_signed {
         let metrics = Arc::clone(&certificates.metrics);
-        reloaders.push(Arc::new(Renewal { config, metrics, next: AtomicI64::new(i64::MIN) }));
+        let next_attempt = AtomicI64::new(i64::MIN);
+        reloaders.push(Arc::new(Renewal { config, metrics, next_attempt }));
     }
     reloaders.push(Arc::<ReloadingConfig<ServerConfig>>::clone(&certificates));
     Ok(PortCertificates { certificates, reloaders })
 }
 
-/// Replaces the files of a self-signed certificate before it expires. The port's [`ReloadingConfig`] then notices
-/// that they changed.
+/// Replaces the files of a self-signed certificate before it expires. The listener's
+/// [`ReloadingConfig`] then picks up the change.
 struct Renewal {
     config: SelfSignedConfig,
-    /// Metrics of the certificate in use, with its expiry.
+    /// The metrics of the active certificate, which include its expiry time.
     metrics: Arc<CertificateMetrics>,
-    /// Unix seconds of the next attempt, after one has failed.
-    next: AtomicI64,
+    /// The earliest time, in Unix seconds, at which a failed renewal is retried.
+    next_attempt: AtomicI64,
 }
 
-/// Seconds between attempts to renew.
+/// The interval between renewal attempts.
 const RETRY_SECONDS: i64 = 3600;
 
 impl CertificateReloader for Renewal {
     fn reload_if_changed(&self) {
         let now = (self.config.clock)();
         let left = self.metrics.not_after.load(Ordering::Relaxed).saturating_sub(now);
-        if left as f64 > RENEW_DAYS * 86_400.0 || now < self.next.load(Ordering::Relaxed) {
+        if left as f64 > RENEW_DAYS * 86_400.0 || now < self.next_attempt.load(Ordering::Relaxed) {
             return;
         }
-        self.next.store(now.saturating_add(RETRY_SECONDS), Ordering::Relaxed);
+        self.next_attempt.store(now.saturating_add(RETRY_SECONDS), Ordering::Relaxed);
         if let Err(error) = self.config.files() {
-            tracing::warn!(%error, "cannot renew the self-signed certificate, which expires soon");
+            tracing::warn!(%error, "failed to renew the self-signed certificate; it expires soon");
         }
     }
 
@@ -183,7 +184,7 @@ impl CertificateReloader for Renewal {
 }
 
 impl SelfSigned {
-    /// Returns certificate and key as if the setting `name` contained their paths.
+    /// Returns the certificate and key paths, attributed to the option `name`.
     pub fn settings(self, name: &'static str) -> (FileSetting, FileSetting) {
         (FileSetting { name, path: self.cert_file }, FileSetting { name, path: self.key_file })
     }

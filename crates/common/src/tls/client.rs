@@ -1,4 +1,5 @@
-//! Builds the TLS configuration for outgoing connections: to members, endpoints and discovery servers.
+//! Builds the TLS configuration for outgoing connections to members, endpoints and discovery
+//! servers.
 
 use std::sync::Arc;
 
@@ -10,15 +11,15 @@ use rustls::{
 };
 
 use super::{
-    TlsConfig, TlsError, chain::Purpose, files, own::own_certificate, signed,
-    verifier::CertificateVerifier,
+    SettingError, TlsConfig, TlsError, cert_key::load_cert_and_key, chain::Purpose, files,
+    signature, verifier::CertificateVerifier,
 };
 
-/// Builds a client configuration for these application protocols.
+/// Builds a client configuration that offers the given ALPN protocols.
 ///
-/// The client presents the certificate of `settings`, if there is one. It trusts the CAs in `ca_file`, or those of
-/// the system. With `insecure_skip_verify` it accepts any server, as etcd does with automatic TLS: the connection is
-/// encrypted, but the server's identity is unknown.
+/// The client presents the configured certificate, if any. It trusts the CAs in `ca_file`, or else
+/// the system's CAs. With `insecure_skip_verify` it accepts any server, as etcd does with automatic
+/// TLS: the connection is encrypted, but the server is not authenticated.
 pub fn client_config(
     settings: &TlsConfig,
     protocols: &[&[u8]],
@@ -26,7 +27,10 @@ pub fn client_config(
     let provider = settings.suites.provider()?;
     let builder = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&settings.suites.versions()?)
-        .map_err(|error| TlsError::Setting { setting: "cipher-suites", what: error.to_string() })?;
+        .map_err(|error| TlsError::Setting {
+            setting: "cipher-suites",
+            error: SettingError::Unsupported(error),
+        })?;
     let verifier = if settings.insecure_skip_verify {
         None
     } else {
@@ -39,7 +43,7 @@ pub fn client_config(
         .with_custom_certificate_verifier(Arc::new(ServerVerifier { verifier, algorithms }));
     let mut config = match (&settings.cert_file, &settings.key_file) {
         (Some(cert_file), Some(key_file)) => {
-            builder.with_client_cert_resolver(own_certificate(cert_file, key_file, &provider)?)
+            builder.with_client_cert_resolver(load_cert_and_key(cert_file, key_file, &provider)?)
         }
         _ => builder.with_no_client_auth(),
     };
@@ -47,10 +51,10 @@ pub fn client_config(
     Ok(Arc::new(config))
 }
 
-/// Verifies servers' certificates for rustls.
+/// Adapts [`CertificateVerifier`] to the rustls interface for server certificates.
 #[derive(Debug)]
 struct ServerVerifier {
-    /// `None`: accept any certificate, as long as the server has its key.
+    /// `None` accepts any certificate, provided that the server holds its private key.
     verifier: Option<CertificateVerifier>,
     algorithms: WebPkiSupportedAlgorithms,
 }
@@ -76,7 +80,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed::verify_tls12(message, cert, signed, &self.algorithms)
+        signature::verify_tls12(message, cert, signed, &self.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -85,7 +89,7 @@ impl ServerCertVerifier for ServerVerifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed::verify_tls13(message, cert, signed, &self.algorithms)
+        signature::verify_tls13(message, cert, signed, &self.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -1,4 +1,4 @@
-//! Opens outgoing connections to the hosts of URLs, with or without TLS. The caller sets the timeouts.
+//! Opens outgoing connections, with or without TLS. The caller is responsible for timeouts.
 
 use std::{
     collections::VecDeque,
@@ -20,10 +20,10 @@ use tokio_rustls::{TlsConnector, TlsStream};
 
 use super::{
     CertificateMetrics, CertificateReloader, MaybeTlsStream, ReloadingConfig, TlsConfig, TlsError,
+    error::with_reason,
 };
-use crate::tls::error::with_reason;
 
-/// The application protocols that a client offers in its TLS handshakes.
+/// The ALPN protocols that a client offers.
 type Protocols = &'static [&'static [u8]];
 
 /// HTTP/1.1, for members, discovery and proxies.
@@ -36,14 +36,15 @@ const HTTP_2: Protocols = &[b"h2"];
 pub struct Destination {
     /// Whether to use TLS.
     pub is_secure: bool,
-    /// A DNS name or an address, without brackets.
+    /// A DNS name or an IP address, without brackets.
     pub host: String,
     /// The port.
     pub port: u16,
 }
 
 impl Destination {
-    /// Reads the destination from a URL. `None` if the scheme is neither `http` nor `https`, or if there is no host.
+    /// Extracts the destination from a URL. Returns `None` if the scheme is neither `http` nor
+    /// `https`, or if the host is missing.
     pub fn from_uri(uri: &http::Uri) -> Option<Destination> {
         let (is_secure, default_port) = match uri.scheme_str()? {
             "http" => (false, 80),
@@ -54,7 +55,7 @@ impl Destination {
         Some(Destination { is_secure, host, port: uri.port_u16().unwrap_or(default_port) })
     }
 
-    /// Returns host and port.
+    /// Returns the host and port.
     pub fn address(&self) -> (&str, u16) {
         (&self.host, self.port)
     }
@@ -67,7 +68,7 @@ pub enum PeerAddress {
     Tcp(Destination),
     /// A Unix socket.
     Unix {
-        /// The socket's file. A relative path starts at the working directory.
+        /// The socket path. A relative path is resolved against the working directory.
         path: PathBuf,
         /// Whether to use TLS.
         is_secure: bool,
@@ -111,24 +112,25 @@ impl PeerAddress {
     }
 }
 
-/// The host name of a server at a Unix socket, for certificates and the `Host` header.
+/// The host name used for certificate verification and the `Host` header on Unix sockets.
 const UNIX_SOCKET_HOST: &str = "localhost";
 
-/// Removes the zone from an IPv6 address: `fe80::1%eth0` becomes `fe80::1`. Certificates and headers have no zone.
+/// Strips the zone from an IPv6 address, because certificates and headers do not include one:
+/// `fe80::1%eth0` becomes `fe80::1`.
 fn without_zone(host: &str) -> &str {
     host.split_once('%').map_or(host, |(address, _)| address)
 }
 
-/// Opens connections with one set of TLS settings. Uses changed certificate files for new connections.
+/// Opens connections with one TLS configuration. New connections pick up changed certificate files.
 pub struct Dialer {
     settings: TlsConfig,
-    /// The name that servers' certificates must have. `None`: the host of the URL.
+    /// The name that server certificates must be valid for. Defaults to the URL's host.
     server_name: Option<String>,
     protocols: Protocols,
-    /// The TLS configuration. If the settings name no files, the first TLS connection creates it: a system without
-    /// CAs is no error as long as TLS is not used.
+    /// The TLS configuration. If no files are configured, it is built on the first TLS connection,
+    /// so a system without CA certificates works as long as TLS is not used.
     config: Mutex<Option<Arc<ReloadingConfig<ClientConfig>>>>,
-    /// Metrics of the certificates. Unused until there is a TLS configuration.
+    /// The certificate metrics. They are inactive until the TLS configuration is built.
     pub metrics: Arc<CertificateMetrics>,
 }
 
@@ -139,7 +141,7 @@ impl fmt::Debug for Dialer {
 }
 
 impl Dialer {
-    /// Creates a dialer for HTTP/1.1. Reads the files that `settings` name and fails if they are invalid.
+    /// Creates an HTTP/1.1 dialer. Loads the configured files and fails if they are invalid.
     pub fn new(settings: TlsConfig, server_name: Option<String>) -> Result<Arc<Dialer>, TlsError> {
         Dialer::with_protocols(settings, server_name, HTTP_1)
     }
@@ -165,24 +167,24 @@ impl Dialer {
         Ok(Arc::new(dialer))
     }
 
-    /// Creates a dialer that trusts the CAs of the system and presents no certificate.
+    /// Creates a dialer that trusts the system's CAs and presents no certificate.
     pub fn with_system_roots() -> Arc<Dialer> {
         let settings = TlsConfig::default();
         let (config, metrics) = (Mutex::new(None), Arc::default());
         Arc::new(Dialer { settings, server_name: None, protocols: HTTP_1, config, metrics })
     }
 
-    /// Creates the TLS configuration now instead of at the first TLS connection.
+    /// Builds the TLS configuration now instead of on the first TLS connection.
     pub fn prepare(&self) -> Result<(), TlsError> {
         self.config().map(|_| ())
     }
 
-    /// Returns the TLS configuration, `None` if it was not needed yet.
+    /// Returns the TLS configuration, or `None` if it has not been built yet.
     fn existing_config(&self) -> Option<Arc<ReloadingConfig<ClientConfig>>> {
         self.config.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the TLS configuration. The first call creates it.
+    /// Returns the TLS configuration, building it on first use.
     fn config(&self) -> Result<Arc<ReloadingConfig<ClientConfig>>, TlsError> {
         let mut config = self.config.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(config) = &*config {
@@ -218,7 +220,7 @@ impl Dialer {
         }
     }
 
-    /// Does the TLS handshake on an open connection to `destination`, if it requires TLS.
+    /// Performs the TLS handshake on an open connection if `destination` requires TLS.
     pub async fn handshake(
         &self,
         destination: &Destination,
@@ -243,19 +245,20 @@ impl Dialer {
     }
 }
 
-/// Whether a TLS handshake failed because the server does not use TLS.
+/// Returns whether a TLS handshake failed because the server speaks plaintext.
 pub fn is_plain_text(error: &io::Error) -> bool {
     let error = error.get_ref().and_then(|error| error.downcast_ref());
     matches!(error, Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)))
 }
 
-/// Connects to the first address that accepts. If an attempt has no result after `NEXT_ATTEMPT_DELAY`, the next
-/// address is tried as well: an IPv6 address without a route would block the others otherwise.
+/// Connects to the first address that accepts. If an attempt is still pending after
+/// `NEXT_ATTEMPT_DELAY`, the next one starts in parallel, so that an unroutable IPv6 address does
+/// not block the others.
 async fn connect(addresses: VecDeque<SocketAddr>) -> io::Result<TcpStream> {
     const NEXT_ATTEMPT_DELAY: Duration = Duration::from_millis(250);
     let mut untried = addresses;
     let mut attempts = FuturesUnordered::new();
-    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the name has no address");
+    let mut last_error = io::Error::new(io::ErrorKind::NotFound, "the host name has no addresses");
     loop {
         match untried.pop_front() {
             Some(address) => attempts.push(TcpStream::connect(address)),
@@ -297,7 +300,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn destinations_are_read_from_urls() {
+    fn destinations_are_parsed_from_urls() {
         let destination =
             |is_secure, host: &str, port| Some(Destination { is_secure, host: host.into(), port });
         for (url, expected) in [
@@ -313,7 +316,7 @@ mod tests {
     }
 
     #[test]
-    fn peer_addresses_are_read_from_urls() {
+    fn peer_addresses_are_parsed_from_urls() {
         let tcp = |is_secure, host: &str, port| {
             Some(PeerAddress::Tcp(Destination { is_secure, host: host.into(), port }))
         };
@@ -339,7 +342,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_server_without_tls_is_recognized() {
+    async fn a_plaintext_server_is_detected() {
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
         let port = listener.local_addr().unwrap().port();
         let destination = Destination { is_secure: true, host: "127.0.0.1".into(), port };
@@ -354,14 +357,14 @@ mod tests {
         assert!(is_plain_text(&result.unwrap_err()));
         drop(listener);
         let refused = dialer.dial(&destination).await.unwrap_err();
-        assert!(!is_plain_text(&refused), "there is no server");
+        assert!(!is_plain_text(&refused), "a refused connection is not a plaintext server");
     }
 
     #[tokio::test]
-    async fn an_address_that_does_not_answer_does_not_block_the_next() {
+    async fn an_unresponsive_address_does_not_block_the_next() {
         let listener = || std::net::TcpListener::bind("127.0.0.1:0").unwrap();
         let (silent, good) = (listener(), listener());
-        // Nothing accepts these connections. Once the backlog is full, further attempts get no answer.
+        // Nothing accepts these connections, so further attempts hang once the backlog is full.
         rustix::net::listen(&silent, 0).unwrap();
         let silent_at = silent.local_addr().unwrap();
         let mut waiting = Vec::new();
@@ -369,7 +372,7 @@ mod tests {
             timeout(Duration::from_millis(300), TcpStream::connect(silent_at)).await
         {
             waiting.push(connected.unwrap());
-            assert!(waiting.len() < 100, "the backlog never gets full");
+            assert!(waiting.len() < 100, "the backlog never filled up");
         }
         let refused = listener().local_addr().unwrap();
         let good_at = good.local_addr().unwrap();

@@ -1,14 +1,16 @@
-//! Errors in TLS settings and in the files that they name. Each message is one line and names the setting.
+//! TLS configuration errors and descriptions of failed handshakes. Every message is a single line.
 
-use std::io;
+use std::{io, path::PathBuf};
 
 use rustls::{AlertDescription, CertificateError, Error, pki_types::ServerName};
 
-/// Returns rustls's error for a certificate that is refused, with our text.
+use super::pem::PemError;
+
+/// Wraps the message for a rejected certificate in a rustls error.
 ///
-/// rustls derives the alert for the other side from the variant. Only this one sends `bad_certificate`, as Go does, and
-/// has room for a text. [`handshake_failure`] reads it.
-pub(super) fn refused_certificate(text: String) -> Error {
+/// rustls derives the TLS alert from the error variant. This is the only variant that both sends
+/// `bad_certificate`, as Go does, and can carry a message. [`handshake_failure`] extracts it.
+pub(super) fn rejected_certificate(text: String) -> Error {
     let expected = ServerName::from(std::net::Ipv4Addr::UNSPECIFIED).to_owned();
     Error::InvalidCertificate(CertificateError::NotValidForNameContext {
         expected,
@@ -16,8 +18,8 @@ pub(super) fn refused_certificate(text: String) -> Error {
     })
 }
 
-/// Describes a failed handshake for the log. If a certificate was refused, the text says which one and why; if the other
-/// side refused ours, it is the text of Go's servers and clients.
+/// Describes a failed handshake for the log. If this side rejected a certificate, the message says
+/// which one and why. If the peer sent an alert, the message matches Go's.
 pub fn handshake_failure(error: &io::Error) -> String {
     match error.get_ref().and_then(|inner| inner.downcast_ref()) {
         Some(Error::InvalidCertificate(CertificateError::NotValidForNameContext {
@@ -29,28 +31,28 @@ pub fn handshake_failure(error: &io::Error) -> String {
     }
 }
 
-/// A refused certificate, ours or that of the other side, with the text for the log.
+/// A certificate rejection by either side, with its log message.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-struct CertificateRefused(String);
+struct CertificateRejected(String);
 
-/// Gives an error that is about certificates the text for the log.
+/// Replaces the message of a certificate error or TLS alert with that of [`handshake_failure`].
 pub(super) fn with_reason(error: io::Error) -> io::Error {
     let inner = error.get_ref().and_then(|inner| inner.downcast_ref());
     match inner {
         Some(Error::InvalidCertificate(_) | Error::AlertReceived(_)) => {
-            io::Error::new(error.kind(), CertificateRefused(handshake_failure(&error)))
+            io::Error::new(error.kind(), CertificateRejected(handshake_failure(&error)))
         }
         _ => error,
     }
 }
 
-/// Whether a connection failed because of TLS, and not because of the network.
+/// Returns whether a connection failed in TLS rather than in the network.
 pub fn is_tls_error(error: &io::Error) -> bool {
-    error.get_ref().is_some_and(|inner| inner.is::<Error>() || inner.is::<CertificateRefused>())
+    error.get_ref().is_some_and(|inner| inner.is::<Error>() || inner.is::<CertificateRejected>())
 }
 
-/// Go's text for an alert.
+/// Returns Go's message for an alert.
 fn alert_text(alert: AlertDescription) -> String {
     let text = match alert {
         AlertDescription::BadCertificate => "bad certificate",
@@ -73,37 +75,140 @@ fn alert_text(alert: AlertDescription) -> String {
     text.to_owned()
 }
 
-/// An error in the TLS settings or in a file that they name.
+/// An error in a TLS option or in a file that it refers to. The message names the option.
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read or written.
     #[error("setting {setting}: {path:?}: {error}")]
     File {
-        /// The setting that names the file.
+        /// The option that specifies the file.
         setting: &'static str,
-        /// The file.
-        path: std::path::PathBuf,
+        /// The file path.
+        path: PathBuf,
         /// The cause.
-        error: std::io::Error,
+        error: io::Error,
     },
-    /// The content of a file is invalid.
-    #[error("setting {setting}: {path:?}: {what}")]
+    /// A file has invalid contents.
+    #[error("setting {setting}: {path:?}: {error}")]
     Content {
-        /// The setting that names the file.
+        /// The option that specifies the file.
         setting: &'static str,
-        /// The file.
-        path: std::path::PathBuf,
-        /// The problem.
-        what: String,
+        /// The file path.
+        path: PathBuf,
+        /// The cause.
+        error: ContentError,
     },
-    /// A setting is invalid or missing, like the key of a certificate.
-    #[error("setting {setting}: {what}")]
+    /// An option is invalid or missing.
+    #[error("setting {setting}: {error}")]
     Setting {
-        /// The setting.
+        /// The option name.
         setting: &'static str,
-        /// The problem.
-        what: String,
+        /// The cause.
+        error: SettingError,
     },
+}
+
+/// A problem with the contents of a certificate, key or CRL file.
+#[derive(Debug, thiserror::Error)]
+pub enum ContentError {
+    /// The file exceeds the size limit.
+    #[error("the file size of {bytes} bytes exceeds the limit of {bytes_max}")]
+    TooLarge {
+        /// The file size.
+        bytes: u64,
+        /// The limit.
+        bytes_max: u64,
+    },
+    /// The file is not valid PEM or lacks the expected block.
+    #[error(transparent)]
+    Pem(#[from] PemError),
+    /// The certificate at this position, counted from 1, cannot be parsed.
+    #[error("certificate {0} in the file is malformed")]
+    MalformedCertificate(usize),
+    /// A CRL cannot be parsed.
+    #[error("not a valid certificate revocation list (CRL)")]
+    MalformedCrl,
+    /// The system's CA bundle has no usable certificate.
+    #[error("no CA certificate found")]
+    NoCa,
+    /// The private key cannot be loaded.
+    #[error(
+        "malformed or unsupported key: expected RSA (2048 to 8192 bits), ECDSA (P-256, P-384 or \
+         P-521) or Ed25519"
+    )]
+    UnsupportedKey,
+    /// The key matches a certificate in the chain other than the first.
+    #[error("the certificate that matches the key must come first, followed by its CAs")]
+    LeafNotFirst,
+    /// The key matches no certificate in the chain.
+    #[error("the key does not match the certificate in {cert_path:?} ({cert_setting})")]
+    KeyMismatch {
+        /// The option that specifies the certificate file.
+        cert_setting: &'static str,
+        /// The certificate file.
+        cert_path: PathBuf,
+    },
+}
+
+/// A problem with the value of a TLS option.
+#[derive(Debug, thiserror::Error)]
+pub enum SettingError {
+    /// The certificate or its key is missing. The field names the other option of the pair.
+    #[error("required for https, together with {0}")]
+    IncompleteKeyPair(&'static str),
+    /// Client certificates are required, but no CA is configured to verify them.
+    #[error("required when clients must present a certificate")]
+    MissingClientCa,
+    /// No CA is configured and the system has no CA bundle.
+    #[error("no system CA certificates found, and trusted-ca-file is not set")]
+    NoSystemCa,
+    /// The maximum TLS version is below the minimum.
+    #[error("must not be lower than tls-min-version")]
+    EmptyVersionRange,
+    /// The cipher suite list is invalid.
+    #[error("expected {0}")]
+    CipherSuites(CipherSuiteError),
+    /// rustls does not support the combination of versions and cipher suites.
+    #[error(transparent)]
+    Unsupported(Error),
+    /// A self-signed certificate cannot be generated.
+    #[error("cannot generate a certificate: {0}")]
+    Generate(rcgen::Error),
+}
+
+/// An invalid `cipher-suites` list. The message describes the valid values, so it reads as a
+/// continuation of "expected".
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CipherSuiteError {
+    /// A suite is spelled in lowercase or in OpenSSL's notation.
+    #[error("{correct} instead of {name}")]
+    Misspelled {
+        /// The configured name.
+        name: String,
+        /// The IANA name.
+        correct: &'static str,
+    },
+    /// A name is not a known suite.
+    #[error("{}; {name} is not a known cipher suite", .supported.join(", "))]
+    Unknown {
+        /// The configured name.
+        name: String,
+        /// The supported suites.
+        supported: Vec<&'static str>,
+    },
+    /// None of the listed suites is supported.
+    #[error("at least one of {}", .supported.join(", "))]
+    NoneSupported {
+        /// The supported suites.
+        supported: Vec<&'static str>,
+    },
+}
+
+/// Lets configuration errors embed the description of the valid values.
+impl From<CipherSuiteError> for String {
+    fn from(error: CipherSuiteError) -> String {
+        error.to_string()
+    }
 }
 
 #[cfg(test)]
@@ -113,11 +218,10 @@ mod tests {
     #[test]
     fn certificate_errors_are_described_as_in_go() {
         let described = |error: Error| with_reason(io::Error::other(error)).to_string();
-        let refused =
-            refused_certificate("the certificate of \"a\" is refused: expired".to_owned());
-        let Error::InvalidCertificate(reason) = &refused else { panic!("{refused:?}") };
+        let rejected = rejected_certificate("certificate \"a\" was rejected: expired".to_owned());
+        let Error::InvalidCertificate(reason) = &rejected else { panic!("{rejected:?}") };
         assert_eq!(AlertDescription::from(reason.clone()), AlertDescription::BadCertificate);
-        assert_eq!(described(refused), "the certificate of \"a\" is refused: expired");
+        assert_eq!(described(rejected), "certificate \"a\" was rejected: expired");
         let alert = Error::AlertReceived(AlertDescription::BadCertificate);
         assert_eq!(described(alert), "remote error: tls: bad certificate");
         assert_eq!(described(Error::DecryptError), Error::DecryptError.to_string());

@@ -1,12 +1,17 @@
-//! Reads the certificate, key and revocation files that settings name, and the CAs of the system.
+//! Reads the configured certificate, key and CRL files, and the system's CA bundle.
 
 use std::{fs, path::PathBuf};
 
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-use super::{FileSetting, TlsError, chain::Trusted, pem};
+use super::{
+    FileSetting,
+    chain::TrustStore,
+    error::{ContentError, SettingError, TlsError},
+    pem,
+};
 
-/// The largest file that is read.
+/// The size limit for each file.
 const BYTES_MAX: u64 = 16 << 20;
 
 fn read(setting: &FileSetting) -> Result<Vec<u8>, TlsError> {
@@ -14,36 +19,38 @@ fn read(setting: &FileSetting) -> Result<Vec<u8>, TlsError> {
         |error| TlsError::File { setting: setting.name, path: setting.path.clone(), error };
     let bytes = fs::metadata(&setting.path).map_err(failed)?.len();
     if bytes > BYTES_MAX {
-        return Err(content(setting, format!("{bytes} bytes are more than {BYTES_MAX}")));
+        return Err(content_error(setting, ContentError::TooLarge { bytes, bytes_max: BYTES_MAX }));
     }
     fs::read(&setting.path).map_err(failed)
 }
 
-/// Returns the error for a file with invalid content.
-pub(super) fn content(setting: &FileSetting, what: impl ToString) -> TlsError {
-    TlsError::Content { setting: setting.name, path: setting.path.clone(), what: what.to_string() }
+/// Returns the error for a file with invalid contents.
+pub(super) fn content_error(setting: &FileSetting, error: impl Into<ContentError>) -> TlsError {
+    TlsError::Content { setting: setting.name, path: setting.path.clone(), error: error.into() }
 }
 
-/// Reads a certificate chain, which begins with the certificate itself.
+/// Reads a certificate chain, leaf first.
 pub fn chain(setting: &FileSetting) -> Result<Vec<CertificateDer<'static>>, TlsError> {
-    pem::certificates(&read(setting)?).map_err(|error| content(setting, error))
+    pem::certificates(&read(setting)?).map_err(|error| content_error(setting, error))
 }
 
-/// Reads a private key in PKCS#8, PKCS#1 or SEC1.
+/// Reads a private key in PKCS#8, PKCS#1 or SEC1 format.
 pub fn key(setting: &FileSetting) -> Result<PrivateKeyDer<'static>, TlsError> {
-    pem::private_key(&read(setting)?).map_err(|error| content(setting, error))
+    pem::private_key(&read(setting)?).map_err(|error| content_error(setting, error))
 }
 
-/// Reads trusted certificates: CAs, and others that are trusted directly.
-pub fn trusted(setting: &FileSetting) -> Result<Trusted, TlsError> {
-    let mut trusted = Trusted::new();
-    for certificate in chain(setting)? {
-        trusted.add(certificate).map_err(|error| content(setting, error))?;
+/// Reads trusted certificates: CAs and pinned leaf certificates.
+pub fn trusted(setting: &FileSetting) -> Result<TrustStore, TlsError> {
+    let mut trusted = TrustStore::default();
+    for (index, certificate) in chain(setting)?.into_iter().enumerate() {
+        trusted
+            .add(certificate)
+            .map_err(|_| content_error(setting, ContentError::MalformedCertificate(index + 1)))?;
     }
     Ok(trusted)
 }
 
-/// The files in which Linux distributions keep the trusted CAs.
+/// The locations of the CA bundle on common Linux distributions.
 const SYSTEM_ROOTS: [&str; 6] = [
     "/etc/ssl/certs/ca-certificates.crt",
     "/etc/pki/tls/certs/ca-bundle.crt",
@@ -53,8 +60,8 @@ const SYSTEM_ROOTS: [&str; 6] = [
     "/etc/ssl/cert.pem",
 ];
 
-/// Returns the file with the CAs that the system trusts: `SSL_CERT_FILE`, or the first existing one of the usual
-/// files.
+/// Returns the path of the system's CA bundle: `SSL_CERT_FILE` if set, otherwise the first standard
+/// location that exists.
 pub fn system_bundle() -> Option<PathBuf> {
     let named = std::env::var_os("SSL_CERT_FILE").filter(|path| !path.is_empty());
     let paths = match named {
@@ -64,30 +71,27 @@ pub fn system_bundle() -> Option<PathBuf> {
     paths.into_iter().find(|path| path.exists())
 }
 
-/// Reads the CAs that the system trusts. Invalid certificates among them are ignored, as users cannot repair the
-/// files of a distribution.
-pub fn system_roots() -> Result<Trusted, TlsError> {
+/// Reads the system's CA bundle. Invalid certificates are skipped, because users cannot fix their
+/// distribution's files.
+pub fn system_roots() -> Result<TrustStore, TlsError> {
     let name = "SSL_CERT_FILE";
     let Some(path) = system_bundle() else {
-        return Err(TlsError::Setting {
-            setting: name,
-            what: "the system has no CA certificates, and no trusted-ca-file is set".to_owned(),
-        });
+        return Err(TlsError::Setting { setting: name, error: SettingError::NoSystemCa });
     };
     let setting = FileSetting { name, path };
-    let mut trusted = Trusted::new();
+    let mut trusted = TrustStore::default();
     for block in pem::blocks(&read(&setting)?).into_iter().filter(|b| b.label == "CERTIFICATE") {
-        _ = block.der.and_then(|der| trusted.add(der.into()));
+        if let Ok(der) = block.der {
+            _ = trusted.add(der.into());
+        }
     }
-    if trusted.roots.is_empty() {
-        return Err(content(&setting, "it has no CA certificate"));
+    if trusted.is_empty() {
+        return Err(content_error(&setting, ContentError::NoCa));
     }
     Ok(trusted)
 }
 
 /// Reads certificate revocation lists.
-pub fn revoked(
-    setting: &FileSetting,
-) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
-    pem::revocation_lists(read(setting)?).map_err(|error| content(setting, error))
+pub fn crls(setting: &FileSetting) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+    pem::revocation_lists(read(setting)?).map_err(|error| content_error(setting, error))
 }

@@ -1,4 +1,4 @@
-//! Reads the names in a certificate, and checks them against the allowed names.
+//! Extracts the names from a certificate and checks them against the allowed names.
 
 use rustls::pki_types::CertificateDer;
 use x509_parser::{asn1_rs::Tag, extensions::GeneralName, prelude::*};
@@ -8,7 +8,7 @@ use super::TlsConfig;
 /// The names in a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct CertificateIdentity {
-    /// The common name of the subject, if there is one.
+    /// The subject's common name, if any.
     pub common_name: Option<String>,
     /// The DNS names that the certificate is valid for.
     pub dns_names: Vec<String>,
@@ -16,10 +16,10 @@ pub struct CertificateIdentity {
     pub addresses: Vec<String>,
 }
 
-/// Reads the names in a certificate. `None` if it cannot be parsed.
+/// Returns the names in a certificate, or `None` if it cannot be parsed.
 pub fn identity_of(certificate: &CertificateDer<'_>) -> Option<CertificateIdentity> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-    // Active Directory writes groups first: `CN=Users,CN=alice`. Like Go, use the last one.
+    // Active Directory lists groups first, as in `CN=Users,CN=alice`. Like Go, use the last CN.
     let common_name = parsed.subject().iter_common_name().last().and_then(text);
     let mut identity = CertificateIdentity { common_name, ..CertificateIdentity::default() };
     if let Ok(Some(names)) = parsed.subject_alternative_name() {
@@ -34,7 +34,7 @@ pub fn identity_of(certificate: &CertificateDer<'_>) -> Option<CertificateIdenti
     Some(identity)
 }
 
-/// Decodes a part of a name from any of the string types of X.509.
+/// Decodes a name attribute from any of the X.509 string types.
 fn text(name: &AttributeTypeAndValue<'_>) -> Option<String> {
     let value = name.attr_value();
     match value.tag() {
@@ -43,7 +43,7 @@ fn text(name: &AttributeTypeAndValue<'_>) -> Option<String> {
                 value.data.chunks_exact(2).map(|pair| u16::from_be_bytes([pair[0], pair[1]]));
             char::decode_utf16(units).collect::<Result<_, _>>().ok()
         }
-        // In practice this type always has Latin-1.
+        // In practice this type always contains Latin-1.
         Tag::T61String => Some(value.data.iter().copied().map(char::from).collect()),
         _ => name.as_str().ok().map(str::to_owned),
     }
@@ -56,16 +56,16 @@ fn address(bytes: &[u8]) -> Option<String> {
     <[u8; 16]>::try_from(bytes).ok().map(|v6| std::net::Ipv6Addr::from(v6).to_string())
 }
 
-/// Returns the days until a certificate expires, from `now` (Unix seconds). Negative if it has expired, `None` if it
-/// cannot be parsed.
+/// Returns the number of days from `now` (Unix seconds) until a certificate expires. The result is
+/// negative if it has expired, and `None` if it cannot be parsed.
 pub fn days_left(certificate: &CertificateDer<'_>, now: i64) -> Option<f64> {
     let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
     Some((parsed.validity().not_after.timestamp() - now) as f64 / 86_400.0)
 }
 
 impl CertificateIdentity {
-    /// Whether the certificate is valid for one of `names`, which are DNS names or addresses. `*.` at the start of a
-    /// name in the certificate stands for one label.
+    /// Returns whether the certificate is valid for any of `names`, which are DNS names or IP
+    /// addresses. A leading `*.` in the certificate matches exactly one label.
     pub fn is_for(&self, names: &[String]) -> bool {
         names.iter().any(|name| {
             self.addresses.contains(name)
@@ -74,8 +74,13 @@ impl CertificateIdentity {
     }
 }
 
-/// The names that certificates must have, besides being signed by a trusted CA. Without any, all are accepted.
-/// Servers and clients use it.
+/// A certificate has none of the allowed names. The message begins with etcd's text.
+#[derive(Debug, thiserror::Error)]
+#[error("client certificate authentication failed: expected one of these names: {}", .0.join(", "))]
+pub(super) struct NameNotAllowed(Vec<String>);
+
+/// Restricts trusted certificates to certain names, on both servers and clients. If both lists are
+/// empty, every name is accepted.
 #[derive(Clone, Debug)]
 pub(super) struct AllowedNames {
     common_names: Vec<String>,
@@ -90,8 +95,8 @@ impl AllowedNames {
         }
     }
 
-    /// Checks whether a certificate has an allowed name. The error has etcd's words, and the allowed names.
-    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), String> {
+    /// Checks that a certificate has an allowed name.
+    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), NameNotAllowed> {
         if self.common_names.is_empty() && self.host_names.is_empty() {
             return Ok(());
         }
@@ -102,14 +107,11 @@ impl AllowedNames {
         if by_name || by_host {
             return Ok(());
         }
-        let allowed = [&*self.common_names, &*self.host_names].concat().join(", ");
-        Err(format!(
-            "client certificate authentication failed: it has no allowed name; allowed: {allowed}"
-        ))
+        Err(NameNotAllowed([&*self.common_names, &*self.host_names].concat()))
     }
 }
 
-/// Whether a DNS name in a certificate matches `name`.
+/// Returns whether a DNS name from a certificate matches `name`.
 fn matches(pattern: &str, name: &str) -> bool {
     if let Some(parent) = pattern.strip_prefix("*.") {
         return name

@@ -1,7 +1,7 @@
 //! Writes a certificate and its key to files.
 //!
-//! Existing files are replaced, never overwritten: so a file cannot keep permissions that are too wide, and a reader
-//! never sees half of it.
+//! Existing files are replaced by renaming, never overwritten in place. This resets overly broad
+//! permissions and ensures that readers never see a partial file.
 
 use std::{
     fs,
@@ -10,39 +10,46 @@ use std::{
     path::{Path, PathBuf},
 };
 
-/// The paths and the content (PEM) of a certificate and its key.
+/// The paths and PEM contents of a certificate and its key.
 #[derive(Clone, Copy)]
 pub struct KeyPairFiles<'a> {
-    /// The certificate. Everyone can read its file.
+    /// The certificate. Its file is world-readable.
     pub cert: (&'a Path, &'a str),
-    /// The key. Only the owner can read its file.
+    /// The private key. Its file is readable only by the owner.
     pub key: (&'a Path, &'a str),
 }
 
-/// The path that could not be written, and the cause.
-pub type KeyFileError = (PathBuf, io::Error);
+/// A certificate or key file could not be written.
+#[derive(Debug, thiserror::Error)]
+#[error("cannot write {}: {error}", .path.display())]
+pub struct KeyFileError {
+    /// The file path.
+    pub path: PathBuf,
+    /// The cause.
+    pub error: io::Error,
+}
 
 impl KeyPairFiles<'_> {
-    /// Returns path, content and mode of both files, in the order in which they are written. The key is first, because
-    /// a certificate without its key is useless.
+    /// Returns the path, contents and mode of each file, in write order. The key comes first,
+    /// because a certificate is useless without it.
     fn files(&self) -> [(&Path, &str, u32); 2] {
         [(self.key.0, self.key.1, 0o600), (self.cert.0, self.cert.1, 0o644)]
     }
 
-    /// Creates both files. Fails if one exists, and does not change it.
+    /// Creates both files. Fails if one already exists, leaving that file unchanged.
     pub fn create(&self) -> Result<(), KeyFileError> {
         for (path, text, mode) in self.files() {
-            write(path, text, mode).map_err(|error| (path.to_owned(), error))?;
+            write(path, text, mode).map_err(|error| KeyFileError { path: path.into(), error })?;
         }
         Ok(())
     }
 
-    /// Creates both files or replaces existing ones. Writes both under temporary names before it renames them, so that
-    /// an error while writing leaves the old pair intact.
+    /// Creates or replaces both files. Both are written under temporary names before either is
+    /// renamed, so a write error leaves the old pair intact.
     pub fn replace(&self) -> Result<(), KeyFileError> {
         for (path, text, mode) in self.files() {
             let temporary = temporary(path);
-            let failed = |error| (temporary.clone(), error);
+            let failed = |error| KeyFileError { path: temporary.clone(), error };
             match fs::remove_file(&temporary) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(failed(error)),
                 _ => {}
@@ -50,7 +57,7 @@ impl KeyPairFiles<'_> {
             write(&temporary, text, mode).map_err(failed)?;
         }
         for (path, ..) in self.files() {
-            rename_temporary(path).map_err(|error| (path.to_owned(), error))?;
+            rename_temporary(path).map_err(|error| KeyFileError { path: path.into(), error })?;
         }
         Ok(())
     }
@@ -67,7 +74,8 @@ fn write(path: &Path, text: &str, mode: u32) -> io::Result<()> {
     file.sync_all()
 }
 
-/// Gives a file its final name. Syncs the folder, so that a crash cannot change the order of two renames.
+/// Renames a temporary file into place, and syncs the directory so that a crash cannot reorder
+/// two renames.
 fn rename_temporary(path: &Path) -> io::Result<()> {
     fs::rename(temporary(path), path)?;
     let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
@@ -81,7 +89,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn both_are_replaced_or_neither_is() {
+    fn a_write_error_replaces_neither_file() {
         let dir = tempfile::tempdir().unwrap();
         let (cert, key) = (dir.path().join("a.crt"), dir.path().join("a.key"));
         let files =
@@ -90,11 +98,11 @@ mod tests {
         let mode = |path: &Path| fs::metadata(path).unwrap().permissions().mode() & 0o777;
         files("cert 1", "key 1").create().unwrap();
         assert_eq!((mode(&cert), mode(&key)), (0o644, 0o600));
-        assert_eq!(files("cert 2", "key 2").create().unwrap_err().0, key, "it exists");
+        assert_eq!(files("cert 2", "key 2").create().unwrap_err().path, key, "the key exists");
 
-        // The second of the temporary files cannot be written.
+        // Make the second temporary file unwritable.
         fs::create_dir(temporary(&cert)).unwrap();
-        assert_eq!(files("cert 2", "key 2").replace().unwrap_err().0, temporary(&cert));
+        assert_eq!(files("cert 2", "key 2").replace().unwrap_err().path, temporary(&cert));
         assert_eq!(content(), ("cert 1".to_owned(), "key 1".to_owned()));
 
         fs::remove_dir(temporary(&cert)).unwrap();

@@ -1,33 +1,38 @@
-//! TLS with rustls: builds the configuration of servers and clients from the settings, and rebuilds it when the
-//! certificate files change.
+//! TLS with rustls: builds server and client configurations, and rebuilds them when certificate
+//! files change.
 //!
-//! All listeners and all outgoing connections use this module, so that they all check certificates in the same way.
+//! All listeners and outgoing connections use this module, so they verify certificates identically.
 
-pub mod authority;
 mod auto;
+pub mod ca;
+mod cert_key;
 mod chain;
 mod client;
+mod der;
 mod dialer;
 mod error;
 mod files;
 mod identity;
 mod key_files;
+mod normalize;
 mod origin;
-mod own;
 pub mod pem;
 mod reload;
 mod revocation;
 mod server;
-mod signed;
+mod signature;
 mod stream;
 mod suites;
 mod verifier;
 mod watch;
 
 pub use auto::{PortCertificates, SelfSigned, SelfSignedConfig, port_certificates, self_signed};
+pub use chain::{Purpose, TrustStore};
 pub use client::client_config;
 pub use dialer::{Destination, Dialer, PeerAddress, is_plain_text};
-pub use error::{TlsError, handshake_failure, is_tls_error};
+pub use error::{
+    CipherSuiteError, ContentError, SettingError, TlsError, handshake_failure, is_tls_error,
+};
 pub use identity::{CertificateIdentity, days_left, identity_of};
 pub use key_files::{KeyFileError, KeyPairFiles};
 pub use origin::is_valid_for_address;
@@ -39,34 +44,34 @@ pub use watch::{CertificateReloader, watch_certificates};
 
 use std::path::PathBuf;
 
-/// The TLS settings of a server or of a client: `--cert-file` and the settings that belong to it.
+/// The TLS options of a server or client: `--cert-file` and related flags.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TlsConfig {
     /// The certificate chain (PEM).
     pub cert_file: Option<FileSetting>,
-    /// The key of the certificate (PEM).
+    /// The certificate's private key (PEM).
     pub key_file: Option<FileSetting>,
-    /// The CAs that sign the other side's certificates (PEM).
+    /// The CAs that are trusted to sign peer certificates (PEM).
     pub ca_file: Option<FileSetting>,
     /// Certificate revocation lists (PEM).
     pub crl_file: Option<FileSetting>,
-    /// Clients must present a certificate. Allowed names imply it.
+    /// Whether clients must present a certificate. Implied by `allowed_cn` and `allowed_hostname`.
     pub client_cert_auth: bool,
-    /// Common names that are accepted. Empty: all.
+    /// The accepted common names. Empty means no restriction.
     pub allowed_cn: Vec<String>,
-    /// Host names, one of which the certificate must have. Empty: any.
+    /// The certificate must be valid for one of these hosts. Empty means no restriction.
     pub allowed_hostname: Vec<String>,
-    /// Accept any certificate of a server. Only clients use it.
+    /// Whether to accept any server certificate. Applies only to clients.
     pub insecure_skip_verify: bool,
     /// Protocol versions and cipher suites.
     pub suites: Suites,
 }
 
-/// A path, and the setting that contains it. Errors name both.
+/// A path and the option that specified it. Error messages include both.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FileSetting {
-    /// The name of the setting, like `cert-file`.
+    /// The option name, such as `cert-file`.
     pub name: &'static str,
-    /// The file.
+    /// The file path.
     pub path: PathBuf,
 }

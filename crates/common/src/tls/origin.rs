@@ -1,5 +1,5 @@
-//! Checks whether a client connects from an address that its certificate is valid for. Like etcd, the peer port
-//! requires this, so that a stolen certificate is less useful elsewhere.
+//! Checks a client's source address against its certificate. As in etcd, the peer port requires a
+//! match, which makes a stolen certificate less useful on another host.
 
 use std::{cell::OnceCell, collections::BTreeSet, net::IpAddr};
 
@@ -8,14 +8,15 @@ use hickory_resolver::{TokioResolver, proto::rr::RData};
 use super::CertificateIdentity;
 use crate::dns::{lookup_ptr, system_resolver};
 
-/// Whether a certificate is valid for `address`: it has the address, or a DNS name of it. Also true if the certificate
-/// has neither addresses nor DNS names. May query DNS; the caller sets the timeout.
+/// Returns whether a certificate lists `address` or one of its DNS names. A certificate with
+/// neither IP addresses nor DNS names is valid everywhere. This may query DNS; the caller is
+/// responsible for the timeout.
 pub async fn is_valid_for_address(identity: &CertificateIdentity, address: IpAddr) -> bool {
     let address = address.to_canonical();
     if identity.addresses.is_empty() && identity.dns_names.is_empty() {
         return true;
     }
-    if identity.addresses.iter().any(|own| own.parse() == Ok(address)) {
+    if identity.addresses.iter().any(|listed| listed.parse() == Ok(address)) {
         return true;
     }
     for name in identity.dns_names.iter().filter(|name| !name.starts_with("*.")) {
@@ -31,15 +32,15 @@ pub async fn is_valid_for_address(identity: &CertificateIdentity, address: IpAdd
     reverse_lookup(address).await.iter().any(|name| has_dns_name(identity, name))
 }
 
-/// Whether the certificate is valid for a DNS name. `*` at the start of its names stands for one or more labels.
+/// Returns whether the certificate covers a DNS name. A leading `*` matches one or more labels.
 fn has_dns_name(identity: &CertificateIdentity, name: &str) -> bool {
-    identity.dns_names.iter().any(|own| match own.strip_prefix('*') {
+    identity.dns_names.iter().any(|pattern| match pattern.strip_prefix('*') {
         Some(parent) => name.len() > parent.len() && name.ends_with(parent),
-        None => own.eq_ignore_ascii_case(name),
+        None => pattern.eq_ignore_ascii_case(name),
     })
 }
 
-/// Returns the DNS names of an address.
+/// Returns the names in an address's PTR records.
 async fn reverse_lookup(address: IpAddr) -> BTreeSet<String> {
     let Some(resolver) = resolver() else { return BTreeSet::new() };
     let Ok(lookup) = lookup_ptr(&resolver, address).await else { return BTreeSet::new() };
@@ -50,8 +51,8 @@ async fn reverse_lookup(address: IpAddr) -> BTreeSet<String> {
     lookup.answers().iter().filter_map(|record| name(&record.data)).collect()
 }
 
-/// Returns the resolver of this thread, which caches responses. Each thread needs its own, because a resolver belongs
-/// to the runtime of its thread.
+/// Returns this thread's caching resolver. Resolvers cannot be shared between threads, because each
+/// is bound to its thread's runtime.
 fn resolver() -> Option<TokioResolver> {
     thread_local! {
         static RESOLVER: OnceCell<TokioResolver> = const { OnceCell::new() };
@@ -78,7 +79,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn a_certificate_is_valid_for_its_addresses_and_those_of_its_names() {
+    async fn listed_and_resolved_addresses_are_accepted() {
         for (addresses, names, from, expected) in [
             (&[][..], &[][..], "127.0.0.1", true),
             (&["127.0.0.1"], &[], "127.0.0.1", true),
@@ -96,7 +97,7 @@ mod tests {
     }
 
     #[test]
-    fn a_wildcard_matches_names_with_the_same_ending() {
+    fn a_wildcard_matches_by_suffix() {
         let identity = identity(&[], &["*.a.example", "b.example"]);
         for (name, expected) in [
             ("x.a.example", true),

@@ -1,5 +1,5 @@
-//! Keeps a TLS configuration up to date with its files. If a changed file is invalid, the old configuration stays in
-//! use, and the error is logged and counted.
+//! Reloads a TLS configuration when its files change. If a changed file is invalid, the previous
+//! configuration stays active, and the error is logged and counted.
 
 use std::{
     fmt, fs, io,
@@ -17,12 +17,12 @@ use x509_parser::prelude::*;
 
 use super::{TlsConfig, TlsError, client_config, files, server_config};
 
-/// A configuration of rustls that can be built from the settings: for servers, or for clients.
+/// A rustls server or client configuration that can be built from a [`TlsConfig`].
 pub trait ReloadableConfig: Sized + Send + Sync + 'static {
-    /// Builds the configuration. Reads the files that the settings name.
+    /// Builds the configuration from the configured files.
     fn build(settings: &TlsConfig, protocols: &[&[u8]]) -> Result<Arc<Self>, TlsError>;
 
-    /// Returns a file that it reads in addition to those that the settings name.
+    /// Returns a file that `build` reads in addition to the configured ones.
     fn additional_file(_settings: &TlsConfig) -> Option<PathBuf> {
         None
     }
@@ -45,16 +45,16 @@ impl ReloadableConfig for ClientConfig {
     }
 }
 
-/// Counters of reloads, and the expiry of a certificate.
+/// Reload counters and the certificate's expiry time.
 #[derive(Debug, Default)]
 pub struct CertificateMetrics {
-    /// Number of reloads of changed files.
+    /// The number of successful reloads.
     pub reloads: AtomicU64,
-    /// Number of changes that were refused as invalid.
+    /// The number of file changes that were rejected as invalid.
     pub refusals: AtomicU64,
     /// When the certificate expires, in Unix seconds; 0 without a certificate.
     pub not_after: AtomicI64,
-    /// Whether there is a TLS configuration. The metrics are not shown otherwise.
+    /// Whether a TLS configuration exists. The metrics are exported only if it does.
     pub is_used: AtomicBool,
 }
 
@@ -64,27 +64,27 @@ pub struct ReloadingConfig<S> {
     protocols: &'static [&'static [u8]],
     current: ArcSwap<S>,
     last_load: Mutex<LastLoad>,
-    /// Counters of reloads, and the expiry of the certificate.
+    /// Reload counters and the certificate's expiry time.
     pub metrics: Arc<CertificateMetrics>,
 }
 
 impl<S> fmt::Debug for ReloadingConfig<S> {
-    /// Omits the configuration, because it has the private key.
+    /// Omits the rustls configuration, which contains the private key.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Reloading").field("settings", &self.settings).finish_non_exhaustive()
     }
 }
 
-/// Identifies the content of a file: inode, length, and modification time in seconds and nanoseconds.
+/// Identifies a version of a file: inode, size, and modification time in seconds and nanoseconds.
 type FileStamp = (u64, u64, i64, i64);
 
 /// The result of the last attempt to load the files.
 #[derive(Default)]
 struct LastLoad {
-    /// The stamps of the files that were loaded. `None` after an error: then the files are read again even if they do
-    /// not change, as the system may have lacked resources.
+    /// The stamps of the loaded files. `None` after an error, which forces a retry even if the
+    /// files are unchanged: the failure may have been a temporary lack of resources.
     stamps: Option<Vec<Option<FileStamp>>>,
-    /// The last error, to log and count it only once.
+    /// The last error message, kept so that each error is logged and counted only once.
     error: Option<String>,
 }
 
@@ -122,7 +122,7 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
         self.current.load_full()
     }
 
-    /// Loads the files if one has changed. Blocks on file I/O.
+    /// Reloads the files if any has changed. Blocks on file I/O.
     pub fn reload_if_changed(&self) {
         let mut last_load = self.last_load.lock().unwrap_or_else(PoisonError::into_inner);
         let stamps = Some(stamps::<S>(&self.settings));
@@ -132,7 +132,7 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
         }
     }
 
-    /// Loads the files, even if none has changed. Blocks on file I/O.
+    /// Reloads the files unconditionally. Blocks on file I/O.
     pub fn reload(&self) {
         let mut last_load = self.last_load.lock().unwrap_or_else(PoisonError::into_inner);
         *last_load = LastLoad { stamps: Some(stamps::<S>(&self.settings)), error: None };
@@ -146,21 +146,21 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
                 self.current.store(config);
                 self.update_expiry();
                 self.metrics.reloads.fetch_add(1, Ordering::Relaxed);
-                info!("reloaded the certificates");
+                info!("reloaded TLS certificates");
             }
             Err(error) => {
                 last_load.stamps = None;
                 let text = error.to_string();
                 if last_load.error.as_ref() != Some(&text) {
                     self.metrics.refusals.fetch_add(1, Ordering::Relaxed);
-                    warn!(%error, "cannot load the changed certificates; the old ones stay in use");
+                    warn!(%error, "failed to reload TLS certificates; keeping the previous ones");
                     last_load.error = Some(text);
                 }
             }
         }
     }
 
-    /// Updates the metric of the expiry: that of the certificate of the chain that expires first.
+    /// Sets the expiry metric to the earliest expiry in the certificate chain.
     fn update_expiry(&self) {
         let chain = self.settings.cert_file.as_ref().and_then(|file| files::chain(file).ok());
         let expiries = chain.iter().flatten().filter_map(|certificate| {
@@ -171,7 +171,8 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
     }
 }
 
-/// Returns the stamps of all files that the configuration is built from. `None` for a file that cannot be read.
+/// Returns a stamp for each file that the configuration depends on, or `None` for one that is
+/// inaccessible.
 fn stamps<S: ReloadableConfig>(settings: &TlsConfig) -> Vec<Option<FileStamp>> {
     use std::os::unix::fs::MetadataExt as _;
     let stamp = |path: &Path| -> io::Result<FileStamp> {
@@ -192,7 +193,7 @@ mod tests {
     use super::{super::FileSetting, *};
 
     #[test]
-    fn the_system_s_ca_file_is_watched_if_it_is_used() {
+    fn the_system_ca_bundle_is_watched_only_when_used() {
         let without_files = TlsConfig::default();
         assert_eq!(ClientConfig::additional_file(&without_files), files::system_bundle());
         let ca_file = Some(FileSetting { name: "trusted-ca-file", path: "ca".into() });

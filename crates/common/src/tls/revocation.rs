@@ -1,7 +1,7 @@
 //! Certificate revocation lists (CRLs), from `client-crl-file` and `peer-crl-file`.
 //!
-//! A list applies to the certificates that its issuer has signed. As in etcd, it also applies after the date of its
-//! next update.
+//! A CRL applies to the certificates that its issuer has signed. As in etcd, it stays in effect
+//! after its `nextUpdate` time.
 
 use std::collections::BTreeSet;
 
@@ -11,42 +11,44 @@ use rustls::{
 };
 use x509_parser::prelude::*;
 
-use super::{chain::Trusted, signed::check_signature};
+use super::{
+    chain::TrustStore, der::parse_certificate, error::ContentError, signature::check_signature,
+};
 
-/// A parsed revocation list.
+/// A parsed CRL.
 #[derive(Debug)]
 pub(super) struct RevocationList {
-    /// The name of the issuer (DER).
+    /// The issuer's name, DER-encoded.
     issuer: Vec<u8>,
     /// The serial numbers of the revoked certificates.
     serials: BTreeSet<Vec<u8>>,
-    /// The list itself, if no trusted CA has signed it. Its issuer may be an intermediate CA, whose certificate only
-    /// comes with those that it signed: the signature is checked then.
+    /// The encoded CRL, if no trusted CA signed it. Its issuer may be an intermediate CA, whose
+    /// certificate is only available during a handshake, so the signature is checked then.
     unverified: Option<CertificateRevocationListDer<'static>>,
 }
 
-/// The status of a certificate according to all lists.
+/// The revocation status of a certificate across all CRLs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Status {
-    /// It is in no list.
+    /// No CRL lists the certificate.
     Good,
-    /// It is in a list.
+    /// A CRL lists the certificate.
     Revoked,
-    /// There is a list for its issuer, but the signature of the list is invalid.
+    /// A CRL names the certificate's issuer, but its signature is invalid.
     Unknown,
 }
 
 impl RevocationList {
-    /// Parses a list, and checks its signature if its issuer is one of `trusted`.
-    pub(super) fn read(
+    /// Parses a CRL, and checks its signature if the issuer is in `trusted`.
+    pub(super) fn parse(
         list: CertificateRevocationListDer<'static>,
-        trusted: &Trusted,
+        trusted: &TrustStore,
         algorithms: &WebPkiSupportedAlgorithms,
-    ) -> Result<RevocationList, String> {
-        let (_, parsed) = CertificateRevocationList::from_der(&list)
-            .map_err(|_| "it is not a list of revoked certificates (CRL)".to_owned())?;
+    ) -> Result<RevocationList, ContentError> {
+        let (_, parsed) =
+            CertificateRevocationList::from_der(&list).map_err(|_| ContentError::MalformedCrl)?;
         let is_signed = trusted
-            .named(parsed.issuer())
+            .with_subject(parsed.issuer())
             .any(|issuer| check_signature(&list, issuer.public_key(), algorithms).is_ok());
         let revoked = parsed.iter_revoked_certificates();
         Ok(RevocationList {
@@ -57,7 +59,8 @@ impl RevocationList {
     }
 }
 
-/// Returns the status of a certificate. `intermediates` are the certificates that the other side sent with it.
+/// Returns a certificate's revocation status. `intermediates` are the other certificates that the
+/// peer sent.
 pub(super) fn status(
     lists: &[RevocationList],
     certificate: &X509Certificate<'_>,
@@ -67,7 +70,7 @@ pub(super) fn status(
     let is_signed = |list: &CertificateRevocationListDer<'_>| {
         intermediates
             .iter()
-            .filter_map(|der| super::chain::parse(der).ok())
+            .filter_map(|der| parse_certificate(der).ok())
             .filter(|issuer| issuer.subject().as_raw() == certificate.issuer().as_raw())
             .any(|issuer| check_signature(list, issuer.public_key(), algorithms).is_ok())
     };

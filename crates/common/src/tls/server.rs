@@ -10,25 +10,28 @@ use rustls::{
 };
 
 use super::{
-    TlsConfig, TlsError, chain::Purpose, files, own::own_certificate, signed,
-    verifier::CertificateVerifier,
+    SettingError, TlsConfig, TlsError, cert_key::load_cert_and_key, chain::Purpose, files,
+    signature, verifier::CertificateVerifier,
 };
 
-/// Builds a server configuration for these application protocols, in order of preference.
+/// Builds a server configuration that supports the given ALPN protocols, in order of preference.
 pub fn server_config(
     settings: &TlsConfig,
     protocols: &[&[u8]],
 ) -> Result<Arc<ServerConfig>, TlsError> {
     let missing = |setting, other| TlsError::Setting {
         setting,
-        what: format!("is required for https and together with {other}"),
+        error: SettingError::IncompleteKeyPair(other),
     };
     let cert_file = settings.cert_file.as_ref().ok_or_else(|| missing("cert-file", "key-file"))?;
     let key_file = settings.key_file.as_ref().ok_or_else(|| missing("key-file", "cert-file"))?;
     let provider = settings.suites.provider()?;
     let builder = ServerConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&settings.suites.versions()?)
-        .map_err(|error| TlsError::Setting { setting: "cipher-suites", what: error.to_string() })?;
+        .map_err(|error| TlsError::Setting {
+            setting: "cipher-suites",
+            error: SettingError::Unsupported(error),
+        })?;
     let is_required = settings.client_cert_auth
         || !settings.allowed_cn.is_empty()
         || !settings.allowed_hostname.is_empty();
@@ -36,15 +39,15 @@ pub fn server_config(
         None if is_required => {
             return Err(TlsError::Setting {
                 setting: "trusted-ca-file",
-                what: "is required if clients must present a certificate".to_owned(),
+                error: SettingError::MissingClientCa,
             });
         }
         None => builder.with_no_client_auth(),
         Some(ca_file) => {
             let trusted = files::trusted(ca_file)?;
-            let subjects = trusted.roots.subjects();
+            let subjects = trusted.subjects();
             let verifier = CertificateVerifier::new(settings, trusted, Purpose::Client, &provider)?;
-            // Without `is_required` a client may present no certificate, but not an invalid one.
+            // Even when a certificate is optional, an invalid one is rejected.
             builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                 verifier,
                 subjects,
@@ -52,16 +55,16 @@ pub fn server_config(
             }))
         }
     };
-    let mut config = builder.with_cert_resolver(own_certificate(cert_file, key_file, &provider)?);
+    let mut config = builder.with_cert_resolver(load_cert_and_key(cert_file, key_file, &provider)?);
     config.alpn_protocols = protocols.iter().map(|protocol| protocol.to_vec()).collect();
     Ok(Arc::new(config))
 }
 
-/// Verifies clients' certificates for rustls.
+/// Adapts [`CertificateVerifier`] to the rustls interface for client certificates.
 #[derive(Debug)]
 struct ClientVerifier {
     verifier: CertificateVerifier,
-    /// The names of the trusted CAs. Clients with several certificates choose one by them.
+    /// The subjects of the trusted CAs. A client with several certificates uses them to choose one.
     subjects: Vec<DistinguishedName>,
     is_required: bool,
 }
@@ -91,7 +94,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed::verify_tls12(message, cert, signed, &self.verifier.algorithms)
+        signature::verify_tls12(message, cert, signed, &self.verifier.algorithms)
     }
 
     fn verify_tls13_signature(
@@ -100,7 +103,7 @@ impl ClientCertVerifier for ClientVerifier {
         cert: &CertificateDer<'_>,
         signed: &DigitallySignedStruct,
     ) -> Result<HandshakeSignatureValid, Error> {
-        signed::verify_tls13(message, cert, signed, &self.verifier.algorithms)
+        signature::verify_tls13(message, cert, signed, &self.verifier.algorithms)
     }
 
     fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

@@ -6,7 +6,6 @@ use std::{
     task::{Context, Poll},
 };
 
-use crate::tls::error::with_reason;
 use rustls::pki_types::CertificateDer;
 use tokio::{
     io::{AsyncRead, AsyncWrite, ReadBuf},
@@ -14,7 +13,9 @@ use tokio::{
 };
 use tokio_rustls::TlsStream;
 
-/// An open connection, accepted or dialed.
+use super::error::with_reason;
+
+/// An open incoming or outgoing connection.
 #[derive(Debug)]
 pub enum MaybeTlsStream {
     /// TCP without TLS.
@@ -28,13 +29,13 @@ pub enum MaybeTlsStream {
 }
 
 impl MaybeTlsStream {
-    /// Whether the connection uses TLS.
+    /// Returns whether the connection uses TLS.
     pub fn is_secure(&self) -> bool {
         matches!(self, MaybeTlsStream::Tls(_) | MaybeTlsStream::LocalTls(_))
     }
 
-    /// Returns the certificates that the other side presented, beginning with its own. `None` without TLS, or if it
-    /// presented none.
+    /// Returns the peer's certificate chain, leaf first. Returns `None` without TLS or if the peer
+    /// presented no certificate.
     pub fn peer_certificates(&self) -> Option<&[CertificateDer<'static>]> {
         match self {
             MaybeTlsStream::Tls(tls) => tls.get_ref().1.peer_certificates(),
@@ -44,9 +45,7 @@ impl MaybeTlsStream {
     }
 }
 
-// Reads and writes are inlined, because a release build does not optimise this package.
 impl AsyncRead for MaybeTlsStream {
-    #[inline]
     fn poll_read(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -66,7 +65,6 @@ impl AsyncRead for MaybeTlsStream {
 }
 
 impl AsyncWrite for MaybeTlsStream {
-    #[inline]
     fn poll_write(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -80,7 +78,6 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
-    #[inline]
     fn poll_write_vectored(
         mut self: Pin<&mut Self>,
         cx: &mut Context<'_>,
@@ -96,7 +93,6 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
-    #[inline]
     fn is_write_vectored(&self) -> bool {
         match self {
             MaybeTlsStream::Plain(tcp) => tcp.is_write_vectored(),
@@ -106,7 +102,6 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
-    #[inline]
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_flush(cx),
@@ -116,7 +111,6 @@ impl AsyncWrite for MaybeTlsStream {
         }
     }
 
-    #[inline]
     fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         match &mut *self {
             MaybeTlsStream::Plain(tcp) => Pin::new(tcp).poll_shutdown(cx),

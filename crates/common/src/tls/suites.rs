@@ -1,4 +1,4 @@
-//! TLS versions and cipher suites, by the names that Go and IANA give them.
+//! TLS versions and cipher suites, identified by their Go and IANA names.
 
 use std::sync::Arc;
 
@@ -8,9 +8,9 @@ use rustls::{
     version::{TLS12, TLS13},
 };
 
-use super::TlsError;
+use super::error::{CipherSuiteError, SettingError, TlsError};
 
-/// A version of TLS.
+/// A TLS protocol version.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Version {
     /// TLS 1.2.
@@ -19,14 +19,15 @@ pub enum Version {
     Tls13,
 }
 
-/// The TLS versions and cipher suites to use. All supported suites are AEAD ciphers with forward secrecy.
+/// The enabled TLS versions and cipher suites. All supported suites are AEAD ciphers with forward
+/// secrecy.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Suites {
     /// The lowest version, `--tls-min-version`.
     pub min: Version,
     /// The highest version, `--tls-max-version`.
     pub max: Version,
-    /// The names in `--cipher-suites`. Empty: all suites. As in Go, they restrict only TLS 1.2.
+    /// The names in `--cipher-suites`; empty enables all. As in Go, they restrict only TLS 1.2.
     pub names: Vec<String>,
 }
 
@@ -36,7 +37,7 @@ impl Default for Suites {
     }
 }
 
-/// The supported suites of TLS 1.2.
+/// The supported TLS 1.2 suites.
 const SUITES_TLS12: [(&str, SupportedCipherSuite); 6] = [
     (
         "TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384",
@@ -63,10 +64,11 @@ const SUITES_TLS12: [(&str, SupportedCipherSuite); 6] = [
         aws_lc_rs::cipher_suite::TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256,
     ),
 ];
-/// The suites of TLS 1.3.
+/// The TLS 1.3 suites.
 const SUITES_TLS13: [&str; 3] =
     ["TLS_AES_128_GCM_SHA256", "TLS_AES_256_GCM_SHA384", "TLS_CHACHA20_POLY1305_SHA256"];
-/// Suites that Go and etcd support and this build does not: with CBC, RC4, or without forward secrecy.
+/// Suites that Go and etcd support but rustls does not: CBC, RC4, and those without forward
+/// secrecy.
 const UNSUPPORTED: [&str; 16] = [
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA",
     "TLS_ECDHE_ECDSA_WITH_AES_128_CBC_SHA256",
@@ -85,13 +87,14 @@ const UNSUPPORTED: [&str; 16] = [
     "TLS_RSA_WITH_AES_256_GCM_SHA384",
     "TLS_RSA_WITH_RC4_128_SHA",
 ];
-/// Go's older names of two suites.
+/// Go's legacy names for two suites.
 const ALIASES: [(&str, &str); 2] = [
     ("TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_RSA_WITH_CHACHA20_POLY1305_SHA256"),
     ("TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305", "TLS_ECDHE_ECDSA_WITH_CHACHA20_POLY1305_SHA256"),
 ];
 
-/// Returns the correct name of a suite that is written in lower case or as in OpenSSL: `ECDHE-RSA-AES128-GCM-SHA256`.
+/// Returns the IANA name of a suite that is spelled in lowercase or in OpenSSL's notation, such as
+/// `ECDHE-RSA-AES128-GCM-SHA256`.
 fn correct_name(name: &str) -> Option<&'static str> {
     let normalized = |name: &str| {
         let name = name.to_ascii_uppercase().replace(['-', '_'], "");
@@ -105,7 +108,7 @@ fn correct_name(name: &str) -> Option<&'static str> {
 }
 
 impl Suites {
-    /// Returns the versions from `min` to `max`. Fails if there is none.
+    /// Returns the versions from `min` to `max`. Fails if the range is empty.
     pub(super) fn versions(&self) -> Result<Vec<&'static SupportedProtocolVersion>, TlsError> {
         let versions: Vec<_> = [(Version::Tls12, &TLS12), (Version::Tls13, &TLS13)]
             .into_iter()
@@ -115,15 +118,15 @@ impl Suites {
         if versions.is_empty() {
             return Err(TlsError::Setting {
                 setting: "tls-max-version",
-                what: "is less than tls-min-version".to_owned(),
+                error: SettingError::EmptyVersionRange,
             });
         }
         Ok(versions)
     }
 
-    /// Returns the names that etcd accepts and this build does not support. They are ignored. Fails if a name is
-    /// unknown, or if no supported suite remains; the error says what is allowed.
-    pub fn unsupported_names(&self) -> Result<Vec<&str>, String> {
+    /// Returns the configured names that are ignored because etcd supports them but rustls does
+    /// not. Fails if a name is unknown or if no supported suite remains.
+    pub fn unsupported_names(&self) -> Result<Vec<&str>, CipherSuiteError> {
         let is_supported = |name: &str| {
             SUITES_TLS12.iter().any(|(known, _)| *known == name)
                 || SUITES_TLS13.contains(&name)
@@ -132,26 +135,28 @@ impl Suites {
         let (supported, others): (Vec<&str>, Vec<&str>) =
             self.names.iter().map(String::as_str).partition(|name| is_supported(name));
         if let Some(unknown) = others.iter().find(|name| !UNSUPPORTED.contains(name)) {
+            let name = (*unknown).to_owned();
             return Err(match correct_name(unknown) {
-                Some(correct) => format!("{correct} instead of {unknown}"),
-                None => format!("{}; there is no {unknown}", allowed()),
+                Some(correct) => CipherSuiteError::Misspelled { name, correct },
+                None => CipherSuiteError::Unknown { name, supported: supported_names() },
             });
         }
         if supported.is_empty() && !others.is_empty() {
-            return Err(format!("at least one of {}", allowed()));
+            return Err(CipherSuiteError::NoneSupported { supported: supported_names() });
         }
         Ok(others)
     }
 
-    /// Returns rustls' crypto provider, restricted to these suites. It always has all suites of TLS 1.3.
+    /// Returns a rustls crypto provider restricted to these suites. TLS 1.3 suites are always
+    /// enabled.
     pub(super) fn provider(&self) -> Result<Arc<CryptoProvider>, TlsError> {
         let mut provider = aws_lc_rs::default_provider();
         if self.names.is_empty() {
             return Ok(Arc::new(provider));
         }
-        self.unsupported_names().map_err(|allowed| TlsError::Setting {
+        self.unsupported_names().map_err(|error| TlsError::Setting {
             setting: "cipher-suites",
-            what: format!("allowed: {allowed}"),
+            error: SettingError::CipherSuites(error),
         })?;
         let chosen: Vec<_> = SUITES_TLS12
             .iter()
@@ -170,13 +175,8 @@ impl Suites {
     }
 }
 
-fn allowed() -> String {
-    SUITES_TLS12
-        .map(|(name, _)| name)
-        .into_iter()
-        .chain(SUITES_TLS13)
-        .collect::<Vec<_>>()
-        .join(", ")
+fn supported_names() -> Vec<&'static str> {
+    SUITES_TLS12.iter().map(|(name, _)| *name).chain(SUITES_TLS13).collect()
 }
 
 #[cfg(test)]
@@ -207,7 +207,9 @@ mod tests {
             let suites = Suites { names, ..Suites::default() };
             match (suites.unsupported_names(), expected) {
                 (Ok(names), Ok(expected)) => assert_eq!(names, expected, "{suites:?}"),
-                (Err(error), Err(expected)) => assert!(error.starts_with(expected), "{error}"),
+                (Err(error), Err(expected)) => {
+                    assert!(error.to_string().starts_with(expected), "{error}");
+                }
                 (result, _) => panic!("{suites:?}: {result:?}"),
             }
             assert_eq!(suites.provider().is_ok(), expected.is_ok(), "{suites:?}");

@@ -1,6 +1,6 @@
-//! Decides whether the certificate of the other side of a connection is accepted.
+//! Decides whether to accept a peer's certificate.
 //!
-//! All servers and all clients use it, so that they check certificates in the same way.
+//! All servers and clients share this verifier, so they apply the same rules.
 
 use rustls::{
     Error,
@@ -11,54 +11,64 @@ use webpki::{EndEntityCert, Error as ChainError};
 use x509_parser::prelude::*;
 
 use super::{
-    TlsConfig, TlsError,
-    chain::{Purpose, Trusted, parse},
-    error::refused_certificate,
+    TlsConfig,
+    chain::{Purpose, TrustStore},
+    der::parse_certificate,
+    error::{TlsError, rejected_certificate},
     files,
-    identity::{AllowedNames, identity_of},
+    identity::{AllowedNames, NameNotAllowed, identity_of},
     revocation::{self, RevocationList, Status},
 };
 
-/// Verifies certificates for one purpose: those of servers, or those of clients.
+/// The reason for rejecting a certificate. `callboard doctor` recognizes parts of these messages.
+#[derive(Debug, thiserror::Error)]
+enum Rejection {
+    #[error("{}", describe(.0, *.1))]
+    Chain(ChainError, Purpose),
+    #[error("not valid for {host:?} (subjectAltName: {names})")]
+    WrongHost { host: String, names: String },
+    #[error("serial number {0} is revoked")]
+    Revoked(String),
+    #[error("the issuer's certificate revocation list (CRL) is not signed with the issuer's key")]
+    UnverifiedCrl,
+    #[error(transparent)]
+    NameNotAllowed(#[from] NameNotAllowed),
+}
+
+/// Verifies either server certificates or client certificates.
 #[derive(Debug)]
 pub(super) struct CertificateVerifier {
-    /// The trusted certificates.
-    pub trusted: Trusted,
-    revoked: Vec<RevocationList>,
+    trusted: TrustStore,
+    crls: Vec<RevocationList>,
     names: AllowedNames,
     purpose: Purpose,
-    /// The signature algorithms that are accepted.
+    /// The accepted signature algorithms.
     pub algorithms: WebPkiSupportedAlgorithms,
 }
 
 impl CertificateVerifier {
-    /// Creates a verifier. Reads the revocation lists that `settings` name.
+    /// Creates a verifier, and loads the CRL file if one is configured.
     pub(super) fn new(
         settings: &TlsConfig,
-        trusted: Trusted,
+        trusted: TrustStore,
         purpose: Purpose,
         provider: &CryptoProvider,
     ) -> Result<CertificateVerifier, TlsError> {
         let algorithms = provider.signature_verification_algorithms;
-        let mut revoked = Vec::new();
+        let mut crls = Vec::new();
         if let Some(crl_file) = &settings.crl_file {
-            for list in files::revoked(crl_file)? {
-                let list = RevocationList::read(list, &trusted, &algorithms);
-                revoked.push(list.map_err(|error| files::content(crl_file, error))?);
+            for crl in files::crls(crl_file)? {
+                let crl = RevocationList::parse(crl, &trusted, &algorithms);
+                crls.push(crl.map_err(|error| files::content_error(crl_file, error))?);
             }
         }
-        Ok(CertificateVerifier {
-            trusted,
-            revoked,
-            names: AllowedNames::from_settings(settings),
-            purpose,
-            algorithms,
-        })
+        let names = AllowedNames::from_settings(settings);
+        Ok(CertificateVerifier { trusted, crls, names, purpose, algorithms })
     }
 
-    /// Verifies a certificate: dates, signatures up to a trusted one, purpose, revocation and names.
-    /// `intermediates` are the certificates that the other side sent with it. `server_name` is the host that a
-    /// client connects to.
+    /// Verifies a certificate's path, host name, revocation status and allowed names.
+    /// `intermediates` are the other certificates that the peer sent. `server_name` is the host
+    /// that a client is connecting to.
     pub(super) fn verify(
         &self,
         certificate: &CertificateDer<'_>,
@@ -66,122 +76,90 @@ impl CertificateVerifier {
         server_name: Option<&ServerName<'_>>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let refused = |reason: String| refusal(certificate, &reason);
-        self.verify_chain(certificate, intermediates, now)
-            .map_err(|error| refused(explain(&error, self.purpose)))?;
-        if let Some(name) = server_name {
-            verify_name(certificate, name).map_err(refused)?;
-        }
-        if !self.revoked.is_empty() {
-            self.check_revocation(certificate, intermediates).map_err(refused)?;
-        }
-        self.names.check(certificate).map_err(refused)
+        let check = || -> Result<(), Rejection> {
+            self.trusted
+                .verify(certificate, intermediates, now, self.purpose, &self.algorithms)
+                .map_err(|error| Rejection::Chain(error, self.purpose))?;
+            if let Some(name) = server_name {
+                check_host(certificate, name)?;
+            }
+            if !self.crls.is_empty() {
+                self.check_revocation(certificate, intermediates)?;
+            }
+            Ok(self.names.check(certificate)?)
+        };
+        check().map_err(|reason| handshake_error(certificate, &reason))
     }
 
-    /// Checks that neither the certificate nor one of `intermediates` is revoked. The error is the reason to refuse it.
+    /// Checks that neither the certificate nor any of `intermediates` is revoked.
     fn check_revocation(
         &self,
         certificate: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
-    ) -> Result<(), String> {
+    ) -> Result<(), Rejection> {
         for der in std::iter::once(certificate).chain(intermediates) {
-            let Ok(parsed) = parse(der) else { continue }; // then it is not part of the verified chain
-            match revocation::status(&self.revoked, &parsed, intermediates, &self.algorithms) {
+            // A malformed intermediate is not part of the verified path.
+            let Ok(parsed) = parse_certificate(der) else { continue };
+            match revocation::status(&self.crls, &parsed, intermediates, &self.algorithms) {
                 Status::Good => {}
-                Status::Revoked => {
-                    return Err(format!("number {} is revoked", parsed.raw_serial_as_string()));
-                }
-                Status::Unknown => {
-                    return Err(
-                        "the list of revoked certificates (CRL) of its issuer is not signed with that issuer's key"
-                            .to_owned(),
-                    );
-                }
+                Status::Revoked => return Err(Rejection::Revoked(parsed.raw_serial_as_string())),
+                Status::Unknown => return Err(Rejection::UnverifiedCrl),
             }
         }
         Ok(())
     }
-
-    fn verify_chain(
-        &self,
-        certificate: &CertificateDer<'_>,
-        intermediates: &[CertificateDer<'_>],
-        now: UnixTime,
-    ) -> Result<(), ChainError> {
-        let verified = EndEntityCert::try_from(certificate).and_then(|parsed| {
-            let (algorithms, roots) = (self.algorithms.all, &self.trusted.roots.roots);
-            let check =
-                |path: &webpki::VerifiedPath<'_>| self.trusted.check_end(path, now, self.purpose);
-            let check: &dyn Fn(&webpki::VerifiedPath<'_>) -> Result<(), ChainError> = &check;
-            parsed
-                .verify_for_usage(
-                    algorithms,
-                    roots,
-                    intermediates,
-                    now,
-                    self.purpose,
-                    None,
-                    Some(check),
-                )
-                .map(|_| ())
-        });
-        let is_unusual = match &verified {
-            Ok(()) => return Ok(()),
-            Err(
-                ChainError::CaUsedAsEndEntity
-                | ChainError::UnsupportedCertVersion
-                | ChainError::UnsupportedCriticalExtension,
-            ) => true,
-            Err(_) => self.trusted.contains(certificate),
-        };
-        if !is_unusual {
-            return verified;
-        }
-        self.trusted.verify_unusual(certificate, intermediates, now, self.purpose, &self.algorithms)
-    }
 }
 
-/// Checks that a certificate is valid for a host. As in Go, the common name is not considered.
-fn verify_name(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), String> {
+/// Checks that a certificate is valid for a host. As in Go, the common name is ignored.
+fn check_host(certificate: &CertificateDer<'_>, name: &ServerName<'_>) -> Result<(), Rejection> {
     let identity = identity_of(certificate).unwrap_or_default();
-    let is_valid = match EndEntityCert::try_from(certificate) {
-        Ok(parsed) => parsed.verify_is_valid_for_subject_name(name).is_ok(),
-        Err(_) => identity.is_for(&[name.to_str().into_owned()]),
+    let host = name.to_str().into_owned();
+    let is_valid = match (EndEntityCert::try_from(certificate), name) {
+        (Ok(parsed), _) => parsed.verify_is_valid_for_subject_name(name).is_ok(),
+        // A DNS name that spells an IP address must not match: it escapes IP name constraints.
+        (Err(_), ServerName::IpAddress(_)) => identity.addresses.contains(&host),
+        (Err(_), _) => identity.is_for(std::slice::from_ref(&host)),
     };
     if is_valid {
         return Ok(());
     }
     let names = [identity.dns_names, identity.addresses].concat();
     let names = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
-    Err(format!("it is not for {:?}; its names (subjectAltName): {names}", name.to_str()))
+    Err(Rejection::WrongHost { host, names })
 }
 
-/// Describes why a chain is invalid, as the reason for refusing "it", the certificate.
-fn explain(error: &ChainError, purpose: Purpose) -> String {
+/// Describes a path validation error for operators.
+fn describe(error: &ChainError, purpose: Purpose) -> String {
     let text = match error {
         ChainError::CertExpired { not_after, .. } => {
-            return format!("it or a CA above it expired at {}", date(*not_after));
+            return format!("a certificate in the chain expired at {}", date(*not_after));
         }
         ChainError::CertNotValidYet { not_before, .. } => {
-            return format!("it or a CA above it is not valid before {}", date(*not_before));
+            return format!("a certificate in the chain is not valid before {}", date(*not_before));
         }
-        ChainError::UnknownIssuer => "its issuer is not trusted here",
+        ChainError::UnknownIssuer => "the issuer is not trusted",
         ChainError::InvalidSignatureForPublicKey => {
-            "its signature is invalid: another CA with the same name has signed it, or it was changed"
+            "invalid signature: it was signed by a different CA with the same name, or modified \
+             after signing"
         }
         ChainError::UnsupportedSignatureAlgorithmContext(_)
         | ChainError::UnsupportedSignatureAlgorithmForPublicKeyContext(_) => {
-            "its signature algorithm is not accepted; allowed: SHA-256 or better, with RSA of 2048 bits or more, ECDSA or Ed25519"
+            "unsupported signature algorithm: expected SHA-256 or stronger with RSA (at least 2048 \
+             bits) or ECDSA, or Ed25519"
         }
         ChainError::EndEntityUsedAsCa => {
-            "it is signed by a certificate that may not sign others: CA:TRUE or keyCertSign is missing there"
+            "an issuer in the chain is not a CA: CA:TRUE or keyCertSign is missing"
         }
         ChainError::PathLenConstraintViolated => {
-            "there are more CAs between it and the trusted one than that one allows (pathlen)"
+            "the chain exceeds a CA's path length constraint (pathlen)"
+        }
+        ChainError::NameConstraintViolation => "the chain violates a CA's name constraints",
+        ChainError::UnsupportedCriticalExtension => {
+            "a certificate in the chain has an unsupported critical extension"
         }
         ChainError::RequiredEkuNotFoundContext(_) => match purpose {
-            Purpose::Client => "its extended key usage has no clientAuth",
-            Purpose::Server => "its extended key usage has no serverAuth",
+            Purpose::Client => "the extended key usage does not include clientAuth",
+            Purpose::Server => "the extended key usage does not include serverAuth",
         },
         other => return other.to_string(),
     };
@@ -190,24 +168,24 @@ fn explain(error: &ChainError, purpose: Purpose) -> String {
 
 fn date(time: UnixTime) -> String {
     let time = jiff::Timestamp::from_second(time.as_secs().cast_signed());
-    time.map_or_else(|_| "a date out of range".to_owned(), |time| time.to_string())
+    time.map_or_else(|_| "an out-of-range date".to_owned(), |time| time.to_string())
 }
 
-/// The most characters of a certificate's name in a message. The other side chooses the name.
+/// Names in messages are truncated to this length, because the peer controls them.
 const NAME_CHARS_MAX: usize = 200;
 
-/// Returns the error of rustls for a refused certificate.
-fn refusal(certificate: &CertificateDer<'_>, reason: &str) -> Error {
+/// Builds the rustls error for a rejected certificate.
+fn handshake_error(certificate: &CertificateDer<'_>, reason: &Rejection) -> Error {
     let quoted = |name: &X509Name<'_>| {
         let name: String = name.to_string().chars().take(NAME_CHARS_MAX).collect();
         format!("{name:?}")
     };
-    let text = match parse(certificate) {
+    let text = match parse_certificate(certificate) {
         Ok(parsed) => {
             let (subject, issuer) = (quoted(parsed.subject()), quoted(parsed.issuer()));
-            format!("the certificate of {subject}, issued by {issuer}, is refused: {reason}")
+            format!("certificate {subject} issued by {issuer} was rejected: {reason}")
         }
-        Err(_) => format!("the certificate cannot be read: {reason}"),
+        Err(_) => format!("malformed certificate: {reason}"),
     };
-    refused_certificate(text)
+    rejected_certificate(text)
 }

@@ -1,4 +1,5 @@
-//! Reloads certificates while the process runs: when their files change, and on SIGHUP, which does not end the process.
+//! Reloads certificates at runtime, when their files change or on SIGHUP. SIGHUP does not terminate
+//! the process.
 
 use std::{sync::Arc, time::Duration};
 
@@ -14,9 +15,9 @@ const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Reloads certificates from their files. Both methods block on file I/O.
 pub trait CertificateReloader: Send + Sync {
-    /// Reloads the files if one has changed.
+    /// Reloads the files if any has changed.
     fn reload_if_changed(&self);
-    /// Reloads all files, even if none has changed.
+    /// Reloads the files unconditionally.
     fn reload(&self);
 }
 
@@ -32,7 +33,7 @@ impl<S: ReloadableConfig> CertificateReloader for ReloadingConfig<S> {
 
 /// Runs all reloaders, in order, when files change and on SIGHUP. Never returns.
 ///
-/// The caller creates `hangup` before it loads the certificates for the first time, so that no signal is lost.
+/// The caller creates `hangup` before first loading the certificates, so that no signal is missed.
 pub async fn watch_certificates(reloaders: Vec<Arc<dyn CertificateReloader>>, mut hangup: Signal) {
     let mut poll = interval(POLL_INTERVAL);
     poll.set_missed_tick_behavior(MissedTickBehavior::Delay);

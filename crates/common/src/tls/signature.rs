@@ -1,5 +1,4 @@
-//! Verifies the signatures of certificates, revocation lists and handshakes, with the algorithms that rustls' crypto
-//! provider supports.
+//! Verifies CRL and handshake signatures with the algorithms of the rustls crypto provider.
 
 use rustls::{
     CertificateError, DigitallySignedStruct, Error, PeerMisbehaved,
@@ -8,32 +7,11 @@ use rustls::{
     pki_types::{CertificateDer, SubjectPublicKeyInfoDer},
 };
 use webpki::Error as ChainError;
-use x509_parser::{asn1_rs::Any, prelude::*};
+use x509_parser::prelude::*;
 
-/// The common structure of certificates and revocation lists: `SEQUENCE { content, algorithm, signature }`.
-struct Signed<'a> {
-    content: &'a [u8],
-    /// The algorithm identifier, without tag and length.
-    algorithm: &'a [u8],
-    signature: &'a [u8],
-}
+use super::der::Signed;
 
-impl<'a> Signed<'a> {
-    fn parse(der: &'a [u8]) -> Option<Signed<'a>> {
-        let (_, whole) = Any::from_der(der).ok()?;
-        let (rest, _) = Any::from_der(whole.data).ok()?;
-        let content = &whole.data[..whole.data.len() - rest.len()];
-        let (rest, algorithm) = Any::from_der(rest).ok()?;
-        let (_, signature) = Any::from_der(rest).ok()?;
-        let (0, signature) = signature.data.split_first().map(|(unused, bits)| (*unused, bits))?
-        else {
-            return None; // a signature has no unused bits
-        };
-        Some(Signed { content, algorithm: algorithm.data, signature })
-    }
-}
-
-/// Checks that the owner of a public key signed this certificate or revocation list.
+/// Checks that a DER-encoded CRL was signed with the given key.
 pub(super) fn check_signature(
     der: &[u8],
     public_key: &SubjectPublicKeyInfo<'_>,
@@ -55,20 +33,17 @@ pub(super) fn check_signature(
             },
         ));
     }
-    // There can be several, as an ECDSA signature does not name its curve.
+    // Several algorithms can match, because an ECDSA signature does not identify its curve.
     let is_valid = candidates.any(|algorithm| {
         public_key.verify_signature(*algorithm, signed.content, signed.signature).is_ok()
     });
     if is_valid { Ok(()) } else { Err(ChainError::InvalidSignatureForPublicKey) }
 }
 
-/// Whether webpki cannot read a certificate although it may be valid, because it is older than version 3 or has a
-/// critical extension that webpki does not know.
-pub(super) fn is_unusual(certificate: &CertificateDer<'_>) -> bool {
-    matches!(
-        webpki::EndEntityCert::try_from(certificate),
-        Err(ChainError::UnsupportedCertVersion | ChainError::UnsupportedCriticalExtension)
-    )
+/// Returns whether rustls can extract the public key from a certificate. It cannot if, for example,
+/// the certificate predates v3 or has a critical extension that webpki does not know.
+fn is_parsed_by_webpki(certificate: &CertificateDer<'_>) -> bool {
+    webpki::EndEntityCert::try_from(certificate).is_ok()
 }
 
 fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDer<'static>, Error> {
@@ -77,15 +52,15 @@ fn public_key(certificate: &CertificateDer<'_>) -> Result<SubjectPublicKeyInfoDe
     Ok(SubjectPublicKeyInfoDer::from(certificate.public_key().raw.to_vec()))
 }
 
-/// Verifies that the other side of a TLS 1.2 handshake has the key of its certificate. Unlike rustls, it also supports
-/// certificates that webpki cannot read.
+/// Verifies that the peer of a TLS 1.2 handshake holds its certificate's private key. Unlike
+/// rustls, this supports certificates that webpki cannot parse.
 pub(super) fn verify_tls12(
     message: &[u8],
     certificate: &CertificateDer<'_>,
     signed: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    if !is_unusual(certificate) {
+    if is_parsed_by_webpki(certificate) {
         return crypto::verify_tls12_signature(message, certificate, signed, algorithms);
     }
     let public_key = public_key(certificate)?;
@@ -113,7 +88,7 @@ pub(super) fn verify_tls13(
     signed: &DigitallySignedStruct,
     algorithms: &WebPkiSupportedAlgorithms,
 ) -> Result<HandshakeSignatureValid, Error> {
-    if !is_unusual(certificate) {
+    if is_parsed_by_webpki(certificate) {
         return crypto::verify_tls13_signature(message, certificate, signed, algorithms);
     }
     let public_key = public_key(certificate)?;
