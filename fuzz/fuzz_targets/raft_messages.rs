@@ -1,4 +1,4 @@
-//! Runs the fuzz target of this name from `src/lib.rs`.
+//! The libFuzzer entry point for the target of the same name in `src/lib.rs`.
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|data: &[u8]| callboard_fuzz::run("raft_messages", data));

@@ -1,4 +1,4 @@
-//! Fuzzes the parsers of the configuration file, in each of its formats, and of the command line.
+//! Fuzzes the parsers for the command line and for each configuration file format.
 
 use std::{ffi::OsString, path::Path};
 

@@ -1,9 +1,9 @@
-//! Fuzzes the parsers of the responses that a starting member gets when it looks for its cluster:
-//! member lists, discovery tokens and DNS.
+//! Fuzzes the parsers for the responses that a member receives during cluster discovery: member
+//! lists, discovery tokens and DNS.
 
 use callboard::bootstrap::parsers;
 
-use super::{Input, pieces};
+use super::{Input, chunks};
 
 pub fn run(data: &[u8]) {
     let mut input = Input(data);
@@ -32,7 +32,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     dns.extend([0xc0, 12, 0, 33, 0, 1, 0, 0, 0, 60, 0, 10]);
     dns.extend([0, 0, 0, 0, 0x09, 0x4c, 2, b'n', b'1', 0]);
     vec![
-        [&pieces(&[0, 3], [b"c0ffee"])[..], members].concat(),
+        [&chunks(&[0, 3], [b"c0ffee"])[..], members].concat(),
         [&[1, 3][..], v2].concat(),
         [&[2, 3][..], v3].concat(),
         dns,

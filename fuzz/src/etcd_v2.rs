@@ -1,4 +1,4 @@
-//! Fuzzes the parsers of etcd's log and of its snapshots of the v2 store.
+//! Fuzzes the parsers for etcd's WAL and v2 store snapshots.
 
 use std::path::Path;
 
@@ -9,16 +9,16 @@ use callboard::{
 };
 use prost::encoding;
 
-use super::{Input, piece, storage::check_round_trip};
+use super::{Input, chunk, storage::check_round_trip};
 
 const NOW: UnixNanos = UnixNanos(1_800_000_000_000_000_000);
 
-/// The first byte of the input selects what the rest is: the two files, or the JSON of a store and entries that are put
-/// into files with valid checksums.
+/// The first byte selects how the rest is interpreted: as the two raw files, or as store JSON and
+/// entries to be wrapped in files with valid checksums.
 pub fn run(data: &[u8]) {
     let mut input = Input(data);
     let (snapshot, log) = if input.byte() % 2 == 0 {
-        (input.piece().to_vec(), input.0.to_vec())
+        (input.chunk().to_vec(), input.0.to_vec())
     } else {
         files(&mut input)
     };
@@ -33,7 +33,7 @@ pub fn run(data: &[u8]) {
 }
 
 fn files(input: &mut Input<'_>) -> (Vec<u8>, Vec<u8>) {
-    let json = input.piece();
+    let json = input.chunk();
     let (mut snapshot, mut file) = (Vec::new(), Vec::new());
     if !json.is_empty() {
         encoding::bytes::encode(1, &Bytes::copy_from_slice(json), &mut snapshot);
@@ -45,7 +45,7 @@ fn files(input: &mut Input<'_>) -> (Vec<u8>, Vec<u8>) {
         if input.is_empty() {
             break;
         }
-        let (kind, data) = (i32::from(input.byte() % 3), input.piece());
+        let (kind, data) = (i32::from(input.byte() % 3), input.chunk());
         let (mut entry, mut record) = (Vec::new(), Vec::new());
         encoding::int32::encode(1, &kind, &mut entry);
         encoding::uint64::encode(3, &index, &mut entry);
@@ -60,7 +60,7 @@ fn files(input: &mut Input<'_>) -> (Vec<u8>, Vec<u8>) {
     (file, log)
 }
 
-/// Encodes a request of the v2 API.
+/// Encodes a v2 API request.
 fn request(method: &str, path: &str, value: &str, edit: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut request = Vec::new();
     encoding::uint64::encode(1, &7, &mut request);
@@ -102,16 +102,16 @@ pub fn seeds() -> Vec<Vec<u8>> {
         &Bytes::from_static(br#"{"id":9,"peerURLs":["http://a"]}"#),
         &mut member,
     );
-    let mut entries: Vec<u8> = [&[1][..], &piece(member)].concat();
+    let mut entries: Vec<u8> = [&[1][..], &chunk(member)].concat();
     for (at, request) in requests.iter().enumerate() {
-        // etcd 2.3 and later put the request into another message.
+        // etcd 2.3 and later wrap the request in another message.
         let mut wrapped = Vec::new();
         encoding::bytes::encode(2, &Bytes::copy_from_slice(request), &mut wrapped);
         entries.push(0);
-        entries.extend(piece(if at % 2 == 0 { request } else { &wrapped }));
+        entries.extend(chunk(if at % 2 == 0 { request } else { &wrapped }));
     }
-    let with_store = [&[1][..], &piece(json), &entries].concat();
-    let without_store = [&[1][..], &piece(""), &entries].concat();
+    let with_store = [&[1][..], &chunk(json), &entries].concat();
+    let without_store = [&[1][..], &chunk(""), &entries].concat();
     let (snapshot, log) = files(&mut Input(&with_store[1..]));
-    vec![[&[0][..], &piece(snapshot), &log].concat(), with_store, without_store]
+    vec![[&[0][..], &chunk(snapshot), &log].concat(), with_store, without_store]
 }

@@ -1,5 +1,5 @@
-//! Fuzzes the parsers of an HTTP connection: the protocol detection in the first bytes, the request
-//! targets in what follows, gRPC request heads, and the query and headers of `/kv`.
+//! Fuzzes the HTTP parsers: protocol detection, request targets, gRPC request headers, and the
+//! query and headers of `/kv`.
 
 use std::{
     io,
@@ -26,9 +26,9 @@ use callboard::{
 use futures_util::FutureExt as _;
 use tokio::io::{AsyncRead, AsyncReadExt as _, ReadBuf};
 
-use super::{Input, piece, pieces};
+use super::{Input, chunk, chunks};
 
-/// A stream that returns at most the given number of bytes with each read.
+/// A stream that returns at most the given number of bytes per read.
 struct ChunkedReader<'a>(&'a [u8], usize);
 
 impl AsyncRead for ChunkedReader<'_> {
@@ -55,8 +55,8 @@ fn detect_protocol(bytes: &[u8], read_size: usize) -> Option<(Protocol, Vec<u8>)
     reading.now_or_never().flatten()
 }
 
-/// Returns what the HTTP parser reads when every request is answered as soon as the next one waits for
-/// it.
+/// Returns the bytes that reach the HTTP parser if each request gets its response as soon as the
+/// next request is waiting.
 fn read_all(bytes: &[u8], read_size: usize) -> Vec<u8> {
     let mut all = Vec::new();
     let mut stream = ClientStream::new(ChunkedReader(bytes, read_size), Duration::ZERO, usize::MAX);
@@ -73,14 +73,14 @@ fn read_all(bytes: &[u8], read_size: usize) -> Vec<u8> {
     }
 }
 
-/// Checks that the detected protocol, the bytes passed on and the escaped targets do not depend on how
-/// the input is split into reads.
+/// Checks that the detected protocol, the forwarded bytes and the escaped targets do not depend on
+/// how the input is split into reads.
 pub fn opening(data: &[u8]) {
     let full = detect_protocol(data, usize::MAX);
     assert_eq!(full, detect_protocol(data, 1), "the result must not depend on the read size");
     assert_eq!(full.is_none(), data.is_empty());
     if let Some((_, all)) = full {
-        assert_eq!(all, data, "all bytes must be passed on");
+        assert_eq!(all, data, "all bytes must be forwarded");
     }
     let full = read_all(data, usize::MAX);
     for read_size in [1, 7] {
@@ -88,7 +88,7 @@ pub fn opening(data: &[u8]) {
     }
     _ = RequestRewriter::new(data.len()).next(data, 0);
     let escaped = escape(data).into_owned();
-    assert_eq!(escape(&escaped), &escaped[..], "escaping twice must change nothing");
+    assert_eq!(escape(&escaped), &escaped[..], "escaping must be idempotent");
 }
 
 pub fn opening_seeds() -> Vec<Vec<u8>> {
@@ -104,17 +104,17 @@ pub fn opening_seeds() -> Vec<Vec<u8>> {
     .to_vec()
 }
 
-/// Parses a query and then pairs of a header name and value.
+/// Parses a query followed by header name and value pairs.
 pub fn plain(data: &[u8]) {
     let mut input = Input(data);
     if let Ok(params) = Params::parse(&input.text()) {
         _ = params.allow_only(&["prefix", "limit"]);
     }
-    _ = rest::is_key(input.piece());
+    _ = rest::is_key(input.chunk());
     let mut headers = HeaderMap::new();
     let mut request = http::Request::builder().method("POST");
     while !input.is_empty() {
-        let (name, value) = (input.byte(), input.piece());
+        let (name, value) = (input.byte(), input.chunk());
         let Ok(header_value) = HeaderValue::from_bytes(value) else { continue };
         let name = HEADER_NAMES[usize::from(name) % HEADER_NAMES.len()];
         headers.append(HeaderName::from_static(name), header_value);
@@ -141,8 +141,8 @@ const HEADER_NAMES: [&str; 8] = [
 ];
 
 pub fn plain_seeds() -> Vec<Vec<u8>> {
-    let head = |query: &str, path: &str| pieces(&[], [query.as_bytes(), path.as_bytes()]);
-    let header = |name: u8, value: &str| [&[name][..], &piece(value)].concat();
+    let head = |query: &str, path: &str| chunks(&[], [query.as_bytes(), path.as_bytes()]);
+    let header = |name: u8, value: &str| [&[name][..], &chunk(value)].concat();
     let grpc = [header(2, "application/grpc+proto; a=b"), header(3, "5000m"), header(4, "gzip")];
     vec![
         [head("prefix&limit=10&after=a%20b&rev=3", "/kv/a"), header(0, "\"7\", \"8\"")].concat(),

@@ -1,10 +1,9 @@
-//! The fuzz targets: one function for each parser of bytes from outside the process, and for each some
-//! seed inputs. `fuzz_targets/` passes them to libFuzzer. `tests/components/fuzz_smoke.rs` runs them
-//! briefly with every test run, so that they keep working.
+//! The fuzz targets: one function and a set of seed inputs for each parser of untrusted bytes.
+//! `fuzz_targets/` connects them to libFuzzer, and `tests/components/fuzz_smoke.rs` runs them
+//! briefly in every test run so that they keep working.
 //!
-//! A target fails by panicking. Where more can be checked, it is asserted: for example that the result
-//! does not depend on how the bytes are split, or that what was decoded can be encoded and decoded
-//! again.
+//! A target fails by panicking. Where possible it also asserts a property: for example, that the
+//! result does not depend on how the input is split, or that decoded values survive a round trip.
 
 mod config;
 mod discovery;
@@ -16,6 +15,8 @@ mod storage;
 mod tokens;
 mod v2;
 mod v3;
+mod x509;
+mod x509_chains;
 
 /// A fuzz target.
 pub struct Target {
@@ -23,7 +24,7 @@ pub struct Target {
     pub name: &'static str,
     /// Runs the target on one input.
     pub run: fn(&[u8]),
-    /// Valid inputs that the fuzzer starts with.
+    /// Returns valid inputs for the fuzzer to start from.
     pub seeds: fn() -> Vec<Vec<u8>>,
 }
 
@@ -45,6 +46,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "tokens", run: tokens::run, seeds: tokens::seeds },
     Target { name: "config", run: config::run, seeds: config::seeds },
     Target { name: "discovery", run: discovery::run, seeds: discovery::seeds },
+    Target { name: "x509", run: x509::run, seeds: x509::seeds },
 ];
 
 /// Runs the target `name` on an input.
@@ -56,7 +58,7 @@ pub fn run(name: &str, data: &[u8]) {
     (target.run)(data);
 }
 
-/// The rest of an input, from which the targets take values.
+/// The unread part of a fuzz input.
 struct Input<'a>(&'a [u8]);
 
 impl<'a> Input<'a> {
@@ -66,16 +68,16 @@ impl<'a> Input<'a> {
         first
     }
 
-    /// Takes a length of two bytes, and then as many bytes, or all that is left.
-    fn piece(&mut self) -> &'a [u8] {
+    /// Reads a two-byte length and then that many bytes, or as many as remain.
+    fn chunk(&mut self) -> &'a [u8] {
         let len = usize::from(u16::from_be_bytes([self.byte(), self.byte()]));
-        let (piece, rest) = self.0.split_at(len.min(self.0.len()));
+        let (chunk, rest) = self.0.split_at(len.min(self.0.len()));
         self.0 = rest;
-        piece
+        chunk
     }
 
     fn text(&mut self) -> String {
-        String::from_utf8_lossy(self.piece()).into_owned()
+        String::from_utf8_lossy(self.chunk()).into_owned()
     }
 
     fn is_empty(&self) -> bool {
@@ -83,14 +85,15 @@ impl<'a> Input<'a> {
     }
 }
 
-/// Encodes bytes in the form that [`Input::piece`] expects.
-fn piece(bytes: impl AsRef<[u8]>) -> Vec<u8> {
+/// Encodes bytes in the form that [`Input::chunk`] expects.
+fn chunk(bytes: impl AsRef<[u8]>) -> Vec<u8> {
     let bytes = bytes.as_ref();
     [&(bytes.len() as u16).to_be_bytes()[..], bytes].concat()
 }
 
-fn pieces<const N: usize>(head: &[u8], all: [&[u8]; N]) -> Vec<u8> {
+/// Encodes `head` followed by length-prefixed chunks.
+fn chunks<const N: usize>(head: &[u8], all: [&[u8]; N]) -> Vec<u8> {
     let mut out = head.to_vec();
-    out.extend(all.iter().flat_map(piece));
+    out.extend(all.iter().flat_map(chunk));
     out
 }

@@ -1,5 +1,4 @@
-//! Fuzzes the parsers of the peer port: the frames of a stream, the body of a snapshot, and the headers
-//! that open a stream.
+//! Fuzzes the peer port's parsers: stream frames, snapshot bodies and stream handshake headers.
 
 use bytes::Bytes;
 use callboard::{
@@ -15,9 +14,9 @@ use callboard::{
 };
 use raft::eraftpb::{Entry, Message, MessageType};
 
-use super::{Input, piece, pieces};
+use super::{Input, chunk, chunks};
 
-/// The first byte of the input selects what the rest is parsed as.
+/// The first byte selects the parser for the rest of the input.
 pub fn run(data: &[u8]) {
     let mut input = Input(data);
     match input.byte() % 5 {
@@ -26,7 +25,7 @@ pub fn run(data: &[u8]) {
             let mut bytes = Vec::new();
             while !input.is_empty() {
                 let kind = input.byte() % 10;
-                append_frame(&mut bytes, kind, input.piece());
+                append_frame(&mut bytes, kind, input.chunk());
             }
             stream(&bytes);
         }
@@ -35,7 +34,7 @@ pub fn run(data: &[u8]) {
             let mut bytes = Vec::new();
             while !input.is_empty() {
                 let kind = 32 + input.byte() % 3;
-                append_frame(&mut bytes, kind, input.piece());
+                append_frame(&mut bytes, kind, input.chunk());
             }
             snapshot(&bytes);
         }
@@ -49,7 +48,8 @@ fn append_frame(out: &mut Vec<u8>, kind: u8, payload: &[u8]) {
     frame::finish(out, start, kind, 1);
 }
 
-/// Decodes frames from chunks of `chunk_size` bytes. Returns them and the error that ended the stream.
+/// Decodes frames from `chunk_size`-byte chunks. Returns the frames and the error, if any, that
+/// ended the stream.
 fn frames(bytes: &[u8], chunk_size: usize) -> (Vec<PeerFrame>, Option<WireError>) {
     let mut decoder = Decoder::new(payload_max(64 << 10));
     let mut frames = Vec::new();
@@ -91,7 +91,7 @@ fn stream(bytes: &[u8]) {
     );
 }
 
-/// Counts the messages in the frames, because encoding may distribute them differently among frames.
+/// Counts messages rather than frames, because re-encoding may batch them differently.
 fn count_messages(frames: &[PeerFrame]) -> usize {
     let of = |frame: &PeerFrame| match frame {
         PeerFrame::Raft(messages) => messages.len(),
@@ -204,13 +204,13 @@ pub fn seeds() -> Vec<Vec<u8>> {
             frame::Header::decode(header, 1 << 20).expect("a header that was just encoded");
         let (one, rest) = decoded.split_at(frame::HEADER_LEN + header.len);
         payloads.push(header.kind);
-        payloads.extend(piece(&one[frame::HEADER_LEN..]));
+        payloads.extend(chunk(&one[frame::HEADER_LEN..]));
         decoded = rest;
     }
     let body = [&[2][..], &encode_chunk(0, b"bytes"), &encode_end(&snapshot)].concat();
     let ended = encode_end(&snapshot);
-    let end = [&[3, 1][..], &piece(&ended[frame::HEADER_LEN..])].concat();
+    let end = [&[3, 1][..], &chunk(&ended[frame::HEADER_LEN..])].concat();
     let written = hello_of_one().headers().map(|row| row.1);
-    let hello = pieces(&[4], std::array::from_fn::<&[u8], 6, _>(|at| written[at].as_bytes()));
+    let hello = chunks(&[4], std::array::from_fn::<&[u8], 6, _>(|at| written[at].as_bytes()));
     vec![stream, payloads, body, end, hello]
 }

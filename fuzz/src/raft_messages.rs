@@ -1,23 +1,23 @@
-//! Fuzzes the check in front of the `raft` crate with forged messages: whatever passes it must not make
-//! the crate panic. The input decides which messages are forged and what happens in between, so that a
-//! fuzzer can search for a failure.
+//! Fuzzes the validation of incoming Raft messages: no message that passes it may make the `raft`
+//! crate panic. The input determines the forged messages and the events between them, so that the
+//! fuzzer can steer toward a failure.
 
 #[path = "../../tests/components/wire_check/forge.rs"]
 mod forge;
-#[allow(dead_code, reason = "all of it is used by the test of the check")]
+#[allow(dead_code, reason = "the `wire_check` test uses the rest")]
 #[path = "../../tests/components/wire_check/member.rs"]
 mod member;
 
 use self::{member::Member, random::Random};
 
-/// Random decisions that are read from the input. When it is used up, every decision is the first
+/// Random decisions, read from the input. Once it is exhausted, every decision takes the first
 /// choice.
 mod random {
     #[derive(Clone)]
     pub struct Random(pub Vec<u8>, pub usize);
 
     impl Random {
-        pub fn is_used_up(&self) -> bool {
+        pub fn is_exhausted(&self) -> bool {
             self.1 >= self.0.len()
         }
 
@@ -63,7 +63,7 @@ pub fn run(data: &[u8]) {
     let mut member = Member::new(1, voters, learners, &log, commit);
     let calm = random.percent(50);
     for round in 0..ROUNDS_MAX {
-        if random.is_used_up() {
+        if random.is_exhausted() {
             break;
         }
         if random.percent(50) {

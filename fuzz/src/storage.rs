@@ -1,5 +1,5 @@
-//! Fuzzes the parsers of files on disk, some of which may come from another member: log segments,
-//! snapshot files and the state in them, etcd databases, and the proposals in log entries.
+//! Fuzzes the parsers for on-disk data, some of which may come from another member: WAL segments,
+//! snapshot files and their state, etcd databases, and the proposals in log entries.
 
 use std::{collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
 
@@ -21,7 +21,7 @@ use callboard::{
     types::{ClusterId, Index, LeaseId, MemberId, Revision, Term, UnixNanos},
 };
 
-use super::{Input, piece, pieces};
+use super::{Input, chunk, chunks};
 
 const DIR: &str = "/wal";
 const FIRST_SEGMENT: &str = "/wal/0000000000000000-0000000000000001.wal";
@@ -37,8 +37,8 @@ fn append_frame(out: &mut Vec<u8>, kind: u8, version: u8, payload: &[u8], salt: 
     frame::finish(out, start, kind.max(1), version, salt, start as u64);
 }
 
-/// The first byte of the input selects what the rest is: a complete segment, or payloads that are put
-/// into frames with valid checksums, with or without batches.
+/// The first byte selects how the rest is interpreted: as a raw segment, or as payloads to be
+/// wrapped in frames with valid checksums, with or without batches.
 pub fn wal(data: &[u8]) {
     let mut input = Input(data);
     let file = match input.byte() % 3 {
@@ -73,13 +73,13 @@ fn add_sector_checksums(log: &[u8]) -> Vec<u8> {
 fn segment(input: &mut Input<'_>, in_batches: bool) -> Vec<u8> {
     let head = (meta(), 0u64, Index(1), HardState::default(), 0u64);
     let mut file = Vec::new();
-    let payload = rmp_serde::to_vec(&head).expect("plain values");
+    let payload = rmp_serde::to_vec(&head).expect("serializable values");
     append_frame(&mut file, 1, 1, &payload, Salt::new(&[0, 1]));
     let salt = Salt::new(&[1, 2, 0]);
     while !input.is_empty() {
         file.resize(file.len().next_multiple_of(508), 0);
         let (kind, version) = (input.byte() % 8, 1 + input.byte() / 250);
-        let payload = input.piece();
+        let payload = input.chunk();
         if !in_batches {
             append_frame(&mut file, kind, version, payload, salt);
             continue;
@@ -111,15 +111,15 @@ pub fn wal_seeds() -> Vec<Vec<u8>> {
     let batch = WalBatch { entries: &entries, hard_state: Some(hard_state), ..WalBatch::default() };
     wal.append(&batch).and_then(|()| wal.sync()).expect("a disk without failures");
     let file = disk.contents(Path::new(FIRST_SEGMENT)).expect("the segment exists");
-    let encoded = |value: &Entry| rmp_serde::to_vec(value).expect("plain values");
+    let encoded = |value: &Entry| rmp_serde::to_vec(value).expect("serializable values");
     let mut batches = vec![2];
     for entry in &entries {
-        batches.extend([&[2, 0][..], &piece(encoded(entry))].concat());
+        batches.extend([&[2, 0][..], &chunk(encoded(entry))].concat());
     }
-    let hard_state = rmp_serde::to_vec(&hard_state).expect("plain values");
-    batches.extend([&[3, 0][..], &piece(hard_state)].concat());
-    batches.extend([&[4, 0][..], &piece([0x93, 1, 1, 0xc2])].concat());
-    let end = [&[1, 6, 0][..], &piece([0x91, 1])].concat();
+    let hard_state = rmp_serde::to_vec(&hard_state).expect("serializable values");
+    batches.extend([&[3, 0][..], &chunk(hard_state)].concat());
+    batches.extend([&[4, 0][..], &chunk([0x93, 1, 1, 0xc2])].concat());
+    let end = [&[1, 6, 0][..], &chunk([0x91, 1])].concat();
     vec![[&[0], &file[..]].concat(), batches, end]
 }
 
@@ -139,15 +139,15 @@ const SNAPSHOT_META: SnapshotMeta = SnapshotMeta {
     state_version: 1,
 };
 
-/// The first byte of the input selects what the rest is: a complete file, the payloads of its frames,
-/// or the records of the state.
+/// The first byte selects how the rest is interpreted: as a raw file, as frame payloads, or as
+/// state records.
 pub fn snapshot(data: &[u8]) {
     let mut input = Input(data);
     let mode = input.byte() % 3;
     if mode == 2 {
         let mut loader = codec::Loader::default();
         while !input.is_empty() {
-            if loader.push(input.piece()).is_err() {
+            if loader.push(input.chunk()).is_err() {
                 return;
             }
         }
@@ -161,11 +161,11 @@ pub fn snapshot(data: &[u8]) {
         input.0.to_vec()
     } else {
         let mut file = Vec::new();
-        let head = rmp_serde::to_vec(&SNAPSHOT_META).expect("plain values");
+        let head = rmp_serde::to_vec(&SNAPSHOT_META).expect("serializable values");
         append_frame(&mut file, 1, 1, &head, Salt::new(&[1, 5]));
         while !input.is_empty() {
             let (kind, version) = (input.byte() % 5, 1 + input.byte() / 250);
-            append_frame(&mut file, kind, version, input.piece(), Salt::new(&[1, 1, 5]));
+            append_frame(&mut file, kind, version, input.chunk(), Salt::new(&[1, 1, 5]));
         }
         file
     };
@@ -199,22 +199,22 @@ pub fn snapshot_seeds() -> Vec<Vec<u8>> {
     let mut writer = writer.expect("an empty disk");
     let mut records = vec![2];
     codec::encode(&state, |record| {
-        records.extend(piece(record));
+        records.extend(chunk(record));
         writer.push(record)
     })
     .expect("a disk without failures");
     writer.finish().expect("a disk without failures");
     let path = SNAPSHOT_META.name().path(Path::new("/snap"));
     let file = disk.contents(&path).expect("the snapshot exists");
-    let frames = [&[1, 2, 0][..], &piece(b"\x93\x01\x02\x03"), &[3, 0], &piece([0x94, 0, 1, 2, 3])];
+    let frames = [&[1, 2, 0][..], &chunk(b"\x93\x01\x02\x03"), &[3, 0], &chunk([0x94, 0, 1, 2, 3])];
     vec![[&[0], &file[..]].concat(), frames.concat(), records]
 }
 
 /// The buckets of an etcd database, in order.
 const BUCKETS: [&str; 7] = ["auth", "authRoles", "authUsers", "callboard", "key", "lease", "meta"];
 
-/// The first byte of the input selects what the rest is: a complete file, or the content of the buckets
-/// in a valid file.
+/// The first byte selects how the rest is interpreted: as a raw file, or as bucket contents to be
+/// stored in a valid file.
 pub fn etcd_db(data: &[u8]) {
     let mut input = Input(data);
     let file = if input.byte() % 2 == 0 { input.0.to_vec() } else { database(&mut input) };
@@ -230,7 +230,7 @@ fn database(input: &mut Input<'_>) -> Vec<u8> {
     let mut buckets = BTreeMap::<&str, BTreeMap<&[u8], &[u8]>>::new();
     while !input.is_empty() {
         let name = BUCKETS[usize::from(input.byte()) % BUCKETS.len()];
-        let (key, value) = (input.piece(), input.piece());
+        let (key, value) = (input.chunk(), input.chunk());
         buckets.entry(name).or_default().insert(key, value);
     }
     let mut file = Vec::new();
@@ -265,7 +265,7 @@ pub fn etcd_db_seeds() -> Vec<Vec<u8>> {
             BUCKETS.iter().enumerate().filter(|(_, name)| with_callboard || **name != "callboard")
         {
             let visited = database.visit(name, |item| {
-                items.extend(pieces(&[at as u8], [item.key, item.value]));
+                items.extend(chunks(&[at as u8], [item.key, item.value]));
                 Ok::<_, bolt::BoltError>(())
             });
             assert!(visited.is_ok());
@@ -341,13 +341,12 @@ fn put(key: &'static str, value: &'static str, lease: i64) -> V3Put {
     }
 }
 
-/// Applies a sequence of entries, as far as they can be decoded. The resulting state must be one that
-/// can be encoded and loaded again.
+/// Applies every entry that can be decoded. The resulting state must survive a snapshot round trip.
 pub fn entry(data: &[u8]) {
     let mut input = Input(data);
     let mut state = initial_state();
     while !input.is_empty() {
-        let encoded = input.piece();
+        let encoded = input.chunk();
         _ = callboard::command::proposer(encoded);
         let Ok(proposal) = rmp_serde::from_slice::<Proposal>(encoded) else { continue };
         state.apply(next_index(&state), Term(1), Some(&proposal));
@@ -358,9 +357,9 @@ pub fn entry(data: &[u8]) {
 
 pub fn entry_seeds() -> Vec<Vec<u8>> {
     let encode = |(at, command): (usize, Command)| {
-        rmp_serde::to_vec(&proposal(at as u64, command)).expect("plain values")
+        rmp_serde::to_vec(&proposal(at as u64, command)).expect("serializable values")
     };
     let all: Vec<Vec<u8>> = commands().into_iter().enumerate().map(encode).collect();
-    let each = all.iter().map(|one| pieces(&[], [one]));
-    each.chain([all.iter().flat_map(piece).collect()]).collect()
+    let each = all.iter().map(|one| chunks(&[], [one]));
+    each.chain([all.iter().flat_map(chunk).collect()]).collect()
 }

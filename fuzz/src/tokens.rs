@@ -1,4 +1,4 @@
-//! Fuzzes the parsers of credentials: simple tokens, JWTs, and names with passwords.
+//! Fuzzes the credential parsers: simple tokens, JWTs and Basic authentication.
 
 use std::{sync::OnceLock, time::Duration};
 
@@ -24,8 +24,8 @@ pub fn run(data: &[u8]) {
     let text = String::from_utf8_lossy(data);
     _ = SimpleToken::read(&text);
     if let Some(claims) = jwt().verify(&text) {
-        // In Base64 some bits have no meaning, so the signature may be written differently. The rest
-        // must be unchanged.
+        // Base64 has unused bits, so the signature may have other encodings. The signed part must
+        // be unchanged.
         let signed = token();
         let part = |text: &str| text.rsplit_once('.').map(|(signed, _)| signed.to_owned());
         assert_eq!(part(&text), part(&signed), "only tokens that we signed are valid: {claims:?}");

@@ -1,5 +1,5 @@
-//! Fuzzes the parsers of v3 requests: the requests of all RPCs as Protobuf and as JSON, gRPC frames,
-//! and the checks that need no state.
+//! Fuzzes the v3 request parsers: every RPC's request as Protobuf and as JSON, gRPC framing, and
+//! stateless request validation.
 
 use std::fmt::Debug;
 
@@ -25,7 +25,7 @@ use callboard::http::{
 };
 use futures_util::{FutureExt as _, StreamExt as _};
 
-use super::{Input, pieces};
+use super::{Input, chunks};
 
 /// The default of `--max-txn-ops`.
 const MAX_OPS: usize = 128;
@@ -33,8 +33,8 @@ const MAX_OPS: usize = 128;
 const TXN: &str = "/etcdserverpb.KV/Txn";
 const WATCH: &str = "/etcdserverpb.Watch/Watch";
 
-/// Decodes the request of the RPC at index `number` of the table, and the messages of the streaming
-/// RPCs.
+/// Decodes the input as a request for the RPC at index `number` in the method table, and as the
+/// messages of the streaming RPCs.
 fn read(codec: &'static dyn Codec, number: u8, request: &[u8]) {
     let request = Bytes::copy_from_slice(request);
     if let Some((rpc, ..)) = Unary::ALL.get(usize::from(number)) {
@@ -50,8 +50,8 @@ fn read(codec: &'static dyn Codec, number: u8, request: &[u8]) {
     }
 }
 
-/// Decodes the same from JSON. JSON that can be converted to Protobuf must be a valid request, unless
-/// it is nested too deeply.
+/// Like [`read`], for JSON. JSON that converts to Protobuf must yield a valid request, unless it is
+/// nested too deeply.
 fn read_json(number: u8, json: &[u8]) {
     if let Some((rpc, path, _)) = Unary::ALL.get(usize::from(number))
         && let Ok(request) = to_protobuf(path, json)
@@ -74,8 +74,8 @@ fn read_json(number: u8, json: &[u8]) {
     }
 }
 
-/// Checks that a message that can be written as JSON is the same when it is read back. Enum values
-/// without a name cannot be written as JSON.
+/// Checks that a message survives a JSON round trip if it can be written as JSON at all, which is
+/// not the case for unnamed enum values.
 fn check_json_round_trip<M>(path: &str, message: &M)
 where
     M: prost::Message + Default + PartialEq + Debug + serde::Serialize + 'static,
@@ -89,8 +89,8 @@ where
     }
 }
 
-/// The nesting depth. JSON may be nested 128 levels deep and Protobuf 100, and one level of Protobuf
-/// can be three of JSON.
+/// Returns the nesting depth. The limit is 128 levels for JSON and 100 for Protobuf, and one
+/// Protobuf level can take three JSON levels.
 fn depth(text: &[u8]) -> usize {
     let (mut deepest, mut depth) = (0usize, 0usize);
     for byte in text {
@@ -163,7 +163,7 @@ pub fn protobuf_seeds() -> Vec<Vec<u8>> {
     seeds
 }
 
-/// Reads a request body of the gateway, which may contain several JSON objects.
+/// Parses a gateway request body, which may contain several JSON objects.
 pub fn json(data: &[u8]) {
     let mut input = Input(data);
     let number = input.byte();
@@ -192,8 +192,8 @@ type DecodedFrames = (Vec<(bool, Bytes)>, Option<callboard::http::grpc::framing:
 fn decode_frames(bytes: &[u8], chunk_size: usize) -> DecodedFrames {
     let mut framing = GrpcFrameDecoder::new(4096);
     let mut messages = Vec::new();
-    for piece in bytes.chunks(chunk_size) {
-        framing.push(Bytes::copy_from_slice(piece));
+    for chunk in bytes.chunks(chunk_size) {
+        framing.push(Bytes::copy_from_slice(chunk));
         loop {
             match framing.take() {
                 Ok(Some(message)) => messages.push((message.compressed, message.bytes)),
@@ -220,6 +220,6 @@ pub fn framing_seeds() -> Vec<Vec<u8>> {
         [&frame[..], &frame].concat(),
         vec![0, 0, 0, 0, 0, 1, 0, 0, 0, 1, 7],
         vec![0, 0xff, 0xff, 0xff, 0xff, 1],
-        pieces(&[2], [b"x"]),
+        chunks(&[2], [b"x"]),
     ]
 }

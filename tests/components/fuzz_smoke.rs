@@ -1,10 +1,10 @@
-//! Runs every fuzz target briefly with the normal tests, on its seeds and on random mutations of them.
-//! This checks that the targets build and that their seeds are valid, and finds the most obvious
-//! failures. `fuzz/README.md` says how to fuzz for longer.
+//! Runs every fuzz target briefly on its seeds and on random mutations of them. This verifies that
+//! the targets build and that their seeds are valid, and it catches shallow bugs. See
+//! `fuzz/README.md` for longer runs.
 //!
-//! `CALLBOARD_FUZZ_RUNS` sets the number of mutations for each target, `CALLBOARD_FUZZ_SEED` the random
-//! seed, `CALLBOARD_FUZZ_TARGETS` the targets (default: all). A failure prints the input.
-//! `CALLBOARD_FUZZ_CORPUS` is a directory into which the seeds are written, for cargo-fuzz.
+//! `CALLBOARD_FUZZ_RUNS` sets the number of mutations per target, `CALLBOARD_FUZZ_SEED` the random
+//! seed, and `CALLBOARD_FUZZ_TARGETS` the targets (default: all). A failure prints its input. If
+//! `CALLBOARD_FUZZ_CORPUS` is set, the seeds are written to that directory for cargo-fuzz.
 
 #[path = "../../fuzz/src/lib.rs"]
 mod fuzz;
@@ -22,14 +22,14 @@ const SPECIAL_BYTES: [&[u8]; 12] = [
     &[0xff; 4],
     &[0xff; 8],
     &[0x7f, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff],
-    &[0xdd, 0xff, 0xff, 0xff, 0xff], // an endless MessagePack array
+    &[0xdd, 0xff, 0xff, 0xff, 0xff], // a MessagePack array of maximum length
     b"%00",
     b"\"",
     b"[[[[[[[[",
     b"{\"a\":{\"a\":",
 ];
 
-/// Applies one to five random changes, some of which insert a part of `other`.
+/// Applies a few random mutations, some of which splice in a part of `other`.
 fn mutate(input: &[u8], other: &[u8], random: &mut Random) -> Vec<u8> {
     let mut bytes = input.to_vec();
     for _ in 0..=random.below(4) {
@@ -85,10 +85,10 @@ fn run_target(target: &Target, runs: u64, seed: u64) {
         fuzz::run(target.name, input);
     };
     if let Ok(corpus) = env::var("CALLBOARD_FUZZ_CORPUS") {
-        let folder = Path::new(&corpus).join(target.name);
-        fs::create_dir_all(&folder).unwrap();
+        let dir = Path::new(&corpus).join(target.name);
+        fs::create_dir_all(&dir).unwrap();
         for (at, seed) in seeds.iter().enumerate() {
-            fs::write(folder.join(format!("seed-{at}")), seed).unwrap();
+            fs::write(dir.join(format!("seed-{at}")), seed).unwrap();
         }
     }
     run_input(&[]);

@@ -1,7 +1,7 @@
-//! Parts of the server in the test process, without sockets: storage, formats, engines, parsers.
+//! In-process tests of server components, without sockets: storage, formats, engines and parsers.
 #![allow(
     clippy::duplicate_mod,
-    reason = "the fuzz targets and `wire_check` give the forged messages different sources of randomness"
+    reason = "fuzz targets and tests drive the same generators from different sources of randomness"
 )]
 
 mod engines;

@@ -1,6 +1,7 @@
 //! TLS handshakes over an in-memory pipe: which certificates are accepted, and how changed
 //! certificate files are reloaded.
 
+mod differential;
 mod go_compatibility;
 mod key_files;
 
