@@ -1,21 +1,51 @@
-//! CORS headers (`--cors`). Responses to allowed origins have the three headers that etcd sends. Pages and preflight
-//! requests of browsers get further ones, so that they can use all APIs.
+//! The cross-origin policy (`--cors`): which web pages may send requests, and the response headers
+//! that let them read the result.
+//!
+//! Browsers send some cross-origin requests without a preflight, such as a `text/plain` POST or a
+//! WebSocket handshake. Withholding response headers would not stop those, so every transport calls
+//! [`Cors::check`] before it runs a handler.
 
 use actix_http::{
-    Method, RequestHead,
+    HttpMessage as _, Method, Request, RequestHead,
     header::{self, HeaderName, HeaderValue},
 };
+use url::Origin;
 
+pub use self::source::RequestView;
+use self::source::{Source, parse_origin};
 use super::response::ApiResponse;
+
+mod source;
+
+/// A constant, because a name that is given as text is parsed for each request.
+const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The allowed origins.
 #[derive(Clone, Debug)]
-pub enum Cors {
-    /// `*`: every origin.
-    Any,
-    /// Exactly these origins.
-    Listed(Vec<String>),
+pub struct Cors {
+    allows_any: bool,
+    /// The origins that are listed by name.
+    listed: Vec<Origin>,
 }
+
+/// The reason why a cross-origin request is rejected.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum CrossOriginError {
+    /// The origin is not allowed at all.
+    #[error("cross-origin request rejected: the origin is not listed in the cors option")]
+    NotListed,
+    /// Only `*` allows the origin, and the browser may have attached credentials by itself.
+    #[error(
+        "cross-origin request rejected: a client certificate or Basic credentials are accepted \
+         only from origins that the cors option lists by name"
+    )]
+    AmbientCredentials,
+}
+
+/// Marks a connection whose peer presented a client certificate. It is stored in the connection
+/// data for HTTP/1, and in the request's extensions for HTTP/2.
+#[derive(Clone, Copy, Debug)]
+pub struct HasCertificate;
 
 /// An origin that may read a response.
 #[derive(Clone, Debug)]
@@ -27,38 +57,85 @@ pub struct AllowedOrigin {
 /// The kind of client that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sender {
-    /// Not a browser, or a page of the same origin.
+    /// A client that sends no `Origin`. It gets only the three headers that etcd sends.
     Program,
-    /// A page of another origin.
+    /// A web page.
     Page,
     /// A browser's preflight request.
-    Browser,
+    Preflight,
 }
 
 impl Cors {
-    /// Creates the rule from `--cors`. An empty list allows no origin.
+    /// Creates the policy from the values of `--cors`. The value `none` names no origin, so on its
+    /// own it allows only the server's own pages.
     pub fn new(origins: &[String]) -> Cors {
-        if origins.iter().any(|origin| origin == "*") {
-            return Cors::Any;
+        Cors {
+            allows_any: origins.iter().any(|origin| origin == "*"),
+            listed: origins.iter().filter_map(|origin| parse_origin(origin)).collect(),
         }
-        Cors::Listed(origins.to_vec())
     }
 
-    /// Returns the origin to allow in the response. `None` if the request's origin is not allowed.
+    /// Whether the list contains `*`.
+    pub fn allows_any(&self) -> bool {
+        self.allows_any
+    }
+
+    /// Checks that the sender of a request may use this server.
+    pub fn check(&self, request: RequestView<'_>) -> Result<(), CrossOriginError> {
+        match request.source() {
+            Source::Own => Ok(()),
+            Source::Foreign(Some(origin)) if self.listed.contains(&origin) => Ok(()),
+            Source::Foreign(_) if !self.allows_any => Err(CrossOriginError::NotListed),
+            // Ignoring the credentials would not be enough: while authentication is off, the
+            // certificate that the port requires is the only access control.
+            Source::Foreign(_) if request.has_ambient_credentials() => {
+                Err(CrossOriginError::AmbientCredentials)
+            }
+            Source::Foreign(_) => Ok(()),
+        }
+    }
+
+    /// Applies [`Cors::check`] to a request that is not gRPC.
+    pub fn check_http(&self, request: &Request) -> Result<(), CrossOriginError> {
+        if !is_from_browser(request.head()) || opens_dashboard(request.head()) {
+            return Ok(());
+        }
+        let headers = request.head().headers();
+        self.check(RequestView {
+            header: &|name| headers.get(name).map(HeaderValue::as_bytes),
+            has_certificate: request.conn_data::<HasCertificate>().is_some()
+                || request.extensions().contains::<HasCertificate>(),
+        })
+    }
+
+    /// Returns the origin that may read the response. `None` if no foreign origin may.
     pub fn allowed(&self, request: &RequestHead) -> Option<AllowedOrigin> {
         let origin = request.headers().get(header::ORIGIN);
         let sender = match origin {
             None => Sender::Program,
-            Some(_) if request.method == Method::OPTIONS => Sender::Browser,
+            Some(_) if request.method == Method::OPTIONS => Sender::Preflight,
             Some(_) => Sender::Page,
         };
-        let Cors::Listed(origins) = self else {
+        if self.allows_any {
             return Some(AllowedOrigin { origin: HeaderValue::from_static("*"), sender });
-        };
+        }
         let origin = origin?;
-        let listed = origins.iter().any(|allowed| allowed.as_bytes() == origin.as_bytes());
-        listed.then(|| AllowedOrigin { origin: origin.clone(), sender })
+        let is_listed = self.listed.contains(&parse_origin(origin.to_str().ok()?)?);
+        is_listed.then(|| AllowedOrigin { origin: origin.clone(), sender })
     }
+}
+
+/// Whether a request has a header by which browsers identify the page that sent it.
+pub fn is_from_browser(request: &RequestHead) -> bool {
+    request.headers().contains_key(header::ORIGIN) || request.headers().contains_key(SEC_FETCH_SITE)
+}
+
+/// Whether a request follows a link to the dashboard. Any site may link to it: its files contain no
+/// data, and other pages cannot embed them.
+fn opens_dashboard(request: &RequestHead) -> bool {
+    request.method == Method::GET
+        && !request.headers().contains_key(header::ORIGIN)
+        && matches!(request.uri.path(), "/" | "/ui" | "/ui/" | "/ui/index.html")
 }
 
 /// The headers that pages may send: those that an API reads, and those that common libraries add.
@@ -94,35 +171,118 @@ pub fn allow(response: &mut ApiResponse, allowed: Option<AllowedOrigin>) {
         Sender::Page => {
             headers.insert(header::ACCESS_CONTROL_EXPOSE_HEADERS, RESPONSE_HEADERS);
         }
-        Sender::Browser => {
+        Sender::Preflight => {
             headers.insert(header::ACCESS_CONTROL_ALLOW_HEADERS, REQUEST_HEADERS);
         }
     }
     if origin != "*" {
-        headers.append(header::VARY, HeaderValue::from_static("Origin")); // caches must keep one response for each
+        // Caches must keep a separate response for each origin.
+        headers.append(header::VARY, HeaderValue::from_static("Origin"));
     }
     headers.insert(header::ACCESS_CONTROL_ALLOW_ORIGIN, origin);
 }
 
 #[cfg(test)]
 mod tests {
-    use super::*;
+    use super::{CrossOriginError::*, *};
+
+    fn cors(list: &str) -> Cors {
+        Cors::new(&list.split(',').map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    /// Checks a request whose headers are written as `name: value|name: value`.
+    fn check(list: &str, headers: &str, has_certificate: bool) -> Result<(), CrossOriginError> {
+        let header = |name: &str| {
+            let mut pairs = headers.split('|').filter_map(|line| line.split_once(": "));
+            pairs.find(|pair| pair.0 == name).map(|pair| pair.1.as_bytes())
+        };
+        cors(list).check(RequestView { header: &header, has_certificate })
+    }
 
     #[test]
-    fn origins() {
-        let origin = |cors: &[&str], sent: Option<&'static str>| {
-            let cors: Vec<String> = cors.iter().map(|&s| s.to_owned()).collect();
-            let mut request = actix_http::Request::new();
+    fn same_origin_requests_are_always_accepted() {
+        for headers in [
+            "host: db:2379",
+            "host: db:2379|sec-fetch-site: none",
+            "host: db:2379|origin: http://db:2379",
+            "host: DB:2379|origin: http://db:2379",
+            "host: db:443|origin: https://db",
+            "host: db|origin: https://db",
+            "host: [::1]:2379|origin: http://[::1]:2379",
+            "host: backend|origin: https://db|sec-fetch-site: same-origin",
+            "host: backend|origin: null|sec-fetch-site: same-origin",
+            "host: backend|origin: http://db:81|x-forwarded-host: db:81, inner",
+            "host: backend|origin: http://db:81|forwarded: for=a;Host=\"db:81\", host=inner",
+        ] {
+            assert_eq!(check("none", headers, false), Ok(()), "{headers}");
+        }
+    }
+
+    #[test]
+    fn other_origins_need_a_wildcard() {
+        for headers in [
+            "host: db:2379|origin: http://db:2380",
+            "host: db:2379|origin: http://db",
+            "host: db|origin: http://db:2379",
+            "host: db:80|origin: https://db",
+            "host: db|origin: http://db.example",
+            "host: db|origin: null",
+            "host: db|origin: none",
+            "host: db|origin: ",
+            "host: db|origin: https://page",
+            "host: db|origin: http://page:81",
+            "origin: http://db",
+            "host: db|sec-fetch-site: cross-site",
+            "host: db|sec-fetch-site: same-site",
+            "host: db|origin: http://db|sec-fetch-site: cross-site",
+            "host: backend|origin: http://inner|x-forwarded-host: db, inner",
+        ] {
+            assert_eq!(check("none", headers, false), Err(NotListed), "{headers}");
+            assert_eq!(check("http://page", headers, false), Err(NotListed), "{headers}");
+            assert_eq!(check("*", headers, false), Ok(()), "{headers}");
+        }
+    }
+
+    #[test]
+    fn listed_origins_are_normalized() {
+        for list in ["https://page", "https://Page:443", "https://page/", "none,https://page"] {
+            let headers = "host: db|origin: https://page|sec-fetch-site: cross-site";
+            assert_eq!(check(list, headers, false), Ok(()), "{list}");
+        }
+    }
+
+    #[test]
+    fn ambient_credentials_need_an_origin_that_is_listed_by_name() {
+        for (headers, has_certificate, expected) in [
+            ("origin: https://other", true, Err(AmbientCredentials)),
+            ("origin: https://other|authorization: token", true, Err(AmbientCredentials)),
+            ("origin: https://other|authorization: bAsic YTpi", false, Err(AmbientCredentials)),
+            ("sec-fetch-site: cross-site", true, Err(AmbientCredentials)),
+            ("host: db:2379|origin: http://db:2379", true, Err(AmbientCredentials)),
+            ("host: db:2379|origin: https://db:2379", true, Ok(())),
+            ("origin: https://other|authorization: Bearer token", false, Ok(())),
+            ("origin: https://other|via: 1.1 proxy", true, Ok(())),
+            ("origin: https://page|authorization: Basic YTpi", true, Ok(())),
+            ("authorization: Basic YTpi", true, Ok(())),
+        ] {
+            assert_eq!(check("*,https://page", headers, has_certificate), expected, "{headers}");
+        }
+    }
+
+    #[test]
+    fn responses_name_the_allowed_origin() {
+        let origin = |list: &str, sent: Option<&'static str>| {
+            let mut request = Request::new();
             if let Some(sent) = sent {
                 request.headers_mut().insert(header::ORIGIN, HeaderValue::from_static(sent));
             }
-            let allowed = Cors::new(&cors).allowed(request.head());
+            let allowed = cors(list).allowed(request.head());
             allowed.map(|allowed| allowed.origin.to_str().expect("ASCII").to_owned())
         };
-        assert_eq!(origin(&["*"], None).as_deref(), Some("*"));
-        assert_eq!(origin(&["http://a"], Some("http://a")).as_deref(), Some("http://a"));
-        assert_eq!(origin(&["http://a"], Some("http://b")), None);
-        assert_eq!(origin(&["http://a"], None), None);
-        assert_eq!(origin(&[], Some("http://a")), None);
+        assert_eq!(origin("*", None).as_deref(), Some("*"));
+        assert_eq!(origin("http://A:80", Some("http://a")).as_deref(), Some("http://a"));
+        assert_eq!(origin("http://a", Some("http://b")), None);
+        assert_eq!(origin("http://a", None), None);
+        assert_eq!(origin("none", Some("none")), None);
     }
 }

@@ -11,6 +11,7 @@ use prometheus::core::Collector;
 mod always_zero;
 
 use super::{
+    cors::Cors,
     probes::ETCD_VERSION,
     response::{self, ApiResponse},
 };
@@ -103,6 +104,11 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
         "etcd_server_heartbeat_send_failures_total",
         "The total number of leader heartbeat send failures (likely overloaded from slow disk).",
         load(&raft.late_heartbeats),
+    );
+    page.gauge(
+        "callboard_cors_any_origin",
+        "1 if the cors option allows web pages of every origin, 0 otherwise.",
+        u64::from(Cors::new(&api.settings.cors).allows_any()),
     );
     apply_durations(page, api);
     let id = format!("{:x}", published.identity.member_id);

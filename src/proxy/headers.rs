@@ -50,6 +50,12 @@ pub fn to_endpoint(headers: &server::HeaderMap, client: Option<IpAddr>) -> Heade
     }
     // By this header members know that the certificate of the connection is not the client's.
     forwarded.append(hyper_header::VIA, HeaderValue::from_static("1.1 callboard"));
+    // Members compare the origin of a web page with the host that the browser addressed.
+    if let Some(host) = headers.get(server::HOST)
+        && let Ok(host) = HeaderValue::from_bytes(host.as_bytes())
+    {
+        forwarded.entry(HeaderName::from_static("x-forwarded-host")).or_insert(host);
+    }
     let mut clients = values("x-forwarded-for");
     clients.extend(client.map(|ip| ip.to_string()));
     if let Ok(value) = HeaderValue::from_str(&clients.join(", "))
@@ -114,6 +120,7 @@ mod tests {
                 "content-type=text/plain",
                 "via=1.1 callboard",
                 "x-forwarded-for=10.0.0.9, 127.0.0.1",
+                "x-forwarded-host=proxy:1",
                 "x-many=a",
                 "x-many=b"
             ]

@@ -27,6 +27,7 @@ use tokio::sync::Semaphore;
 
 use crate::{
     config::{self, Config},
+    http::cors::Cors,
     service::drain::DrainSignal,
     tls::{Dialer, TlsError},
 };
@@ -40,6 +41,8 @@ pub struct Proxy {
     pub settings: config::ProxyConfig,
     /// The largest body of a request (`--max-request-bytes`).
     pub body_bytes_max: usize,
+    /// The cross-origin policy. Endpoints apply their own as well.
+    pub cors: Cors,
     /// The endpoints.
     pub director: director::Director,
     /// The shared watches.
@@ -65,6 +68,7 @@ impl Proxy {
         Ok(Arc::new(Proxy {
             settings,
             body_bytes_max: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
+            cors: Cors::new(&config.cors),
             director: director::Director::new(settings.failure_wait),
             endpoints_tls: match config.client_tls.outgoing() {
                 Some(tls) => Dialer::new(tls, None)?,

@@ -38,6 +38,7 @@ use crate::{
     config::{Config, ProxyMode, Url},
     http::{
         body::{self, BodyError},
+        cors::{HasCertificate, is_from_browser},
         server::{
             accept::{AcceptError, Security, Socket, SourceCheck, Tls, accept},
             connection::{ConnectionState, NO_EVENT, end_with_connection},
@@ -202,6 +203,9 @@ fn connection_service(
     let http = HttpService::build()
         .on_connect_ext(|io: &ClientStream<MaybeTlsStream>, data| {
             data.insert(Rc::clone(io.state()));
+            if io.get_ref().peer_certificates().is_some() {
+                data.insert(HasCertificate);
+            }
         })
         .keep_alive(IDLE_TIMEOUT)
         .client_request_timeout(HEAD_TIMEOUT)
@@ -263,7 +267,10 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
     let method = request.method().clone();
     proxy.metrics.request(&method);
     let payload = request.take_payload();
-    let local_response = if proxy.settings.mode == ProxyMode::ReadOnly && method != Method::GET {
+    let local_response = if let Err(error) = proxy.cors.check_http(&request) {
+        proxy.metrics.dropped(&method, "cross_origin");
+        Some(local::message(StatusCode::FORBIDDEN, &error.to_string()))
+    } else if proxy.settings.mode == ProxyMode::ReadOnly && method != Method::GET {
         proxy.metrics.dropped(&method, "readonly");
         Some(local::empty(StatusCode::NOT_IMPLEMENTED))
     } else {
@@ -333,7 +340,9 @@ async fn forward_request(
 ) -> ProxyResponse {
     let method = request.method();
     let watch = WatchTarget::from_uri(&upstream_request.target);
+    // An endpoint's response to a browser depends on the page's origin, so it cannot be shared.
     if let Some(target) = watch
+        && !is_from_browser(request.head())
         && *method == Method::GET
         && upstream_request.body.is_empty()
         && let Some(JoinedWatch { headers, event }) =

@@ -6,6 +6,7 @@ mod auth_matrix;
 mod auth_revoked;
 mod auth_v2;
 mod auth_v3;
+mod cross_origin;
 mod dashboard;
 mod etcd_client;
 mod gateway_v3;

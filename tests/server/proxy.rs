@@ -490,3 +490,22 @@ fn connections_are_reused_and_may_be_half_closed() {
     assert!(responses.ends_with("\r\n0\r\n\r\n"), "the watch ends without an event: {responses}");
     wait_for_watchers(&server, 0);
 }
+
+/// The list of either the member or the proxy is enough, although the proxy rewrites `Host`.
+#[test]
+fn an_unlisted_origin_is_rejected_through_a_proxy() {
+    let listed = &["--cors=http://page"][..];
+    for (member_flags, proxy_flags) in [(listed, &[][..]), (&[], listed)] {
+        let server = Server::start(member_flags);
+        let proxy = Proxy::start(&[server.client_addr()], proxy_flags);
+        let put_from = |origin: &str| proxy.send(&put("v").header("Origin", origin)).status();
+        assert_eq!(put_from("http://other"), 403);
+        assert_eq!(put_from("http://page"), 201);
+        assert_eq!(put_from(&format!("http://{}", proxy.addr)), 200);
+        // A page must not join the shared watch of another client.
+        let target = "/v2/keys/k?wait=true";
+        let _shared = proxy.open(target);
+        let watch = Request::new("GET", target).header("Origin", "http://other");
+        assert_eq!(StreamingResponse::open(proxy.addr, &watch, TIMEOUT).unwrap().head.status, 403);
+    }
+}

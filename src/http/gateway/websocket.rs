@@ -3,8 +3,6 @@
 //!
 //! Each message of the client is one request, and each response is one message. A browser cannot set headers, so the
 //! handshake may carry a token in the subprotocols `Bearer, TOKEN`, as in etcd.
-//!
-//! Browsers do not check the origin of web sockets, so the server does: only origins in `--cors` are accepted.
 
 use std::{
     cell::RefCell,
@@ -30,7 +28,6 @@ use tokio_util::codec::{Decoder as _, Encoder as _};
 use super::{Rpc, error, message_bytes_max, run, timeout};
 use crate::{
     http::{
-        cors::Cors,
         credentials::caller,
         response::{self, ApiBody, ApiResponse, RouteOutcome},
     },
@@ -45,12 +42,6 @@ pub fn is_wanted(request: &RequestHead) -> bool {
 
 /// Handles a request for a WebSocket.
 pub(super) fn handle(api: &Arc<ApiContext>, rpc: Rpc, request: &mut Request) -> RouteOutcome {
-    let cors = Cors::new(&api.settings.cors);
-    if request.head().headers().contains_key(header::ORIGIN)
-        && cors.allowed(request.head()).is_none()
-    {
-        return RouteOutcome::Now(response::error_text(StatusCode::FORBIDDEN, &b"Forbidden\n"[..]));
-    }
     let mut upgrade_response = match ws::handshake(request.head()) {
         Ok(upgrade_response) => upgrade_response,
         Err(invalid) => {

@@ -33,6 +33,7 @@ use super::{
 use crate::{
     clock::wall_clock,
     http::{
+        cors::HasCertificate,
         path::escape,
         response::{self, ApiResponse},
     },
@@ -83,6 +84,9 @@ fn to_http1_request(head: &Parts, body: RecvStream, from: ClientInfo) -> Option<
         Payload::Stream { payload: Box::pin(Body(body)) as BoxedPayloadStream }
     };
     let mut request = Http1Request::with_payload(payload);
+    if from.has_certificate {
+        request.extensions_mut().insert(HasCertificate);
+    }
     if let Some(certificate) = from.certificate {
         request.extensions_mut().insert(certificate);
     }

@@ -18,7 +18,7 @@ use super::{
     health,
     incoming::GrpcRequestStream,
     keepalive::OpenCall,
-    metadata::{ClientVersion, Metadata},
+    metadata::{ClientVersion, Metadata, check_origin},
     methods::{Method, is_service, split_path},
     responder::{ClientGone, GrpcResponder},
     streaming,
@@ -49,7 +49,8 @@ pub fn start(
     let stalled_timeout = context.api.settings.stalled_timeout;
     let mut responder = GrpcResponder::new(respond, stalled_timeout, client_version.is_before_3_6);
     // Errors of sending are ignored here and below: they mean that the client is gone.
-    let metadata = match Metadata::read(&head, from) {
+    let admitted = check_origin(&context.cors, &head, from);
+    let metadata = match admitted.and_then(|()| Metadata::read(&head, from)) {
         Ok(metadata) => metadata,
         Err(invalid) => {
             _ = responder.reject_call(&invalid);

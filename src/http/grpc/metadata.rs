@@ -5,7 +5,10 @@ use std::{sync::Arc, time::Duration};
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header, request::Parts};
 
 use crate::{
-    http::v3::error::{Code, RpcError},
+    http::{
+        cors::{Cors, RequestView},
+        v3::error::{Code, RpcError},
+    },
     service::{
         auth::{bare_token, certificate::ClientInfo},
         caller::RequestContext,
@@ -97,6 +100,23 @@ fn is_before_3_6(client_version: &str) -> bool {
     let mut numbers = client_version.split('.').map(|part| part.parse::<u32>().ok());
     matches!((numbers.next().flatten(), numbers.next().flatten()), (Some(major), Some(minor))
         if (major, minor) < (3, 6))
+}
+
+/// Applies the cross-origin policy to a call. A script can send gRPC's content type after a
+/// preflight request.
+pub fn check_origin(cors: &Cors, head: &Parts, from: &ClientInfo) -> Result<(), InvalidCall> {
+    if !head.headers.contains_key(header::ORIGIN) {
+        return Ok(()); // browsers send it with every POST
+    }
+    let header = |name: &str| match head.uri.authority() {
+        Some(authority) if name == "host" => Some(authority.as_str().as_bytes()),
+        _ => head.headers.get(name).map(HeaderValue::as_bytes),
+    };
+    let request = RequestView { header: &header, has_certificate: from.has_certificate };
+    cors.check(request).map_err(|error| {
+        let error = RpcError::with_text(Code::PermissionDenied, error.to_string());
+        InvalidCall::new(StatusCode::FORBIDDEN, error)
+    })
 }
 
 impl Metadata {

@@ -19,7 +19,7 @@ use actix_http::Request;
 
 use crate::{audit_log::AuditLog, service::ApiContext};
 
-use super::{api_set::ApiSet, response::ApiResponse, v3::Services};
+use super::{api_set::ApiSet, cors::Cors, response::ApiResponse, v3::Services};
 
 pub mod authority;
 pub mod bridge;
@@ -53,6 +53,7 @@ pub struct GrpcContext {
     /// Handles requests that are not gRPC.
     http: HttpHandler,
     apis: ApiSet,
+    cors: Cors,
     /// The longest request message that is accepted.
     message_bytes_max: usize,
 }
@@ -62,7 +63,8 @@ impl GrpcContext {
     pub fn new(api: Arc<ApiContext>, http: HttpHandler, apis: ApiSet) -> GrpcContext {
         let message_bytes_max = api.settings.max_request_bytes.saturating_add(OVERHEAD_BYTES);
         let services = Services::new(Arc::clone(&api));
-        GrpcContext { api, services, http, apis, message_bytes_max }
+        let cors = Cors::new(&api.settings.cors);
+        GrpcContext { api, services, http, apis, cors, message_bytes_max }
     }
 
     /// Whether a client certificate authenticates its user (`--client-cert-auth`).

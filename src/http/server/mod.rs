@@ -30,6 +30,7 @@ use super::grpc::{self, GrpcContext};
 use crate::{
     http::{
         api_set::ApiSet,
+        cors::HasCertificate,
         server::{
             accept::{AcceptError, Socket, SourceCheck, TLS_HANDSHAKE, accept},
             local_worker::LocalWorker,
@@ -323,6 +324,9 @@ fn connections<C: Connection>(
         .on_connect_ext(move |io: &ClientStream<PeekedStream<MaybeTlsStream>>, data| {
             data.insert(Rc::clone(io.state()));
             let stream = io.get_ref().get_ref();
+            if stream.peer_certificates().is_some() {
+                data.insert(HasCertificate);
+            }
             if needs_name && let Some(name) = CommonName::of_connection(stream, is_user) {
                 data.insert(name);
             }
@@ -427,7 +431,8 @@ where
             let needs_name = is_user || grpc.audit().is_some();
             let certificate = needs_name.then(|| CommonName::of_connection(io.get_ref(), is_user));
             let certificate = certificate.flatten();
-            let from = ClientInfo { address: peer, certificate, watches: None };
+            let has_certificate = io.get_ref().peer_certificates().is_some();
+            let from = ClientInfo { address: peer, has_certificate, certificate, watches: None };
             // Boxed: HTTP/1.1 connections would otherwise reserve memory for it.
             Box::pin(grpc::server::serve(io, from, grpc)).await;
         }

@@ -15,6 +15,7 @@ use crate::{
     http::{
         api_set::ApiSet,
         body, cluster,
+        cors::Cors,
         credentials::v2_credentials,
         gateway::{self, websocket},
         log_level, path, probes,
@@ -28,9 +29,20 @@ use crate::{
 };
 
 /// Handles a request. Returns the response or a future of it.
-pub fn route(api: &Arc<ApiContext>, apis: ApiSet, mut request: Request) -> RouteOutcome {
+pub fn route(
+    api: &Arc<ApiContext>,
+    cors: &Cors,
+    apis: ApiSet,
+    mut request: Request,
+) -> RouteOutcome {
     let is_endless = websocket::is_wanted(request.head());
-    match (find_handler(api, apis, &mut request), request.take_payload()) {
+    let outcome = match cors.check_http(&request) {
+        Ok(()) => find_handler(api, apis, &mut request),
+        Err(error) => {
+            RouteOutcome::Now(response::error_text(StatusCode::FORBIDDEN, format!("{error}\n")))
+        }
+    };
+    match (outcome, request.take_payload()) {
         // A WebSocket request has no end: the connection is closed after the response.
         (outcome, _) if is_endless => outcome,
         // With HTTP/2, an unread body does not affect other requests.

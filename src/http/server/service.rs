@@ -1,5 +1,6 @@
 //! The actix service that handles each HTTP request. It is called directly, without actix-web's router and middleware.
-//! It adds CORS headers, and adapts responses to HTTP/1.0 and to clients that have closed their sending side.
+//! It enforces the cross-origin policy, and adapts responses to HTTP/1.0 and to clients that have
+//! closed their sending side.
 
 use std::{
     convert::Infallible,
@@ -78,7 +79,7 @@ impl Service<Request> for ApiService {
             awaits_event: false,
             allowed_origin: self.cors.allowed(request.head()),
         };
-        match route::route(&self.api, self.apis, request) {
+        match route::route(&self.api, &self.cors, self.apis, request) {
             RouteOutcome::Now(response) => ApiFuture::Now(Some(delivery.finish(response))),
             RouteOutcome::Later(future) => ApiFuture::Later(future, delivery),
             RouteOutcome::Awaiting(future) => {

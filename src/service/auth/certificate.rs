@@ -24,6 +24,8 @@ pub struct CommonName {
 pub struct ClientInfo {
     /// Its address. `None` for a Unix socket.
     pub address: Option<SocketAddr>,
+    /// Whether it presented a client certificate.
+    pub has_certificate: bool,
     /// The name in its certificate, if it is needed.
     pub certificate: Option<CommonName>,
     /// Limits the watches of the connection, if it can have several streams.
@@ -42,6 +44,11 @@ const PROXY_HEADERS: [&str; 8] = [
     "grpcgateway-user-agent",
 ];
 
+/// Whether a request has a header that a proxy or a gRPC gateway adds.
+pub fn is_forwarded(has_header: impl Fn(&str) -> bool) -> bool {
+    PROXY_HEADERS.iter().any(|header| has_header(header))
+}
+
 impl CommonName {
     /// Reads the name from a connection's certificate. `is_user`: the name authenticates a user. Returns `None`
     /// without a certificate or a name.
@@ -55,8 +62,7 @@ impl CommonName {
     /// Returns the name for one request. It authenticates no user if the request has a proxy's headers.
     #[must_use]
     pub fn of_request_with(self, has_header: impl Fn(&str) -> bool) -> CommonName {
-        let is_forwarded = PROXY_HEADERS.iter().any(|header| has_header(header));
-        CommonName { is_user: self.is_user && !is_forwarded, ..self }
+        CommonName { is_user: self.is_user && !is_forwarded(has_header), ..self }
     }
 
     /// Returns the name, whether or not it authenticates a user.
