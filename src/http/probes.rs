@@ -17,6 +17,9 @@ use crate::{command::AlarmKind, http::response::RouteOutcome, service::ApiContex
 /// The etcd version that this server is compatible with. Clients choose their protocol by it.
 pub const ETCD_VERSION: &str = "3.6.0";
 
+/// The error with which a corrupt member rejects reads.
+const CORRUPT: &str = "etcdserver: corrupt cluster";
+
 /// `GET /version`.
 pub fn version() -> ApiResponse {
     response::json(StatusCode::OK, version_json())
@@ -31,7 +34,8 @@ pub fn version_json() -> String {
 }
 
 /// `GET /health`: healthy if no alarm is active (except excluded ones), there is a leader, and a linearizable read
-/// succeeds. With `serializable=true` only alarms are checked.
+/// succeeds. With `serializable=true` only alarms are checked. A corrupt member serves no reads, so
+/// it is unhealthy even if its alarm is excluded.
 pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     if api.published.draining.load(Ordering::Acquire) {
         return RouteOutcome::Now(health_response(api, Some("SERVER STOPPING")));
@@ -41,6 +45,10 @@ pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     let raised = state.alarms().iter().map(|(_, kind)| alarm_name(*kind));
     if let Some(alarm) = raised.into_iter().find(|name| !excluded.iter().any(|not| not == name)) {
         return RouteOutcome::Now(health_response(api, Some(&format!("ALARM {alarm}"))));
+    }
+    if api.is_corrupt(&state) {
+        let reason = format!("RANGE ERROR:{CORRUPT}");
+        return RouteOutcome::Now(health_response(api, Some(&reason)));
     }
     let mut parameters = form_urlencoded::parse(query.as_bytes());
     if parameters.find(|(name, _)| name == "serializable").is_some_and(|(_, value)| value == "true")
@@ -86,11 +94,12 @@ pub fn alarm_name(kind: AlarmKind) -> &'static str {
 /// A single check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// No alarm reports that members hold different data.
+    /// No member has the alarm CORRUPT. As in etcd, any such alarm fails this check on all members,
+    /// because all of them reject v3 writes.
     DataCorruption,
     /// The member can read its own state.
     SerializableRead,
-    /// The member can read the latest committed state.
+    /// The member can read the latest committed state, and its own data is not corrupt.
     LinearizableRead,
     /// The member is not a learner.
     NonLearner,
@@ -123,6 +132,9 @@ impl Check {
                 let own = state.membership().member(api.published.identity.member_id);
                 let is_learner = own.is_some_and(|member| member.learner);
                 is_learner.then(|| "this member is a learner".to_owned())
+            }
+            Check::LinearizableRead if api.is_corrupt(&api.published.state.load()) => {
+                Some(CORRUPT.to_owned())
             }
             Check::LinearizableRead => api.read_index().await.err().map(|e| e.to_string()),
             Check::NotDraining => {

@@ -2,8 +2,8 @@
 //! limit are rejected at once and counted, so that the others are served well.
 //!
 //! Each class of requests has its own limit, so that a flood of reads cannot delay writes, nor either of them leases.
-//! Raft and health checks have no limit. A request acquires its permit when it begins to wait (for the log, a read
-//! index or a thread), so requests that need not wait are never rejected.
+//! Raft and operators' requests have no limit. A request acquires its permit when it begins to wait
+//! (for the log, a read index or a thread), so requests that need not wait are never rejected.
 
 use std::sync::{
     Arc,
@@ -13,6 +13,7 @@ use std::sync::{
 use bytes::Bytes;
 
 pub mod connections;
+mod priority;
 
 use crate::{
     command::{Command, V3Op},

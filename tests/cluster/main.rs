@@ -9,6 +9,7 @@ mod disaster;
 mod lost_data;
 mod members_v3;
 mod no_quorum;
+mod operator_access;
 mod packaging;
 mod peer_stream;
 mod snapshot_state;

@@ -22,15 +22,17 @@ use super::{
     },
 };
 use crate::{
-    command::{AuthChange, Command, KeyRange, PasswordHash, Permission, V3Command, V3Op},
+    command::{AuthChange, KeyRange, PasswordHash, Permission, V3Op},
     service::{
-        auth::{self, HashError, PasswordError, SimpleToken, Tokens},
+        auth::{
+            self, HashError, PasswordError, Tokens,
+            login::{self, LoginError},
+        },
         caller::RequestContext,
     },
     storage::{
-        apply::Applied,
         mvcc::auth::{AuthError, AuthState, ROOT},
-        v3::{V3Applied, V3Error},
+        v3::V3Error,
     },
 };
 
@@ -59,10 +61,10 @@ impl Services {
     /// Returns whether authentication is enabled. Needs no permission, because any client can find out.
     pub async fn auth_status(
         &self,
-        _caller: &RequestContext,
+        caller: &RequestContext,
         _request: AuthStatusRequest,
     ) -> Result<AuthStatusResponse, RpcError> {
-        self.api.read_index().await?;
+        self.api.admin_read_index(caller).await?;
         let state = self.api.published.state.load();
         let (enabled, auth_revision) = (state.auth().enabled(), state.auth().revision());
         Ok(AuthStatusResponse { header: self.header_now(), enabled, auth_revision })
@@ -83,31 +85,21 @@ impl Services {
             let (user, password) = (&request.name, &request.password);
             let auth_revision =
                 self.api.authenticator.check_password(published, remote, user, password).await?;
-            let secret = match self.api.authenticator.tokens() {
-                Tokens::Simple { .. } => SimpleToken::make_secret(),
-                Tokens::Jwt(jwt) => {
-                    let token = auth::sign(jwt, user, auth_revision).map_err(|error| {
-                        RpcError::with_text(error::Code::Unknown, error.to_string())
-                    })?;
-                    return Ok(AuthenticateResponse { header: self.header_now(), token });
+            let token = match self.api.authenticator.tokens() {
+                Tokens::Jwt(jwt) => auth::sign(jwt, user, auth_revision).map_err(|error| {
+                    RpcError::with_text(error::Code::Unknown, error.to_string())
+                })?,
+                Tokens::Simple { ttl } => {
+                    match login::issue_token(&self.api, user, auth_revision, *ttl).await {
+                        Ok(token) => token,
+                        // The user changed after the check, so check the password again.
+                        Err(LoginError::Rejected(V3Error::AuthOldRevision)) => continue,
+                        Err(LoginError::Rejected(error)) => return Err(error.into()),
+                        Err(LoginError::Failed(error)) => return Err(error.into()),
+                    }
                 }
             };
-            let token = SimpleToken::hash_of(&secret);
-            let change = AuthChange::Login { user: user.clone(), token, auth_revision };
-            let command = Command::V3(V3Command { caller: None, op: V3Op::Auth(change) });
-            let Applied::V3(V3Applied { result, .. }) = self.api.propose(command).await? else {
-                unreachable!("the outcome of a v3 command")
-            };
-            match result {
-                Ok(_) => {
-                    self.api.authenticator.sweep(published);
-                    let token =
-                        SimpleToken::with_index(&secret, published.state.load().applied_index);
-                    return Ok(AuthenticateResponse { header: self.header_now(), token });
-                }
-                Err(V3Error::AuthOldRevision) => {} // users changed after the check: check the password again
-                Err(error) => return Err(error.into()),
-            }
+            return Ok(AuthenticateResponse { header: self.header_now(), token });
         }
         Err(error::AUTH_OLD_REVISION)
     }
@@ -135,7 +127,7 @@ impl Services {
         caller: &RequestContext,
         request: AuthUserGetRequest,
     ) -> Result<AuthUserGetResponse, RpcError> {
-        self.api.read_index().await?;
+        self.api.admin_read_index(caller).await?;
         if self.api.user_of(caller)?.is_none_or(|user| user != request.name) {
             self.api.authorize_root(caller)?;
         }
@@ -153,7 +145,7 @@ impl Services {
         caller: &RequestContext,
         _request: AuthUserListRequest,
     ) -> Result<AuthUserListResponse, RpcError> {
-        self.api.read_index().await?;
+        self.api.admin_read_index(caller).await?;
         self.api.authorize_root(caller)?;
         let users = self.api.published.state.load().auth().users().keys().cloned().collect();
         Ok(AuthUserListResponse { header: self.header_now(), users })
@@ -217,7 +209,7 @@ impl Services {
         caller: &RequestContext,
         request: AuthRoleGetRequest,
     ) -> Result<AuthRoleGetResponse, RpcError> {
-        self.api.read_index().await?;
+        self.api.admin_read_index(caller).await?;
         let user = self.api.user_of(caller)?;
         let state = self.api.published.state.load();
         let auth = state.auth();
@@ -235,7 +227,7 @@ impl Services {
         caller: &RequestContext,
         _request: AuthRoleListRequest,
     ) -> Result<AuthRoleListResponse, RpcError> {
-        self.api.read_index().await?;
+        self.api.admin_read_index(caller).await?;
         self.api.authorize_root(caller)?;
         let roles = self.api.published.state.load().auth().roles().keys().cloned().collect();
         Ok(AuthRoleListResponse { header: self.header_now(), roles })

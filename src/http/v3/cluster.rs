@@ -83,7 +83,7 @@ impl Services {
     ) -> Result<MemberListResponse, RpcError> {
         self.api.authorize_user(caller)?;
         if request.linearizable {
-            self.api.read_index().await?;
+            self.api.admin_read_index(caller).await?;
         }
         let (header, members) = (self.header_without_revision(), self.members());
         Ok(MemberListResponse { header, members })

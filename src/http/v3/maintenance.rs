@@ -43,7 +43,7 @@ impl Services {
         }?;
         let alarms = match (action, alarm_kind(alarm)) {
             (AlarmAction::Get, kind) => {
-                self.api.read_index().await?;
+                self.api.admin_read_index(caller).await?;
                 let state = self.api.published.state.load();
                 let raised = state.alarms().iter();
                 let matching = raised.filter(|(_, raised)| kind.is_none_or(|kind| kind == *raised));

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::LocalBoxFuture};
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 use super::{
     RequestStream, ResponseStream, Services,
@@ -22,6 +22,7 @@ use crate::{
     audit_log::AuditedOperation,
     http::pieces::EncodedResponse,
     service::{
+        auth::login::OPERATOR_WAIT,
         caller::RequestContext,
         limits::{Permit, RequestClass},
     },
@@ -154,10 +155,17 @@ impl Unary {
         codec: &'static dyn Codec,
         request: Bytes,
     ) -> Result<EncodedResponse, RpcError> {
-        if !matches!(self, Unary::Range | Unary::Status) {
-            services.refuse_learner()?; // `range` checks: serializable is allowed
+        // A learner serves its status and serializable ranges, and the login that they may need.
+        if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
+            services.refuse_learner()?;
         }
-        services.api.wait_for_token(caller).await;
+        if self == Unary::Status {
+            // Clients send one token to all members. One that is cut off from the others must
+            // reject the token early enough for the client to log in there.
+            _ = Box::pin(timeout(OPERATOR_WAIT, services.api.wait_for_token(caller))).await;
+        } else {
+            services.api.wait_for_token(caller).await;
+        }
         let UnaryCall { only_reads, mut audit, handler } =
             self.start(services, caller, codec, request)?;
         let encoded = match handler.await {

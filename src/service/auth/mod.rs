@@ -31,6 +31,7 @@ use crate::{
 pub mod certificate;
 mod es512;
 pub mod jwt;
+pub mod login;
 mod password_cache;
 mod throttle;
 

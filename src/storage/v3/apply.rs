@@ -8,7 +8,7 @@ use smallvec::SmallVec;
 
 use super::{TxnOutcome, V3Error, auth, lease, txn};
 use crate::{
-    command::{AlarmKind, V3Command, V3DeleteRange, V3Op, V3Put},
+    command::{AlarmKind, AuthChange, V3Command, V3DeleteRange, V3Op, V3Put},
     storage::{
         apply::LeaseChange,
         mvcc::{
@@ -150,8 +150,16 @@ impl<'a> V3WriteTxn<'a> {
         if alarms.is_empty() {
             return Ok(());
         }
-        let is_automatic = matches!(op, V3Op::LeaseExpire { .. } | V3Op::LeaseCheckpoint { .. });
-        if !is_automatic && alarms.iter().any(|(_, kind)| *kind == AlarmKind::Corrupt) {
+        // An operator must be able to log in to clear the alarm. A login changes no replicated
+        // state, so members that run 0.1.0 and reject it still have the same state. No other
+        // operation may be exempted for as long as such members or their logs exist.
+        let is_exempt = matches!(
+            op,
+            V3Op::LeaseExpire { .. }
+                | V3Op::LeaseCheckpoint { .. }
+                | V3Op::Auth(AuthChange::Login { .. })
+        );
+        if !is_exempt && alarms.iter().any(|(_, kind)| *kind == AlarmKind::Corrupt) {
             return Err(V3Error::Corrupt);
         }
         let needs_space = match op {

@@ -232,6 +232,37 @@ fn alarms_block_operations() {
     store.put("a", "3");
 }
 
+/// Release 0.1.0 rejects all of these, and its members must reach the same state.
+#[test]
+fn the_corrupt_alarm_allows_logins_but_no_change_of_users() {
+    use crate::{
+        command::{AuthChange, AuthInfo, PasswordHash, TokenHash},
+        storage::mvcc::auth::ROOT,
+    };
+
+    let mut store = TestStore::new();
+    let auth = Arc::make_mut(&mut store.state.auth);
+    auth.add_user(ROOT, Some(PasswordHash(String::new()))).unwrap();
+    auth.grant_role(ROOT, ROOT).unwrap();
+    auth.enable().unwrap();
+    let (user, auth_revision) = (ROOT.to_owned(), auth.revision());
+    store.apply(Command::Alarm { member: MemberId(7), kind: AlarmKind::Corrupt, raised: true });
+    let (auth_before, revision_before) = (Arc::clone(&store.state.auth), store.state.revision);
+    let login = AuthChange::Login { user: user.clone(), token: TokenHash([0; 32]), auth_revision };
+    for (change, expected) in [
+        (login, Ok(V3Outcome::Done)),
+        (AuthChange::RoleAdd { name: "role".to_owned() }, Err(V3Error::Corrupt)),
+        (AuthChange::Disable, Err(V3Error::Corrupt)),
+    ] {
+        let caller = Some(AuthInfo { user: user.clone(), auth_revision });
+        let command = V3Command { caller, op: V3Op::Auth(change) };
+        let outcome = apply(&mut store.state, Term(1), UnixNanos(0), &command);
+        assert_eq!(outcome.applied.result, expected, "{command:?}");
+        assert!(Arc::ptr_eq(&store.state.auth, &auth_before), "{command:?}");
+        assert_eq!(store.state.revision, revision_before);
+    }
+}
+
 /// Even if the client that waited has lost its permissions, or its user was deleted.
 #[test]
 fn releasing_a_contender_needs_no_permission() {

@@ -1,0 +1,331 @@
+//! With TLS and authentication on, an operator can run the repair procedures in every degraded
+//! state, with each kind of credentials.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    process::{Command, Output},
+    thread,
+};
+
+use crate::support::{
+    certs::{self, Authority, CertificateSpec, VALID},
+    clock::poll,
+    cluster::{FAST, SETTLE},
+    http::{Client, Request, Response},
+    server::{Server, free_addrs},
+    tunnel::tunnel,
+};
+use serde_json::{Value, json};
+
+/// `root:secret`
+const BASIC: &str = "Basic cm9vdDpzZWNyZXQ=";
+
+/// How the command-line client authenticates.
+#[derive(Clone, Copy, Debug)]
+enum Login {
+    /// As `root` by password, with a certificate that names no user.
+    Password,
+    /// With the certificate of `root`.
+    Certificate,
+}
+
+const LOGINS: [Login; 2] = [Login::Password, Login::Certificate];
+
+struct Member {
+    /// Its client address is that of the metrics listener.
+    server: Server,
+    clients: SocketAddr,
+    /// A plain-text tunnel to `clients`, with a certificate that names no user.
+    tunnel: SocketAddr,
+}
+
+/// A cluster that requires certificates on both ports, with the users `root` and `app`.
+struct SecureCluster {
+    members: Vec<Member>,
+    flags: Vec<String>,
+    dir: tempfile::TempDir,
+}
+
+impl SecureCluster {
+    fn start(size: usize, flags: &[&str]) -> SecureCluster {
+        let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
+        let authority = Authority::new("ca");
+        certs::write_file(dir.path(), "ca.crt", &authority.pem);
+        for name in ["member", "root", "nobody"] {
+            authority.sign(dir.path(), name, CertificateSpec { name, ..VALID });
+        }
+        fs::write(dir.path().join("jwt.key"), [b'k'; 32]).unwrap();
+        let path = dir.path().display().to_string();
+        let flags = FAST.iter().chain(flags).map(|flag| flag.replace("DIR", &path)).collect();
+        let mut cluster = SecureCluster { members: Vec::new(), flags, dir };
+        (0..size).for_each(|_| cluster.prepare_member());
+        let all: Vec<usize> = (0..size).collect();
+        all.iter().for_each(|&n| cluster.spawn(n, &all, "new"));
+        cluster.members.iter_mut().for_each(|member| member.server.wait_ready());
+        for command in [
+            "put /k v",
+            "user add root:secret",
+            "user add app:secret",
+            "user grant-role root root",
+            "auth enable",
+        ] {
+            cluster.run(0, Login::Certificate, command);
+        }
+        all.iter().for_each(|&n| _ = cluster.run(n, Login::Certificate, "get /k"));
+        cluster
+    }
+
+    fn prepare_member(&mut self) {
+        let [clients, peer, metrics] = free_addrs();
+        let (n, dir) = (self.members.len(), self.dir.path().display());
+        let server = Server::of_flags(metrics, peer, |data_dir| {
+            let mut flags = vec![
+                "serve".to_owned(),
+                format!("--name=n{n}"),
+                format!("--data-dir={}", data_dir.display()),
+                format!("--listen-client-urls=https://{clients}"),
+                format!("--advertise-client-urls=https://{clients}"),
+                format!("--listen-metrics-urls=http://{metrics}"),
+                format!("--listen-peer-urls=https://{peer}"),
+                format!("--initial-advertise-peer-urls=https://{peer}"),
+                "--bcrypt-cost=4".to_owned(),
+                "--strict-reconfig-check=false".to_owned(),
+            ];
+            for port in ["", "peer-"] {
+                flags.extend([
+                    format!("--{port}cert-file={dir}/member.crt"),
+                    format!("--{port}key-file={dir}/member.key"),
+                    format!("--{port}trusted-ca-file={dir}/ca.crt"),
+                    format!("--{port}client-cert-auth"),
+                ]);
+            }
+            [flags, self.flags.clone()].concat()
+        });
+        let tunnel = tunnel(clients, self.dir.path(), "nobody");
+        self.members.push(Member { server, clients, tunnel });
+    }
+
+    fn spawn(&mut self, n: usize, initial: &[usize], state: &str) {
+        let entry = |&n: &usize| format!("n{n}=https://{}", self.members[n].server.peer_addr());
+        let initial = initial.iter().map(entry).collect::<Vec<_>>().join(",");
+        self.members[n].server.spawn_with(&[
+            &format!("--initial-cluster={initial}"),
+            &format!("--initial-cluster-state={state}"),
+        ]);
+    }
+
+    /// Adds a member through the first of `existing`, starts it and returns its number.
+    fn join(&mut self, existing: &[usize], options: &str) -> usize {
+        let n = self.members.len();
+        self.prepare_member();
+        let peer = self.members[n].server.peer_addr();
+        let add = format!("member add n{n} --peer-urls=https://{peer} {options}");
+        self.run(existing[0], Login::Password, &add);
+        self.spawn(n, &[existing, &[n]].concat(), "existing");
+        n
+    }
+
+    fn try_run(&self, n: usize, login: Login, command: &str) -> Output {
+        let (certificate, user) = match login {
+            Login::Password => ("nobody", Some("--user=root:secret")),
+            Login::Certificate => ("root", None),
+        };
+        Command::new(env!("CARGO_BIN_EXE_callboard"))
+            .current_dir(self.dir.path())
+            .env("XDG_CONFIG_HOME", self.dir.path())
+            .arg(format!("--endpoints=https://{}", self.members[n].clients))
+            .args(["--cacert=ca.crt", "--command-timeout=20s"])
+            .args([format!("--cert={certificate}.crt"), format!("--key={certificate}.key")])
+            .args(user)
+            .args(command.split_whitespace())
+            .output()
+            .unwrap()
+    }
+
+    /// Runs a client command at member `n` and returns its output. Panics if it fails.
+    fn run(&self, n: usize, login: Login, command: &str) -> String {
+        let output = self.try_run(n, login, command);
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(output.status.success(), "{command} at n{n} by {login:?}: {error}");
+        String::from_utf8(output.stdout).unwrap()
+    }
+
+    /// Runs the commands that need only the member itself.
+    fn inspect(&self, n: usize) {
+        for login in LOGINS {
+            for command in ["endpoint status", "snapshot save saved.db"] {
+                self.run(n, login, command);
+            }
+        }
+    }
+
+    fn call(&self, n: usize, token: &str, path: &str, body: &Value) -> Response {
+        let request = Request::new("POST", path).header("Authorization", token);
+        Client::new(self.members[n].tunnel).send(&request.body(body.to_string())).unwrap()
+    }
+
+    fn token(&self, n: usize, user: &str) -> Option<String> {
+        let body = json!({"name": user, "password": "secret"});
+        let response = self.call(n, "", "/v3/auth/authenticate", &body);
+        let response: Value = serde_json::from_slice(&response.body).unwrap();
+        response["token"].as_str().map(str::to_owned)
+    }
+
+    fn accepts(&self, n: usize, token: &str) -> bool {
+        self.call(n, token, "/v3/maintenance/status", &json!({})).status() == 200
+    }
+
+    fn id(&self, n: usize) -> u64 {
+        let status = self.run(n, Login::Certificate, "endpoint status -w json");
+        let status: Value = serde_json::from_str(&status).unwrap();
+        status[0]["Status"]["header"]["member_id"].as_u64().unwrap()
+    }
+
+    fn raise(&self, alarm: &str, member: u64) {
+        let body = json!({"action": "ACTIVATE", "memberID": member.to_string(), "alarm": alarm});
+        let response =
+            self.call(0, &self.token(0, "root").unwrap(), "/v3/maintenance/alarm", &body);
+        assert_eq!(response.status(), 200, "{}", response.text());
+    }
+
+    fn wait_for_probe(&self, n: usize, target: &str, status: u16) {
+        let probe = || Client::new(self.members[n].server.client_addr()).get(target).ok();
+        let reached = poll(SETTLE, || probe().filter(|response| response.status() == status));
+        assert!(reached.is_some(), "{target} at n{n} never returned {status}");
+    }
+}
+
+#[test]
+fn root_can_disarm_every_alarm_even_after_a_restart() {
+    for tokens in ["simple", "jwt,sign-method=HS256,priv-key=DIR/jwt.key"] {
+        let mut cluster = SecureCluster::start(1, &[&format!("--auth-token={tokens}")]);
+        let id = cluster.id(0);
+        for (alarm, login) in
+            ["CORRUPT", "NOSPACE"].into_iter().flat_map(|a| LOGINS.map(|l| (a, l)))
+        {
+            cluster.raise(alarm, id);
+            cluster.members[0].server.kill();
+            cluster.spawn(0, &[0], "new");
+            cluster.wait_for_probe(0, "/livez", 200);
+            assert!(cluster.run(0, login, "alarm list").contains(alarm));
+            assert!(!cluster.try_run(0, login, "put /k w").status.success(), "{alarm}");
+            cluster.run(0, login, "member list");
+            cluster.run(0, login, "snapshot save saved.db");
+            cluster.run(0, login, "alarm disarm");
+            cluster.run(0, login, "put /k w");
+        }
+    }
+}
+
+#[test]
+fn root_can_replace_a_corrupt_member() {
+    let mut cluster = SecureCluster::start(3, &[]);
+    let id = cluster.id(2);
+    cluster.raise("CORRUPT", id);
+    for (n, status) in [(0, 200), (1, 200), (2, 503)] {
+        // As in etcd, every member is unready, because all of them reject v3 writes.
+        cluster.wait_for_probe(n, "/readyz/data_corruption", 503);
+        // Without that check, a load balancer keeps exactly the members that serve reads.
+        cluster.wait_for_probe(n, "/readyz?exclude=data_corruption", status);
+        cluster.wait_for_probe(n, "/health?exclude=CORRUPT", status);
+        cluster.wait_for_probe(n, "/health?exclude=CORRUPT&serializable=true", status);
+        cluster.wait_for_probe(n, "/livez", 200);
+    }
+    cluster.inspect(0);
+    assert!(cluster.accepts(1, &cluster.token(0, "app").unwrap()), "every user can log in");
+    let remove = Request::new("DELETE", &format!("/v2/members/{id:x}"));
+    let removed =
+        Client::new(cluster.members[0].tunnel).send(&remove.header("Authorization", BASIC));
+    assert_eq!(removed.unwrap().status(), 204);
+    cluster.wait_for_probe(0, "/readyz", 200); // the alarm is removed with its member
+
+    let learner = cluster.join(&[0, 1], "--learner");
+    cluster.wait_for_probe(learner, "/readyz?exclude=non_learner", 200);
+    cluster.inspect(learner);
+    let promote = format!("member promote {:x}", cluster.id(learner));
+    let promoted = || cluster.try_run(0, Login::Password, &promote).status.success().then_some(());
+    poll(SETTLE, promoted).expect("the learner is promoted");
+    cluster.wait_for_probe(learner, "/readyz", 200);
+    cluster.run(learner, Login::Password, "put /k w");
+}
+
+#[test]
+fn root_can_free_space_when_the_quota_is_exceeded() {
+    let cluster = SecureCluster::start(1, &["--quota-backend-bytes=100000"]);
+    let put = format!("put /large {}", "x".repeat(30_000));
+    let accepted =
+        (0..10).take_while(|_| cluster.try_run(0, Login::Password, &put).status.success());
+    // The first revision is 1, and `/k` and the deletion make one each.
+    let revision = accepted.count() + 3;
+    assert!(cluster.run(0, Login::Password, "alarm list").contains("NOSPACE"));
+    cluster.run(0, Login::Password, "del /large");
+    cluster.run(0, Login::Password, &format!("compaction {revision}"));
+    cluster.wait_for_probe(0, "/health", 200);
+    cluster.run(0, Login::Password, &put);
+}
+
+#[test]
+fn root_can_log_in_without_a_quorum() {
+    let mut cluster = SecureCluster::start(3, &[]);
+    cluster.members[1].server.kill();
+    cluster.members[2].server.kill();
+    cluster.inspect(0);
+    let read = cluster.run(0, Login::Password, "get /k --consistency=s --print-value-only");
+    assert_eq!(read.trim(), "v");
+    assert_eq!(cluster.token(0, "app"), None, "other users need the log");
+    let wrong = json!({"name": "root", "password": "wrong"});
+    assert_eq!(cluster.call(0, "", "/v3/auth/authenticate", &wrong).status(), 400);
+
+    // The token reaches the other members when the quorum returns.
+    let token = cluster.token(0, "root").unwrap();
+    cluster.spawn(1, &[0, 1, 2], "new");
+    cluster.wait_for_probe(1, "/readyz", 200);
+    poll(SETTLE, || cluster.accepts(1, &token).then_some(())).expect("the token is replicated");
+    let change = json!({"name": "root", "password": "secret"});
+    assert_eq!(cluster.call(0, &token, "/v3/auth/user/changepw", &change).status(), 200);
+    assert!(!cluster.accepts(0, &token), "a change of the password revokes the token");
+
+    // The quorum is lost for good.
+    cluster.members[1].server.kill();
+    cluster.members[0].server.terminate();
+    let own = format!("--initial-cluster=n0=https://{}", cluster.members[0].server.peer_addr());
+    cluster.members[0].server.spawn_with(&[&own, "--force-new-cluster"]);
+    cluster.wait_for_probe(0, "/readyz", 200);
+    let added = cluster.join(&[0], "");
+    cluster.wait_for_probe(added, "/readyz", 200);
+    cluster.run(added, Login::Password, "put /k w");
+}
+
+#[test]
+fn root_can_list_alarms_while_reads_are_at_their_limit() {
+    let flags = ["--max-requests-reads=1", "--election-timeout=2000"];
+    let mut cluster = SecureCluster::start(2, &flags);
+    let token = cluster.token(0, "root").unwrap();
+    // Without a quorum, a read keeps the only permit until it times out.
+    cluster.members[1].server.kill();
+    let metrics = cluster.members[0].server.client_addr();
+    let metric = |line: &str| Client::new(metrics).get("/metrics").unwrap().text().contains(line);
+    thread::scope(|scope| {
+        scope.spawn(|| cluster.call(0, &token, "/v3/kv/range", &json!({"key": "L2s="})));
+        let is_held = || metric("callboard_requests_under_way{class=\"reads\"} 1").then_some(());
+        poll(SETTLE, is_held).expect("a read waits");
+        for (path, body) in [
+            ("/v3/maintenance/alarm", json!({})),
+            ("/v3/cluster/member/list", json!({"linearizable": true})),
+            ("/v3/auth/user/list", json!({})),
+        ] {
+            let (cluster, token) = (&cluster, &token);
+            scope.spawn(move || {
+                let response = cluster.call(0, token, path, &body);
+                assert_eq!(
+                    response.status(),
+                    503,
+                    "{path} waits for a quorum: {}",
+                    response.text()
+                );
+            });
+        }
+    });
+    assert!(metric("callboard_requests_refused_total{class=\"reads\"} 0"));
+}
