@@ -8,6 +8,7 @@
 pub mod api_set;
 mod blocking;
 pub mod body;
+pub mod chunked;
 mod cluster;
 pub mod cors;
 pub mod credentials;
@@ -18,7 +19,6 @@ pub mod json;
 pub mod log_level;
 pub mod path;
 pub mod peer;
-pub mod pieces;
 pub mod probes;
 pub mod response;
 pub mod rest;

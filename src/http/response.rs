@@ -30,7 +30,7 @@ pub enum ApiBody {
     /// A complete body. The response has its length.
     Whole(Bytes),
     /// A body of this length, which is encoded while it is sent.
-    Pieces(u64, Pin<Box<dyn Stream<Item = Bytes>>>),
+    Chunked(u64, Pin<Box<dyn Stream<Item = Bytes>>>),
     /// A long poll: at most one chunk, when an event comes. `None` after that.
     Once(Option<Pin<Box<dyn Future<Output = Option<Bytes>>>>>),
     /// A stream of chunks.
@@ -40,7 +40,7 @@ pub enum ApiBody {
 impl ApiBody {
     /// Whether the body waits for no event, so that its length is known.
     pub fn is_whole(&self) -> bool {
-        matches!(self, ApiBody::Whole(_) | ApiBody::Pieces(..))
+        matches!(self, ApiBody::Whole(_) | ApiBody::Chunked(..))
     }
 }
 
@@ -50,7 +50,7 @@ impl MessageBody for ApiBody {
     fn size(&self) -> BodySize {
         match self {
             ApiBody::Whole(bytes) => BodySize::Sized(bytes.len() as u64),
-            ApiBody::Pieces(len, _) => BodySize::Sized(*len),
+            ApiBody::Chunked(len, _) => BodySize::Sized(*len),
             ApiBody::Once(_) | ApiBody::Stream(_) => BodySize::Stream,
         }
     }
@@ -70,7 +70,7 @@ impl MessageBody for ApiBody {
                 *poll = None;
                 chunk
             }
-            ApiBody::Stream(stream) | ApiBody::Pieces(_, stream) => {
+            ApiBody::Stream(stream) | ApiBody::Chunked(_, stream) => {
                 let Poll::Ready(chunk) = stream.as_mut().poll_next(cx) else {
                     return Poll::Pending;
                 };

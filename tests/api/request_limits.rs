@@ -211,7 +211,7 @@ fn every_kind_of_stream_is_limited_and_frees_its_permit() {
 }
 
 #[test]
-fn a_response_in_pieces_arrives_whole_and_frees_its_permit() {
+fn a_response_in_chunks_arrives_whole_and_frees_its_permit() {
     let server = Server::start(&[]);
     let addr = server.client_addr();
     let (mut http, value) = (Client::new(addr), "v".repeat(100_000));

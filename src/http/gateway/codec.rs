@@ -4,7 +4,7 @@
 use bytes::{Buf as _, BufMut as _, Bytes};
 
 use crate::http::{
-    pieces::{EncodedResponse, Pieces},
+    chunked::{Chunks, EncodedResponse},
     v3::{
         codec::{Codec, Encode},
         error::{Code, RpcError},
@@ -50,9 +50,9 @@ impl Codec for Json {
 
     fn encode_long(&self, response: Response, len: usize) -> EncodedResponse {
         let Ok(response) = LongResponse::json(response) else { return Bytes::new().into() };
-        let mut pieces = Pieces::measure(response);
-        pieces.message_len = len;
-        pieces.into()
+        let mut chunks = Chunks::measure(response);
+        chunks.message_len = len;
+        chunks.into()
     }
 }
 

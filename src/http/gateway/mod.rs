@@ -20,8 +20,8 @@ use tokio::time::Instant;
 use self::codec::Json;
 use super::{
     body::{self, BodyError},
+    chunked::EncodedResponse,
     grpc::{metadata, methods::Method},
-    pieces::EncodedResponse,
     response::{self, ApiResponse},
     v3::{
         Services,
@@ -157,7 +157,7 @@ async fn run_unary(
         EncodedResponse::Whole(bytes) => {
             codec::split_len(bytes).map(|(len, json)| (len, json.into()))?
         }
-        EncodedResponse::Pieces(ref pieces) => (pieces.message_len, response),
+        EncodedResponse::Chunked(ref chunks) => (chunks.message_len, response),
     };
     metrics.sent(1, len);
     Ok(response::with_body(StatusCode::OK, response::JSON, response.into_body()))

@@ -250,12 +250,12 @@ impl WebSocketSession {
                 (self.pending, self.body) = (None, Some(body));
             }
             let Some(body) = &mut self.body else { return Poll::Ready(None) };
-            let is_in_pieces = matches!(body, ApiBody::Pieces(..));
+            let is_chunked = matches!(body, ApiBody::Chunked(..));
             match ready!(Pin::new(body).poll_next(cx)) {
-                Some(Ok(piece)) if is_in_pieces => {
+                Some(Ok(chunk)) if is_chunked => {
                     let is_first = !mem::replace(&mut self.is_fragmented, true);
                     let item =
-                        if is_first { Item::FirstText(piece) } else { Item::Continue(piece) };
+                        if is_first { Item::FirstText(chunk) } else { Item::Continue(chunk) };
                     return Poll::Ready(Some(vec![Message::Continuation(item)]));
                 }
                 None if self.is_fragmented => {

@@ -26,7 +26,7 @@ use super::{
 };
 use crate::{
     http::{
-        pieces::EncodedResponse,
+        chunked::EncodedResponse,
         v3::error::{Code, NO_LEADER, RpcError},
     },
     service::{auth::certificate::ClientInfo, limits::SHORT_BYTES},
@@ -141,9 +141,9 @@ async fn send_long(
 ) -> Result<(), ClientGone> {
     match response {
         EncodedResponse::Whole(frame) => responder.send(frame, 1, is_late).await,
-        EncodedResponse::Pieces(pieces) => {
-            for (at, piece) in pieces.enumerate() {
-                responder.send(piece, usize::from(at == 0), &mut is_late).await?;
+        EncodedResponse::Chunked(chunks) => {
+            for (at, chunk) in chunks.enumerate() {
+                responder.send(chunk, usize::from(at == 0), &mut is_late).await?;
             }
             Ok(())
         }

@@ -5,7 +5,7 @@ use bytes::{BufMut as _, Bytes, BytesMut};
 
 use super::framing::HEAD_BYTES;
 use crate::http::{
-    pieces::{EncodedResponse, Pieces},
+    chunked::{Chunks, EncodedResponse},
     v3::{
         codec::{Codec, Encode, FrameHead},
         error::{Code, RpcError},
@@ -45,7 +45,7 @@ impl Codec for Proto {
         }
         let mut head = BytesMut::new();
         put_head(&mut head, len);
-        Pieces::new(LongResponse::protobuf(head.into(), response), HEAD_BYTES + len).into()
+        Chunks::new(LongResponse::protobuf(head.into(), response), HEAD_BYTES + len).into()
     }
 
     fn frame_head(&self) -> Option<FrameHead> {

@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use crate::{
     http::{
+        chunked::{Chunks, EncodedResponse, StepEncoder, WHOLE_BYTES_MAX},
         json::{push_i64, push_string, push_time, push_u64},
-        pieces::{EncodedResponse, Pieces, StepEncoder, WHOLE_BYTES_MAX},
     },
     storage::{
         mvcc::{record::Action, watch::SharedEvent},
@@ -23,7 +23,7 @@ const GET_START: &[u8] = br#"{"action":"get","node":"#;
 pub fn node_json(node: V2Node, now: UnixNanos) -> EncodedResponse {
     let hint = size_hint(&node);
     if hint > WHOLE_BYTES_MAX && !children_of(&node).is_empty() {
-        return Pieces::measure(Listing { root: node, now, open_dirs: None }).into();
+        return Chunks::measure(Listing { root: node, now, open_dirs: None }).into();
     }
     let mut out = Vec::with_capacity(64 + hint);
     out.extend_from_slice(GET_START);
@@ -261,18 +261,18 @@ mod tests {
     }
 
     #[test]
-    fn a_large_directory_is_the_same_in_pieces() {
+    fn a_large_directory_is_the_same_in_chunks() {
         let files = || Some(vec![file(b"/f", &[b'v'; 1000], 0); 600]);
         let inner = vec![dir("/a", files()), dir("/b", Some(Vec::new())), dir("/c", files())];
         let node = root(Some(vec![dir("/d", Some(inner)), file(b"/t", b"<", SECOND)]));
         let mut expected = GET_START.to_vec();
         push_node(&mut expected, &node, UnixNanos(0));
         expected.extend_from_slice(b"}\n");
-        let EncodedResponse::Pieces(pieces) = node_json(node, UnixNanos(0)) else {
+        let EncodedResponse::Chunked(chunks) = node_json(node, UnixNanos(0)) else {
             panic!("it is long")
         };
-        assert_eq!(pieces.message_len, expected.len());
-        assert!(pieces.collect::<Vec<_>>().concat() == expected);
+        assert_eq!(chunks.message_len, expected.len());
+        assert!(chunks.collect::<Vec<_>>().concat() == expected);
     }
 
     #[test]

@@ -19,9 +19,9 @@ use crate::{
     http::{
         blocking::run_blocking,
         body::{self, BodyError},
+        chunked::EncodedResponse,
         credentials::v2_credentials,
         path::{COMPONENTS_MAX, is_too_deep},
-        pieces::EncodedResponse,
         response::{self, ApiResponse, RouteOutcome},
     },
     metrics::V2RequestKind,

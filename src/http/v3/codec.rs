@@ -10,7 +10,7 @@ use prost::{DecodeError, Message};
 use serde::Serialize;
 
 use super::{error::RpcError, pb::etcdserverpb::response_op::Response};
-use crate::http::pieces::EncodedResponse;
+use crate::http::chunked::EncodedResponse;
 
 /// The format of one transport.
 pub trait Codec: Sync {
@@ -18,7 +18,7 @@ pub trait Codec: Sync {
     fn malformed(&self, error: DecodeError) -> RpcError;
     /// Encodes a response, with the framing that the transport needs.
     fn encode(&self, message: &dyn Encode) -> Bytes;
-    /// Prepares the pieces of a long response, which has `len` bytes in Protobuf.
+    /// Prepares the chunks of a long response, which has `len` bytes in Protobuf.
     fn encode_long(&self, response: Response, len: usize) -> EncodedResponse;
     /// Returns the function that frames Protobuf messages, of which several may be sent as one buffer. `None` if
     /// the format is another.

@@ -12,7 +12,7 @@ use super::pb::{
     KeyValue,
     etcdserverpb::{RangeResponse, response_op::Response},
 };
-use crate::http::pieces::StepEncoder;
+use crate::http::chunked::StepEncoder;
 
 enum Part {
     Encoded(Vec<u8>),
@@ -146,7 +146,7 @@ mod tests {
     use super::*;
     use crate::{
         http::{
-            pieces::Pieces,
+            chunked::Chunks,
             v3::pb::etcdserverpb::{
                 DeleteRangeResponse, PutResponse, ResponseHeader, ResponseOp, TxnResponse,
             },
@@ -155,7 +155,7 @@ mod tests {
     };
 
     #[test]
-    fn the_pieces_are_the_message() {
+    fn the_chunks_are_the_message() {
         let header = Some(ResponseHeader { revision: 7, ..ResponseHeader::default() });
         let key =
             |len| KeyValue::Stored(KeyRecord::new(br#"kvs":["#, &vec![7; len], KeyHead::default()));
@@ -176,7 +176,7 @@ mod tests {
         let put = Response::ResponsePut(PutResponse { header, prev_kv: Some(key(5)) });
         let inner =
             Response::ResponseTxn(txn(vec![Response::ResponseDeleteRange(delete), range(1)]));
-        let joined = |response| Pieces::measure(response).collect::<Vec<_>>().concat();
+        let joined = |response| Chunks::measure(response).collect::<Vec<_>>().concat();
         for message in [TxnResponse::default(), txn(vec![range(0), put, inner, range(1000)])] {
             let response = || Response::ResponseTxn(message.clone());
             assert!(

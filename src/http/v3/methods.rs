@@ -20,7 +20,7 @@ use super::{
 };
 use crate::{
     audit_log::AuditedOperation,
-    http::pieces::EncodedResponse,
+    http::chunked::EncodedResponse,
     service::{
         auth::login::OPERATOR_WAIT,
         caller::RequestContext,

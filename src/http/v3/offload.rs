@@ -11,7 +11,7 @@ use super::{
 use crate::{
     http::{
         blocking::run_blocking,
-        pieces::{EncodedResponse, WHOLE_BYTES_MAX},
+        chunked::{EncodedResponse, WHOLE_BYTES_MAX},
     },
     service::limits::{Limits, Permit, RequestClass},
     storage::v3::V3Error,
@@ -189,7 +189,7 @@ mod tests {
         encode(limits, &Protobuf, outcome.into().boxed(), only_read).await.map(|response| {
             match response {
                 EncodedResponse::Whole(bytes) => bytes.len(),
-                EncodedResponse::Pieces(pieces) => pieces.message_len,
+                EncodedResponse::Chunked(chunks) => chunks.message_len,
             }
         })
     }

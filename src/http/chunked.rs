@@ -1,5 +1,6 @@
-//! Long responses are encoded in pieces while they are sent, so that a slow client does not make the member hold a copy of
-//! all that it reads.
+//! Encodes long responses in chunks while they are sent, so that a slow client does not make the
+//! member hold a copy of the whole response. This is unrelated to HTTP's chunked transfer encoding:
+//! the length is known in advance.
 
 use std::fmt;
 
@@ -12,8 +13,8 @@ use crate::service::limits::{LimitExceeded, Limits, Permit};
 
 /// A response up to about this length is encoded as a whole.
 pub const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The size of a piece. One may be longer by a key with its value.
-const PIECE_BYTES: usize = 128 * 1024;
+/// The size of a chunk. One may be longer by a key with its value.
+const CHUNK_BYTES: usize = 128 * 1024;
 
 /// Encodes a response in small steps. It refers to keys and values of the store, which never change.
 pub trait StepEncoder: Send + 'static {
@@ -24,13 +25,13 @@ pub trait StepEncoder: Send + 'static {
     fn rewind(&mut self);
 }
 
-/// A response that is ready to be sent, as a whole or in pieces.
+/// A response that is ready to be sent, as a whole or in chunks.
 #[derive(Debug)]
 pub enum EncodedResponse {
     /// All of it. Empty if it cannot be sent.
     Whole(Bytes),
     /// A long response, which is encoded while it is sent.
-    Pieces(Box<Pieces>),
+    Chunked(Box<Chunks>),
 }
 
 impl From<Bytes> for EncodedResponse {
@@ -39,9 +40,9 @@ impl From<Bytes> for EncodedResponse {
     }
 }
 
-impl From<Pieces> for EncodedResponse {
-    fn from(pieces: Pieces) -> EncodedResponse {
-        EncodedResponse::Pieces(Box::new(pieces))
+impl From<Chunks> for EncodedResponse {
+    fn from(chunks: Chunks) -> EncodedResponse {
+        EncodedResponse::Chunked(Box::new(chunks))
     }
 }
 
@@ -56,33 +57,33 @@ impl EncodedResponse {
             EncodedResponse::Whole(bytes) if only_reads => limits.track_response(bytes)?.into(),
             EncodedResponse::Whole(bytes) => limits.track_response_anyway(bytes).into(),
             // It counts in full, because it keeps its values in memory when they are overwritten.
-            EncodedResponse::Pieces(mut pieces) => {
-                let (limiter, len) = (limits.responses(), pieces.len);
+            EncodedResponse::Chunked(mut chunks) => {
+                let (limiter, len) = (limits.responses(), chunks.len);
                 let permit =
                     if only_reads { limiter.acquire(len)? } else { limiter.acquire_anyway(len) };
-                pieces.permit = Some(permit);
-                EncodedResponse::Pieces(pieces)
+                chunks.permit = Some(permit);
+                EncodedResponse::Chunked(chunks)
             }
         })
     }
 
-    /// Returns it as the body of an HTTP response. Pieces are encoded on the blocking pool.
+    /// Returns it as the body of an HTTP response. Chunks are encoded on the blocking pool.
     pub fn into_body(self) -> ApiBody {
         match self {
             EncodedResponse::Whole(bytes) => ApiBody::Whole(bytes),
-            EncodedResponse::Pieces(pieces) => {
-                let len = pieces.len as u64;
-                let pieces = stream::unfold(pieces, async |mut pieces| {
-                    run_blocking(move || Some((pieces.next()?, pieces))).await?
+            EncodedResponse::Chunked(chunks) => {
+                let len = chunks.len as u64;
+                let chunks = stream::unfold(chunks, async |mut chunks| {
+                    run_blocking(move || Some((chunks.next()?, chunks))).await?
                 });
-                ApiBody::Pieces(len, Box::pin(pieces))
+                ApiBody::Chunked(len, Box::pin(chunks))
             }
         }
     }
 }
 
-/// The pieces of a response. Each is encoded when it is taken.
-pub struct Pieces {
+/// The chunks of a response. Each is encoded when it is taken.
+pub struct Chunks {
     /// `None` only while it is dropped.
     encoder: Option<Box<dyn StepEncoder>>,
     len: usize,
@@ -91,36 +92,36 @@ pub struct Pieces {
     pub message_len: usize,
 }
 
-impl Pieces {
-    /// Creates the pieces of a response with a known length.
-    pub fn new(encoder: impl StepEncoder, len: usize) -> Pieces {
-        Pieces { encoder: Some(Box::new(encoder)), len, permit: None, message_len: len }
+impl Chunks {
+    /// Creates the chunks of a response with a known length.
+    pub fn new(encoder: impl StepEncoder, len: usize) -> Chunks {
+        Chunks { encoder: Some(Box::new(encoder)), len, permit: None, message_len: len }
     }
 
     /// Encodes a response once to learn its length. That is work for the blocking pool.
-    pub fn measure(mut encoder: impl StepEncoder) -> Pieces {
+    pub fn measure(mut encoder: impl StepEncoder) -> Chunks {
         let (mut part, mut len) = (Vec::new(), 0);
         while encoder.encode_next(&mut part) {
             len += part.len();
             part.clear();
         }
         encoder.rewind();
-        Pieces::new(encoder, len)
+        Chunks::new(encoder, len)
     }
 }
 
-impl Iterator for Pieces {
+impl Iterator for Chunks {
     type Item = Bytes;
 
     fn next(&mut self) -> Option<Bytes> {
         let encoder = self.encoder.as_mut()?;
-        let mut piece = Vec::with_capacity(PIECE_BYTES + PIECE_BYTES / 8);
-        while piece.len() < PIECE_BYTES && encoder.encode_next(&mut piece) {}
-        (!piece.is_empty()).then(|| piece.into())
+        let mut chunk = Vec::with_capacity(CHUNK_BYTES + CHUNK_BYTES / 8);
+        while chunk.len() < CHUNK_BYTES && encoder.encode_next(&mut chunk) {}
+        (!chunk.is_empty()).then(|| chunk.into())
     }
 }
 
-impl Drop for Pieces {
+impl Drop for Chunks {
     /// Frees the keys on the blocking pool: each costs a cache miss.
     fn drop(&mut self) {
         let encoder = self.encoder.take();
@@ -130,9 +131,9 @@ impl Drop for Pieces {
     }
 }
 
-impl fmt::Debug for Pieces {
+impl fmt::Debug for Chunks {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Pieces({} bytes)", self.len)
+        write!(f, "Chunks({} bytes)", self.len)
     }
 }
 
@@ -160,17 +161,17 @@ mod tests {
     }
 
     #[test]
-    fn a_response_is_counted_until_its_last_piece_is_sent() {
+    fn a_response_is_counted_until_its_last_chunk_is_sent() {
         let limits = Limits::new(LimitsConfig { response_bytes: 1 << 20, ..Default::default() });
         let long = |only_reads| {
-            EncodedResponse::from(Pieces::measure(Zeros(0))).track(&limits, only_reads)
+            EncodedResponse::from(Chunks::measure(Zeros(0))).track(&limits, only_reads)
         };
-        let EncodedResponse::Pieces(mut pieces) = long(true).unwrap() else { panic!("in pieces") };
-        assert_eq!(pieces.next().unwrap().len(), PIECE_BYTES);
-        assert_eq!(limits.responses().used(), 6 * PIECE_BYTES);
+        let EncodedResponse::Chunked(mut chunks) = long(true).unwrap() else { panic!("in chunks") };
+        assert_eq!(chunks.next().unwrap().len(), CHUNK_BYTES);
+        assert_eq!(limits.responses().used(), 6 * CHUNK_BYTES);
         assert!(long(true).is_err(), "two exceed the limit");
         assert!(long(false).is_ok(), "the response to a write is always sent");
-        assert_eq!(pieces.count(), 5);
+        assert_eq!(chunks.count(), 5);
         assert_eq!(limits.responses().used(), 0);
     }
 }
