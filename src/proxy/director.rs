@@ -47,12 +47,21 @@ impl Endpoint {
 
     /// Whether requests may be sent to it.
     pub fn is_up(&self, now: Instant) -> bool {
-        locked(&self.down_until).is_none_or(|until| until <= now)
+        self.down_until().is_none_or(|until| until <= now)
     }
 
     /// Marks it as up, after a response.
     pub fn mark_up(&self) {
-        *locked(&self.down_until) = None;
+        *self.down_until() = None;
+    }
+
+    /// Marks it as down until this time.
+    pub fn mark_down(&self, until: Option<Instant>) {
+        *self.down_until() = until;
+    }
+
+    fn down_until(&self) -> MutexGuard<'_, Option<Instant>> {
+        self.down_until.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -105,7 +114,7 @@ impl Director {
     /// Marks an endpoint as down after a failure. Returns whether it was up before.
     pub fn mark_down(&self, endpoint: &Endpoint, now: Instant) -> bool {
         let was_up = endpoint.is_up(now);
-        *locked(&endpoint.down_until) = now.checked_add(self.failure_wait);
+        endpoint.mark_down(now.checked_add(self.failure_wait));
         was_up
     }
 }

@@ -25,7 +25,7 @@ use super::{
     response::{self, ApiResponse},
     v3::{
         Services,
-        error::{Code, NO_LEADER, RpcError},
+        error::{Code, DEADLINE_EXCEEDED, NO_LEADER, RpcError},
         methods::{Streaming, Unary},
     },
 };
@@ -39,6 +39,7 @@ pub mod error;
 pub mod objects;
 pub mod reader;
 pub mod request;
+mod scalars;
 pub mod schema;
 pub mod streaming;
 pub mod websocket;
@@ -47,10 +48,6 @@ pub mod websocket;
 const PREFIXES: [&[u8]; 3] = [b"/v3/", b"/v3beta/", b"/v3alpha/"];
 /// How much longer than `--max-request-bytes` a message may be, for the fields around keys and values. As in etcd.
 const OVERHEAD_BYTES: usize = 512 * 1024;
-
-/// The deadline in `Grpc-Timeout` has passed.
-const DEADLINE_EXCEEDED: RpcError =
-    RpcError::new(Code::DeadlineExceeded, "context deadline exceeded");
 
 /// Whether a path has one of the gateway's prefixes. It may still name no RPC.
 pub fn is_gateway(path: &[u8]) -> bool {

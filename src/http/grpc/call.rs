@@ -27,14 +27,10 @@ use super::{
 use crate::{
     http::{
         chunked::EncodedResponse,
-        v3::error::{Code, NO_LEADER, RpcError},
+        v3::error::{Code, DEADLINE_EXCEEDED, NO_LEADER, RpcError},
     },
     service::{auth::certificate::ClientInfo, limits::SHORT_BYTES},
 };
-
-/// The deadline in `grpc-timeout` has passed.
-pub(super) const DEADLINE_EXCEEDED: RpcError =
-    RpcError::new(Code::DeadlineExceeded, "context deadline exceeded");
 
 /// Starts a gRPC call, in a task of its own unless it is invalid. `open` counts it as open until it has ended.
 pub fn start(

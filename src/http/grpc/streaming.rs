@@ -12,7 +12,6 @@ use tokio::time::{Sleep, sleep};
 
 use super::{
     GrpcContext,
-    call::DEADLINE_EXCEEDED,
     codec::Proto,
     health,
     incoming::GrpcRequestStream,
@@ -26,7 +25,7 @@ use crate::{
     http::{
         v3::{
             ResponseStream,
-            error::{NO_LEADER, RpcError, STOPPED},
+            error::{DEADLINE_EXCEEDED, NO_LEADER, RpcError, STOPPED},
             methods::EncodedMessages,
         },
         wake_tracker::WakeTracker,

@@ -124,6 +124,8 @@ errors! { new:
     LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
     /// The TTL exceeds the maximum.
     LEASE_TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
+    /// The deadline in `grpc-timeout` has passed.
+    DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
     /// This member's data differs from the others'.
     CORRUPT = DataLoss "etcdserver: corrupt cluster";
     /// The cluster has no leader.

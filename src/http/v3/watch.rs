@@ -9,7 +9,7 @@
 //!    watch's events with its [`watcher::EventFilter`]. Watches that always get the same events are grouped,
 //!    so that the next revision is not filtered for each of them again.
 //! 3. The header and the events are encoded as Protobuf once per revision, for all streams. A response to one
-//!    watch is [`response_buffer::Changes`]: these bytes and the watch id.
+//!    watch is [`changes::Changes`]: these bytes and the watch id.
 //! 4. A [`response_buffer::ResponseBuffer`] collects the responses for all APIs. For gRPC it joins short ones
 //!    into batches, and [`shared_encoding`] reuses a batch that another stream of this thread has just sent.
 //!    For the others it calls the API's encoder: JSON for the gateway, server-sent events for `/kv`.
@@ -26,8 +26,10 @@
 //!
 //! [channel]: crate::actors::store::watch_channel
 
+mod changes;
 mod external_events;
 mod history;
+mod initial_keys;
 mod once;
 mod queue;
 mod response_buffer;

@@ -1,27 +1,20 @@
-//! What a watch reads from the published state instead of getting it from Store: the revisions that it
-//! missed, and the keys that exist when it begins (`send_initial`).
-
-use std::{ops::Bound, sync::Arc};
+//! Reads the revisions that a watch has missed from the published state.
 
 use bytes::{Bytes, BytesMut};
 
-use super::watcher::{EventFilter, Watch};
+use super::{
+    changes::RESPONSE_BYTES_MAX,
+    watcher::{EventFilter, Watch},
+};
 use crate::{
     command::{KeyRange, V3Range},
     http::v3::{error::RpcError, pb::Event},
-    storage::{
-        mvcc::{State, record::KeyRecord},
-        v3,
-    },
+    storage::{mvcc::State, v3},
     types::Revision,
 };
 
 /// Revisions read in one step, before other tasks run.
 const RECORDS_MAX: usize = 2048;
-/// A response that has reached this size gets no further revision.
-const RESPONSE_BYTES_MAX: usize = 256 << 10;
-/// The most keys in one response with initial keys.
-const KEYS_MAX: usize = 1024;
 
 /// The events of consecutive revisions that match one watch. Watches of a stream with the same keys and
 /// filter share it if they catch up together.
@@ -103,71 +96,6 @@ pub fn events_of_compacted_revision(
         }
     }
     Ok(events.freeze())
-}
-
-/// The keys that existed when a watch began, sent in bounded responses.
-pub struct InitialKeys {
-    source: Source,
-    /// The revision at which the keys are read.
-    pub revision: Revision,
-}
-
-enum Source {
-    /// The state of that revision, and the last key that was sent.
-    State(Arc<State>, Option<Bytes>),
-    /// For an older revision: the keys that are not sent yet.
-    Keys(std::vec::IntoIter<KeyRecord>),
-}
-
-impl InitialKeys {
-    /// Reads the keys as of `revision`, which must not be compacted.
-    pub fn new(
-        state: &Arc<State>,
-        keys: &KeyRange,
-        revision: Revision,
-    ) -> Result<InitialKeys, RpcError> {
-        let source = if revision == state.revision {
-            Source::State(Arc::clone(state), None)
-        } else {
-            let revision = revision.0 as i64;
-            let query = V3Range { keys: keys.clone(), revision, ..V3Range::default() };
-            Source::Keys(v3::range(state, &query)?.keys.into_iter())
-        };
-        Ok(InitialKeys { source, revision })
-    }
-
-    /// Returns the next keys as events, encoded as fields of a `WatchResponse`, and whether they are the last.
-    pub fn take(&mut self, keys: &KeyRange) -> (Bytes, bool) {
-        match &mut self.source {
-            Source::Keys(remaining) => {
-                let (events, _) = take_bounded(remaining);
-                (events, remaining.len() == 0)
-            }
-            Source::State(state, last) => {
-                let Some((from, to)) = keys.bounds() else { return (Bytes::new(), true) };
-                let from = last.as_deref().map_or(from, Bound::Excluded);
-                let mut remaining = state.keys_between(from, to).cloned().peekable();
-                let (events, last_taken) = take_bounded(&mut remaining);
-                let done = remaining.peek().is_none();
-                drop(remaining);
-                *last = last_taken.map(|record| Bytes::copy_from_slice(record.key()));
-                (events, done)
-            }
-        }
-    }
-}
-
-/// Encodes keys until there are enough for a response. Returns the events, and the last of the keys.
-fn take_bounded(keys: &mut impl Iterator<Item = KeyRecord>) -> (Bytes, Option<KeyRecord>) {
-    let (mut events, mut last) = (BytesMut::new(), None);
-    for record in keys.take(KEYS_MAX) {
-        Event::of_key(record.clone()).put_field(&mut events);
-        last = Some(record);
-        if events.len() >= RESPONSE_BYTES_MAX {
-            break;
-        }
-    }
-    (events.freeze(), last)
 }
 
 #[cfg(test)]

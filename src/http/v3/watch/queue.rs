@@ -13,10 +13,7 @@ use std::{
 
 use futures_util::Stream;
 
-use super::{
-    response_buffer::{Changes, ResponseBuffer},
-    responses::cancel_reason,
-};
+use super::{changes::Changes, response_buffer::ResponseBuffer, responses::cancel_reason};
 use crate::http::v3::{error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse};
 
 /// The future's access to the buffer.

@@ -8,7 +8,7 @@ use std::{cell::RefCell, collections::VecDeque};
 use bytes::{Bytes, BytesMut};
 use smallvec::SmallVec;
 
-use super::response_buffer::Changes;
+use super::changes::Changes;
 use crate::http::v3::codec::FrameHead;
 
 /// The batches that a thread remembers. A stream sends a few before the next one runs.

@@ -17,7 +17,8 @@ use std::{
 use self::live::WatchGroup;
 use super::{
     external_events::{ExternalEvent, ExternalEvents},
-    history::{HistoryChunk, InitialKeys},
+    history::HistoryChunk,
+    initial_keys::InitialKeys,
     queue::ResponseSender,
     responses,
     watcher::{EventFilter, GaugeGuard, Watch, requested_keys},

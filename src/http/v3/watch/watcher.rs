@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use prometheus::IntGauge;
 use smallvec::SmallVec;
 
-use super::history::InitialKeys;
+use super::initial_keys::InitialKeys;
 use crate::{
     command::KeyRange,
     http::v3::pb::{

@@ -8,8 +8,8 @@ use smallvec::smallvec;
 
 use super::{
     super::{
+        changes::header_field,
         history::{self, HistoryChunk},
-        response_buffer::header_field,
         responses,
     },
     WatchStream,

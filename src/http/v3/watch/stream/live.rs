@@ -11,7 +11,7 @@ use smallvec::{SmallVec, smallvec};
 
 use super::{
     super::{
-        response_buffer::{Changes, header_field},
+        changes::{Changes, header_field},
         responses,
         watcher::EventFilter,
     },
