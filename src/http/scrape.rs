@@ -1,15 +1,16 @@
 //! `/metrics`: counters, and current values from the published state, statistics and mailboxes.
 
-use std::{
-    fmt::Write as _,
-    sync::{Arc, atomic::Ordering},
-};
+use std::sync::{Arc, atomic::Ordering};
 
 use actix_http::StatusCode;
 use prometheus::core::Collector;
 
 mod always_zero;
+mod peers;
+mod store;
+mod text;
 
+use self::text::PrometheusText;
 use super::{
     cors::Cors,
     probes::ETCD_VERSION,
@@ -18,7 +19,6 @@ use super::{
 use crate::{
     actors::mailbox::WAIT_BOUNDS_MICROS,
     metrics::MailboxMetrics,
-    published::{PeerPortMetrics, PeerStatus, PublishedState, ROUND_TRIP_BOUNDS},
     service::{ApiContext, limits::RequestClass},
     tls::CertificateMetrics,
 };
@@ -35,9 +35,9 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 pub fn text(api: &ApiContext) -> String {
     let mut page = PrometheusText(api.metrics.text());
     server(&mut page, api);
-    peers(&mut page, &api.published);
-    peer_port(&mut page, &api.published.peer_port);
-    store(&mut page, api);
+    peers::write(&mut page, &api.published);
+    peers::write_port(&mut page, &api.published.peer_port);
+    store::write(&mut page, api);
     mailboxes(&mut page, &api.metrics.mailboxes());
     certificates(&mut page, api);
     limits(&mut page, api);
@@ -165,201 +165,9 @@ fn apply_durations(page: &mut PrometheusText, api: &ApiContext) {
     }
 }
 
-/// Writes the metrics of each peer. Without peers it writes nothing, like etcd.
-fn peers(page: &mut PrometheusText, published: &PublishedState) {
-    type Read = fn(&PeerStatus) -> u64;
-    let peers = published.peers.load();
-    if peers.is_empty() {
-        return;
-    }
-    let families: [(&str, &str, &str, &str, Read); 6] = [
-        (
-            "etcd_network_peer_sent_bytes_total",
-            "The total number of bytes sent to peers.",
-            "counter",
-            "To",
-            |peer| peer.sent_bytes.load(Ordering::Relaxed),
-        ),
-        (
-            "etcd_network_peer_received_bytes_total",
-            "The total number of bytes received from peers.",
-            "counter",
-            "From",
-            |peer| peer.received_bytes.load(Ordering::Relaxed),
-        ),
-        (
-            "etcd_network_peer_sent_failures_total",
-            "The total number of send failures from peers.",
-            "counter",
-            "To",
-            |peer| peer.sent_failures.load(Ordering::Relaxed),
-        ),
-        (
-            "etcd_network_peer_received_failures_total",
-            "The total number of receive failures from peers.",
-            "counter",
-            "From",
-            |peer| peer.received_failures.load(Ordering::Relaxed),
-        ),
-        (
-            "etcd_network_active_peers",
-            "The current number of active peer connections.",
-            "gauge",
-            "Remote",
-            |peer| u64::from(peer.active_since().is_some()),
-        ),
-        (
-            "etcd_network_disconnected_peers_total",
-            "The total number of disconnected peers.",
-            "counter",
-            "Remote",
-            |peer| peer.disconnects.load(Ordering::Relaxed),
-        ),
-    ];
-    let local = published.identity.member_id;
-    for (name, help, kind, label, value) in families {
-        page.head(name, help, kind);
-        let local = if label == "Remote" { format!("Local=\"{local:x}\",") } else { String::new() };
-        for (id, peer) in peers.iter() {
-            page.line(format_args!("{name}{{{local}{label}=\"{id:x}\"}} {}", value(peer)));
-        }
-    }
-    let name = "etcd_network_peer_round_trip_time_seconds";
-    page.head(name, "Round-Trip-Time histogram between peers", "histogram");
-    for (id, peer) in peers.iter() {
-        let trips = peer.round_trips();
-        let mut below = 0;
-        for (bound, count_here) in ROUND_TRIP_BOUNDS.iter().zip(&trips.buckets) {
-            below += count_here;
-            page.line(format_args!("{name}_bucket{{To=\"{id:x}\",le=\"{bound}\"}} {below}"));
-        }
-        let (sum, count) = (trips.sum, trips.count);
-        page.line(format_args!("{name}_bucket{{To=\"{id:x}\",le=\"+Inf\"}} {count}"));
-        page.line(format_args!("{name}_sum{{To=\"{id:x}\"}} {sum}"));
-        page.line(format_args!("{name}_count{{To=\"{id:x}\"}} {count}"));
-    }
-}
-
-fn peer_port(page: &mut PrometheusText, metrics: &PeerPortMetrics) {
-    let name = "callboard_peer_connections_refused_total";
-    let help = "Connections of the peer port that were closed because of a limit.";
-    page.head(name, help, "counter");
-    for (limit, value) in
-        [("places", &metrics.rejected_connections), ("handshakes", &metrics.evicted_handshakes)]
-    {
-        page.labelled(name, "beyond", limit, value.load(Ordering::Relaxed));
-    }
-}
-
 /// Major and minor of [`ETCD_VERSION`].
 fn cluster_version() -> &'static str {
     ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(version, _)| version)
-}
-
-fn store(page: &mut PrometheusText, api: &ApiContext) {
-    let state = api.published.state.load();
-    let bytes = state.size_bytes();
-    // There is no fragmentation: all allocated bytes are in use.
-    page.gauge(
-        "etcd_mvcc_db_total_size_in_bytes",
-        "Total size of the underlying database physically allocated in bytes.",
-        bytes,
-    );
-    page.gauge(
-        "etcd_mvcc_db_total_size_in_use_in_bytes",
-        "Total size of the underlying database logically in use in bytes.",
-        bytes,
-    );
-    let name = "etcd_server_quota_backend_bytes";
-    page.head(name, "Current backend storage quota size in bytes.", "gauge");
-    match api.settings.quota_backend_bytes {
-        Some(quota) => page.line(format_args!("{name} {quota}")),
-        None => page.line(format_args!("{name} -1")),
-    }
-    page.gauge(
-        "callboard_mvcc_history_bytes",
-        "Approximate bytes that only history uses. Compaction frees them.",
-        state.history_bytes(),
-    );
-    // Short reads end before they could be counted.
-    page.gauge(
-        "etcd_mvcc_db_open_read_transactions",
-        "Reads of many keys that are in progress.",
-        api.limits.class(RequestClass::Large).used() as u64,
-    );
-    page.gauge(
-        "etcd_debugging_auth_revision",
-        "The current revision of auth store.",
-        state.auth().revision(),
-    );
-    page.counter(
-        "etcd_debugging_mvcc_range_total",
-        "Total number of ranges seen by this member.",
-        api.metrics.mvcc_ranges.get(),
-    );
-    page.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", state.key_count() as u64);
-    page.gauge(
-        "etcd_debugging_mvcc_current_revision",
-        "The current revision of store.",
-        state.revision.0,
-    );
-    page.gauge(
-        "etcd_debugging_mvcc_compact_revision",
-        "The revision of the last compaction in store.",
-        state.compacted.0,
-    );
-    let stats = &api.stats;
-    let load = |cell: &std::sync::atomic::AtomicU64| cell.load(Ordering::Relaxed);
-    let watchers = load(&stats.watchers);
-    let of_v3 = u64::try_from(api.metrics.watchers.get()).unwrap_or(0);
-    page.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", watchers + of_v3);
-    page.gauge("etcd_debugging_store_watchers", "Count of currently active watchers.", watchers);
-    page.counter(
-        "etcd_debugging_store_watch_requests_total",
-        "Total number of incoming watch requests (new or reestablished).",
-        api.metrics.v2_watches(),
-    );
-    page.counter(
-        "etcd_debugging_store_expires_total",
-        "Total number of expired keys.",
-        load(&stats.expires),
-    );
-    let name = "etcd_debugging_store_reads_total";
-    page.head(
-        name,
-        "Total number of reads action by (get/getRecursive), local to this member.",
-        "counter",
-    );
-    page.labelled(name, "action", "get", load(&stats.gets.success));
-    let name = "etcd_debugging_store_reads_failed_total";
-    page.head(name, "Failed read actions by (get/getRecursive), local to this member.", "counter");
-    page.labelled(name, "action", "get", load(&stats.gets.fail));
-    let writes = [
-        ("set", &stats.sets),
-        ("create", &stats.creates),
-        ("update", &stats.updates),
-        ("delete", &stats.deletes),
-        ("compareAndSwap", &stats.compare_and_swaps),
-        ("compareAndDelete", &stats.compare_and_deletes),
-    ];
-    let name = "etcd_debugging_store_writes_total";
-    page.head(
-        name,
-        "Total number of writes (e.g. set/compareAndDelete) seen by this member.",
-        "counter",
-    );
-    for (action, tally) in writes {
-        page.labelled(name, "action", action, load(&tally.success));
-    }
-    let name = "etcd_debugging_store_writes_failed_total";
-    page.head(
-        name,
-        "Failed write actions (e.g. set/compareAndDelete), seen by this member.",
-        "counter",
-    );
-    for (action, tally) in writes {
-        page.labelled(name, "action", action, load(&tally.fail));
-    }
 }
 
 fn certificates(page: &mut PrometheusText, api: &ApiContext) {
@@ -524,32 +332,4 @@ fn scrapes(page: &mut PrometheusText, api: &ApiContext) {
     page.head(name, "Total number of scrapes by HTTP status code.", "counter");
     page.labelled(name, "code", "200", api.metrics.scrapes.get());
     api.metrics.scrapes.inc();
-}
-
-/// A text in Prometheus' exposition format.
-struct PrometheusText(String);
-
-impl PrometheusText {
-    fn head(&mut self, name: &str, help: &str, kind: &str) {
-        self.line(format_args!("# HELP {name} {help}\n# TYPE {name} {kind}"));
-    }
-
-    fn gauge(&mut self, name: &str, help: &str, value: u64) {
-        self.head(name, help, "gauge");
-        self.line(format_args!("{name} {value}"));
-    }
-
-    fn counter(&mut self, name: &str, help: &str, value: u64) {
-        self.head(name, help, "counter");
-        self.line(format_args!("{name} {value}"));
-    }
-
-    /// Writes a sample with one label. The value is not escaped, so it must not need it.
-    fn labelled(&mut self, name: &str, label: &str, value: &str, number: u64) {
-        self.line(format_args!("{name}{{{label}=\"{value}\"}} {number}"));
-    }
-
-    fn line(&mut self, line: std::fmt::Arguments<'_>) {
-        _ = writeln!(self.0, "{line}"); // writing to a String does not fail
-    }
 }

@@ -1,0 +1,93 @@
+//! The metrics of connections between members.
+
+use std::sync::atomic::Ordering;
+
+use super::text::PrometheusText;
+use crate::published::{PeerPortMetrics, PeerStatus, PublishedState, ROUND_TRIP_BOUNDS};
+
+/// Writes the metrics of each peer. Without peers it writes nothing, like etcd.
+pub fn write(page: &mut PrometheusText, published: &PublishedState) {
+    type Read = fn(&PeerStatus) -> u64;
+    let peers = published.peers.load();
+    if peers.is_empty() {
+        return;
+    }
+    let families: [(&str, &str, &str, &str, Read); 6] = [
+        (
+            "etcd_network_peer_sent_bytes_total",
+            "The total number of bytes sent to peers.",
+            "counter",
+            "To",
+            |peer| peer.sent_bytes.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_network_peer_received_bytes_total",
+            "The total number of bytes received from peers.",
+            "counter",
+            "From",
+            |peer| peer.received_bytes.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_network_peer_sent_failures_total",
+            "The total number of send failures from peers.",
+            "counter",
+            "To",
+            |peer| peer.sent_failures.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_network_peer_received_failures_total",
+            "The total number of receive failures from peers.",
+            "counter",
+            "From",
+            |peer| peer.received_failures.load(Ordering::Relaxed),
+        ),
+        (
+            "etcd_network_active_peers",
+            "The current number of active peer connections.",
+            "gauge",
+            "Remote",
+            |peer| u64::from(peer.active_since().is_some()),
+        ),
+        (
+            "etcd_network_disconnected_peers_total",
+            "The total number of disconnected peers.",
+            "counter",
+            "Remote",
+            |peer| peer.disconnects.load(Ordering::Relaxed),
+        ),
+    ];
+    let local = published.identity.member_id;
+    for (name, help, kind, label, value) in families {
+        page.head(name, help, kind);
+        let local = if label == "Remote" { format!("Local=\"{local:x}\",") } else { String::new() };
+        for (id, peer) in peers.iter() {
+            page.line(format_args!("{name}{{{local}{label}=\"{id:x}\"}} {}", value(peer)));
+        }
+    }
+    let name = "etcd_network_peer_round_trip_time_seconds";
+    page.head(name, "Round-Trip-Time histogram between peers", "histogram");
+    for (id, peer) in peers.iter() {
+        let trips = peer.round_trips();
+        let mut below = 0;
+        for (bound, count_here) in ROUND_TRIP_BOUNDS.iter().zip(&trips.buckets) {
+            below += count_here;
+            page.line(format_args!("{name}_bucket{{To=\"{id:x}\",le=\"{bound}\"}} {below}"));
+        }
+        let (sum, count) = (trips.sum, trips.count);
+        page.line(format_args!("{name}_bucket{{To=\"{id:x}\",le=\"+Inf\"}} {count}"));
+        page.line(format_args!("{name}_sum{{To=\"{id:x}\"}} {sum}"));
+        page.line(format_args!("{name}_count{{To=\"{id:x}\"}} {count}"));
+    }
+}
+
+/// Writes the metrics of the peer port.
+pub fn write_port(page: &mut PrometheusText, metrics: &PeerPortMetrics) {
+    let name = "callboard_peer_connections_refused_total";
+    let help = "Connections of the peer port that were closed because of a limit.";
+    page.head(name, help, "counter");
+    for (limit, value) in
+        [("places", &metrics.rejected_connections), ("handshakes", &metrics.evicted_handshakes)]
+    {
+        page.labelled(name, "beyond", limit, value.load(Ordering::Relaxed));
+    }
+}

@@ -1,0 +1,113 @@
+//! The metrics of the keyspace and of v2 operations.
+
+use std::sync::atomic::Ordering;
+
+use super::text::PrometheusText;
+use crate::service::{ApiContext, limits::RequestClass};
+
+/// Writes the metrics from the published state and the v2 statistics.
+pub fn write(page: &mut PrometheusText, api: &ApiContext) {
+    let state = api.published.state.load();
+    let bytes = state.size_bytes();
+    // There is no fragmentation: all allocated bytes are in use.
+    page.gauge(
+        "etcd_mvcc_db_total_size_in_bytes",
+        "Total size of the underlying database physically allocated in bytes.",
+        bytes,
+    );
+    page.gauge(
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "Total size of the underlying database logically in use in bytes.",
+        bytes,
+    );
+    let name = "etcd_server_quota_backend_bytes";
+    page.head(name, "Current backend storage quota size in bytes.", "gauge");
+    match api.settings.quota_backend_bytes {
+        Some(quota) => page.line(format_args!("{name} {quota}")),
+        None => page.line(format_args!("{name} -1")),
+    }
+    page.gauge(
+        "callboard_mvcc_history_bytes",
+        "Approximate bytes that only history uses. Compaction frees them.",
+        state.history_bytes(),
+    );
+    // Short reads end before they could be counted.
+    page.gauge(
+        "etcd_mvcc_db_open_read_transactions",
+        "Reads of many keys that are in progress.",
+        api.limits.class(RequestClass::Large).used() as u64,
+    );
+    page.gauge(
+        "etcd_debugging_auth_revision",
+        "The current revision of auth store.",
+        state.auth().revision(),
+    );
+    page.counter(
+        "etcd_debugging_mvcc_range_total",
+        "Total number of ranges seen by this member.",
+        api.metrics.mvcc_ranges.get(),
+    );
+    page.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", state.key_count() as u64);
+    page.gauge(
+        "etcd_debugging_mvcc_current_revision",
+        "The current revision of store.",
+        state.revision.0,
+    );
+    page.gauge(
+        "etcd_debugging_mvcc_compact_revision",
+        "The revision of the last compaction in store.",
+        state.compacted.0,
+    );
+    let stats = &api.stats;
+    let load = |cell: &std::sync::atomic::AtomicU64| cell.load(Ordering::Relaxed);
+    let watchers = load(&stats.watchers);
+    let of_v3 = u64::try_from(api.metrics.watchers.get()).unwrap_or(0);
+    page.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", watchers + of_v3);
+    page.gauge("etcd_debugging_store_watchers", "Count of currently active watchers.", watchers);
+    page.counter(
+        "etcd_debugging_store_watch_requests_total",
+        "Total number of incoming watch requests (new or reestablished).",
+        api.metrics.v2_watches(),
+    );
+    page.counter(
+        "etcd_debugging_store_expires_total",
+        "Total number of expired keys.",
+        load(&stats.expires),
+    );
+    let name = "etcd_debugging_store_reads_total";
+    page.head(
+        name,
+        "Total number of reads action by (get/getRecursive), local to this member.",
+        "counter",
+    );
+    page.labelled(name, "action", "get", load(&stats.gets.success));
+    let name = "etcd_debugging_store_reads_failed_total";
+    page.head(name, "Failed read actions by (get/getRecursive), local to this member.", "counter");
+    page.labelled(name, "action", "get", load(&stats.gets.fail));
+    let writes = [
+        ("set", &stats.sets),
+        ("create", &stats.creates),
+        ("update", &stats.updates),
+        ("delete", &stats.deletes),
+        ("compareAndSwap", &stats.compare_and_swaps),
+        ("compareAndDelete", &stats.compare_and_deletes),
+    ];
+    let name = "etcd_debugging_store_writes_total";
+    page.head(
+        name,
+        "Total number of writes (e.g. set/compareAndDelete) seen by this member.",
+        "counter",
+    );
+    for (action, tally) in writes {
+        page.labelled(name, "action", action, load(&tally.success));
+    }
+    let name = "etcd_debugging_store_writes_failed_total";
+    page.head(
+        name,
+        "Failed write actions (e.g. set/compareAndDelete), seen by this member.",
+        "counter",
+    );
+    for (action, tally) in writes {
+        page.labelled(name, "action", action, load(&tally.fail));
+    }
+}
