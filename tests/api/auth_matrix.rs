@@ -463,7 +463,9 @@ fn a_certificate_is_ignored_when_the_request_has_other_credentials() {
         assert_eq!(status(root, target, &[]), 200, "{target}");
         for value in [eve.as_str(), wrong.as_str(), "Bearer x", ""] {
             let status = status(root, target, &[("Authorization", value)]);
-            assert!(matches!(status, 401 | 403), "{target} {value}: {status}");
+            // Only `/kv` distinguishes a missing permission from invalid credentials.
+            let expected = if target == "/kv?prefix" && value == eve { 403 } else { 401 };
+            assert_eq!(status, expected, "{target} {value}");
         }
         // A request that a proxy forwards must not get the rights of the proxy's certificate.
         for (name, value) in [
@@ -476,10 +478,10 @@ fn a_certificate_is_ignored_when_the_request_has_other_credentials() {
             ("Grpcgateway-Accept", "*/*"),
         ] {
             let status = status(root, target, &[(name, value)]);
-            assert!(matches!(status, 401 | 403), "{target} {name}: {status}");
+            assert_eq!(status, 401, "{target} {name}");
         }
         let nameless = status(fixture.addr(Caller::Certificate("nameless")), target, &[]);
-        assert!(matches!(nameless, 401 | 403), "{target}: {nameless}");
+        assert_eq!(nameless, 401, "{target}");
     }
     let range = pb::RangeRequest { key: "out".into(), ..Default::default() };
     let grpc = Grpc::connect(root);

@@ -308,7 +308,8 @@ fn permissions_still_apply_during_a_space_alarm() {
             }
             let response = http.send(&request).unwrap();
             let (status, text) = (response.status(), response.text());
-            assert!(matches!(status, 401 | 403), "{method} {target}: {status} {text}");
+            let expected = if target.starts_with("/kv") && value.is_some() { 403 } else { 401 };
+            assert_eq!(status, expected, "{method} {target}: {text}");
         }
     }
     let full = call(&grpc, Some(&bob), "/etcdserverpb.KV/Put", &put("in/k").encode_to_vec());

@@ -82,9 +82,7 @@ fn without_response_memory_reads_are_refused_but_writes_get_a_response() {
     {
         assert_too_many(&http.get(target).unwrap());
     }
-    for target in ["/kv/long?wait=true&since=1", "/v2/keys/none"] {
-        assert_ne!(http.get(target).unwrap().status(), 200);
-    }
+    assert_eq!(http.get("/v2/keys/none").unwrap().status(), 404, "short responses are not limited");
 
     let before = pb::PutRequest { prev_kv: true, ..put("/long", 10_000) };
     let response: pb::PutResponse = grpc.unary(PUT, &before).expect("the write succeeds");

@@ -412,11 +412,7 @@ fn huge_bodies_are_refused() {
         ("form over 10 MiB", put_form([b"value=".as_slice(), &large].concat()), Outcome::Code(210)),
         ("form over 10 MiB in chunks", in_chunks, Outcome::Code(210)),
         ("name over 10 MiB", put_form(&large), Outcome::Code(210)),
-        (
-            "body of a GET",
-            [get("/v2/keys/k?recursive=x\0").as_slice(), b""].concat(),
-            Outcome::Refused,
-        ),
+        ("NUL in the query", get("/v2/keys/k?recursive=x\0"), Outcome::Refused),
     ]);
     // The announced length never arrives: no memory is reserved for it and nothing is stored.
     let before = target.index();
@@ -424,33 +420,25 @@ fn huge_bodies_are_refused() {
         "PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{form}Content-Length: 109951162777600\r\n\r\nvalue=x"
     );
     let response = exchange_raw(target.addr, announced.as_bytes(), true, QUIET).unwrap();
-    assert!(response.statuses().iter().all(|status| *status >= 400), "{}", describe(&response));
+    assert_eq!(check(&response, Outcome::Refused), Ok(()), "{}", describe(&response));
     assert_eq!(target.index(), before);
 }
 
-/// v2 itself has no limit below 10 MiB. A value above `--max-request-bytes` may be refused or accepted
-/// as in etcd, but the response must match what was stored.
+/// `--max-request-bytes` limits v2 too. etcd accepts forms of up to 10 MiB regardless.
 #[test]
-fn a_value_above_the_limit_is_refused_or_stored() {
+fn a_value_above_the_limit_is_rejected() {
     let target = Target::start(&["--max-request-bytes=65536"]);
-    let mut client = Client::new(target.addr);
-    let before = target.index();
-    let value = "x".repeat(200_000);
-    let response = client.put("/large", &[("value", &value)]).unwrap();
-    match response.status() {
-        200 | 201 => {
-            assert_eq!(target.index(), before + 1);
-            assert!(client.get("/v2/keys/large").unwrap().text().contains(&value));
-            client.send(&Request::new("DELETE", "/v2/keys/large")).unwrap();
-        }
-        400 | 413 => {
-            assert_eq!(target.index(), before);
-            assert_eq!(client.get("/v2/keys/large").unwrap().status(), 404);
-        }
-        other => panic!("{other}: {}", response.text()),
+    if target.is_external {
+        return;
     }
-    let response = client.put("/small", &[("value", "x")]).unwrap();
-    assert!(response.status() < 300, "{}", response.text());
+    let form = |len| put_form(format!("value={}", "x".repeat(len)));
+    target.check_all(&[
+        ("just above the limit", form(65_537), Outcome::Code(210)),
+        ("far above the limit", form(200_000), Outcome::Code(210)),
+    ]);
+    let (mut client, value) = (Client::new(target.addr), "x".repeat(65_000));
+    assert_eq!(client.put("/k", &[("value", &value)]).unwrap().status(), 201);
+    assert!(client.get("/v2/keys/k").unwrap().text().contains(&value));
 }
 
 /// Requests that end early: the connection is closed after every possible number of bytes.
@@ -509,25 +497,29 @@ fn abandoned_watches_are_removed() {
     assert!(crate::support::clock::poll(TIMEOUT, watchers).is_some(), "watchers are still counted");
 }
 
-/// A very deep key is refused or works like any other; it causes no stack overflow.
+/// A key has at most 256 components, which bounds recursion. etcd has no such limit.
 #[test]
-fn very_deep_keys_are_handled() {
+fn keys_deeper_than_the_limit_are_rejected() {
     let target = Target::start(&[]);
-    let mut client = Client::new(target.addr);
-    for depth in [200, 255, 256, 300, 1000, 10_000] {
-        let key = format!("/deep{}", "/d".repeat(depth));
-        let response = client.put(&key, &[("value", "x")]);
-        let status = response.map_or(431, |response| response.status());
-        assert!(status < 500, "depth {depth}: {status}");
-        if status < 300 {
-            let listing = client.get("/v2/keys/deep?recursive=true&sorted=true").unwrap();
-            assert_eq!(listing.status(), 200, "depth {depth}");
-            assert!(listing.text().contains(&key), "depth {depth}");
-        }
-        client.send(&Request::new("DELETE", "/v2/keys/deep?recursive=true")).unwrap();
-        let response = Client::new(target.addr).get("/v2/keys/deep").unwrap();
-        assert_eq!(response.status(), 404, "depth {depth}: {}", response.text());
+    if target.is_external {
+        return;
     }
+    let key = |components: usize| "/d".repeat(components);
+    let put = |components| {
+        let request = Request::new("PUT", &format!("/v2/keys{}", key(components)));
+        request.form(&[("value", "x")]).to_bytes("x")
+    };
+    target.check_all(&[
+        ("257 components", put(257), Outcome::Code(209)),
+        ("10,000 components", put(10_000), Outcome::Code(209)),
+    ]);
+    let mut client = Client::new(target.addr);
+    assert_eq!(client.put(&key(256), &[("value", "x")]).unwrap().status(), 201);
+    let listing = client.get("/v2/keys/d?recursive=true&sorted=true").unwrap();
+    assert!(listing.text().contains(&key(256)), "{}", listing.text());
+    let deleted = client.send(&Request::new("DELETE", "/v2/keys/d?recursive=true")).unwrap();
+    assert_eq!(deleted.status(), 200);
+    assert_eq!(client.get("/v2/keys/d").unwrap().status(), 404);
 }
 
 /// Pipelined requests get their responses in order, and an invalid one ends the connection.

@@ -124,7 +124,12 @@ fn random_messages_over_the_gateway_do_no_harm() {
             let mut client = Client::new(server.client_addr());
             let response = client.send(&Request::new("POST", path).body(body));
             let response = response.unwrap_or_else(|error| panic!("{path} seed {seed}: {error}"));
-            assert!((200..600).contains(&response.status()), "{path} seed {seed}");
+            // Every response is JSON, and exactly the errors have a gRPC code.
+            let text = response.text();
+            let json: serde_json::Value = serde_json::from_str(&text)
+                .unwrap_or_else(|error| panic!("{path} seed {seed}: {error}: {text}"));
+            let is_error = json["code"].as_u64().is_some_and(|code| (1..=16).contains(&code));
+            assert_eq!(is_error, response.status() != 200, "{path} seed {seed}: {text}");
         }
         assert_healthy(&mut server);
     }
