@@ -5,7 +5,7 @@ info:
   description: >
     Reads and writes keys with plain HTTP requests, and checks the health of a member. docs/plain-http.md
     explains the API with examples. This file does not cover the other HTTP APIs: see proto/rpc.proto for v3 over
-    JSON, and docs/api-coverage.md for v2.
+    JSON, and docs/api-coverage.md for v2. Every path responds with 403 to a cross-origin request that `cors` does not allow.
 servers:
   - url: http://127.0.0.1:2379
 security:
@@ -60,11 +60,15 @@ paths:
                   - { $ref: "#/components/schemas/Changes" }
             text/event-stream: { schema: { type: string } }
         "304": { description: The key has not changed since the revision in `If-None-Match`. }
-        "400": { $ref: "#/components/responses/refused" }
-        "404": { $ref: "#/components/responses/refused" }
-        "410": { $ref: "#/components/responses/refused" }
-        "412": { $ref: "#/components/responses/refused" }
-        "503": { $ref: "#/components/responses/refused" }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+        "404": { $ref: "#/components/responses/rejected" }
+        "410": { $ref: "#/components/responses/rejected" }
+        "412": { $ref: "#/components/responses/rejected" }
+        "429": { $ref: "#/components/responses/rejected" }
+        "503": { $ref: "#/components/responses/rejected" }
+    head: *get
     put: &put
       summary: Sets a key.
       parameters:
@@ -78,12 +82,15 @@ paths:
       responses:
         "200": { description: The value was changed. }
         "201": { description: The key was created. }
-        "400": { $ref: "#/components/responses/refused" }
-        "404": { $ref: "#/components/responses/refused" }
-        "412": { $ref: "#/components/responses/refused" }
-        "413": { $ref: "#/components/responses/refused" }
-        "503": { $ref: "#/components/responses/refused" }
-        "507": { $ref: "#/components/responses/refused" }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+        "404": { $ref: "#/components/responses/rejected" }
+        "412": { $ref: "#/components/responses/rejected" }
+        "413": { $ref: "#/components/responses/rejected" }
+        "429": { $ref: "#/components/responses/rejected" }
+        "503": { $ref: "#/components/responses/rejected" }
+        "507": { $ref: "#/components/responses/rejected" }
     delete: &delete
       summary: Deletes a key, or all keys with a prefix.
       parameters:
@@ -101,10 +108,13 @@ paths:
                   revision: { type: integer, format: int64 }
                   deleted: { type: integer, format: int64 }
         "204": { description: The key was deleted. }
-        "400": { $ref: "#/components/responses/refused" }
-        "404": { $ref: "#/components/responses/refused" }
-        "412": { $ref: "#/components/responses/refused" }
-        "503": { $ref: "#/components/responses/refused" }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+        "404": { $ref: "#/components/responses/rejected" }
+        "412": { $ref: "#/components/responses/rejected" }
+        "429": { $ref: "#/components/responses/rejected" }
+        "503": { $ref: "#/components/responses/rejected" }
   /kv:
     parameters:
       - name: key
@@ -112,6 +122,7 @@ paths:
         description: "The key, percent-encoded. It may be omitted only with `prefix`, which then means all keys."
         schema: { type: string }
     get: *get
+    head: *get
     put: *put
     delete: *delete
   /cluster:
@@ -121,7 +132,7 @@ paths:
         "200":
           description: The fields are those of `callboard status -w json`, with `member_id` and the `problems` of `callboard doctor -w json`.
           content: { application/json: { schema: { type: object } } }
-        "401": { $ref: "#/components/responses/refused" }
+        "401": { $ref: "#/components/responses/rejected" }
   /version:
     get:
       summary: The version of etcd whose API is supported, and the version of Callboard.
@@ -168,6 +179,44 @@ paths:
       security: [{}]
       parameters: *checkParameters
       responses: *checkResponses
+  /livez/{check}:
+    parameters:
+      - { name: check, in: path, required: true, schema: { type: string, enum: [serializable_read] } }
+    get:
+      summary: Runs a single liveness check.
+      security: [{}]
+      parameters: *checkParameters
+      responses: *checkResponses
+  /readyz/{check}:
+    parameters:
+      - name: check
+        in: path
+        required: true
+        schema: { type: string, enum: [data_corruption, serializable_read, linearizable_read, non_learner, not_draining] }
+    get:
+      summary: Runs a single readiness check.
+      security: [{}]
+      parameters: *checkParameters
+      responses: *checkResponses
+  /metrics:
+    get:
+      summary: The metrics in Prometheus' text format. With `metrics-auth`, only `root` may read them.
+      responses:
+        "200": { description: See docs/metrics.md., content: { text/plain: { schema: { type: string } } } }
+        "401": { description: The caller is not `root`. }
+  /config/local/log:
+    put:
+      summary: Changes this member's log level until it restarts. With authentication on, only `root` may do so.
+      requestBody:
+        required: true
+        content:
+          application/json:
+            schema: { type: object, required: [Level], properties: { Level: { type: string } } }
+            example: { Level: INFO }
+      responses:
+        "204": { description: The level was changed. }
+        "400": { description: The body or the level is invalid. }
+        "401": { description: The caller is not `root`. }
 components:
   securitySchemes:
     token: { type: apiKey, in: header, name: Authorization }
@@ -180,7 +229,7 @@ components:
       description: Applies the request to all keys that begin with `key`.
       schema: { type: boolean }
   responses:
-    refused:
+    rejected:
       description: The reason for the error, in one line.
       content:
         text/plain: { schema: { type: string } }

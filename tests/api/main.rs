@@ -17,6 +17,7 @@ mod http_api;
 mod lease_v3;
 mod mailbox_flood;
 mod maintenance_v3;
+mod openapi;
 mod request_limits;
 mod rest_api;
 #[path = "../support/mod.rs"]

@@ -11,6 +11,23 @@ const LIMIT_DEFAULT: i64 = 1000;
 /// The greatest number that a client can give.
 const LIMIT_MAX: i64 = 10_000;
 
+/// All query parameters. A test compares them with `docs/openapi.yaml`.
+pub const PARAMETER_NAMES: [&str; 13] = [
+    "after",
+    "contains",
+    "folders",
+    "key",
+    "keys_only",
+    "lease",
+    "limit",
+    "list",
+    "prefix",
+    "rev",
+    "serializable",
+    "since",
+    "wait",
+];
+
 /// The parameters of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a parameter")]
@@ -79,43 +96,24 @@ impl Params {
     }
 
     fn set(&mut self, name: &str, value: Option<Vec<u8>>) -> Result<(), RestError> {
-        let name = match name {
-            "key" => {
-                self.key = Some(value.unwrap_or_default());
-                "key"
-            }
-            "after" => {
-                self.after = Some(value.unwrap_or_default());
-                "after"
-            }
-            "prefix" => flag(&mut self.prefix, "prefix", value)?,
-            "keys_only" => flag(&mut self.keys_only, "keys_only", value)?,
-            "serializable" => flag(&mut self.serializable, "serializable", value)?,
-            "wait" => flag(&mut self.wait, "wait", value)?,
-            "list" => flag(&mut self.list, "list", value)?,
-            "folders" => flag(&mut self.folders, "folders", value)?,
-            "contains" => {
-                self.contains = Some(value.unwrap_or_default());
-                "contains"
-            }
-            "limit" => {
-                self.limit = number("limit", value, 1)?.min(LIMIT_MAX);
-                "limit"
-            }
-            "rev" => {
-                self.rev = number("rev", value, 0)?;
-                "rev"
-            }
-            "since" => {
-                self.since = Some(number("since", value, 0)?);
-                "since"
-            }
-            "lease" => {
-                self.lease = number("lease", value, i64::MIN)?;
-                "lease"
-            }
-            other => return Err(RestError::bad(format!("there is no parameter {other:?}"))),
-        };
+        let unknown = || RestError::bad(format!("there is no parameter {name:?}"));
+        let name = PARAMETER_NAMES.into_iter().find(|known| *known == name).ok_or_else(unknown)?;
+        match name {
+            "key" => self.key = Some(value.unwrap_or_default()),
+            "after" => self.after = Some(value.unwrap_or_default()),
+            "contains" => self.contains = Some(value.unwrap_or_default()),
+            "prefix" => self.prefix = flag(name, value)?,
+            "keys_only" => self.keys_only = flag(name, value)?,
+            "serializable" => self.serializable = flag(name, value)?,
+            "wait" => self.wait = flag(name, value)?,
+            "list" => self.list = flag(name, value)?,
+            "folders" => self.folders = flag(name, value)?,
+            "limit" => self.limit = number(name, value, 1)?.min(LIMIT_MAX),
+            "rev" => self.rev = number(name, value, 0)?,
+            "since" => self.since = Some(number(name, value, 0)?),
+            "lease" => self.lease = number(name, value, i64::MIN)?,
+            _ => return Err(unknown()),
+        }
         if self.given_names.contains(&name) {
             return Err(RestError::bad(format!("parameter {name} is given twice")));
         }
@@ -143,17 +141,12 @@ fn decode(raw: &[u8]) -> Result<Vec<u8>, RestError> {
     decoded.map_err(|_| RestError::bad("a % in the query has no two hex digits behind it"))
 }
 
-fn flag(
-    flag: &mut bool,
-    name: &'static str,
-    value: Option<Vec<u8>>,
-) -> Result<&'static str, RestError> {
-    *flag = match value.as_deref() {
-        None | Some(b"" | b"true" | b"1") => true,
-        Some(b"false" | b"0") => false,
-        Some(_) => return Err(RestError::bad(format!("parameter {name} is true or false"))),
-    };
-    Ok(name)
+fn flag(name: &str, value: Option<Vec<u8>>) -> Result<bool, RestError> {
+    match value.as_deref() {
+        None | Some(b"" | b"true" | b"1") => Ok(true),
+        Some(b"false" | b"0") => Ok(false),
+        Some(_) => Err(RestError::bad(format!("parameter {name} is true or false"))),
+    }
 }
 
 fn number(name: &'static str, value: Option<Vec<u8>>, min: i64) -> Result<i64, RestError> {
