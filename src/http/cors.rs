@@ -83,7 +83,6 @@ impl Cors {
     /// Checks that the sender of a request may use this server.
     pub fn check(&self, request: RequestView<'_>) -> Result<(), CrossOriginError> {
         match request.source() {
-            Source::Own => Ok(()),
             Source::Foreign(Some(origin)) if self.listed.contains(&origin) => Ok(()),
             Source::Foreign(_) if !self.allows_any => Err(CrossOriginError::NotListed),
             // Ignoring the credentials would not be enough: while authentication is off, the
@@ -91,7 +90,7 @@ impl Cors {
             Source::Foreign(_) if request.has_ambient_credentials() => {
                 Err(CrossOriginError::AmbientCredentials)
             }
-            Source::Foreign(_) => Ok(()),
+            Source::Own | Source::Foreign(_) => Ok(()),
         }
     }
 

@@ -27,6 +27,8 @@ use crate::{
     types::LeaseId,
 };
 
+mod priority;
+
 /// Why a caller may not do what it asks for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {

@@ -13,7 +13,6 @@ use std::sync::{
 use bytes::Bytes;
 
 pub mod connections;
-mod priority;
 
 use crate::{
     command::{Command, V3Op},

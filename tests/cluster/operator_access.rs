@@ -61,7 +61,9 @@ impl SecureCluster {
         let mut cluster = SecureCluster { members: Vec::new(), flags, dir };
         (0..size).for_each(|_| cluster.prepare_member());
         let all: Vec<usize> = (0..size).collect();
-        all.iter().for_each(|&n| cluster.spawn(n, &all, "new"));
+        for n in 0..size {
+            cluster.spawn(n, &all, "new");
+        }
         cluster.members.iter_mut().for_each(|member| member.server.wait_ready());
         for command in [
             "put /k v",
@@ -72,7 +74,9 @@ impl SecureCluster {
         ] {
             cluster.run(0, Login::Certificate, command);
         }
-        all.iter().for_each(|&n| _ = cluster.run(n, Login::Certificate, "get /k"));
+        for n in all {
+            cluster.run(n, Login::Certificate, "get /k"); // waits until authentication is on there
+        }
         cluster
     }
 
