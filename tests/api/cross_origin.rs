@@ -1,12 +1,15 @@
 //! Requests that web pages send to a real server, with the headers that browsers add.
 
-use std::net::SocketAddr;
+use std::{
+    io::{BufRead as _, BufReader, Write as _},
+    net::{SocketAddr, TcpStream},
+};
 
 use callboard::http::{server::route::Route, v3::pb::etcdserverpb as pb};
 
 use crate::support::{
     grpc::Grpc,
-    http::{Client, Request, StreamingResponse, TIMEOUT},
+    http::{Client, Request, TIMEOUT},
     server::Server,
     tunnel::{make_certificates, tunnel},
 };
@@ -26,7 +29,13 @@ const REJECTED: [u16; 6] = [403; 6];
 
 fn status(addr: SocketAddr, request: Request, headers: Headers<'_>) -> u16 {
     let request = headers.iter().fold(request, |it, (name, value)| it.header(name, value));
-    StreamingResponse::open(addr, &request, TIMEOUT).unwrap().head.status
+    // Reads only the status line, because a WebSocket's response has no end.
+    let mut stream = TcpStream::connect(addr).unwrap();
+    stream.set_read_timeout(Some(TIMEOUT)).unwrap();
+    stream.write_all(&request.to_bytes(&addr.to_string())).unwrap();
+    let mut line = String::new();
+    BufReader::new(stream).read_line(&mut line).unwrap();
+    line.split(' ').nth(1).expect("a status line").parse().unwrap()
 }
 
 /// Returns the HTTP statuses of v2, `/kv`, the gateway, a WebSocket, HTTP/2 and gRPC. All but the

@@ -91,7 +91,7 @@ fn a_leader_with_different_data_is_replaced() {
     let corrupt_member = (cluster.leader() + 1) % 3;
     corrupt_newest_snapshot(&mut cluster, corrupt_member);
     cluster.member(corrupt_member).spawn();
-    cluster.member(corrupt_member).wait_ready();
+    cluster.member(corrupt_member).wait_listening(); // it is never ready if it is detected early
 
     // Makes it the leader, unless it is detected first.
     let is_detected = |cluster: &Cluster| {
