@@ -1,23 +1,32 @@
-//! The data directory of a member: its layout, its format version and its lock, which keeps a second process
-//! out.
+//! A member's data directory: its layout, its format version, and the lock that excludes a second
+//! process.
 //!
 //! ```text
-//! <data-dir>/lock         locked while a process uses the directory; holds its number
-//! <data-dir>/format       "callboard data directory, format 2"
-//! <data-dir>/member/wal   the write-ahead log, unless it is elsewhere
-//! <data-dir>/member/snap  the snapshots
+//! <data-dir>/lock            locked while a process uses the directory; contains its PID
+//! <data-dir>/format          "callboard data directory, format 2"
+//! <data-dir>/member/wal      the write-ahead log, unless `wal-dir` is set
+//! <data-dir>/member/snap     the snapshots
+//! <data-dir>/member/peers    a file for each peer that has connected
 //! <data-dir>/member/founded  empty; created together with the first log
 //! ```
-//! Other files in the directory, like certificates, are left alone. A directory is refused before anything in
-//! it is changed if a member would overwrite files in it or could not continue from them: data of etcd, a newer
-//! format, or a `member` folder without the `format` file.
+//!
+//! Other files, such as certificates, are ignored. A directory is rejected, before anything in it
+//! is changed, if a member would overwrite its files or could not use them: etcd's data, another
+//! program's data, or a newer format.
+//!
+//! `member/` is self-contained, because etcd runbooks move it alone into an empty data directory.
+//! It is recognized by the checksummed header of a snapshot. Its format is the one named in
+//! `member/format`, or 2 if that file does not exist. Format 2 never writes the file, so releases
+//! that do not know it can still use the directory.
 
 use std::io;
 use std::path::{Path, PathBuf};
 
-use super::disk::{DIR_MODE, Disk, DiskError, DiskLock, LockError};
+use super::disk::{Disk, DiskError, DiskLock, LockError};
+use super::snapshot::{SnapshotError, SnapshotName, SnapshotReader};
 
-/// The version of the layout that this program writes.
+/// The layout version that this release reads and writes. Any later version must also be written to
+/// `member/format`.
 pub const FORMAT: u32 = 2;
 const FORMAT_TEXT: &str = "callboard data directory, format ";
 const FORMAT_FILE: &str = "format";
@@ -25,10 +34,13 @@ const FORMAT_TEMPORARY: &str = "format.tmp";
 const LOCK_FILE: &str = "lock";
 const PEERS_DIR: &str = "peers";
 const LOG_MARKER_FILE: &str = "founded";
-/// The folder for temporary files of BackupWriter.
-const BACKUP_FOLDER: &str = "backup";
-/// Longer than every format file that was ever written.
+/// The directory for BackupWriter's temporary files.
+const BACKUP_DIR: &str = "backup";
+/// An upper bound on the size of a format file.
 const FORMAT_BYTES_MAX: usize = 256;
+/// The mode bits that give access to other users. Setgid is not one of them: directories inherit it
+/// on a Kubernetes volume with `fsGroup`.
+const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
 /// Why a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
@@ -36,31 +48,29 @@ pub enum DataDirError {
     /// The disk failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// Another process uses the directory.
-    #[error(
-        "the data directory is in use: {0}; stop that process, or give this member a directory of \
-         its own"
-    )]
+    /// Another process holds the lock.
+    #[error("the data directory is in use: {0}; stop that process or use a different data-dir")]
     Locked(LockError),
-    /// The directory is a data directory of etcd.
+    /// The directory contains etcd's data.
     #[error(
-        "{} is a data directory of etcd, which callboard does not change: convert it with \
-         `callboard restore {} NEW-DIR`, and start with the new directory",
+        "{} is an etcd data directory, which Callboard does not modify: convert it with \
+         `callboard restore {} NEW-DIR` and start with the new directory",
         .0.display(), .0.join("member/snap/db").display()
     )]
     Etcd(PathBuf),
-    /// Another process uses the WAL's directory.
-    #[error(
-        "wal-dir is in use: {0}; stop that process, or give this member a directory of its own"
-    )]
+    /// Another process holds the lock on the WAL directory.
+    #[error("wal-dir is in use: {0}; stop that process or use a different wal-dir")]
     WalLocked(LockError),
-    /// The directory has no format file.
-    #[error("{} has no `format` file, so it is not a data directory of callboard", .0.display())]
-    Foreign(PathBuf),
-    /// The directory has no format file, but holds files where a member's data would be written.
+    /// The directory has neither a format file nor a member's data.
     #[error(
-        "{} exists, but {} does not: this is data of another program, or an incomplete data directory; nothing \
-         was changed. Restore the missing files, or start with another data-dir",
+        "{} is not a Callboard data directory: it has no `format` file and no member data",
+        .0.display()
+    )]
+    Foreign(PathBuf),
+    /// The directory has no format file, and has unrecognized files where a member writes its data.
+    #[error(
+        "{} exists, but {} does not: the directory is incomplete or belongs to another program, \
+         and was not modified. Restore the missing files or use a different data-dir",
         .found.display(), .root.join(FORMAT_FILE).display()
     )]
     Occupied {
@@ -69,36 +79,37 @@ pub enum DataDirError {
         /// The file that would be overwritten.
         found: PathBuf,
     },
-    /// The WAL's directory belongs to an etcd member.
+    /// The WAL directory belongs to an etcd member.
     #[error(
-        "wal-dir {} holds a log of etcd, which callboard does not change: give this member the directory of its \
-         own log, or an empty one if it is new",
+        "wal-dir {} contains an etcd log, which Callboard does not modify: set wal-dir to this \
+         member's own log, or to an empty directory for a new member",
         .0.display()
     )]
-    LogOfEtcd(PathBuf),
-    /// The WAL's directory holds a log, but the data directory never had one.
+    EtcdWal(PathBuf),
+    /// The WAL directory contains a log, but the data directory never had one.
     #[error(
-        "wal-dir {} holds the log of a member whose data is not in {}: give this member an empty wal-dir, or \
-         the data-dir that belongs to the log",
+        "wal-dir {} contains the log of a member whose data is not in {}: use an empty wal-dir, \
+         or the data-dir that belongs to this log",
         .wal.display(), .root.display()
     )]
-    LogOfAnother {
+    ForeignWal {
         /// The data directory.
         root: PathBuf,
-        /// The WAL's directory.
+        /// The WAL directory.
         wal: PathBuf,
     },
-    /// Another version of the program wrote the directory.
+    /// A different version of Callboard wrote the directory.
     #[error("{} has format {found}; this version reads only format {FORMAT}", .path.display())]
     OtherFormat {
-        /// The data directory.
+        /// The data directory, or its `member` directory.
         path: PathBuf,
         /// The directory's format.
         found: u32,
     },
-    /// The format file does not contain a format.
+    /// The format file cannot be parsed.
     #[error(
-        "{} is damaged or belongs to another program: it should contain `{FORMAT_TEXT}{FORMAT}`", .0.display()
+        "{} is corrupt or belongs to another program: expected `{FORMAT_TEXT}{FORMAT}`",
+        .0.display()
     )]
     BadFormat(PathBuf),
     /// The directory does not exist.
@@ -106,19 +117,22 @@ pub enum DataDirError {
     Missing(PathBuf),
 }
 
-/// An irregularity of a data directory that can be used in spite of it. Shown to the operator.
+/// A problem that does not prevent the use of a data directory, but is reported to the operator.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum DataDirWarning {
-    /// Other users may read the directory.
-    #[error("{} has mode {mode:04o}, wider than 0700: others may read the data", .path.display())]
+    /// Other users have access to the directory.
+    #[error(
+        "{} has mode {mode:04o}; 0700 is recommended so that other users cannot access the data",
+        .path.display()
+    )]
     Permissions {
         /// The directory.
         path: PathBuf,
         /// Its permission bits.
         mode: u32,
     },
-    /// The directory holds a file that is not part of a data directory.
-    #[error("{} does not belong to the data directory and is left alone", .0.display())]
+    /// The directory contains a file that is not part of a data directory.
+    #[error("ignoring unknown file {} in the data directory", .0.display())]
     Unknown(PathBuf),
 }
 
@@ -133,8 +147,8 @@ pub struct DataDir {
 }
 
 impl DataDir {
-    /// Locks the data directory at `root` and creates it if it does not exist. `wal_dir` is the WAL's directory
-    /// if it is not the usual one in `root`.
+    /// Locks the data directory at `root`, creating it if necessary. `wal_dir` overrides the
+    /// default WAL directory inside `root`.
     pub fn open(
         disk: &dyn Disk,
         root: &Path,
@@ -144,9 +158,8 @@ impl DataDir {
         ensure_dir(disk, root)?;
         let lock = disk.lock(&root.join(LOCK_FILE)).map_err(lock_error)?;
         let mut data_dir = DataDir::new(root, wal_dir, lock);
-        match read_format(disk, root)? {
-            Some(_) => {}
-            None => write_format(disk, root)?,
+        if read_format(disk, root)?.is_none() {
+            write_format(disk, root)?;
         }
         for dir in [root.join("member"), data_dir.wal.clone(), data_dir.snap.clone()] {
             ensure_dir(disk, &dir)?;
@@ -163,7 +176,7 @@ impl DataDir {
         Ok(data_dir)
     }
 
-    /// Checks that a member can use these directories. They need not exist yet, and nothing is changed.
+    /// Checks that a member can use these directories, which need not exist. Changes nothing.
     pub fn check(disk: &dyn Disk, root: &Path, wal_dir: Option<&Path>) -> Result<(), DataDirError> {
         if disk.exists(root)? {
             check_contents(disk, root)?;
@@ -181,7 +194,7 @@ impl DataDir {
             return Err(DataDirError::Missing(root.to_owned()));
         }
         check_contents(disk, root)?;
-        if read_format(disk, root)?.is_none() {
+        if read_format(disk, root)?.is_none() && !has_callboard_member(disk, root)? {
             return Err(DataDirError::Foreign(root.to_owned()));
         }
         let lock = disk.lock(&root.join(LOCK_FILE)).map_err(lock_error)?;
@@ -206,12 +219,12 @@ impl DataDir {
         &self.root
     }
 
-    /// Returns the path of the WAL's directory.
+    /// Returns the path of the WAL directory.
     pub fn wal(&self) -> &Path {
         &self.wal
     }
 
-    /// Returns the path of the snapshots' directory.
+    /// Returns the path of the snapshot directory.
     pub fn snap(&self) -> &Path {
         &self.snap
     }
@@ -221,12 +234,12 @@ impl DataDir {
         self.root.join("member").join(PEERS_DIR)
     }
 
-    /// Returns an empty folder for the temporary files of BackupWriter.
+    /// Returns an empty directory for BackupWriter's temporary files.
     pub fn backup_scratch(&self, disk: &dyn Disk) -> Result<PathBuf, DiskError> {
-        let path = self.root.join("member").join(BACKUP_FOLDER);
+        let path = self.root.join("member").join(BACKUP_DIR);
         disk.create_dir(&path)?;
         for name in disk.list(&path)? {
-            disk.remove(&path.join(name))?; // of an interrupted attempt
+            disk.remove(&path.join(name))?; // left by an interrupted backup
         }
         Ok(path)
     }
@@ -246,12 +259,12 @@ impl DataDir {
         disk.sync_dir(&member)
     }
 
-    /// Returns the irregularities that the operator should know.
+    /// Returns the warnings for the operator.
     pub fn warnings(&self) -> &[DataDirWarning] {
         &self.warnings
     }
 
-    /// Collects permissions that are too wide, and files that are not part of a data directory.
+    /// Warns about loose permissions and unknown files.
     fn collect_warnings(&mut self, disk: &dyn Disk) -> Result<(), DiskError> {
         type IsKnown = fn(&str) -> bool;
         let dirs: [(PathBuf, IsKnown); 4] = [
@@ -259,7 +272,7 @@ impl DataDir {
                 ["member", "fixtures", FORMAT_FILE, FORMAT_TEMPORARY, LOCK_FILE].contains(&name)
             }),
             (self.root.join("member"), |name| {
-                ["wal", "snap", PEERS_DIR, BACKUP_FOLDER, LOG_MARKER_FILE].contains(&name)
+                ["wal", "snap", PEERS_DIR, BACKUP_DIR, FORMAT_FILE, LOG_MARKER_FILE].contains(&name)
             }),
             (self.wal.clone(), |name| {
                 has_extension(name, &["wal", "spare", "tmp"]) || name == LOCK_FILE
@@ -270,7 +283,7 @@ impl DataDir {
             if !disk.exists(dir)? {
                 continue;
             }
-            // `wal-dir` may be the same directory as one of the others. The names of both are then known there.
+            // If `wal-dir` is one of the other directories, the files of both are expected there.
             let mut same_dir = Vec::new();
             for (other, (path, is_known)) in dirs.iter().enumerate() {
                 if other == index || disk.is_same(dir, path)? {
@@ -281,7 +294,7 @@ impl DataDir {
                 continue; // already checked under the other path
             }
             let mode = disk.mode(dir)?;
-            if mode & !DIR_MODE != 0 {
+            if mode & GROUP_AND_OTHER_BITS != 0 {
                 self.warnings.push(DataDirWarning::Permissions { path: dir.clone(), mode });
             }
             for name in disk.list(dir)? {
@@ -289,7 +302,7 @@ impl DataDir {
                 let is_known = is_system_file(&name)
                     || same_dir.iter().any(|(_, is_known)| is_known(&name))
                     || self.wal.starts_with(&path)
-                    // A path that cannot be inspected, like a dead mount, is not the WAL's directory.
+                    // A path that cannot be inspected, such as a stale mount, is not the WAL.
                     || disk.is_same(&path, &self.wal).unwrap_or(false);
                 if !is_known {
                     self.warnings.push(DataDirWarning::Unknown(path));
@@ -300,7 +313,7 @@ impl DataDir {
     }
 }
 
-/// Returns whether this is a hidden file, like `.gitkeep`, or the `lost+found` of a file system.
+/// Returns whether this is a hidden file, such as `.gitkeep`, or a file system's `lost+found`.
 fn is_system_file(name: &str) -> bool {
     name.starts_with('.') || name == "lost+found"
 }
@@ -317,18 +330,18 @@ fn lock_error(error: LockError) -> DataDirError {
     }
 }
 
-/// Refuses data that this version cannot use, before anything in the directory is changed.
+/// Rejects data that this version cannot use. Changes nothing.
 fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
-    if disk.exists(&root.join(FORMAT_FILE))? {
-        return match read_format(disk, root)? {
-            Some(found) if found != FORMAT => {
-                Err(DataDirError::OtherFormat { path: root.to_owned(), found })
-            }
-            _ => Ok(()),
-        };
-    }
-    if disk.exists(&root.join("member/snap/db"))? {
+    let has_format = check_format(disk, root)?;
+    // `member/` may come from elsewhere, so the format file next to it does not vouch for it.
+    check_format(disk, &root.join("member"))?;
+    if disk.exists(&root.join("member/snap/db"))?
+        && !(has_format && has_callboard_member(disk, root)?)
+    {
         return Err(DataDirError::Etcd(root.to_owned()));
+    }
+    if has_format {
+        return Ok(());
     }
     match find_conflicting_file(disk, root)? {
         Some(found) => Err(DataDirError::Occupied { root: root.to_owned(), found }),
@@ -336,8 +349,38 @@ fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Finds a file that a first start would overwrite or mistake for its own, in a directory without a format
-/// file. Files that an interrupted first start has left are no conflict.
+/// Returns whether `dir` has a format file. Fails if the file names an unsupported format.
+fn check_format(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
+    match read_format(disk, dir)? {
+        Some(found) if found != FORMAT => {
+            Err(DataDirError::OtherFormat { path: dir.to_owned(), found })
+        }
+        found => Ok(found.is_some()),
+    }
+}
+
+/// Returns whether Callboard wrote `root/member`: it has a snapshot with a valid header, which every
+/// member writes before its log, and no etcd log.
+fn has_callboard_member(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
+    let segment = find_file(disk, &root.join("member/wal"), "wal")?;
+    if let Some(segment) = segment
+        && is_etcd_segment(&read_start(disk, &segment)?)
+    {
+        return Ok(false);
+    }
+    let dir = root.join("member/snap");
+    for name in list_if_exists(disk, &dir)?.iter().filter_map(|name| SnapshotName::parse(name)) {
+        match SnapshotReader::open(disk, &name.path(&dir)) {
+            Ok(_) => return Ok(true),
+            Err(SnapshotError::Disk(error)) => return Err(error),
+            Err(_) => {}
+        }
+    }
+    Ok(false)
+}
+
+/// Finds a file that a member would overwrite or mistake for its own, in a directory without a
+/// format file. Leftovers of an interrupted first startup do not conflict.
 fn find_conflicting_file(disk: &dyn Disk, root: &Path) -> Result<Option<PathBuf>, DiskError> {
     let is_process_id = |byte: &u8| byte.is_ascii_digit() || [b'\n', 0].contains(byte);
     let path = root.join(LOCK_FILE);
@@ -350,45 +393,54 @@ fn find_conflicting_file(disk: &dyn Disk, root: &Path) -> Result<Option<PathBuf>
     {
         return Ok(Some(path));
     }
+    if has_callboard_member(disk, root)? {
+        return Ok(None);
+    }
     let member = root.join("member");
     if disk.exists(&member.join(LOG_MARKER_FILE))? {
         return Ok(Some(member.join(LOG_MARKER_FILE)));
     }
     for dir in [member.join("wal"), member.join("snap")] {
-        let names = if disk.exists(&dir)? { disk.list(&dir)? } else { Vec::new() };
-        if let Some(name) = names.iter().find(|name| !is_system_file(name)) {
+        if let Some(name) = list_if_exists(disk, &dir)?.iter().find(|name| !is_system_file(name)) {
             return Ok(Some(dir.join(name)));
         }
     }
     Ok(None)
 }
 
-/// Refuses a log in a separate directory that does not belong to the data at `root`. A member's log always
-/// begins with a snapshot in `root`.
+/// Rejects a separate WAL directory whose log does not belong to the data at `root`. A member's log
+/// always starts from a snapshot in `root`.
 fn check_wal_dir(disk: &dyn Disk, root: &Path, wal: &Path) -> Result<(), DataDirError> {
-    let find = |dir: &Path, extension: &str| -> Result<Option<String>, DiskError> {
-        let names = if disk.exists(dir)? { disk.list(dir)? } else { Vec::new() };
-        Ok(names.into_iter().find(|name| has_extension(name, &[extension])))
-    };
-    let Some(segment) = find(wal, "wal")? else { return Ok(()) };
-    if is_segment_of_etcd(&read_start(disk, &wal.join(segment))?) {
-        return Err(DataDirError::LogOfEtcd(wal.to_owned()));
+    let Some(segment) = find_file(disk, wal, "wal")? else { return Ok(()) };
+    if is_etcd_segment(&read_start(disk, &segment)?) {
+        return Err(DataDirError::EtcdWal(wal.to_owned()));
     }
     let member = root.join("member");
-    if disk.exists(&member.join(LOG_MARKER_FILE))? || find(&member.join("snap"), "snap")?.is_some()
+    if disk.exists(&member.join(LOG_MARKER_FILE))?
+        || find_file(disk, &member.join("snap"), "snap")?.is_some()
     {
         return Ok(());
     }
-    Err(DataDirError::LogOfAnother { root: root.to_owned(), wal: wal.to_owned() })
+    Err(DataDirError::ForeignWal { root: root.to_owned(), wal: wal.to_owned() })
 }
 
-/// A segment of etcd begins with the length of a short record, as 8 bytes. In Callboard's segments, the second
-/// byte is never 0.
-fn is_segment_of_etcd(start: &[u8]) -> bool {
+fn list_if_exists(disk: &dyn Disk, dir: &Path) -> Result<Vec<String>, DiskError> {
+    if disk.exists(dir)? { disk.list(dir) } else { Ok(Vec::new()) }
+}
+
+/// Returns the first file in `dir` with this extension.
+fn find_file(disk: &dyn Disk, dir: &Path, extension: &str) -> Result<Option<PathBuf>, DiskError> {
+    let mut names = list_if_exists(disk, dir)?.into_iter();
+    Ok(names.find(|name| has_extension(name, &[extension])).map(|name| dir.join(name)))
+}
+
+/// An etcd segment starts with the 8-byte length of a short record. In a Callboard segment, the
+/// second byte is never 0.
+fn is_etcd_segment(start: &[u8]) -> bool {
     matches!(start, [length, 0, 0, 0, 0, 0, 0, _, ..] if *length != 0)
 }
 
-/// Returns the first bytes of a file. Empty if the file does not exist.
+/// Returns the first bytes of a file, or nothing if it does not exist.
 fn read_start(disk: &dyn Disk, path: &Path) -> Result<Vec<u8>, DiskError> {
     let mut bytes = vec![0; if disk.exists(path)? { FORMAT_BYTES_MAX } else { 0 }];
     let len =
@@ -422,9 +474,9 @@ fn write_format(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
     Ok(())
 }
 
-/// Creates a directory and its missing parents, and makes each level durable before it creates the next. The
-/// lowest existing level is synced too, since an earlier start may have been killed between creating and
-/// syncing it.
+/// Creates a directory and its missing parents, syncing each level before creating the next. The
+/// deepest existing level is synced too, because an earlier process may have been killed between
+/// creating and syncing it.
 fn ensure_dir(disk: &dyn Disk, path: &Path) -> Result<(), DiskError> {
     let mut missing = Vec::new();
     for dir in path.ancestors().take_while(|dir| !dir.as_os_str().is_empty()) {

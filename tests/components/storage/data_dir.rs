@@ -1,4 +1,4 @@
-//! The data directory: locks, refused contents, warnings; and snapshot files in it.
+//! The data directory: locks, rejected contents, warnings, and the snapshot files in it.
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -62,10 +62,10 @@ fn a_separate_wal_directory_is_locked_too() {
     assert!(matches!(error, DataDirError::WalLocked(_)) && error.to_string().contains("wal-dir"));
 }
 
-/// Files that packages, mounts and operators leave in a data directory before its first start.
+/// Packages, mounts and operators may put files in a data directory before the first startup.
 #[test]
 fn unrelated_files_are_ignored() {
-    for (name, is_folder) in [
+    for (name, is_dir) in [
         ("server.crt", false),
         ("new_member_envs", false),
         (".gitkeep", false),
@@ -81,7 +81,7 @@ fn unrelated_files_are_ignored() {
         let temporary = tempfile::tempdir().unwrap();
         let path = temporary.path().join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        if is_folder {
+        if is_dir {
             fs::create_dir(&path).unwrap();
         } else {
             fs::write(&path, "theirs").unwrap();
@@ -90,7 +90,7 @@ fn unrelated_files_are_ignored() {
             let opened = DataDir::open(&RealDisk, temporary.path(), None);
             opened.unwrap_or_else(|error| panic!("{name}: {error}"));
         }
-        assert!(is_folder || fs::read(&path).unwrap() == b"theirs", "{name}");
+        assert!(is_dir || fs::read(&path).unwrap() == b"theirs", "{name}");
     }
 }
 
@@ -104,7 +104,7 @@ fn broken_links_are_ignored() {
     assert!(data_dir.warnings().contains(&DataDirWarning::Unknown(temporary.path().join("loop"))));
 }
 
-/// Data of other programs, and an incomplete data directory of a member.
+/// The files may belong to another program, or to an incomplete data directory.
 #[test]
 fn existing_data_is_not_overwritten() {
     for name in [
@@ -157,13 +157,13 @@ fn the_wal_directory_may_be_inside_the_data_directory() {
 }
 
 #[test]
-fn the_log_of_another_member_is_refused() {
+fn the_log_of_another_member_is_rejected() {
     let temporary = tempfile::tempdir().unwrap();
     let (root, wal) = (temporary.path().join("data"), temporary.path().join("wal"));
     fs::create_dir(&wal).unwrap();
     fs::write(wal.join("0000000000000000-0000000000000001.wal"), "").unwrap();
     let error = DataDir::open(&RealDisk, &root, Some(&wal)).err().expect("another's");
-    assert!(matches!(error, DataDirError::LogOfAnother { .. }), "{error}");
+    assert!(matches!(error, DataDirError::ForeignWal { .. }), "{error}");
     assert!(error.to_string().contains("wal-dir") && !root.exists());
 
     // This happens when data restored from etcd is started with the flags of the etcd member.
@@ -172,11 +172,82 @@ fn the_log_of_another_member_is_refused() {
     drop(DataDir::open(&RealDisk, &root, None).unwrap());
     fs::write(root.join("member/founded"), "").unwrap();
     let error = DataDir::open(&RealDisk, &root, Some(&wal)).err().expect("etcd's");
-    assert!(matches!(error, DataDirError::LogOfEtcd(_)), "{error}");
+    assert!(matches!(error, DataDirError::EtcdWal(_)), "{error}");
+}
+
+/// Writes a `member` directory with a snapshot, and nothing next to it.
+fn write_member_dir(root: &Path) {
+    let snap = root.join("member/snap");
+    fs::create_dir_all(&snap).unwrap();
+    let writer = SnapshotWriter::create(Arc::new(RealDisk), &snap, &SnapshotMeta::default());
+    writer.unwrap().finish().unwrap();
+    fs::write(root.join("member/founded"), "").unwrap();
 }
 
 #[test]
-fn data_of_etcd_and_other_formats_is_refused_unchanged() {
+fn a_moved_member_directory_is_adopted() {
+    let temporary = tempfile::tempdir().unwrap();
+    let root = temporary.path();
+    write_member_dir(root);
+    // One valid snapshot is enough.
+    fs::write(root.join("member/snap/0000000000000009-0000000000000009.snap"), "corrupt").unwrap();
+    drop(DataDir::inspect(&RealDisk, root, None).unwrap());
+    assert!(!root.join("format").exists(), "inspection writes no format file");
+    drop(DataDir::open(&RealDisk, root, None).unwrap());
+    let format = fs::read_to_string(root.join("format")).unwrap();
+    assert_eq!(format, "callboard data directory, format 2\n");
+}
+
+#[test]
+fn a_moved_member_directory_does_not_hide_foreign_data() {
+    let etcd_segment: &[u8] = &[4, 0, 0, 0, 0, 0, 0, 0x84, 8, 4, 16, 0, 0, 0, 0, 0];
+    for (name, contents, message) in [
+        ("member/format", &b"callboard data directory, format 3\n"[..], "has format 3"),
+        ("member/format", b"theirs", "belongs to another program"),
+        ("member/snap/db", b"bbolt", "is an etcd data directory"),
+        ("member/wal/0000000000000000-0000000000000000.wal", etcd_segment, "was not modified"),
+        ("lock", b"theirs", "was not modified"),
+    ] {
+        let temporary = tempfile::tempdir().unwrap();
+        let root = temporary.path();
+        write_member_dir(root);
+        fs::create_dir(root.join("member/wal")).unwrap();
+        fs::write(root.join(name), contents).unwrap();
+        let error = DataDir::open(&RealDisk, root, None).err().expect(name).to_string();
+        assert!(error.contains(message), "{name}: {error}");
+        assert!(!root.join("format").exists(), "{name}");
+    }
+}
+
+/// Runbooks also replace `member/` inside a data directory that already has a format file.
+#[test]
+fn a_format_file_does_not_vouch_for_a_replaced_member_directory() {
+    for (name, contents, message) in [
+        ("member/format", "callboard data directory, format 3\n", "has format 3"),
+        ("member/snap/db", "bbolt", "is an etcd data directory"),
+    ] {
+        let temporary = tempfile::tempdir().unwrap();
+        drop(DataDir::open(&RealDisk, temporary.path(), None).unwrap());
+        fs::write(temporary.path().join(name), contents).unwrap();
+        let error = DataDir::open(&RealDisk, temporary.path(), None).err().expect(name);
+        assert!(error.to_string().contains(message), "{name}: {error}");
+    }
+}
+
+#[test]
+fn only_group_and_other_permissions_cause_a_warning() {
+    let temporary = tempfile::tempdir().unwrap();
+    let root = temporary.path();
+    for (mode, is_reported) in [(0o2700, false), (0o1700, false), (0o2750, true), (0o701, true)] {
+        fs::set_permissions(root, fs::Permissions::from_mode(mode)).unwrap();
+        let data_dir = DataDir::open(&RealDisk, root, None).unwrap();
+        let warning = DataDirWarning::Permissions { path: root.to_owned(), mode };
+        assert_eq!(data_dir.warnings(), is_reported.then_some(warning).as_slice(), "{mode:o}");
+    }
+}
+
+#[test]
+fn etcd_data_and_other_formats_are_rejected_unchanged() {
     let temporary = tempfile::tempdir().unwrap();
     let root = temporary.path();
     let names = || {
@@ -205,7 +276,7 @@ fn data_of_etcd_and_other_formats_is_refused_unchanged() {
 }
 
 #[test]
-fn wide_permissions_and_unknown_files_cause_warnings() {
+fn loose_permissions_and_unknown_files_cause_warnings() {
     let temporary = tempfile::tempdir().unwrap();
     let root = temporary.path().join("data");
     drop(DataDir::open(&RealDisk, &root, None).unwrap());
@@ -220,7 +291,7 @@ fn wide_permissions_and_unknown_files_cause_warnings() {
 }
 
 #[test]
-fn an_interrupted_first_start_can_be_repeated() {
+fn an_interrupted_first_startup_can_be_repeated() {
     let root = Path::new("/a/b");
     let complete_run = SimDisk::new();
     DataDir::open(&complete_run, root, None).unwrap();
@@ -300,7 +371,7 @@ fn an_unfinished_snapshot_leaves_no_file() {
 }
 
 #[test]
-fn a_damaged_snapshot_is_replaced_by_the_previous_one() {
+fn a_corrupt_snapshot_is_replaced_by_the_previous_one() {
     let disk = snapshot_disk();
     for index in [7, 9] {
         write_snapshot(&disk, index).unwrap();
@@ -314,13 +385,13 @@ fn a_damaged_snapshot_is_replaced_by_the_previous_one() {
     assert_eq!(found.invalid[0].name, newest);
     assert!(found.invalid[0].error.to_string().contains("is damaged at byte"));
     let renamed = dir.set_aside(newest).unwrap();
-    assert!(disk.exists(&renamed).unwrap(), "the damaged file is kept");
+    assert!(disk.exists(&renamed).unwrap(), "the corrupt file is kept");
     assert_eq!(dir.retain(1).unwrap().unwrap().index, Index(7));
     assert_eq!(dir.list().unwrap().len(), 1);
 }
 
 #[test]
-fn chunks_of_another_snapshot_with_the_same_index_are_refused() {
+fn chunks_of_another_snapshot_with_the_same_index_are_rejected() {
     let bytes_of = |records: &[&[u8]]| {
         let disk = snapshot_disk();
         let meta = SnapshotMeta { index: Index(8), ..SnapshotMeta::default() };
