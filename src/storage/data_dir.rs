@@ -359,8 +359,8 @@ fn check_format(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
     }
 }
 
-/// Returns whether Callboard wrote `root/member`: it has a snapshot with a valid header, which every
-/// member writes before its log, and no etcd log.
+/// Returns whether Callboard wrote `root/member`: it has a snapshot with a valid header, which
+/// every member writes before its log, and no etcd log.
 fn has_callboard_member(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
     let segment = find_file(disk, &root.join("member/wal"), "wal")?;
     if let Some(segment) = segment
