@@ -2,12 +2,13 @@
 #
 #   callboard serve --config-file config/etcd-style.yaml
 #
-# callboard.toml, beside this file, has every setting with its default.
+# callboard.toml in this directory lists every option with its default.
 
 # The name of this member.
 name: 'member-1'
 
-# The data directory. wal-dir can name another disk for the write-ahead log; empty: in data-dir.
+# The data directory. wal-dir can put the write-ahead log on another disk; by default it is inside
+# data-dir.
 data-dir: /var/lib/callboard
 wal-dir:
 
@@ -15,10 +16,13 @@ wal-dir:
 heartbeat-interval: 100
 election-timeout: 1000
 
-# Writes are refused when keys and history take more bytes than this; 0 is 2 GiB.
+# Writes are rejected when keys and history exceed this many bytes. 0 selects 2 GiB.
 quota-backend-bytes: 0
 
-# URLs, separated by commas.
+# Reject requests from web pages of other origins. To allow some, list them here.
+cors: none
+
+# Comma-separated URLs.
 listen-peer-urls: http://localhost:2380
 listen-client-urls: http://localhost:2379
 initial-advertise-peer-urls: http://localhost:2380
@@ -30,11 +34,11 @@ initial-cluster-token: 'etcd-cluster'
 initial-cluster-state: 'new'
 strict-reconfig-check: true
 
-# Watches can start up to one hour back.
+# Watches can start up to one hour in the past.
 auto-compaction-mode: periodic
 auto-compaction-retention: "1h"
 
-# A duration; a number is in nanoseconds, as in etcd's files.
+# A duration. As in etcd, a bare number means nanoseconds.
 warning-apply-duration: 100000000
 
 # Set these files to use TLS for clients.

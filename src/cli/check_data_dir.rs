@@ -1,4 +1,4 @@
-//! `callboard check-data-dir DIR`: verifies the data directory of a member that is not running.
+//! `callboard check-data-dir DIR`: verifies the data directory of a stopped member.
 
 use std::ffi::OsString;
 use std::path::PathBuf;
@@ -15,13 +15,13 @@ use crate::storage::{
 
 pub(super) fn command() -> Command {
     Command::new("check-data-dir")
-        .about("Verify every record of a data directory, without changing it")
+        .about("Verify every record in a data directory without modifying it")
         .disable_version_flag(true)
         .arg(
             Arg::new("DIR")
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
-                .help("The data directory of a member that is not running"),
+                .help("Data directory of a stopped member"),
         )
         .arg(super::wal_dir_arg())
 }
@@ -35,7 +35,7 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => {
             streams.print_error(format_args!(
-                "check-data-dir: {}; allowed: one argument, the data directory, and --wal-dir",
+                "check-data-dir: {}; usage: callboard check-data-dir DIR [--wal-dir DIR]",
                 in_one_line(&error)
             ));
             return ExitStatus::Usage.code();

@@ -23,7 +23,9 @@ pub(super) fn command() -> Command {
         .disable_help_subcommand(true)
         .args_override_self(true)
         .args(flags())
-        .subcommand(Command::new("start").about("The same, for compatibility with etcd"))
+        .subcommand(
+            Command::new("start").about("Run the gateway; optional, for etcd compatibility"),
+        )
 }
 
 fn flags() -> [Arg; 8] {
@@ -32,27 +34,27 @@ fn flags() -> [Arg; 8] {
         Arg::new(name).long(name).value_name(value).default_value(default).help(help).global(true)
     };
     [
-        flag("endpoints", "HOST:PORT,...", "127.0.0.1:2379", "The endpoints, which take turns"),
-        flag("listen-addr", "HOST:PORT", "127.0.0.1:23790", "Where to listen"),
-        flag("retry-delay", "DURATION", "1m0s", "How long an endpoint that failed is not used"),
-        flag("discovery-srv", "DOMAIN", "", "Find the endpoints by this domain's SRV records"),
+        flag("endpoints", "HOST:PORT,...", "127.0.0.1:2379", "Endpoints to use, round-robin"),
+        flag("listen-addr", "HOST:PORT", "127.0.0.1:23790", "Address to listen on"),
+        flag("retry-delay", "DURATION", "1m0s", "How long to skip a failed endpoint"),
+        flag("discovery-srv", "DOMAIN", "", "Discover endpoints from this domain's SRV records"),
         flag("discovery-srv-name", "NAME", "", "Suffix of the service name in those records"),
         flag(
             "trusted-ca-file",
             "FILE",
             "",
-            "Only use endpoints of discovery-srv with a certificate that this CA has signed",
+            "Use only discovered endpoints whose certificate is signed by this CA",
         ),
         flag(
             "insecure-discovery",
             "BOOL",
             "false",
-            "Also use endpoints of discovery-srv without TLS, as without trusted-ca-file",
+            "Also use discovered endpoints without TLS; the default without trusted-ca-file",
         )
         .num_args(0..=1)
         .require_equals(true)
         .default_missing_value("true"),
-        flag("log-level", "LEVEL", "info", "The lowest level that is logged"),
+        flag("log-level", "LEVEL", "info", "Minimum log level"),
     ]
 }
 
@@ -94,7 +96,7 @@ pub(super) fn run(
     }
 }
 
-/// The parsed arguments: the options of the gateway, the log level, and messages for the log.
+/// The parsed arguments: the gateway's options, the log level, and warnings to log.
 type Parsed = (GatewayConfig, String, Vec<String>);
 
 /// Parses the arguments. Returns `None` for `--help`.
@@ -112,9 +114,12 @@ fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Parsed>, Str
         let text = matches.get_one::<String>(name).map(|text| unquoted(text));
         text.unwrap_or_default().to_owned()
     };
-    let retry_delay = parse_flag("retry-delay", &text("retry-delay"), "like 5s, 1m", |text| {
-        parse_duration(text).filter(|delay| *delay > Duration::ZERO)
-    })?;
+    let retry_delay = parse_flag(
+        "retry-delay",
+        &text("retry-delay"),
+        "a positive duration, such as 5s",
+        |text| parse_duration(text).filter(|delay| *delay > Duration::ZERO),
+    )?;
     let endpoints = parse_flag("endpoints", &text("endpoints"), "host:port,host:port", |text| {
         let parts = text.split(',').filter(|part| !part.trim().is_empty());
         parts.map(endpoint).collect::<Option<Vec<_>>>().filter(|endpoints| !endpoints.is_empty())
@@ -123,9 +128,9 @@ fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Option<Parsed>, Str
     let domain = text("discovery-srv");
     let ca_file = text("trusted-ca-file");
     let insecure = text("insecure-discovery");
-    let allowed = "only together with --discovery-srv and without --insecure-discovery";
+    let expected = "no value unless --discovery-srv is set and --insecure-discovery is not";
     let is_insecure = parse_flag("insecure-discovery", &insecure, "true or false", parse_bool)?;
-    parse_flag("trusted-ca-file", &ca_file, allowed, |text| {
+    parse_flag("trusted-ca-file", &ca_file, expected, |text| {
         (text.is_empty() || !(domain.is_empty() || is_insecure)).then_some(())
     })?;
     let log_level = log_level(&text("log-level"))?;
@@ -153,7 +158,7 @@ fn unused_flags(matches: &ArgMatches, has_discovery: bool) -> Vec<String> {
     unused.map(|(name, _, why)| format!("setting --{name}: has no effect: {why}")).collect()
 }
 
-/// Returns a notice for each variable that has the name of a flag: as in etcd, a gateway only reads flags.
+/// Returns a notice for each variable named after a flag. As in etcd, a gateway reads only flags.
 fn ignored_variables(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> impl Iterator<Item = String> {
@@ -177,8 +182,8 @@ fn with_two_dashes(arg: OsString) -> OsString {
 /// Parses the log level like that of a member.
 fn log_level(text: &str) -> Result<String, String> {
     let setting = by_name("log-level");
-    let allowed = setting.map(Setting::allowed).unwrap_or_default();
-    parse_flag("log-level", text, &allowed, |text| {
+    let expected = setting.map(Setting::expected).unwrap_or_default();
+    parse_flag("log-level", text, &expected, |text| {
         let level = setting?.normalize(text);
         setting?.check(&level).ok().map(|()| level)
     })
@@ -188,23 +193,23 @@ fn log_level(text: &str) -> Result<String, String> {
 fn describe(error: &clap::Error) -> String {
     match error.get(ContextKind::InvalidSubcommand) {
         Some(ContextValue::String(word)) => {
-            format!("{word:?} is not a command of gateway; allowed: start, and flags")
+            format!("unknown gateway command {word:?}; expected start or flags")
         }
         _ => format!("{}; `callboard gateway --help` lists the flags", in_one_line(error)),
     }
 }
 
-/// Parses the value of a flag. The error says what is `allowed`.
+/// Parses the value of a flag. `expected` describes the valid values in the error.
 fn parse_flag<T>(
     name: &str,
     value: &str,
-    allowed: &str,
+    expected: &str,
     parse: impl Fn(&str) -> Option<T>,
 ) -> Result<T, String> {
     let error = || {
         let setting = ValueSource::Flag(name.to_owned());
-        let (value, allowed) = (value.to_owned(), allowed.to_owned());
-        ConfigError::Syntax { setting, value, allowed }.to_string()
+        let (value, expected) = (value.to_owned(), expected.to_owned());
+        ConfigError::Syntax { setting, value, expected }.to_string()
     };
     parse(value).ok_or_else(error)
 }
@@ -279,7 +284,7 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_reported_on_one_line() {
+    fn errors_are_reported_on_one_line() {
         for args in [
             &["--endpoints=a"][..],
             &["--endpoints=a:x"],

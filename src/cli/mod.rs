@@ -14,6 +14,7 @@ mod log_entry;
 mod proxy;
 mod restore;
 mod serve;
+mod startup;
 
 use std::ffi::{OsStr, OsString};
 use std::io::Write;

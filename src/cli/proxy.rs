@@ -1,13 +1,15 @@
 //! `callboard proxy --endpoints URL,URL [--readonly]`: runs an HTTP proxy for these endpoints.
 //!
-//! It accepts all flags of `serve`, and ignores those for members. `callboard serve --proxy on` also runs a proxy,
-//! which gets its endpoints from the members in `--initial-cluster`.
+//! It accepts all flags of `serve` and ignores those that apply only to members.
+//! `callboard serve --proxy on` also runs a proxy, which gets its endpoints from the members in
+//! `--initial-cluster`.
 
 use std::ffi::OsString;
 use std::io;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::StdStreams;
+use super::startup::{load_config, with_logging};
 use crate::config::{
     Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode, Url, ValueSource, parse_bool,
     unquoted,
@@ -19,17 +21,26 @@ const ENDPOINTS: &str = "endpoints";
 const READONLY: &str = "readonly";
 const DEFAULT_ENDPOINTS: &str = "http://127.0.0.1:2379";
 
+/// Why a proxy stopped.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProxyError {
+    #[error("cannot use the proxy directory {}: {source}", .dir.display())]
+    ClusterFile { dir: PathBuf, source: io::Error },
+    #[error(transparent)]
+    Run(Box<server::RunError>),
+}
+
 pub(super) fn command() -> clap::Command {
     use clap::{Arg, ArgAction, Command};
     Command::new("proxy")
-        .about("Forward HTTP requests to endpoints, and share watches between clients")
+        .about("Forward HTTP requests to endpoints, coalescing identical watches")
         .disable_version_flag(true)
         .arg(
             Arg::new(ENDPOINTS)
                 .long(ENDPOINTS)
                 .value_name("URLS")
                 .default_value(DEFAULT_ENDPOINTS)
-                .help("The endpoints; other members of their cluster are used as well"),
+                .help("Endpoints to forward to; the other members of their cluster are used too"),
         )
         .arg(
             Arg::new(READONLY)
@@ -61,28 +72,26 @@ pub(super) fn run(
             return error.exit_status().code();
         }
     };
-    let loaded = super::serve::load_config(serve_args, environment, &help, Some(readonly), streams);
-    let loaded = match loaded {
-        Ok(loaded) => loaded,
-        Err(code) => return code,
-    };
-    super::serve::with_log(loaded, streams, |config, _| {
-        server::run(config, MemberSource::Endpoints(endpoints)).map_err(|error| error.to_string())
-    })
+    match load_config(serve_args, environment, &help, Some(readonly), streams) {
+        Ok(loaded) => with_logging(loaded, streams, |config, _| {
+            server::run(config, MemberSource::Endpoints(endpoints))
+        }),
+        Err(code) => code,
+    }
 }
 
 /// Runs a proxy for the members of `initial-cluster`, or for those in the cluster file.
-pub(super) fn run_for_members(config: &Config, _telemetry: Telemetry) -> Result<(), String> {
+pub(super) fn run_for_members(config: &Config, _telemetry: Telemetry) -> Result<(), ProxyError> {
     let peer_urls =
         config.initial_cluster.iter().flat_map(|member| member.peer_urls.clone()).collect();
     run_for_peers(config, peer_urls)
 }
 
-/// Runs a proxy for a cluster that was complete before this process could join it.
-pub(super) fn run_for_complete_cluster(
+/// Runs a proxy for a cluster that was full before this process could join it.
+pub(super) fn run_for_full_cluster(
     config: &Config,
     peer_urls: &[String],
-) -> Result<(), String> {
+) -> Result<(), ProxyError> {
     tracing::warn!(
         peer_urls = peer_urls.join(","),
         "the cluster is complete without this member; running as a proxy"
@@ -92,10 +101,10 @@ pub(super) fn run_for_complete_cluster(
     run_for_peers(&config, peer_urls.iter().filter_map(|url| Url::parse(url).ok()).collect())
 }
 
-fn run_for_peers(config: &Config, peer_urls: Vec<Url>) -> Result<(), String> {
+fn run_for_peers(config: &Config, peer_urls: Vec<Url>) -> Result<(), ProxyError> {
     let source = member_source(config, peer_urls)
-        .map_err(|error| format!("{}: {error}", config.data_dir.join("proxy").display()))?;
-    server::run(config, source).map_err(|error| error.to_string())
+        .map_err(|source| ProxyError::ClusterFile { dir: config.data_dir.join("proxy"), source })?;
+    server::run(config, source).map_err(|error| ProxyError::Run(Box::new(error)))
 }
 
 /// Reads the members' peer URLs from the cluster file. If it has none, uses `peer_urls`.
@@ -117,12 +126,12 @@ pub(super) enum DataOwner {
     None,
     Member,
     Proxy,
-    /// An error: it is unknown which of the two the user wants.
+    /// An error, because the user's intent is ambiguous.
     Both,
 }
 
 impl DataOwner {
-    /// Finds out by the folders in the data directory.
+    /// Determines the owner from the subdirectories of `data_dir`.
     pub(super) fn of_dir(data_dir: &Path) -> DataOwner {
         match (data_dir.join("member").exists(), data_dir.join("proxy").exists()) {
             (false, false) => DataOwner::None,
@@ -169,7 +178,7 @@ fn split_args(args: impl IntoIterator<Item = OsString>) -> Result<ProxyArgs, Con
                 proxy_args.readonly = readonly.ok_or_else(|| ConfigError::Syntax {
                     setting: ValueSource::Flag(READONLY.to_owned()),
                     value,
-                    allowed: "true or false".to_owned(),
+                    expected: "true or false".to_owned(),
                 })?;
             }
             _ => proxy_args.serve_args.push(arg),
@@ -178,18 +187,18 @@ fn split_args(args: impl IntoIterator<Item = OsString>) -> Result<ProxyArgs, Con
     Ok(proxy_args)
 }
 
-/// Parses the URLs of endpoints, which may lack the scheme. Sorts them and removes duplicates.
+/// Parses endpoint URLs, whose scheme is optional, then sorts and deduplicates them.
 fn parse_endpoints(text: &str) -> Result<Vec<Url>, ConfigError> {
     let setting = || ValueSource::Flag(ENDPOINTS.to_owned());
-    let syntax_error = |value: &str, allowed: &str| ConfigError::Syntax {
+    let syntax_error = |value: &str, expected: &str| ConfigError::Syntax {
         setting: setting(),
         value: value.to_owned(),
-        allowed: allowed.to_owned(),
+        expected: expected.to_owned(),
     };
     let mut urls = Vec::new();
     let parts = || unquoted(text).split(',').map(str::trim).filter(|part| !part.is_empty());
     if parts().next().is_none() {
-        return Err(syntax_error(text, "URLs joined by commas, like http://10.0.0.1:2379"));
+        return Err(syntax_error(text, "comma-separated URLs, such as http://10.0.0.1:2379"));
     }
     for part in parts() {
         let with_scheme =
@@ -200,12 +209,12 @@ fn parse_endpoints(text: &str) -> Result<Vec<Url>, ConfigError> {
             return Err(ConfigError::NotInThisVersion {
                 setting: setting(),
                 value: part.to_owned(),
-                feature: "Unix sockets; http://host:port is".to_owned(),
+                feature: "Unix sockets here; use http://host:port".to_owned(),
             });
         }
         if url.host().is_empty() || url.port() == 0 {
-            let allowed = "URLs with a host and a port, like http://10.0.0.1:2379";
-            return Err(syntax_error(part, allowed));
+            let expected = "URLs with a host and a port, such as http://10.0.0.1:2379";
+            return Err(syntax_error(part, expected));
         }
         urls.push(url);
     }
@@ -214,13 +223,13 @@ fn parse_endpoints(text: &str) -> Result<Vec<Url>, ConfigError> {
     Ok(urls)
 }
 
-/// Prints the error for a data directory with the folders of both a member and a proxy. Returns the exit status.
-pub(super) fn refuse_both(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
+/// Prints the error for a data directory of both a member and a proxy. Returns the exit status.
+pub(super) fn report_ambiguous_data_dir(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
     let data_dir = loaded.config.data_dir.display();
     streams.print_error_with_notices(
         &loaded.notices,
         format_args!(
-            "{data_dir} has both folders, member and proxy; allowed: one of them. Remove the one that you do not need"
+            "{data_dir} contains both a member and a proxy directory; remove the one that you do not need"
         ),
     );
     ExitStatus::Failure.code()
@@ -245,8 +254,8 @@ mod tests {
             assert_eq!(parsed, expected);
         }
         for (arg, line) in [
-            ("--endpoints", "setting --endpoints: flag needs an argument: --endpoints=VALUE"),
-            ("--readonly=no", "setting --readonly: value \"no\": allowed: true or false"),
+            ("--endpoints", "flag needs an argument: --endpoints=VALUE"),
+            ("--readonly=no", "invalid value \"no\" for --readonly: expected true or false"),
         ] {
             let error = split_args([OsString::from(arg)]).unwrap_err();
             assert_eq!(error.to_string(), line);
@@ -265,23 +274,23 @@ mod tests {
         assert_eq!(parse("https://a:1").unwrap(), ["https://a:1"]);
         assert_eq!(
             parse("unix://a:1").unwrap_err(),
-            "setting --endpoints: value \"unix://a:1\": not in this version: Unix sockets; http://host:port is"
+            "unsupported value \"unix://a:1\" for --endpoints: this version does not support Unix sockets here; use http://host:port"
         );
         for text in ["", ",", "a", "http://:1", "http://a:0", "http://a:1/v2"] {
             let error = parse(text).unwrap_err();
-            assert!(error.starts_with("setting --endpoints: value "), "{error}");
+            assert!(error.contains("for --endpoints: expected"), "{error}");
         }
     }
 
     #[test]
-    fn the_owner_of_a_data_directory_is_known_by_its_folders() {
-        let folder = tempfile::tempdir().unwrap();
-        assert_eq!(DataOwner::of_dir(folder.path()), DataOwner::None);
-        std::fs::create_dir(folder.path().join("proxy")).unwrap();
-        assert_eq!(DataOwner::of_dir(folder.path()), DataOwner::Proxy);
-        std::fs::create_dir(folder.path().join("member")).unwrap();
-        assert_eq!(DataOwner::of_dir(folder.path()), DataOwner::Both);
-        std::fs::remove_dir(folder.path().join("proxy")).unwrap();
-        assert_eq!(DataOwner::of_dir(folder.path()), DataOwner::Member);
+    fn subdirectories_determine_the_owner_of_a_data_directory() {
+        let dir = tempfile::tempdir().unwrap();
+        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::None);
+        std::fs::create_dir(dir.path().join("proxy")).unwrap();
+        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::Proxy);
+        std::fs::create_dir(dir.path().join("member")).unwrap();
+        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::Both);
+        std::fs::remove_dir(dir.path().join("proxy")).unwrap();
+        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::Member);
     }
 }

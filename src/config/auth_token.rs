@@ -1,8 +1,8 @@
-//! Parses `--auth-token`: the kind of authentication tokens and, for JWTs, the key files and options.
+//! Parses `--auth-token`: the token type and, for JWTs, the key files and options.
 
 use std::{collections::BTreeMap, path::PathBuf, time::Duration};
 
-use super::{build::RawSettings, error::ConfigError, rules::refuse};
+use super::{error::ConfigError, raw::RawSettings};
 use callboard_common::go_values::parse_duration;
 
 /// The kind of authentication tokens that a member issues.
@@ -13,7 +13,7 @@ pub enum AuthToken {
     Simple,
     /// JSON Web Tokens, which any member can verify by their signature.
     Jwt {
-        /// The signature algorithm, like `RS256`.
+        /// The signature algorithm, such as `RS256`.
         sign_method: String,
         /// File with the key that verifies signatures. HMAC does not use it.
         pub_key: Option<PathBuf>,
@@ -31,34 +31,29 @@ const TTL_DEFAULT: Duration = Duration::from_secs(300);
 /// The options of `jwt`.
 const JWT_OPTIONS: [&str; 4] = ["pub-key", "priv-key", "sign-method", "ttl"];
 
-/// Parses the kind and its options, which may stand in any order and have spaces around them. As in etcd, an
-/// unknown option is ignored, and an option with an empty value counts as not set.
+/// Parses the token type and its options, which may be in any order and surrounded by spaces. As in
+/// etcd, an unknown option is ignored, and an option with an empty value counts as not set.
 pub(super) fn read(raw: &RawSettings, notices: &mut Vec<String>) -> Result<AuthToken, ConfigError> {
     let text = raw.text(NAME);
-    let refused = |problem: String| {
-        refuse(
-            raw,
-            NAME,
-            format!(
-                "simple, or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=5m; {problem}"
-            ),
-        )
+    let invalid = |problem: String| {
+        let syntax = "simple, or jwt,sign-method=METHOD,priv-key=FILE,pub-key=FILE,ttl=5m";
+        raw.expected(NAME, format_args!("{syntax}; {problem}"))
     };
     let (kind, parts) = text.split_once(',').unwrap_or((&text, ""));
     let known: &[&str] = match kind.trim() {
         "simple" | "" => &[],
         "jwt" => &JWT_OPTIONS,
-        other => return Err(refused(format!("unknown kind {other:?}"))),
+        other => return Err(invalid(format!("unknown token type {other:?}"))),
     };
     let mut options = BTreeMap::new();
     for part in parts.split(',').map(str::trim).filter(|part| !part.is_empty()) {
         let (key, value) =
-            part.split_once('=').ok_or_else(|| refused(format!("{part:?} has no value")))?;
+            part.split_once('=').ok_or_else(|| invalid(format!("{part:?} has no value")))?;
         let (key, value) = (key.trim_end(), value.trim_start());
         if !known.contains(&key) {
             notices.push(format!("setting {NAME}: unknown option {key} is ignored"));
         } else if options.insert(key, value).is_some() {
-            return Err(refused(format!("{key} is given twice")));
+            return Err(invalid(format!("{key} is given twice")));
         }
     }
     if known.is_empty() {
@@ -69,15 +64,15 @@ pub(super) fn read(raw: &RawSettings, notices: &mut Vec<String>) -> Result<AuthT
         None => TTL_DEFAULT,
         Some(text) => parse_duration(text)
             .filter(|ttl| *ttl >= Duration::from_secs(1))
-            .ok_or_else(|| refused(format!("ttl={text}: allowed: 1s or more, like 10m")))?,
+            .ok_or_else(|| invalid(format!("ttl={text}: expected at least 1s, such as 10m")))?,
     };
     let sign_method = option("sign-method")
-        .ok_or_else(|| refused("sign-method is missing: RS256, ES256 or another".to_owned()))?;
+        .ok_or_else(|| invalid("sign-method is missing: RS256, ES256 or another".to_owned()))?;
     let (pub_key, priv_key) = (option("pub-key"), option("priv-key"));
     if pub_key.is_none() && priv_key.is_none() {
         let problem =
             "priv-key is missing (pub-key is enough for a member that only verifies tokens)";
-        return Err(refused(problem.to_owned()));
+        return Err(invalid(problem.to_owned()));
     }
     Ok(AuthToken::Jwt {
         sign_method: sign_method.to_owned(),

@@ -1,28 +1,33 @@
-//! Reads the settings of the continuous backup.
+//! Reads the options for continuous backup.
 
 use std::{path::PathBuf, time::Duration};
 
 use callboard_common::go_values::parse_duration;
 
-use super::{BackupSettings, build::RawSettings, error::ConfigError, rules::refuse};
+use super::{BackupSettings, error::ConfigError, raw::RawSettings};
 
-/// Reads the settings. `None` without `backup-to`.
+/// Reads the `backup-*` options. Returns `None` if `backup-to` is not set.
 pub(super) fn read(raw: &RawSettings) -> Result<Option<BackupSettings>, ConfigError> {
     let to = raw.text("backup-to");
     let (every_moment, copies) = parse_keep(&raw.text("backup-keep")).ok_or_else(|| {
-        refuse(raw, "backup-keep", "a duration, and pairs like `24h for 720h`, joined by commas")
+        let expected = "a duration, then optional comma-separated tiers such as `24h for 720h`";
+        raw.expected("backup-keep", expected)
     })?;
     if to.is_empty() {
         return Ok(None);
     }
     if to.contains('@') && to.contains("://") {
-        let allowed =
-            "s3://BUCKET/PREFIX; keys belong into AWS_... variables or ~/.aws/credentials";
-        return Err(refuse(raw, "backup-to", allowed));
+        let expected =
+            "s3://BUCKET/PREFIX; put credentials in AWS_* variables or ~/.aws/credentials";
+        return Err(raw.expected("backup-to", expected));
     }
     let positive = |name| {
         let duration = raw.duration(name)?;
-        if duration.is_zero() { Err(refuse(raw, name, "a duration above 0")) } else { Ok(duration) }
+        if duration.is_zero() {
+            Err(raw.expected(name, "a positive duration"))
+        } else {
+            Ok(duration)
+        }
     };
     Ok(Some(BackupSettings {
         to,
@@ -31,11 +36,11 @@ pub(super) fn read(raw: &RawSettings) -> Result<Option<BackupSettings>, ConfigEr
         every_moment,
         copies,
         interval: positive("backup-interval")?,
-        copy_interval: positive("backup-copy-interval")?,
+        copy_interval: positive("backup-full-interval")?,
     }))
 }
 
-/// Parses a list like `24h, 24h for 720h`.
+/// Parses a retention policy such as `24h, 24h for 720h`.
 fn parse_keep(text: &str) -> Option<(Duration, Vec<(Duration, Duration)>)> {
     let mut parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
     let every_moment = parse_duration(parts.next()?)?;
@@ -54,7 +59,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn lists_of_ages_are_parsed() {
+    fn retention_policies_are_parsed() {
         let hour = Duration::from_hours;
         for (text, expected) in [
             ("24h", Some((24, vec![]))),

@@ -1,20 +1,18 @@
-//! Turns the raw texts of all sources, already merged, into the typed [`Config`].
+//! Builds the typed [`Config`] from the merged, unparsed values of all sources.
 
-use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
-use super::error::{ConfigError, ValueSource};
-use super::settings::{Kind, Setting, by_name, invalid_part};
-use super::url::Url;
+use super::error::ConfigError;
+use super::members::{InitialMember, parse_members};
+pub(super) use super::raw::{RawSetting, RawSettings, path_text};
+use super::settings::{Setting, by_name, invalid_part};
 use super::{
-    AuditFile, AutoCompaction, ClientLimits, ClusterState, Config, InitialMember, LogFormat,
-    LogOutput, MailboxCapacities, MetricsDetail, ProxyConfig, ProxyMode, UiListeners, discovery,
-    effects, rules,
+    AuditFile, AutoCompaction, ClientLimits, ClusterState, Config, LogFormat, LogOutput,
+    MailboxCapacities, MetricsDetail, ProxyConfig, ProxyMode, UiListeners, discovery, effects,
+    rules,
 };
-use callboard_common::go_values::{
-    parse_bool, parse_duration, parse_i64, parse_limit, parse_u64, unquoted,
-};
+use callboard_common::go_values::{parse_duration, parse_i64, parse_u64};
 
 /// The quota when `quota-backend-bytes` is 0, as in etcd.
 const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
@@ -26,182 +24,9 @@ const BCRYPT_COST_DEFAULT: u32 = 10;
 /// The shortest interval between progress notifications of a watch, as in etcd.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 
-/// The unparsed text of one setting and where it was set.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct RawSetting {
-    pub(super) text: String,
-    pub(super) source: ValueSource,
-    /// The original text, if quotes around it were removed.
-    quoted: Option<String>,
-}
-
-impl RawSetting {
-    pub(super) fn new(text: String, source: ValueSource) -> RawSetting {
-        RawSetting { text, source, quoted: None }
-    }
-}
-
-/// Removes blanks and quotes around a path, unless a file or folder with exactly this name exists. A member
-/// that was started with such a name before then still finds its data.
-pub(super) fn path_text(text: &str) -> &str {
-    if Path::new(text).exists() { text } else { unquoted(text) }
-}
-
-/// The unparsed settings of one source or of all, by the current name of each setting.
-#[derive(Clone, Debug, Default)]
-pub(super) struct RawSettings(BTreeMap<&'static str, RawSetting>);
-
-impl RawSettings {
-    /// Adds the value of `setting`. Fails if the setting has a value already, under another of its names.
-    pub(super) fn add(
-        &mut self,
-        setting: &Setting,
-        mut value: RawSetting,
-    ) -> Result<(), ConfigError> {
-        let text = match setting.kind {
-            Kind::Path => path_text(&value.text).to_owned(),
-            _ => setting.normalize(&value.text),
-        };
-        if unquoted(&value.text) != value.text.trim() && text != value.text {
-            value.quoted = Some(value.text);
-        }
-        value.text = text;
-        if value.text.is_empty() && setting.is_default_when_empty() {
-            return Ok(());
-        }
-        if let Some(first) = self.0.get(setting.name) {
-            return Err(ConfigError::Twice { first: first.source.clone(), second: value.source });
-        }
-        self.0.insert(setting.name, value);
-        Ok(())
-    }
-
-    /// Returns the value of the setting with this current name, `None` if it was not set.
-    pub(super) fn get(&self, name: &str) -> Option<&RawSetting> {
-        self.0.get(name)
-    }
-
-    /// Iterates over the values that were set, with the current names of their settings.
-    pub(super) fn by_name(&self) -> impl Iterator<Item = (&'static str, &RawSetting)> {
-        self.0.iter().map(|(name, value)| (*name, value))
-    }
-
-    /// Sets `proxy` to `mode`, as the command `callboard proxy` requires, whatever was set before.
-    pub(super) fn insert_proxy(&mut self, mode: &str) {
-        let value = RawSetting::new(mode.to_owned(), ValueSource::Command("proxy"));
-        self.0.insert("proxy", value);
-    }
-
-    /// Adds the settings of `other` that are not set here.
-    pub(super) fn fill_from(&mut self, other: RawSettings) {
-        for (name, value) in other.0 {
-            self.0.entry(name).or_insert(value);
-        }
-    }
-
-    /// Fails if a text does not have the form that its setting requires.
-    pub(super) fn check_syntax(&self) -> Result<(), ConfigError> {
-        for (name, value) in &self.0 {
-            let Some(setting) = by_name(name) else { continue };
-            setting.check(&value.text).map_err(|allowed| ConfigError::Syntax {
-                setting: value.source.clone(),
-                value: value.text.clone(),
-                allowed,
-            })?;
-        }
-        Ok(())
-    }
-
-    /// Returns the value of `name`, or its default, with the source that messages name.
-    pub(super) fn effective(&self, name: &'static str) -> RawSetting {
-        self.get(name).cloned().unwrap_or_else(|| {
-            let default = by_name(name).map(|s| s.default.to_owned()).unwrap_or_default();
-            RawSetting::new(default, ValueSource::Default(name))
-        })
-    }
-
-    /// Parses the value of `name`, or its default, with `parse`.
-    pub(super) fn read<T>(
-        &self,
-        name: &'static str,
-        parse: impl Fn(&str) -> Option<T>,
-    ) -> Result<T, ConfigError> {
-        let RawSetting { text, source, .. } = self.effective(name);
-        parse(&text).ok_or_else(|| ConfigError::Syntax {
-            setting: source,
-            value: text,
-            allowed: by_name(name).map(Setting::allowed).unwrap_or_default(),
-        })
-    }
-
-    pub(super) fn text(&self, name: &'static str) -> String {
-        self.effective(name).text
-    }
-    pub(super) fn bool(&self, name: &'static str) -> Result<bool, ConfigError> {
-        self.read(name, parse_bool)
-    }
-    fn count(&self, name: &'static str) -> Result<u64, ConfigError> {
-        self.read(name, parse_u64)
-    }
-    /// Like `count`, for settings where 0 means the default.
-    fn count_or_default(&self, name: &'static str) -> Result<u64, ConfigError> {
-        let default = || by_name(name).and_then(|setting| parse_u64(setting.default));
-        self.read(name, |text| parse_u64(text).filter(|count| *count > 0).or_else(default))
-    }
-    fn size(&self, name: &'static str) -> Result<usize, ConfigError> {
-        self.read(name, |text| usize::try_from(parse_u64(text)?).ok())
-    }
-    pub(super) fn duration(&self, name: &'static str) -> Result<Duration, ConfigError> {
-        self.read(name, parse_limit)
-    }
-    fn urls(&self, name: &'static str) -> Result<Vec<Url>, ConfigError> {
-        self.read(
-            name,
-            |text| {
-                if text.is_empty() { Some(Vec::new()) } else { Url::parse_list(text).ok() }
-            },
-        )
-    }
-    pub(super) fn words(&self, name: &'static str) -> Vec<String> {
-        let text = self.text(name);
-        text.split(',').map(str::trim).filter(|w| !w.is_empty()).map(str::to_owned).collect()
-    }
-    /// Like `words`, for lists where empty means everything: returns `*` then.
-    fn words_or_all(&self, name: &'static str) -> Vec<String> {
-        let words = self.words(name);
-        if words.is_empty() { vec!["*".to_owned()] } else { words }
-    }
-    pub(super) fn path(&self, name: &'static str) -> Option<PathBuf> {
-        Some(self.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
-    }
-}
-
-/// Parses `n1=url,n2=url`. Members stay in the order in which their names first appear. The error is the part
-/// of the text that is invalid.
-pub fn parse_members(text: &str) -> Result<Vec<InitialMember>, &str> {
-    let mut members: Vec<InitialMember> = Vec::new();
-    for pair in text.split(',') {
-        let (name, url) = pair.split_once('=').ok_or(pair)?;
-        let name = name.trim();
-        let url = Url::parse(url).map_err(|_| pair)?;
-        if name.is_empty() {
-            return Err(pair);
-        }
-        match members.iter_mut().find(|m| m.name == name) {
-            Some(member) => member.peer_urls.push(url),
-            None => members.push(InitialMember { name: name.to_owned(), peer_urls: vec![url] }),
-        }
-    }
-    for member in &mut members {
-        member.peer_urls.sort();
-        member.peer_urls.dedup();
-    }
-    Ok(members)
-}
-
-/// Builds and validates the configuration. Messages for the log go to `notices`.
+/// Builds and validates the configuration. Appends warnings to `notices`.
 ///
-/// `advertise_required`: whether `listen-client-urls` without `advertise-client-urls` is an error. etcd
+/// If `advertise_required`, `listen-client-urls` without `advertise-client-urls` is an error. etcd
 /// requires both, except in a configuration file.
 pub(super) fn build(
     raw: &RawSettings,
@@ -222,16 +47,11 @@ pub(super) fn build(
     let name = raw.text("name");
     let initial_advertise_peer_urls = raw.urls("initial-advertise-peer-urls")?;
     let initial_cluster = match raw.get("initial-cluster") {
-        Some(value) if !value.text.is_empty() => {
-            parse_members(&value.text).map_err(|part| ConfigError::Rule {
-                setting: value.source.clone(),
-                value: value.text.clone(),
-                allowed: by_name("initial-cluster")
-                    .map(|setting| setting.allowed() + &invalid_part(&value.text, part))
-                    .unwrap_or_default(),
-            })?
-        }
-        // As in etcd, the default is a cluster of this member alone, at the URLs that it advertises.
+        Some(value) if !value.text.is_empty() => parse_members(&value.text).map_err(|error| {
+            let pairs = by_name("initial-cluster").map(Setting::expected).unwrap_or_default();
+            raw.expected("initial-cluster", pairs + &invalid_part(&value.text, &error.0))
+        })?,
+        // As in etcd, the default is a single-member cluster at the advertised peer URLs.
         _ => vec![InitialMember {
             name: name.clone(),
             peer_urls: initial_advertise_peer_urls.clone(),
@@ -339,8 +159,8 @@ pub(super) fn build(
     Ok(config)
 }
 
-/// Returns `<name>.etcd`. If the name was set with quotes around it and a folder for the quoted name exists,
-/// returns that folder: the member's data is there.
+/// Returns `<name>.etcd`. If the name was quoted and a directory exists for the quoted name,
+/// returns that directory, because the member's data is there.
 fn default_data_dir(raw: &RawSettings, name: &str) -> PathBuf {
     let quoted_name = raw.get("name").and_then(|value| value.quoted.as_ref());
     let quoted_dir = quoted_name.map(|name| PathBuf::from(format!("{name}.etcd")));
@@ -365,12 +185,12 @@ fn bcrypt_cost(raw: &RawSettings, notices: &mut Vec<String>) -> Result<u32, Conf
     }
     let source = raw.effective(NAME).source;
     notices.push(format!(
-        "setting {source}: value {cost}: {BCRYPT_COST_DEFAULT} is used; allowed: 4 to 31"
+        "setting {source}: {cost} is outside the range 4 to 31; using {BCRYPT_COST_DEFAULT}"
     ));
     Ok(BCRYPT_COST_DEFAULT)
 }
 
-/// Members compare their data at heartbeats, so a shorter interval is raised to one heartbeat. Zero is off.
+/// Corruption checks run on heartbeats, so the interval is at least one heartbeat, or zero for off.
 fn corrupt_check_time(raw: &RawSettings) -> Result<Duration, ConfigError> {
     let time = raw.duration("corrupt-check-time")?;
     let heartbeat = Duration::from_millis(raw.count("heartbeat-interval")?);
@@ -429,7 +249,7 @@ fn quota(raw: &RawSettings, notices: &mut Vec<String>) -> Result<Option<u64>, Co
     };
     if bytes.is_some_and(|bytes| bytes > QUOTA_WARN_BYTES) {
         notices.push(format!(
-            "setting {}: above 8 GiB, restarts and snapshots take long",
+            "setting {}: restarts and snapshots are slow above 8 GiB",
             raw.effective("quota-backend-bytes").source
         ));
     }
@@ -438,9 +258,9 @@ fn quota(raw: &RawSettings, notices: &mut Vec<String>) -> Result<Option<u64>, Co
 
 /// Combines `auto-compaction-mode` and `auto-compaction-retention`.
 ///
-/// If neither is set, Callboard keeps a fixed number of revisions, the default of the retention. If one of them
-/// is set, etcd's rules apply: the mode is `periodic` if only the retention is set (`1` is an hour, not a
-/// revision), and `periodic` without a retention is off.
+/// If neither is set, Callboard retains the default number of revisions. Otherwise etcd's rules
+/// apply: the mode is `periodic` if only the retention is set (`1` is an hour, not a revision), and
+/// `periodic` without a retention disables compaction.
 fn auto_compaction(
     raw: &RawSettings,
     notices: &mut Vec<String>,
@@ -466,18 +286,18 @@ fn auto_compaction(
             (default.text, default.source)
         }
     };
-    let refuse = |allowed: &str| ConfigError::Rule {
+    let retention_error = |expected: &str| ConfigError::Rule {
         setting: retention_source.clone(),
         value: retention.clone(),
-        allowed: allowed.to_owned(),
+        reason: format!("expected {expected}"),
     };
     match mode.to_ascii_lowercase().as_str() {
         "revision" => match parse_u64(&retention) {
             Some(0) => Ok(AutoCompaction::Off),
             Some(revisions) => Ok(AutoCompaction::Revisions(revisions)),
-            None => {
-                Err(refuse("the number of revisions to keep, as the mode is revision; 0 is off"))
-            }
+            None => Err(retention_error(
+                "the number of revisions to retain, because the mode is revision; 0 disables compaction",
+            )),
         },
         "periodic" => {
             let period = match parse_u64(&retention) {
@@ -487,15 +307,15 @@ fn auto_compaction(
             match period {
                 Some(Duration::ZERO) => Ok(AutoCompaction::Off),
                 Some(period) => Ok(AutoCompaction::Period(period)),
-                None => Err(refuse(
-                    "a duration like 5m or 1h30m or a number of hours, as the mode is periodic; 0 is off",
+                None => Err(retention_error(
+                    "a duration such as 5m or 1h30m, or a number of hours, because the mode is periodic; 0 disables compaction",
                 )),
             }
         }
         _ => Err(ConfigError::Rule {
             setting: mode_source,
             value: mode.to_owned(),
-            allowed: "revision, periodic".to_owned(),
+            reason: "expected revision or periodic".to_owned(),
         }),
     }
 }
@@ -518,7 +338,7 @@ fn log_outputs(raw: &RawSettings) -> Result<Vec<LogOutput>, ConfigError> {
         return Err(ConfigError::Rule {
             setting: source,
             value: text,
-            allowed: "only default, or stderr, stdout, systemd/journal and paths joined by commas"
+            reason: "expected default alone, or a comma-separated list of stderr, stdout, systemd/journal and file paths"
                 .to_owned(),
         });
     }
@@ -537,11 +357,11 @@ fn log_outputs(raw: &RawSettings) -> Result<Vec<LogOutput>, ConfigError> {
 }
 
 impl Default for Config {
-    /// Returns the configuration of a member for which nothing is set.
+    /// Returns the configuration in which every option has its default.
     fn default() -> Config {
         match build(&RawSettings::default(), true, &mut Vec::new()) {
             Ok(config) => config,
-            // A test builds this value from the table of settings.
+            // A test checks that the defaults in the option table are valid.
             Err(error) => unreachable!("the defaults are valid: {error}"),
         }
     }

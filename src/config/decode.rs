@@ -1,68 +1,78 @@
 //! Decodes the bytes of a configuration file into text.
 //!
-//! Windows editors and shells write byte order marks, UTF-16 and `\r\n`. UTF-8, and UTF-16 with a byte order
-//! mark, are accepted. Any other encoding is refused with advice on how to save the file, and never guessed.
+//! Windows editors and shells write byte order marks, UTF-16 and `\r\n`. UTF-8 is accepted, as is
+//! UTF-16 with a byte order mark. Any other encoding is rejected rather than guessed.
 
-/// Returns the text without byte order marks, with `\n` as the line ending. The error says what is wrong with
-/// the encoding.
-pub(super) fn decode(bytes: &[u8]) -> Result<String, String> {
+const ADVICE: &str = "expected UTF-8, or UTF-16 with a byte order mark. Save the file as UTF-8";
+
+/// Why a file is not text in a supported encoding.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub(super) enum DecodeError {
+    #[error("the file is UTF-32; {ADVICE}")]
+    Utf32,
+    #[error("the file starts as UTF-16 but ends in the middle of a character; {ADVICE}")]
+    TruncatedUtf16,
+    #[error("the file starts as UTF-16 but has invalid characters; {ADVICE}")]
+    InvalidUtf16,
+    #[error("the file appears to be UTF-16 without a byte order mark; {ADVICE}")]
+    UnmarkedUtf16,
+    #[error("line {line} has a zero byte, so this is not a text file; expected TOML, YAML or JSON")]
+    Binary { line: usize },
+    #[error(
+        "line {line} has the byte 0x{byte:02x}, which is not UTF-8 (the file may be in Latin-1 or \
+         Windows-1252); {ADVICE}"
+    )]
+    InvalidUtf8 { line: usize, byte: u8 },
+}
+
+/// Returns the text without byte order marks, with `\n` as the line ending.
+pub(super) fn decode(bytes: &[u8]) -> Result<String, DecodeError> {
     let text = match bytes {
-        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(refuse("it is UTF-32")),
+        [0xff, 0xfe, 0, 0, ..] | [0, 0, 0xfe, 0xff, ..] => return Err(DecodeError::Utf32),
         [0xff, 0xfe, rest @ ..] => utf16(rest, u16::from_le_bytes)?,
         [0xfe, 0xff, rest @ ..] => utf16(rest, u16::from_be_bytes)?,
         _ => utf8(bytes)?,
     };
-    // A file that was made by joining two others can have a byte order mark in the middle.
+    // Concatenated files can have a byte order mark in the middle.
     let text = text.replace('\u{feff}', "");
     Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
 }
 
-fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, String> {
+fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Result<String, DecodeError> {
     let (pairs, rest) = bytes.as_chunks::<2>();
     if !rest.is_empty() {
-        return Err(refuse("it begins as UTF-16 but ends in the middle of a character"));
+        return Err(DecodeError::TruncatedUtf16);
     }
     char::decode_utf16(pairs.iter().map(|pair| unit(*pair)))
         .collect::<Result<String, _>>()
-        .map_err(|_| refuse("it begins as UTF-16 but has invalid characters"))
+        .map_err(|_| DecodeError::InvalidUtf16)
 }
 
-fn utf8(bytes: &[u8]) -> Result<String, String> {
+fn utf8(bytes: &[u8]) -> Result<String, DecodeError> {
     let line_number = |at: usize| bytes[..at].split(|byte| *byte == b'\n').count();
     if let Some(at) = bytes.iter().position(|byte| *byte == 0) {
         // In UTF-16 every other byte of Latin letters is zero.
         let is_utf16 = matches!(bytes, [1..=255, 0, 1..=255, 0, ..] | [0, 1..=255, 0, 1..=255, ..]);
         return Err(if is_utf16 {
-            refuse("it seems to be UTF-16 without a byte order mark")
+            DecodeError::UnmarkedUtf16
         } else {
-            format!(
-                "line {} has a zero byte, so this is not a text file; allowed: TOML, YAML or JSON",
-                line_number(at)
-            )
+            DecodeError::Binary { line: line_number(at) }
         });
     }
     match std::str::from_utf8(bytes) {
         Ok(text) => Ok(text.to_owned()),
         Err(error) => {
             let at = error.valid_up_to();
-            let byte = bytes[at];
-            Err(refuse(&format!(
-                "line {} has the byte 0x{byte:02x}, which is not UTF-8 (the file may be in Latin-1 or Windows-1252)",
-                line_number(at)
-            )))
+            Err(DecodeError::InvalidUtf8 { line: line_number(at), byte: bytes[at] })
         }
     }
-}
-
-fn refuse(cause: &str) -> String {
-    format!("{cause}; allowed: UTF-8, or UTF-16 with a byte order mark. Save it as UTF-8")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    /// Returns `text` in UTF-16 with a byte order mark: little-endian, as PowerShell writes it, and big-endian.
+    /// Returns `text` in UTF-16 with a byte order mark: little-endian (PowerShell) and big-endian.
     fn utf16_of(text: &str) -> [Vec<u8>; 2] {
         let marked = || std::iter::once(0xfeff).chain(text.encode_utf16());
         [
@@ -72,7 +82,7 @@ mod tests {
     }
 
     #[test]
-    fn text_is_decoded_with_any_line_endinging() {
+    fn text_is_decoded_with_any_line_ending() {
         let expected = "name: ü\n\n# 🦀\npre-vote: true\n";
         for line_ending in ["\n", "\r\n", "\r"] {
             let text = expected.replace('\n', line_ending);
@@ -87,20 +97,20 @@ mod tests {
     }
 
     #[test]
-    fn other_encodings_are_refused_with_the_reason() {
+    fn other_encodings_are_rejected_with_the_reason() {
         let [little, big] = utf16_of("name: x\n");
         for (bytes, part) in [
             (&little[2..], "UTF-16 without a byte order mark"),
             (&big[2..], "UTF-16 without a byte order mark"),
             (&little[..5], "ends in the middle of a character"),
             (&[0xff, 0xfe, 0, 0xd8, b'a', 0][..], "has invalid characters"),
-            (b"\xff\xfe\0\0n\0\0\0", "it is UTF-32"),
-            (b"\0\0\xfe\xff\0\0\0n", "it is UTF-32"),
+            (b"\xff\xfe\0\0n\0\0\0", "is UTF-32"),
+            (b"\0\0\xfe\xff\0\0\0n", "is UTF-32"),
             (b"name: a\n# caf\xe9\n", "line 2 has the byte 0xe9, which is not UTF-8"),
             (b"\x7fELF\x02\x01\x01\0", "line 1 has a zero byte, so this is not a text file"),
         ] {
-            let error = decode(bytes).unwrap_err();
-            assert!(error.contains(part) && error.contains("allowed: "), "{error}");
+            let error = decode(bytes).unwrap_err().to_string();
+            assert!(error.contains(part) && error.contains("expected "), "{error}");
             assert_eq!(error.lines().count(), 1, "{error}");
         }
     }
@@ -113,7 +123,7 @@ mod tests {
         ) {
             match decode(&[mark, &bytes].concat()) {
                 Ok(text) => assert!(!text.contains(['\r', '\u{feff}']), "{text:?}"),
-                Err(error) => assert_eq!(error.lines().count(), 1, "{error}"),
+                Err(error) => assert_eq!(error.to_string().lines().count(), 1, "{error}"),
             }
         }
     }

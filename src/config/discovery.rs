@@ -1,39 +1,40 @@
-//! Reads the discovery settings, of which only one method may be used at a time.
+//! Reads the discovery options. Only one discovery method may be configured.
 
-use super::build::RawSettings;
 use super::error::ConfigError;
-use super::rules::{check_not_unix, refuse};
+use super::raw::RawSettings;
+use super::rules::check_not_unix;
 use super::tls::{file, pair, suites};
 use super::url::Url;
 use super::{Discovery, DiscoveryFallback};
 use crate::tls::TlsConfig;
 
-/// The TLS settings for connections to the servers of `discovery-token`.
+/// The TLS options for connections to the servers of `discovery-token`.
 const TLS_SETTINGS: [&str; 4] =
     ["discovery-cert", "discovery-key", "discovery-cacert", "discovery-insecure-skip-tls-verify"];
 const INSECURE_TRANSPORT: &str = "discovery-insecure-transport";
 
-/// The settings that name the members or say how they find each other. Only one of them may be set.
+/// The mutually exclusive options that list the members or select a discovery method.
 const METHODS: [&str; 4] = ["initial-cluster", "discovery", "discovery-srv", "discovery-token"];
 
-/// Reads the discovery method and its settings. Fails if two methods are set, or a setting of one that is not.
+/// Reads the discovery method and its options. Fails if two methods are configured, or if an option
+/// belongs to a method that is not.
 pub(super) fn read(raw: &RawSettings) -> Result<Discovery, ConfigError> {
     let has_text = |name: &str| raw.get(name).is_some_and(|value| !value.text.is_empty());
     let mut methods = METHODS.into_iter().filter(|name| has_text(name));
     let method = methods.next();
     if let Some(second) = methods.next() {
         let first = method.unwrap_or_default();
-        let allowed = format!("only one of {}; {first} is set too", METHODS.join(", "));
-        return Err(refuse(raw, second, allowed));
+        let expected = format!("only one of {}; {first} is set too", METHODS.join(", "));
+        return Err(raw.expected(second, expected));
     }
     if method != Some("discovery-token") {
-        let allowed = "only together with --discovery-token";
+        let reason = "requires --discovery-token";
         if has_text("discovery-endpoints") {
-            return Err(refuse(raw, "discovery-endpoints", allowed));
+            return Err(raw.invalid("discovery-endpoints", reason));
         }
         for name in TLS_SETTINGS {
             if is_set(raw, name)? {
-                return Err(refuse(raw, name, allowed));
+                return Err(raw.invalid(name, reason));
             }
         }
     }
@@ -64,19 +65,20 @@ pub(super) fn read(raw: &RawSettings) -> Result<Discovery, ConfigError> {
     })
 }
 
-/// Checks `discovery`, the URL of a token, and returns it unchanged: cluster and member ids depend on its text.
+/// Validates the `discovery` URL and returns it unchanged, because cluster and member IDs depend on
+/// its exact text.
 fn token_url(raw: &RawSettings) -> Result<String, ConfigError> {
     let text = raw.text("discovery");
-    let allowed =
-        "a URL with the path of a token, like http://host:port/v2/keys/_etcd/registry/TOKEN";
-    let url = ::url::Url::parse(&text).map_err(|_| refuse(raw, "discovery", allowed))?;
+    let expected =
+        "a URL with the path of a token, such as http://host:port/v2/keys/_etcd/registry/TOKEN";
+    let url = ::url::Url::parse(&text).map_err(|_| raw.expected("discovery", expected))?;
     if !matches!(url.scheme(), "http" | "https") {
-        return Err(refuse(raw, "discovery", allowed));
+        return Err(raw.expected("discovery", expected));
     }
     let has_other_parts =
         url.query().is_some() || url.fragment().is_some() || !url.username().is_empty();
     if url.host_str().is_none() || url.path().trim_matches('/').is_empty() || has_other_parts {
-        return Err(refuse(raw, "discovery", allowed));
+        return Err(raw.expected("discovery", expected));
     }
     Ok(text)
 }
@@ -88,30 +90,31 @@ fn proxy(raw: &RawSettings) -> Result<Option<String>, ConfigError> {
     if text.is_empty() {
         return Ok(None);
     }
-    let allowed = "the URL of an HTTP proxy, like http://host:port";
-    let url = ::url::Url::parse(&text).map_err(|_| refuse(raw, NAME, allowed))?;
+    let expected = "the URL of an HTTP proxy, such as http://host:port";
+    let url = ::url::Url::parse(&text).map_err(|_| raw.expected(NAME, expected))?;
     match (url.scheme(), url.host_str()) {
         ("http", Some(host)) => {
             Ok(Some(format!("{host}:{}", url.port_or_known_default().unwrap_or(80))))
         }
-        _ => Err(refuse(raw, NAME, allowed)),
+        _ => Err(raw.expected(NAME, expected)),
     }
 }
 
-/// Returns `discovery-token`. It becomes part of a key, so it may have no slashes and blanks.
+/// Returns `discovery-token`. It becomes part of a key, so it may not contain slashes or
+/// whitespace.
 fn token(raw: &RawSettings) -> Result<String, ConfigError> {
     let token = raw.text("discovery-token");
     if token.contains('/') || token.contains(char::is_whitespace) {
-        return Err(refuse(raw, "discovery-token", "text without / and blanks"));
+        return Err(raw.expected("discovery-token", "a token without slashes or whitespace"));
     }
     Ok(token)
 }
 
-/// Returns the URLs of `discovery-endpoints`, at least one. As in etcd, `host:port` is accepted too; it means
-/// https if a TLS setting is set.
+/// Returns the URLs of `discovery-endpoints`, at least one. As in etcd, `host:port` is accepted
+/// too, and implies https if a TLS option is set.
 fn endpoints(raw: &RawSettings) -> Result<Vec<Url>, ConfigError> {
     const NAME: &str = "discovery-endpoints";
-    let allowed = "URLs of the discovery server joined by commas, like http://10.0.0.1:2379; --discovery-token needs them";
+    let expected = "comma-separated discovery server URLs, such as http://10.0.0.1:2379; --discovery-token requires them";
     let mut is_secure = !raw.bool(INSECURE_TRANSPORT)?;
     for name in &TLS_SETTINGS[..3] {
         is_secure |= is_set(raw, name)?;
@@ -120,31 +123,31 @@ fn endpoints(raw: &RawSettings) -> Result<Vec<Url>, ConfigError> {
     let mut endpoints = Vec::new();
     for word in raw.words(NAME) {
         let text = if word.contains("://") { word } else { format!("{scheme}://{word}") };
-        let url = Url::parse(&text).map_err(|_| refuse(raw, NAME, allowed))?;
+        let url = Url::parse(&text).map_err(|_| raw.expected(NAME, expected))?;
         check_not_unix(raw, NAME, &url)?;
         if url.host().is_empty() || url.port() == 0 {
-            return Err(refuse(raw, NAME, allowed));
+            return Err(raw.expected(NAME, expected));
         }
         endpoints.push(url);
     }
     if endpoints.is_empty() {
-        return Err(refuse(raw, NAME, allowed));
+        return Err(raw.expected(NAME, expected));
     }
     Ok(endpoints)
 }
 
-/// Returns the TLS configuration for requests to the discovery servers. Fails if a TLS setting is set that would
-/// have no effect, because the user expects encryption then.
+/// Returns the TLS configuration for requests to the discovery servers. Fails if a TLS option would
+/// have no effect, because the user expects encryption.
 fn token_tls(raw: &RawSettings, endpoints: &[Url]) -> Result<TlsConfig, ConfigError> {
     let secure = endpoints.iter().filter(|url| url.scheme().is_tls()).count();
     for name in TLS_SETTINGS {
         if secure == 0 && is_set(raw, name)? {
-            return Err(refuse(raw, name, "only with https URLs in --discovery-endpoints"));
+            return Err(raw.invalid(name, "requires https URLs in --discovery-endpoints"));
         }
     }
     if !raw.bool(INSECURE_TRANSPORT)? && secure < endpoints.len() {
-        let allowed = "https URLs, since discovery-insecure-transport is false";
-        return Err(refuse(raw, "discovery-endpoints", allowed));
+        let expected = "https URLs, since discovery-insecure-transport is false";
+        return Err(raw.expected("discovery-endpoints", expected));
     }
     pair(raw, "discovery-cert", "discovery-key")?;
     Ok(TlsConfig {
@@ -157,7 +160,7 @@ fn token_tls(raw: &RawSettings, endpoints: &[Url]) -> Result<TlsConfig, ConfigEr
     })
 }
 
-/// Whether a TLS setting has a value other than its default.
+/// Whether a TLS option has a value other than its default.
 fn is_set(raw: &RawSettings, name: &'static str) -> Result<bool, ConfigError> {
     match name {
         "discovery-insecure-skip-tls-verify" => raw.bool(name),
@@ -214,27 +217,27 @@ mod tests {
     }
 
     #[test]
-    fn mistakes_are_reported_on_one_line() {
+    fn errors_are_reported_on_one_line() {
         for (args, line) in [
             (
                 &["--discovery=http://a/t", "--initial-cluster=default=http://localhost:2380"][..],
-                "setting --discovery: value \"http://a/t\": allowed: only one of initial-cluster, discovery, discovery-srv, discovery-token; initial-cluster is set too",
+                "invalid value \"http://a/t\" for --discovery: expected only one of initial-cluster, discovery, discovery-srv, discovery-token; initial-cluster is set too",
             ),
             (
                 &["--discovery-endpoints=a:1"],
-                "setting --discovery-endpoints: value \"a:1\": allowed: only together with --discovery-token",
+                "invalid value \"a:1\" for --discovery-endpoints: requires --discovery-token",
             ),
             (
                 &["--discovery-token=t"],
-                "setting --discovery-endpoints (its default): value \"\": allowed: URLs of the discovery server joined by commas, like http://10.0.0.1:2379; --discovery-token needs them",
+                "invalid value \"\" for --discovery-endpoints (default): expected comma-separated discovery server URLs, such as http://10.0.0.1:2379; --discovery-token requires them",
             ),
             (
                 &["--discovery=http://a:1/"],
-                "setting --discovery: value \"http://a:1/\": allowed: a URL with the path of a token, like http://host:port/v2/keys/_etcd/registry/TOKEN",
+                "invalid value \"http://a:1/\" for --discovery: expected a URL with the path of a token, such as http://host:port/v2/keys/_etcd/registry/TOKEN",
             ),
             (
                 &["--discovery-cacert=ca.crt"],
-                "setting --discovery-cacert: value \"ca.crt\": allowed: only together with --discovery-token",
+                "invalid value \"ca.crt\" for --discovery-cacert: requires --discovery-token",
             ),
             (
                 &[
@@ -242,7 +245,7 @@ mod tests {
                     "--discovery-endpoints=http://a:1",
                     "--discovery-cacert=c",
                 ],
-                "setting --discovery-cacert: value \"c\": allowed: only with https URLs in --discovery-endpoints",
+                "invalid value \"c\" for --discovery-cacert: requires https URLs in --discovery-endpoints",
             ),
             (
                 &[
@@ -250,15 +253,15 @@ mod tests {
                     "--discovery-endpoints=http://a:1",
                     "--discovery-insecure-transport=false",
                 ],
-                "setting --discovery-endpoints: value \"http://a:1\": allowed: https URLs, since discovery-insecure-transport is false",
+                "invalid value \"http://a:1\" for --discovery-endpoints: expected https URLs, since discovery-insecure-transport is false",
             ),
             (
                 &["--discovery-token=t", "--discovery-endpoints=a:1", "--discovery-cert=c"],
-                "setting --discovery-cert: value \"c\": allowed: a file, together with --discovery-key",
+                "invalid value \"c\" for --discovery-cert: requires --discovery-key",
             ),
             (
                 &["--discovery-token=a/b", "--discovery-endpoints=a:1"],
-                "setting --discovery-token: value \"a/b\": allowed: text without / and blanks",
+                "invalid value \"a/b\" for --discovery-token: expected a token without slashes or whitespace",
             ),
         ] {
             assert_eq!(read(args), Err(line.to_owned()), "{args:?}");

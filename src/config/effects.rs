@@ -1,13 +1,13 @@
-//! Reports settings that were set but have no effect: in Callboard at all, or together with the other
-//! settings. Users should not rely on a setting that is accepted and unused.
+//! Reports options that are set but have no effect, either always or in combination with other
+//! options, so that users do not rely on them.
 
-use super::build::{RawSetting, RawSettings};
 use super::error::{ConfigError, ValueSource};
+use super::raw::{RawSetting, RawSettings};
 use super::settings::{Kind, Section, Setting, SettingSupport, by_name};
 use super::{AuthToken, Config, Discovery, DiscoveryFallback, ProxyMode};
 use callboard_common::go_values::{parse_bool, parse_limit, parse_u64};
 
-/// The settings that a proxy uses, besides those of TLS and of the log.
+/// The options that a proxy uses, in addition to the TLS and logging options.
 const PROXY_SETTINGS: [&str; 8] = [
     "name",
     "data-dir",
@@ -19,8 +19,7 @@ const PROXY_SETTINGS: [&str; 8] = [
     "proxy",
 ];
 
-/// Adds a notice for each setting that this version ignores. Fails if a setting asks for a feature that this
-/// version does not have.
+/// Adds a notice for each ignored option. Fails if an option requires an unsupported feature.
 pub(super) fn check_supported(
     raw: &RawSettings,
     notices: &mut Vec<String>,
@@ -44,14 +43,13 @@ pub(super) fn check_supported(
     Ok(())
 }
 
-/// Adds a notice for each setting that has no effect because another one is set, or because another one is
-/// missing.
+/// Adds a notice for each option that has no effect because another one is set or missing.
 pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Vec<String>) {
     let is_set = |name: &str| raw.get(name).is_some();
     let is_changed = |(setting, value): &(&Setting, &RawSetting)| !is_default(setting, &value.text);
     if config.proxy.mode != ProxyMode::Off {
-        // `callboard proxy` gets its endpoints as an argument. `callboard serve --proxy` gets them from the
-        // members of `initial-cluster`.
+        // `callboard proxy` takes its endpoints as an argument, whereas `callboard serve --proxy`
+        // gets them from the members in `initial-cluster`.
         let has_endpoints =
             raw.get("proxy").is_some_and(|value| matches!(value.source, ValueSource::Command(_)));
         let unused: Vec<String> = raw
@@ -118,7 +116,7 @@ fn is_used_by_proxy(setting: &Setting) -> bool {
     match setting.section {
         Section::Tls => true,
         Section::Logging => !setting.name.starts_with("audit-log"),
-        // `check_supported` has reported the settings that have no effect anywhere.
+        // `check_supported` has reported the options that have no effect anywhere.
         _ => {
             PROXY_SETTINGS.contains(&setting.name)
                 || setting.name.starts_with("proxy-")
@@ -138,7 +136,7 @@ fn is_default(setting: &Setting, text: &str) -> bool {
 }
 
 impl RawSettings {
-    /// Iterates over the values that were set, with their settings.
+    /// Iterates over the values that were set, with their options.
     fn iter(&self) -> impl Iterator<Item = (&'static Setting, &RawSetting)> {
         self.by_name().filter_map(|(name, value)| Some((by_name(name)?, value)))
     }

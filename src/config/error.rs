@@ -1,9 +1,10 @@
-//! Configuration errors, each with a message of one line and etcd's exit status.
+//! Configuration errors. Each has a one-line message and etcd's exit status.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-/// The exit status for a wrong configuration. The numbers are etcd's, as scripts and service managers test them.
+/// The exit status for an invalid configuration. Scripts and service managers rely on etcd's
+/// values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ExitStatus {
     /// 1: any other error.
@@ -13,7 +14,7 @@ pub enum ExitStatus {
 }
 
 impl ExitStatus {
-    /// Returns the number.
+    /// Returns the numeric status.
     pub fn code(self) -> u8 {
         match self {
             ExitStatus::Failure => 1,
@@ -22,7 +23,7 @@ impl ExitStatus {
     }
 }
 
-/// Where a value was set. Messages name it.
+/// Where a value was set, for use in messages.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValueSource {
     /// A command-line flag with this name, without dashes.
@@ -33,7 +34,7 @@ pub enum ValueSource {
     Key(String, PathBuf),
     /// The subcommand that was called.
     Command(&'static str),
-    /// Not set: the default of the setting with this name.
+    /// The default of the option with this name.
     Default(&'static str),
 }
 
@@ -44,36 +45,36 @@ impl fmt::Display for ValueSource {
             ValueSource::Variable(name) => f.write_str(name),
             ValueSource::Key(key, file) => write!(f, "key {key} in {}", file.display()),
             ValueSource::Command(name) => write!(f, "command {name}"),
-            ValueSource::Default(name) => write!(f, "--{name} (its default)"),
+            ValueSource::Default(name) => write!(f, "--{name} (default)"),
         }
     }
 }
 
-/// A configuration error, which prevents the start. Values are escaped, so that each message is one line.
+/// An error that prevents startup. Values are escaped so that each message is one line.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ConfigError {
-    /// The text cannot be parsed as a value of the setting.
-    #[error("setting {setting}: value {value:?}: allowed: {allowed}")]
+    /// The value cannot be parsed.
+    #[error("invalid value {value:?} for {setting}: expected {expected}")]
     Syntax {
         /// Where the value was set.
         setting: ValueSource,
         /// The text of the value.
         value: String,
-        /// The values that are allowed.
-        allowed: String,
+        /// A description of the valid values.
+        expected: String,
     },
     /// The value can be parsed, but a rule forbids it.
-    #[error("setting {setting}: value {value:?}: allowed: {allowed}")]
+    #[error("invalid value {value:?} for {setting}: {reason}")]
     Rule {
         /// Where the value was set.
         setting: ValueSource,
         /// The text of the value.
         value: String,
-        /// The values that are allowed.
-        allowed: String,
+        /// The rule that the value breaks.
+        reason: String,
     },
-    /// The value requires a feature of etcd that this version does not have.
-    #[error("setting {setting}: value {value:?}: not in this version: {feature}")]
+    /// The value requires an etcd feature that this version lacks.
+    #[error("unsupported value {value:?} for {setting}: this version does not support {feature}")]
     NotInThisVersion {
         /// Where the value was set.
         setting: ValueSource,
@@ -82,8 +83,8 @@ pub enum ConfigError {
         /// The missing feature.
         feature: String,
     },
-    /// No setting has this name.
-    #[error("setting --{name}: no such flag{}; `callboard serve --help` lists them", did_you_mean(.suggestion.as_deref()))]
+    /// No option has this name.
+    #[error("unknown flag --{name}{}; see `callboard serve --help`", did_you_mean(.suggestion.as_deref()))]
     UnknownFlag {
         /// The name, without dashes.
         name: String,
@@ -91,19 +92,19 @@ pub enum ConfigError {
         suggestion: Option<String>,
     },
     /// The value of a flag is missing.
-    #[error("setting --{name}: flag needs an argument: --{name}=VALUE")]
+    #[error("flag needs an argument: --{name}=VALUE")]
     FlagWithoutValue {
         /// The name, without dashes.
         name: String,
     },
-    /// A malformed flag like `---x` or `-=x`.
-    #[error("argument {arg:?}: bad flag syntax: allowed: --name=value, --name value")]
+    /// A malformed flag, such as `---x` or `-=x`.
+    #[error("bad flag syntax: {arg:?}; expected --name=value or --name value")]
     FlagSyntax {
         /// The argument.
         arg: String,
     },
     /// An argument that is not a flag.
-    #[error("{arg:?} is not a valid flag; allowed: --name=value, --name value")]
+    #[error("{arg:?} is not a valid flag; expected --name=value or --name value")]
     StrayArgument {
         /// The argument.
         arg: String,
@@ -116,7 +117,7 @@ pub enum ConfigError {
         /// The text, with replacement characters for the invalid bytes.
         shown: String,
     },
-    /// Both a flag and an environment variable set the same setting. The text is etcd's.
+    /// A flag and an environment variable set the same option. The message is etcd's.
     #[error(
         "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag --{flag} (either unset environment variable or disable flag)"
     )]
@@ -126,12 +127,12 @@ pub enum ConfigError {
         /// The flag.
         flag: String,
     },
-    /// One setting is set under two of its names.
-    #[error("setting {first}: also given as {second}; allowed: one of the two names")]
+    /// An option is set under two of its names.
+    #[error("{first} and {second} are the same option; set only one")]
     Twice {
-        /// The first of them.
+        /// The first occurrence.
         first: ValueSource,
-        /// The second of them.
+        /// The second occurrence.
         second: ValueSource,
     },
     /// The configuration file cannot be read.
@@ -142,8 +143,8 @@ pub enum ConfigError {
         /// The cause, on one line.
         reason: String,
     },
-    /// A TOML file has a key that no setting has.
-    #[error("key {key} in {}: no such setting{}", path.display(), did_you_mean(.suggestion.as_deref()))]
+    /// A TOML file has an unknown key.
+    #[error("unknown key {key} in {}{}", path.display(), did_you_mean(.suggestion.as_deref()))]
     UnknownKey {
         /// The file.
         path: PathBuf,
@@ -174,7 +175,7 @@ impl ConfigError {
     }
 }
 
-/// Returns the end of a message about an unknown name: `, did you mean …?`, or nothing without a suggestion.
+/// Returns the message suffix `, did you mean …?`, or nothing if there is no suggestion.
 pub(super) fn did_you_mean(suggestion: Option<&str>) -> String {
     suggestion.map(|name| format!(", did you mean {name}?")).unwrap_or_default()
 }

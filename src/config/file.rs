@@ -1,14 +1,14 @@
 //! Reads configuration files: Callboard's TOML, and etcd's YAML (JSON is read as YAML).
 //!
-//! Both have the same keys, in upper or lower case, and both may have etcd's nested sections. In YAML, as in
-//! etcd, an unknown key is ignored and the last of several equal keys is used, each with a notice. In TOML,
+//! Both formats have the same case-insensitive keys and may use etcd's nested sections. In YAML, as
+//! in etcd, an unknown key is ignored and the last duplicate key wins, each with a notice. In TOML,
 //! which only Callboard reads, both are errors.
 
 use std::path::Path;
 
-use super::build::{RawSetting, RawSettings};
 use super::decode::decode;
 use super::error::{ConfigError, ValueSource, did_you_mean};
+use super::raw::{RawSetting, RawSettings};
 use super::settings::{Kind, SETTINGS, Setting, by_name, nearest, nearest_name};
 use super::tree::{Tree, last_of_each};
 
@@ -19,7 +19,7 @@ enum Notation {
     Yaml,
 }
 
-/// The sections of a file, and the prefix that turns a key of the section into the name of a setting.
+/// The sections of a file, each with the prefix that turns its keys into option names.
 const SECTIONS: [(&str, &str); 5] = [
     ("client-transport-security", ""),
     ("peer-transport-security", "peer-"),
@@ -28,7 +28,7 @@ const SECTIONS: [(&str, &str); 5] = [
     ("mailbox", "mailbox-"),
 ];
 
-/// Exceptions to the rule of `SECTIONS`: section, key, name of the setting.
+/// Exceptions to the rule of `SECTIONS`: section, key, name of the option.
 const RENAMED: [(&str, &str, &str); 13] = [
     ("client-transport-security", "allowed-cn", "client-cert-allowed-cn"),
     ("client-transport-security", "allowed-hostname", "client-cert-allowed-hostname"),
@@ -49,8 +49,8 @@ const RENAMED: [(&str, &str, &str); 13] = [
     ("discovery-config", "auth.password", "discovery-password"),
 ];
 
-/// Returns the setting for `key` in `section`. In `discovery-config` the keys may also stand in an inner section
-/// `client`, as in etcd.
+/// Returns the option for `key` in `section`. As in etcd, the keys of `discovery-config` may be
+/// nested in a `client` section.
 fn setting_of(section: &str, key: &str) -> Option<&'static Setting> {
     let key = match section {
         "discovery-config" => key.strip_prefix("client.").unwrap_or(key),
@@ -64,7 +64,7 @@ fn setting_of(section: &str, key: &str) -> Option<&'static Setting> {
     by_name(&format!("{prefix}{key}"))
 }
 
-/// Reads the settings from the file at `path`. The boolean tells whether the file is TOML.
+/// Reads the options from the file at `path`. Also returns whether the file is TOML.
 pub(super) fn read(
     path: &Path,
     notices: &mut Vec<String>,
@@ -74,7 +74,7 @@ pub(super) fn read(
     parse(path, &text, notices)
 }
 
-/// Reads the settings from `text`, the content of `path`. The boolean tells whether it is TOML.
+/// Reads the options from `text`, the contents of `path`. Also returns whether it is TOML.
 pub(super) fn parse(
     path: &Path,
     text: &str,
@@ -92,34 +92,34 @@ pub(super) fn parse(
                 parser.add_top_level(&key, value)?;
             }
         }
-        _ => return Err(ConfigError::file(path, "allowed: keys with their values")),
+        _ => return Err(ConfigError::file(path, "expected key-value pairs")),
     }
     Ok((parser.raw, notation == Notation::Toml))
 }
 
-/// Parses `text` into a tree of values. The extension of `path` decides the notation. Without a known one it is
-/// YAML, unless only TOML gives a table of keys.
+/// Parses `text` into a tree of values. The extension of `path` selects the format. With an unknown
+/// extension the format is YAML, unless only the TOML parser yields a table.
 fn tree(
     path: &Path,
     text: &str,
     notices: &mut Vec<String>,
 ) -> Result<(Tree, Notation), ConfigError> {
-    let refuse = |notation: &str, error: String| {
+    let parse_error = |notation: &str, error: String| {
         let hint = no_break_space_hint(text);
-        ConfigError::file(path, format!("no valid {notation}: {error}{hint}"))
+        ConfigError::file(path, format!("invalid {notation}: {error}{hint}"))
     };
     let extension = path.extension().and_then(|e| e.to_str()).unwrap_or_default();
     let (documents, notation) = match extension.to_ascii_lowercase().as_str() {
-        "toml" => (vec![toml(text).map_err(|e| refuse("TOML", e))?], Notation::Toml),
-        "json" => (yaml(text).map_err(|e| refuse("JSON", e))?, Notation::Yaml),
-        "yaml" | "yml" => (yaml(text).map_err(|e| refuse("YAML", e))?, Notation::Yaml),
+        "toml" => (vec![toml(text).map_err(|e| parse_error("TOML", e))?], Notation::Toml),
+        "json" => (yaml(text).map_err(|e| parse_error("JSON", e))?, Notation::Yaml),
+        "yaml" | "yml" => (yaml(text).map_err(|e| parse_error("YAML", e))?, Notation::Yaml),
         _ => match (yaml(text), toml(text)) {
             (Ok(trees), _) if trees.first().is_none_or(|tree| matches!(tree, Tree::Table(_))) => {
                 (trees, Notation::Yaml)
             }
             (_, Ok(tree)) => (vec![tree], Notation::Toml),
-            (_, Err(error)) if looks_like_toml(text) => return Err(refuse("TOML", error)),
-            (Err(error), _) => return Err(refuse("YAML", error)),
+            (_, Err(error)) if looks_like_toml(text) => return Err(parse_error("TOML", error)),
+            (Err(error), _) => return Err(parse_error("YAML", error)),
             (Ok(trees), Err(_)) => (trees, Notation::Yaml),
         },
     };
@@ -139,8 +139,8 @@ fn toml(text: &str) -> Result<Tree, String> {
     })
 }
 
-/// Returns the end of an error message that names the first line with a no-break space. Text copied from web
-/// pages can have them, and they look like ordinary spaces.
+/// Returns a message suffix that names the first line with a no-break space. Text copied from web
+/// pages may contain them, and they look like ordinary spaces.
 fn no_break_space_hint(text: &str) -> String {
     let line = text.lines().position(|line| line.contains('\u{a0}'));
     line.map(|line| format!("; line {} has a no-break space", line + 1)).unwrap_or_default()
@@ -149,10 +149,10 @@ fn no_break_space_hint(text: &str) -> String {
 /// Parses the documents of a YAML file.
 fn yaml(text: &str) -> Result<Vec<Tree>, String> {
     let options = serde_saphyr::options! {
-        // Otherwise a member named `on` would be named `true`. `add` accepts YAML's old words for booleans.
+        // Otherwise the name `on` would become `true`. `add` accepts YAML 1.1 booleans.
         strict_booleans: true,
         duplicate_keys: serde_saphyr::DuplicateKeyPolicy::PassThrough,
-        // `010` and `1_000` are numbers (8 and 1000) only for settings that are numbers.
+        // `010` and `1_000` are numbers (8 and 1000) only for options that are numbers.
         leading_zero_numbers_as_strings: true,
         underscored_numbers_as_strings: true,
         with_snippet: false,
@@ -170,7 +170,7 @@ fn looks_like_toml(text: &str) -> bool {
     })
 }
 
-/// Collects the settings of one file.
+/// Collects the options of one file.
 struct FileParser<'a> {
     path: &'a Path,
     notation: Notation,
@@ -179,8 +179,8 @@ struct FileParser<'a> {
 }
 
 impl FileParser<'_> {
-    /// Drops all but the last of equal keys in one section, with a notice for each. `prefix` is the path of the
-    /// section, for the notices.
+    /// Keeps only the last of each duplicate key in a section, with a notice for the others.
+    /// `prefix` is the path of the section, for the notices.
     fn last_of_each(&mut self, prefix: &str, keys: Vec<(String, Tree)>) -> Vec<(String, Tree)> {
         let (last, overridden) = last_of_each(keys);
         for key in overridden {
@@ -198,7 +198,7 @@ impl FileParser<'_> {
             return match value {
                 Tree::Null => Ok(()),
                 Tree::Table(keys) => self.add_section(&name, "", keys),
-                _ => Err(self.refuse(key, &value, "a section of keys with their values")),
+                _ => Err(self.syntax_error(key, &value, "a section of key-value pairs")),
             };
         }
         match by_name(&name) {
@@ -207,8 +207,8 @@ impl FileParser<'_> {
         }
     }
 
-    /// Adds the settings of a section. `prefix` is the path of the inner section that `keys` are in: empty, or
-    /// like `secure.`.
+    /// Adds the options of a section. `prefix` is the path of the nested section that contains
+    /// `keys`, such as `secure.`, or empty.
     fn add_section(
         &mut self,
         section: &str,
@@ -234,7 +234,7 @@ impl FileParser<'_> {
         Ok(())
     }
 
-    /// Adds the value of one setting, converted to the text that the setting's parser expects.
+    /// Adds the value of one option, converted to the text that the option's parser expects.
     fn add(&mut self, setting: &Setting, key: &str, value: Tree) -> Result<(), ConfigError> {
         let text = match (value, setting.kind) {
             (Tree::Null, _) => return Ok(()),
@@ -251,9 +251,9 @@ impl FileParser<'_> {
             }
             (Tree::Number(number), Kind::Count(..) | Kind::Signed) => whole(&number),
             (Tree::Number(number), _) if number.is_f64() => {
-                let allowed =
-                    "text in quotes; without quotes it is read as a number, which can change it";
-                return Err(self.refuse(key, &Tree::Number(number), allowed));
+                let expected =
+                    "a quoted string; an unquoted value is parsed as a number, which can alter it";
+                return Err(self.syntax_error(key, &Tree::Number(number), expected));
             }
             (Tree::Number(number), _) => number.to_string(),
             (Tree::Bool(truth), _) => truth.to_string(),
@@ -271,11 +271,15 @@ impl FileParser<'_> {
                 match items.iter().map(word).collect::<Option<Vec<_>>>() {
                     Some(words) => words.join(","),
                     None => {
-                        return Err(self.refuse(key, &Tree::List(items), &setting.allowed()));
+                        return Err(self.syntax_error(
+                            key,
+                            &Tree::List(items),
+                            &setting.expected(),
+                        ));
                     }
                 }
             }
-            (value, _) => return Err(self.refuse(key, &value, &setting.allowed())),
+            (value, _) => return Err(self.syntax_error(key, &value, &setting.expected())),
         };
         // As for environment variables, and as in etcd, empty means not set.
         if text.is_empty() {
@@ -285,11 +289,11 @@ impl FileParser<'_> {
         self.raw.add(setting, RawSetting::new(text, source))
     }
 
-    fn refuse(&self, key: &str, value: &Tree, allowed: &str) -> ConfigError {
+    fn syntax_error(&self, key: &str, value: &Tree, expected: &str) -> ConfigError {
         ConfigError::Syntax {
             setting: ValueSource::Key(key.to_owned(), self.path.to_owned()),
             value: value.json().to_string(),
-            allowed: allowed.to_owned(),
+            expected: expected.to_owned(),
         }
     }
 
@@ -299,13 +303,13 @@ impl FileParser<'_> {
             return Err(ConfigError::UnknownKey { path, key, suggestion });
         }
         let (file, suggested) = (self.path.display(), did_you_mean(suggestion.as_deref()));
-        self.notices.push(format!("key {key} in {file}: no such setting, ignored{suggested}"));
+        self.notices.push(format!("ignoring unknown key {key} in {file}{suggested}"));
         Ok(())
     }
 }
 
-/// Formats a number without fraction and exponent, if it is whole: `2e9`, `100.0`. Other numbers stay as they
-/// are and are refused later.
+/// Formats an integral number, such as `2e9` or `100.0`, as an integer. Other numbers are left
+/// unchanged and rejected later.
 fn whole(number: &serde_json::Number) -> String {
     const EXACT_MAX: f64 = 9_007_199_254_740_992.0; // 2^53
     match number.as_f64() {
@@ -316,7 +320,7 @@ fn whole(number: &serde_json::Number) -> String {
     }
 }
 
-/// Whether `key` is an inner section of `section`, like `secure` in `discovery-config`.
+/// Whether `key` is an inner section of `section`, such as `secure` in `discovery-config`.
 fn is_inner_section(section: &str, key: &str) -> bool {
     let key = key.strip_prefix("client.").unwrap_or(key);
     RENAMED
@@ -330,7 +334,7 @@ fn is_inner_section(section: &str, key: &str) -> bool {
 fn nearest_in(section: &str, key: &str) -> Option<String> {
     let key = key.to_ascii_lowercase().replace('_', "-");
     let prefix = SECTIONS.iter().find(|(s, _)| *s == section)?.1;
-    // The full name of the setting, although the section already implies its prefix.
+    // The full name of the option, although the section already implies its prefix.
     if let Some(inner) =
         key.strip_prefix(prefix).filter(|inner| setting_of(section, inner).is_some())
     {

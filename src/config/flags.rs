@@ -1,7 +1,8 @@
-//! Parses the flags of `callboard serve` in Go's syntax: `--f=v`, `--f v`, `-f v`; booleans as `--f` or `--f=true`.
+//! Parses the flags of `callboard serve` in Go's syntax: `--f=v`, `--f v` or `-f v`, and `--f` or
+//! `--f=true` for booleans.
 //!
-//! clap checks the names, suggests similar ones and writes the help. It does not know Go's syntax, so
-//! `canonical` first turns each flag into `--name=value`.
+//! clap checks the names, suggests similar ones and renders the help. It does not know Go's syntax,
+//! so `canonical` first converts each flag to `--name=value`.
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
@@ -9,8 +10,8 @@ use std::ffi::OsString;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 use clap::{Arg, ArgAction, Command};
 
-use super::build::{RawSetting, RawSettings, path_text};
 use super::error::{ConfigError, ValueSource};
+use super::raw::{RawSetting, RawSettings, path_text};
 use super::settings::{Kind, SETTINGS, Setting, SettingSupport, by_name, nearest_name};
 use callboard_common::go_values::parse_bool;
 
@@ -31,11 +32,11 @@ pub struct Flags {
     pub(super) raw: RawSettings,
     /// The value of `--config-file`, if set.
     pub(super) config_file: Option<String>,
-    /// The value that `proxy` must have because of the command that was called, if any.
+    /// The value of `proxy` that the subcommand implies, if any.
     pub(super) proxy: Option<&'static str>,
 }
 
-// Flags that are not settings.
+// Flags that are not options.
 const CONFIG_FILE: &str = "config-file";
 const HELP: &str = "help";
 const VERSION: &str = "version";
@@ -45,8 +46,9 @@ pub fn command() -> Command {
     let mut command = Command::new("serve")
         .about("Run a member")
         .long_about(
-            "Run a member. Each flag --some-name is also the variable CALLBOARD_SOME_NAME or \
-             ETCD_SOME_NAME, and the key some-name of a configuration file.",
+            "Run a member. Each flag --some-name can also be set with the environment variable \
+             CALLBOARD_SOME_NAME or ETCD_SOME_NAME, or with the key some-name in a configuration \
+             file.",
         )
         .args_override_self(true)
         .disable_help_flag(true)
@@ -55,7 +57,7 @@ pub fn command() -> Command {
             Arg::new(CONFIG_FILE)
                 .long(CONFIG_FILE)
                 .value_name("FILE")
-                .help("Read all settings from this file (TOML, or etcd's YAML or JSON); other flags and variables are then ignored."),
+                .help("Read all options from this file (TOML, or etcd's YAML or JSON), ignoring other flags and environment variables."),
         )
         .arg(Arg::new(HELP).long(HELP).action(ArgAction::SetTrue).help("Print this help."))
         .arg(Arg::new(VERSION).long(VERSION).action(ArgAction::SetTrue).help("Print the version."));
@@ -83,7 +85,7 @@ fn argument(setting: &Setting, name: &'static str) -> Arg {
     let mut help = vec![setting.help.to_owned()];
     if let Kind::Choice(words) = setting.kind {
         let words: Vec<&str> = words.iter().copied().filter(|word| !word.is_empty()).collect();
-        help.push(format!("[allowed: {}]", words.join(", ")));
+        help.push(format!("[possible values: {}]", words.join(", ")));
     }
     if !setting.default.is_empty() {
         help.push(format!("[default: {}]", setting.default));
@@ -91,7 +93,7 @@ fn argument(setting: &Setting, name: &'static str) -> Arg {
     help.extend(match setting.support {
         SettingSupport::Used => None,
         SettingSupport::Ignored(_) => Some("[no effect]".to_owned()),
-        SettingSupport::NotYet(_) => Some("[not in this version]".to_owned()),
+        SettingSupport::NotYet(_) => Some("[not supported]".to_owned()),
     });
     Arg::new(name)
         .long(name)
@@ -140,8 +142,8 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<ParsedArgs, Con
     Ok(ParsedArgs::Run(flags))
 }
 
-/// Converts arguments in Go's syntax to `--name=value`. Stops at the first argument that is not a flag and returns
-/// it as the second value. Unknown names are kept, so that clap reports them.
+/// Converts arguments in Go's syntax to `--name=value`. Stops at the first argument that is not a
+/// flag and returns it separately. Unknown names are kept for clap to report.
 fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigError> {
     let mut flags = Vec::new();
     let mut args = args.into_iter();
@@ -165,7 +167,7 @@ fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigE
             Some(value) => value.to_owned(),
             None if is_bare => "true".to_owned(),
             None if !is_known => {
-                // The next argument may be its value or a flag. clap reports the unknown name anyway.
+                // The next argument may be a value or a flag; clap reports the name either way.
                 flags.push(format!("--{name}"));
                 return Ok((flags, None));
             }
@@ -186,7 +188,7 @@ fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigE
     Ok((flags, None))
 }
 
-/// Converts an error of clap. After `canonical` it is nearly always an unknown name.
+/// Converts a clap error. After `canonical`, it is almost always an unknown name.
 fn config_error(error: clap::Error) -> ConfigError {
     if error.kind() != ErrorKind::UnknownArgument {
         let arg = error.to_string().lines().next().unwrap_or_default().to_owned();
@@ -209,12 +211,12 @@ fn config_error(error: clap::Error) -> ConfigError {
 }
 
 impl Flags {
-    /// Makes the process a proxy, regardless of the setting `proxy`.
+    /// Makes the process a proxy, regardless of the option `proxy`.
     pub fn set_proxy(&mut self, is_readonly: bool) {
         self.proxy = Some(if is_readonly { "readonly" } else { "on" });
     }
 
-    /// Returns the current names of the settings that the flags set.
+    /// Returns the current names of the options that the flags set.
     pub(super) fn setting_names(&self) -> BTreeSet<&'static str> {
         SETTINGS.iter().map(|s| s.name).filter(|name| self.raw.get(name).is_some()).collect()
     }

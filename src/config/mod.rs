@@ -1,10 +1,10 @@
-//! The configuration of a member: the typed [`Config`], and how it is read from flags, environment variables and
-//! configuration files.
+//! A member's configuration: the typed [`Config`], read from flags, environment variables or a
+//! configuration file.
 //!
-//! Each setting is one row of [`settings::SETTINGS`]. Flags ([`flags`]), variables ([`mod@env`]), files
-//! ([`mod@file`]), `--help` and `config/callboard.toml` all follow that table. `build` turns the merged texts into
-//! [`Config`], and `rules` checks what involves several settings. Names are etcd's. Nothing here opens a socket,
-//! and the only file that is read is the configuration file.
+//! Each option is one row of [`settings::SETTINGS`], which drives [`flags`], [`mod@env`],
+//! [`mod@file`], `--help` and `config/callboard.toml`. `raw` holds the merged, unparsed values,
+//! `build` converts them to a [`Config`], and `rules` validates combinations of options. Option
+//! names follow etcd. This module opens no sockets and reads only the configuration file.
 
 mod auth_token;
 mod backup;
@@ -16,6 +16,8 @@ pub mod env;
 mod error;
 pub mod file;
 pub mod flags;
+mod members;
+mod raw;
 mod rules;
 pub mod settings;
 #[cfg(test)]
@@ -28,157 +30,157 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 pub use self::auth_token::AuthToken;
-pub use self::build::parse_members;
 pub use self::error::{ConfigError, ExitStatus, ValueSource};
+pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse_members};
 pub use self::rules::verify_bootstrap;
 pub use self::tls::{PeerTls, PortTls};
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
 
-/// The etcd version that Callboard reports. Clients choose features by it.
+/// The etcd version that Callboard reports. Clients use it for feature detection.
 pub const ETCD_VERSION: &str = "3.6.0";
 
-/// The complete configuration of a process. Names are etcd's.
+/// The complete configuration of a process. Field names follow etcd's options.
 ///
-/// A value of this type is valid, except for the settings that only a member without data uses:
+/// A `Config` is valid, except for the options that only a member without data uses.
 /// [`verify_bootstrap`] checks those.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::struct_excessive_bools, reason = "etcd's switches, one each")]
+#[expect(clippy::struct_excessive_bools, reason = "one field per boolean option")]
 pub struct Config {
     /// The name of this member.
     pub name: String,
     /// The data directory.
     pub data_dir: PathBuf,
-    /// A separate folder for the WAL. `None`: inside the data directory.
+    /// A separate directory for the WAL. `None` means inside the data directory.
     pub wal_dir: Option<PathBuf>,
 
-    /// Where the member listens for clients.
+    /// The URLs to listen on for client traffic.
     pub listen_client_urls: Vec<Url>,
-    /// The URLs at which clients reach this member, as stored in the cluster.
+    /// The client URLs that this member advertises to the cluster.
     pub advertise_client_urls: Vec<Url>,
-    /// Where the member listens for other members.
+    /// The URLs to listen on for peer traffic.
     pub listen_peer_urls: Vec<Url>,
-    /// The URLs at which other members reach this one when the cluster starts.
+    /// The peer URLs that this member advertises at bootstrap.
     pub initial_advertise_peer_urls: Vec<Url>,
-    /// Additional listeners for `/metrics` and the health checks alone; often empty.
+    /// Additional listeners that serve only `/metrics` and the health checks.
     pub listen_metrics_urls: Vec<Url>,
-    /// Separate listeners for the HTTP APIs. Empty: the client port serves them.
+    /// Separate listeners for the HTTP APIs. If empty, the client port serves them.
     pub listen_client_http_urls: Vec<Url>,
 
-    /// The first members of the cluster, in the order of the setting. Only used without data.
+    /// The initial members, in the configured order. Used only at bootstrap.
     pub initial_cluster: Vec<InitialMember>,
-    /// Whether the member starts a new cluster or joins one. Only used without data.
+    /// Whether the member starts a new cluster or joins one. Used only at bootstrap.
     pub initial_cluster_state: ClusterState,
-    /// Part of the input for the cluster id and the member ids. Only used without data.
+    /// An input to the cluster ID and the member IDs. Used only at bootstrap.
     pub initial_cluster_token: String,
-    /// Refuse membership changes that would lose the quorum.
+    /// Reject membership changes that would cause a loss of quorum.
     pub strict_reconfig_check: bool,
-    /// The largest number of learners in the cluster.
+    /// The maximum number of learners in the cluster.
     pub max_learners: u64,
     /// Promote learners automatically once they have caught up.
     pub promote_learners: bool,
-    /// Start a new cluster with this member alone and its data.
+    /// Start a new single-member cluster from this member's data.
     pub force_new_cluster: bool,
-    /// How the first members find each other, if not by `initial_cluster`. Only used without data.
+    /// How the initial members find each other. Used only at bootstrap.
     pub discovery: Discovery,
 
     /// The length of a Raft tick, and the time between the leader's heartbeats.
     pub heartbeat_interval_ms: u64,
     /// How long a follower waits for its leader. Rounded up to whole heartbeats.
     pub election_timeout_ms: u64,
-    /// Ask the other members whether an election could be won before starting it.
+    /// Enable Raft's pre-vote phase.
     pub pre_vote: bool,
 
     /// Entries after which a snapshot may be taken, if the WAL is large enough as well.
     pub snapshot_count: u64,
     /// Entries kept in memory after a snapshot, for followers that are slightly behind.
     pub snapshot_catchup_entries: u64,
-    /// A snapshot is due when the WAL since the last one is larger than this percentage of its size, and than
-    /// `snapshot_wal_bytes_min`.
+    /// A snapshot is due when the WAL written since the last one exceeds both this percentage of
+    /// the snapshot's size and `snapshot_wal_bytes_min`.
     pub snapshot_wal_ratio_percent: u64,
-    /// The smallest WAL that makes a snapshot due.
+    /// The minimum WAL size that triggers a snapshot.
     pub snapshot_wal_bytes_min: u64,
     /// Snapshots kept on disk; 0 keeps all.
     pub max_snapshots: u64,
-    /// Not used: a WAL segment is deleted when no kept snapshot needs it.
+    /// Unused: a WAL segment is deleted once no retained snapshot needs it.
     pub max_wals: u64,
     /// The size to which a WAL segment is preallocated.
     pub wal_segment_bytes: u64,
     /// Do not sync to disk. A crash can then lose acknowledged writes.
     pub unsafe_no_fsync: bool,
 
-    /// Size of the keyspace above which writes are refused. `None`: no limit.
+    /// The keyspace size above which writes are rejected. `None` means unlimited.
     pub quota_backend_bytes: Option<u64>,
     /// Clear this member's NOSPACE alarm when there is space again.
     pub quota_auto_disarm: bool,
-    /// What is compacted automatically (`auto-compaction-mode` and `auto-compaction-retention`).
+    /// The compaction policy (`auto-compaction-mode` and `auto-compaction-retention`).
     pub auto_compaction: AutoCompaction,
-    /// Bytes of old values at which history is compacted earlier than `auto_compaction` says.
+    /// The size of old values at which history is compacted regardless of `auto_compaction`.
     pub history_bytes_max: u64,
 
-    /// The largest request.
+    /// The maximum request size.
     pub max_request_bytes: u64,
-    /// The largest number of operations in one transaction.
+    /// The maximum number of operations in a transaction.
     pub max_txn_ops: u64,
     /// Limits on connections and concurrent requests.
     pub limits: ClientLimits,
-    /// HTTP/2 streams that one connection may have open.
+    /// The maximum number of concurrent streams per HTTP/2 connection.
     pub max_concurrent_streams: u32,
-    /// Connections of clients that ping more often than this are closed.
+    /// The minimum interval between client pings. Clients that ping more often are disconnected.
     pub grpc_keepalive_min_time: Duration,
-    /// Time without traffic after which a client is pinged; zero: never.
+    /// The idle time after which a client is pinged. Zero disables pings.
     pub grpc_keepalive_interval: Duration,
-    /// Time to answer a ping before the connection is closed; zero: no limit.
+    /// How long to wait for a ping response before disconnecting. Zero means no timeout.
     pub grpc_keepalive_timeout: Duration,
     /// Serve the v3 API as JSON under `/v3/`.
     pub enable_grpc_gateway: bool,
-    /// The continuous backup, if there is one.
+    /// Continuous backup, if enabled.
     pub backup: Option<BackupSettings>,
     /// Where the dashboard is served.
     pub ui: UiListeners,
     /// Serve the v2 API under `/v2/`.
     pub enable_v2: bool,
-    /// Only root may read `/metrics` while authentication is on.
+    /// Restrict `/metrics` to root while authentication is enabled.
     pub metrics_auth: bool,
-    /// Threads that serve HTTP, at least 1. With 1, HTTP runs on the thread of RaftNode and Store.
+    /// The number of HTTP threads, at least 1. With 1, HTTP shares the RaftNode and Store thread.
     pub http_workers: usize,
     /// How often an idle watch with `progress_notify` gets the current revision.
     pub watch_progress_notify_interval: Duration,
 
-    /// TLS of the client port.
+    /// TLS for the client port.
     pub client_tls: PortTls,
-    /// Whether the common name of a client's certificate is its user (`client-cert-auth`).
+    /// Whether the common name of a client certificate identifies a user (`client-cert-auth`).
     pub client_cert_auth: bool,
     /// TLS between members.
     pub peer_tls: PeerTls,
 
-    /// Origins that browsers may send requests from; `*`: all. Never empty.
+    /// The allowed browser origins. `*` allows all, `none` no foreign origin. Never empty.
     pub cors: Vec<String>,
-    /// Accepted values of the `Host` header; `*`: all. Never empty.
+    /// The accepted values of the `Host` header. `*` accepts all. Never empty.
     pub host_whitelist: Vec<String>,
 
     /// The kind of authentication tokens.
     pub auth_token: AuthToken,
-    /// Time after its last use at which a simple token expires.
+    /// How long a simple token stays valid after its last use.
     pub auth_token_ttl: Duration,
     /// The cost of hashing a password.
     pub bcrypt_cost: u32,
 
-    /// Which metrics there are.
+    /// The level of detail of the metrics.
     pub metrics: MetricsDetail,
-    /// Applying an entry is logged if it takes longer.
+    /// The threshold for logging a slow apply.
     pub warning_apply_duration: Duration,
-    /// How often members compare their data; zero: never.
+    /// The interval between corruption checks. Zero disables them.
     pub corrupt_check_time: Duration,
-    /// A request is logged if it takes longer.
+    /// The threshold for logging a slow request.
     pub warning_unary_request_duration: Duration,
     /// The log level, as a name that [`crate::telemetry`] accepts.
     pub log_level: String,
-    /// The format of the log.
+    /// The log format.
     pub log_format: LogFormat,
     /// Where the log is written. Never empty.
     pub log_outputs: Vec<LogOutput>,
-    /// The audit log of changes and refused requests, if there is one.
+    /// The audit log of changes and rejected requests, if enabled.
     pub audit_log: Option<AuditFile>,
 
     /// The capacity of each actor's mailbox.
@@ -188,29 +190,30 @@ pub struct Config {
     pub proxy: ProxyConfig,
 }
 
-/// The settings that begin with `backup-`.
+/// The `backup-*` options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BackupSettings {
-    /// A folder, or a bucket as `s3://BUCKET/PREFIX`.
+    /// The backup destination: a directory or `s3://BUCKET/PREFIX`.
     pub to: String,
-    /// The file with the key that encrypts the backup.
+    /// The file that contains the encryption key.
     pub key_file: Option<PathBuf>,
-    /// Every moment can be restored for so long.
+    /// The point-in-time recovery window.
     pub every_moment: Duration,
-    /// After that one copy is kept for each interval until it has an age: interval and age.
+    /// Retention tiers beyond that window, as (interval, maximum age). Each tier keeps one full
+    /// backup per interval.
     pub copies: Vec<(Duration, Duration)>,
-    /// How often changes are stored.
+    /// The interval between incremental backups.
     pub interval: Duration,
-    /// The time between full copies.
+    /// The interval between full backups.
     pub copy_interval: Duration,
 }
 
 /// The listeners that serve the dashboard: `ui` and `ui-listeners`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UiListeners {
-    /// None.
+    /// The dashboard is disabled.
     Off,
-    /// All that serve HTTP for clients.
+    /// All client listeners that serve HTTP.
     Clients,
     /// Only `listen-client-http-urls`.
     Http,
@@ -218,16 +221,16 @@ pub enum UiListeners {
     Metrics,
 }
 
-/// `proxy` and the settings that belong to it. A duration of zero means no limit.
+/// `proxy` and the `proxy-*` options. A zero timeout means no limit.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProxyConfig {
     /// Whether the process is a proxy.
     pub mode: ProxyMode,
-    /// How long an endpoint that failed is not used.
+    /// How long a failed endpoint is skipped.
     pub failure_wait: Duration,
-    /// Time between updates of the list of endpoints; zero: only at start.
+    /// The interval between endpoint list updates. If zero, the list is read only at startup.
     pub refresh_interval: Duration,
-    /// Time to connect to an endpoint.
+    /// The timeout for connecting to an endpoint.
     pub dial_timeout: Duration,
     /// How long data sent to an endpoint may stay unacknowledged.
     pub write_timeout: Duration,
@@ -246,15 +249,6 @@ pub enum ProxyMode {
     On,
 }
 
-/// One member of `initial-cluster`.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct InitialMember {
-    /// Its name.
-    pub name: String,
-    /// Its peer URLs, sorted and without duplicates. The member id depends on their order.
-    pub peer_urls: Vec<Url>,
-}
-
 /// The values of `initial-cluster-state`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ClusterState {
@@ -264,21 +258,21 @@ pub enum ClusterState {
     Existing,
 }
 
-/// How the first members of a cluster find each other.
+/// How the initial members of a cluster find each other.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Discovery {
-    /// Without discovery: `initial-cluster` lists them.
+    /// No discovery: `initial-cluster` lists the members.
     Off,
-    /// By a token on a v2 discovery server.
+    /// Through a token on a v2 discovery server.
     Url {
         /// The URL of the token's directory on the server. Replaces `initial-cluster-token`.
         url: String,
         /// `host:port` of the HTTP proxy for requests to the server.
         proxy: Option<String>,
-        /// What to do when the cluster of the token is already complete.
+        /// What to do if the cluster is already full.
         fallback: DiscoveryFallback,
     },
-    /// By a token on a v3 discovery server, through its JSON gateway.
+    /// Through a token on a v3 discovery server, using its JSON gateway.
     Token {
         /// The token. Replaces `initial-cluster-token`.
         token: String,
@@ -286,12 +280,12 @@ pub enum Discovery {
         endpoints: Vec<Url>,
         /// TLS for the `https` URLs among them.
         tls: Box<crate::tls::TlsConfig>,
-        /// Time to connect.
+        /// The connection timeout.
         dial_timeout: Duration,
-        /// Time for a request.
+        /// The request timeout.
         request_timeout: Duration,
     },
-    /// By DNS SRV records.
+    /// Through DNS SRV records.
     Srv {
         /// The domain of the records.
         domain: String,
@@ -309,14 +303,14 @@ pub enum DiscoveryFallback {
     Proxy,
 }
 
-/// What is compacted automatically.
+/// The automatic compaction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
-    /// Nothing: history grows until a client compacts it, or `history_bytes_max` is reached.
+    /// History grows until a client compacts it or it reaches `history_bytes_max`.
     Off,
-    /// Everything but this many of the latest revisions.
+    /// Keep this many revisions.
     Revisions(u64),
-    /// Everything that is older than this.
+    /// Keep revisions for this long.
     Period(Duration),
 }
 
@@ -325,14 +319,14 @@ pub enum AutoCompaction {
 pub enum MetricsDetail {
     /// Counters and gauges, and the histograms that etcd always has.
     Basic,
-    /// Also latency histograms of requests.
+    /// Additionally, request latency histograms.
     Extensive,
 }
 
 /// The values of `log-format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
-    /// One JSON object on each line.
+    /// One JSON object per line.
     Json,
     /// Columns separated by tabs (`console` and `pretty`).
     Console,
@@ -341,7 +335,7 @@ pub enum LogFormat {
 /// One of the `log-outputs`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum LogOutput {
-    /// Standard error. `default` and `systemd/journal` mean the same, as systemd reads it.
+    /// Standard error. `default` is a synonym, as is `systemd/journal`, since systemd captures it.
     Stderr,
     /// Standard output.
     Stdout,
@@ -354,11 +348,11 @@ pub enum LogOutput {
 pub struct ClientLimits {
     /// Connections to each listener.
     pub connections: usize,
-    /// Connections from one address. `None`: no limit.
+    /// Connections per client address. `None` means unlimited.
     pub connections_per_address: Option<usize>,
     /// How long an HTTP/1.1 connection may be idle.
     pub idle_timeout: Duration,
-    /// How long a client may stop reading its response; zero: no limit.
+    /// How long a client may stop reading its response. Zero means no limit.
     pub stalled_timeout: Duration,
     /// Concurrent lease requests.
     pub leases: usize,
@@ -376,7 +370,7 @@ pub struct ClientLimits {
     pub watches: usize,
 }
 
-/// `audit-log` and the settings that belong to it.
+/// `audit-log` and the `audit-log-*` options.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditFile {
     /// The file.
@@ -402,29 +396,29 @@ pub struct MailboxCapacities {
     pub peer: usize,
     /// Inbound message batches from peers queued for RaftNode.
     pub peer_inbox: usize,
-    /// Events queued for one watch. Beyond that it reads them from history.
+    /// Events queued for one watch. On overflow, the watch catches up from history.
     pub watch: usize,
 }
 
-/// A valid configuration, with messages for the log.
+/// A valid configuration and the warnings that loading it produced.
 #[derive(Clone, Debug)]
 pub struct LoadedConfig {
     /// The configuration.
     pub config: Config,
-    /// Messages to log once the log is open, like settings without effect and unknown variables.
+    /// Warnings to log once logging is set up, such as ignored options and unknown variables.
     pub notices: Vec<String>,
 }
 
-/// Builds the configuration from flags and variables, or from the configuration file that one of them names.
-/// Checks all rules except those of [`verify_bootstrap`].
+/// Builds the configuration from flags and variables, or from the configuration file that one of
+/// them names. Checks all rules except those of [`verify_bootstrap`].
 pub fn load(flags: &flags::Flags, variables: &env::Variables) -> Result<LoadedConfig, ConfigError> {
     let mut notices = Vec::new();
     let config = read(flags, variables, &mut notices)?;
     Ok(LoadedConfig { config, notices })
 }
 
-/// Like [`load`], but returns the notices through a parameter, so that they are there after an error as well. One
-/// of them may explain it.
+/// Like [`load`], but appends the notices to a parameter so that they survive an error, which one
+/// of them may explain.
 pub fn read(
     flags: &flags::Flags,
     variables: &env::Variables,
@@ -459,7 +453,7 @@ pub fn read(
     build::build(&raw, advertise_required, notices)
 }
 
-/// Builds the configuration from `text`, the content of the configuration file `path`. For tests and fuzzing.
+/// Builds the configuration from `text`, the contents of the file `path`. For tests and fuzzing.
 #[doc(hidden)]
 pub fn load_text(path: &std::path::Path, text: &str) -> Result<LoadedConfig, ConfigError> {
     let mut notices = Vec::new();

@@ -1,28 +1,17 @@
-//! Rules that involve several settings, as in etcd's `embed.Config.Validate`, and the rules for the `initial-`
-//! settings of a member without data, as in etcd's check of the bootstrap.
+//! Validates combinations of options, like etcd's `embed.Config.Validate`, and the `initial-*`
+//! options of a member without data, like etcd's bootstrap check.
 
-use std::net::ToSocketAddrs;
-
-use super::build::RawSettings;
 use super::error::{ConfigError, ValueSource};
+use super::members::have_same_addresses;
+use super::raw::RawSettings;
 use super::tls::{CLIENT_HTTPS, PEER_HTTPS, check_https};
 use super::url::Url;
 use super::{ClusterState, Config, Discovery, ProxyMode, UiListeners};
 
-/// The longest election timeout, as in etcd. A longer one is probably a mistake in the unit.
+/// The longest election timeout, as in etcd. A longer one probably has the wrong unit.
 const ELECTION_TIMEOUT_MS_MAX: u64 = 50_000;
 
-/// Returns the error for the value of the setting `name`, which breaks a rule.
-pub(super) fn refuse(
-    raw: &RawSettings,
-    name: &'static str,
-    allowed: impl Into<String>,
-) -> ConfigError {
-    let value = raw.effective(name);
-    ConfigError::Rule { setting: value.source, value: value.text, allowed: allowed.into() }
-}
-
-/// Checks the rules that involve several settings. Messages for the log go to `notices`.
+/// Checks the rules that involve several options. Appends warnings to `notices`.
 pub(super) fn validate(
     config: &Config,
     raw: &RawSettings,
@@ -30,7 +19,7 @@ pub(super) fn validate(
     notices: &mut Vec<String>,
 ) -> Result<(), ConfigError> {
     if config.name.is_empty() {
-        return Err(refuse(raw, "name", "a name that is not empty"));
+        return Err(raw.expected("name", "a non-empty name"));
     }
     check_listen_urls(raw, "listen-peer-urls", &config.listen_peer_urls)?;
     let peer_tls = &config.peer_tls.port;
@@ -56,7 +45,7 @@ pub(super) fn validate(
     }
     if config.listen_peer_urls.iter().any(|url| url.port() == 0 && !url.scheme().is_unix()) {
         notices.push(
-            "setting listen-peer-urls: port 0 is a new port at each start; other members only know the first one"
+            "setting listen-peer-urls: port 0 selects a new port at every startup, but other members know only the first one"
                 .to_owned(),
         );
     }
@@ -68,10 +57,9 @@ pub(super) fn validate(
         && raw.get("advertise-client-urls").is_none()
     {
         if advertise_required {
-            return Err(refuse(
-                raw,
+            return Err(raw.invalid(
                 "listen-client-urls",
-                "only together with --advertise-client-urls, the URLs at which clients reach this member",
+                "requires --advertise-client-urls, the URLs at which clients reach this member",
             ));
         }
         notices.push(
@@ -114,38 +102,35 @@ pub(super) fn validate(
         (UiListeners::Metrics, "listen-metrics-urls", &config.listen_metrics_urls),
     ] {
         if config.ui == ui && urls.is_empty() {
-            return Err(refuse(raw, "ui-listeners", format!("only together with --{name}")));
+            return Err(raw.invalid("ui-listeners", format!("requires --{name}")));
         }
     }
     if config.max_request_bytes == 0 {
-        return Err(refuse(raw, "max-request-bytes", "a whole number, 1 or more"));
+        return Err(raw.expected("max-request-bytes", "a positive integer"));
     }
     check_feature_gates(raw)
 }
 
 fn check_raft_timing(config: &Config, raw: &RawSettings) -> Result<(), ConfigError> {
     if config.heartbeat_interval_ms == 0 {
-        return Err(refuse(raw, "heartbeat-interval", "milliseconds, 1 or more"));
+        return Err(raw.expected("heartbeat-interval", "a positive number of milliseconds"));
     }
     let min = config.heartbeat_interval_ms.saturating_mul(5);
     if config.election_timeout_ms < min || config.election_timeout_ms > ELECTION_TIMEOUT_MS_MAX {
-        // The message names the setting that the user set.
+        // Name the option that the user set.
         let (heartbeat, election) = ("heartbeat-interval", "election-timeout");
         if raw.get(election).is_none() && raw.get(heartbeat).is_some() {
-            return Err(refuse(
-                raw,
+            return Err(raw.expected(
                 heartbeat,
                 format!(
-                    "milliseconds, at most a fifth of election-timeout, which is {}",
+                    "at most a fifth of election-timeout, which is {}",
                     config.election_timeout_ms
                 ),
             ));
         }
-        return Err(refuse(
-            raw,
-            election,
+        return Err(raw.expected(election,
             format!(
-                "milliseconds, at least 5 times heartbeat-interval (5 × {} = {min}), at most {ELECTION_TIMEOUT_MS_MAX}",
+                "at least 5 times heartbeat-interval (5 × {} = {min}) and at most {ELECTION_TIMEOUT_MS_MAX} milliseconds",
                 config.heartbeat_interval_ms
             ),
         ));
@@ -160,10 +145,8 @@ fn check_listen_urls(
 ) -> Result<(), ConfigError> {
     for url in urls {
         if !url.is_bindable() {
-            return Err(refuse(
-                raw,
-                name,
-                "URLs with an IP address or localhost to listen on, like http://127.0.0.1:2379 or http://0.0.0.0:2379",
+            return Err(raw.expected(name,
+                "URLs with an IP address or localhost to listen on, such as http://127.0.0.1:2379 or http://0.0.0.0:2379",
             ));
         }
     }
@@ -176,14 +159,14 @@ fn check_advertised_urls(
     urls: &[Url],
 ) -> Result<(), ConfigError> {
     if urls.iter().any(|url| url.host().is_empty()) {
-        let allowed =
-            "URLs with a host and a port that others can reach, like http://10.0.0.1:2379";
-        return Err(refuse(raw, name, allowed));
+        let expected =
+            "URLs with a host and a port that others can reach, such as http://10.0.0.1:2379";
+        return Err(raw.expected(name, expected));
     }
     Ok(())
 }
 
-/// Fails if `url` names a Unix socket: this version cannot connect to one.
+/// Fails if `url` names a Unix socket, which this version cannot connect to.
 pub(super) fn check_not_unix(
     raw: &RawSettings,
     name: &'static str,
@@ -195,7 +178,7 @@ pub(super) fn check_not_unix(
     Err(ConfigError::NotInThisVersion {
         setting: raw.effective(name).source,
         value: url.to_string(),
-        feature: "Unix sockets; http://host:port is".to_owned(),
+        feature: "Unix sockets here; use http://host:port".to_owned(),
     })
 }
 
@@ -214,7 +197,7 @@ const FEATURE_GATES: [&str; 11] = [
     "TxnModeWriteWithSharedBuffer",
 ];
 
-/// Fails if `feature-gates` has an unknown name, as in etcd. The gates have no effect here.
+/// Fails if `feature-gates` has an unknown name, as etcd does. The gates have no effect.
 fn check_feature_gates(raw: &RawSettings) -> Result<(), ConfigError> {
     let text = raw.effective("feature-gates").text;
     for gate in text.split(',').map(str::trim).filter(|gate| !gate.is_empty()) {
@@ -223,16 +206,16 @@ fn check_feature_gates(raw: &RawSettings) -> Result<(), ConfigError> {
                 && callboard_common::go_values::parse_bool(value.trim()).is_some()
         });
         if !is_valid {
-            let allowed = format!("Name=true or Name=false; names: {}", FEATURE_GATES.join(", "));
-            return Err(refuse(raw, "feature-gates", allowed));
+            let expected = format!("Name=true or Name=false; names: {}", FEATURE_GATES.join(", "));
+            return Err(raw.expected("feature-gates", expected));
         }
     }
     Ok(())
 }
 
-/// Checks the `initial-` settings of a member without data. A member with data ignores them, as in etcd, so it
-/// need not call this. Blocks on DNS lookups if the member's peer URLs are spelled differently in
-/// `initial-cluster` and `initial-advertise-peer-urls`.
+/// Checks the `initial-*` options of a member without data. A member with data ignores them, as in
+/// etcd. Blocks on DNS lookups if `initial-cluster` and `initial-advertise-peer-urls` spell the
+/// member's peer URLs differently.
 pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
     let cluster_text = || {
         let urls = |m: &super::InitialMember| -> Vec<String> {
@@ -240,10 +223,10 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
         };
         config.initial_cluster.iter().flat_map(urls).collect::<Vec<_>>().join(",")
     };
-    let rule = |name: &str, value: String, allowed: String| ConfigError::Rule {
+    let rule = |name: &str, value: String, reason: String| ConfigError::Rule {
         setting: ValueSource::Flag(name.to_owned()),
         value,
-        allowed,
+        reason,
     };
     let joins = config.initial_cluster_state == ClusterState::Existing;
     match &config.discovery {
@@ -253,8 +236,8 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
                 Discovery::Url { .. } => "discovery",
                 _ => "discovery-token",
             };
-            let allowed = "only with --initial-cluster-state=new; a joining member needs --initial-cluster instead";
-            return Err(rule(name, value.clone(), allowed.to_owned()));
+            let reason = "requires --initial-cluster-state=new; a joining member needs --initial-cluster instead";
+            return Err(rule(name, value.clone(), reason.to_owned()));
         }
         _ => return Ok(()), // the members are not known yet
     }
@@ -262,21 +245,17 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
         return Err(rule(
             "initial-cluster",
             cluster_text(),
-            format!("a list with this member's name, {:?}", config.name),
+            format!("expected a list that includes this member's name, {:?}", config.name),
         ));
     };
-    let is_same = |listed: &[Url], advertised: &[Url]| {
-        listed == advertised
-            || addresses(listed).is_some_and(|listed| Some(listed) == addresses(advertised))
-    };
-    // The cluster knows the peer URLs of a joining member since it was added, so etcd does not compare them.
-    if !joins && !is_same(&member.peer_urls, &config.initial_advertise_peer_urls) {
+    // The cluster already has the peer URLs of a joining member, so etcd does not compare them.
+    if !joins && !have_same_addresses(&member.peer_urls, &config.initial_advertise_peer_urls) {
         let join = |urls: &[Url]| urls.iter().map(Url::as_str).collect::<Vec<_>>().join(",");
         return Err(rule(
             "initial-advertise-peer-urls",
             join(&config.initial_advertise_peer_urls),
             format!(
-                "the URLs of {:?} in initial-cluster: {}",
+                "expected the URLs of {:?} in initial-cluster: {}",
                 config.name,
                 join(&member.peer_urls)
             ),
@@ -285,24 +264,8 @@ pub fn verify_bootstrap(config: &Config) -> Result<(), ConfigError> {
     let mut urls: Vec<&Url> = config.initial_cluster.iter().flat_map(|m| &m.peer_urls).collect();
     urls.sort();
     if urls.windows(2).any(|pair| pair[0] == pair[1]) {
-        let allowed = "a list in which no two members have the same URL";
-        return Err(rule("initial-cluster", cluster_text(), allowed.to_owned()));
+        let reason = "two members have the same URL";
+        return Err(rule("initial-cluster", cluster_text(), reason.to_owned()));
     }
     Ok(())
-}
-
-/// Resolves each URL to one address, preferring IPv4 as Go does, and sorts them. A Unix socket gives its path.
-/// `None` if a name cannot be resolved.
-fn addresses(urls: &[Url]) -> Option<Vec<String>> {
-    let mut addresses = Vec::new();
-    for url in urls {
-        if url.scheme().is_unix() {
-            addresses.push(url.host().to_owned());
-            continue;
-        }
-        let resolved = url.address().to_socket_addrs().ok()?;
-        addresses.push(resolved.min()?.to_string());
-    }
-    addresses.sort();
-    Some(addresses)
 }

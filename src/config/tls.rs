@@ -1,12 +1,12 @@
-//! Groups the TLS settings by port. The certificate files are read later, when the port is opened.
+//! Groups the TLS options by port. The certificate files are read later, when the port is opened.
 
 use std::{path::PathBuf, sync::Arc};
 
-use super::{Config, build::RawSettings, error::ConfigError, rules::refuse, url::Url};
+use super::{Config, error::ConfigError, raw::RawSettings, url::Url};
 use crate::tls::{Dialer, FileSetting, SelfSignedConfig, Suites, TlsConfig, TlsError, Version};
 use callboard_common::go_values::parse_u64;
 
-/// The TLS settings of one port.
+/// The TLS options of one port.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PortTls {
     /// The server side of the port.
@@ -17,16 +17,16 @@ pub struct PortTls {
     pub self_signed_years: u32,
 }
 
-/// The TLS settings for connections between members.
+/// The TLS options for connections between members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerTls {
     /// The peer port.
     pub port: PortTls,
     /// Connections to other members.
     pub outgoing: TlsConfig,
-    /// The name that other members' certificates must have, if it is not the host of their URLs.
+    /// The name required in peer certificates, if it differs from the host in the peer URLs.
     pub server_name: Option<String>,
-    /// Whether the certificate of a connecting member must be valid for the address that it connects from.
+    /// Whether a connecting member's certificate must be valid for its source address.
     pub checks_address: bool,
 }
 
@@ -36,9 +36,9 @@ impl PortTls {
         self.auto && self.serving.cert_file.is_none()
     }
 
-    /// Returns how to generate the certificate: for the hosts of `urls`, in the folder `dir`. `None` if a
-    /// certificate is configured, or none is needed. `name` is the setting that requires it, for messages.
-    /// `clock` returns Unix seconds.
+    /// Returns the parameters for generating a certificate in `dir` for the hosts of `urls`, or
+    /// `None` if none is to be generated. `name` is the option to name in messages. `clock` returns
+    /// Unix seconds.
     pub fn self_signed(
         &self,
         name: &'static str,
@@ -59,8 +59,8 @@ impl PortTls {
         })
     }
 
-    /// Returns the configuration for connections to the same kind of port on members. A proxy uses it. `None` if
-    /// no TLS setting applies to them.
+    /// Returns the configuration that a proxy uses to connect to the same port on members, or
+    /// `None` if no TLS option applies.
     pub fn outgoing(&self) -> Option<TlsConfig> {
         let Self { serving, auto, .. } = self;
         let insecure_skip_verify = *auto && serving.ca_file.is_none();
@@ -84,7 +84,7 @@ impl PeerTls {
     }
 }
 
-/// Reads the TLS settings of the client port: `cert-file` and the settings that belong to it.
+/// Reads the TLS options of the client port: `cert-file` and related options.
 pub(super) fn client_port(
     raw: &RawSettings,
     notices: &mut Vec<String>,
@@ -107,20 +107,20 @@ pub(super) fn client_port(
         && !names.is_empty()
     {
         notices.push(format!(
-            "setting cipher-suites: ignored, as this build does not support them: {}",
+            "setting cipher-suites: ignoring suites that this build does not support: {}",
             names.join(", ")
         ));
     }
     port(raw, serving, "auto-tls")
 }
 
-/// Whether the common name of a client's certificate is its user: with `client-cert-auth`, and with `ca-file`,
-/// the name of `trusted-ca-file` in etcd 2.3.
+/// Whether the common name of a client certificate identifies a user. This is enabled by
+/// `client-cert-auth`, and by `ca-file`, etcd 2.3's name for `trusted-ca-file`.
 pub(super) fn client_cert_auth(raw: &RawSettings) -> Result<bool, ConfigError> {
     Ok(raw.bool("client-cert-auth")? || file(raw, "ca-file").is_some())
 }
 
-/// Reads the TLS settings for connections between members: `peer-cert-file` and the settings that belong to it.
+/// Reads the TLS options for peer connections: `peer-cert-file` and related options.
 pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
     let ca_file = file(raw, "peer-trusted-ca-file").or_else(|| file(raw, "peer-ca-file"));
     let serving = TlsConfig {
@@ -147,14 +147,14 @@ pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
     ];
     for (name, is_set) in needs_ca {
         if is_set && is_self_signed {
-            return Err(refuse(raw, name, WITHOUT_PEER_AUTO_TLS));
+            return Err(raw.invalid(name, CONFLICTS_WITH_AUTO_TLS));
         }
         if is_set && port.serving.ca_file.is_none() {
-            return Err(refuse(raw, name, "only together with --peer-trusted-ca-file"));
+            return Err(raw.invalid(name, "requires --peer-trusted-ca-file"));
         }
     }
     if is_self_signed && let Some(ca_file) = &port.serving.ca_file {
-        return Err(refuse(raw, ca_file.name, WITHOUT_PEER_AUTO_TLS));
+        return Err(raw.invalid(ca_file.name, CONFLICTS_WITH_AUTO_TLS));
     }
     let mut outgoing = port.serving.clone();
     if let Some(cert_file) = file(raw, "peer-client-cert-file") {
@@ -162,7 +162,7 @@ pub(super) fn peer_port(raw: &RawSettings) -> Result<PeerTls, ConfigError> {
         outgoing.key_file = file(raw, "peer-client-key-file");
     }
     outgoing.insecure_skip_verify = is_self_signed;
-    // As in etcd, members that are found by DNS and have no CA of their own have certificates for the domain.
+    // As in etcd, members found through DNS need a certificate for the domain unless a CA is set.
     let domain = Some(raw.text("discovery-srv")).filter(|domain| !domain.is_empty());
     let server_name = domain.filter(|_| outgoing.ca_file.is_none());
     let checks_address = !raw.bool("peer-skip-client-san-verification")?;
@@ -174,7 +174,7 @@ fn port(raw: &RawSettings, serving: TlsConfig, auto: &'static str) -> Result<Por
         raw.read("self-signed-cert-validity", |text| u32::try_from(parse_u64(text)?).ok())?;
     let tls = PortTls { serving, auto: raw.bool(auto)?, self_signed_years };
     if tls.auto && tls.self_signed_years == 0 {
-        return Err(refuse(raw, "self-signed-cert-validity", "a number of years, 1 or more"));
+        return Err(raw.expected("self-signed-cert-validity", "a positive number of years"));
     }
     Ok(tls)
 }
@@ -191,11 +191,11 @@ pub(super) fn pair(
         (false, true) => (key, cert),
         _ => return Ok(()),
     };
-    Err(refuse(raw, present, format!("a file, together with --{missing}")))
+    Err(raw.invalid(present, format_args!("requires --{missing}")))
 }
 
-/// Fails if members must present certificates but a peer URL has no TLS, where they could not. `peer-ca-file`,
-/// the name of `peer-trusted-ca-file` in etcd 2.3, requires certificates too.
+/// Fails if members must present certificates but a peer listener has no TLS. `peer-ca-file`, etcd
+/// 2.3's name for `peer-trusted-ca-file`, also requires certificates.
 pub(super) fn check_no_plain_listener(
     raw: &RawSettings,
     config: &Config,
@@ -206,36 +206,35 @@ pub(super) fn check_no_plain_listener(
         || !tls.allowed_cn.is_empty()
         || !tls.allowed_hostname.is_empty();
     if requires_certificates && config.listen_peer_urls.iter().any(|url| !url.scheme().is_tls()) {
-        let allowed = "only https URLs, as members must present a certificate";
-        return Err(refuse(raw, "listen-peer-urls", allowed));
+        let expected = "only https URLs, because members must present a certificate";
+        return Err(raw.expected("listen-peer-urls", expected));
     }
     Ok(())
 }
 
-/// The settings that `https` URLs of the client port need, for messages.
-pub(super) const CLIENT_HTTPS: &str =
-    "https with --cert-file and --key-file, or with --auto-tls; else http";
-/// The settings that `https` URLs of the peer port need, for messages.
+/// The error reason for `https` client URLs without a certificate.
+pub(super) const CLIENT_HTTPS: &str = "https requires --cert-file and --key-file, or --auto-tls";
+/// The error reason for `https` peer URLs without a certificate.
 pub(super) const PEER_HTTPS: &str =
-    "https with --peer-cert-file and --peer-key-file, or with --peer-auto-tls; else http";
-/// The allowed use of settings that contradict `peer-auto-tls`, for messages.
-const WITHOUT_PEER_AUTO_TLS: &str =
-    "only without --peer-auto-tls, whose certificates are not signed by a CA";
+    "https requires --peer-cert-file and --peer-key-file, or --peer-auto-tls";
+/// The error reason for options that conflict with `peer-auto-tls`.
+const CONFLICTS_WITH_AUTO_TLS: &str =
+    "conflicts with --peer-auto-tls, whose certificates are not signed by a CA";
 
-/// Fails if `urls` has `https` URLs but there is no certificate for them. `allowed` says which settings they
-/// need. Adds notices for URLs without TLS where the settings suggest that the user expects it.
+/// Fails with `reason` if `urls` has `https` URLs but no certificate is configured. Adds notices
+/// for URLs without TLS if other options suggest that the user expects it.
 pub(super) fn check_https(
     raw: &RawSettings,
     name: &'static str,
     urls: &[Url],
     tls: &PortTls,
-    allowed: &'static str,
+    reason: &'static str,
     notices: &mut Vec<String>,
 ) -> Result<(), ConfigError> {
     let has_certificate = tls.serving.cert_file.is_some();
     let secure = urls.iter().filter(|url| url.scheme().is_tls()).count();
     if secure > 0 && !has_certificate && !tls.auto {
-        return Err(refuse(raw, name, allowed));
+        return Err(raw.invalid(name, reason));
     }
     if secure < urls.len() && (has_certificate || tls.auto) {
         notices.push(format!(
@@ -248,13 +247,13 @@ pub(super) fn check_https(
     // Metrics and health checks are not secret.
     if secure < urls.len() && requires_certificates && name != "listen-metrics-urls" {
         notices.push(format!(
-            "setting {name}: some URLs are without TLS, so no certificate is required there"
+            "setting {name}: some URLs do not use TLS, so they do not require a client certificate"
         ));
     }
     Ok(())
 }
 
-/// Returns the file that the setting `name` names, `None` if it is not set.
+/// Returns the file that the option `name` names, or `None` if it is not set.
 pub(super) fn file(raw: &RawSettings, name: &'static str) -> Option<FileSetting> {
     raw.path(name).map(|path| FileSetting { name, path })
 }
@@ -269,9 +268,9 @@ pub(super) fn suites(raw: &RawSettings) -> Result<Suites, ConfigError> {
     let min = version("tls-min-version", Version::Tls12);
     let max = version("tls-max-version", Version::Tls13);
     if min > max {
-        return Err(refuse(raw, "tls-max-version", "tls-min-version or later"));
+        return Err(raw.expected("tls-max-version", "tls-min-version or later"));
     }
     let suites = Suites { min, max, names: raw.words("cipher-suites") };
-    suites.unsupported_names().map_err(|allowed| refuse(raw, "cipher-suites", allowed))?;
+    suites.unsupported_names().map_err(|error| raw.expected("cipher-suites", error))?;
     Ok(suites)
 }

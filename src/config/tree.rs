@@ -1,4 +1,4 @@
-//! The parsed content of a configuration file, before its keys are matched with settings.
+//! The parsed content of a configuration file, before its keys are matched with options.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -32,8 +32,8 @@ impl Tree {
     }
 }
 
-/// Separates the last of each group of equal keys from the ones that it overrides, of which only the names are
-/// returned. As in etcd, keys are equal regardless of case.
+/// Returns the last occurrence of each key, and the names of the occurrences that were overridden.
+/// As in etcd, keys are case-insensitive.
 pub(super) fn last_of_each(keys: Vec<(String, Tree)>) -> (Vec<(String, Tree)>, Vec<String>) {
     let (mut seen, mut last, mut overridden) = (BTreeSet::new(), Vec::new(), Vec::new());
     for (key, value) in keys.into_iter().rev() {
@@ -60,7 +60,7 @@ impl<'de> Visitor<'de> for TreeVisitor {
     type Value = Tree;
 
     fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("keys with their values")
+        f.write_str("key-value pairs")
     }
     fn visit_unit<E>(self) -> Result<Tree, E> {
         Ok(Tree::Null)

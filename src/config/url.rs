@@ -1,4 +1,4 @@
-//! The URLs of etcd's settings. They have a scheme and an address, and nothing else.
+//! The URLs in etcd's options, which consist of only a scheme and an address.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -30,8 +30,8 @@ impl Scheme {
 
 /// `http://host:port`, or `unix://path`.
 ///
-/// The text stays as it was written, except that the scheme becomes lower case, as in etcd: member ids are hashes
-/// of this text.
+/// As in etcd, the text is preserved except that the scheme is lowercased, because member IDs are
+/// hashes of this text.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Url {
     text: String,
@@ -40,19 +40,17 @@ pub struct Url {
     port: u16,
 }
 
-/// The rule that a URL breaks. Each message describes the URLs that are allowed, as in etcd.
+/// Why a URL is invalid. Each message describes the valid URLs.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum UrlError {
     /// The scheme is missing or unknown.
-    #[error("URLs whose scheme is http, https, unix or unixs, like http://127.0.0.1:2379")]
+    #[error("URLs whose scheme is http, https, unix or unixs, such as http://127.0.0.1:2379")]
     Scheme,
     /// The port is missing, or the host or port is invalid.
-    #[error("URLs with an address of the form host:port, like http://127.0.0.1:2379")]
+    #[error("URLs with an address of the form host:port, such as http://127.0.0.1:2379")]
     Address,
     /// There is a user or a path.
-    #[error(
-        "URLs without a user, and without a path, not even a slash at the end, like http://127.0.0.1:2379"
-    )]
+    #[error("URLs without a user, path or trailing slash, such as http://127.0.0.1:2379")]
     Path,
 }
 
@@ -117,7 +115,7 @@ impl Url {
         Url { text, scheme: self.scheme, host: self.host.clone(), port }
     }
 
-    /// Parses URLs that are joined by commas, sorts them and removes duplicates, as etcd does.
+    /// Parses comma-separated URLs, then sorts and deduplicates them, as etcd does.
     pub fn parse_list(text: &str) -> Result<Vec<Url>, UrlError> {
         // As in gRPC, `unix:/path` is the same as `unix:///path`.
         let parse = |text: &str| match text.trim().split_once(":/") {
@@ -142,13 +140,14 @@ impl Url {
         self.scheme
     }
 
-    /// Returns the host without brackets, with an IPv6 zone after `%`. For a Unix socket it is the path. Empty
-    /// in `http://:2379`.
+    /// Returns the host without brackets, with any IPv6 zone after `%`. For a Unix socket this is
+    /// the path. It is empty in `http://:2379`.
     pub fn host(&self) -> &str {
         &self.host
     }
 
-    /// Returns the port. 0 lets the system choose one. It is also 0 for a Unix socket and for `http://host:`.
+    /// Returns the port. 0 lets the system choose, and is also used for Unix sockets and for
+    /// `http://host:`.
     pub fn port(&self) -> u16 {
         self.port
     }
@@ -158,8 +157,8 @@ impl Url {
         (&self.host, self.port)
     }
 
-    /// Whether a listener can be bound to the URL. As in etcd, the host must be an IP address or `localhost`, so
-    /// that a change in DNS cannot change where a server listens.
+    /// Whether a listener can be bound to the URL. As in etcd, the host must be an IP address or
+    /// `localhost`, so that a DNS change cannot affect where a server listens.
     pub fn is_bindable(&self) -> bool {
         let (address, _zone) = self.host.split_once('%').unwrap_or((&self.host, ""));
         self.scheme.is_unix()
@@ -206,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn urls_that_etcd_refuses_are_refused() {
+    fn urls_that_etcd_rejects_are_rejected() {
         for (text, error) in [
             ("", UrlError::Scheme),
             ("foo", UrlError::Scheme),

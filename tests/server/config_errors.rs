@@ -1,26 +1,26 @@
-//! The messages and exit status of the real binary when its configuration is wrong.
+//! The error messages and exit status of the real binary for invalid configurations.
 
 use std::process::{Command, Output};
 
-fn callboard(args: &[&str], env: &[(&str, &str)], folder: &std::path::Path) -> Output {
+fn callboard(args: &[&str], env: &[(&str, &str)], dir: &std::path::Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_callboard"))
         .args(args)
         .env_clear()
         .envs(env.iter().copied())
-        .current_dir(folder)
+        .current_dir(dir)
         .output()
         .unwrap()
 }
 
-/// Runs the binary with a wrong configuration. Returns the single line on standard error and the exit
-/// status.
+/// Runs the binary with an invalid configuration. Returns the single line on standard error and the
+/// exit status.
 fn run_with_error(args: &[&str], env: &[(&str, &str)]) -> (String, i32) {
-    let folder = tempfile::tempdir().unwrap();
-    let output = callboard(args, env, folder.path());
+    let dir = tempfile::tempdir().unwrap();
+    let output = callboard(args, env, dir.path());
     assert_eq!(String::from_utf8(output.stdout).unwrap(), "", "{args:?}");
     let err = String::from_utf8(output.stderr).unwrap();
     assert_eq!(err.lines().count(), 1, "{args:?}: {err}");
-    let files: Vec<_> = std::fs::read_dir(folder.path()).unwrap().collect();
+    let files: Vec<_> = std::fs::read_dir(dir.path()).unwrap().collect();
     assert!(files.is_empty(), "no files were created: {files:?}");
     (err.trim_end().to_owned(), output.status.code().unwrap())
 }
@@ -31,25 +31,25 @@ fn an_error_is_one_line_with_etcds_exit_status() {
         (
             &["serve", "--nosuch"][..],
             &[][..],
-            "callboard: setting --nosuch: no such flag; `callboard serve --help` lists them",
+            "callboard: unknown flag --nosuch; see `callboard serve --help`",
             2,
         ),
         (
             &["serve", "-heartbeat-interval=abc"],
             &[],
-            "callboard: setting --heartbeat-interval: value \"abc\": allowed: a whole number, 0 or more",
+            "callboard: invalid value \"abc\" for --heartbeat-interval: expected a non-negative integer",
             2,
         ),
         (
             &["serve", "stray"],
             &[],
-            "callboard: \"stray\" is not a valid flag; allowed: --name=value, --name value",
+            "callboard: \"stray\" is not a valid flag; expected --name=value or --name value",
             1,
         ),
         (
             &["serve"],
             &[("ETCD_ELECTION_TIMEOUT", "100")],
-            "callboard: setting ETCD_ELECTION_TIMEOUT: value \"100\": allowed: milliseconds, at least 5 times heartbeat-interval (5 × 100 = 500), at most 50000",
+            "callboard: invalid value \"100\" for ETCD_ELECTION_TIMEOUT: expected at least 5 times heartbeat-interval (5 × 100 = 500) and at most 50000 milliseconds",
             1,
         ),
         (
@@ -67,13 +67,13 @@ fn an_error_is_one_line_with_etcds_exit_status() {
         (
             &["serve", "--key-file=a"],
             &[],
-            "callboard: setting --key-file: value \"a\": allowed: a file, together with --cert-file",
+            "callboard: invalid value \"a\" for --key-file: requires --cert-file",
             1,
         ),
         (
             &["serve", "--name=x", "--initial-cluster=y=http://localhost:2380"],
             &[],
-            "callboard: setting --initial-cluster: value \"y=http://localhost:2380\": allowed: a list with this member's name, \"x\"",
+            "callboard: invalid value \"y=http://localhost:2380\" for --initial-cluster: expected a list that includes this member's name, \"x\"",
             1,
         ),
         (
@@ -90,14 +90,14 @@ fn an_error_is_one_line_with_etcds_exit_status() {
 
 #[test]
 fn version_and_help_go_to_standard_output() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     for (args, beginning) in [
         (&["--version"][..], "etcd Version: 3.6.0\n"),
         (&["serve", "--version"], "etcd Version: 3.6.0\n"),
         (&["--help"], "Callboard is a linearizable key-value store"),
         (&["serve", "-h"], "Run a member"),
     ] {
-        let output = callboard(args, &[], folder.path());
+        let output = callboard(args, &[], dir.path());
         assert_eq!(output.status.code(), Some(0), "{args:?}");
         let out = String::from_utf8(output.stdout).unwrap();
         assert!(out.starts_with(beginning), "{args:?}: {out}");
@@ -107,19 +107,19 @@ fn version_and_help_go_to_standard_output() {
 
 #[test]
 fn notices_are_printed_before_the_error() {
-    let folder = tempfile::tempdir().unwrap();
+    let dir = tempfile::tempdir().unwrap();
     let text = "listen-peer-urls: https://127.0.0.1:1
 peer-transport-security:
   peer-cert-file: server.crt
 ";
-    std::fs::write(folder.path().join("etcd.yml"), text).unwrap();
-    let output = callboard(&["serve", "--config-file=etcd.yml"], &[], folder.path());
+    std::fs::write(dir.path().join("etcd.yml"), text).unwrap();
+    let output = callboard(&["serve", "--config-file=etcd.yml"], &[], dir.path());
     let err = String::from_utf8(output.stderr).unwrap();
     assert_eq!(
         err.lines().collect::<Vec<_>>(),
         [
-            "callboard: notice: key peer-transport-security.peer-cert-file in etcd.yml: no such setting, ignored, did you mean peer-transport-security.cert-file?",
-            "callboard: setting key listen-peer-urls in etcd.yml: value \"https://127.0.0.1:1\": allowed: https with --peer-cert-file and --peer-key-file, or with --peer-auto-tls; else http",
+            "callboard: notice: ignoring unknown key peer-transport-security.peer-cert-file in etcd.yml, did you mean peer-transport-security.cert-file?",
+            "callboard: invalid value \"https://127.0.0.1:1\" for key listen-peer-urls in etcd.yml: https requires --peer-cert-file and --peer-key-file, or --peer-auto-tls",
         ]
     );
     assert_eq!(output.status.code(), Some(1));

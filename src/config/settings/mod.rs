@@ -1,55 +1,55 @@
-//! What a setting is: its names, type and help, and which texts are valid values. All settings are in [`SETTINGS`].
+//! Describes an option: its names, type, help text and valid values. [`SETTINGS`] lists them all.
 
 mod table;
 
 pub use self::table::SETTINGS;
-use self::table::{DEFAULT_WHEN_EMPTY, OTHER_WORDS};
+use self::table::{DEFAULT_WHEN_EMPTY, VALUE_ALIASES};
 use super::url::Url;
 use callboard_common::go_values::{parse_bool, parse_i64, parse_limit, parse_u64, unquoted};
 
-/// The type of a setting's value.
+/// The type of an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     /// Any text.
     Text,
-    /// A file or a folder. Empty: none.
+    /// A file or directory. Empty means not set.
     Path,
     /// A boolean in Go's notation. On the command line, a flag without a value is `true`.
     Bool,
-    /// A whole number, with the smallest and the largest allowed value.
+    /// An unsigned integer with its minimum and maximum.
     Count(u64, u64),
-    /// A whole number that may be negative.
+    /// A signed integer.
     Signed,
     /// A duration in Go's notation.
     Duration,
     /// One of a few words.
     Choice(&'static [&'static str]),
-    /// URLs joined by commas. May be empty only if the default is.
+    /// Comma-separated URLs. May be empty only if the default is.
     Urls,
-    /// `name=url,name=url`. Empty means not set. [`Setting::check`] accepts any text, and `build` parses it: the
-    /// exit status for an invalid one must be etcd's, 1 instead of 2.
+    /// `name=url,name=url`. Empty means not set. [`Setting::check`] accepts any text and `build`
+    /// parses it, because etcd exits with status 1 rather than 2 if it is invalid.
     Members,
-    /// Origins of web pages joined by commas, or `*`.
+    /// Comma-separated web origins, `*` or `none`.
     Origins,
-    /// Words joined by commas; an array in a file.
+    /// Comma-separated words, or an array in a file.
     List,
     /// A flag that etcd itself has ignored since 2.0. Any value, or none.
     Obsolete,
 }
 
-/// Whether this version uses a setting.
+/// Whether this version uses an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SettingSupport {
     /// It does what its help says.
     Used,
-    /// It has no effect here, for this reason, which is logged. Nothing is lost without it.
+    /// It is accepted but has no effect, for this reason, which is logged. Ignoring it is harmless.
     Ignored(&'static str),
-    /// It needs this missing feature. The server does not start with any value but the default, because users would
-    /// rely on the feature.
+    /// It requires this missing feature. Any value but the default prevents startup, because the
+    /// user would be relying on the feature.
     NotYet(&'static str),
 }
 
-/// The section of a setting in the help and in `config/callboard.toml`.
+/// The section of an option in the help and in `config/callboard.toml`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[expect(missing_docs, reason = "`title` returns the heading of each")]
 pub enum Section {
@@ -82,17 +82,25 @@ impl Section {
             Section::Tls => "TLS",
             Section::Discovery => "Discovery and proxy",
             Section::Unsafe => "Unsafe",
-            Section::WithoutEffect => "Accepted for etcd's sake",
+            Section::WithoutEffect => "Accepted for etcd compatibility",
         }
     }
 }
 
-/// One setting: a row of [`SETTINGS`].
+/// A value that has the wrong type for its option.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("expected {expected}")]
+pub struct InvalidValue {
+    /// A description of the valid values.
+    pub expected: String,
+}
+
+/// One option: a row of [`SETTINGS`].
 #[derive(Clone, Copy, Debug)]
 pub struct Setting {
-    /// The current name. It is a key in files, `--name` on the command line, and in upper case a variable.
+    /// The current name, from which the file key, the flag and the variable are derived.
     pub name: &'static str,
-    /// Older names of the setting in etcd, which are accepted too.
+    /// Former names, which are still accepted but not shown in `--help`.
     pub aliases: &'static [&'static str],
     /// The section in the help.
     pub section: Section,
@@ -102,16 +110,16 @@ pub struct Setting {
     pub default: &'static str,
     /// One or two sentences for users, with the unit.
     pub help: &'static str,
-    /// Whether the setting has an effect.
+    /// Whether the option has an effect.
     pub support: SettingSupport,
-    /// Whether etcd has a setting with this name.
+    /// Whether etcd has an option with this name.
     pub is_in_etcd: bool,
     /// Whether all members should have the same value.
     pub is_cluster_wide: bool,
 }
 
 impl Setting {
-    /// Returns all names of the setting, the current one first.
+    /// Returns all names of the option, the current one first.
     pub fn names(&self) -> impl Iterator<Item = &'static str> + use<> {
         std::iter::once(self.name).chain(self.aliases.iter().copied())
     }
@@ -121,14 +129,14 @@ impl Setting {
         matches!(self.kind, Kind::Bool | Kind::Obsolete)
     }
 
-    /// Removes what unit files, environment files and Windows editors add to a value: blanks and quotes around it.
-    /// Removes the empty parts of a list, and gives the words of a choice their usual case.
+    /// Strips the whitespace and quotes that unit files, environment files and Windows editors add
+    /// around a value, drops empty list entries, and normalizes the case of a choice.
     pub fn normalize(&self, text: &str) -> String {
         let text = unquoted(text);
         match self.kind {
             Kind::Choice(words) => {
                 let word = words.iter().copied().find(|word| word.eq_ignore_ascii_case(text));
-                let other = OTHER_WORDS.iter().find(|(name, other, _)| {
+                let other = VALUE_ALIASES.iter().find(|(name, other, _)| {
                     *name == self.name && other.eq_ignore_ascii_case(text)
                 });
                 word.or(other.map(|(_, _, word)| *word)).unwrap_or(text).to_owned()
@@ -146,8 +154,8 @@ impl Setting {
         self.kind == Kind::Urls || DEFAULT_WHEN_EMPTY.contains(&self.name)
     }
 
-    /// Checks whether `text` is a value of the right type. The error says what is allowed.
-    pub fn check(&self, text: &str) -> Result<(), String> {
+    /// Checks that `text` has the right type.
+    pub fn check(&self, text: &str) -> Result<(), InvalidValue> {
         let is_valid = match self.kind {
             Kind::Text | Kind::Path | Kind::List | Kind::Obsolete | Kind::Members => true,
             Kind::Bool => parse_bool(text).is_some(),
@@ -160,58 +168,62 @@ impl Setting {
                 Ok(_) => true,
                 Err(error) => {
                     let part = text.split(',').find(|part| Url::parse(part).is_err());
-                    return Err(format!("{error}{}", invalid_part(text, part.unwrap_or(text))));
+                    let part = invalid_part(text, part.unwrap_or(text));
+                    return Err(InvalidValue { expected: format!("{error}{part}") });
                 }
             },
             Kind::Origins => text.split(',').map(str::trim).all(is_origin),
         };
-        if is_valid { Ok(()) } else { Err(self.allowed()) }
+        if is_valid { Ok(()) } else { Err(InvalidValue { expected: self.expected() }) }
     }
 
-    /// Describes the allowed values, for messages.
-    pub fn allowed(&self) -> String {
+    /// Describes the valid values, for error messages.
+    pub fn expected(&self) -> String {
         match self.kind {
             Kind::Text | Kind::Obsolete => "any text".to_owned(),
             Kind::Path => "a path".to_owned(),
-            Kind::List => "words joined by commas".to_owned(),
+            Kind::List => "a comma-separated list".to_owned(),
             Kind::Bool => "true or false".to_owned(),
-            Kind::Count(0, u64::MAX) => "a whole number, 0 or more".to_owned(),
-            Kind::Count(min, u64::MAX) => format!("a whole number, {min} or more"),
-            Kind::Count(min, max) => format!("a whole number from {min} to {max}"),
-            Kind::Signed => "a whole number".to_owned(),
-            Kind::Duration => "a duration with its unit, like 100ms, 5s, 10m or 1h30m".to_owned(),
+            Kind::Count(0, u64::MAX) => "a non-negative integer".to_owned(),
+            Kind::Count(min, u64::MAX) => format!("an integer of at least {min}"),
+            Kind::Count(min, max) => format!("an integer from {min} to {max}"),
+            Kind::Signed => "an integer".to_owned(),
+            Kind::Duration => "a duration with a unit, such as 100ms, 5s, 10m or 1h30m".to_owned(),
             Kind::Choice(words) => {
                 let words: Vec<&str> = words.iter().copied().filter(|w| !w.is_empty()).collect();
-                words.join(", ")
+                format!("one of {}", words.join(", "))
             }
-            Kind::Urls => "URLs joined by commas, like http://127.0.0.1:2379".to_owned(),
-            Kind::Origins => "*, or origins joined by commas, like https://a.example".to_owned(),
+            Kind::Urls => "comma-separated URLs, such as http://127.0.0.1:2379".to_owned(),
+            Kind::Origins => {
+                "*, none, or comma-separated origins, such as https://a.example".to_owned()
+            }
             Kind::Members => {
-                "name=url pairs joined by commas, like n1=http://10.0.0.1:2380".to_owned()
+                "comma-separated name=url pairs, such as n1=http://10.0.0.1:2380".to_owned()
             }
         }
     }
 }
 
-/// Returns the end of a message that names the invalid part of a list. Empty if the list has only this part.
+/// Returns a message suffix that names the invalid entry of a list, unless it is the only entry.
 pub(super) fn invalid_part(list: &str, part: &str) -> String {
-    if list == part { String::new() } else { format!("; wrong: {part:?}") }
+    if list == part { String::new() } else { format!("; invalid entry: {part:?}") }
 }
 
-/// Whether `text` is empty, `*` or `scheme://host` with an optional port. etcd requires a port, but browsers omit
-/// the default ones, so such an origin would never match.
+/// Whether `text` is empty, `*`, `none`, or `scheme://host` with an optional port. etcd requires a
+/// port, but browsers omit default ports, so such an origin would never match.
 fn is_origin(text: &str) -> bool {
     let host = text.strip_prefix("http://").or_else(|| text.strip_prefix("https://"));
-    matches!(text, "" | "*") || host.is_some_and(|h| !h.is_empty() && !h.contains(['/', ' ', '@']))
+    matches!(text, "" | "*" | "none")
+        || host.is_some_and(|h| !h.is_empty() && !h.contains(['/', ' ', '@']))
 }
 
-/// Returns the setting with this current or older name.
+/// Returns the option with this current or older name.
 pub fn by_name(name: &str) -> Option<&'static Setting> {
     SETTINGS.iter().find(|s| s.name == name || s.aliases.contains(&name))
 }
 
-/// Returns the name of the most similar setting, if one is similar enough for a suggestion. `name` may also be that
-/// of an environment variable.
+/// Returns the name of the most similar option, if it is close enough to suggest. `name` may be an
+/// environment variable.
 pub fn nearest_name(name: &str) -> Option<&'static str> {
     let name = name.to_ascii_lowercase().replace('_', "-");
     let prefixed = name.strip_prefix("etcd-").or_else(|| name.strip_prefix("callboard-"));

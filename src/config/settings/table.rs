@@ -1,7 +1,7 @@
-//! The table of all settings, with their names, types, defaults and help.
+//! The table of all options, with their names, types, defaults and help texts.
 //!
-//! It has every flag of etcd 2.3 to 3.7, except 2.3's `--addr` family, which 3.x dropped: a unit file that was
-//! written for etcd must start this server, or fail with one line that says why.
+//! It includes every flag of etcd 2.3 to 3.7 except 2.3's `--addr` family, which 3.x dropped. A
+//! unit file written for etcd must either start this server or fail with a one-line explanation.
 
 use super::{Kind, Section, Setting, SettingSupport};
 
@@ -25,7 +25,7 @@ const fn setting(
     }
 }
 
-/// Deviations from what [`setting`] sets.
+/// Overrides for the defaults of [`setting`].
 impl Setting {
     const fn aliases(mut self, aliases: &'static [&'static str]) -> Setting {
         self.aliases = aliases;
@@ -49,10 +49,10 @@ impl Setting {
     }
 }
 
-/// Other spellings of words: setting, spelling, word.
-pub(super) const OTHER_WORDS: [(&str, &str, &str); 1] = [("log-level", "warning", "warn")];
+/// Alternative spellings of values, as (option, alias, value).
+pub(super) const VALUE_ALIASES: [(&str, &str, &str); 1] = [("log-level", "warning", "warn")];
 
-/// Settings for which an empty value means the default, in addition to those with URLs.
+/// Options for which an empty value selects the default, in addition to the URL options.
 pub(super) const DEFAULT_WHEN_EMPTY: [&str; 5] = [
     "auto-compaction-mode",
     "auto-compaction-retention",
@@ -64,352 +64,353 @@ pub(super) const DEFAULT_WHEN_EMPTY: [&str; 5] = [
 const NUMBER: Kind = Kind::Count(0, u64::MAX);
 const CAPACITY: Kind = Kind::Count(1, 16_777_216);
 
-const AUTH: &str = "authentication";
-const NO_KEEPALIVE: &str = "each request to a discovery server has a connection of its own";
-const NO_PEER_TIMEOUTS: &str = "connections between members have their own limits";
-const NO_BBOLT: &str = "there is no bbolt database here";
-const NO_RESTART_TRICKS: &str = "listeners are bound the usual way";
+const AUTH: &str = "authentication to discovery servers";
+const NO_KEEPALIVE: &str = "each request to a discovery server uses a new connection";
+const NO_PEER_TIMEOUTS: &str = "peer connections use built-in timeouts";
+const NO_BBOLT: &str = "Callboard does not use bbolt";
+const NO_SOCKET_OPTIONS: &str = "listener socket options are not configurable";
 const OBSOLETE: &str = "etcd has ignored it since 2.0";
-const NO_PEER_TO_COMPARE: &str =
-    "corrupt-check-time is the one comparison between members; every record on disk has a checksum";
-const NO_LOOPBACK: &str = "the gateway needs no connection to the member's own client port";
-const NO_TRACING: &str = "distributed tracing is not in this version";
+const NO_OTHER_CHECKS: &str =
+    "members are compared only by corrupt-check-time, and every record on disk has a checksum";
+const NO_LOOPBACK: &str = "the gateway does not connect to the member's own client port";
+const NO_TRACING: &str = "this version does not support distributed tracing";
 
-/// All settings, in the order of the help and of `config/callboard.toml`.
-#[rustfmt::skip] // a table is read by its rows
+/// All options, in the order of `--help` and `config/callboard.toml`.
+#[rustfmt::skip] // keeps the rows compact
 pub const SETTINGS: &[Setting] = &[
     // Member
     setting(Section::Member, "name", Kind::Text, "default",
-        "Name of this member, different from those of the other members."),
+        "Name of this member. Must be unique in the cluster."),
     setting(Section::Member, "data-dir", Kind::Path, "",
-        "Directory for all data, created with mode 0700; empty is <name>.etcd in the working directory."),
+        "Data directory, created with mode 0700. Defaults to <name>.etcd in the working directory."),
     setting(Section::Member, "wal-dir", Kind::Path, "",
-        "Directory for the write-ahead log, to put it on another disk; empty is inside data-dir."),
+        "Dedicated directory for the write-ahead log, such as one on a separate disk. By default the log is inside data-dir."),
     setting(Section::Member, "listen-client-urls", Kind::Urls, "http://localhost:2379",
-        "Where clients connect: URLs with http, https, unix or unixs and an IP address or localhost, separated by commas. Set advertise-client-urls, too, except in an etcd-style file."),
+        "Comma-separated URLs to listen on for client traffic. The scheme is http, https, unix or unixs, and the host an IP address or localhost. Requires advertise-client-urls, except in an etcd-style configuration file."),
     setting(Section::Member, "listen-peer-urls", Kind::Urls, "http://localhost:2380",
-        "Where other members connect: URLs with http, https, unix or unixs and an IP address or localhost, separated by commas."),
+        "Comma-separated URLs to listen on for peer traffic. The scheme is http, https, unix or unixs, and the host an IP address or localhost."),
     setting(Section::Member, "heartbeat-interval", NUMBER, "100",
-        "Milliseconds between heartbeats of the leader, and of a Raft tick. Use about the round trip between members.").cluster_wide(),
+        "Interval between leader heartbeats, and the length of a Raft tick, in milliseconds. Set it to roughly the round-trip time between members.").cluster_wide(),
     setting(Section::Member, "election-timeout", NUMBER, "1000",
-        "Milliseconds without a leader until an election: at least 5 times heartbeat-interval, at most 50000.").cluster_wide(),
+        "Time without a leader before a member starts an election, in milliseconds. At least 5 times heartbeat-interval, and at most 50000.").cluster_wide(),
     setting(Section::Member, "initial-election-tick-advance", Kind::Bool, "true",
-        "Skip most of the first election timeout at start.")
-        .ignored("a member alone leads at once, and others wait for one whole election timeout"),
+        "Skip most of the first election timeout at startup.")
+        .ignored("a sole member becomes the leader immediately, and others wait a full election timeout"),
     setting(Section::Member, "pre-vote", Kind::Bool, "true",
-        "Before an election, ask the other members whether it could succeed, so that a member that was disconnected does not disturb the cluster.").cluster_wide(),
+        "Enable Raft's pre-vote phase, which keeps a member that was partitioned from disrupting the cluster when it rejoins.").cluster_wide(),
 
     // Storage
     setting(Section::Storage, "snapshot-count", NUMBER, "10000",
-        "Entries in the log after which a snapshot may be taken, if it is also large enough (snapshot-wal-...). 0 is the default."),
+        "Number of log entries after which a snapshot is taken, provided that the log is also large enough (see snapshot-wal-*). 0 selects the default."),
     setting(Section::Storage, "snapshot-catchup-entries", NUMBER, "5000",
-        "Entries of the log kept after a snapshot, so that members that are a little behind need not load it. 0 is the default.")
+        "Number of log entries retained after a snapshot, so that a slightly lagging follower can catch up without one. 0 selects the default.")
         .aliases(&["experimental-snapshot-catchup-entries", "experimental-snapshot-catch-up-entries"]),
     setting(Section::Storage, "snapshot-wal-ratio-percent", NUMBER, "100",
-        "A snapshot is taken when the log since the last one is larger than this percentage of its size, and than snapshot-wal-bytes-min.").not_in_etcd(),
+        "Take a snapshot when the log written since the last one exceeds both this percentage of that snapshot's size and snapshot-wal-bytes-min.").not_in_etcd(),
     setting(Section::Storage, "snapshot-wal-bytes-min", NUMBER, "67108864",
-        "A snapshot is taken for the size of the log only if that has at least these bytes.").not_in_etcd(),
+        "Minimum log size, in bytes, that triggers a snapshot by size.").not_in_etcd(),
     setting(Section::Storage, "max-snapshots", NUMBER, "3",
-        "Snapshots kept on disk; 0 keeps all. If the newest one is damaged, the one before is used. etcd's default is 5."),
+        "Number of snapshots retained on disk; 0 retains all. If the newest one is corrupt, the previous one is used. etcd's default is 5."),
     setting(Section::Storage, "wal-segment-bytes", Kind::Count(1_048_576, 4_294_967_296), "67108864",
-        "Size of a file of the log, reserved in advance.").not_in_etcd(),
+        "Size of a preallocated log segment, in bytes.").not_in_etcd(),
     setting(Section::Storage, "quota-backend-bytes", Kind::Signed, "0",
-        "Approximate bytes of keys and history beyond which writes are refused; 0 is 2147483648 (2 GiB), negative is no limit.").cluster_wide(),
+        "Approximate size of keys and history, in bytes, above which writes are rejected. 0 selects 2147483648 (2 GiB); a negative value disables the quota.").cluster_wide(),
     setting(Section::Storage, "quota-auto-disarm", Kind::Bool, "true",
-        "Clear the alarm NOSPACE once less than 90% of the quota are used. With false it stays until `etcdctl alarm disarm`.").not_in_etcd(),
+        "Clear the NOSPACE alarm once usage falls below 90% of the quota. If false, the alarm stays until `etcdctl alarm disarm`.").not_in_etcd(),
     setting(Section::Storage, "auto-compaction-mode", Kind::Text, "revision",
-        "What auto-compaction-retention limits: revision (the number of revisions) or periodic (their age). etcd's default is periodic, also here if only the retention is set.").cluster_wide(),
+        "How to interpret auto-compaction-retention: revision (a number of revisions) or periodic (a duration). If only the retention is set, the mode is periodic, as in etcd.").cluster_wide(),
     setting(Section::Storage, "auto-compaction-retention", Kind::Text, "100000",
-        "History to keep: a number of revisions, or a duration (5m, 1h30m; a number alone is hours). 0 keeps all. etcd's default is 0, also here if only periodic is set.")
+        "How much history to retain: a number of revisions, or a duration (5m, 1h30m; a bare number means hours). 0 disables automatic compaction. If only the periodic mode is set, the retention is 0, as in etcd.")
         .aliases(&["experimental-auto-compaction-retention"]).cluster_wide(),
     setting(Section::Storage, "history-bytes-max", NUMBER, "268435456",
-        "Bytes of old values beyond which history is compacted earlier.").not_in_etcd().cluster_wide(),
+        "Maximum size of old values, in bytes. Beyond it, history is compacted regardless of the retention.").not_in_etcd().cluster_wide(),
 
     setting(Section::Storage, "backup-to", Kind::Text, "",
-        "Where the leader stores a backup all the time: a folder, or s3://BUCKET/PREFIX with the usual AWS_... variables. Empty is no backup.").not_in_etcd().cluster_wide(),
+        "Destination to which the leader backs up continuously: a directory, or s3://BUCKET/PREFIX with the standard AWS_* environment variables. Empty disables continuous backup.").not_in_etcd().cluster_wide(),
     setting(Section::Storage, "backup-key-file", Kind::Path, "",
-        "File with a key that encrypts the backup: 64 hexadecimal digits, as `openssl rand -hex 32` prints. Keep a copy elsewhere.").not_in_etcd().cluster_wide(),
+        "File containing the backup encryption key: 64 hexadecimal digits, as printed by `openssl rand -hex 32`. Keep a copy elsewhere.").not_in_etcd().cluster_wide(),
     setting(Section::Storage, "backup-keep", Kind::Text, "24h, 24h for 720h",
-        "Which moments can be restored: all of the last 24h, and a copy from each 24h for 720h. More such pairs may follow.").not_in_etcd().cluster_wide(),
+        "Backup retention: a point-in-time recovery window, followed by any number of tiers. The default can restore any point in the last 24h, and keeps one full backup per 24h for 720h.").not_in_etcd().cluster_wide(),
     setting(Section::Storage, "backup-interval", Kind::Duration, "10s",
-        "Time after which changes are added to the backup. So much is lost if all members are lost.").not_in_etcd().cluster_wide(),
-    setting(Section::Storage, "backup-copy-interval", Kind::Duration, "24h",
-        "Time between full copies in the backup. A restore applies the changes since the last copy.").not_in_etcd().cluster_wide(),
+        "Interval between incremental backups. This is the recovery point objective if all members are lost.").not_in_etcd().cluster_wide(),
+    setting(Section::Storage, "backup-full-interval", Kind::Duration, "24h",
+        "Interval between full backups. A restore replays the changes made since the last full backup.")
+        .aliases(&["backup-copy-interval"]).not_in_etcd().cluster_wide(),
 
     // Clustering
     setting(Section::Clustering, "initial-advertise-peer-urls", Kind::Urls, "http://localhost:2380",
-        "URLs under which the other members reach this one, as in initial-cluster."),
+        "Peer URLs to advertise to the other members. Must match this member's entry in initial-cluster."),
     setting(Section::Clustering, "advertise-client-urls", Kind::Urls, "http://localhost:2379",
-        "URLs under which clients reach this member. Clients get them with the list of members."),
+        "Client URLs to advertise. Clients receive them in the member list."),
     setting(Section::Clustering, "initial-cluster", Kind::Members, "",
-        "The members of a new cluster: n1=http://a:2380,n2=http://b:2380. A name can be repeated for several URLs. Empty is this member alone. Ignored once there is data.").cluster_wide(),
+        "Members of a new cluster, such as n1=http://a:2380,n2=http://b:2380. Repeat a name to give it several URLs. Defaults to this member alone. Ignored once the member has data.").cluster_wide(),
     setting(Section::Clustering, "initial-cluster-state", Kind::Choice(&["new", "existing"]), "new",
-        "new starts a cluster, existing joins one. Ignored once there is data."),
+        "Whether to bootstrap a new cluster or join an existing one. Ignored once the member has data."),
     setting(Section::Clustering, "initial-cluster-token", Kind::Text, "etcd-cluster",
-        "Makes the ids of this cluster different from those of others with the same URLs. Ignored once there is data.").cluster_wide(),
+        "Token that distinguishes this cluster's IDs from those of other clusters with the same URLs. Ignored once the member has data.").cluster_wide(),
     setting(Section::Clustering, "strict-reconfig-check", Kind::Bool, "true",
-        "Refuse changes of members that could lose the majority.").cluster_wide(),
+        "Reject membership changes that could cause a loss of quorum.").cluster_wide(),
     setting(Section::Clustering, "max-learners", NUMBER, "1",
-        "Learners that the cluster can have at once.").aliases(&["experimental-max-learners"]).cluster_wide(),
+        "Maximum number of learners in the cluster.").aliases(&["experimental-max-learners"]).cluster_wide(),
     setting(Section::Clustering, "promote-learners", Kind::Bool, "false",
-        "Give learners their vote as soon as they have caught up.").not_in_etcd().cluster_wide(),
+        "Promote learners to voting members as soon as they have caught up.").not_in_etcd().cluster_wide(),
 
     // Clients
     setting(Section::Clients, "enable-v2", Kind::Bool, "true",
         "Serve the v2 API under /v2. etcd's default is false."),
     setting(Section::Clients, "max-request-bytes", NUMBER, "1572864",
-        "Largest size of a request in bytes.").cluster_wide(),
+        "Maximum request size, in bytes.").cluster_wide(),
     setting(Section::Clients, "http-workers", Kind::Count(0, 1024), "0",
-        "Threads that serve clients. With 1, they share the thread that applies writes, which takes the least CPU time. 0 is 1 on up to three cores, else half of the cores.").not_in_etcd(),
+        "Number of threads that serve clients. With 1, clients are served on the thread that applies writes, which uses the least CPU. 0 selects 1 on up to three cores, and half the cores otherwise.").not_in_etcd(),
     setting(Section::Clients, "max-connections", Kind::Count(1, 1_000_000), "50000",
-        "Connections to each listener for clients; more are closed. It is lower if the limit of open files requires it. Those of listen-metrics-urls have 64.").not_in_etcd(),
+        "Maximum connections per client listener; additional ones are closed. Lowered automatically to fit the open file limit. Listeners in listen-metrics-urls are limited to 64.").not_in_etcd(),
     setting(Section::Clients, "max-connections-per-address", NUMBER, "10000",
-        "Connections from one address to each listener for clients; 0 is no limit.").not_in_etcd(),
+        "Maximum connections per client listener from a single address. 0 means unlimited.").not_in_etcd(),
     setting(Section::Clients, "http-idle-timeout", Kind::Duration, "5m",
-        "How long an HTTP/1.1 connection stays open without a request.").not_in_etcd(),
+        "How long an idle HTTP/1.1 connection stays open.").not_in_etcd(),
     setting(Section::Clients, "stalled-client-timeout", Kind::Duration, "1m",
-        "A client that reads nothing of its response for this long is disconnected; 0 is never.").not_in_etcd(),
+        "Disconnect a client that has stopped reading its response for this long. 0 disables the timeout.").not_in_etcd(),
     setting(Section::Clients, "max-requests-leases", CAPACITY, "16384",
-        "Requests for leases in progress; more are refused.").not_in_etcd(),
+        "Maximum lease requests in flight; additional ones are rejected.").not_in_etcd(),
     setting(Section::Clients, "max-requests-writes", CAPACITY, "16384",
-        "Writes in progress; more are refused.").not_in_etcd(),
+        "Maximum writes in flight; additional ones are rejected.").not_in_etcd(),
     setting(Section::Clients, "max-requests-reads", CAPACITY, "16384",
-        "Linearizable reads in progress; more are refused.").not_in_etcd(),
+        "Maximum linearizable reads in flight; additional ones are rejected.").not_in_etcd(),
     setting(Section::Clients, "max-requests-large", CAPACITY, "64",
-        "Reads of many keys in progress; more are refused.").not_in_etcd(),
+        "Maximum large reads (of many keys) in flight; additional ones are rejected.").not_in_etcd(),
     setting(Section::Clients, "max-requests-held", CAPACITY, "100000",
-        "Open long polls and streams; more are refused. The same number of keep-alive streams is allowed besides.").not_in_etcd(),
+        "Maximum open long polls and streams; additional ones are rejected. Keep-alive streams have a separate limit of the same size.").not_in_etcd(),
     setting(Section::Clients, "max-response-bytes", Kind::Count(1_048_576, u64::MAX), "536870912",
-        "Bytes of large responses that clients have not read yet; more are refused.").not_in_etcd(),
+        "Maximum total size, in bytes, of large responses that clients have not read yet; additional ones are rejected.").not_in_etcd(),
     setting(Section::Clients, "max-watches-per-connection", CAPACITY, "100000",
-        "v3 watches on one client connection.").not_in_etcd(),
+        "Maximum v3 watches per client connection.").not_in_etcd(),
     setting(Section::Clients, "cors", Kind::Origins, "*",
-        "Origins whose web pages may use this server, separated by commas; * or empty is all."),
+        "Comma-separated origins whose web pages may use this server; requests from other origins are rejected. * or an empty value allows all origins, and none allows only the server's own pages."),
     setting(Section::Clients, "host-whitelist", Kind::List, "*",
-        "Host names that requests without TLS may use for this server, separated by commas; * or empty is all."),
+        "Comma-separated host names accepted in the Host header of requests without TLS. * or an empty value accepts all."),
     setting(Section::Clients, "max-txn-ops", NUMBER, "128",
-        "Operations in one transaction.").cluster_wide(),
+        "Maximum number of operations in a transaction.").cluster_wide(),
     setting(Section::Clients, "max-concurrent-streams", Kind::Count(0, 4_294_967_295), "4294967295",
-        "Open streams on one HTTP/2 connection: at most 32768, which is also the meaning of 0."),
+        "Maximum concurrent streams per HTTP/2 connection, capped at 32768. 0 selects the cap."),
     setting(Section::Clients, "enable-grpc-gateway", Kind::Bool, "true",
         "Serve the v3 API as JSON under /v3."),
     setting(Section::Clients, "ui", Kind::Bool, "true",
         "Serve the dashboard at /ui/.").not_in_etcd(),
     setting(Section::Clients, "ui-listeners", Kind::Choice(&["clients", "http", "metrics"]), "clients",
-        "Where the dashboard is served: at all addresses for clients, only at listen-client-http-urls, or only at listen-metrics-urls, which then also serve /kv, /v3 and /cluster.").not_in_etcd(),
+        "Where to serve the dashboard: on all client listeners (clients), only on listen-client-http-urls (http), or only on listen-metrics-urls (metrics), which then also serve /kv, /v3 and /cluster.").not_in_etcd(),
     setting(Section::Clients, "grpc-keepalive-min-time", Kind::Duration, "5s",
-        "A client that sends pings more often than this is disconnected."),
+        "Minimum interval between client pings. A client that pings more often is disconnected."),
     setting(Section::Clients, "grpc-keepalive-interval", Kind::Duration, "2h",
-        "Time between pings to an idle client; 0 is never."),
+        "Interval between pings to an idle client. 0 disables pings."),
     setting(Section::Clients, "grpc-keepalive-timeout", Kind::Duration, "20s",
-        "A client that does not answer a ping for this long is disconnected; 0 is never."),
+        "Disconnect a client that does not respond to a ping within this time. 0 disables the timeout."),
     setting(Section::Clients, "watch-progress-notify-interval", Kind::Duration, "10m",
-        "Time between progress notices to idle watches that request them: at least 100ms; 0 is the default.")
+        "Interval between progress notifications to idle watches that request them; at least 100ms. 0 selects the default.")
         .aliases(&["experimental-watch-progress-notify-interval"]),
     setting(Section::Clients, "listen-client-http-urls", Kind::Urls, "",
-        "Where HTTP is served; listen-client-urls then serve only gRPC. Empty: listen-client-urls serve both."),
+        "URLs to listen on for HTTP client traffic. If set, listen-client-urls serve only gRPC; otherwise they serve both."),
 
     // Mailboxes
     setting(Section::Mailbox, "mailbox-raft-node", CAPACITY, "4096",
-        "Writes, linearizable reads and messages from members that wait for Raft; more are refused with 503.").not_in_etcd(),
+        "Queue capacity for writes, linearizable reads and peer messages waiting for Raft. When it is full, requests are rejected with 503.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-wal-writer", CAPACITY, "64",
-        "Batches that wait to be written to the log.").not_in_etcd(),
+        "Queue capacity for batches waiting to be written to the log.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-store", CAPACITY, "4096",
-        "Batches and requests that wait for the store.").not_in_etcd(),
+        "Queue capacity for batches and requests waiting for the store.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-snapshotter", CAPACITY, "8",
-        "Requests that wait for the snapshotter.").not_in_etcd(),
+        "Queue capacity for requests waiting for the snapshotter.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-peer", CAPACITY, "4096",
-        "Batches that wait to be sent to other members; more are dropped, and Raft sends them again.").not_in_etcd(),
+        "Queue capacity for batches waiting to be sent to peers. When it is full, batches are dropped and Raft resends them.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-peer-inbox", CAPACITY, "256",
-        "Batches from other members that wait for Raft; more are dropped, and sent again.").not_in_etcd(),
+        "Queue capacity for batches received from peers. When it is full, batches are dropped and the peer resends them.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-watch", CAPACITY, "128",
-        "Events that wait for one watch; a slower one reads them from history.").not_in_etcd(),
+        "Queue capacity for the events of one watch. A watch that overflows it catches up from history.").not_in_etcd(),
 
     // Monitoring
     setting(Section::Monitoring, "metrics", Kind::Choice(&["basic", "extensive"]), "basic",
-        "basic, or extensive with the duration of each RPC."),
+        "Level of detail of the metrics. extensive adds a latency histogram for each RPC."),
     setting(Section::Monitoring, "listen-metrics-urls", Kind::Urls, "",
-        "Where /metrics and the health checks are served, besides the client port."),
+        "Additional URLs on which to serve /metrics and the health checks."),
     setting(Section::Monitoring, "metrics-auth", Kind::Bool, "false",
-        "While authentication is on, only root can read /metrics, with a password, a token or a certificate.").not_in_etcd(),
+        "While authentication is enabled, restrict /metrics to root, authenticated by password, token or certificate.").not_in_etcd(),
     setting(Section::Monitoring, "warning-apply-duration", Kind::Duration, "100ms",
-        "Log a batch of entries that takes longer to apply.").aliases(&["experimental-warning-apply-duration"]),
+        "Log a warning if applying a batch of entries takes longer than this.").aliases(&["experimental-warning-apply-duration"]),
     setting(Section::Monitoring, "warning-unary-request-duration", Kind::Duration, "300ms",
-        "Log an RPC that takes longer.").aliases(&["experimental-warning-unary-request-duration"]),
+        "Log a warning if a unary RPC takes longer than this.").aliases(&["experimental-warning-unary-request-duration"]),
     setting(Section::Monitoring, "enable-pprof", Kind::Bool, "false",
-        "Go's profiles under /debug/pprof.").ignored("Go's profiler has no counterpart here; perf works on the process"),
+        "Serve Go profiles under /debug/pprof.").ignored("Callboard has no built-in profiler; use perf"),
     setting(Section::Monitoring, "corrupt-check-time", Kind::Duration, "10m",
-        "Time between comparisons of the members' data; a member that differs from the majority stops serving. 0 is never, as with etcd's default.")
+        "Interval between corruption checks, which compare the members' data. A member that differs from the majority stops serving. 0, etcd's default, disables the check.")
         .aliases(&["experimental-corrupt-check-time"]),
     setting(Section::Monitoring, "experimental-initial-corrupt-check", Kind::Bool, "false",
-        "Compare the data with the other members before serving.").ignored(NO_PEER_TO_COMPARE),
+        "Check the data against the other members before serving.").ignored(NO_OTHER_CHECKS),
     setting(Section::Monitoring, "experimental-compact-hash-check-enabled", Kind::Bool, "false",
-        "Compare hashes after compactions.").ignored(NO_PEER_TO_COMPARE),
+        "Compare hashes after compactions.").ignored(NO_OTHER_CHECKS),
     setting(Section::Monitoring, "compact-hash-check-time", Kind::Duration, "1m",
-        "How often hashes are compared after compactions.")
-        .aliases(&["experimental-compact-hash-check-time"]).ignored(NO_PEER_TO_COMPARE),
+        "Interval between hash comparisons after compactions.")
+        .aliases(&["experimental-compact-hash-check-time"]).ignored(NO_OTHER_CHECKS),
     setting(Section::Monitoring, "enable-distributed-tracing", Kind::Bool, "false",
         "Send traces to a collector.").aliases(&["experimental-enable-distributed-tracing"]).ignored(NO_TRACING),
     setting(Section::Monitoring, "distributed-tracing-address", Kind::Text, "localhost:4317",
-        "The collector of traces.").aliases(&["experimental-distributed-tracing-address"]).ignored(NO_TRACING),
+        "Address of the trace collector.").aliases(&["experimental-distributed-tracing-address"]).ignored(NO_TRACING),
     setting(Section::Monitoring, "distributed-tracing-service-name", Kind::Text, "etcd",
-        "The name of the service in traces.").aliases(&["experimental-distributed-tracing-service-name"]).ignored(NO_TRACING),
+        "Service name in traces.").aliases(&["experimental-distributed-tracing-service-name"]).ignored(NO_TRACING),
     setting(Section::Monitoring, "distributed-tracing-instance-id", Kind::Text, "",
-        "The name of this member in traces.").aliases(&["experimental-distributed-tracing-instance-id"]).ignored(NO_TRACING),
+        "Instance ID of this member in traces.").aliases(&["experimental-distributed-tracing-instance-id"]).ignored(NO_TRACING),
     setting(Section::Monitoring, "distributed-tracing-sampling-rate", NUMBER, "0",
-        "Traced requests of each million.").aliases(&["experimental-distributed-tracing-sampling-rate"]).ignored(NO_TRACING),
+        "Number of requests traced per million.").aliases(&["experimental-distributed-tracing-sampling-rate"]).ignored(NO_TRACING),
 
     // Logging
     setting(Section::Logging, "log-level",
         Kind::Choice(&["trace", "debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info",
-        "The lowest level that is logged. dpanic, panic and fatal mean error."),
+        "Minimum log level. dpanic, panic and fatal are treated as error."),
     setting(Section::Logging, "log-format", Kind::Choice(&["json", "console", "pretty"]), "json",
-        "json, or console for people; pretty is the same as console."),
+        "Log format: json, or the human-readable console. pretty is a synonym for console."),
     setting(Section::Logging, "log-outputs", Kind::List, "default",
-        "default or stderr, stdout, systemd/journal (the same as stderr), and paths of files, separated by commas.").aliases(&["log-output"]),
+        "Comma-separated log destinations: stderr, stdout or file paths. default and systemd/journal are synonyms for stderr.").aliases(&["log-output"]),
     setting(Section::Logging, "debug", Kind::Bool, "false",
-        "Old name of log-level debug; log-level takes precedence."),
+        "Legacy equivalent of log-level=debug. log-level takes precedence."),
     setting(Section::Logging, "logger", Kind::Choice(&["zap", "capnslog"]), "zap",
-        "etcd's logging library.").ignored("log-format decides how the log looks"),
+        "etcd's logging library.").ignored("use log-format instead"),
     setting(Section::Logging, "log-package-levels", Kind::Text, "",
-        "Levels for each of etcd's packages.").ignored("etcd's packages are not here; log-level holds for all"),
+        "Log level for each etcd package.").ignored("log-level applies to the whole process"),
     setting(Section::Logging, "enable-log-rotation", Kind::Bool, "false",
-        "Rotate a log file.").ignored("files of the log are not rotated by this process; logrotate with copytruncate does it"),
+        "Rotate the log file.").ignored("Callboard does not rotate its log; use logrotate with copytruncate"),
     setting(Section::Logging, "log-rotation-config-json", Kind::Text, "",
-        "How a log file is rotated.").ignored("files of the log are not rotated by this process; logrotate with copytruncate does it"),
+        "Log rotation configuration.").ignored("Callboard does not rotate its log; use logrotate with copytruncate"),
 
     setting(Section::Logging, "audit-log", Kind::Path, "",
-        "File that gets a line of JSON for each change and each refused request; empty is none.").not_in_etcd(),
+        "File to which a JSON line is appended for each change and each rejected request. Empty disables the audit log.").not_in_etcd(),
     setting(Section::Logging, "audit-log-max-bytes", Kind::Count(4096, u64::MAX), "104857600",
-        "Size at which audit-log is renamed to audit-log.1 and a new file begins.").not_in_etcd(),
+        "Size, in bytes, at which the audit log is rotated by appending .1 to its name.").not_in_etcd(),
     setting(Section::Logging, "audit-log-max-files", Kind::Count(0, 10_000), "10",
-        "Renamed files of audit-log to keep.").not_in_etcd(),
+        "Number of rotated audit log files to retain.").not_in_etcd(),
 
     // Authentication
     setting(Section::Auth, "auth-token", Kind::Text, "simple",
-        "Kind of authentication tokens: simple, or jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=5m.").cluster_wide(),
+        "Authentication token type: simple, or jwt,pub-key=FILE,priv-key=FILE,sign-method=RS256,ttl=5m.").cluster_wide(),
     setting(Section::Auth, "auth-token-ttl", NUMBER, "300",
-        "Seconds after its last use until a token expires.").cluster_wide(),
+        "Lifetime of a token after its last use, in seconds.").cluster_wide(),
     setting(Section::Auth, "bcrypt-cost", NUMBER, "10",
-        "Cost of hashing a password, from 4 to 31; any other number is 10."),
+        "bcrypt cost for password hashes, from 4 to 31. Any other value selects 10."),
 
     // TLS
-    setting(Section::Tls, "cert-file", Kind::Path, "", "Certificate for clients, a PEM file."),
-    setting(Section::Tls, "key-file", Kind::Path, "", "Private key of cert-file."),
-    setting(Section::Tls, "ca-file", Kind::Path, "", "Old name, of etcd 2.3, for trusted-ca-file with client-cert-auth."),
-    setting(Section::Tls, "trusted-ca-file", Kind::Path, "", "Authorities that sign clients' certificates. If set, clients must show one."),
-    setting(Section::Tls, "client-cert-auth", Kind::Bool, "false", "Clients must show a certificate."),
-    setting(Section::Tls, "client-cert-file", Kind::Path, "", "Certificate shown by this member as a client of its own client port.").ignored(NO_LOOPBACK),
-    setting(Section::Tls, "client-key-file", Kind::Path, "", "Key that goes with client-cert-file.").ignored(NO_LOOPBACK),
-    setting(Section::Tls, "client-crl-file", Kind::Path, "", "Revocation lists for clients' certificates."),
-    setting(Section::Tls, "client-cert-allowed-cn", Kind::List, "", "Common names that clients' certificates may have; empty allows all."),
-    setting(Section::Tls, "client-cert-allowed-hostname", Kind::List, "", "Host names that clients' certificates may have; empty allows all."),
-    setting(Section::Tls, "client-skip-client-san-verification", Kind::Bool, "false", "Do not look at the address in clients' certificates.").ignored("clients may call from anywhere, as with etcd"),
-    setting(Section::Tls, "auto-tls", Kind::Bool, "false", "Create a certificate for clients."),
-    setting(Section::Tls, "peer-cert-file", Kind::Path, "", "Certificate for other members, a PEM file."),
-    setting(Section::Tls, "peer-key-file", Kind::Path, "", "Private key of peer-cert-file."),
-    setting(Section::Tls, "peer-ca-file", Kind::Path, "", "Old name, of etcd 2.3, for peer-trusted-ca-file with peer-client-cert-auth."),
-    setting(Section::Tls, "peer-trusted-ca-file", Kind::Path, "", "Authorities that sign members' certificates. If set, members must show one."),
-    setting(Section::Tls, "peer-client-cert-auth", Kind::Bool, "false", "Members must show a certificate."),
-    setting(Section::Tls, "peer-client-cert-file", Kind::Path, "", "Certificate for connections to other members; empty is peer-cert-file."),
-    setting(Section::Tls, "peer-client-key-file", Kind::Path, "", "Private key of peer-client-cert-file."),
-    setting(Section::Tls, "peer-crl-file", Kind::Path, "", "Revocation lists for members' certificates."),
-    setting(Section::Tls, "peer-cert-allowed-cn", Kind::List, "", "Common names that members' certificates may have, also when this member connects to them; empty allows all."),
-    setting(Section::Tls, "peer-cert-allowed-hostname", Kind::List, "", "Host names that members' certificates may have, also when this member connects to them; empty allows all."),
-    setting(Section::Tls, "peer-skip-client-san-verification", Kind::Bool, "false", "Accept members that connect from an address that is not in their certificate.")
+    setting(Section::Tls, "cert-file", Kind::Path, "", "Server certificate (PEM) for client connections."),
+    setting(Section::Tls, "key-file", Kind::Path, "", "Private key for cert-file."),
+    setting(Section::Tls, "ca-file", Kind::Path, "", "etcd 2.3's equivalent of trusted-ca-file with client-cert-auth."),
+    setting(Section::Tls, "trusted-ca-file", Kind::Path, "", "CA certificates for verifying client certificates. If set, clients must present a certificate."),
+    setting(Section::Tls, "client-cert-auth", Kind::Bool, "false", "Require client certificates."),
+    setting(Section::Tls, "client-cert-file", Kind::Path, "", "Client certificate that this member presents to its own client port.").ignored(NO_LOOPBACK),
+    setting(Section::Tls, "client-key-file", Kind::Path, "", "Private key for client-cert-file.").ignored(NO_LOOPBACK),
+    setting(Section::Tls, "client-crl-file", Kind::Path, "", "Certificate revocation lists for client certificates."),
+    setting(Section::Tls, "client-cert-allowed-cn", Kind::List, "", "Common names allowed in client certificates. Empty allows all."),
+    setting(Section::Tls, "client-cert-allowed-hostname", Kind::List, "", "Host names allowed in client certificates. Empty allows all."),
+    setting(Section::Tls, "client-skip-client-san-verification", Kind::Bool, "false", "Do not verify a client's address against its certificate.").ignored("client addresses are never verified, as in etcd"),
+    setting(Section::Tls, "auto-tls", Kind::Bool, "false", "Generate a self-signed certificate for client connections."),
+    setting(Section::Tls, "peer-cert-file", Kind::Path, "", "Certificate (PEM) for peer connections."),
+    setting(Section::Tls, "peer-key-file", Kind::Path, "", "Private key for peer-cert-file."),
+    setting(Section::Tls, "peer-ca-file", Kind::Path, "", "etcd 2.3's equivalent of peer-trusted-ca-file with peer-client-cert-auth."),
+    setting(Section::Tls, "peer-trusted-ca-file", Kind::Path, "", "CA certificates for verifying peer certificates. If set, peers must present a certificate."),
+    setting(Section::Tls, "peer-client-cert-auth", Kind::Bool, "false", "Require peers to present a client certificate."),
+    setting(Section::Tls, "peer-client-cert-file", Kind::Path, "", "Client certificate for outgoing peer connections. Defaults to peer-cert-file."),
+    setting(Section::Tls, "peer-client-key-file", Kind::Path, "", "Private key for peer-client-cert-file."),
+    setting(Section::Tls, "peer-crl-file", Kind::Path, "", "Certificate revocation lists for peer certificates."),
+    setting(Section::Tls, "peer-cert-allowed-cn", Kind::List, "", "Common names allowed in peer certificates, on both incoming and outgoing connections. Empty allows all."),
+    setting(Section::Tls, "peer-cert-allowed-hostname", Kind::List, "", "Host names allowed in peer certificates, on both incoming and outgoing connections. Empty allows all."),
+    setting(Section::Tls, "peer-skip-client-san-verification", Kind::Bool, "false", "Accept peers that connect from an address that is not in their certificate.")
         .aliases(&["experimental-peer-skip-client-san-verification"]),
-    setting(Section::Tls, "peer-auto-tls", Kind::Bool, "false", "Create a certificate for other members. Members then encrypt, but do not verify each other."),
-    setting(Section::Tls, "self-signed-cert-validity", NUMBER, "1", "Years until the certificates of auto-tls and peer-auto-tls expire."),
-    setting(Section::Tls, "cipher-suites", Kind::List, "", "Allowed TLS cipher suites, separated by commas; empty is all."),
-    setting(Section::Tls, "tls-min-version", Kind::Choice(&["", "TLS1.2", "TLS1.3"]), "TLS1.2", "The lowest TLS version."),
-    setting(Section::Tls, "tls-max-version", Kind::Choice(&["", "TLS1.2", "TLS1.3"]), "", "The highest TLS version; empty is the newest."),
+    setting(Section::Tls, "peer-auto-tls", Kind::Bool, "false", "Generate a self-signed certificate for peer connections. Traffic is encrypted, but peers are not authenticated."),
+    setting(Section::Tls, "self-signed-cert-validity", NUMBER, "1", "Validity of the certificates generated by auto-tls and peer-auto-tls, in years."),
+    setting(Section::Tls, "cipher-suites", Kind::List, "", "Comma-separated TLS cipher suites to allow. Empty allows all."),
+    setting(Section::Tls, "tls-min-version", Kind::Choice(&["", "TLS1.2", "TLS1.3"]), "TLS1.2", "Minimum TLS version."),
+    setting(Section::Tls, "tls-max-version", Kind::Choice(&["", "TLS1.2", "TLS1.3"]), "", "Maximum TLS version. Defaults to the newest."),
 
     // Discovery and proxy
     setting(Section::Discovery, "discovery", Kind::Text, "",
-        "URL of a token on a v2 discovery server, like http://host:port/v2/keys/_etcd/registry/TOKEN. The members of a new cluster find each other there. Ignored once there is data.").cluster_wide(),
+        "v2 discovery URL through which the members of a new cluster find each other, such as http://host:port/v2/keys/_etcd/registry/TOKEN. Ignored once the member has data.").cluster_wide(),
     setting(Section::Discovery, "discovery-fallback", Kind::Choice(&["exit", "proxy"]), "proxy",
-        "What a member does if the token of discovery already has all its members: exit, or run as a v2 proxy."),
+        "What to do if the discovered cluster is already full: exit, or run as a v2 proxy."),
     setting(Section::Discovery, "discovery-proxy", Kind::Text, "",
-        "HTTP proxy for requests to the discovery server, like http://host:port."),
+        "HTTP proxy for requests to the discovery server, such as http://host:port."),
     setting(Section::Discovery, "discovery-srv", Kind::Text, "",
-        "DNS domain whose SRV records (_etcd-server._tcp) name the members. Ignored once there is data.").cluster_wide(),
+        "DNS domain whose SRV records (_etcd-server._tcp) list the members. Ignored once the member has data.").cluster_wide(),
     setting(Section::Discovery, "discovery-srv-name", Kind::Text, "",
-        "Suffix of the service in these records: x is _etcd-server-x._tcp.").cluster_wide(),
+        "Suffix of the SRV service name: x selects _etcd-server-x._tcp.").cluster_wide(),
     setting(Section::Discovery, "discovery-token", Kind::Text, "",
-        "Token of v3 discovery; needs discovery-endpoints. Ignored once there is data.").cluster_wide(),
+        "v3 discovery token. Requires discovery-endpoints. Ignored once the member has data.").cluster_wide(),
     setting(Section::Discovery, "discovery-endpoints", Kind::List, "",
-        "Client URLs of the server for v3 discovery, separated by commas. Requests use its JSON gateway."),
-    setting(Section::Discovery, "discovery-dial-timeout", Kind::Duration, "2s", "Time to connect to a discovery server."),
-    setting(Section::Discovery, "discovery-request-timeout", Kind::Duration, "5s", "Time for a request to a discovery server."),
-    setting(Section::Discovery, "discovery-keepalive-time", Kind::Duration, "2s", "How often v3 discovery servers are pinged.").ignored(NO_KEEPALIVE),
-    setting(Section::Discovery, "discovery-keepalive-timeout", Kind::Duration, "6s", "How long such a ping may stay unanswered.").ignored(NO_KEEPALIVE),
+        "Comma-separated client URLs of the v3 discovery server. Requests use its JSON gateway."),
+    setting(Section::Discovery, "discovery-dial-timeout", Kind::Duration, "2s", "Timeout for connecting to a discovery server."),
+    setting(Section::Discovery, "discovery-request-timeout", Kind::Duration, "5s", "Timeout for a request to a discovery server."),
+    setting(Section::Discovery, "discovery-keepalive-time", Kind::Duration, "2s", "Interval between pings to v3 discovery servers.").ignored(NO_KEEPALIVE),
+    setting(Section::Discovery, "discovery-keepalive-timeout", Kind::Duration, "6s", "Timeout for pings to v3 discovery servers.").ignored(NO_KEEPALIVE),
     setting(Section::Discovery, "discovery-insecure-transport", Kind::Bool, "true", "Connect without TLS to v3 discovery servers that are given as host:port."),
     setting(Section::Discovery, "discovery-insecure-skip-tls-verify", Kind::Bool, "false", "Do not verify the certificates of v3 discovery servers."),
-    setting(Section::Discovery, "discovery-cert", Kind::Path, "", "Certificate for connections to v3 discovery servers."),
-    setting(Section::Discovery, "discovery-key", Kind::Path, "", "Private key of discovery-cert."),
-    setting(Section::Discovery, "discovery-cacert", Kind::Path, "", "Authorities that sign the certificates of v3 discovery servers."),
-    setting(Section::Discovery, "discovery-user", Kind::Text, "", "User for v3 discovery servers.").not_yet(AUTH),
-    setting(Section::Discovery, "discovery-password", Kind::Text, "", "Password of discovery-user.").not_yet(AUTH),
-    setting(Section::Discovery, "proxy", Kind::Choice(&["off", "readonly", "on"]), "off", "Run as a proxy for the members in initial-cluster instead of as a member; readonly forwards only GET."),
-    setting(Section::Discovery, "proxy-failure-wait", NUMBER, "5000", "Milliseconds for which a proxy sends no requests to an endpoint that failed."),
-    setting(Section::Discovery, "proxy-refresh-interval", NUMBER, "30000", "Milliseconds after which a proxy reads the list of members again; 0 reads it only at the start."),
-    setting(Section::Discovery, "proxy-dial-timeout", NUMBER, "1000", "Milliseconds for a proxy to connect to an endpoint; 0 is no limit."),
-    setting(Section::Discovery, "proxy-write-timeout", NUMBER, "5000", "Milliseconds for an endpoint to acknowledge what a proxy sent; 0 is no limit."),
-    setting(Section::Discovery, "proxy-read-timeout", NUMBER, "0", "Milliseconds for an endpoint to send the next part of a response; 0 is no limit. Any other value also ends long polls."),
+    setting(Section::Discovery, "discovery-cert", Kind::Path, "", "Client certificate for connections to v3 discovery servers."),
+    setting(Section::Discovery, "discovery-key", Kind::Path, "", "Private key for discovery-cert."),
+    setting(Section::Discovery, "discovery-cacert", Kind::Path, "", "CA certificates for verifying v3 discovery servers."),
+    setting(Section::Discovery, "discovery-user", Kind::Text, "", "User name for v3 discovery servers.").not_yet(AUTH),
+    setting(Section::Discovery, "discovery-password", Kind::Text, "", "Password for discovery-user.").not_yet(AUTH),
+    setting(Section::Discovery, "proxy", Kind::Choice(&["off", "readonly", "on"]), "off", "Run as a proxy for the members in initial-cluster instead of as a member. readonly forwards only GET requests."),
+    setting(Section::Discovery, "proxy-failure-wait", NUMBER, "5000", "How long a proxy skips a failed endpoint, in milliseconds."),
+    setting(Section::Discovery, "proxy-refresh-interval", NUMBER, "30000", "Interval at which a proxy refreshes the member list, in milliseconds. With 0, the list is read only at startup."),
+    setting(Section::Discovery, "proxy-dial-timeout", NUMBER, "1000", "Timeout for a proxy to connect to an endpoint, in milliseconds. 0 disables it."),
+    setting(Section::Discovery, "proxy-write-timeout", NUMBER, "5000", "Timeout for an endpoint to acknowledge data sent by a proxy, in milliseconds. 0 disables it."),
+    setting(Section::Discovery, "proxy-read-timeout", NUMBER, "0", "Timeout for an endpoint to send the next part of a response, in milliseconds. 0 disables it; any other value also applies to long polls."),
 
     // Unsafe
     setting(Section::Unsafe, "unsafe-no-fsync", Kind::Bool, "false",
-        "Do not sync to disk. Acknowledged writes can be lost: only for data that you can lose."),
+        "Disable fsync. Acknowledged writes can be lost, so use this only for disposable data."),
     setting(Section::Unsafe, "force-new-cluster", Kind::Bool, "false",
-        "Start a new cluster from the data of this member alone, if the others are lost for good. Remove it after that start."),
+        "Start a new single-member cluster from this member's data, after the other members are permanently lost. Remove this option once the member has started."),
 
-    // Accepted for etcd's sake
-    setting(Section::WithoutEffect, "max-wals", NUMBER, "5", "Files of the log to keep.")
-        .ignored("a segment of the WAL goes when no kept snapshot needs it"),
-    setting(Section::WithoutEffect, "feature-gates", Kind::Text, "", "Features of etcd to turn on or off: Name=true,Name=false.")
-        .ignored("etcd's gates switch parts of its own engine"),
-    setting(Section::WithoutEffect, "backend-batch-interval", Kind::Duration, "0s", "Time between commits of the database.").ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "backend-batch-limit", Kind::Signed, "0", "Operations between commits of the database.").ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "backend-bbolt-freelist-type", Kind::Choice(&["map", "array"]), "map", "How the database keeps its free pages.")
+    // Accepted for etcd compatibility
+    setting(Section::WithoutEffect, "max-wals", NUMBER, "5", "Number of log segments to retain.")
+        .ignored("a log segment is deleted once no retained snapshot needs it"),
+    setting(Section::WithoutEffect, "feature-gates", Kind::Text, "", "etcd features to enable or disable: Name=true,Name=false.")
+        .ignored("the gates control etcd internals"),
+    setting(Section::WithoutEffect, "backend-batch-interval", Kind::Duration, "0s", "Interval between database commits.").ignored(NO_BBOLT),
+    setting(Section::WithoutEffect, "backend-batch-limit", Kind::Signed, "0", "Number of operations between database commits.").ignored(NO_BBOLT),
+    setting(Section::WithoutEffect, "backend-bbolt-freelist-type", Kind::Choice(&["map", "array"]), "map", "Data structure of the database's free page list.")
         .aliases(&["experimental-backend-bbolt-freelist-type"]).ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "bootstrap-defrag-threshold-megabytes", NUMBER, "0", "Defragment the database at start.")
+    setting(Section::WithoutEffect, "bootstrap-defrag-threshold-megabytes", NUMBER, "0", "Defragment the database at startup if that frees this many megabytes.")
         .aliases(&["experimental-bootstrap-defrag-threshold-megabytes"]).ignored(NO_BBOLT),
     setting(Section::WithoutEffect, "experimental-stop-grpc-service-on-defrag", Kind::Bool, "false", "Do not serve while defragmenting.").ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "experimental-txn-mode-write-with-shared-buffer", Kind::Bool, "true", "How transactions read while they write.").ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "memory-mlock", Kind::Bool, "false", "Keep the database in RAM.")
+    setting(Section::WithoutEffect, "experimental-txn-mode-write-with-shared-buffer", Kind::Bool, "true", "Use a shared buffer for reads in write transactions.").ignored(NO_BBOLT),
+    setting(Section::WithoutEffect, "memory-mlock", Kind::Bool, "false", "Lock the database in RAM.")
         .aliases(&["experimental-memory-mlock"]).ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "compaction-batch-limit", NUMBER, "1000", "Revisions deleted in one step of a compaction.")
+    setting(Section::WithoutEffect, "compaction-batch-limit", NUMBER, "1000", "Number of revisions deleted per compaction batch.")
         .aliases(&["experimental-compaction-batch-limit"]).ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "compaction-sleep-interval", Kind::Duration, "10ms", "Pause between these steps.")
+    setting(Section::WithoutEffect, "compaction-sleep-interval", Kind::Duration, "10ms", "Pause between compaction batches.")
         .aliases(&["experimental-compaction-sleep-interval"]).ignored(NO_BBOLT),
-    setting(Section::WithoutEffect, "socket-reuse-port", Kind::Bool, "false", "SO_REUSEPORT on listeners.").ignored(NO_RESTART_TRICKS),
-    setting(Section::WithoutEffect, "socket-reuse-address", Kind::Bool, "false", "SO_REUSEADDR on listeners.").ignored(NO_RESTART_TRICKS),
-    setting(Section::WithoutEffect, "raft-read-timeout", Kind::Duration, "5s", "Time for a read from a peer.").ignored(NO_PEER_TIMEOUTS),
-    setting(Section::WithoutEffect, "raft-write-timeout", Kind::Duration, "5s", "Time for a write to a peer.").ignored(NO_PEER_TIMEOUTS),
-    setting(Section::WithoutEffect, "downgrade-check-time", Kind::Duration, "5s", "Time between checks for a requested downgrade.")
-        .aliases(&["experimental-downgrade-check-time"]).ignored("etcd's data format is not used here, so there is none to go back to"),
+    setting(Section::WithoutEffect, "socket-reuse-port", Kind::Bool, "false", "Set SO_REUSEPORT on listeners.").ignored(NO_SOCKET_OPTIONS),
+    setting(Section::WithoutEffect, "socket-reuse-address", Kind::Bool, "false", "Set SO_REUSEADDR on listeners.").ignored(NO_SOCKET_OPTIONS),
+    setting(Section::WithoutEffect, "raft-read-timeout", Kind::Duration, "5s", "Read timeout for peer connections.").ignored(NO_PEER_TIMEOUTS),
+    setting(Section::WithoutEffect, "raft-write-timeout", Kind::Duration, "5s", "Write timeout for peer connections.").ignored(NO_PEER_TIMEOUTS),
+    setting(Section::WithoutEffect, "downgrade-check-time", Kind::Duration, "5s", "Interval between checks for a requested downgrade.")
+        .aliases(&["experimental-downgrade-check-time"]).ignored("Callboard does not use etcd's data format, so etcd downgrades do not apply"),
     setting(Section::WithoutEffect, "v2-deprecation",
-        Kind::Choice(&["not-yet", "write-only", "write-only-drop-data", "gone"]), "not-yet", "Stage of etcd's removal of v2.")
-        .ignored("v2 is kept here"),
+        Kind::Choice(&["not-yet", "write-only", "write-only-drop-data", "gone"]), "not-yet", "Stage of etcd's v2 deprecation.")
+        .ignored("Callboard continues to support v2"),
     setting(Section::WithoutEffect, "experimental-enable-v2v3", Kind::Text, "", "Serve v2 from the v3 keyspace under a prefix.")
-        .not_yet("a prefix for v2 in the v3 keyspace (both are one keyspace here)"),
-    setting(Section::WithoutEffect, "experimental-v3demo", Kind::Bool, "false", "Turns on v3 in etcd 2.3.").ignored("v3 needs no switch"),
-    setting(Section::WithoutEffect, "experimental-enable-lease-checkpoint", Kind::Bool, "false", "Replicate the remaining time of long leases.")
-        .ignored("what long leases have left is always replicated, and kept"),
-    setting(Section::WithoutEffect, "experimental-enable-lease-checkpoint-persist", Kind::Bool, "false", "Store the remaining time of long leases.")
-        .ignored("what long leases have left is always replicated, and kept"),
-    setting(Section::WithoutEffect, "next-cluster-version-compatible", Kind::Bool, "false", "A setting of late versions of etcd 3.4.").ignored("etcd's mixed-version clusters do not exist here"),
-    setting(Section::WithoutEffect, "cluster-active-size", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "cluster-remove-delay", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "cluster-sync-interval", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "config", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "force", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "max-result-buffer", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "max-retry-attempts", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "peer-heartbeat-interval", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "peer-election-timeout", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "retry-interval", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "snapshot", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "v", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
-    setting(Section::WithoutEffect, "vv", Kind::Obsolete, "", "A relic.").ignored(OBSOLETE),
+        .not_yet("a prefix for v2 keys, because v2 and v3 share one keyspace"),
+    setting(Section::WithoutEffect, "experimental-v3demo", Kind::Bool, "false", "Enable the v3 API in etcd 2.3.").ignored("the v3 API is always enabled"),
+    setting(Section::WithoutEffect, "experimental-enable-lease-checkpoint", Kind::Bool, "false", "Replicate the remaining TTL of long leases.")
+        .ignored("the remaining TTL of long leases is always replicated and persisted"),
+    setting(Section::WithoutEffect, "experimental-enable-lease-checkpoint-persist", Kind::Bool, "false", "Persist the remaining TTL of long leases.")
+        .ignored("the remaining TTL of long leases is always replicated and persisted"),
+    setting(Section::WithoutEffect, "next-cluster-version-compatible", Kind::Bool, "false", "Allow a late etcd 3.4 release to join a 3.5 cluster.").ignored("Callboard does not form clusters with etcd members"),
+    setting(Section::WithoutEffect, "cluster-active-size", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "cluster-remove-delay", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "cluster-sync-interval", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "config", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "force", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "max-result-buffer", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "max-retry-attempts", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "peer-heartbeat-interval", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "peer-election-timeout", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "retry-interval", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "snapshot", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "v", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
+    setting(Section::WithoutEffect, "vv", Kind::Obsolete, "", "Obsolete.").ignored(OBSOLETE),
 ];

@@ -37,17 +37,17 @@ fn auth_token_options_are_parsed() {
         assert_eq!((loaded.config.auth_token, notice_count), (expected, notices), "{text}");
     }
     for (bad, part) in [
-        ("none", "unknown kind \"none\""),
+        ("none", "unknown token type \"none\""),
         ("jwt", "sign-method is missing"),
         ("jwt,pub-key", "\"pub-key\" has no value"),
         ("jwt,pub-key=a", "sign-method is missing"),
         ("jwt,sign-method=RS256", "priv-key is missing"),
-        ("jwt,sign-method=RS256,pub-key=a,ttl=0", "ttl=0: allowed: 1s or more"),
-        ("jwt,sign-method=RS256,pub-key=a,ttl=x", "ttl=x: allowed"),
+        ("jwt,sign-method=RS256,pub-key=a,ttl=0", "ttl=0: expected at least 1s"),
+        ("jwt,sign-method=RS256,pub-key=a,ttl=x", "ttl=x: expected"),
         ("jwt,sign-method=RS256,pub-key=a,pub-key=b", "pub-key is given twice"),
     ] {
         let error = config(bad).expect_err(bad).to_string();
-        assert!(error.starts_with("setting --auth-token: value"), "{error}");
+        assert!(error.contains("for --auth-token: expected"), "{error}");
         assert!(error.contains(part), "{part}: {error}");
         assert!(!error.contains('\n'), "{error}");
     }

@@ -1,10 +1,10 @@
-//! Tests of flags, variables, the rules for several settings, and the check of the bootstrap.
+//! Tests of flags, variables, cross-option rules and the bootstrap check.
 
 use super::super::settings::{SETTINGS, SettingSupport};
 use super::*;
 
 #[test]
-fn flags_have_the_syntax_of_go() {
+fn flags_use_go_syntax() {
     for args in [
         &["--name=x"][..],
         &["--name", "x"],
@@ -79,204 +79,198 @@ fn the_default_initial_cluster_is_this_member_alone() {
 }
 
 #[test]
-fn mistakes_on_the_command_line_are_reported_with_etcd_s_exit_status() {
+fn command_line_errors_have_the_exit_status_of_etcd() {
     for (args, line, code) in [
-        (
-            &["--nosuch=1"][..],
-            "setting --nosuch: no such flag; `callboard serve --help` lists them",
-            2,
-        ),
+        (&["--nosuch=1"][..], "unknown flag --nosuch; see `callboard serve --help`", 2),
         (
             &["-heartbeat-intervall", "5"],
-            "setting --heartbeat-intervall: no such flag, did you mean --heartbeat-interval?; `callboard serve --help` lists them",
+            "unknown flag --heartbeat-intervall, did you mean --heartbeat-interval?; see `callboard serve --help`",
             2,
         ),
         (
             &["-heartbeat-interval=abc"],
-            "setting --heartbeat-interval: value \"abc\": allowed: a whole number, 0 or more",
+            "invalid value \"abc\" for --heartbeat-interval: expected a non-negative integer",
             2,
         ),
         (
             &["--initial-cluster-state=foo"],
-            "setting --initial-cluster-state: value \"foo\": allowed: new, existing",
+            "invalid value \"foo\" for --initial-cluster-state: expected one of new, existing",
             2,
         ),
-        (&["--pre-vote=maybe"], "setting --pre-vote: value \"maybe\": allowed: true or false", 2),
-        (&["--proxy"], "setting --proxy: flag needs an argument: --proxy=VALUE", 2),
+        (
+            &["--pre-vote=maybe"],
+            "invalid value \"maybe\" for --pre-vote: expected true or false",
+            2,
+        ),
+        (&["--proxy"], "flag needs an argument: --proxy=VALUE", 2),
         (
             &["---name=x"],
-            "argument \"---name=x\": bad flag syntax: allowed: --name=value, --name value",
+            "bad flag syntax: \"---name=x\"; expected --name=value or --name value",
             2,
         ),
         (
             &["--listen-client-urls", "foo", "--advertise-client-urls", "http://a:1"],
-            "setting --listen-client-urls: value \"foo\": allowed: URLs whose scheme is http, https, unix or unixs, like http://127.0.0.1:2379",
+            "invalid value \"foo\" for --listen-client-urls: expected URLs whose scheme is http, https, unix or unixs, such as http://127.0.0.1:2379",
             2,
         ),
         (
             &["--grpc-keepalive-timeout=20"],
-            "setting --grpc-keepalive-timeout: value \"20\": allowed: a duration with its unit, like 100ms, 5s, 10m or 1h30m",
+            "invalid value \"20\" for --grpc-keepalive-timeout: expected a duration with a unit, such as 100ms, 5s, 10m or 1h30m",
             2,
         ),
         (
             &["--mailbox-store=0"],
-            "setting --mailbox-store: value \"0\": allowed: a whole number from 1 to 16777216",
+            "invalid value \"0\" for --mailbox-store: expected an integer from 1 to 16777216",
             2,
         ),
         (
             &["--experimental-warning-apply-duration=x"],
-            "setting --experimental-warning-apply-duration: value \"x\": allowed: a duration with its unit, like 100ms, 5s, 10m or 1h30m",
+            "invalid value \"x\" for --experimental-warning-apply-duration: expected a duration with a unit, such as 100ms, 5s, 10m or 1h30m",
             2,
         ),
         (
             &["--cors=http://a,foo"],
-            "setting --cors: value \"http://a,foo\": allowed: *, or origins joined by commas, like https://a.example",
+            "invalid value \"http://a,foo\" for --cors: expected *, none, or comma-separated origins, such as https://a.example",
             2,
         ),
         (
             &["--initial-cluster=foo"],
-            "setting --initial-cluster: value \"foo\": allowed: name=url pairs joined by commas, like n1=http://10.0.0.1:2380",
+            "invalid value \"foo\" for --initial-cluster: expected comma-separated name=url pairs, such as n1=http://10.0.0.1:2380",
             1,
         ),
         (
             &["--initial-cluster=a=http://a:1,b=b:1"],
-            "setting --initial-cluster: value \"a=http://a:1,b=b:1\": allowed: name=url pairs joined by commas, like n1=http://10.0.0.1:2380; wrong: \"b=b:1\"",
+            "invalid value \"a=http://a:1,b=b:1\" for --initial-cluster: expected comma-separated name=url pairs, such as n1=http://10.0.0.1:2380; invalid entry: \"b=b:1\"",
             1,
         ),
         (
             &["--advertise-client-urls=http://a:1,b:1"],
-            "setting --advertise-client-urls: value \"http://a:1,b:1\": allowed: URLs whose scheme is http, https, unix or unixs, like http://127.0.0.1:2379; wrong: \"b:1\"",
+            "invalid value \"http://a:1,b:1\" for --advertise-client-urls: expected URLs whose scheme is http, https, unix or unixs, such as http://127.0.0.1:2379; invalid entry: \"b:1\"",
             2,
         ),
         // The following values can be parsed, but a rule forbids them.
-        (&["stray"], "\"stray\" is not a valid flag; allowed: --name=value, --name value", 1),
+        (&["stray"], "\"stray\" is not a valid flag; expected --name=value or --name value", 1),
         (
             &["--pre-vote", "false"],
-            "\"false\" is not a valid flag; allowed: --name=value, --name value",
+            "\"false\" is not a valid flag; expected --name=value or --name value",
             1,
         ),
         (
             &["--election-timeout=200"],
-            "setting --election-timeout: value \"200\": allowed: milliseconds, at least 5 times heartbeat-interval (5 × 100 = 500), at most 50000",
+            "invalid value \"200\" for --election-timeout: expected at least 5 times heartbeat-interval (5 × 100 = 500) and at most 50000 milliseconds",
             1,
         ),
         (
             &["--heartbeat-interval=300"],
-            "setting --heartbeat-interval: value \"300\": allowed: milliseconds, at most a fifth of election-timeout, which is 1000",
+            "invalid value \"300\" for --heartbeat-interval: expected at most a fifth of election-timeout, which is 1000",
             1,
         ),
         (
             &["--heartbeat-interval=0"],
-            "setting --heartbeat-interval: value \"0\": allowed: milliseconds, 1 or more",
+            "invalid value \"0\" for --heartbeat-interval: expected a positive number of milliseconds",
             1,
         ),
         (
             &["--election-timeout=60000"],
-            "setting --election-timeout: value \"60000\": allowed: milliseconds, at least 5 times heartbeat-interval (5 × 100 = 500), at most 50000",
+            "invalid value \"60000\" for --election-timeout: expected at least 5 times heartbeat-interval (5 × 100 = 500) and at most 50000 milliseconds",
             1,
         ),
         (
             &["--listen-client-urls=http://127.0.0.1:2379"],
-            "setting --listen-client-urls: value \"http://127.0.0.1:2379\": allowed: only together with --advertise-client-urls, the URLs at which clients reach this member",
+            "invalid value \"http://127.0.0.1:2379\" for --listen-client-urls: requires --advertise-client-urls, the URLs at which clients reach this member",
             1,
         ),
         (
             &["--listen-peer-urls=http://a.example:2380"],
-            "setting --listen-peer-urls: value \"http://a.example:2380\": allowed: URLs with an IP address or localhost to listen on, like http://127.0.0.1:2379 or http://0.0.0.0:2379",
+            "invalid value \"http://a.example:2380\" for --listen-peer-urls: expected URLs with an IP address or localhost to listen on, such as http://127.0.0.1:2379 or http://0.0.0.0:2379",
             1,
         ),
         (
             &["--advertise-client-urls=http://:2379"],
-            "setting --advertise-client-urls: value \"http://:2379\": allowed: URLs with a host and a port that others can reach, like http://10.0.0.1:2379",
+            "invalid value \"http://:2379\" for --advertise-client-urls: expected URLs with a host and a port that others can reach, such as http://10.0.0.1:2379",
             1,
         ),
-        (&["--name="], "setting --name: value \"\": allowed: a name that is not empty", 1),
+        (&["--name="], "invalid value \"\" for --name: expected a non-empty name", 1),
         (
             &["--auto-compaction-mode=foo"],
-            "setting --auto-compaction-mode: value \"foo\": allowed: revision, periodic",
+            "invalid value \"foo\" for --auto-compaction-mode: expected revision or periodic",
             1,
         ),
         (
             &["--log-outputs=default,stdout"],
-            "setting --log-outputs: value \"default,stdout\": allowed: only default, or stderr, stdout, systemd/journal and paths joined by commas",
+            "invalid value \"default,stdout\" for --log-outputs: expected default alone, or a comma-separated list of stderr, stdout, systemd/journal and file paths",
             1,
         ),
         (
             &["--max-learners=1", "--experimental-max-learners=2"],
-            "setting --max-learners: also given as --experimental-max-learners; allowed: one of the two names",
+            "--max-learners and --experimental-max-learners are the same option; set only one",
             1,
         ),
         (
             &["--name=a\nb", "--election-timeout=1\u{1b}"],
-            "setting --election-timeout: value \"1\\u{1b}\": allowed: a whole number, 0 or more",
+            "invalid value \"1\\u{1b}\" for --election-timeout: expected a non-negative integer",
             2,
         ),
     ] {
-        assert_eq!(refused(args, &[]), (line.to_owned(), code), "{args:?}");
+        assert_eq!(rejected(args, &[]), (line.to_owned(), code), "{args:?}");
     }
 }
 
 #[test]
-fn contradictory_tls_settings_and_missing_features_are_refused() {
+fn contradictory_tls_settings_and_missing_features_are_rejected() {
     for (args, line) in [
         (
             &["--peer-cert-file=a.crt"][..],
-            "setting --peer-cert-file: value \"a.crt\": allowed: a file, together with --peer-key-file",
+            "invalid value \"a.crt\" for --peer-cert-file: requires --peer-key-file",
         ),
         (
             &["--peer-client-key-file=a.key"],
-            "setting --peer-client-key-file: value \"a.key\": allowed: a file, together with --peer-client-cert-file",
+            "invalid value \"a.key\" for --peer-client-key-file: requires --peer-client-cert-file",
         ),
         (
             &["--peer-client-cert-auth"],
-            "setting --peer-client-cert-auth: value \"true\": allowed: only together with --peer-trusted-ca-file",
+            "invalid value \"true\" for --peer-client-cert-auth: requires --peer-trusted-ca-file",
         ),
         (
             &["--peer-crl-file=x"],
-            "setting --peer-crl-file: value \"x\": allowed: only together with --peer-trusted-ca-file",
+            "invalid value \"x\" for --peer-crl-file: requires --peer-trusted-ca-file",
         ),
         (
             &["--peer-auto-tls", "--peer-cert-allowed-cn=x", "--peer-trusted-ca-file=ca"],
-            "setting --peer-cert-allowed-cn: value \"x\": allowed: only without --peer-auto-tls, whose certificates are not signed by a CA",
+            "invalid value \"x\" for --peer-cert-allowed-cn: conflicts with --peer-auto-tls, whose certificates are not signed by a CA",
         ),
         (
             &["--peer-auto-tls", "--peer-ca-file=x"],
-            "setting --peer-ca-file: value \"x\": allowed: only without --peer-auto-tls, whose certificates are not signed by a CA",
+            "invalid value \"x\" for --peer-ca-file: conflicts with --peer-auto-tls, whose certificates are not signed by a CA",
         ),
         (
             &["--peer-client-cert-auth", "--peer-trusted-ca-file=ca"],
-            "setting --listen-peer-urls (its default): value \"http://localhost:2380\": allowed: only https URLs, as members must present a certificate",
+            "invalid value \"http://localhost:2380\" for --listen-peer-urls (default): expected only https URLs, because members must present a certificate",
         ),
         (
             &["--peer-ca-file=ca", "--listen-peer-urls=http://127.0.0.1:1"],
-            "setting --listen-peer-urls: value \"http://127.0.0.1:1\": allowed: only https URLs, as members must present a certificate",
+            "invalid value \"http://127.0.0.1:1\" for --listen-peer-urls: expected only https URLs, because members must present a certificate",
         ),
         (
             &["--listen-peer-urls=https://127.0.0.1:1"],
-            "setting --listen-peer-urls: value \"https://127.0.0.1:1\": allowed: https with --peer-cert-file and --peer-key-file, or with --peer-auto-tls; else http",
+            "invalid value \"https://127.0.0.1:1\" for --listen-peer-urls: https requires --peer-cert-file and --peer-key-file, or --peer-auto-tls",
         ),
         (
             &[
                 "--listen-client-urls=http://127.0.0.1:1,https://127.0.0.1:2",
                 "--advertise-client-urls=http://a:1",
             ],
-            "setting --listen-client-urls: value \"http://127.0.0.1:1,https://127.0.0.1:2\": allowed: https with --cert-file and --key-file, or with --auto-tls; else http",
+            "invalid value \"http://127.0.0.1:1,https://127.0.0.1:2\" for --listen-client-urls: https requires --cert-file and --key-file, or --auto-tls",
         ),
-        (
-            &["--cert-file=a.crt"],
-            "setting --cert-file: value \"a.crt\": allowed: a file, together with --key-file",
-        ),
-        (
-            &["--key-file=a.key"],
-            "setting --key-file: value \"a.key\": allowed: a file, together with --cert-file",
-        ),
+        (&["--cert-file=a.crt"], "invalid value \"a.crt\" for --cert-file: requires --key-file"),
+        (&["--key-file=a.key"], "invalid value \"a.key\" for --key-file: requires --cert-file"),
         (
             &["--auto-tls", "--self-signed-cert-validity=0"],
-            "setting --self-signed-cert-validity: value \"0\": allowed: a number of years, 1 or more",
+            "invalid value \"0\" for --self-signed-cert-validity: expected a positive number of years",
         ),
         (
             &["--tls-min-version=TLS1.3", "--tls-max-version=TLS1.2"],
-            "setting --tls-max-version: value \"TLS1.2\": allowed: tls-min-version or later",
+            "invalid value \"TLS1.2\" for --tls-max-version: expected tls-min-version or later",
         ),
         (
             &[
@@ -287,18 +281,18 @@ fn contradictory_tls_settings_and_missing_features_are_refused() {
                 "--peer-key-file=k",
                 "--listen-peer-urls=http://127.0.0.1:1,https://127.0.0.1:1",
             ],
-            "setting --listen-peer-urls: value \"http://127.0.0.1:1,https://127.0.0.1:1\": allowed: only https URLs, as members must present a certificate",
+            "invalid value \"http://127.0.0.1:1,https://127.0.0.1:1\" for --listen-peer-urls: expected only https URLs, because members must present a certificate",
         ),
         (
             &["--peer-ca-file=ca", "--listen-peer-urls=unix:///x"],
-            "setting --listen-peer-urls: value \"unix:///x\": allowed: only https URLs, as members must present a certificate",
+            "invalid value \"unix:///x\" for --listen-peer-urls: expected only https URLs, because members must present a certificate",
         ),
     ] {
-        assert_eq!(refused(args, &[]), (line.to_owned(), 1), "{args:?}");
+        assert_eq!(rejected(args, &[]), (line.to_owned(), 1), "{args:?}");
     }
     assert_eq!(
-        refused(&["--discovery-password=secret"], &[]).0,
-        "setting --discovery-password: value \"***\": not in this version: authentication"
+        rejected(&["--discovery-password=secret"], &[]).0,
+        "unsupported value \"***\" for --discovery-password: this version does not support authentication to discovery servers"
     );
     for setting in SETTINGS.iter().filter(|s| matches!(s.support, SettingSupport::NotYet(_))) {
         let flag = format!("--{}={}", setting.name, setting.default);
@@ -344,7 +338,7 @@ fn listeners_that_require_no_client_certificate_are_reported() {
         let notices = loaded(&args.concat(), &[]).notices.into_iter();
         let settings = notices.filter_map(|notice| {
             let (setting, text) = notice.split_once(": ")?;
-            text.contains("no certificate is required").then(|| setting.to_owned())
+            text.contains("do not require a client certificate").then(|| setting.to_owned())
         });
         settings.collect()
     };
@@ -378,8 +372,8 @@ fn settings_without_effect_are_accepted_and_reported() {
             "setting --v: has no",
         ]
     );
-    let (line, code) = refused(&["--feature-gates=InitialCorruptCheck=true,Nonsense=true"], &[]);
-    assert!(line.contains("allowed: Name=true or Name=false"), "{line}");
+    let (line, code) = rejected(&["--feature-gates=InitialCorruptCheck=true,Nonsense=true"], &[]);
+    assert!(line.contains("expected Name=true or Name=false"), "{line}");
     assert_eq!(code, 1);
 }
 
@@ -414,8 +408,8 @@ fn auto_compaction_settings_mean_what_they_mean_in_etcd() {
         &["--auto-compaction-retention=99999999999999999"],
         &["--auto-compaction-retention=often"],
     ] {
-        let (line, code) = refused(args, &[]);
-        assert!(line.starts_with("setting --auto-compaction-retention: value "), "{line}");
+        let (line, code) = rejected(args, &[]);
+        assert!(line.contains("for --auto-compaction-retention: expected"), "{line}");
         assert_eq!(code, 1);
     }
 }
@@ -458,7 +452,7 @@ fn variables_set_the_same_settings_as_flags() {
 }
 
 #[test]
-fn mistakes_in_variables_have_exit_status_1() {
+fn errors_in_variables_have_exit_status_1() {
     for (args, env, line) in [
         (
             &["--name=default"][..],
@@ -473,17 +467,17 @@ fn mistakes_in_variables_have_exit_status_1() {
         (
             &[],
             &[("ETCD_HEARTBEAT_INTERVAL", "abc")],
-            "setting ETCD_HEARTBEAT_INTERVAL: value \"abc\": allowed: a whole number, 0 or more",
+            "invalid value \"abc\" for ETCD_HEARTBEAT_INTERVAL: expected a non-negative integer",
         ),
         (
             &[],
             &[("ETCD_INITIAL_CLUSTER_STATE", "foo")],
-            "setting ETCD_INITIAL_CLUSTER_STATE: value \"foo\": allowed: new, existing",
+            "invalid value \"foo\" for ETCD_INITIAL_CLUSTER_STATE: expected one of new, existing",
         ),
         (
             &[],
             &[("CALLBOARD_PEER_CERT_FILE", "a.crt")],
-            "setting CALLBOARD_PEER_CERT_FILE: value \"a.crt\": allowed: a file, together with --peer-key-file",
+            "invalid value \"a.crt\" for CALLBOARD_PEER_CERT_FILE: requires --peer-key-file",
         ),
         (
             &[],
@@ -491,7 +485,7 @@ fn mistakes_in_variables_have_exit_status_1() {
             "configuration file /does/not/exist.yaml: No such file or directory (os error 2)",
         ),
     ] {
-        assert_eq!(refused(args, env), (line.to_owned(), 1));
+        assert_eq!(rejected(args, env), (line.to_owned(), 1));
     }
 }
 
@@ -518,19 +512,19 @@ fn the_initial_settings_are_checked_for_a_member_without_data() {
     for (args, line) in [
         (
             &["--name=x", "--initial-cluster=y=http://localhost:2380"][..],
-            "setting --initial-cluster: value \"y=http://localhost:2380\": allowed: a list with this member's name, \"x\"",
+            "invalid value \"y=http://localhost:2380\" for --initial-cluster: expected a list that includes this member's name, \"x\"",
         ),
         (
             &["--initial-cluster=default=http://localhost:2390"],
-            "setting --initial-advertise-peer-urls: value \"http://localhost:2380\": allowed: the URLs of \"default\" in initial-cluster: http://localhost:2390",
+            "invalid value \"http://localhost:2380\" for --initial-advertise-peer-urls: expected the URLs of \"default\" in initial-cluster: http://localhost:2390",
         ),
         (
             &["--initial-cluster=default=http://localhost:2380,b=http://localhost:2380"],
-            "setting --initial-cluster: value \"default=http://localhost:2380,b=http://localhost:2380\": allowed: a list in which no two members have the same URL",
+            "invalid value \"default=http://localhost:2380,b=http://localhost:2380\" for --initial-cluster: two members have the same URL",
         ),
         (
             &["--initial-cluster-state=existing", "--discovery=http://a:1/token"],
-            "setting --discovery: value \"http://a:1/token\": allowed: only with --initial-cluster-state=new; a joining member needs --initial-cluster instead",
+            "invalid value \"http://a:1/token\" for --discovery: requires --initial-cluster-state=new; a joining member needs --initial-cluster instead",
         ),
     ] {
         assert_eq!(check(args), Err((line.to_owned(), 1)));
@@ -552,7 +546,7 @@ fn arguments_and_variables_must_be_utf_8() {
 fn a_proxy_has_timeouts_and_needs_no_advertised_urls() {
     assert_eq!(Config::default().proxy.mode, ProxyMode::Off);
     let listen = "--listen-client-urls=http://127.0.0.1:1";
-    assert!(refused(&[listen], &[]).0.contains("--advertise-client-urls"));
+    assert!(rejected(&[listen], &[]).0.contains("--advertise-client-urls"));
     for (word, mode) in [("on", ProxyMode::On), ("readonly", ProxyMode::ReadOnly)] {
         let word = format!("--proxy={word}");
         let parsed = config(&[listen, &word, "--proxy-read-timeout=7", "--proxy-dial-timeout=0"]);
@@ -567,5 +561,5 @@ fn a_proxy_has_timeouts_and_needs_no_advertised_urls() {
         };
         assert_eq!(parsed.proxy, expected);
     }
-    assert!(refused(&["--proxy=off", listen], &[]).0.contains("--advertise-client-urls"));
+    assert!(rejected(&["--proxy=off", listen], &[]).0.contains("--advertise-client-urls"));
 }

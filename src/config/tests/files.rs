@@ -4,8 +4,8 @@ use super::*;
 
 #[test]
 fn a_file_replaces_flags_and_variables() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("x.toml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("x.toml");
     std::fs::write(&path, "name = \"from-file\"\n").unwrap();
     let path = path.to_str().unwrap();
     let LoadedConfig { config, notices } = loaded(
@@ -29,7 +29,7 @@ fn a_file_replaces_flags_and_variables() {
     );
     let quiet = loaded(&[], &[("CALLBOARD_CONFIG_FILE", path)]);
     assert_eq!((quiet.config.name.as_str(), quiet.notices.len()), ("from-file", 0));
-    let bad = refused(&["--config-file", path, "--pre-vote=x"], &[]);
+    let bad = rejected(&["--config-file", path, "--pre-vote=x"], &[]);
     assert_eq!(bad.1, 2, "the command line is checked although the file replaces it");
 }
 
@@ -87,8 +87,8 @@ fn yaml_is_read_as_in_etcd() {
         assert_eq!(config.mailbox.watch, 9);
         assert_eq!(config.advertise_client_urls[0].as_str(), "http://localhost:2379");
         for expected in [
-            format!("key nonsense in {name}: no such setting, ignored"),
-            format!("key socket-options.odd in {name}: no such setting, ignored"),
+            format!("ignoring unknown key nonsense in {name}"),
+            format!("ignoring unknown key socket-options.odd in {name}"),
             "setting advertise-client-urls: not set although listen-client-urls is; this member advertises http://localhost:2379".to_owned(),
         ] {
             assert!(notices.contains(&expected), "{expected}: {notices:#?}");
@@ -119,70 +119,70 @@ fn json_toml_and_empty_files_are_read() {
 }
 
 #[test]
-fn mistakes_in_files_are_reported_on_one_line() {
+fn errors_in_files_are_reported_on_one_line() {
     for (name, text, line) in [
         (
             "x.toml",
             "snapshot-cuont = 1",
-            "key snapshot-cuont in x.toml: no such setting, did you mean snapshot-count?",
+            "unknown key snapshot-cuont in x.toml, did you mean snapshot-count?",
         ),
         (
             "x.toml",
             "[mailbox]\nraft-nod = 1",
-            "key mailbox.raft-nod in x.toml: no such setting, did you mean mailbox.raft-node?",
+            "unknown key mailbox.raft-nod in x.toml, did you mean mailbox.raft-node?",
         ),
-        ("x.toml", "zzzzzzzzz = 1", "key zzzzzzzzz in x.toml: no such setting"),
+        ("x.toml", "zzzzzzzzz = 1", "unknown key zzzzzzzzz in x.toml"),
         (
             "x.toml",
             "[mailbox]\nstore = 0",
-            "setting key mailbox.store in x.toml: value \"0\": allowed: a whole number from 1 to 16777216",
+            "invalid value \"0\" for key mailbox.store in x.toml: expected an integer from 1 to 16777216",
         ),
         (
             "x.toml",
             "listen-client-urls = \"http://127.0.0.1:1\"",
-            "setting key listen-client-urls in x.toml: value \"http://127.0.0.1:1\": allowed: only together with --advertise-client-urls, the URLs at which clients reach this member",
+            "invalid value \"http://127.0.0.1:1\" for key listen-client-urls in x.toml: requires --advertise-client-urls, the URLs at which clients reach this member",
         ),
         (
             "x.yaml",
             "peer-transport-security:\n  cert-file: a.crt",
-            "setting key peer-transport-security.cert-file in x.yaml: value \"a.crt\": allowed: a file, together with --peer-key-file",
+            "invalid value \"a.crt\" for key peer-transport-security.cert-file in x.yaml: requires --peer-key-file",
         ),
         (
             "x.yaml",
             "peer-transport-security:\n  allowed-cn: [a]",
-            "setting key peer-transport-security.allowed-cn in x.yaml: value \"a\": allowed: only together with --peer-trusted-ca-file",
+            "invalid value \"a\" for key peer-transport-security.allowed-cn in x.yaml: requires --peer-trusted-ca-file",
         ),
         (
             "x.yaml",
             "peer-cert-file: a.crt",
-            "setting key peer-cert-file in x.yaml: value \"a.crt\": allowed: a file, together with --peer-key-file",
+            "invalid value \"a.crt\" for key peer-cert-file in x.yaml: requires --peer-key-file",
         ),
         (
             "x.yaml",
             "discovery-config:\n  token: x\n  endpoints: ['http://a:1']\n  secure:\n    cert: y",
-            "setting key discovery-config.secure.cert in x.yaml: value \"y\": allowed: only with https URLs in --discovery-endpoints",
+            "invalid value \"y\" for key discovery-config.secure.cert in x.yaml: requires https URLs in --discovery-endpoints",
         ),
         (
             "x.yaml",
             "client-transport-security: 5",
-            "setting key client-transport-security in x.yaml: value \"5\": allowed: a section of keys with their values",
+            "invalid value \"5\" for key client-transport-security in x.yaml: expected a section of key-value pairs",
         ),
         (
             "x.yaml",
             "pre-vote: {a: 1}",
-            "setting key pre-vote in x.yaml: value \"{\\\"a\\\":1}\": allowed: true or false",
+            "invalid value \"{\\\"a\\\":1}\" for key pre-vote in x.yaml: expected true or false",
         ),
         (
             "x.yaml",
             "cors: [1]",
-            "setting key cors in x.yaml: value \"[1]\": allowed: *, or origins joined by commas, like https://a.example",
+            "invalid value \"[1]\" for key cors in x.yaml: expected *, none, or comma-separated origins, such as https://a.example",
         ),
         (
             "x.yaml",
             "election-timeout: 7",
-            "setting key election-timeout in x.yaml: value \"7\": allowed: milliseconds, at least 5 times heartbeat-interval (5 × 100 = 500), at most 50000",
+            "invalid value \"7\" for key election-timeout in x.yaml: expected at least 5 times heartbeat-interval (5 × 100 = 500) and at most 50000 milliseconds",
         ),
-        ("x.yaml", "just words", "configuration file x.yaml: allowed: keys with their values"),
+        ("x.yaml", "just words", "configuration file x.yaml: expected key-value pairs"),
     ] {
         let error = from_file(name, text).unwrap_err();
         assert_eq!(error.to_string(), line);
@@ -198,7 +198,7 @@ fn mistakes_in_files_are_reported_on_one_line() {
         ("x.yaml", "name:\u{a0}a\npre-vote: true"),
     ] {
         let line = from_file(name, text).unwrap_err().to_string();
-        assert!(line.starts_with(&format!("configuration file {name}: no valid ")), "{line}");
+        assert!(line.starts_with(&format!("configuration file {name}: invalid ")), "{line}");
         assert!(line.contains(" line "), "{line}");
         assert_eq!(line.contains("line 1 has a no-break space"), text.contains('\u{a0}'), "{line}");
         assert_eq!(line.lines().count(), 1, "{line}");
@@ -250,8 +250,7 @@ fn an_unknown_key_is_reported_with_the_most_similar_one() {
         ),
     ] {
         let loaded = from_file("x.yaml", text).unwrap();
-        let line =
-            format!("key {key} in x.yaml: no such setting, ignored, did you mean {suggestion}?");
+        let line = format!("ignoring unknown key {key} in x.yaml, did you mean {suggestion}?");
         assert_eq!(loaded.notices, [line]);
         assert_eq!(loaded.config, Config::default());
     }
@@ -276,11 +275,11 @@ fn yaml_numbers_are_read_in_every_notation() {
     let line = |text| from_file("x.yaml", text).unwrap_err().to_string();
     assert_eq!(
         line("heartbeat-interval: 1.5"),
-        "setting key heartbeat-interval in x.yaml: value \"1.5\": allowed: a whole number, 0 or more"
+        "invalid value \"1.5\" for key heartbeat-interval in x.yaml: expected a non-negative integer"
     );
     assert_eq!(
         line("initial-cluster-token: 1.10"),
-        "setting key initial-cluster-token in x.yaml: value \"1.1\": allowed: text in quotes; without quotes it is read as a number, which can change it"
+        "invalid value \"1.1\" for key initial-cluster-token in x.yaml: expected a quoted string; an unquoted value is parsed as a number, which can alter it"
     );
     let LoadedConfig { config, notices } =
         from_file("x.toml", "grpc-keepalive-timeout = 20").unwrap();
@@ -324,8 +323,8 @@ fn only_the_first_yaml_document_is_used() {
 }
 
 #[test]
-fn windows_files_are_read_and_other_encodings_are_refused() {
-    let folder = tempfile::tempdir().unwrap();
+fn windows_files_are_read_and_other_encodings_are_rejected() {
+    let dir = tempfile::tempdir().unwrap();
     let utf16: Vec<u8> = std::iter::once(0xfeff)
         .chain("name: \"n\u{fc}\"\r\n".encode_utf16())
         .flat_map(u16::to_le_bytes)
@@ -336,19 +335,19 @@ fn windows_files_are_read_and_other_encodings_are_refused() {
         ("c.yaml", b"# comment\rname: n\xc3\xbc\r".to_vec()),
         ("d.conf", b"\xef\xbb\xbfname = \"n\xc3\xbc\"\r\n".to_vec()),
     ] {
-        let path = folder.path().join(name);
+        let path = dir.path().join(name);
         std::fs::write(&path, bytes).unwrap();
         let path = path.to_str().unwrap();
         assert_eq!(config(&["--config-file", path]).name, "n\u{fc}", "{name}");
     }
-    let path = folder.path().join("e.yaml");
+    let path = dir.path().join("e.yaml");
     std::fs::write(&path, &utf16[2..]).unwrap();
     let path = path.to_str().unwrap();
     assert_eq!(
-        refused(&["--config-file", path], &[]),
+        rejected(&["--config-file", path], &[]),
         (
             format!(
-                "configuration file {path}: it seems to be UTF-16 without a byte order mark; allowed: UTF-8, or UTF-16 with a byte order mark. Save it as UTF-8"
+                "configuration file {path}: the file appears to be UTF-16 without a byte order mark; expected UTF-8, or UTF-16 with a byte order mark. Save the file as UTF-8"
             ),
             1
         )

@@ -1,4 +1,4 @@
-//! Tests of the configuration. They pass arguments and variables in and never use those of the process.
+//! Configuration tests. They pass their own arguments and variables, never those of the process.
 
 mod auth_token;
 mod command_line;
@@ -32,7 +32,7 @@ fn config(args: &[&str]) -> Config {
 }
 
 /// Returns the error message, which must be one line, and the exit status.
-fn refused(args: &[&str], env: &[(&str, &str)]) -> (String, u8) {
+fn rejected(args: &[&str], env: &[(&str, &str)]) -> (String, u8) {
     let error = try_load(args, env).err().unwrap_or_else(|| panic!("{args:?} {env:?} is valid"));
     let line = error.to_string();
     assert_eq!(line.lines().count(), 1, "{line}");
@@ -47,7 +47,7 @@ proptest::proptest! {
     #![proptest_config(proptest::prelude::ProptestConfig::with_cases(64))]
 
     #[test]
-    fn any_arguments_are_accepted_or_refused_in_one_line(
+    fn any_arguments_are_accepted_or_rejected_in_one_line(
         args in proptest::collection::vec("(-{0,3}(name|wal-dir|pre-vote|x|h|v|cors)?=?)?.{0,6}", 0..4),
     ) {
         if let Err(error) = flags::parse(args.iter().map(OsString::from)) {
@@ -56,7 +56,7 @@ proptest::proptest! {
     }
 
     #[test]
-    fn any_file_is_accepted_or_refused_in_one_line(text in "([a-z:=\\[\\]{}'\"&*#! 0-9-]|\n){0,60}") {
+    fn any_file_is_accepted_or_rejected_in_one_line(text in "([a-z:=\\[\\]{}'\"&*#! 0-9-]|\n){0,60}") {
         for name in ["x", "x.toml", "x.yaml"] {
             if let Err(error) = from_file(name, &text) {
                 assert_eq!(error.to_string().lines().count(), 1, "{error}");

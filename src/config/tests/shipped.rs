@@ -1,19 +1,22 @@
-//! Tests of the files in `config/`: `callboard.toml` has every setting, and all files load.
+//! Tests of the files in `config/`: `callboard.toml` has every option, and all files load.
 
 use super::super::settings::{Kind, SETTINGS, Section, Setting, SettingSupport};
 use super::*;
 
 const HEAD: &str = "\
-# Every setting of Callboard, with its default.
+# Every Callboard option, with its default.
 #
 #   callboard serve --config-file /etc/callboard/callboard.toml
 #
-# To change a setting, remove the # before its name. Each one is also a flag (--data-dir) and a
-# variable (ETCD_DATA_DIR or CALLBOARD_DATA_DIR), but with a file only the file is read. Names and
-# meanings are etcd's, except where a setting says \"Not in etcd.\". etcd's YAML files work, too.
-# Durations are texts like \"100ms\", \"5s\" or \"1h30m\".";
+# To change an option, remove the # before its name. Only `cors` is already set. Each option is also
+# a flag (--data-dir) and an environment variable (ETCD_DATA_DIR or CALLBOARD_DATA_DIR), but both
+# are ignored when a configuration file is used. Names and meanings are etcd's, unless marked
+# \"Not in etcd\". etcd's YAML files work too. Durations are strings, such as \"100ms\" or \"1h30m\".";
 
-/// Generates `config/callboard.toml` from the table of settings.
+/// The only line of the file that overrides a default.
+const NO_FOREIGN_ORIGIN: &str = "cors = \"none\"";
+
+/// Generates `config/callboard.toml` from the option table.
 fn commented_toml() -> String {
     let mut lines = vec![HEAD.to_owned()];
     let mut section = None;
@@ -23,15 +26,18 @@ fn commented_toml() -> String {
             lines.push(format!("\n\n# ---- {} ----", setting.section.title()));
         }
         lines.push(describe(setting));
-        lines.push(format!("#{} = {}", setting.name, literal(setting)));
+        lines.push(match setting.name {
+            "cors" => format!("# The default is \"*\".\n{NO_FOREIGN_ORIGIN}"),
+            name => format!("#{name} = {}", literal(setting)),
+        });
     }
     let obsolete: Vec<&str> =
         SETTINGS.iter().filter(|s| s.kind == Kind::Obsolete).map(|s| s.name).collect();
-    lines.push("\n# Keys that etcd itself has ignored since 2.0 are taken and ignored too:".into());
+    lines
+        .push("\n# These keys, which etcd has ignored since 2.0, are accepted and ignored:".into());
     lines.push(wrap(&format!("{}.", obsolete.join(", "))));
     lines.push(format!("\n\n# ---- {} ----", Section::Mailbox.title()));
-    lines
-        .push("# As flags these are --mailbox-raft-node and so on. A table: it comes last.".into());
+    lines.push("# The flags are --mailbox-raft-node and so on. This table must come last.".into());
     lines.push("[mailbox]".into());
     for setting in listed().filter(|s| s.section == Section::Mailbox) {
         lines.push(describe(setting));
@@ -53,7 +59,7 @@ fn describe(setting: &Setting) -> String {
     if !setting.is_in_etcd {
         sentences.push("Not in etcd.".to_owned());
     }
-    if !setting.aliases.is_empty() {
+    if setting.is_in_etcd && !setting.aliases.is_empty() {
         sentences.push(format!("Also known as {}.", setting.aliases.join(", ")));
     }
     if setting.is_cluster_wide {
@@ -63,7 +69,7 @@ fn describe(setting: &Setting) -> String {
         SettingSupport::Used => None,
         SettingSupport::Ignored(why) => Some(format!("No effect: {why}.")),
         SettingSupport::NotYet(_) => {
-            Some("Not in this version: any other value stops the start.".to_owned())
+            Some("Not supported: any other value prevents startup.".to_owned())
         }
     });
     format!("\n{}", wrap(&sentences.join(" ")))
@@ -100,15 +106,16 @@ fn callboard_toml_has_every_setting_with_its_default() {
     let text = std::fs::read_to_string(&path).unwrap();
     assert_eq!(text, commented_toml(), "UPDATE_GOLDEN=1 rewrites it from the table");
     let unchanged = from_file("callboard.toml", &text).unwrap();
-    assert_eq!((unchanged.config, unchanged.notices.len()), (Config::default(), 0));
+    let expected = Config { cors: vec!["none".to_owned()], ..Config::default() };
+    assert_eq!((&unchanged.config, unchanged.notices.len()), (&expected, 0));
 
-    // Without the comment signs, the file must give the default configuration as well.
+    // Uncommenting every option must not change the configuration.
     let uncommented: Vec<&str> = text
         .lines()
         .map(|line| line.strip_prefix('#').filter(|l| !l.starts_with([' ', '#'])).unwrap_or(line))
         .collect();
     let all = from_file("callboard.toml", &uncommented.join("\n")).unwrap();
-    assert_eq!(all.config, Config::default());
+    assert_eq!(all.config, expected);
     for setting in SETTINGS.iter().filter(|s| s.kind != Kind::Obsolete) {
         let start = format!("{} = ", key(setting));
         assert!(uncommented.iter().any(|line| line.starts_with(&start)), "{start}");
@@ -120,6 +127,7 @@ fn the_etcd_style_example_loads() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/etcd-style.yaml");
     let LoadedConfig { config, .. } = loaded(&["--config-file", path.to_str().unwrap()], &[]);
     assert_eq!(config.name, "member-1");
+    assert_eq!(config.cors, ["none"]);
     assert_eq!(config.auto_compaction, AutoCompaction::Period(Duration::from_secs(3600)));
     assert_eq!(verify_bootstrap(&config), Ok(()));
 }
@@ -130,5 +138,6 @@ fn the_single_member_example_loads_without_notices() {
     let LoadedConfig { config, notices } = loaded(&["--config-file", path.to_str().unwrap()], &[]);
     assert_eq!((config.name.as_str(), notices.len()), ("callboard-1", 0), "{notices:?}");
     assert_eq!(config.auto_compaction, Config::default().auto_compaction);
+    assert_eq!(config.cors, ["none"]);
     assert_eq!(verify_bootstrap(&config), Ok(()));
 }

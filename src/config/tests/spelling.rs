@@ -1,10 +1,11 @@
-//! Tests of the notations of values in unit files, environment files and templates. The expected results are those of
-//! etcd 3.4 and 3.5.1, except that Callboard also accepts values with blanks or quotes around them.
+//! Tests how values are written in unit files, environment files and templates. The expected
+//! results match etcd 3.4 and 3.5.1, except that Callboard also accepts surrounding whitespace and
+//! quotes.
 
 use super::super::settings::{Kind, SETTINGS, by_name};
 use super::*;
 
-/// Returns `text` as the setting stores it, `None` if it is invalid.
+/// Returns `text` as the option stores it, `None` if it is invalid.
 fn read(name: &str, text: &str) -> Option<String> {
     let setting = by_name(name).unwrap();
     let text = setting.normalize(text);
@@ -14,7 +15,7 @@ fn read(name: &str, text: &str) -> Option<String> {
 #[test]
 fn settings_of_one_kind_accept_the_same_notations() {
     for setting in SETTINGS {
-        let (accepted, refused): (&[&str], &[&str]) = match setting.kind {
+        let (accepted, rejected): (&[&str], &[&str]) = match setting.kind {
             Kind::Bool => (
                 &[
                     "1", "t", "T", "true", "TRUE", "True", "0", "F", " true", "true\r", "\"true\"",
@@ -22,7 +23,7 @@ fn settings_of_one_kind_accept_the_same_notations() {
                 ],
                 &["", "yes", "on", "2", "tRUE", "\"\""],
             ),
-            // The accepted numbers depend on the bounds of each setting and are tested below.
+            // The accepted numbers depend on the bounds of each option and are tested below.
             Kind::Count(..) | Kind::Signed => {
                 (&[], &["", "10.0", "1e3", "1k", "abc", "0x", "08", "1 0", "--1"])
             }
@@ -35,7 +36,7 @@ fn settings_of_one_kind_accept_the_same_notations() {
         for text in accepted {
             assert!(read(setting.name, text).is_some(), "{} {text:?}", setting.name);
         }
-        for text in refused {
+        for text in rejected {
             assert!(read(setting.name, text).is_none(), "{} {text:?}", setting.name);
         }
         if let Kind::Count(0, max) = setting.kind
@@ -51,14 +52,14 @@ fn settings_of_one_kind_accept_the_same_notations() {
                 assert_eq!(read(setting.name, &quoted).as_deref(), Some(*word), "{}", setting.name);
             }
             assert_eq!(read(setting.name, "nonsense"), None, "{}", setting.name);
-            let allowed = setting.allowed();
-            assert!(!allowed.starts_with(',') && !allowed.contains(", ,"), "{allowed}");
+            let expected = setting.expected();
+            assert!(!expected.starts_with(',') && !expected.contains(", ,"), "{expected}");
         }
     }
 }
 
 #[test]
-fn words_and_empty_values_are_accepted_as_in_etcd() {
+fn choices_and_empty_values_are_accepted_as_in_etcd() {
     for (text, level) in [
         ("INFO", "info"),
         ("Warn", "warn"),
@@ -82,13 +83,13 @@ fn words_and_empty_values_are_accepted_as_in_etcd() {
     ] {
         assert_eq!(config(&[empty]), Config::default(), "{empty}");
     }
-    for refused_by_etcd in ["--initial-cluster-state=", "--proxy=", "--log-format=", "--name="] {
-        refused(&[refused_by_etcd], &[]);
+    for rejected_by_etcd in ["--initial-cluster-state=", "--proxy=", "--log-format=", "--name="] {
+        rejected(&[rejected_by_etcd], &[]);
     }
 }
 
 #[test]
-fn lists_may_have_empty_parts_and_blanks() {
+fn lists_may_have_empty_entries_and_whitespace() {
     let urls = |urls: &[Url]| urls.iter().map(|url| url.as_str().to_owned()).collect::<Vec<_>>();
     for list in ["http://a:1,http://b:2", "http://a:1,,http://b:2,", " http://a:1 , http://b:2\r"] {
         let parsed = config(&[&format!("--advertise-client-urls={list}")]);
@@ -164,16 +165,16 @@ fn quotes_around_variables_are_removed() {
 /// A member that was started with such a path before must find its data.
 #[test]
 fn an_existing_path_is_not_normalized() {
-    let folder = tempfile::tempdir().unwrap();
-    let odd = folder.path().join("data\r");
+    let dir = tempfile::tempdir().unwrap();
+    let odd = dir.path().join("data\r");
     let flag = format!("--data-dir={}", odd.display());
-    assert_eq!(config(&[&flag]).data_dir, folder.path().join("data"));
+    assert_eq!(config(&[&flag]).data_dir, dir.path().join("data"));
     std::fs::create_dir(&odd).unwrap();
     assert_eq!(config(&[&flag]).data_dir, odd);
 }
 
 #[test]
-fn settings_without_effect_beside_others_are_reported() {
+fn settings_overridden_by_others_are_reported() {
     for (args, line) in [
         (&["--proxy-read-timeout=7"][..], "setting --proxy-read-timeout: only a proxy uses it"),
         (
@@ -213,8 +214,8 @@ fn settings_without_effect_beside_others_are_reported() {
 
 #[test]
 fn the_proxy_command_overrides_the_setting_of_a_file() {
-    let folder = tempfile::tempdir().unwrap();
-    let path = folder.path().join("x.yaml");
+    let dir = tempfile::tempdir().unwrap();
+    let path = dir.path().join("x.yaml");
     std::fs::write(&path, "proxy: off\nproxy-read-timeout: 7\ninitial-cluster: a=http://a:1\n")
         .unwrap();
     let ParsedArgs::Run(mut flags) =

@@ -1,4 +1,4 @@
-//! Tests of the table of settings: defaults, rows, and completeness compared with etcd's flags.
+//! Tests of the option table: defaults, well-formed rows, aliases, and coverage of etcd's flags.
 
 use std::collections::BTreeMap;
 
@@ -46,8 +46,23 @@ fn every_setting_has_unique_names_a_valid_default_and_help() {
     }
 }
 
-/// The flags of etcd 2.3, 3.4, 3.5, 3.6 and 3.7, taken from their sources, except for --addr, --bind-addr,
-/// --peer-addr, --peer-bind-addr, --peers and --peers-file of 2.3, which 3.x dropped.
+#[test]
+fn backup_copy_interval_is_a_hidden_alias() {
+    let expected = config(&["--backup-to=b", "--backup-full-interval=2h"]).backup;
+    assert_ne!(expected, config(&["--backup-to=b"]).backup);
+    assert_eq!(config(&["--backup-to=b", "--backup-copy-interval=2h"]).backup, expected);
+    for variable in ["ETCD_BACKUP_COPY_INTERVAL", "CALLBOARD_BACKUP_COPY_INTERVAL"] {
+        let LoadedConfig { config, notices } = loaded(&["--backup-to=b"], &[(variable, "2h")]);
+        assert_eq!((&config.backup, notices.len()), (&expected, 0), "{variable}");
+    }
+    let file = from_file("x.toml", "backup-to = 'b'\nbackup-copy-interval = '2h'").unwrap();
+    assert_eq!(file.config.backup, expected);
+    let help = flags::command().render_long_help().to_string();
+    assert!(help.contains("--backup-full-interval") && !help.contains("backup-copy-interval"));
+}
+
+/// The flags of etcd 2.3 and 3.4 to 3.7, taken from their sources. 2.3's --addr, --bind-addr,
+/// --peer-addr, --peer-bind-addr, --peers and --peers-file are omitted, because 3.x dropped them.
 const ETCD_FLAGS: &str = "advertise-client-urls auth-token auth-token-ttl auto-compaction-mode
     auto-compaction-retention auto-tls backend-batch-interval backend-batch-limit
     backend-bbolt-freelist-type bcrypt-cost bootstrap-defrag-threshold-megabytes ca-file cert-file

@@ -1,0 +1,174 @@
+//! Unparsed option values with their sources, and typed accessors for them.
+
+use std::collections::BTreeMap;
+use std::fmt::Display;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::error::{ConfigError, ValueSource};
+use super::settings::{InvalidValue, Kind, Setting, by_name};
+use super::url::Url;
+use callboard_common::go_values::{parse_bool, parse_limit, parse_u64, unquoted};
+
+/// The unparsed text of one option and where it was set.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(super) struct RawSetting {
+    pub(super) text: String,
+    pub(super) source: ValueSource,
+    /// The original text, if quotes around it were removed.
+    pub(super) quoted: Option<String>,
+}
+
+impl RawSetting {
+    pub(super) fn new(text: String, source: ValueSource) -> RawSetting {
+        RawSetting { text, source, quoted: None }
+    }
+}
+
+/// Strips whitespace and quotes around a path, unless a file or directory has exactly this name, so
+/// that a member that was previously started with such a path still finds its data.
+pub(super) fn path_text(text: &str) -> &str {
+    if Path::new(text).exists() { text } else { unquoted(text) }
+}
+
+/// Unparsed options from one or more sources, keyed by each option's current name.
+#[derive(Clone, Debug, Default)]
+pub(super) struct RawSettings(BTreeMap<&'static str, RawSetting>);
+
+impl RawSettings {
+    /// Adds the value of an option. Fails if it is already set under an alias.
+    pub(super) fn add(
+        &mut self,
+        setting: &Setting,
+        mut value: RawSetting,
+    ) -> Result<(), ConfigError> {
+        let text = match setting.kind {
+            Kind::Path => path_text(&value.text).to_owned(),
+            _ => setting.normalize(&value.text),
+        };
+        if unquoted(&value.text) != value.text.trim() && text != value.text {
+            value.quoted = Some(value.text);
+        }
+        value.text = text;
+        if value.text.is_empty() && setting.is_default_when_empty() {
+            return Ok(());
+        }
+        if let Some(first) = self.0.get(setting.name) {
+            return Err(ConfigError::Twice { first: first.source.clone(), second: value.source });
+        }
+        self.0.insert(setting.name, value);
+        Ok(())
+    }
+
+    /// Returns the value of the option with this current name, `None` if it was not set.
+    pub(super) fn get(&self, name: &str) -> Option<&RawSetting> {
+        self.0.get(name)
+    }
+
+    /// Iterates over the values that were set, with the current names of their options.
+    pub(super) fn by_name(&self) -> impl Iterator<Item = (&'static str, &RawSetting)> {
+        self.0.iter().map(|(name, value)| (*name, value))
+    }
+
+    /// Overrides `proxy` with `mode`, as `callboard proxy` requires.
+    pub(super) fn insert_proxy(&mut self, mode: &str) {
+        let value = RawSetting::new(mode.to_owned(), ValueSource::Command("proxy"));
+        self.0.insert("proxy", value);
+    }
+
+    /// Adds the options of `other` that are not set here.
+    pub(super) fn fill_from(&mut self, other: RawSettings) {
+        for (name, value) in other.0 {
+            self.0.entry(name).or_insert(value);
+        }
+    }
+
+    /// Fails if a value has the wrong type for its option.
+    pub(super) fn check_syntax(&self) -> Result<(), ConfigError> {
+        for (name, value) in &self.0 {
+            let Some(setting) = by_name(name) else { continue };
+            setting.check(&value.text).map_err(|InvalidValue { expected }| {
+                ConfigError::Syntax {
+                    setting: value.source.clone(),
+                    value: value.text.clone(),
+                    expected,
+                }
+            })?;
+        }
+        Ok(())
+    }
+
+    /// Returns the value of `name` or its default, with its source.
+    pub(super) fn effective(&self, name: &'static str) -> RawSetting {
+        self.get(name).cloned().unwrap_or_else(|| {
+            let default = by_name(name).map(|s| s.default.to_owned()).unwrap_or_default();
+            RawSetting::new(default, ValueSource::Default(name))
+        })
+    }
+
+    /// Parses the value of `name`, or its default, with `parse`.
+    pub(super) fn read<T>(
+        &self,
+        name: &'static str,
+        parse: impl Fn(&str) -> Option<T>,
+    ) -> Result<T, ConfigError> {
+        let RawSetting { text, source, .. } = self.effective(name);
+        parse(&text).ok_or_else(|| ConfigError::Syntax {
+            setting: source,
+            value: text,
+            expected: by_name(name).map(Setting::expected).unwrap_or_default(),
+        })
+    }
+
+    pub(super) fn text(&self, name: &'static str) -> String {
+        self.effective(name).text
+    }
+    pub(super) fn bool(&self, name: &'static str) -> Result<bool, ConfigError> {
+        self.read(name, parse_bool)
+    }
+    pub(super) fn count(&self, name: &'static str) -> Result<u64, ConfigError> {
+        self.read(name, parse_u64)
+    }
+    /// Like `count`, for options where 0 means the default.
+    pub(super) fn count_or_default(&self, name: &'static str) -> Result<u64, ConfigError> {
+        let default = || by_name(name).and_then(|setting| parse_u64(setting.default));
+        self.read(name, |text| parse_u64(text).filter(|count| *count > 0).or_else(default))
+    }
+    pub(super) fn size(&self, name: &'static str) -> Result<usize, ConfigError> {
+        self.read(name, |text| usize::try_from(parse_u64(text)?).ok())
+    }
+    pub(super) fn duration(&self, name: &'static str) -> Result<Duration, ConfigError> {
+        self.read(name, parse_limit)
+    }
+    pub(super) fn urls(&self, name: &'static str) -> Result<Vec<Url>, ConfigError> {
+        self.read(
+            name,
+            |text| {
+                if text.is_empty() { Some(Vec::new()) } else { Url::parse_list(text).ok() }
+            },
+        )
+    }
+    pub(super) fn words(&self, name: &'static str) -> Vec<String> {
+        let text = self.text(name);
+        text.split(',').map(str::trim).filter(|w| !w.is_empty()).map(str::to_owned).collect()
+    }
+    /// Like `words`, but returns `*` for an empty list.
+    pub(super) fn words_or_all(&self, name: &'static str) -> Vec<String> {
+        let words = self.words(name);
+        if words.is_empty() { vec!["*".to_owned()] } else { words }
+    }
+    pub(super) fn path(&self, name: &'static str) -> Option<PathBuf> {
+        Some(self.text(name)).filter(|text| !text.is_empty()).map(PathBuf::from)
+    }
+
+    /// Returns the error for a value of `name` that breaks a rule.
+    pub(super) fn invalid(&self, name: &'static str, reason: impl Display) -> ConfigError {
+        let RawSetting { text, source, .. } = self.effective(name);
+        ConfigError::Rule { setting: source, value: text, reason: reason.to_string() }
+    }
+
+    /// Like [`Self::invalid`], with a description of the valid values as the reason.
+    pub(super) fn expected(&self, name: &'static str, expected: impl Display) -> ConfigError {
+        self.invalid(name, format_args!("expected {expected}"))
+    }
+}
