@@ -7,7 +7,7 @@ use callboard_ctl::local_data::{KeyspaceHash, LocalData, RestoreRequest, Snapsho
 use super::log_entry;
 use crate::{
     clock,
-    config::parse_members,
+    config::{InitialMember, Url, have_same_addresses, parse_members},
     http::v3::hash::hash_kv,
     identity::{cluster_id, member_id},
     storage::{
@@ -128,6 +128,12 @@ impl LocalData for StoredData {
 fn restored_cluster(request: &RestoreRequest, token: &str) -> Result<RestoredCluster, String> {
     let initial = parse_members(&request.initial_cluster)
         .map_err(|reason| format!("--initial-cluster: {reason}"))?;
+    let advertised = Url::parse_list(&request.initial_advertise_peer_urls.join(","));
+    let is_advertised = |member: &InitialMember| {
+        advertised.as_ref().is_ok_and(|urls| have_same_addresses(&member.peer_urls, urls))
+    };
+    let has_same_urls =
+        initial.iter().any(|member| member.name == request.name && is_advertised(member));
     let members: Vec<Member> = initial
         .into_iter()
         .map(|member| {
@@ -142,14 +148,12 @@ fn restored_cluster(request: &RestoreRequest, token: &str) -> Result<RestoredClu
     let own = own.ok_or_else(|| {
         format!("couldn't find local name {:?} in the initial cluster configuration", request.name)
     })?;
-    let mut advertised = request.initial_advertise_peer_urls.clone();
-    advertised.sort();
-    if advertised != own.peer_urls {
+    if !has_same_urls {
         return Err(format!(
             "--initial-cluster has {} for {}, but --initial-advertise-peer-urls is {}",
             own.peer_urls.join(","),
             own.name,
-            advertised.join(","),
+            request.initial_advertise_peer_urls.join(","),
         ));
     }
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
