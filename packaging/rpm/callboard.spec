@@ -1,17 +1,19 @@
-# Packs the files that `./package` has put into files_dir. It also sets package_version.
+# Packages the files that packaging/build has staged in files_dir. That script also defines
+# package_version.
 Name: callboard
 Version: %{package_version}
 Release: 1
 Summary: Replicated key-value store that replaces etcd
 License: Apache-2.0
 Requires(pre): shadow-utils
+Requires(post): coreutils
 
 %description
 Callboard is a linearizable key-value store for configuration and service
 discovery. Clients of etcd's v2 and v3 APIs connect without changes, and it
-takes etcd's flags, environment variables and configuration files.
+accepts etcd's flags, environment variables and configuration files.
 
-The program callboard runs a member, and is the client.
+The callboard binary is both the server and the command-line client.
 
 %install
 cp -a %{files_dir}/. %{buildroot}
@@ -19,8 +21,10 @@ cp -a %{files_dir}/. %{buildroot}
 %files
 %defattr(-, root, root)
 %dir /etc/callboard
-%config(noreplace) /etc/callboard/callboard.toml
-%config(noreplace) /etc/default/callboard
+# Created by the first installation, and never changed by an upgrade.
+%ghost %config(noreplace) %attr(0644, root, root) /etc/callboard/callboard.toml
+%ghost %config(noreplace) %attr(0644, root, root) /etc/default/callboard
+/usr/share/callboard
 /usr/bin/callboard
 /usr/lib/systemd/system/callboard.service
 /usr/share/bash-completion/completions/callboard
@@ -35,18 +39,24 @@ getent passwd callboard > /dev/null ||
     useradd --system --gid callboard --home-dir /var/lib/callboard --no-create-home --shell /sbin/nologin callboard
 
 %post
-# $1 is the number of installed versions: 2 in an upgrade.
+# $1 is the number of installed versions: 2 during an upgrade.
+if [ "$1" -eq 1 ]; then
+    [ -e /etc/default/callboard ] ||
+        install -D -m 0644 /usr/share/callboard/default /etc/default/callboard
+    [ -e /etc/callboard/callboard.toml ] ||
+        install -D -m 0644 /usr/share/callboard/callboard.toml /etc/callboard/callboard.toml
+fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload
-    # Returns when the member serves again.
+    # Blocks until the member is serving again.
     if [ "$1" -gt 1 ] && ! systemctl try-restart callboard.service; then
-        echo "callboard did not start again; the reason is in: journalctl -u callboard" >&2
+        echo "callboard failed to restart; see: journalctl -u callboard" >&2
     fi
 fi
-# The first start creates a cluster, and later changes of ETCD_INITIAL_… have no effect. So the first start is left to
+# The first startup bootstraps a cluster, after which ETCD_INITIAL_* has no effect, so it is left to
 # the administrator.
 if [ "$1" -eq 1 ]; then
-    echo "Callboard does not run yet. Write the settings of a cluster to /etc/default/callboard, then:"
+    echo "Callboard is not running yet. Configure it in /etc/default/callboard, then run:"
     echo "  systemctl enable --now callboard"
 fi
 
@@ -61,6 +71,6 @@ if [ "$1" -eq 0 ]; then
         systemctl daemon-reload
     fi
     if [ -d /var/lib/callboard ]; then
-        echo "The data in /var/lib/callboard is kept. Delete it by hand if no member needs it."
+        echo "The data in /var/lib/callboard was kept. Delete it manually if it is no longer needed."
     fi
 fi
