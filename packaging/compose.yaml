@@ -1,9 +1,9 @@
-# Three members on one machine, for development: without TLS, reachable only from this machine.
+# A three-member development cluster on one machine, without TLS and reachable only from localhost.
 #
 #   ./package image && docker load -i target/packages/callboard-0.2.0-oci.tar
 #   docker compose -f packaging/compose.yaml up -d
 #   callboard status                                 # or any client, at http://localhost:2379, :22379 and :32379
-#   docker compose -f packaging/compose.yaml down    # with -v also deletes the data
+#   docker compose -f packaging/compose.yaml down    # add -v to delete the data
 name: callboard
 
 x-member: &member
@@ -14,6 +14,7 @@ x-member: &member
 
 x-environment: &environment
   ETCD_DATA_DIR: /var/lib/etcd
+  ETCD_CORS: none # reject requests from web pages of other origins
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380

@@ -1,8 +1,10 @@
-# The certificates of the cluster, made and renewed by cert-manager. Replace `default` by your namespace.
+# The cluster's certificates, issued and renewed by cert-manager. Replace `default` with your
+# namespace.
 #
 #   kubectl apply -f packaging/kubernetes/cert-manager.yaml
 #
-# There are two authorities, because anyone with a certificate of that for members can act as a member.
+# Clients and members have separate CAs, because anyone with a certificate from the members' CA can
+# act as a member.
 apiVersion: cert-manager.io/v1
 kind: Issuer
 metadata: {name: callboard-self-signed}
@@ -40,7 +42,7 @@ kind: Issuer
 metadata: {name: callboard-members}
 spec: {ca: {secretName: callboard-members-ca}}
 ---
-# Shown to clients, and used by `kubectl exec callboard-0 -- callboard status`.
+# The server certificate for clients, also used by `kubectl exec callboard-0 -- callboard status`.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata: {name: callboard-clients}
@@ -58,7 +60,7 @@ spec:
   privateKey: {algorithm: ECDSA, rotationPolicy: Always}
   issuerRef: {name: callboard-clients}
 ---
-# Members show it to each other.
+# The peer certificate, which members present to each other.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata: {name: callboard-members}
@@ -70,7 +72,7 @@ spec:
   privateKey: {algorithm: ECDSA, rotationPolicy: Always}
   issuerRef: {name: callboard-members}
 ---
-# For a client: its common name is the user while authentication is on.
+# A client certificate. When authentication is enabled, its common name is the user.
 apiVersion: cert-manager.io/v1
 kind: Certificate
 metadata: {name: callboard-root}

@@ -1,4 +1,4 @@
-# Two of three members are a majority, so machines are drained one after the other.
+# A quorum is two of the three members, so nodes are drained one at a time.
 apiVersion: policy/v1
 kind: PodDisruptionBudget
 metadata:

@@ -1,4 +1,4 @@
-# A cluster of three members with TLS. "Kubernetes" in docs/operations.md has the commands.
+# A three-member cluster with TLS. See "Kubernetes" in docs/installation.md.
 #
 #   kubectl apply -k packaging/kubernetes
 apiVersion: kustomize.config.k8s.io/v1beta1
@@ -9,5 +9,5 @@ resources:
   - disruption-budget.yaml
 images:
   - name: callboard
-    newName: callboard # put your registry before it
+    newName: callboard # prefix with your registry
     newTag: 0.2.0

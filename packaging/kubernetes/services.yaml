@@ -1,4 +1,4 @@
-# For clients: https://callboard:2379. Only members that are ready get requests.
+# The client endpoint, https://callboard:2379. It routes only to members that are ready.
 apiVersion: v1
 kind: Service
 metadata:
@@ -9,7 +9,7 @@ spec:
   ports:
     - {name: clients, port: 2379, targetPort: clients}
 ---
-# Gives each member a name of its own, under which the others reach it.
+# A headless service that gives each member a stable DNS name.
 apiVersion: v1
 kind: Service
 metadata:
@@ -17,7 +17,8 @@ metadata:
   labels: {app.kubernetes.io/name: callboard}
 spec:
   clusterIP: None
-  # Members must find each other before they are ready: only a majority of them can become ready.
+  # Members must reach each other before they are ready: bootstrap needs all of them, and readiness
+  # needs a quorum.
   publishNotReadyAddresses: true
   selector: {app.kubernetes.io/name: callboard}
   ports:

@@ -1,3 +1,6 @@
+# If a member loses its volume, do not edit this StatefulSet: the rolling update would restart
+# healthy members while that one is down, and lose quorum. Run `callboard member replace` from a
+# healthy pod instead. See "Replacing a member on Kubernetes" in docs/clustering.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -6,7 +9,7 @@ metadata:
 spec:
   replicas: 3
   serviceName: callboard-members
-  # The first member becomes ready only together with a second one. Upgrades still restart one after the other.
+  # Bootstrap needs all pods running before any is ready. Upgrades still restart one pod at a time.
   podManagementPolicy: Parallel
   selector:
     matchLabels: {app.kubernetes.io/name: callboard}
@@ -16,13 +19,14 @@ spec:
     spec:
       # A member needs no access to the API server.
       automountServiceAccountToken: false
-      # Otherwise each service of the namespace adds variables.
+      # Otherwise every service in the namespace adds environment variables.
       enableServiceLinks: false
-      # A member that stops hands its role on, and finishes requests in progress.
+      # Allows time to transfer leadership and finish in-flight requests.
       terminationGracePeriodSeconds: 90
       affinity:
         podAntiAffinity:
-          # Two members on one machine would fail together. On a test cluster with fewer machines, remove this.
+          # Two members on one node would fail together. Remove this on a test cluster with fewer
+          # than three nodes.
           requiredDuringSchedulingIgnoredDuringExecution:
             - topologyKey: kubernetes.io/hostname
               labelSelector:
@@ -59,6 +63,8 @@ spec:
             - {name: ETCD_KEY_FILE, value: /etc/callboard/clients/tls.key}
             - {name: ETCD_TRUSTED_CA_FILE, value: /etc/callboard/clients/ca.crt}
             - {name: ETCD_CLIENT_CERT_AUTH, value: "true"}
+            # Reject requests from web pages of other origins.
+            - {name: ETCD_CORS, value: none}
 
             - {name: ETCD_LISTEN_PEER_URLS, value: "https://0.0.0.0:2380"}
             - name: ETCD_INITIAL_ADVERTISE_PEER_URLS
@@ -67,10 +73,11 @@ spec:
             - {name: ETCD_PEER_KEY_FILE, value: /etc/callboard/members/tls.key}
             - {name: ETCD_PEER_TRUSTED_CA_FILE, value: /etc/callboard/members/ca.crt}
             - {name: ETCD_PEER_CLIENT_CERT_AUTH, value: "true"}
-            # A pod that was moved has a new address, which DNS may not know yet.
+            # A rescheduled pod has a new IP address, which may not be in DNS yet.
             - {name: ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
 
-            # Only for the first start. "existing" lets a member without data join, see "Kubernetes" in docs/operations.md.
+            # Used only with an empty volume. Leave this at "new": after `callboard member replace`,
+            # the empty pod joins the running cluster by itself.
             - {name: ETCD_INITIAL_CLUSTER_STATE, value: new}
             - {name: ETCD_INITIAL_CLUSTER_TOKEN, value: callboard}
             - name: ETCD_INITIAL_CLUSTER
@@ -80,7 +87,8 @@ spec:
             # For probes and Prometheus, which have no client certificate. This port serves no keys.
             - {name: ETCD_LISTEN_METRICS_URLS, value: "http://0.0.0.0:2381"}
 
-            # Keys, values and history. The memory limit below should be twice as much, the volume four times, and 1 GiB more.
+            # Covers keys, values and history. Set the memory limit below to twice this size, and
+            # the volume to four times this size plus 1 GiB.
             - {name: ETCD_QUOTA_BACKEND_BYTES, value: "1073741824"}
 
             # For `kubectl exec callboard-0 -- callboard status`.
@@ -92,25 +100,25 @@ spec:
             - {name: clients, containerPort: 2379}
             - {name: members, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
-          # Reading much data takes time: up to 15 minutes.
+          # Allows up to 15 minutes for loading a large store.
           startupProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 180
-          # Fails only if the process hangs. A restart does not help a member that has lost the others.
+          # Fails only if the process hangs. A restart would not help a member without a quorum.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
             periodSeconds: 10
             timeoutSeconds: 5
             failureThreshold: 6
-          # Fails without a majority. One member with damaged data would make all fail without `exclude`.
+          # Fails without a quorum. `exclude` keeps one corrupt member from making all pods unready.
           readinessProbe:
             httpGet: {path: "/readyz?exclude=data_corruption", port: metrics}
             periodSeconds: 5
             timeoutSeconds: 5
             failureThreshold: 3
-          # No limit for the processor: a member that is held back misses heartbeats, and the leader changes.
+          # No CPU limit: a throttled member misses heartbeats, which causes leader elections.
           resources:
             requests: {cpu: 500m, memory: 2Gi}
             limits: {memory: 2Gi}
@@ -123,7 +131,7 @@ spec:
             - {name: clients, mountPath: /etc/callboard/clients, readOnly: true}
             - {name: members, mountPath: /etc/callboard/members, readOnly: true}
       volumes:
-        # Changed certificates are used without a restart.
+        # Renewed certificates are reloaded without a restart.
         - name: clients
           secret: {secretName: callboard-clients, defaultMode: 0440}
         - name: members
@@ -132,5 +140,6 @@ spec:
     - metadata: {name: data}
       spec:
         accessModes: [ReadWriteOnce]
-        # A fast local disk or SSD: each write waits for it. Without a storageClassName the default class is used.
+        # Use a fast local disk or SSD, because every write waits for fsync. Without a
+        # storageClassName, the default class is used.
         resources: {requests: {storage: 8Gi}}

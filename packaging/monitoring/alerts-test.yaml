@@ -1,4 +1,4 @@
-# Tests of alerts.yaml, for promtool. Each lists all alerts that fire with its series. ./test runs them.
+# promtool tests for alerts.yaml, run by ./test. Each lists every alert that its series trigger.
 rule_files: [alerts.yaml]
 evaluation_interval: 5m
 
@@ -23,11 +23,11 @@ tests:
         exp_alerts:
           - exp_labels: {severity: critical, job: callboard, instance: n1}
             exp_annotations:
-              summary: n1 does not answer
-              description: the member does not answer. Of three members only one may fail
+              summary: n1 is unreachable
+              description: "The member is not responding. A three-member cluster tolerates only one failure."
               command: systemctl restart callboard
 
-  - name: two of three members are down, and the third knows no leader
+  - name: two of three members are down, and the third has no leader
     interval: 1m
     input_series:
       - {series: 'up{job="callboard",instance="n1"}', values: "0x10"}
@@ -42,7 +42,7 @@ tests:
           - {labels: '{alertname="CallboardMemberDown",severity="critical"}', value: 2}
           - {labels: '{alertname="CallboardNoLeader",severity="critical"}', value: 1}
 
-  - name: a member restarts again and again
+  - name: a member restarts repeatedly
     interval: 1m
     input_series:
       - {series: 'process_start_time_seconds{job="callboard",instance="n1"}', values: "1 1 60 60 120"}
@@ -53,7 +53,7 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="CallboardMemberRestarts",severity="warning"}', value: 1}]
 
-  # n1 (id a) and n2 (id b) run, but are cut; c was never seen; d has just gone.
+  # n1 (id a) and n2 (id b) are running but partitioned; c was never seen; d just went down.
   - name: members are not connected
     interval: 1m
     input_series:
@@ -74,7 +74,7 @@ tests:
           - labels: 'ALERTS{alertname="CallboardMembersDisconnected",alertstate="firing",severity="warning",job="callboard",instance="n1",Local="a",Remote="b"}'
             value: 1
 
-  # n2 writes as fast as n1 and was only scraped earlier; n3 stands still.
+  # n2 writes as fast as n1 and was only scraped earlier; n3 is stalled.
   - name: a member is behind
     interval: 1m
     input_series:
@@ -101,7 +101,7 @@ tests:
           - {labels: '{alertname="CallboardLeaderChanges",severity="warning"}', value: 1}
           - {labels: '{alertname="CallboardSlowNetwork",severity="warning"}', value: 1}
 
-  - name: a learner without a vote, and an upgrade that is not finished
+  - name: an unpromoted learner and an unfinished upgrade
     interval: 5m
     input_series:
       - {series: 'etcd_server_is_learner{job="callboard",instance="n1"}', values: "1x24"}
@@ -135,7 +135,7 @@ tests:
           - {labels: '{alertname="CallboardUnhealthy",severity="critical"}', value: 1}
           - {labels: '{alertname="CallboardWritesFail",severity="warning"}', value: 1}
 
-  - name: requests are refused
+  - name: requests are rejected
     interval: 1m
     input_series:
       - {series: 'callboard_mailbox_rejected_total{job="callboard",instance="n1",mailbox="store"}', values: "0x7 1x5"}
@@ -166,7 +166,7 @@ tests:
         eval_time: 10m
         exp_samples: [{labels: '{alertname="CallboardDiskFull",severity="critical"}', value: 1}]
 
-  # One of 100 writes takes 16, 200 and 900 ms. n4 has too few writes to tell.
+  # p99 fsync latency is 16, 200 and 900 ms. n4 has too few samples.
   - name: disks are slow
     interval: 1m
     input_series:
@@ -194,7 +194,7 @@ tests:
           - {labels: '{alertname="CallboardSlowDisk",severity="critical"}', value: 1}
 
   # n4 has no quota.
-  - name: the quota is nearly used up, and history was never compacted
+  - name: the quota is nearly exhausted, and history was never compacted
     interval: 1m
     input_series:
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="callboard",instance="n1"}', values: "96x20"}
@@ -213,7 +213,7 @@ tests:
           - {labels: '{alertname="CallboardQuota",severity="warning"}', value: 2}
           - {labels: '{alertname="CallboardQuota",severity="critical"}', value: 1}
 
-  # The first cluster sends a backup in the first hour, and nothing in the next days. The second sends one each hour.
+  # The first cluster is backed up only in the first hour, the second every hour.
   - name: backups have stopped
     interval: 1h
     input_series:
@@ -239,8 +239,9 @@ tests:
         eval_time: 30h
         exp_samples: [{labels: '{alertname="CallboardBackupBehind",severity="warning"}', value: 1}]
 
-  # Time begins at 0. n1's certificate expires after 13 days, n2's after 5 minutes, n3's after 15 days.
-  - name: certificates expire or are refused, and audit lines are lost
+  # Time begins at 0. n1's certificate expires after 13 days, n2's after 5 minutes, n3's after 15
+  # days.
+  - name: certificates expire or are rejected, and audit lines are lost
     interval: 1m
     input_series:
       - {series: 'callboard_tls_certificate_not_after_seconds{job="callboard",instance="n1",of="client"}', values: "1123200x20"}

@@ -1,11 +1,11 @@
-# Alerting rules for Prometheus. `callboard doctor` has the same limits, and finds more.
+# Alerting rules for Prometheus. `callboard doctor` uses the same thresholds and has more checks.
 #
-# The name of the scrape job must contain "callboard", and all members of a cluster must be in one job of their own.
-# "Alerts" in docs/operations.md lists the same alerts with the same descriptions and commands; a test compares them.
+# Each cluster needs a dedicated scrape job whose name contains "callboard".
+# docs/monitoring.md lists the same alerts, descriptions and commands; a test compares them.
 #
-# severity: critical - clients notice it, or data is at risk
-#           warning  - clients will notice it
-#           info     - the cluster works, and could work better
+# severity: critical - clients are affected, or data is at risk
+#           warning  - clients will be affected
+#           info     - the cluster works, but needs attention
 groups:
   - name: callboard-members
     rules:
@@ -15,31 +15,31 @@ groups:
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value }} members of {{ $labels.job }} are down: it has no majority"
-          description: "half of the members or more do not answer, so nothing can be written"
+          summary: "{{ $value }} members of {{ $labels.job }} are down: quorum is lost"
+          description: "At least half of the members are down. The cluster has lost quorum and cannot accept writes."
           command: "systemctl restart callboard"
       - alert: CallboardNoLeader
         expr: etcd_server_has_leader == 0
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} knows no leader"
-          description: "the member reaches no leader: it refuses writes and linearizable reads"
+          summary: "{{ $labels.instance }} has no leader"
+          description: "The member has no leader and rejects writes and linearizable reads."
           command: "callboard doctor"
       - alert: CallboardMemberDown
         expr: up{job=~".*callboard.*"} == 0
         for: 3m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $labels.instance }} does not answer"
-          description: "the member does not answer. Of three members only one may fail"
+          summary: "{{ $labels.instance }} is unreachable"
+          description: "The member is not responding. A three-member cluster tolerates only one failure."
           command: "systemctl restart callboard"
       - alert: CallboardMemberRestarts
         expr: changes(process_start_time_seconds{job=~".*callboard.*"}[1h]) >= 2
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has started {{ $value }} times in an hour"
-          description: "the member has started at least twice in an hour. The last lines before each start say why"
+          summary: "{{ $labels.instance }} has restarted {{ $value }} times in an hour"
+          description: "The member restarted at least twice in an hour. The log lines before each restart give the reason."
           command: "journalctl -u callboard -n 100"
       - alert: CallboardMemberNeverStarted
         # No member is connected to it, and Prometheus has not seen it for a day.
@@ -49,19 +49,19 @@ groups:
         for: 15m
         labels: {severity: warning}
         annotations:
-          summary: "the member {{ $labels.Remote }} of {{ $labels.job }} is listed, but does not run"
-          description: "a member was added but never started, or has been away for a day. It counts for the majority"
+          summary: "member {{ $labels.Remote }} of {{ $labels.job }} is in the member list but not running"
+          description: "A member was added but never started, or has been down for a day. It still counts toward the quorum size."
           command: "callboard member list"
       - alert: CallboardMembersDisconnected
-        # Both members answer Prometheus.
+        # Prometheus can scrape both members.
         expr: |
           etcd_network_active_peers == 0
             and on (job, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)")
         for: 3m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} does not reach the member {{ $labels.Remote }}, which runs"
-          description: "two members run, but do not reach each other"
+          summary: "{{ $labels.instance }} cannot reach member {{ $labels.Remote }}, which is running"
+          description: "Two running members cannot reach each other."
           command: "callboard doctor"
       - alert: CallboardMemberBehind
         # Compared with a minute ago, because members are scraped at different times.
@@ -72,14 +72,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} is {{ $value }} log entries behind the others"
-          description: "the member is more than 5000 log entries behind and reads old data: its disk, processor or network is too slow"
+          description: "The member lags by more than 5000 log entries and serves stale reads. Its disk, CPU or network is too slow."
           command: "iostat -x 1 3; uptime"
       - alert: CallboardLeaderChanges
         expr: increase(etcd_server_leader_changes_seen_total[1h]) > 3
         labels: {severity: warning}
         annotations:
-          summary: '{{ $labels.instance }} has seen {{ $value | printf "%.0f" }} changes of the leader in an hour'
-          description: "more than three changes of the leader in an hour: a disk, a processor or the network is too slow"
+          summary: '{{ $labels.instance }} has seen {{ $value | printf "%.0f" }} leader changes in an hour'
+          description: "The leader changed more than three times in an hour. A disk, a CPU or the network is too slow."
           command: "callboard top"
       - alert: CallboardSlowNetwork
         expr: |
@@ -87,24 +87,24 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} waits {{ $value | humanizeDuration }} for the member {{ $labels.To }}"
-          description: "one of 100 round trips between members takes longer than 100 ms, the default of heartbeat-interval"
+          summary: "p99 round-trip time from {{ $labels.instance }} to member {{ $labels.To }} is {{ $value | humanizeDuration }}"
+          description: "The p99 round-trip time between members exceeds 100 ms, the default heartbeat-interval."
           command: "callboard top"
       - alert: CallboardLearner
         expr: etcd_server_is_learner == 1
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "{{ $labels.instance }} has had no vote for an hour"
-          description: "a member has been a learner for an hour. Without a vote it does not help when another one fails"
+          summary: "{{ $labels.instance }} has been a learner for an hour"
+          description: "A member has been a learner for an hour. Learners do not vote, so they add no fault tolerance."
           command: "callboard member promote ID"
       - alert: CallboardVersionsDiffer
         expr: count by (job) (count by (job, version) (callboard_build_info)) > 1
         for: 1h
         labels: {severity: info}
         annotations:
-          summary: "the members of {{ $labels.job }} have {{ $value }} versions"
-          description: "members have had different versions for an hour: finish the upgrade"
+          summary: "the members of {{ $labels.job }} run {{ $value }} different versions"
+          description: "Members have been running different versions for an hour. Complete the upgrade."
           command: "callboard status"
 
   - name: callboard-requests
@@ -114,16 +114,16 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "/health of {{ $labels.instance }} fails"
-          description: "/health fails: an alarm is raised, or there is no majority. Only if something requests /health"
+          summary: "/health is failing on {{ $labels.instance }}"
+          description: "/health is failing because an alarm is active or there is no quorum. This alert fires only if something polls /health."
           command: "callboard doctor"
       - alert: CallboardReadsFail
         expr: increase(etcd_server_read_indexes_failed_total[2m]) > 0
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "linearizable reads from {{ $labels.instance }} fail"
-          description: "linearizable reads fail: no majority confirms them in time"
+          summary: "linearizable reads are failing on {{ $labels.instance }}"
+          description: "Linearizable reads are failing because a quorum does not confirm them in time."
           command: "callboard doctor"
       - alert: CallboardWritesFail
         expr: |
@@ -131,11 +131,11 @@ groups:
             and increase(etcd_server_proposals_failed_total[10m]) > 0.01 * delta(etcd_server_proposals_applied_total[10m])
         labels: {severity: warning}
         annotations:
-          summary: '{{ $value | printf "%.0f" }} writes have failed at {{ $labels.instance }} in ten minutes'
-          description: "at least ten writes and 1 % of all in ten minutes failed, or have an unknown outcome: no leader, or a slow disk or network"
+          summary: '{{ $value | printf "%.0f" }} writes have failed on {{ $labels.instance }} in ten minutes'
+          description: "In ten minutes, at least ten writes and 1% of all writes failed or had an unknown outcome. There is no leader, or a disk or the network is slow."
           command: "callboard top"
       - alert: CallboardRequestsFail
-        # Mistakes in requests, and clients that cancel, do not count. The first part is v3, the second v2.
+        # Client errors and cancellations are excluded. The first term covers v3, the second v2.
         expr: |
           (
             sum by (job, instance) (increase(grpc_server_handled_total{grpc_code=~"ResourceExhausted|Unavailable|Internal|DataLoss"}[5m])) >= 10
@@ -146,15 +146,15 @@ groups:
           ) / sum by (job, instance) (increase(callboard_http_v2_requests_total[5m])) > 0.01
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the requests to {{ $labels.instance }} fail"
-          description: "at least ten requests and 1 % of all in five minutes failed"
+          summary: "{{ $value | humanizePercentage }} of requests to {{ $labels.instance }} are failing"
+          description: "In five minutes, at least ten requests and 1% of all requests failed."
           command: "callboard doctor"
       - alert: CallboardDiskFull
         expr: callboard_disk_full == 1
         labels: {severity: critical}
         annotations:
           summary: "the disk of {{ $labels.instance }} is full"
-          description: "the disk is full: the member refuses writes until there is space"
+          description: "The disk is full. The member rejects writes until space is freed."
           command: "df -h /var/lib/callboard"
       - alert: CallboardMailboxFull
         expr: |
@@ -162,31 +162,31 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the mailbox {{ $labels.mailbox }} of {{ $labels.instance }} is full or nearly full"
-          description: "a queue inside the member is full or nearly full: clients get 503, or messages between members are sent again"
+          description: "An internal mailbox is full or nearly full. Clients receive 503, or peer messages are resent."
           command: "callboard top"
       - alert: CallboardRequestsRefused
         expr: |
           increase(callboard_requests_refused_total[5m]) > 0 or increase(callboard_responses_refused_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses requests{{ with $labels.class }} of the class {{ . }}{{ end }}"
-          description: "clients send more requests at once than the limits allow"
+          summary: "{{ $labels.instance }} is rejecting requests{{ with $labels.class }} of class {{ . }}{{ end }}"
+          description: "Clients are exceeding the limits on concurrent requests."
           command: "callboard doctor"
       - alert: CallboardConnectionsRefused
         expr: |
           increase(callboard_connections_refused_total[5m]) > 0 or increase(callboard_peer_connections_refused_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} refuses connections (limit: {{ $labels.beyond }})"
-          description: "clients or members open more connections than the limits allow"
+          summary: "{{ $labels.instance }} is rejecting connections (limit: {{ $labels.beyond }})"
+          description: "Clients or members are exceeding the connection limits."
           command: "callboard doctor"
       - alert: CallboardOpenFiles
         expr: os_fd_used / os_fd_limit > 0.8
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its open files"
-          description: "more than 80 % of the open files are used. Each connection needs one"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its file descriptor limit"
+          description: "More than 80% of the available file descriptors are in use. Each connection needs one."
           command: "callboard doctor"
 
   - name: callboard-storage
@@ -198,8 +198,8 @@ groups:
         for: 10m
         labels: {severity: info}
         annotations:
-          summary: "one of 100 writes to the log of {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
-          description: "one of 100 writes to the log takes longer than 10 ms, 100 ms or 500 ms. The last means that the disk fails or is overloaded"
+          summary: "p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "The p99 WAL fsync latency exceeds 10 ms, 100 ms or 500 ms. The highest level indicates a failing or overloaded disk."
           command: "iostat -x 1 3"
       - alert: CallboardSlowDisk
         expr: |
@@ -208,8 +208,8 @@ groups:
         for: 10m
         labels: {severity: warning}
         annotations:
-          summary: "one of 100 writes to the log of {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
-          description: "one of 100 writes to the log takes longer than 10 ms, 100 ms or 500 ms. The last means that the disk fails or is overloaded"
+          summary: "p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "The p99 WAL fsync latency exceeds 10 ms, 100 ms or 500 ms. The highest level indicates a failing or overloaded disk."
           command: "iostat -x 1 3"
       - alert: CallboardSlowDisk
         expr: |
@@ -218,24 +218,24 @@ groups:
         for: 5m
         labels: {severity: critical}
         annotations:
-          summary: "one of 100 writes to the log of {{ $labels.instance }} takes {{ $value | humanizeDuration }}"
-          description: "one of 100 writes to the log takes longer than 10 ms, 100 ms or 500 ms. The last means that the disk fails or is overloaded"
+          summary: "p99 WAL fsync latency on {{ $labels.instance }} is {{ $value | humanizeDuration }}"
+          description: "The p99 WAL fsync latency exceeds 10 ms, 100 ms or 500 ms. The highest level indicates a failing or overloaded disk."
           command: "iostat -x 1 3"
       - alert: CallboardQuota
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.8
         for: 1m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the quota of {{ $labels.instance }} are used"
-          description: "more than 80 % or 95 % of the quota are used. When it is used up, writes are refused"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota"
+          description: "More than 80% or 95% of the storage quota is in use. Writes are rejected once it is exceeded."
           command: "callboard doctor"
       - alert: CallboardQuota
         expr: etcd_mvcc_db_total_size_in_bytes / (etcd_server_quota_backend_bytes > 0) > 0.95
         for: 1m
         labels: {severity: critical}
         annotations:
-          summary: "{{ $value | humanizePercentage }} of the quota of {{ $labels.instance }} are used"
-          description: "more than 80 % or 95 % of the quota are used. When it is used up, writes are refused"
+          summary: "{{ $labels.instance }} uses {{ $value | humanizePercentage }} of its storage quota"
+          description: "More than 80% or 95% of the storage quota is in use. Writes are rejected once it is exceeded."
           command: "callboard doctor"
       - alert: CallboardNeverCompacted
         expr: etcd_debugging_mvcc_compact_revision == 0 and etcd_debugging_mvcc_current_revision > 100000
@@ -243,25 +243,26 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the history of {{ $labels.instance }} has never been compacted"
-          description: "history has more than 100,000 revisions, and was never compacted. Each takes memory"
+          description: "The history holds more than 100,000 revisions and has never been compacted. Every revision uses memory."
           command: "callboard doctor"
       - alert: CallboardBackupBehind
         expr: callboard_backup_lag_seconds > 300
         labels: {severity: warning}
         annotations:
-          summary: "changes of the last {{ $value | humanizeDuration }} are not in the backup of {{ $labels.job }}"
-          description: "the continuous backup has lacked changes for more than five minutes, or cannot be verified"
+          summary: "the backup of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
+          description: "The continuous backup is more than five minutes behind or cannot be verified."
           command: "journalctl -u callboard --grep backup -n 20"
       - alert: CallboardNoBackup
-        # Counts what `callboard snapshot save` fetches. Remove this rule if you back up in another way.
+        # Counts downloads by `callboard snapshot save`. Remove this rule if you back up another
+        # way.
         expr: |
           sum by (job) (increase(etcd_disk_backend_snapshot_duration_seconds_count[1d])) == 0
             unless on (job) callboard_backup_last_success_seconds > 0
         for: 1d
         labels: {severity: info}
         annotations:
-          summary: "there is no continuous backup of {{ $labels.job }}, and none has been fetched for two days"
-          description: "there is no continuous backup, and callboard snapshot save has fetched none for two days"
+          summary: "{{ $labels.job }} has no continuous backup, and no snapshot has been saved for two days"
+          description: "Continuous backup is not configured, and no snapshot has been saved for two days."
           command: "callboard snapshot save FILE"
 
   - name: callboard-security
@@ -272,14 +273,14 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "a certificate of {{ $labels.instance }} expires in {{ $value | humanizeDuration }} ({{ $labels.of }})"
-          description: "a certificate expires in less than 14 days, or has expired"
+          description: "A certificate expires in less than 14 days or has already expired."
           command: "callboard cert member --dir DIR --name NAME --host ADDRESS --force"
       - alert: CallboardCertificateExpires
         expr: callboard_tls_certificate_not_after_seconds - time() <= 0
         labels: {severity: critical}
         annotations:
           summary: "a certificate of {{ $labels.instance }} has expired ({{ $labels.of }})"
-          description: "a certificate expires in less than 14 days, or has expired"
+          description: "A certificate expires in less than 14 days or has already expired."
           command: "callboard cert member --dir DIR --name NAME --host ADDRESS --force"
       - alert: CallboardCertificateRefused
         expr: |
@@ -287,13 +288,13 @@ groups:
         for: 5m
         labels: {severity: warning}
         annotations:
-          summary: "{{ $labels.instance }} has refused new certificate files ({{ $labels.of }}), and uses the old ones"
-          description: "new certificate files are invalid, and the member goes on with the old ones"
+          summary: "{{ $labels.instance }} rejected new certificate files ({{ $labels.of }}) and still uses the old ones"
+          description: "The new certificate files are invalid. The member continues to use the previous certificates."
           command: "journalctl -u callboard --grep certificate -n 5"
       - alert: CallboardAuditLinesLost
         expr: increase(callboard_audit_dropped_total[5m]) > 0
         labels: {severity: warning}
         annotations:
-          summary: "the audit log of {{ $labels.instance }} loses lines"
-          description: "the audit log loses lines: its disk is full or too slow"
+          summary: "the audit log of {{ $labels.instance }} is dropping entries"
+          description: "Audit log records are being dropped because the disk is full or too slow."
           command: "journalctl -u callboard --grep audit; df -h"

@@ -1,5 +1,5 @@
-//! Clusters that lose their quorum or all members at once: which data remains, what a single member
-//! serves, and how the cluster is restored.
+//! Clusters that lose quorum or all members simultaneously: which data survives, what a lone member
+//! serves, and how the cluster is recovered.
 
 use std::fs;
 use std::path::Path;
@@ -31,11 +31,11 @@ fn one_of_three_members_can_continue_alone_after_a_crash() {
     cluster.member(1).wait_ready();
     assert_only_member_with_all_data(&cluster);
     cluster.put(1, "/alone", "first");
-    // The flag applies to one start only.
+    // The flag is needed for only one startup.
     cluster.member(1).restart();
     assert_only_member_with_all_data(&cluster);
     assert_eq!(cluster.get(1, "/alone").as_deref(), Some("first"));
-    // If one of the others is started, it learns that it was removed.
+    // A former member that starts again learns that it was removed.
     cluster.member(0).spawn();
     cluster.member(0).wait_exit();
     assert!(cluster.member(0).log().contains("was removed from the cluster"));
@@ -59,9 +59,9 @@ fn assert_only_member_with_all_data(cluster: &Cluster) {
     }
 }
 
-/// A member that was stopped orderly has all acknowledged writes, including the last one.
+/// After a graceful shutdown, a member has every acknowledged write, including the last one.
 #[test]
-fn one_of_three_members_can_continue_alone_after_an_orderly_stop() {
+fn one_of_three_members_can_continue_alone_after_a_graceful_shutdown() {
     let mut cluster = Cluster::start(3, &FAST);
     cluster.put(0, "/k", "early");
     let follower = (cluster.leader() + 1) % 3;
@@ -77,7 +77,7 @@ fn one_of_three_members_can_continue_alone_after_an_orderly_stop() {
     cluster.put(follower, "/k", "after");
 }
 
-/// The commit index is persisted with the next entries, or a moment later if there are none.
+/// The commit index is persisted with the next entries, or shortly afterward if there are none.
 #[test]
 fn a_member_without_a_quorum_serves_the_last_write() {
     let mut cluster = Cluster::start(3, &FAST);
@@ -107,7 +107,7 @@ fn a_member_without_a_quorum_serves_the_last_write() {
 }
 
 #[test]
-fn after_a_full_restart_a_member_that_is_behind_gets_entries() {
+fn a_lagging_member_catches_up_from_the_log_after_a_full_restart() {
     let mut cluster = Cluster::start(3, &FAST);
     cluster.put(0, "/k", "all have it");
     cluster.agree();
@@ -137,7 +137,7 @@ fn copy_dir(from: &Path, to: &Path) {
     assert!(copied.unwrap().success());
 }
 
-/// For example a restored volume or a machine reset to a snapshot: the leader and the member continue.
+/// This happens when a volume is restored or a virtual machine is reverted to a snapshot.
 #[test]
 fn members_restored_from_an_older_copy_rejoin() {
     let mut cluster = Cluster::start(3, &FAST);
@@ -156,7 +156,7 @@ fn members_restored_from_an_older_copy_rejoin() {
         cluster.put(leader, &format!("/d/k{n}"), "x");
     }
     cluster.agree();
-    // First one of three, then two at once: entries that only the third member has must not be lost.
+    // Roll back one member, then two: entries that only the third member has must survive.
     for restored in [&others[..1], &others[..]] {
         for &n in restored {
             cluster.member(n).kill();

@@ -1,6 +1,7 @@
-//! The files in `packaging/`: the pods of the `StatefulSet` form a cluster with TLS, its members have all metrics that the
-//! dashboard and the alerting rules use, and docs/operations.md lists each alert.
+//! Tests the files in `packaging/`: the `StatefulSet`'s pods form a cluster with TLS and export
+//! every metric that the dashboard and the alerting rules use, and the manual lists every alert.
 
+mod lost_volume;
 mod pods;
 mod queries;
 
@@ -26,7 +27,7 @@ fn list(value: &Value) -> &[Value] {
 }
 
 fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_else(|| panic!("a text, not {value}"))
+    value.as_str().unwrap_or_else(|| panic!("expected a string, found {value}"))
 }
 
 /// Returns the alerting rules.
@@ -63,7 +64,33 @@ fn pods_form_a_cluster_that_can_be_monitored() {
     queries.extend(targets.map(|target| text(&target["expr"]).into()));
     assert!(queries.len() > 80, "queries were not found");
     let missing: Vec<String> = queries.iter().flat_map(|query| metrics.missing(query)).collect();
-    assert!(missing.is_empty(), "members have no\n{}", missing.join("\n"));
+    assert!(missing.is_empty(), "members do not export\n{}", missing.join("\n"));
+}
+
+/// A new cluster starts only once all founding members have reached each other.
+#[test]
+fn pods_start_and_resolve_before_any_is_ready() {
+    let stateful_set = yaml("packaging/kubernetes/statefulset.yaml");
+    assert_eq!(stateful_set["spec"]["podManagementPolicy"], "Parallel");
+    let services: Vec<Value> =
+        serde_saphyr::from_multiple(&read("packaging/kubernetes/services.yaml")).unwrap();
+    let name = &stateful_set["spec"]["serviceName"];
+    let headless = services.iter().find(|service| service["metadata"]["name"] == *name).unwrap();
+    assert_eq!(headless["spec"]["publishNotReadyAddresses"], true);
+}
+
+#[test]
+fn manifests_allow_no_foreign_origin() {
+    let stateful_set = yaml("packaging/kubernetes/statefulset.yaml");
+    let variables = list(&stateful_set["spec"]["template"]["spec"]["containers"][0]["env"]);
+    let cors = variables.iter().find(|variable| variable["name"] == "ETCD_CORS");
+    assert_eq!(cors.unwrap()["value"], "none");
+    assert_eq!(yaml("packaging/compose.yaml")["x-environment"]["ETCD_CORS"], "none");
+    assert!(read("packaging/default").lines().any(|line| line == "ETCD_CORS=none"));
+    // An upgrade replaces these files, so they must not change the default.
+    for path in ["config/callboard.service", "packaging/Containerfile"] {
+        assert!(!read(path).to_lowercase().contains("cors"), "{path}");
+    }
 }
 
 #[test]
@@ -88,17 +115,17 @@ fn the_manual_lists_each_alert() {
         format!("| `{name}` | {} | {description} | `{command}` |", severities.join(", "))
     });
     let expected: Vec<String> = expected.collect();
-    let manual = read("docs/operations.md");
+    let manual = read("docs/monitoring.md");
     let listed = manual.lines().filter(|line| line.starts_with("| `Callboard"));
     let listed: Vec<String> = listed.map(without_links).collect();
     assert!(
         listed == expected,
-        "the rows in docs/operations.md should be\n{}",
+        "the rows in docs/monitoring.md should be\n{}",
         expected.join("\n")
     );
 }
 
-/// Returns Markdown with the texts of links instead of the links.
+/// Replaces each Markdown link with its text.
 fn without_links(markdown: &str) -> String {
     let mut parts = markdown.split("](");
     let mut text = parts.next().unwrap_or_default().to_owned();
@@ -109,7 +136,7 @@ fn without_links(markdown: &str) -> String {
 }
 
 #[test]
-fn images_have_the_version_of_the_program() {
+fn images_have_the_crate_version() {
     let version = env!("CARGO_PKG_VERSION");
     let kustomization = yaml("packaging/kubernetes/kustomization.yaml");
     assert_eq!(text(&kustomization["images"][0]["newTag"]), version);

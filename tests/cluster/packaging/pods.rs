@@ -1,6 +1,12 @@
 //! Runs the pods of `packaging/kubernetes/statefulset.yaml` as processes on loopback.
 
-use std::{fs, net::SocketAddr, path::Path, sync::Arc};
+use std::{
+    fs,
+    net::SocketAddr,
+    path::Path,
+    process::{Command, Stdio},
+    sync::Arc,
+};
 
 use rustls::ClientConfig;
 use serde_json::Value;
@@ -12,12 +18,12 @@ use crate::support::{
     server::{Server, free_addrs},
 };
 
-/// Three running pods. They also have the settings without which some metrics are missing.
+/// Three running pods, with the extra options that some metrics require.
 pub struct Pods {
     secrets: tempfile::TempDir,
     addresses: [Addresses; 3],
-    /// Stopped when dropped.
-    _processes: Vec<Server>,
+    /// Indexed by ordinal, and killed when dropped.
+    pub processes: Vec<Server>,
 }
 
 #[derive(Clone, Copy)]
@@ -34,9 +40,9 @@ impl Pods {
         for secret in ["clients", "members"] {
             let dir = secrets.path().join(secret);
             fs::create_dir(&dir).unwrap();
-            let authority = Authority::new(secret);
-            certs::write_file(&dir, "ca.crt", &authority.pem);
-            authority.sign(&dir, "tls", VALID);
+            let ca = Authority::new(secret);
+            certs::write_file(&dir, "ca.crt", &ca.pem);
+            ca.sign(&dir, "tls", VALID);
         }
         let addresses = [(); 3].map(|()| {
             let [clients, peers, metrics] = free_addrs();
@@ -54,26 +60,40 @@ impl Pods {
             .collect();
         processes.iter_mut().for_each(Server::spawn);
         processes.iter_mut().for_each(Server::wait_ready);
-        Pods { secrets, addresses, _processes: processes }
+        Pods { secrets, addresses, processes }
     }
 
-    /// Returns the address of a pod for clients, by https.
+    /// Returns the equivalent of `kubectl exec callboard-POD -- callboard`.
+    pub fn exec(&self, pod: usize) -> Command {
+        let secret = |name| self.secrets.path().join("clients").join(name);
+        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        command
+            .env_clear()
+            .env("ETCDCTL_ENDPOINTS", format!("https://{}", self.clients(pod)))
+            .env("ETCDCTL_CACERT", secret("ca.crt"))
+            .env("ETCDCTL_CERT", secret("tls.crt"))
+            .env("ETCDCTL_KEY", secret("tls.key"))
+            .stdin(Stdio::null());
+        command
+    }
+
+    /// Returns a pod's https address for clients.
     pub fn clients(&self, pod: usize) -> SocketAddr {
         self.addresses[pod].clients
     }
 
-    /// Returns the address of a pod for probes and metrics.
+    /// Returns a pod's address for probes and metrics.
     pub fn metrics(&self, pod: usize) -> SocketAddr {
         self.addresses[pod].metrics
     }
 
-    /// Returns the TLS settings of a client with a valid certificate.
+    /// Returns the TLS configuration of a client with a valid certificate.
     pub fn tls_client(&self) -> Arc<ClientConfig> {
         certs::client_tls_config(&self.secrets.path().join("clients"), "ca", Some("tls"))
     }
 }
 
-/// Returns the variables of a container as flags, with loopback addresses and temporary directories.
+/// Converts a container's variables to flags, with loopback addresses and temporary directories.
 fn flags(
     container: &Value,
     pod: usize,
@@ -93,7 +113,7 @@ fn flags(
         }
         variables.push((text(&variable["name"]), value));
     }
-    let mut places = vec![
+    let mut substitutions = vec![
         ("/etc/callboard".to_owned(), secrets.display().to_string()),
         ("/var/lib/callboard".to_owned(), data_dir.display().to_string()),
         ("0.0.0.0:2379".to_owned(), addresses[pod].clients.to_string()),
@@ -102,12 +122,13 @@ fn flags(
     ];
     for (other, address) in addresses.iter().enumerate() {
         let host = format!("callboard-{other}.callboard-members.default.svc");
-        places.push((format!("{host}:2379"), address.clients.to_string()));
-        places.push((format!("{host}:2380"), address.peers.to_string()));
+        substitutions.push((format!("{host}:2379"), address.clients.to_string()));
+        substitutions.push((format!("{host}:2380"), address.peers.to_string()));
     }
     let settings = variables.iter().filter_map(|(name, value)| {
         let name = name.strip_prefix("ETCD_")?.to_lowercase().replace('_', "-");
-        let value = places.iter().fold(value.clone(), |value, (from, to)| value.replace(from, to));
+        let value =
+            substitutions.iter().fold(value.clone(), |value, (from, to)| value.replace(from, to));
         Some(format!("--{name}={value}"))
     });
     let for_metrics = [

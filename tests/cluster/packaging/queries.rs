@@ -1,23 +1,23 @@
-//! Finds the metrics and labels in queries for Prometheus, and those that a member lacks.
+//! Extracts the metrics and labels from Prometheus queries, and finds those that a member lacks.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-/// Labels of all metrics, from Prometheus.
-const OF_PROMETHEUS: [&str; 2] = ["job", "instance"];
-/// Metrics of Prometheus itself.
-const BY_PROMETHEUS: [&str; 2] = ["up", "ALERTS"];
-/// Words before a list of labels.
+/// Labels that Prometheus adds to every metric.
+const TARGET_LABELS: [&str; 2] = ["job", "instance"];
+/// Metrics that Prometheus itself generates.
+const BUILTIN_METRICS: [&str; 2] = ["up", "ALERTS"];
+/// Keywords that precede a label list.
 const GROUPING: [&str; 6] = ["by", "without", "on", "ignoring", "group_left", "group_right"];
-/// Other words that are no metrics, besides functions, which a parenthesis follows.
-const WORDS: [&str; 9] = ["and", "or", "unless", "offset", "bool", "sum", "count", "max", "min"];
+/// Other keywords. Functions are recognized by the parenthesis that follows them.
+const KEYWORDS: [&str; 9] = ["and", "or", "unless", "offset", "bool", "sum", "count", "max", "min"];
 
-/// The metrics of a member. Each has its labels, like `class`, and their values, like `class="reads"`.
+/// A member's metrics, each with its label names (`class`) and label pairs (`class="reads"`).
 pub struct Metrics<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
-/// What a query names.
+/// The names that a query refers to.
 #[derive(Default)]
 struct Names<'a> {
-    /// Metrics with their conditions on labels, like `class=~"reads|writes"`.
+    /// Metrics with their label matchers, such as `class=~"reads|writes"`.
     metrics: Vec<(&'a str, Vec<&'a str>)>,
     /// The labels by which results are grouped or matched.
     grouping: Vec<&'a str>,
@@ -43,9 +43,9 @@ impl<'a> Metrics<'a> {
     pub fn missing(&self, query: &str) -> Vec<String> {
         let names = parse_query(query);
         let mut missing = Vec::new();
-        let mut known: BTreeSet<&str> = OF_PROMETHEUS.into();
-        for (name, conditions) in names.metrics {
-            if BY_PROMETHEUS.contains(&name) {
+        let mut known: BTreeSet<&str> = TARGET_LABELS.into();
+        for (name, matchers) in names.metrics {
+            if BUILTIN_METRICS.contains(&name) {
                 continue;
             }
             let Some(labels) = self.0.get(name) else {
@@ -53,19 +53,19 @@ impl<'a> Metrics<'a> {
                 continue;
             };
             known.extend(labels);
-            for condition in conditions {
-                let (label, values) = condition.split_once(['=', '!']).unwrap();
-                if OF_PROMETHEUS.contains(&label) {
+            for matcher in matchers {
+                let (label, values) = matcher.split_once(['=', '!']).unwrap();
+                if TARGET_LABELS.contains(&label) {
                     continue;
                 }
                 let values = values.trim_start_matches(['=', '~']).trim_matches('"').split('|');
                 let values = values.map(|value| format!("{label}=\"{value}\""));
-                let lacking = values.filter(|value| !labels.contains(value.as_str()));
-                missing.extend(lacking.map(|value| format!("{name}{{{value}}}")));
+                let absent = values.filter(|value| !labels.contains(value.as_str()));
+                missing.extend(absent.map(|value| format!("{name}{{{value}}}")));
             }
         }
-        let lacking = names.grouping.into_iter().filter(|label| !known.contains(label));
-        missing.extend(lacking.map(|label| format!("label {label} in {query}")));
+        let absent = names.grouping.into_iter().filter(|label| !known.contains(label));
+        missing.extend(absent.map(|label| format!("label {label} in {query}")));
         missing
     }
 }
@@ -86,13 +86,12 @@ fn parse_query(query: &str) -> Names<'_> {
                 let (labels, after) = rest[1..].split_once(')').unwrap();
                 names.grouping.extend(labels.split(',').map(str::trim).filter(|l| !l.is_empty()));
                 rest = after;
-            } else if !(first.is_ascii_digit() || rest.starts_with('(') || WORDS.contains(&word)) {
-                let (conditions, after) = rest
+            } else if !(first.is_ascii_digit() || rest.starts_with('(') || KEYWORDS.contains(&word))
+            {
+                let (matchers, after) = rest
                     .strip_prefix('{')
                     .map_or(("", rest), |inside| inside.split_once('}').unwrap());
-                names
-                    .metrics
-                    .push((word, conditions.split(',').filter(|c| !c.is_empty()).collect()));
+                names.metrics.push((word, matchers.split(',').filter(|c| !c.is_empty()).collect()));
                 rest = after;
             }
         } else {

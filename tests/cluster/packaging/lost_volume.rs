@@ -1,0 +1,94 @@
+//! The documented recovery of a pod whose volume is lost: `callboard member replace` from a healthy
+//! pod. It must work for every ordinal without restarting a healthy member.
+
+use std::{
+    fs,
+    io::{BufRead as _, BufReader},
+    process::{Child, Stdio},
+    time::Duration,
+};
+
+use super::pods::Pods;
+use crate::support::{certs, clock::poll, cluster::SETTLE};
+
+/// Membership changes are rejected until all members have been connected for several seconds.
+const REPLACE_TIMEOUT: Duration = Duration::from_secs(90);
+
+/// The empty pod keeps the flags of the manifest, and is restarted whenever it exits, as the
+/// kubelet does. It must not take its old ID at any point during the replacement.
+#[test]
+fn a_crash_looping_pod_rejoins_without_a_change_to_the_stateful_set() {
+    replace_every_pod(|pods, lost, healthy| {
+        pods.processes[lost].spawn();
+        assert!(!pods.processes[lost].wait_exit().success(), "an empty pod must not start");
+        pods.processes[lost].spawn();
+        start_replacement(pods, lost, healthy)
+    });
+}
+
+/// Some deployments set `initial-cluster-state=existing` after bootstrap.
+#[test]
+fn a_pod_with_cluster_state_existing_rejoins() {
+    replace_every_pod(|pods, lost, healthy| {
+        let mut replacement = start_replacement(pods, lost, healthy);
+        // The command prints this line once it has added the new member.
+        let mut line = String::new();
+        BufReader::new(replacement.stdout.as_mut().unwrap()).read_line(&mut line).unwrap();
+        assert!(line.contains("callboard serve"), "{line}");
+        pods.processes[lost].spawn_with(&["--initial-cluster-state=existing"]);
+        replacement
+    });
+}
+
+fn start_replacement(pods: &Pods, lost: usize, healthy: usize) -> Child {
+    let mut command = pods.exec(healthy);
+    command.args(["member", "replace", &format!("callboard-{lost}"), "--yes"]);
+    command.stdout(Stdio::piped()).spawn().unwrap()
+}
+
+/// Wipes each pod's volume in turn, until no original member remains. `recover` gets the lost and a
+/// healthy ordinal; it starts the empty pod and returns the running `member replace`.
+fn replace_every_pod(recover: impl Fn(&mut Pods, usize, usize) -> Child) {
+    let mut pods = Pods::start();
+    put(&pods, 0, "initial");
+    for lost in 0..3 {
+        let healthy = (lost + 1) % 3;
+        pods.processes[lost].kill();
+        fs::remove_dir_all(pods.processes[lost].data_dir()).unwrap();
+        let missed = format!("missed-by-{lost}");
+        put(&pods, healthy, &missed);
+
+        let mut replacement = recover(&mut pods, lost, healthy);
+        let status = poll(REPLACE_TIMEOUT, || {
+            let pod = &mut pods.processes[lost];
+            if pod.exited().is_some() {
+                pod.kill(); // resets the handle
+                pod.spawn();
+            }
+            replacement.try_wait().unwrap()
+        });
+        _ = replacement.kill();
+        replacement.wait().unwrap();
+        assert!(status.is_some_and(|status| status.success()), "callboard-{lost}: {status:?}");
+
+        // A learner is never ready, so this also shows that the new member was promoted.
+        pods.processes[lost].wait_ready();
+        for key in ["initial", &missed] {
+            send_until_ok(&pods, lost, "GET", &format!("/v2/keys/{key}?quorum=true"), "");
+        }
+    }
+}
+
+fn put(pods: &Pods, pod: usize, key: &str) {
+    send_until_ok(pods, pod, "PUT", &format!("/v2/keys/{key}"), "value=1");
+}
+
+/// Retries server errors, because the lost pod may have been the leader.
+fn send_until_ok(pods: &Pods, pod: usize, method: &str, target: &str, form: &str) {
+    let client = pods.tls_client();
+    let response = poll(SETTLE, || {
+        let response = certs::send_request(&client, pods.clients(pod), method, target, form);
+        response.ok().filter(|(status, _)| *status < 500)
+    });
+    assert!(matches!(response, Some((200 | 201, _))), "{method} {target}: {response:?}");
+}
