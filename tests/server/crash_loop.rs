@@ -1,7 +1,7 @@
-//! Kills the server with SIGKILL under load, again and again. After each restart every acknowledged
-//! write must exist exactly once, with its index, TTL and history event; a write without a response
-//! must be there completely or not at all. Meanwhile log segments are rotated, snapshots saved and old
-//! segments deleted.
+//! Repeatedly kills the server with SIGKILL under load. After each restart, every acknowledged
+//! write must exist exactly once, with its index, TTL and history event, and an unacknowledged
+//! write must be applied completely or not at all. Meanwhile the server rotates log segments, saves
+//! snapshots and deletes old segments.
 //!
 //! `CALLBOARD_KILLS=1000` sets the number of kills, `CALLBOARD_SEED` the random load.
 
@@ -18,11 +18,11 @@ use crate::support::server::Server;
 /// Default number of kills.
 const KILLS: u64 = 40;
 const WORKERS: u64 = 4;
-/// Number of keys that each worker overwrites again and again.
+/// Number of keys that each worker overwrites repeatedly.
 const KEYS: u64 = 8;
-/// Number of keys that a worker keeps at most, so that long runs do not slow down.
+/// Maximum number of keys per worker, so that long runs do not slow down.
 const KEYS_MAX: usize = 60;
-/// Most acknowledged writes of all workers between two kills.
+/// Maximum number of acknowledged writes between two kills.
 const WRITES_MAX: u64 = 240;
 
 fn env_number(name: &str, default: u64) -> u64 {
@@ -54,7 +54,7 @@ enum Op {
     },
 }
 
-/// A client that writes its own keys, one request after the other, on one connection.
+/// A client that writes its own keys sequentially on one connection.
 struct Worker {
     name: u64,
     random: Random,
@@ -62,8 +62,8 @@ struct Worker {
     keys: BTreeMap<String, KeyState>,
     /// The write that had no response when the server was killed.
     in_flight: Option<Op>,
-    /// The indexes of all acknowledged writes, and the writes since the last restart, to be looked up
-    /// in the history.
+    /// The indexes of all acknowledged writes, and the writes since the last restart, to be looked
+    /// up in the history.
     indexes: Vec<u64>,
     recent_writes: Vec<(String, KeyState)>,
 }
@@ -239,7 +239,7 @@ fn acknowledged_writes_survive_kills() {
             server.kill();
         });
         for _ in 0..if kill % 3 == 0 { 1 + random.below(2) } else { 0 } {
-            server.spawn(); // killed during its start
+            server.spawn(); // killed during startup
             (0..random.below(6)).for_each(|_| pause());
             server.kill();
         }

@@ -1,4 +1,4 @@
-//! Data directories of etcd with a v2 store: restored, and used by clients of the v2 API.
+//! Restores an etcd data directory that has a v2 store, and uses it through the v2 API.
 
 use std::{fs, io::Read as _, path::Path, process::Command};
 
@@ -7,11 +7,11 @@ use crate::support::{
     server::Server,
 };
 
-/// The user `root` with its password in etcd.
+/// The credentials of `root` in the etcd data.
 const ROOT: &str = "Basic cm9vdDpyb290cGFzcw==";
 
-/// Writes the data directory of an etcd 3.4 that took a snapshot after 40 changes, and is at index 104.
-fn write_etcd_dir(folder: &Path) {
+/// Writes an etcd 3.4 data directory at index 104, with a snapshot taken after 40 changes.
+fn write_etcd_dir(dir: &Path) {
     let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats/etcd-v2/3.4");
     for (name, file) in [
         ("wal/0000000000000000-0000000000000000.wal", "log.wal.gz"),
@@ -20,7 +20,7 @@ fn write_etcd_dir(folder: &Path) {
         let mut bytes = Vec::new();
         let zipped = fs::read(golden.join(file)).unwrap();
         flate2::read::GzDecoder::new(&zipped[..]).read_to_end(&mut bytes).unwrap();
-        let path = folder.join("member").join(name);
+        let path = dir.join("member").join(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
         fs::write(path, bytes).unwrap();
     }
@@ -49,13 +49,13 @@ fn clients_of_the_v2_api_continue_after_a_restore() {
     assert_eq!(file.header("X-Etcd-Index"), Some("104"));
     let expected = r#""node":{"key":"/file3","value":"5","modifiedIndex":75,"createdIndex":71}"#;
     assert!(file.text().contains(expected), "{}", file.text());
-    // The history since etcd's snapshot is there, and a client that needs more is told so.
+    // The history since etcd's snapshot is preserved, and an older index is reported as cleared.
     let wait = |index| format!("/v2/keys/gone3?recursive=true&wait=true&waitIndex={index}");
     let event = http.get(&wait(83)).unwrap().text();
     assert!(event.contains(r#""action":"compareAndDelete","node":{"key":"/gone3""#), "{event}");
     let cleared = http.get(&wait(20)).unwrap().text();
     assert!(cleared.contains(r#""errorCode":401"#), "{cleared}");
-    // Passwords and permissions are those of etcd, and the next index follows.
+    // Passwords and permissions are preserved, and indexes continue where etcd stopped.
     let create = Request::new("POST", "/v2/keys/queue").form(&[("value", "next")]);
     assert_eq!(http.send(&create).unwrap().status(), 401, "guests may only read");
     let created = http.send(&create.header("Authorization", ROOT)).unwrap().text();

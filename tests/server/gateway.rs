@@ -39,7 +39,8 @@ fn connections_alternate_and_skip_a_killed_endpoint() {
     let (mut gateway, addr, _dir) = start(&["gateway", "start"], &endpoints, "100ms");
     let value = || {
         let text = Client::new(addr).get("/v2/keys/k").unwrap().text();
-        if text.contains("two") { "two" } else { "one" }
+        let is_returned = |value: &&str| text.contains(&format!(r#""value":"{value}""#));
+        ["one", "two"].into_iter().find(is_returned).unwrap_or_else(|| panic!("{text}"))
     };
     let (first, second) = (value(), value());
     assert_ne!(first, second, "alternating endpoints");
@@ -48,7 +49,8 @@ fn connections_alternate_and_skip_a_killed_endpoint() {
             .unwrap();
     let watched = if first == "one" { &servers[0] } else { &servers[1] };
     Client::new(watched.client_addr()).put("/w", &[("value", "1")]).unwrap();
-    assert!(!watch.read_rest(TIMEOUT).unwrap().is_empty());
+    let event = String::from_utf8(watch.read_rest(TIMEOUT).unwrap()).unwrap();
+    assert!(event.contains(r#""key":"/w","value":"1""#), "{event}");
 
     servers[0].kill();
     for _ in 0..6 {
@@ -108,6 +110,10 @@ fn without_an_endpoint_connections_are_closed() {
     let mut client = TcpStream::connect(addr).unwrap();
     client.set_read_timeout(Some(TIMEOUT)).unwrap();
     let mut received = Vec::new();
-    assert!(matches!(client.read_to_end(&mut received), Ok(0) | Err(_)));
+    // A timeout would mean that the connection was left open.
+    match client.read_to_end(&mut received) {
+        Ok(_) => {}
+        Err(error) => assert_eq!(error.kind(), std::io::ErrorKind::ConnectionReset, "{error}"),
+    }
     assert!(received.is_empty());
 }

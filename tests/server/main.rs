@@ -1,4 +1,5 @@
-//! The server process and its other commands: settings, start and stop, logs, proxies, files.
+//! The server process and its related commands: configuration, startup and shutdown, logs, proxies
+//! and data files.
 
 mod audit_log;
 mod backups;
@@ -9,9 +10,11 @@ mod etcd_v2;
 mod gateway;
 mod proxy;
 mod released_data_dirs;
+mod restore_runbooks;
 mod server_lifecycle;
 mod settings_effects;
 #[path = "../support/mod.rs"]
 mod support;
 mod tls_client_port;
+mod tutorial;
 mod unix_socket;

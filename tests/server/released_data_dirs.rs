@@ -1,6 +1,6 @@
-//! The server on data that release 0.1.0 wrote.
+//! Runs the server on data written by release 0.1.0.
 //!
-//! `tests/golden/README.md` says how the files were made.
+//! `tests/golden/README.md` describes how the files were created.
 
 use std::{fmt::Write as _, fs, io::Read as _, net::SocketAddr, time::Duration};
 
@@ -14,10 +14,10 @@ use crate::support::{
     server::Server,
 };
 
-/// Longer keys and values are cut.
+/// Longer keys and values are truncated.
 const TEXT_BYTES_MAX: usize = 300;
 
-/// A server that is not started yet, and has no data directory.
+/// Prepares a server that has no data directory yet.
 fn prepare() -> Server {
     let [client, peer] = [free_addr(), free_addr()];
     Server::of_flags(client, peer, |data_dir| {
@@ -25,7 +25,7 @@ fn prepare() -> Server {
             "serve --name=n1 --wal-segment-bytes=1048576 --quota-auto-disarm=false".to_owned(),
             format!("--data-dir={}", data_dir.display()),
             format!("--listen-client-urls=http://{client} --listen-peer-urls=http://{peer}"),
-            // The URL that is stored already, so that a start changes nothing.
+            // The URL that is already stored, so that startup changes nothing.
             "--advertise-client-urls=http://127.0.0.1:24790".to_owned(),
         ];
         flags.iter().flat_map(|flags| flags.split(' ')).map(str::to_owned).collect()
@@ -55,7 +55,7 @@ impl Root {
         root
     }
 
-    /// The request in a line of method, path and body.
+    /// Parses a line with a method, a path and an optional body.
     fn request(&self, line: &str) -> Request {
         let mut words = line.splitn(3, ' ');
         let request = Request::new(words.next().unwrap(), words.next().unwrap());
@@ -70,13 +70,13 @@ impl Root {
         }
     }
 
-    /// The JSON of the response to a request.
+    /// Sends a request and returns the JSON response.
     fn send(&mut self, line: &str) -> Value {
         let response = self.client.send(&self.request(line)).unwrap();
         serde_json::from_slice(&response.body).unwrap()
     }
 
-    /// The events of a v3 watch up to the current revision.
+    /// Returns the events of a v3 watch up to the current revision.
     fn watch(&self, line: &str) -> Value {
         let mut stream =
             StreamingResponse::open(self.client.addr(), &self.request(line), TIMEOUT).unwrap();
@@ -94,8 +94,8 @@ impl Root {
         }
     }
 
-    /// Sends the requests in `listing`, which are the lines that do not begin with a space, and returns them
-    /// with the response below each.
+    /// Sends the requests in `listing`, which are its unindented lines, and returns each one
+    /// followed by its response.
     fn listing(&mut self, listing: &str) -> String {
         let mut text = String::new();
         for line in listing.lines().filter(|line| !line.starts_with(' ')) {
@@ -108,8 +108,8 @@ impl Root {
     }
 }
 
-/// Writes a JSON object as a line with its plain members, followed by its nested ones. Keys and values of the
-/// v3 API, which are in base64, are decoded. Headers and what depends on the time are left out.
+/// Writes a JSON object as one line of scalar fields, followed by its nested fields. Decodes the
+/// base64 keys and values of the v3 API, and omits headers and time-dependent fields.
 fn push_value(out: &mut String, depth: usize, name: &str, value: &Value, is_v3: bool) {
     let Value::Object(members) = value else {
         match value {
@@ -145,8 +145,8 @@ fn push_value(out: &mut String, depth: usize, name: &str, value: &Value, is_v3: 
     }
 }
 
-/// All data is there, can be changed, and is there after another start. The alarm, which refuses writes, is
-/// raised in the directory.
+/// All data is readable and writable, and survives a restart. The directory has an active NOSPACE
+/// alarm, which must be disarmed before writing.
 #[test]
 fn a_data_directory_of_the_release_is_served() {
     for archive in ["data-dir.tar.gz", "data-dir-stopped.tar.gz"] {
@@ -164,7 +164,21 @@ fn a_data_directory_of_the_release_is_served() {
     }
 }
 
-/// The same data came out of `etcdctl snapshot save`.
+/// etcd runbooks move `member/` alone into an empty data directory.
+#[test]
+fn a_released_member_directory_is_served_on_its_own() {
+    let mut server = prepare();
+    let scratch = tempfile::tempdir().unwrap();
+    released::unpack("data-dir.tar.gz", scratch.path());
+    fs::create_dir(server.data_dir()).unwrap();
+    fs::rename(scratch.path().join("data/member"), server.data_dir().join("member")).unwrap();
+    server.spawn();
+    server.wait_ready();
+    let expected = released::text("data-dir.txt");
+    assert_eq!(Root::new(server.client_addr()).listing(&expected), expected);
+}
+
+/// The file is the output of `etcdctl snapshot save` for the same data.
 #[test]
 fn a_saved_snapshot_of_the_release_is_restored() {
     let mut server = prepare();
@@ -182,16 +196,16 @@ fn a_saved_snapshot_of_the_release_is_restored() {
     assert!(restore.status.success(), "{}", String::from_utf8_lossy(&restore.stderr));
     server.spawn();
     server.wait_ready();
-    // The members and their alarms, which come last, belong to the other cluster.
+    // The members and their alarms, which are listed last, belong to the old cluster.
     let expected = released::text("data-dir.txt");
     let (expected, _) = expected.split_once("POST /v3/cluster/member/list").unwrap();
     assert_eq!(Root::new(server.client_addr()).listing(expected), expected);
 }
 
-/// Members of the release get the responses that they know. There may be more headers, and `/version` names
-/// this version.
+/// Peers that run the released version get the responses that they expect. There may be additional
+/// headers, and `/version` reports this version.
 #[test]
-fn the_peer_port_answers_members_of_the_release() {
+fn the_peer_port_responds_to_released_members() {
     const QUIET: Duration = Duration::from_millis(200);
     let server = start("data-dir.tar.gz");
     let text = released::text("peer-http.txt");

@@ -1,5 +1,5 @@
-//! Start and stop of a real process: orderly stop, restart, a second process on the same data, damaged
-//! data, restore, and the output of `check-data-dir`.
+//! The lifecycle of a real process: graceful shutdown, restart, a second process on the same data,
+//! corrupt data, restore, and the output of `check-data-dir`.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -44,9 +44,9 @@ fn check_data_dir(dir: &Path) -> (bool, String) {
     (output.status.success(), text(&output.stdout) + &text(&output.stderr))
 }
 
-/// Returns the files in a folder below `member`, oldest first.
-fn member_files(server: &Server, folder: &str) -> Vec<PathBuf> {
-    let entries = fs::read_dir(server.data_dir().join("member").join(folder)).unwrap();
+/// Returns the files in a subdirectory of `member`, oldest first.
+fn member_files(server: &Server, dir: &str) -> Vec<PathBuf> {
+    let entries = fs::read_dir(server.data_dir().join("member").join(dir)).unwrap();
     let mut paths: Vec<_> = entries.map(|entry| entry.unwrap().path()).collect();
     paths.sort();
     paths
@@ -62,8 +62,8 @@ fn find(bytes: &[u8], needle: &str) -> usize {
     bytes.windows(needle.len()).position(|window| window == needle.as_bytes()).unwrap()
 }
 
-/// Starts the server on data that it must refuse, and returns the log of that start.
-fn start_refused(server: &mut Server) -> String {
+/// Starts the server on data that it must reject, and returns the log of that attempt.
+fn start_rejected(server: &mut Server) -> String {
     let before = server.log().len();
     server.spawn();
     let status = poll(TIMEOUT, || server.exited()).expect("the server exits");
@@ -96,7 +96,7 @@ fn sigterm_completes_accepted_writes_and_ends_watches() {
     watches.push(open("/v2/keys/q?wait=true&stream=true&recursive=true"));
     watches.push(open("/v2/keys/r?wait=true&waitIndex=1000000"));
 
-    // Each writer continues until it gets no response or an error because the server is stopping.
+    // Each writer continues until the shutdown causes an error or a missing response.
     let (responded, responses) = mpsc::channel();
     let write = |writer: u32, responded: mpsc::Sender<()>| {
         let mut client = Client::new(addr);
@@ -133,11 +133,10 @@ fn sigterm_completes_accepted_writes_and_ends_watches() {
     assert!(before.contains("stopped"), "{before}");
     server.restart();
     let restart_log = server.log()[before.len()..].to_owned();
-    for word in ["cut short", "WARN", "ERROR"] {
-        assert!(
-            !restart_log.contains(word),
-            "{word} at the start after an orderly end: {restart_log}"
-        );
+    for line in restart_log.lines() {
+        let entry: serde_json::Value = serde_json::from_str(line).unwrap();
+        let level = entry["level"].as_str().unwrap();
+        assert!(level.eq_ignore_ascii_case("info"), "after a graceful shutdown: {line}");
     }
     let mut client = Client::new(addr);
     for (writer, &count) in writes.iter().enumerate() {
@@ -175,7 +174,7 @@ fn all_data_is_restored_after_a_restart() {
         let response = client.send(request).unwrap();
         assert!(matches!(response.status(), 200 | 201), "{n}: {}", response.text());
         if n == 6 {
-            save_snapshot(&server); // the first part is restored from the snapshot, the rest from the log
+            save_snapshot(&server); // recovery then needs both the snapshot and the log
         }
     }
     let read_everything = |client: &mut Client| {
@@ -188,7 +187,7 @@ fn all_data_is_restored_after_a_restart() {
         for target in targets.into_iter().chain(history) {
             let response = client.get(&target).unwrap_or_else(|e| panic!("{target}: {e}"));
             let index = response.header("X-Etcd-Index").map(str::to_owned);
-            // TTLs decrease meanwhile, so they are removed.
+            // Remove the TTLs, which decrease over time.
             let text = response.text();
             let parts =
                 text.split(r#","ttl":"#).map(|part| part.trim_start_matches(char::is_numeric));
@@ -197,8 +196,8 @@ fn all_data_is_restored_after_a_restart() {
         contents
     };
     let before = read_everything(&mut client);
-    for is_orderly in [false, true, false] {
-        if is_orderly {
+    for is_graceful in [false, true, false] {
+        if is_graceful {
             assert!(server.terminate().success());
         }
         server.restart();
@@ -210,11 +209,11 @@ fn all_data_is_restored_after_a_restart() {
 }
 
 #[test]
-fn a_second_process_on_the_same_data_is_refused() {
+fn a_second_process_on_the_same_data_is_rejected() {
     let server = Server::start(&[]);
     let dir = server.data_dir();
     let data_dir = dir.to_str().unwrap();
-    // the data directory is locked before the ports are opened
+    // The ports may be the same, because the data directory is locked first.
     let urls = format!("http://{}", server.client_addr());
     let output = callboard(&[
         "serve",
@@ -234,7 +233,7 @@ fn a_second_process_on_the_same_data_is_refused() {
 }
 
 #[test]
-fn a_damaged_log_prevents_the_start() {
+fn a_corrupt_log_prevents_startup() {
     let mut server = Server::start(&[]);
     let mut client = Client::new(server.client_addr());
     for n in 0..20 {
@@ -249,19 +248,19 @@ fn a_damaged_log_prevents_the_start() {
         segments.iter().find(|path| path.extension().is_some_and(|e| e == "wal")).unwrap();
     let at = find(&fs::read(segment).unwrap(), "needle-7.");
     flip_bit(segment, at);
-    let damaged = fs::read(segment).unwrap();
+    let corrupt = fs::read(segment).unwrap();
     let (is_good, check_output) = check_data_dir(&server.data_dir());
     assert!(!is_good, "{check_output}");
-    let start_log = start_refused(&mut server);
+    let start_log = start_rejected(&mut server);
     for output in [check_output, start_log] {
         assert!(output.contains(segment.to_str().unwrap()), "the message names the file: {output}");
         let offset =
             output.split("is damaged at byte ").nth(1).expect("the message has the offset");
         let digits: String = offset.chars().take_while(char::is_ascii_digit).collect();
         let offset: usize = digits.parse().unwrap();
-        assert!(offset <= at && at < offset + 500, "{offset} for a damage at {at}: {output}");
+        assert!(offset <= at && at < offset + 500, "{offset} for corruption at {at}: {output}");
     }
-    assert_eq!(fs::read(segment).unwrap(), damaged, "refused data is not changed");
+    assert_eq!(fs::read(segment).unwrap(), corrupt, "rejected data is not changed");
 
     flip_bit(segment, at); // as if restored from a backup
     server.spawn();
@@ -270,7 +269,7 @@ fn a_damaged_log_prevents_the_start() {
 }
 
 #[test]
-fn damaged_snapshots_are_renamed_and_skipped() {
+fn corrupt_snapshots_are_renamed_and_skipped() {
     let mut server = Server::start(&[]);
     let mut client = Client::new(server.client_addr());
     for n in 0..3 {
@@ -287,10 +286,10 @@ fn damaged_snapshots_are_renamed_and_skipped() {
     flip_bit(newest, at(newest));
     let (is_good, output) = check_data_dir(&server.data_dir());
     assert!(!is_good && output.contains(&format!("{}: BAD", name(newest))), "{output}");
-    assert!(output.contains("log       good"), "a start is still possible: {output}");
+    assert!(output.contains("log       good"), "the member can still start: {output}");
     server.spawn();
     server.wait_ready();
-    assert!(server.log().contains(&name(newest)), "the log names the damaged snapshot");
+    assert!(server.log().contains(&name(newest)), "the log names the corrupt snapshot");
     let mut client = Client::new(server.client_addr());
     for (key, needle) in [("/k0", "needle-0."), ("/k2", "needle-2."), ("/last", "needle-last")] {
         assert!(read_key(&mut client, key).contains(needle), "{key}");
@@ -307,7 +306,7 @@ fn damaged_snapshots_are_renamed_and_skipped() {
 }
 
 #[test]
-fn damaged_snapshots_without_a_complete_log_prevent_the_start() {
+fn corrupt_snapshots_without_a_complete_log_prevent_startup() {
     let mut server = Server::start(&["--wal-segment-bytes=1048576", "--max-snapshots=2"]);
     let mut client = Client::new(server.client_addr());
     let filler = "x".repeat(600_000);
@@ -319,20 +318,20 @@ fn damaged_snapshots_without_a_complete_log_prevent_the_start() {
     assert!(server.terminate().success());
     let snapshots = member_files(&server, "snap");
     let [older, newest] = &snapshots[..] else { panic!("{snapshots:?}") };
-    let undamaged = fs::read(older).unwrap();
+    let intact = fs::read(older).unwrap();
     for path in [older, newest] {
         flip_bit(path, find(&fs::read(path).unwrap(), "needle"));
     }
     let (is_good, check_output) = check_data_dir(&server.data_dir());
     assert!(!is_good, "{check_output}");
-    for output in [check_output, start_refused(&mut server)] {
+    for output in [check_output, start_rejected(&mut server)] {
         for path in [older, newest] {
             assert!(output.contains(path.file_name().unwrap().to_str().unwrap()), "{output}");
         }
     }
-    assert_eq!(member_files(&server, "snap"), snapshots, "refused data is not changed");
+    assert_eq!(member_files(&server, "snap"), snapshots, "rejected data is not changed");
 
-    fs::write(older, undamaged).unwrap(); // one good snapshot is enough, with the log after it
+    fs::write(older, intact).unwrap(); // one good snapshot is enough, with the log after it
     server.spawn();
     server.wait_ready();
     assert!(read_key(&mut Client::new(server.client_addr()), "/k").contains("needle"));
@@ -355,14 +354,14 @@ fn a_member_is_restored_from_a_snapshot_file() {
     let before = ids_of(&mut client);
     server.terminate();
 
-    // Without its log the data is refused: the changes after the snapshot would be lost silently.
+    // Without its log the data is rejected, or changes after the snapshot would be silently lost.
     let wal = server.data_dir().join("member/wal");
     fs::remove_dir_all(&wal).unwrap();
-    let log = start_refused(&mut server);
+    let log = start_rejected(&mut server);
     assert!(log.contains("holds no log"), "{log}");
 
-    // After an explicit restore the member continues from the snapshot, as the first member of a new
-    // cluster.
+    // After an explicit restore the member continues from the snapshot, as the first member of a
+    // new cluster.
     let restored = server.data_dir().with_file_name("restored");
     let output = callboard(&["restore", newest.to_str().unwrap(), restored.to_str().unwrap()]);
     assert!(output.status.success(), "{}", text(&output.stderr));
@@ -386,7 +385,7 @@ fn metric(page: &str, name: &str) -> Option<f64> {
     page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }
 
-/// Each line of the golden file is a metric of etcd 3.5.1 after some work, with type and labels.
+/// The golden file lists the metrics that etcd 3.5.1 exports under load, with types and labels.
 #[test]
 fn metrics_of_etcd_are_exported() {
     let server = Server::start(&["--warning-apply-duration=1ns"]);
@@ -461,8 +460,8 @@ fn exports(page: &str, metric: &str) -> bool {
     page.contains(&format!("# TYPE {name} {kind}\n")) && page.lines().any(has_labels)
 }
 
-/// Runs the service unit's command with the environment file of an etcd unit whose data is in another
-/// directory.
+/// Runs the service unit's command with the environment file of an etcd unit whose data is in
+/// another directory.
 #[test]
 fn the_service_unit_accepts_the_environment_of_an_etcd_unit() {
     let unit = fs::read_to_string("config/callboard.service").unwrap();

@@ -1,4 +1,4 @@
-//! Settings whose effect is visible from outside a real process.
+//! Options whose effect is observable from outside a real process.
 
 use crate::support::http::{Client, Request};
 use crate::support::server::Server;
@@ -17,7 +17,7 @@ fn without_v2_its_routes_return_404() {
 }
 
 #[test]
-fn unlisted_host_names_are_refused() {
+fn unlisted_host_names_are_rejected() {
     let server = Server::start(&["--host-whitelist=127.0.0.1,Callboard.example"]);
     let mut client = Client::new(server.client_addr());
     for (host, allowed) in [
@@ -38,7 +38,7 @@ fn unlisted_host_names_are_refused() {
     assert_eq!(
         client.get("/v2/keys/a").unwrap().status(),
         404,
-        "the refused write was not executed"
+        "the rejected write was not executed"
     );
 }
 
@@ -77,5 +77,5 @@ fn the_log_level_can_be_changed_until_the_process_exits() {
     assert!(!last.contains("stopped"), "only errors are logged: {last}");
     server.restart();
     let after = server.log()[before.len()..].to_owned();
-    assert!(after.contains("serving HTTP"), "the next start uses the configured level: {after}");
+    assert!(after.contains("serving HTTP"), "the next startup uses the configured level: {after}");
 }

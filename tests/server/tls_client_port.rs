@@ -1,5 +1,5 @@
-//! https on the client port of a real process: certificates on both sides, the wrong protocol for a
-//! port, and certificates that change while the server runs.
+//! TLS on the client port of a real process: mutual authentication, protocol mismatches, and
+//! certificate reloading.
 
 use std::{fs, io, net::SocketAddr, path::PathBuf, process::Command, sync::Arc, time::Duration};
 
@@ -22,30 +22,31 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// A server with an http and an https listener, and the directory of its certificates.
 struct Fixture {
     dir: tempfile::TempDir,
-    server: Server,
+    /// Killed when dropped.
+    _server: Server,
     tls: SocketAddr,
     plain: SocketAddr,
 }
 
 impl Fixture {
-    fn new(authority: &Authority, flags: &[&str]) -> Fixture {
+    fn new(ca: &Authority, flags: &[&str]) -> Fixture {
         let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-        write_file(dir.path(), "ca.crt", &authority.pem);
-        authority.sign(dir.path(), "server", CertificateSpec { name: "server", ..VALID });
+        write_file(dir.path(), "ca.crt", &ca.pem);
+        ca.sign(dir.path(), "server", CertificateSpec { name: "server", ..VALID });
         let file =
             |setting: &str, name: &str| format!("--{setting}={}", dir.path().join(name).display());
         let files = [file("cert-file", "server.crt"), file("key-file", "server.key")];
         let requires_certificates = flags.contains(&"--client-cert-auth");
-        let authority = requires_certificates.then(|| file("trusted-ca-file", "ca.crt"));
+        let ca = requires_certificates.then(|| file("trusted-ca-file", "ca.crt"));
         let flags = flags.iter().map(ToString::to_string);
-        Fixture::with_tls_flags(dir, files.into_iter().chain(authority).chain(flags).collect())
+        Fixture::with_tls_flags(dir, files.into_iter().chain(ca).chain(flags).collect())
     }
 
     /// Starts a server with these TLS flags.
     fn with_tls_flags(dir: tempfile::TempDir, flags: Vec<String>) -> Fixture {
         let (server, tls) = Server::start_with_tls(flags);
         let plain = server.client_addr();
-        Fixture { dir, server, tls, plain }
+        Fixture { dir, _server: server, tls, plain }
     }
 
     #[allow(clippy::unnecessary_wraps, reason = "the configuration needs an Option")]
@@ -53,8 +54,8 @@ impl Fixture {
         Some(FileSetting { name, path: self.dir.path().join(file) })
     }
 
-    /// Returns the TLS settings of a client that trusts the authority, and shows `certificate` if
-    /// given.
+    /// Returns the TLS configuration of a client that trusts the CA and presents `certificate`, if
+    /// any.
     fn client(&self, certificate: Option<&str>) -> Arc<ClientConfig> {
         let settings = TlsConfig {
             ca_file: self.file("ca", "ca.crt"),
@@ -92,15 +93,15 @@ async fn request_health(stream: &mut TlsStream<TcpStream>) -> io::Result<String>
 
 #[tokio::test]
 async fn each_port_accepts_only_its_protocol_and_valid_certificates() {
-    let (authority, other_authority) = (Authority::new("ours"), Authority::new("theirs"));
-    let fixture = Fixture::new(&authority, &["--client-cert-auth"]);
+    let (ca, other_ca) = (Authority::new("ours"), Authority::new("theirs"));
+    let fixture = Fixture::new(&ca, &["--client-cert-auth"]);
     let dir: PathBuf = fixture.dir.path().to_owned();
-    authority.sign(&dir, "anna", CertificateSpec { name: "anna", ..VALID });
-    other_authority.sign(&dir, "mallory", CertificateSpec { name: "mallory", ..VALID });
+    ca.sign(&dir, "anna", CertificateSpec { name: "anna", ..VALID });
+    other_ca.sign(&dir, "mallory", CertificateSpec { name: "mallory", ..VALID });
     let health_with = async |name| fixture.health(fixture.client(name)).await;
     assert_eq!(health_with(Some("anna")).await.unwrap(), "HTTP/1.1 200 OK");
     assert!(health_with(None).await.is_err(), "no certificate");
-    assert!(health_with(Some("mallory")).await.is_err(), "signed by another authority");
+    assert!(health_with(Some("mallory")).await.is_err(), "signed by another CA");
 
     let mut plain = Client::new(fixture.plain);
     assert_eq!(plain.send(&Request::new("GET", "/health")).unwrap().status(), 200);
@@ -112,7 +113,8 @@ async fn each_port_accepts_only_its_protocol_and_valid_certificates() {
     let config = fixture.client(Some("anna"));
     let handshake = TlsConnector::from(config).connect(host, tcp);
     assert!(handshake.await.is_err(), "TLS at an http port");
-    assert!(fixture.server.is_running());
+    let health = health_with(Some("anna")).await;
+    assert_eq!(health.unwrap(), "HTTP/1.1 200 OK", "the server survives the failed handshakes");
 }
 
 /// Runs `callboard cert` and returns its output.
@@ -132,7 +134,7 @@ async fn the_cert_command_sets_up_mutual_tls() {
     let printed = cert(&["member", "--dir", &path, "--name", "n1", "--host", hosts]);
     cert(&["client", "--dir", &path, "--name", "alice"]);
     let flags = printed.split_whitespace().filter(|word| word.starts_with("--"));
-    let flags = flags.filter(|flag| !flag.starts_with("--peer-")); // these are from another authority
+    let flags = flags.filter(|flag| !flag.starts_with("--peer-")); // these are from another CA
     let fixture = Fixture::with_tls_flags(dir, flags.map(str::to_owned).collect());
 
     let health_with = async |name| fixture.health(fixture.client(name)).await;
@@ -150,7 +152,7 @@ async fn the_cert_command_sets_up_mutual_tls() {
     for file in ["client-mallory.crt", "client-mallory.key"] {
         fs::copy(other.path().join(file), fixture.dir.path().join(file)).unwrap();
     }
-    assert!(health_with(Some("client-mallory")).await.is_err(), "signed by another authority");
+    assert!(health_with(Some("client-mallory")).await.is_err(), "signed by another CA");
 }
 
 #[tokio::test]
@@ -188,18 +190,14 @@ async fn certificates_are_reloaded_without_closing_connections() {
 
 /// The common name of an accepted certificate is logged, and that of a rejected one is not.
 #[tokio::test]
-async fn the_audit_log_has_certificates_and_refused_handshakes() {
-    let (authority, other_authority) = (Authority::new("ours"), Authority::new("theirs"));
+async fn the_audit_log_has_certificates_and_rejected_handshakes() {
+    let (ca, other_ca) = (Authority::new("ours"), Authority::new("theirs"));
     let logs = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
     let path = logs.path().join("audit.log");
     let flag = format!("--audit-log={}", path.display());
-    let fixture = Fixture::new(&authority, &["--client-cert-auth", &flag]);
-    authority.sign(fixture.dir.path(), "anna", CertificateSpec { name: "anna", ..VALID });
-    other_authority.sign(
-        fixture.dir.path(),
-        "mallory",
-        CertificateSpec { name: "mallory", ..VALID },
-    );
+    let fixture = Fixture::new(&ca, &["--client-cert-auth", &flag]);
+    ca.sign(fixture.dir.path(), "anna", CertificateSpec { name: "anna", ..VALID });
+    other_ca.sign(fixture.dir.path(), "mallory", CertificateSpec { name: "mallory", ..VALID });
     let wait_for_line = |parts: [&str; 2]| {
         poll(TIMEOUT, || {
             let text = fs::read_to_string(&path).unwrap();
@@ -212,7 +210,7 @@ async fn the_audit_log_has_certificates_and_refused_handshakes() {
     wait_for_line([r#""op":"handshake""#, r#""result":"no certificate""#]);
     assert!(fixture.health(fixture.client(Some("mallory"))).await.is_err());
     let line = wait_for_line([r#""op":"handshake""#, r#""result":"bad certificate""#]);
-    assert!(line.contains(r#""remote":"127.0.0.1:"#), "{line}");
+    assert!(line.contains(r#""remote":"127.0.0.1:"#) && !line.contains("mallory"), "{line}");
     let mut stream = fixture.connect(fixture.client(Some("anna"))).await.unwrap();
     let put = "PUT /kv/key HTTP/1.1\r\nHost: localhost\r\nContent-Length: 1\r\n\r\nv";
     stream.write_all(put.as_bytes()).await.unwrap();
@@ -236,7 +234,7 @@ async fn the_audit_log_has_certificates_and_refused_handshakes() {
     assert_eq!(response.await.unwrap().status(), 201);
     wait_for_line([r#""certificate":"anna""#, r#""key":"/over-http2""#]);
 
-    // Without password and token the certificate's common name is the user.
+    // Without a password or token, the certificate's common name is the user.
     let mut http = Client::new(fixture.plain);
     for (path, body) in [
         ("/v3/auth/user/add", r#"{"name":"anna","options":{"no_password":true}}"#),
@@ -253,13 +251,13 @@ async fn the_audit_log_has_certificates_and_refused_handshakes() {
     wait_for_line([r#""user":"anna""#, r#""key":"/as-anna""#]);
 }
 
-/// Some clients send a `close_notify` of TLS, others only close the TCP connection.
+/// Some clients send a TLS `close_notify`; others only close the TCP connection.
 #[tokio::test]
 async fn a_half_closed_tls_connection_gets_its_response() {
     const PUT: &[u8] = b"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let authority = Authority::new("ours");
+    let ca = Authority::new("ours");
     for flags in [&[][..], &["--tls-max-version=TLS1.2"]] {
-        let fixture = Fixture::new(&authority, flags);
+        let fixture = Fixture::new(&ca, flags);
         for is_abrupt in [false, true] {
             let mut stream = fixture.connect(fixture.client(None)).await.unwrap();
             stream.write_all(PUT).await.unwrap();

@@ -1,5 +1,5 @@
-//! Listeners of a real process: Unix sockets for clients and members, http and https on one port, ports
-//! chosen by the system, and the log of refused connections.
+//! The listeners of a real process: Unix sockets for clients and peers, http and https on one port,
+//! ephemeral ports, and the logging of rejected connections.
 
 use std::{
     fs,
@@ -122,7 +122,7 @@ async fn check_sockets(flags: &[&str]) {
     server.wait_ready();
     assert!(send(&plain_socket(dir.path()), GET).starts_with("HTTP/1.1 200 "));
     assert!(server.terminate().success());
-    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "an orderly stop removes them");
+    assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "a graceful shutdown removes them");
 }
 
 #[tokio::test]
@@ -148,9 +148,9 @@ fn a_file_at_the_sockets_path_is_not_overwritten() {
 
 /// Writes a certificate for the server and returns the flags that use it on both ports.
 fn write_certificate(dir: &Path) -> Vec<String> {
-    let authority = Authority::new("ours");
-    certs::write_file(dir, "ca.crt", &authority.pem);
-    authority.sign(dir, "n", VALID);
+    let ca = Authority::new("ours");
+    certs::write_file(dir, "ca.crt", &ca.pem);
+    ca.sign(dir, "n", VALID);
     let path = |name: &str| dir.join(name).display().to_string();
     let flag = |(name, file): (&str, &str)| format!("--{name}={}", path(file));
     let files = [("cert-file", "n.crt"), ("key-file", "n.key")];
@@ -210,10 +210,10 @@ fn one_port_can_serve_http_and_https() {
     }
 }
 
-/// The log has the reason for each refused connection. A connection that is closed without any data, as
-/// from a port check, is not logged.
+/// The log gives the reason for each rejected connection. A connection that closes without sending
+/// data, such as a port check, is not logged.
 #[test]
-fn refused_connections_are_logged() {
+fn rejected_connections_are_logged() {
     let dir = temporary_dir();
     let [plain, secure, peers, secure_peers] = free_addrs();
     let mut server = Server::of_flags(plain, peers, |data_dir| {
@@ -271,7 +271,7 @@ fn refused_connections_are_logged() {
     assert_eq!(log.matches("was refused").count(), 6, "{log}");
 }
 
-/// Each further member is added, gets the existing data and then new writes.
+/// Each added member receives the data that was written before it joined.
 #[test]
 fn members_can_communicate_over_unix_sockets() {
     let dir = temporary_dir();
@@ -321,10 +321,10 @@ fn members_can_communicate_over_unix_sockets() {
         assert!(found.is_some(), "{}", members[n].log());
     }
     assert!(members[1].terminate().success());
-    assert!(!dir.path().join("m1").exists(), "an orderly stop removes its socket");
+    assert!(!dir.path().join("m1").exists(), "a graceful shutdown removes its socket");
 }
 
-/// With port 0 for both schemes one port is used, and the advertised URLs contain it.
+/// With port 0, both schemes share one port, which appears in the advertised URLs.
 #[test]
 fn port_zero_lets_the_system_choose() {
     let dir = temporary_dir();

@@ -1,5 +1,7 @@
-//! The audit log of a real process: it contains the changes and refusals of every API, but no values,
+//! The audit log of a real process: it records the changes made through every API, but no values,
 //! passwords or tokens.
+
+mod rejections;
 
 use std::{
     io::Write as _,
@@ -9,14 +11,12 @@ use std::{
 
 use crate::support::{
     clock::poll,
-    grpc::{Call, ClientOptions, Grpc, Status},
+    grpc::{Call, Grpc, Status},
     http::{Client, Request, TIMEOUT},
     server::Server,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
-use callboard::http::v3::pb::{
-    authpb, etcdserverpb as pb, v3electionpb::LeaderRequest, v3lockpb::LockRequest,
-};
+use callboard::http::v3::pb::{authpb, etcdserverpb as pb, v3lockpb::LockRequest};
 use prost::Message;
 use serde_json::Value;
 
@@ -78,7 +78,7 @@ fn lines(path: &Path) -> Vec<Value> {
 fn has_all(line: &Value, fields: &[(&str, &str)]) -> bool {
     fields.iter().all(|(name, value)| match &line[*name] {
         Value::String(text) => text == value,
-        Value::Bool(open_streams) => value.parse() == Ok(*open_streams),
+        Value::Bool(flag) => value.parse() == Ok(*flag),
         _ => false,
     })
 }
@@ -232,151 +232,6 @@ fn changes_of_every_api_are_logged() {
     }
 }
 
-#[test]
-fn refusals_of_every_api_are_logged_without_secrets() {
-    let fixture = Fixture::start(&[]);
-    let (grpc, mut http) = (fixture.grpc(), fixture.http());
-    for name in ["root", "bob"] {
-        let user = pb::AuthUserAddRequest {
-            name: name.into(),
-            password: format!("SECRET-{name}"),
-            ..pb::AuthUserAddRequest::default()
-        };
-        unary(&grpc, "", "/etcdserverpb.Auth/UserAdd", &user).unwrap();
-        fixture.wait_for_line(&[
-            ("op", "user-add"),
-            ("name", name),
-            ("user", ""),
-            ("result", "ok"),
-        ]);
-    }
-    let root = pb::AuthUserGrantRoleRequest { user: "root".into(), role: "root".into() };
-    unary(&grpc, "", "/etcdserverpb.Auth/UserGrantRole", &root).unwrap();
-    unary(&grpc, "", "/etcdserverpb.Auth/AuthEnable", &pb::AuthEnableRequest {}).unwrap();
-    fixture.wait_for_line(&[("op", "auth-enable"), ("user", ""), ("result", "ok")]);
-    let token = login(&grpc, "root", "SECRET-root").unwrap();
-    fixture.wait_for_line(&[("op", "authenticate"), ("name", "root"), ("result", "ok")]);
-    let role = pb::AuthRoleAddRequest { name: "r".into() };
-    unary(&grpc, &token, "/etcdserverpb.Auth/RoleAdd", &role).unwrap();
-    fixture.wait_for_line(&[("op", "role-add"), ("role", "r"), ("user", "root")]);
-    let perm = authpb::Permission { perm_type: 2, key: "in/".into(), range_end: "in0".into() };
-    let grant = pb::AuthRoleGrantPermissionRequest { name: "r".into(), perm: Some(perm) };
-    unary(&grpc, &token, "/etcdserverpb.Auth/RoleGrantPermission", &grant).unwrap();
-    fixture.wait_for_line(&[
-        ("op", "role-grant-permission"),
-        ("key", "in/"),
-        ("permission", "readwrite"),
-    ]);
-
-    // gRPC: wrong password, missing and invalid token, missing permission, a stream, a watch.
-    assert!(login(&grpc, "bob", "SECRET-guess").is_err());
-    fixture.wait_for_line(&[
-        ("op", "authenticate"),
-        ("name", "bob"),
-        ("result", "InvalidArgument"),
-    ]);
-    let bob = login(&grpc, "bob", "SECRET-bob").unwrap();
-    let range = pb::RangeRequest { key: "read/me".into(), ..pb::RangeRequest::default() };
-    assert!(grpc.unary::<_, pb::RangeResponse>("/etcdserverpb.KV/Range", &range).is_err());
-    fixture.wait_for_line(&[
-        ("op", "range"),
-        ("key", "read/me"),
-        ("user", ""),
-        ("result", "InvalidArgument"),
-    ]);
-    assert!(unary(&grpc, "SECRET-token.1", "/etcdserverpb.KV/Range", &range).is_err());
-    fixture.wait_for_line(&[("op", "range"), ("key", "read/me"), ("result", "Unauthenticated")]);
-    assert!(unary(&grpc, &bob, "/etcdserverpb.KV/Put", &put(b"x")).is_err());
-    fixture.wait_for_line(&[
-        ("op", "put"),
-        ("key", "x"),
-        ("user", "bob"),
-        ("result", "PermissionDenied"),
-    ]);
-    let mut snapshot = grpc.stream_with(&[("token", &bob)], "/etcdserverpb.Maintenance/Snapshot");
-    snapshot.send(&pb::SnapshotRequest {});
-    snapshot.half_close();
-    assert!(snapshot.recv::<pb::SnapshotResponse>().is_err());
-    fixture.wait_for_line(&[("op", "snapshot"), ("user", "bob"), ("result", "PermissionDenied")]);
-    let mut watch = grpc.stream_with(&[("token", &bob)], "/etcdserverpb.Watch/Watch");
-    let create = pb::WatchCreateRequest { key: "w".into(), ..pb::WatchCreateRequest::default() };
-    let union = pb::watch_request::RequestUnion::CreateRequest(create);
-    watch.send(&pb::WatchRequest { request_union: Some(union) });
-    assert!(watch.recv::<pb::WatchResponse>().unwrap().unwrap().canceled);
-    fixture.wait_for_line(&[
-        ("op", "watch"),
-        ("key", "w"),
-        ("user", "bob"),
-        ("result", "PermissionDenied"),
-    ]);
-
-    // JSON gateway.
-    let read = Request::new("POST", "/v3/kv/range").body(r#"{"key":"Z3c="}"#);
-    http.send(&read.header("Authorization", &bob)).unwrap();
-    fixture.wait_for_line(&[
-        ("door", "gateway"),
-        ("key", "gw"),
-        ("user", "bob"),
-        ("result", "PermissionDenied"),
-    ]);
-
-    // v2.
-    let basic = |user: &str, password: &str| {
-        format!("Basic {}", STANDARD.encode(format!("{user}:{password}")))
-    };
-    assert_eq!(http.get("/v2/keys/secret").unwrap().status(), 401);
-    fixture.wait_for_line(&[
-        ("door", "v2"),
-        ("op", "read"),
-        ("key", "/secret"),
-        ("user", ""),
-        ("result", "401"),
-    ]);
-    let put = || Request::new("PUT", "/v2/keys/y").form(&[("value", "SECRET-value")]);
-    let response = http.send(&put().header("Authorization", &basic("bob", "SECRET-bob"))).unwrap();
-    assert_eq!(response.status(), 401, "{}", response.text());
-    fixture.wait_for_line(&[
-        ("door", "v2"),
-        ("op", "put"),
-        ("key", "/y"),
-        ("user", "bob"),
-        ("result", "401"),
-    ]);
-    let response =
-        http.send(&put().header("Authorization", &basic("root", "SECRET-root"))).unwrap();
-    assert_eq!(response.status(), 201, "{}", response.text());
-    fixture.wait_for_line(&[
-        ("door", "v2"),
-        ("op", "put"),
-        ("key", "/y"),
-        ("user", "root"),
-        ("result", "ok"),
-    ]);
-    let throttled = poll(TIMEOUT, || {
-        let response = http.send(&put().header("Authorization", &basic("eve", "SECRET"))).unwrap();
-        (response.status() == 429).then_some(response)
-    });
-    assert_eq!(throttled.expect("password guessing is throttled").header("Retry-After"), Some("1"));
-    fixture.wait_for_line(&[("door", "v2"), ("user", "eve"), ("result", "429")]);
-
-    // /kv.
-    let read = Request::new("GET", "/kv/page").header("Authorization", &bob);
-    assert_eq!(http.send(&read).unwrap().status(), 403);
-    fixture.wait_for_line(&[
-        ("door", "kv"),
-        ("op", "read"),
-        ("key", "/page"),
-        ("user", "bob"),
-        ("result", "403"),
-    ]);
-    assert_eq!(fixture.count(&[("key", "/page")]), 1, "one line for one refusal");
-
-    let text = text(&fixture.path());
-    for absent in ["SECRET", &token, &bob, &STANDARD.encode("SECRET")[..6]] {
-        assert!(!text.contains(absent), "{absent} in\n{text}");
-    }
-}
-
 /// Creates the users `root` and `bob`, who may read and write keys below `in/`, and enables
 /// authentication. Returns their tokens.
 fn create_users(grpc: &Grpc) -> [String; 2] {
@@ -437,109 +292,7 @@ fn start<M: Message>(grpc: &Grpc, token: &str, path: &str, request: &M) -> Call 
     call
 }
 
-/// Election errors have only the code Unknown. A stream may be refused before or after it has started,
-/// and a response may exceed the memory limit.
-#[test]
-fn every_kind_of_refusal_is_logged() {
-    const OBSERVE: &str = "/v3electionpb.Election/Observe";
-    const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
-    const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-    let fixture = Fixture::start(&["--max-requests-held=2", "--max-response-bytes=3000000"]);
-    let grpc = fixture.grpc();
-    let [root, bob] = create_users(&grpc);
-    let name = |name: &'static str| LeaderRequest { name: name.into() };
-    let range = |key: &'static str, end: &'static str| pb::RangeRequest {
-        key: key.into(),
-        range_end: end.into(),
-        ..pb::RangeRequest::default()
-    };
-
-    // Missing permission.
-    assert!(unary(&grpc, &bob, "/v3electionpb.Election/Leader", &name("out")).is_err());
-    fixture.wait_for_line(&[
-        ("op", "leader"),
-        ("key", "out"),
-        ("user", "bob"),
-        ("result", "Unknown"),
-    ]);
-    assert!(start(&grpc, &bob, OBSERVE, &name("out")).recv_bytes().is_err());
-    fixture.wait_for_line(&[
-        ("op", "observe"),
-        ("key", "out"),
-        ("user", "bob"),
-        ("result", "Unknown"),
-    ]);
-    assert!(unary(&grpc, &root, "/v3electionpb.Election/Leader", &name("nobody")).is_err());
-
-    // Too many open streams.
-    let open_streams = [(); 2].map(|()| {
-        let mut watch = grpc.stream_with(&[("token", &root)], "/etcdserverpb.Watch/Watch");
-        let keys = pb::WatchCreateRequest { key: "w".into(), ..Default::default() };
-        let union = pb::watch_request::RequestUnion::CreateRequest(keys);
-        watch.send(&pb::WatchRequest { request_union: Some(union) });
-        assert!(watch.recv::<pb::WatchResponse>().unwrap().unwrap().created);
-        watch
-    });
-    assert!(start(&grpc, &bob, OBSERVE, &name("in/e")).recv_bytes().is_err());
-    assert!(start(&grpc, &bob, RANGE_STREAM, &range("in/", "in0")).recv_bytes().is_err());
-    let snapshot = pb::SnapshotRequest {};
-    let mut snapshot = start(&grpc, &root, "/etcdserverpb.Maintenance/Snapshot", &snapshot);
-    assert!(snapshot.recv_bytes().is_err());
-    for (op, user) in [("observe", "bob"), ("range", "bob"), ("snapshot", "root")] {
-        fixture.wait_for_line(&[("op", op), ("user", user), ("result", "ResourceExhausted")]);
-    }
-    drop(open_streams);
-
-    // No memory left for the response.
-    for key in ["in/a", "in/b", "in/c", "in/d", "in/e"] {
-        let value = vec![b'v'; 1 << 20].into();
-        let put = pb::PutRequest { key: key.into(), value, ..pb::PutRequest::default() };
-        unary(&grpc, &bob, "/etcdserverpb.KV/Put", &put).unwrap();
-    }
-    let options = ClientOptions { window_bytes: 1024, connection_window_bytes: 65_535 };
-    let slow_client = Grpc::connect_with(fixture.server.client_addr(), options);
-    let open_streams = poll(TIMEOUT, || {
-        // The permits are freed when the server has noticed the closed watches.
-        let mut open_streams = start(&slow_client, &bob, RANGE_STREAM, &range("in/", "in0"));
-        open_streams.recv_bytes().is_ok().then_some(open_streams)
-    });
-    let mut open_streams = open_streams.expect("a new stream is accepted");
-    let refused = poll(TIMEOUT, || {
-        unary(&grpc, &bob, "/etcdserverpb.KV/Range", &range("in/a", "in/d")).err()
-    });
-    assert_eq!(refused.and_then(|status| status.code), Some(8));
-    fixture.wait_for_line(&[("op", "range"), ("key", "in/a"), ("result", "ResourceExhausted")]);
-    assert_eq!(fixture.count(&[("op", "range"), ("result", "ok")]), 0);
-
-    // Streams that end later because the user was deleted.
-    let mut keep_alive = start(&grpc, &bob, KEEP_ALIVE, &pb::LeaseKeepAliveRequest { id: 7 });
-    assert!(keep_alive.recv_bytes().unwrap().is_some());
-    let leader_key = pb::PutRequest { key: "in/x/1".into(), ..pb::PutRequest::default() };
-    unary(&grpc, &bob, "/etcdserverpb.KV/Put", &leader_key).unwrap();
-    let mut observe = start(&grpc, &bob, OBSERVE, &name("in/x"));
-    assert!(observe.recv_bytes().unwrap().is_some());
-    let delete_user = pb::AuthUserDeleteRequest { name: "bob".into() };
-    unary(&grpc, &root, "/etcdserverpb.Auth/UserDelete", &delete_user).unwrap();
-    assert!(observe.recv_bytes().is_err());
-    fixture.wait_for_line(&[
-        ("op", "observe"),
-        ("key", "in/x"),
-        ("user", "bob"),
-        ("result", "Unknown"),
-    ]);
-    keep_alive.send(&pb::LeaseKeepAliveRequest { id: 7 });
-    assert!(keep_alive.recv_bytes().is_err());
-    fixture.wait_for_line(&[
-        ("op", "lease-keep-alive"),
-        ("user", "bob"),
-        ("result", "Unauthenticated"),
-    ]);
-    while open_streams.recv_bytes().is_ok_and(|chunk| chunk.is_some()) {}
-    let fields = [("op", "range"), ("range_end", "in0"), ("result", "Unauthenticated")];
-    fixture.wait_for_line(&fields);
-}
-
-/// A change whose client disconnected is logged, because it may have been executed.
+/// A change whose client disconnected is logged, because it may have been applied.
 #[test]
 fn a_change_of_a_disconnected_client_is_logged_as_abandoned() {
     let fixture = Fixture::start(&[]);
@@ -568,9 +321,8 @@ fn a_change_of_a_disconnected_client_is_logged_as_abandoned() {
     assert!(line["result"] == "abandoned" || line["result"] == "400", "{line}");
 }
 
-/// Full files are rotated, and an orderly stop loses no line.
 #[test]
-fn full_files_are_rotated_and_a_stop_loses_no_line() {
+fn full_files_are_rotated_and_a_graceful_shutdown_loses_no_line() {
     const MANY: usize = 150;
     let mut fixture = Fixture::start(&["--audit-log-max-bytes=4096", "--audit-log-max-files=3"]);
     let mut http = fixture.http();
@@ -591,7 +343,7 @@ fn full_files_are_rotated_and_a_stop_loses_no_line() {
 }
 
 #[test]
-fn an_unwritable_log_file_is_a_start_error() {
+fn an_unwritable_log_file_prevents_startup() {
     let mut server = Server::prepare(&["--audit-log=/nowhere/audit.log"]);
     server.spawn();
     assert!(!server.wait_exit().success());
