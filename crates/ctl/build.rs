@@ -59,7 +59,7 @@ fn main() -> Result<(), Box<dyn Error>> {
 /// Adds attributes so that a message is serialized as Go serializes etcd's structures: names of the interface file,
 /// no fields with default values, bytes in base64, enums as numbers.
 fn serialize_like_go(config: &mut prost_build::Config, package: &str, message: &DescriptorProto) {
-    const SKIP: &str = "skip_serializing_if = \"crate::api::is_default\"";
+    const SKIP: &str = "skip_serializing_if = \"crate::rpc::api::is_default\"";
     let path = format!(".{package}.{}", message.name());
     // The other names are given; this is for the field that holds a `oneof`.
     config.message_attribute(
@@ -70,8 +70,8 @@ fn serialize_like_go(config: &mut prost_build::Config, package: &str, message: &
         let name = field.name();
         let is_repeated = field.label() == prost_types::field_descriptor_proto::Label::Repeated;
         let with = match (field.r#type(), is_repeated) {
-            (Type::Bytes, false) => ", serialize_with = \"crate::api::base64\"",
-            (Type::Bytes, true) => ", serialize_with = \"crate::api::base64_list\"",
+            (Type::Bytes, false) => ", serialize_with = \"crate::rpc::api::base64\"",
+            (Type::Bytes, true) => ", serialize_with = \"crate::rpc::api::base64_list\"",
             _ => "",
         };
         if let Some(index) = field.oneof_index {

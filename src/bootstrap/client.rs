@@ -8,9 +8,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use callboard_common::http1::{Connection, upgraded_stream};
 use http_body_util::{BodyExt, Full, Limited};
 use hyper::{Method, Request, Response, Uri, body::Body, header};
-use hyper_util::rt::TokioIo;
 use tokio::{net::TcpStream, time::timeout};
 
 use crate::tls::{Destination, Dialer, MaybeTlsStream, PeerAddress};
@@ -141,11 +141,7 @@ impl Client {
             .unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()))
             .map_err(|error| ClientError::Connect(connected_to(), error))?;
         let http_error = |error| ClientError::Http(server.clone(), error);
-        let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-            .await
-            .map_err(http_error)?;
-        let connection = tokio::spawn(connection);
-        let guard = AbortOnDrop(connection.abort_handle());
+        let mut connection = Connection::open(stream).await.map_err(http_error)?;
         if self.proxy.is_none() || destination.is_secure {
             // A server gets only the path. An HTTP proxy that reads the request needs the whole URI.
             let path = uri.path_and_query().map_or("/", |path| path.as_str());
@@ -153,11 +149,10 @@ impl Client {
         }
         let host = header::HeaderValue::from_str(&server).map_err(hyper::http::Error::from)?;
         request.headers_mut().insert(header::HOST, host);
-        let response = sender.send_request(request).await.map_err(http_error)?;
+        let response = connection.send(request).await.map_err(http_error)?;
         let (head, body) = response.into_parts();
         let body = Limited::new(body, self.body_bytes_max).collect().await;
         let body = body.map_err(|error| ClientError::Body(server.clone(), error))?.to_bytes();
-        drop(guard);
         Ok(Response::from_parts(head, body))
     }
 }
@@ -172,36 +167,20 @@ async fn open_tunnel(tcp: TcpStream, destination: &Destination) -> io::Result<Tc
     let target = format!("{host}:{}", destination.port);
     let request = Request::connect(&target).header(header::HOST, &target);
     let request = request.body(Full::<Bytes>::default()).map_err(io::Error::other)?;
-    let io = TokioIo::new(tcp);
-    let (mut sender, connection) =
-        hyper::client::conn::http1::handshake(io).await.map_err(io::Error::other)?;
-    let connection = tokio::spawn(connection.with_upgrades());
-    let guard = AbortOnDrop(connection.abort_handle());
-    let response = sender.send_request(request).await.map_err(io::Error::other)?;
+    let mut connection = Connection::open(tcp).await.map_err(io::Error::other)?;
+    let response = connection.send(request).await.map_err(io::Error::other)?;
     if !response.status().is_success() {
         return Err(io::Error::other(format!(
             "the proxy answers {} to CONNECT",
             response.status()
         )));
     }
-    let upgraded = hyper::upgrade::on(response).await.map_err(io::Error::other)?;
-    drop(guard); // the connection's task has ended with the upgrade
-    let parts = upgraded.downcast::<TokioIo<TcpStream>>();
-    let parts = parts.map_err(|_| io::Error::other("the connection to the proxy is lost"))?;
-    if !parts.read_buf.is_empty() {
+    let (tcp, read_ahead) = upgraded_stream(response).await?;
+    if !read_ahead.is_empty() {
         // In TLS the client sends first, so these bytes are not from the server.
         return Err(io::Error::other(
             "the proxy sent unexpected data after its response to CONNECT",
         ));
     }
-    Ok(parts.io.into_inner())
-}
-
-/// Aborts the task of a connection when its request ends or is cancelled.
-struct AbortOnDrop(tokio::task::AbortHandle);
-
-impl Drop for AbortOnDrop {
-    fn drop(&mut self) {
-        self.0.abort();
-    }
+    Ok(tcp)
 }

@@ -11,7 +11,8 @@ use std::{
 };
 
 use base64::{Engine as _, engine::general_purpose::STANDARD, prelude::BASE64_URL_SAFE_NO_PAD};
-use callboard_ctl::{context::Program, revision_times, sizes::format_size};
+use callboard_common::sizes::format_size;
+use callboard_ctl::{keys::revision_times::RevisionOrTime, settings::Program};
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use super::{
@@ -277,7 +278,8 @@ impl Backup {
         let found = describe(&restored);
         let Restored { state, meta, .. } = restored;
         let loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
-        let summary = restore_state(args, &self.disk, loaded, folder)?;
+        let summary = restore_state(args, &self.disk, loaded, folder);
+        let summary = summary.map_err(|error| error.to_string())?;
         Ok(format!("{found}\n{summary}"))
     }
 
@@ -319,12 +321,12 @@ fn moment(args: &ArgMatches) -> Result<Moment, String> {
     }
     let flag = if args.contains_id("time") { "time" } else { "to" };
     let Some(text) = args.get_one::<String>(flag) else { return Ok(Moment::Newest) };
-    Ok(match revision_times::Moment::parse(text).map_err(|error| format!("--{flag}: {error}"))? {
-        revision_times::Moment::Revision(_) if flag == "time" => {
+    Ok(match RevisionOrTime::parse(text).map_err(|error| format!("--{flag}: {error}"))? {
+        RevisionOrTime::Revision(_) if flag == "time" => {
             return Err(format!("--time: {text} is no time; for a revision use --revision"));
         }
-        revision_times::Moment::Revision(revision) => Moment::Revision(Revision(revision as u64)),
-        revision_times::Moment::Time(time) => {
+        RevisionOrTime::Revision(revision) => Moment::Revision(Revision(revision as u64)),
+        RevisionOrTime::Time(time) => {
             Moment::Time(UnixNanos(u64::try_from(time.as_nanosecond()).unwrap_or_default()))
         }
     })

@@ -108,15 +108,18 @@ pub(super) fn most_similar(name: &str) -> Option<String> {
     (score > 0.8).then(|| known.to_owned())
 }
 
+/// A shell for which no completion script can be generated.
+#[derive(Debug, thiserror::Error)]
+#[error("{0:?} is not a shell; allowed: bash, elvish, fish, powershell, zsh")]
+pub(super) struct UnknownShell(String);
+
 /// Returns the script for a shell that completes the command lines of a program.
-pub(super) fn completion(program: &str, shell: &str) -> Result<Vec<u8>, String> {
-    let shell = Shell::from_str(shell, true).map_err(|_| {
-        format!("{shell:?} is not a shell; allowed: bash, elvish, fish, powershell, zsh")
-    })?;
+pub(super) fn completion(program: &str, shell: &str) -> Result<Vec<u8>, UnknownShell> {
+    let shell = Shell::from_str(shell, true).map_err(|_| UnknownShell(shell.to_owned()))?;
     let mut script = Vec::new();
     let mut command = match program {
         "etcdctl" => callboard_ctl::command(),
-        "etcdutl" => callboard_ctl::etcdutl::UtilityLine::command(),
+        "etcdutl" => callboard_ctl::commands::etcdutl::UtilityLine::command(),
         _ => all_commands(),
     };
     clap_complete::generate(shell, &mut command, program, &mut script);
@@ -124,10 +127,9 @@ pub(super) fn completion(program: &str, shell: &str) -> Result<Vec<u8>, String> 
 }
 
 /// Writes a manual page for each command into `folder`.
-pub(super) fn write_man_pages(folder: &Path) -> Result<(), String> {
-    let failed = |error: std::io::Error| format!("{}: {error}", folder.display());
-    fs::create_dir_all(folder).map_err(failed)?;
-    clap_mangen::generate_to(all_commands(), folder).map_err(failed)
+pub(super) fn write_man_pages(folder: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(folder)?;
+    clap_mangen::generate_to(all_commands(), folder)
 }
 
 #[cfg(test)]

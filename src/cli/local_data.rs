@@ -2,7 +2,10 @@
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
-use callboard_ctl::local_data::{KeyspaceHash, LocalData, RestoreRequest, SnapshotStatus};
+use callboard_ctl::{
+    error::CommandError,
+    local_data::{KeyspaceHash, LocalData, LocalDataError, RestoreRequest, SnapshotStatus},
+};
 
 use super::log_entry;
 use crate::{
@@ -25,8 +28,8 @@ use crate::{
 pub(super) struct StoredData;
 
 impl LocalData for StoredData {
-    fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, String> {
-        let status = etcd_db::status(&RealDisk, file).map_err(|error| error.to_string())?;
+    fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, LocalDataError> {
+        let status = etcd_db::status(&RealDisk, file).map_err(LocalDataError::storage)?;
         Ok(SnapshotStatus {
             hash: status.hash,
             revision: status.revision.0,
@@ -35,23 +38,25 @@ impl LocalData for StoredData {
         })
     }
 
-    fn restore(&self, request: &RestoreRequest) -> Result<String, String> {
+    fn restore(&self, request: &RestoreRequest) -> Result<String, LocalDataError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         // Each member of a new cluster reads the same snapshot by itself, and all must get the same state: there, changes
         // whose time is not in the file have none.
         let is_alone = !request.initial_cluster.contains(',');
         let time = if is_alone { clock::wall_clock() } else { UnixNanos(0) };
-        let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", request.file.display());
-        let mut loaded =
-            member_init::load(&*disk, &request.file, time).map_err(|error| failed(&error))?;
+        let mut loaded = member_init::load(&*disk, &request.file, time)
+            .map_err(|error| LocalDataError::read(&request.file, error))?;
         if !request.skip_hash_check {
             let has_checksum = member_init::has_checksum(&*disk, &request.file);
-            if !has_checksum.map_err(|error| error.to_string())? {
-                return Err("snapshot missing hash but --skip-hash-check=false".to_owned());
+            if !has_checksum.map_err(LocalDataError::storage)? {
+                return Err(LocalDataError::MissingHash);
             }
         }
         if let Some(by) = request.bump_revision {
-            loaded.state.raise_revision(by.get()).map_err(|error| failed(&error))?;
+            loaded
+                .state
+                .raise_revision(by.get())
+                .map_err(|error| LocalDataError::read(&request.file, error))?;
         }
         // So they also compute the same ids, and other ones than the old cluster had.
         let token =
@@ -68,7 +73,7 @@ impl LocalData for StoredData {
             &request.data_dir,
             request.wal_dir.as_deref(),
         )
-        .map_err(|error| error.to_string())?;
+        .map_err(LocalDataError::storage)?;
         Ok(format!(
             "{notices}restored revision {} with {} keys into {}: cluster {id:x} of {count}, added member {own_id:x}",
             state.revision,
@@ -77,11 +82,11 @@ impl LocalData for StoredData {
         ))
     }
 
-    fn hash_kv(&self, file: &Path, revision: i64) -> Result<KeyspaceHash, String> {
-        let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", file.display());
+    fn hash_kv(&self, file: &Path, revision: i64) -> Result<KeyspaceHash, LocalDataError> {
         let loaded = member_init::load(&RealDisk, file, clock::wall_clock())
-            .map_err(|error| failed(&error))?;
-        let (hash, revision) = hash_kv(&loaded.state, revision).map_err(|error| failed(&error))?;
+            .map_err(|error| LocalDataError::read(file, error))?;
+        let (hash, revision) =
+            hash_kv(&loaded.state, revision).map_err(|error| LocalDataError::read(file, error))?;
         let compacted = loaded.state.compacted.0;
         let compact_revision = if compacted == 0 { -1 } else { compacted as i64 };
         Ok(KeyspaceHash { hash, revision, compact_revision })
@@ -91,17 +96,18 @@ impl LocalData for StoredData {
         &self,
         data_dir: &Path,
         wal_dir: Option<&Path>,
-        print: &mut dyn FnMut(&str) -> Result<(), String>,
-    ) -> Result<(), String> {
+        print: &mut dyn FnMut(&str) -> Result<(), CommandError>,
+    ) -> Result<(), LocalDataError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        let failed = |error: &dyn std::fmt::Display| format!("{}: {error}", data_dir.display());
-        let data_dir =
-            DataDir::inspect(&*disk, data_dir, wal_dir).map_err(|error| failed(&error))?;
-        let mut replay = WalReplay::open_all(disk, data_dir.wal(), WalOptions::default())
-            .map_err(|error| failed(&error))?;
+        let directory = DataDir::inspect(&*disk, data_dir, wal_dir)
+            .map_err(|error| LocalDataError::read(data_dir, error))?;
+        let mut replay = WalReplay::open_all(disk, directory.wal(), WalOptions::default())
+            .map_err(|error| LocalDataError::read(data_dir, error))?;
         // An entry is committed when a later record says so. Until then another can replace it.
         let mut uncommitted: VecDeque<Entry> = VecDeque::new();
-        while let Some(record) = replay.next().map_err(|error| failed(&error))? {
+        while let Some(record) =
+            replay.next().map_err(|error| LocalDataError::read(data_dir, error))?
+        {
             match record {
                 Record::Entry(entry) => {
                     while uncommitted.back().is_some_and(|last| last.index >= entry.index) {
@@ -120,14 +126,17 @@ impl LocalData for StoredData {
             }
         }
         // After a crash the log may not say that its last entries were committed.
-        uncommitted.iter().try_for_each(|entry| print(&log_entry::line(entry, false)?))
+        uncommitted.iter().try_for_each(|entry| Ok(print(&log_entry::line(entry, false)?)?))
     }
 }
 
 /// Returns the cluster that a request describes, with ids made from `token`.
-fn restored_cluster(request: &RestoreRequest, token: &str) -> Result<RestoredCluster, String> {
+fn restored_cluster(
+    request: &RestoreRequest,
+    token: &str,
+) -> Result<RestoredCluster, LocalDataError> {
     let initial = parse_members(&request.initial_cluster)
-        .map_err(|reason| format!("--initial-cluster: {reason}"))?;
+        .map_err(|reason| LocalDataError::InitialCluster(reason.to_string()))?;
     let advertised = Url::parse_list(&request.initial_advertise_peer_urls.join(","));
     let is_advertised = |member: &InitialMember| {
         advertised.as_ref().is_ok_and(|urls| have_same_addresses(&member.peer_urls, urls))
@@ -145,16 +154,11 @@ fn restored_cluster(request: &RestoreRequest, token: &str) -> Result<RestoredClu
         })
         .collect();
     let own = members.iter().find(|member| member.name == request.name);
-    let own = own.ok_or_else(|| {
-        format!("couldn't find local name {:?} in the initial cluster configuration", request.name)
-    })?;
+    let own = own.ok_or_else(|| LocalDataError::UnknownMember(request.name.clone()))?;
     if !has_same_urls {
-        return Err(format!(
-            "--initial-cluster has {} for {}, but --initial-advertise-peer-urls is {}",
-            own.peer_urls.join(","),
-            own.name,
-            request.initial_advertise_peer_urls.join(","),
-        ));
+        let (name, listed) = (own.name.clone(), own.peer_urls.clone());
+        let advertised = request.initial_advertise_peer_urls.clone();
+        return Err(LocalDataError::PeerUrlMismatch { name, listed, advertised });
     }
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     Ok(RestoredCluster { id: cluster_id(&ids), own_id: own.id, members })

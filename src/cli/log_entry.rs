@@ -1,5 +1,6 @@
 //! Prints an entry of the log as a line of JSON. Requests have the form that the v3 API's JSON gives them.
 
+use callboard_ctl::local_data::LocalDataError;
 use serde_json::{Value, json};
 
 use crate::{
@@ -18,7 +19,7 @@ use crate::{
 
 /// Returns the line for an entry, without a line end. `uncertain` marks an entry at the end of the log that may not
 /// have been committed.
-pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, String> {
+pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, LocalDataError> {
     let mut line = json!({ "index": entry.index, "term": entry.term });
     if !is_committed {
         line["uncertain"] = true.into();
@@ -26,7 +27,7 @@ pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, String> 
     let encoded = entry.proposal();
     if !encoded.is_empty() {
         let proposal = Proposal::decode(encoded)
-            .map_err(|error| format!("entry {} cannot be read: {error}", entry.index))?;
+            .map_err(|error| LocalDataError::Entry(entry.index.0, error.into()))?;
         let time = jiff::Timestamp::from_nanosecond(proposal.time.0.into());
         line["time"] = time.map_or(Value::Null, |time| time.to_string().into());
         line["member"] = format!("{:x}", proposal.member).into();

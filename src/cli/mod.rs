@@ -20,7 +20,7 @@ use std::ffi::{OsStr, OsString};
 use std::io::Write;
 use std::path::{Path, PathBuf};
 
-use callboard_ctl::context::Program;
+use callboard_ctl::settings::Program;
 use clap::{Arg, Command, value_parser};
 
 use crate::config::ETCD_VERSION;
@@ -123,7 +123,7 @@ fn run_with(
         Some("man") => write_man_pages(args, &mut streams),
         _ => {
             let name = first.to_string_lossy();
-            if let Some(error) = refuse_command(&name) {
+            if let Some(error) = reject_command(&name) {
                 streams.print_error(error);
                 return 2;
             }
@@ -138,7 +138,7 @@ fn run_client(program: Program, args: Vec<OsString>, environment: Vec<(OsString,
 }
 
 /// Returns an error if `name` is neither a command of the client nor one of the options that all of them have.
-fn refuse_command(name: &str) -> Option<String> {
+fn reject_command(name: &str) -> Option<String> {
     let client = callboard_ctl::command();
     if let Some(flag) = name.strip_prefix('-') {
         let flag = flag.trim_start_matches('-').split('=').next()?;
@@ -212,7 +212,7 @@ fn write_man_pages(mut args: impl Iterator<Item = OsString>, streams: &mut StdSt
     match help::write_man_pages(Path::new(&folder)) {
         Ok(()) => 0,
         Err(error) => {
-            streams.print_error(format_args!("man: {error}"));
+            streams.print_error(format_args!("man: {}: {error}", folder.display()));
             1
         }
     }

@@ -14,8 +14,8 @@ use crate::identity::{cluster_id, member_id};
 use crate::storage::{
     disk::{Disk, RealDisk},
     etcd_db::ImportedDatabase,
-    member_init::{self, RestoredCluster},
-    mvcc::{Member, State},
+    member_init::{self, MemberInitError, RestoredCluster},
+    mvcc::{Member, RaiseRevisionError, State},
 };
 use crate::types::ClusterId;
 
@@ -24,6 +24,15 @@ const PEER_URLS: &str = "initial-advertise-peer-urls";
 const TOKEN: &str = "initial-cluster-token";
 const BUMP_REVISION: &str = "bump-revision";
 const MARK_COMPACTED: &str = "mark-compacted";
+
+/// Why a data directory cannot be restored.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum RestoreError {
+    #[error(transparent)]
+    BumpRevision(#[from] RaiseRevisionError),
+    #[error(transparent)]
+    Storage(#[from] MemberInitError),
+}
 
 pub(super) fn command() -> Command {
     let path = || value_parser!(PathBuf);
@@ -108,7 +117,7 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let loaded = member_init::load(&*disk, file, clock::wall_clock());
-    let loaded = loaded.map_err(|error| error.to_string());
+    let loaded = loaded.map_err(RestoreError::from);
     let restored = loaded.and_then(|loaded| restore_state(&matches, &disk, loaded, folder));
     match restored {
         Ok(summary) => {
@@ -128,9 +137,9 @@ pub(super) fn restore_state(
     disk: &Arc<dyn Disk>,
     mut loaded: ImportedDatabase,
     folder: &Path,
-) -> Result<String, String> {
+) -> Result<String, RestoreError> {
     if let Some(&by) = matches.get_one::<u64>(BUMP_REVISION) {
-        loaded.state.raise_revision(by).map_err(|error| error.to_string())?;
+        loaded.state.raise_revision(by)?;
     }
     let notices = loaded.notice_lines();
     let source = if loaded.is_from_etcd { "etcd's data" } else { "a snapshot" };
@@ -138,8 +147,7 @@ pub(super) fn restore_state(
     let wal_dir = matches.get_one::<PathBuf>("wal-dir").map(PathBuf::as_path);
     let (id, member) = new_member.clone();
     let cluster = RestoredCluster { id, own_id: member.id, members: vec![member] };
-    let state = member_init::restore(disk, loaded, cluster, folder, wal_dir);
-    let state = state.map_err(|error| error.to_string())?;
+    let state = member_init::restore(disk, loaded, cluster, folder, wal_dir)?;
     Ok(notices + &summary(source, &state, &new_member))
 }
 

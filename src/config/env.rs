@@ -10,7 +10,7 @@ use super::build::{RawSetting, RawSettings, path_text};
 use super::error::{ConfigError, ValueSource, did_you_mean};
 use super::flags::Flags;
 use super::settings::{SETTINGS, by_name, nearest_name};
-use callboard_common::go_values::unquoted;
+use callboard_common::{client_options::CLIENT_OPTIONS, go_values::unquoted};
 
 /// The prefixes of variables, in order of precedence.
 const PREFIXES: [&str; 2] = ["CALLBOARD_", "ETCD_"];
@@ -91,7 +91,7 @@ impl Variables {
             let suffix = PREFIXES.iter().find_map(|p| name.strip_prefix(p)).unwrap_or(name);
             let flag = suffix.to_ascii_lowercase().replace('_', "-");
             let is_client_option =
-                || name.starts_with("CALLBOARD_") && callboard_ctl::is_common_option(&flag);
+                || name.starts_with("CALLBOARD_") && CLIENT_OPTIONS.contains(&flag.as_str());
             if by_name(&flag).is_none() && !NOT_SETTINGS.contains(&suffix) && !is_client_option() {
                 let nearest = nearest_name(&flag).map(|flag| {
                     format!(

@@ -8,11 +8,13 @@ use std::{
 };
 
 use actix_http::{Method, Request, StatusCode, header};
-use callboard_ctl::{
-    cluster_state::{Alarm, ClusterJson, ClusterState, EndpointState, MemberState, Role, unix_now},
-    http_client::HttpClient,
-    metrics::Metrics,
-    problems::{self, Severity},
+use callboard_common::{
+    cluster::{
+        Alarm, ClusterJson, ClusterState, EndpointState, MemberState, Metrics, ProbeError, Role,
+        unix_now,
+    },
+    diagnostics::{self, Severity},
+    http1::HttpClient,
 };
 use futures_util::future::join_all;
 use serde::Serialize;
@@ -42,7 +44,7 @@ struct ResponseJson<'a> {
     /// The member that answers.
     member_id: String,
     #[serde(flatten)]
-    cluster: ClusterJson<'a, problems::Problem>,
+    cluster: ClusterJson<'a, diagnostics::Problem>,
 }
 
 /// Handles `/cluster`. While authentication is on, it needs a user; with `--metrics-auth` the user `root`.
@@ -78,14 +80,14 @@ pub fn handle(api: &Arc<ApiContext>, request: &Request) -> RouteOutcome {
 async fn respond(api: &ApiContext) -> ApiResponse {
     let mut last = api.cluster_state.lock().await;
     if last.as_ref().is_none_or(|(time, _)| time.elapsed() > FRESH) {
-        let mut state = inquire(api).await;
+        let mut state = probe_cluster(api).await;
         if let Some((_, earlier)) = &*last {
             state.compare(earlier);
         }
         *last = Some((now(), state));
     }
     let Some((_, state)) = &*last else { return response::not_found() };
-    let problems = problems::find(state);
+    let problems = diagnostics::find(state);
     let is_healthy = problems.iter().all(|problem| problem.severity == Severity::Advice);
     let body = serde_json::to_vec(&ResponseJson {
         member_id: format!("{:x}", api.published.identity.member_id),
@@ -97,7 +99,7 @@ async fn respond(api: &ApiContext) -> ApiResponse {
 }
 
 /// Asks all members at the same time.
-async fn inquire(api: &ApiContext) -> ClusterState {
+async fn probe_cluster(api: &ApiContext) -> ClusterState {
     let published = api.published.state.load_full();
     let client = HttpClient::new(Arc::clone(&api.peer_dialer), TIMEOUT);
     let members = published.members().iter().map(|member| describe(api, &client, member));
@@ -127,11 +129,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
         name: member.name.clone(),
         is_learner: member.learner,
         peer_urls: member.peer_urls.clone(),
-        endpoints: member
-            .client_urls
-            .iter()
-            .map(|url| EndpointState { url: url.clone(), error: None })
-            .collect(),
+        endpoints: member.client_urls.iter().map(|url| EndpointState::new(url)).collect(),
         role: if member.name.is_empty() { Role::NotStarted } else { Role::Down },
         leader: api.published.raft.leader().map(|leader| leader.0),
         ..MemberState::default()
@@ -139,13 +137,14 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
     if member.id == api.published.identity.member_id {
         let started = now();
         let read = api.read_index().await;
-        described.read = Some(read.map(|()| started.elapsed()).map_err(|error| error.to_string()));
+        let read = read.map_err(|error| ProbeError::Request(error.to_string()));
+        described.read = Some(read.map(|()| started.elapsed()));
         described.version = Some(program(env!("CARGO_PKG_VERSION")));
         described.metrics_time = Some(now());
         described.add_metrics(Metrics::parse(&scrape::text(api)));
         return described;
     }
-    match ask(client, &member.peer_urls).await {
+    match fetch_metrics(client, &member.peer_urls).await {
         Ok(page) => {
             let metrics = Metrics::parse(&page);
             let version = metrics.info("callboard_build_info", "version");
@@ -160,9 +159,9 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
                 // An earlier version, or one that shows its metrics to nobody.
                 let is_leader = described.leader == Some(member.id.0);
                 described.role = if is_leader { Role::Leader } else { Role::Unknown };
-                described.metrics_error = Some(error);
+                described.metrics_error = Some(error.to_string());
             } else if let Some(endpoint) = described.endpoints.first_mut() {
-                endpoint.error = Some(error);
+                endpoint.error = Some(error.to_string());
             }
         }
     }
@@ -179,20 +178,18 @@ fn program(version: &str) -> String {
 }
 
 /// Reads the metrics of another member at the first peer URL that answers.
-async fn ask(client: &HttpClient, urls: &[String]) -> Result<String, String> {
-    let mut error = "it has no peer URL".to_owned();
+async fn fetch_metrics(client: &HttpClient, urls: &[String]) -> Result<String, ProbeError> {
+    let mut error = ProbeError::NoPeerUrl;
     for url in urls {
         let Some(address) = PeerAddress::parse(url) else { continue };
-        let request = http::Request::get("/metrics").body(http_body_util::Full::default());
-        let Ok(request) = request else { continue };
-        let response = tokio::time::timeout(TIMEOUT, client.send(&address, request, None)).await;
+        let response = tokio::time::timeout(TIMEOUT, client.get(&address, "/metrics")).await;
         error = match response {
             Ok(Ok(response)) if response.status() == StatusCode::OK.as_u16() => {
                 return Ok(String::from_utf8_lossy(response.body()).into_owned());
             }
-            Ok(Ok(_)) => "it does not show its metrics to other members".to_owned(),
-            Ok(Err(error)) => error.to_string(),
-            Err(_) => "no response in time".to_owned(),
+            Ok(Ok(_)) => ProbeError::NoMetricsOnPeerPort,
+            Ok(Err(error)) => ProbeError::Request(error.to_string()),
+            Err(_) => ProbeError::Deadline,
         };
     }
     Err(error)

@@ -3,33 +3,35 @@
 //! After a failure the error tells whether the endpoint can have received the request, so that callers never send a
 //! write twice.
 
+mod pool;
+
 use std::{
     fmt,
     future::Future,
     io,
     pin::Pin,
-    sync::{Arc, Mutex, PoisonError},
+    sync::Arc,
     task::{Context, Poll},
     time::Duration,
 };
 
 use bytes::Bytes;
+use callboard_common::http1::Connection;
 use http_body_util::Full;
 use hyper::{
     Method, Request, Uri,
     body::{Body, Incoming},
-    client::conn::http1::{self, SendRequest},
+    client::conn::http1,
     header::{HOST, HeaderMap, HeaderValue},
     http::response,
 };
-use hyper_util::rt::TokioIo;
-use tokio::{net::TcpStream, task::JoinHandle, time::Sleep};
+use tokio::{net::TcpStream, time::Sleep};
 
+pub use self::pool::Pool;
+use self::pool::UpstreamConnection;
 use super::director::Endpoint;
 use crate::{config, tls::Dialer};
 
-/// The most idle connections to one endpoint.
-const IDLE_MAX: usize = 64;
 /// Time without data after which the kernel checks whether a connection is still alive.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
@@ -99,7 +101,7 @@ pub async fn send(
     // The endpoint may have closed an idle connection. Usually that is noticed before anything is sent. The message
     // is then returned, and sent over the next connection.
     while let Some(connection) = endpoint.pool.take() {
-        match connection.send(message, endpoint, settings).await {
+        match exchange(connection, message, endpoint, settings).await {
             Ok(response) => return Ok(response),
             Err((_, Some(unsent))) => message = unsent,
             Err((_, None)) if request.is_repeatable() => {
@@ -109,10 +111,8 @@ pub async fn send(
             Err((error, None)) => return Err(error),
         }
     }
-    let connection = UpstreamConnection::dial(endpoint, settings, dialer)
-        .await
-        .map_err(UpstreamError::NotSent)?;
-    let result = connection.send(message, endpoint, settings).await;
+    let connection = dial(endpoint, settings, dialer).await.map_err(UpstreamError::NotSent)?;
+    let result = exchange(connection, message, endpoint, settings).await;
     result.map_err(|(error, unsent)| match (error, unsent) {
         (UpstreamError::NoResponse(why), Some(_)) => UpstreamError::NotSent(io::Error::other(why)),
         (error, _) => error,
@@ -127,107 +127,56 @@ async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
     tokio::time::timeout(limit, future).await.ok()
 }
 
-/// A connection to an endpoint. Closed when it is dropped.
-#[derive(Debug)]
-struct UpstreamConnection {
-    sender: SendRequest<Full<Bytes>>,
-    task: JoinHandle<()>,
+/// Opens a connection to an endpoint.
+async fn dial(
+    endpoint: &Endpoint,
+    settings: &config::ProxyConfig,
+    dialer: &Dialer,
+) -> io::Result<UpstreamConnection> {
+    let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
+    let connecting = TcpStream::connect(endpoint.url.address());
+    let tcp = within(settings.dial_timeout, connecting).await.ok_or_else(timed_out)??;
+    tcp.set_nodelay(true)?;
+    rustix::net::sockopt::set_socket_keepalive(&tcp, true)?;
+    rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
+    let write_timeout = u32::try_from(settings.write_timeout.as_millis()).unwrap_or(u32::MAX);
+    rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
+    let destination = endpoint.destination();
+    let handshake = dialer.handshake(&destination, tcp);
+    let io =
+        tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| timed_out())??;
+    let mut builder = http1::Builder::new();
+    builder.title_case_headers(true);
+    Connection::open_with(&builder, io).await.map_err(io::Error::other)
 }
 
-impl Drop for UpstreamConnection {
-    fn drop(&mut self) {
-        self.task.abort();
+/// Sends a request and waits for the head of the response. If nothing was sent, the error has the request.
+async fn exchange(
+    mut connection: UpstreamConnection,
+    request: Request<Full<Bytes>>,
+    endpoint: &Arc<Endpoint>,
+    settings: &config::ProxyConfig,
+) -> Result<UpstreamResponse, (UpstreamError, Option<Request<Full<Bytes>>>)> {
+    let sending = connection.try_send(request);
+    let Some(result) = within(settings.read_timeout, sending).await else {
+        return Err((UpstreamError::NoResponse("i/o timeout".to_owned()), None));
+    };
+    let response = result.map_err(|mut error| {
+        let unsent = error.take_message();
+        (UpstreamError::NoResponse(error.into_error().to_string()), unsent)
+    })?;
+    let (head, incoming) = response.into_parts();
+    let mut body = UpstreamBody {
+        incoming,
+        connection: Some(connection),
+        endpoint: Arc::clone(endpoint),
+        read_timeout: settings.read_timeout,
+        timeout: None,
+    };
+    if body.incoming.is_end_stream() {
+        body.return_connection();
     }
-}
-
-impl UpstreamConnection {
-    async fn dial(
-        endpoint: &Endpoint,
-        settings: &config::ProxyConfig,
-        dialer: &Dialer,
-    ) -> io::Result<UpstreamConnection> {
-        let timed_out = || io::Error::from(io::ErrorKind::TimedOut);
-        let connecting = TcpStream::connect(endpoint.url.address());
-        let tcp = within(settings.dial_timeout, connecting).await.ok_or_else(timed_out)??;
-        tcp.set_nodelay(true)?;
-        rustix::net::sockopt::set_socket_keepalive(&tcp, true)?;
-        rustix::net::sockopt::set_tcp_keepidle(&tcp, KEEPALIVE)?;
-        let write_timeout = u32::try_from(settings.write_timeout.as_millis()).unwrap_or(u32::MAX);
-        rustix::net::sockopt::set_tcp_user_timeout(&tcp, write_timeout)?;
-        let destination = endpoint.destination();
-        let handshake = dialer.handshake(&destination, tcp);
-        let io =
-            tokio::time::timeout(HANDSHAKE_TIMEOUT, handshake).await.map_err(|_| timed_out())??;
-        let (sender, connection) = http1::Builder::new()
-            .title_case_headers(true)
-            .handshake(TokioIo::new(io))
-            .await
-            .map_err(io::Error::other)?;
-        let task = tokio::spawn(async move {
-            _ = connection.await; // requests on the connection get the error
-        });
-        Ok(UpstreamConnection { sender, task })
-    }
-
-    /// Sends a request and waits for the head of the response. If nothing was sent, the error has the request.
-    async fn send(
-        mut self,
-        request: Request<Full<Bytes>>,
-        endpoint: &Arc<Endpoint>,
-        settings: &config::ProxyConfig,
-    ) -> Result<UpstreamResponse, (UpstreamError, Option<Request<Full<Bytes>>>)> {
-        let sending = self.sender.try_send_request(request);
-        let Some(result) = within(settings.read_timeout, sending).await else {
-            return Err((UpstreamError::NoResponse("i/o timeout".to_owned()), None));
-        };
-        let response = result.map_err(|mut error| {
-            let unsent = error.take_message();
-            (UpstreamError::NoResponse(error.into_error().to_string()), unsent)
-        })?;
-        let (head, incoming) = response.into_parts();
-        let mut body = UpstreamBody {
-            incoming,
-            connection: Some(self),
-            endpoint: Arc::clone(endpoint),
-            read_timeout: settings.read_timeout,
-            timeout: None,
-        };
-        if body.incoming.is_end_stream() {
-            body.return_connection();
-        }
-        Ok(UpstreamResponse { head, body })
-    }
-}
-
-/// The idle connections to an endpoint.
-#[derive(Debug, Default)]
-pub struct Pool(Mutex<Vec<UpstreamConnection>>);
-
-impl Pool {
-    /// Takes an open connection, `None` if there is none.
-    fn take(&self) -> Option<UpstreamConnection> {
-        let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        while let Some(connection) = idle.pop() {
-            if connection.sender.is_ready() {
-                return Some(connection);
-            }
-        }
-        None
-    }
-
-    /// Adds a connection. Closes it if there are enough.
-    fn put(&self, connection: UpstreamConnection) {
-        let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        idle.retain(|connection| !connection.sender.is_closed());
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
-    }
-
-    /// Returns the number of idle connections.
-    pub fn idle(&self) -> usize {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).len()
-    }
+    Ok(UpstreamResponse { head, body })
 }
 
 /// The body of a response is incomplete. The client's connection is cut then, so that the body does not look complete.
@@ -258,7 +207,7 @@ impl UpstreamBody {
         let Some(mut connection) = self.connection.take() else { return };
         let endpoint = Arc::clone(&self.endpoint);
         tokio::spawn(async move {
-            if connection.sender.ready().await.is_ok() {
+            if connection.ready().await.is_ok() {
                 endpoint.pool.put(connection);
             }
         });

@@ -7,7 +7,7 @@ use std::{
 };
 
 use actix::Recipient;
-use callboard_ctl::cluster_state::ClusterState;
+use callboard_common::cluster::ClusterState;
 use crossbeam_channel::Sender;
 
 use crate::{

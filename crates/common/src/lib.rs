@@ -1,5 +1,11 @@
-//! What the server and the client commands of Callboard share: TLS, DNS, and Go's notation of values.
+//! Code shared by the server and the client commands: TLS, DNS, the HTTP/1.1 client, and the
+//! cluster model and diagnostics behind `/cluster` and `callboard doctor`.
 
+pub mod client_options;
+pub mod cluster;
+pub mod diagnostics;
 pub mod dns;
 pub mod go_values;
+pub mod http1;
+pub mod sizes;
 pub mod tls;

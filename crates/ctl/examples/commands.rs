@@ -9,8 +9,9 @@ use std::{
 };
 
 use callboard_ctl::{
-    context::Program,
-    local_data::{KeyspaceHash, LocalData, RestoreRequest, SnapshotStatus},
+    error::CommandError,
+    local_data::{KeyspaceHash, LocalData, LocalDataError, RestoreRequest, SnapshotStatus},
+    settings::Program,
 };
 
 /// Commands for local files need the server's storage code.
@@ -19,25 +20,25 @@ struct NoLocalData;
 const MISSING: &str = "use the program callboard for this";
 
 impl LocalData for NoLocalData {
-    fn snapshot_status(&self, _: &Path) -> Result<SnapshotStatus, String> {
-        Err(MISSING.to_owned())
+    fn snapshot_status(&self, _: &Path) -> Result<SnapshotStatus, LocalDataError> {
+        Err(LocalDataError::storage(MISSING))
     }
 
-    fn restore(&self, _: &RestoreRequest) -> Result<String, String> {
-        Err(MISSING.to_owned())
+    fn restore(&self, _: &RestoreRequest) -> Result<String, LocalDataError> {
+        Err(LocalDataError::storage(MISSING))
     }
 
-    fn hash_kv(&self, _: &Path, _: i64) -> Result<KeyspaceHash, String> {
-        Err(MISSING.to_owned())
+    fn hash_kv(&self, _: &Path, _: i64) -> Result<KeyspaceHash, LocalDataError> {
+        Err(LocalDataError::storage(MISSING))
     }
 
     fn log(
         &self,
         _: &Path,
         _: Option<&Path>,
-        _: &mut dyn FnMut(&str) -> Result<(), String>,
-    ) -> Result<(), String> {
-        Err(MISSING.to_owned())
+        _: &mut dyn FnMut(&str) -> Result<(), CommandError>,
+    ) -> Result<(), LocalDataError> {
+        Err(LocalDataError::storage(MISSING))
     }
 }
 

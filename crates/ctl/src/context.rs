@@ -10,27 +10,17 @@ use std::{
 };
 
 use crate::{
-    api::Rpc,
-    connection::{Client, Credentials},
-    discovery,
     error::{CommandError, ExitStatus},
+    input::{password, quoting::shell_quoted},
     local_data::LocalData,
     output::{Output, Report},
-    password,
-    quoting::shell_quoted,
-    settings::{self, DEFAULT_ENDPOINT, GlobalArgs},
+    rpc::{
+        api::Rpc,
+        client::{Client, Credentials},
+        discovery,
+    },
+    settings::{self, DEFAULT_ENDPOINT, GlobalArgs, Program},
 };
-
-/// The name under which the program was started.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Program {
-    /// `callboard`: help, questions and messages for people.
-    Callboard,
-    /// `etcdctl`: prints exactly what etcd's tool prints.
-    Etcdctl,
-    /// `etcdutl`: the same for etcd's tool for files.
-    Etcdutl,
-}
 
 /// What every command uses.
 pub struct Context {

@@ -1,10 +1,10 @@
 //! Errors of commands, with exit statuses as etcdctl has them.
 
-use std::{fmt, io, time::Duration};
+use std::{fmt, io};
 
 use tonic::Code;
 
-use crate::refusal::Refusal;
+use crate::rpc::{RpcError, server_error::ServerErrorKind};
 
 /// The exit status of a command. The numbers are etcdctl's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,8 +38,8 @@ pub struct CommandError {
     pub explanation: Option<String>,
     /// The exit status of a program that the command ran. The process has the same one.
     pub program_status: Option<u8>,
-    /// Why a server has refused, if that is the cause.
-    pub refusal: Option<Refusal>,
+    /// The kind of error that a server reported, if that is the cause.
+    pub server_error: Option<ServerErrorKind>,
 }
 
 impl CommandError {
@@ -50,7 +50,7 @@ impl CommandError {
             message: message.into(),
             explanation: None,
             program_status: None,
-            refusal: None,
+            server_error: None,
         }
     }
 
@@ -61,7 +61,10 @@ impl CommandError {
 
     /// Creates an error for a watch that the server has ended for this reason.
     pub fn watch_ended(reason: String) -> CommandError {
-        CommandError { refusal: Refusal::parse(&reason), ..CommandError::failure(reason) }
+        CommandError {
+            server_error: ServerErrorKind::parse(&reason),
+            ..CommandError::failure(reason)
+        }
     }
 
     /// Creates an error for missing or contradictory arguments.
@@ -101,86 +104,6 @@ impl fmt::Display for CommandError {
 
 impl std::error::Error for CommandError {}
 
-/// Why an RPC failed.
-#[derive(Clone, Debug, thiserror::Error)]
-pub enum RpcError {
-    /// A server refused the request.
-    #[error("{}", go_message(*code, message))]
-    Refused {
-        /// The endpoint that responded.
-        endpoint: String,
-        /// The gRPC code.
-        code: Code,
-        /// The server's message, like `etcdserver: requested lease not found`.
-        message: String,
-    },
-    /// A server refused the name or the password of the user.
-    #[error("{message}")]
-    Login {
-        /// The endpoint that responded.
-        endpoint: String,
-        /// The server's message.
-        message: String,
-    },
-    /// No response arrived in time.
-    #[error("context deadline exceeded")]
-    Timeout {
-        /// The endpoints that were tried, each with what went wrong.
-        attempts: Vec<(String, String)>,
-        /// How long the command waited.
-        after: Duration,
-    },
-    /// No endpoint could be reached, or the connection broke.
-    #[error("{}", attempts.last().map_or("no endpoints available", |(_, cause)| cause))]
-    Unreachable {
-        /// The endpoints that were tried, each with what went wrong.
-        attempts: Vec<(String, String)>,
-    },
-    /// The connection broke before the response to a change arrived. The change may have been made.
-    #[error("{cause}")]
-    Interrupted {
-        /// The endpoint.
-        endpoint: String,
-        /// Why the connection broke.
-        cause: String,
-    },
-    /// The settings for connections are invalid.
-    #[error("{0}")]
-    Settings(String),
-}
-
-/// Returns the message of a refusal as etcdctl prints it: errors that its client does not know show their code.
-fn go_message(code: Code, message: &str) -> String {
-    if message.starts_with("etcdserver: ") {
-        return message.to_owned();
-    }
-    let code = if code == Code::Cancelled { "Canceled".to_owned() } else { format!("{code:?}") };
-    format!("rpc error: code = {code} desc = {message}")
-}
-
-impl RpcError {
-    /// Returns why a server has refused, if that is known.
-    pub fn refusal(&self) -> Option<Refusal> {
-        match self {
-            RpcError::Refused { message, .. } => Refusal::parse(message),
-            _ => None,
-        }
-    }
-
-    /// Whether a server has refused for this reason.
-    pub fn is(&self, refusal: Refusal) -> bool {
-        self.refusal() == Some(refusal)
-    }
-
-    /// Returns the gRPC code of a refusal.
-    pub fn code(&self) -> Option<Code> {
-        match self {
-            RpcError::Refused { code, .. } => Some(*code),
-            _ => None,
-        }
-    }
-}
-
 impl From<RpcError> for CommandError {
     fn from(error: RpcError) -> CommandError {
         const CHECK: &str = "is the server running, and is --endpoints right?";
@@ -193,7 +116,7 @@ impl From<RpcError> for CommandError {
             _ => ExitStatus::Error,
         };
         let explanation = match &error {
-            RpcError::Refused { endpoint, code, message } => {
+            RpcError::Rejected { endpoint, code, message } => {
                 let next_step = match code {
                     Code::Unauthenticated | Code::PermissionDenied => {
                         "\nname a user who may do this with --user"
@@ -222,7 +145,7 @@ impl From<RpcError> for CommandError {
             )),
             RpcError::Settings(_) => None,
         };
-        let refusal = error.refusal();
-        CommandError { explanation, refusal, ..CommandError::new(status, error.to_string()) }
+        let server_error = error.server_error();
+        CommandError { explanation, server_error, ..CommandError::new(status, error.to_string()) }
     }
 }

@@ -1,51 +1,26 @@
 //! The client commands of `callboard`, and etcd's tools `etcdctl` and `etcdutl`.
 //!
-//! `commands` has one module for each command. A command gets its arguments and a `Context`: it sends requests with
-//! `Context::call` and prints a `Report`, which has all output formats.
+//! `commands` has one module for each command. A command gets its arguments and a `Context`: it
+//! sends requests with `Context::call` and prints a `Report`, which has all output formats.
+//!
+//! Imports point one way: `settings` ← `rpc` ← `error` ← `output` ← `input`, `system` ← `context`
+//! ← `keys`, `documents`, `cluster`, `v2` ← `commands`.
 
-pub mod api;
-pub mod arguments;
-pub mod atomic_file;
-pub mod changes;
-pub mod cluster_state;
+pub mod cluster;
 pub mod commands;
-pub mod connection;
 pub mod context;
-pub mod cursor;
-pub mod difference;
-pub mod discovery;
 pub mod documents;
-mod encoded_call;
 pub mod error;
-pub mod etcdutl;
-mod flag_errors;
-pub mod folders;
-pub mod history;
-pub mod http_client;
-pub mod json_layout;
+pub mod input;
+pub mod keys;
 pub mod local_data;
-pub mod members;
-pub mod metrics;
 pub mod output;
-mod password;
-pub mod problems;
-pub mod programs;
 pub mod progress;
-pub mod quoting;
-pub mod range;
-pub mod refusal;
-pub mod responses;
-pub mod revision_times;
+pub mod rpc;
 mod saved_contexts;
-pub mod session;
 pub mod settings;
-pub mod signals;
-pub mod sizes;
-pub mod transactions;
+pub mod system;
 mod v2;
-pub mod watched_ranges;
-pub mod watcher;
-mod whole_requests;
 
 use std::{
     collections::HashMap,
@@ -56,12 +31,15 @@ use std::{
 use clap::{CommandFactory as _, Parser, error::ErrorKind};
 
 use self::{
-    commands::Command,
-    context::{Context, Program},
+    commands::{
+        Command,
+        etcdutl::{self, UtilityCommand, UtilityLine},
+    },
+    context::Context,
     error::{CommandError, ExitStatus},
-    etcdutl::{UtilityCommand, UtilityLine},
+    input::flag_errors,
     local_data::LocalData,
-    settings::{GivenOptions, GlobalArgs},
+    settings::{GivenOptions, GlobalArgs, Program},
 };
 
 /// A linearizable key-value store for configuration and service discovery
@@ -160,11 +138,6 @@ enum AnyCommand {
     Etcdutl(UtilityCommand),
 }
 
-/// Whether all client commands have an option with this name, which a variable can also set.
-pub fn is_common_option(name: &str) -> bool {
-    command().get_arguments().any(|option| option.get_long() == Some(name))
-}
-
 /// Returns the definition of all client commands, for help, completion and manual pages.
 pub fn command() -> clap::Command {
     CommandLine::command()
@@ -229,4 +202,17 @@ fn print_error(program: Program, error: &CommandError) {
         }
         _ => writeln!(io::stderr(), "Error: {}", error.message),
     };
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_common::client_options::CLIENT_OPTIONS;
+
+    #[test]
+    fn the_shared_list_has_exactly_the_global_options() {
+        let command = super::command();
+        let mut names: Vec<_> = command.get_arguments().filter_map(clap::Arg::get_long).collect();
+        names.sort_unstable();
+        assert_eq!(names, CLIENT_OPTIONS);
+    }
 }

@@ -1,28 +1,95 @@
 //! Work with files of a member without a server. The package of the server implements it, as it has the storage code.
 
 use std::{
+    error::Error,
     num::NonZeroU64,
     path::{Path, PathBuf},
 };
 
+use crate::error::CommandError;
+
 /// Reads and writes data of members that are not running.
 pub trait LocalData: Sync {
     /// Describes a snapshot file.
-    fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, String>;
+    fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, LocalDataError>;
 
     /// Creates a data directory from a snapshot. Returns a description for the user.
-    fn restore(&self, request: &RestoreRequest) -> Result<String, String>;
+    fn restore(&self, request: &RestoreRequest) -> Result<String, LocalDataError>;
 
     /// Returns the hash of the keyspace in a snapshot file up to a revision; 0 stands for the last one.
-    fn hash_kv(&self, file: &Path, revision: i64) -> Result<KeyspaceHash, String>;
+    fn hash_kv(&self, file: &Path, revision: i64) -> Result<KeyspaceHash, LocalDataError>;
 
     /// Calls `print` with each committed entry of a stopped member's log, as one line of JSON.
     fn log(
         &self,
         data_dir: &Path,
         wal_dir: Option<&Path>,
-        print: &mut dyn FnMut(&str) -> Result<(), String>,
-    ) -> Result<(), String>;
+        print: &mut dyn FnMut(&str) -> Result<(), CommandError>,
+    ) -> Result<(), LocalDataError>;
+}
+
+/// An error of the server's storage code, whose types this crate does not know.
+pub type StorageError = Box<dyn Error + Send + Sync>;
+
+/// Why an operation on local data failed.
+#[derive(Debug, thiserror::Error)]
+pub enum LocalDataError {
+    /// The snapshot or data directory at this path is unreadable or does not fit the request.
+    #[error("{}: {}", .0.display(), .1)]
+    Read(PathBuf, StorageError),
+    /// A storage operation failed with an error that names the file itself.
+    #[error(transparent)]
+    Storage(StorageError),
+    /// The log entry at this index cannot be decoded.
+    #[error("entry {0} cannot be read: {1}")]
+    Entry(u64, StorageError),
+    /// The snapshot has no checksum.
+    #[error("snapshot missing hash but --skip-hash-check=false")]
+    MissingHash,
+    /// `--initial-cluster` is invalid for this reason.
+    #[error("--initial-cluster: {0}")]
+    InitialCluster(String),
+    /// `--initial-cluster` has no member with this name.
+    #[error("couldn't find local name {0:?} in the initial cluster configuration")]
+    UnknownMember(String),
+    /// The two options disagree about the member's peer URLs.
+    #[error(
+        "--initial-cluster has {} for {name}, but --initial-advertise-peer-urls is {}",
+        .listed.join(","),
+        .advertised.join(",")
+    )]
+    PeerUrlMismatch {
+        /// The name of the member.
+        name: String,
+        /// Its URLs in `--initial-cluster`.
+        listed: Vec<String>,
+        /// The URLs in `--initial-advertise-peer-urls`.
+        advertised: Vec<String>,
+    },
+    /// The `print` callback of [`LocalData::log`] failed.
+    #[error(transparent)]
+    Output(#[from] CommandError),
+}
+
+impl LocalDataError {
+    /// Wraps an error that occurred while reading `path`.
+    pub fn read(path: &Path, error: impl Into<StorageError>) -> LocalDataError {
+        LocalDataError::Read(path.to_owned(), error.into())
+    }
+
+    /// Wraps an error that names the file itself.
+    pub fn storage(error: impl Into<StorageError>) -> LocalDataError {
+        LocalDataError::Storage(error.into())
+    }
+}
+
+impl From<LocalDataError> for CommandError {
+    fn from(error: LocalDataError) -> CommandError {
+        match error {
+            LocalDataError::Output(error) => error,
+            error => CommandError::failure(error.to_string()),
+        }
+    }
 }
 
 /// What a snapshot contains.

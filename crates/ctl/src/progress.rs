@@ -8,7 +8,7 @@ use std::{
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use tokio::task::JoinHandle;
 
-use crate::context::{Context, Program};
+use crate::{context::Context, settings::Program};
 
 /// How long a command may take without showing its progress.
 const DELAY: Duration = Duration::from_secs(1);

@@ -14,9 +14,9 @@ use callboard_common::go_values::format_duration;
 use serde::{Deserialize, Serialize, de::DeserializeOwned};
 
 use crate::{
-    atomic_file,
     error::{CommandError, ExitStatus},
     settings::{GlobalArgs, parse_duration},
+    system::atomic_file,
 };
 
 /// The saved contexts, and which of them is used if none is named.

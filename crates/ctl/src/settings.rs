@@ -10,6 +10,17 @@ use clap::{
 /// The endpoint that is used if the user names none.
 pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
+/// The name under which the program was started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Program {
+    /// `callboard`: help, questions and messages for people.
+    Callboard,
+    /// `etcdctl`: prints exactly what etcd's tool prints.
+    Etcdctl,
+    /// `etcdutl`: the same for etcd's tool for files.
+    Etcdutl,
+}
+
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {

@@ -5,15 +5,14 @@ use std::fmt::Write as _;
 use prost::Message as _;
 
 use crate::{
-    api::etcdserverpb::{
+    context::Context,
+    error::CommandError,
+    input::arguments::exactly,
+    output::{Colour, Report, Table, Text, responses::header_fields, to_json},
+    rpc::api::etcdserverpb::{
         AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Member, MemberListRequest,
         alarm_request::AlarmAction,
     },
-    arguments::exactly,
-    context::Context,
-    error::CommandError,
-    output::{Colour, Report, Table, Text, to_json},
-    responses::header_fields,
 };
 
 /// List and clear alarms

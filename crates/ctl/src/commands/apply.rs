@@ -9,12 +9,14 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    arguments::to_bytes,
-    changes::{self, Change},
     context::Context,
     documents::{self, DocumentFormat, reader::Document},
     error::CommandError,
-    folders::{folder_prefix, shown},
+    input::arguments::to_bytes,
+    keys::{
+        changes::{self, PlannedChange},
+        folders::{folder_prefix, shown},
+    },
 };
 
 /// Make the store like a file
@@ -95,7 +97,7 @@ async fn find_changes(
     context: &Context,
     args: &ApplyArgs,
     document: Document,
-) -> Result<Vec<Change>, CommandError> {
+) -> Result<Vec<PlannedChange>, CommandError> {
     let folder = args.folder.as_ref().map(|folder| folder_prefix(&to_bytes(folder)));
     let name = args.file.display();
     if folder.is_none() {

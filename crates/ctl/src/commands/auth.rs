@@ -5,15 +5,17 @@ use std::fmt::Write as _;
 use prost::Message as _;
 
 use crate::{
-    api::etcdserverpb::{
-        AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
-        AuthStatusResponse, AuthUserGrantRoleRequest,
-    },
-    arguments::exactly,
     context::Context,
     error::CommandError,
+    input::arguments::exactly,
     output::{Colour, Report, Text, to_json},
-    refusal::Refusal,
+    rpc::{
+        api::etcdserverpb::{
+            AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
+            AuthStatusResponse, AuthUserGrantRoleRequest,
+        },
+        server_error::ServerErrorKind,
+    },
 };
 
 /// Turn access control on and off
@@ -70,10 +72,10 @@ async fn enable(context: &Context) -> Result<(), CommandError> {
     let client = context.client().await?;
     let timeout = context.global.command_timeout();
     match client.call(AuthEnableRequest {}, timeout).await {
-        Err(error) if error.is(Refusal::NoRootRole) => {}
+        Err(error) if error.is(ServerErrorKind::NoRootRole) => {}
         response => {
             return response.map(drop).map_err(|error| {
-                let needs_root = error.is(Refusal::NoRootUser);
+                let needs_root = error.is(ServerErrorKind::NoRootUser);
                 let error = CommandError::from(error);
                 if needs_root {
                     error.with_hint("`callboard user add root` adds it")
@@ -85,7 +87,7 @@ async fn enable(context: &Context) -> Result<(), CommandError> {
     }
     let root = || "root".to_owned();
     match client.call(AuthRoleAddRequest { name: root() }, timeout).await {
-        Err(error) if error.is(Refusal::Exists) => {}
+        Err(error) if error.is(ServerErrorKind::Exists) => {}
         response => drop(response?),
     }
     client.call(AuthUserGrantRoleRequest { user: root(), role: root() }, timeout).await?;

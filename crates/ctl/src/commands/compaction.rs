@@ -3,11 +3,8 @@
 use std::time::Duration;
 
 use crate::{
-    api::etcdserverpb::CompactionRequest,
-    arguments::parse_number,
-    context::{Context, Program},
-    error::CommandError,
-    progress::Progress,
+    context::Context, error::CommandError, input::arguments::parse_number, progress::Progress,
+    rpc::api::etcdserverpb::CompactionRequest, settings::Program,
 };
 
 /// How long to wait until the history is deleted from the disk.
@@ -36,7 +33,8 @@ pub async fn run(context: &Context, args: CompactionArgs) -> Result<(), CommandE
         return Err(CommandError::arguments(message).with_hint(HINT));
     };
     let parsed = parse_number(revision.trim(), 10);
-    let revision = parsed.map_err(|error| CommandError::failure(error).with_hint(HINT))?;
+    let revision =
+        parsed.map_err(|error| CommandError::failure(error.to_string()).with_hint(HINT))?;
     let mut limit = context.global.command_timeout();
     // Disks may need longer than other commands. etcdctl gives up, although the server goes on.
     if args.physical && context.program == Program::Callboard {

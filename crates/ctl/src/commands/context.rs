@@ -7,8 +7,8 @@ use serde::Serialize;
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
+    input::password,
     output::{Report, Table, Text, to_json},
-    password,
     saved_contexts::{ContextFiles, SavedContext, SavedContexts},
 };
 

@@ -3,12 +3,13 @@
 use std::{io::Write as _, path::PathBuf, time::Duration};
 
 use crate::{
-    api::etcdserverpb::DefragmentRequest,
-    arguments::refuse_extra,
-    context::{Context, Program},
-    error::{CommandError, RpcError},
-    members,
+    cluster::members,
+    context::Context,
+    error::CommandError,
+    input::arguments::reject_extra,
     progress::Progress,
+    rpc::{RpcError, api::etcdserverpb::DefragmentRequest},
+    settings::Program,
 };
 
 /// How long a member may take if the user does not say.
@@ -37,7 +38,7 @@ pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError
         let error = CommandError::arguments("--data-dir is not supported");
         return Err(error.with_hint("start the member, and call this without --data-dir"));
     }
-    refuse_extra(context.program, &args.args, "name members with --endpoints")?;
+    reject_extra(context.program, &args.args, "name members with --endpoints")?;
     let endpoints = members::endpoints(context, args.cluster).await?;
     let client = context.client().await?;
     let mut is_failed = false;

@@ -5,13 +5,18 @@ use std::{ffi::OsString, fmt::Write as _};
 use prost::Message as _;
 
 use crate::{
-    api::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest},
     context::Context,
     error::CommandError,
-    output::{Report, Text, to_json, without_control_characters},
-    range,
-    refusal::Refusal,
-    responses::{header_fields, key_value_fields, key_value_lines},
+    keys::range,
+    output::{
+        Report, Text,
+        responses::{header_fields, key_value_fields, key_value_lines},
+        to_json, without_control_characters,
+    },
+    rpc::{
+        api::etcdserverpb::{DeleteRangeRequest, DeleteRangeResponse, RangeRequest},
+        server_error::ServerErrorKind,
+    },
 };
 
 /// Delete keys
@@ -75,7 +80,7 @@ async fn confirm(context: &Context, request: &DeleteRangeRequest) -> Result<bool
     };
     let counted = match context.call(range.clone()).await {
         // Some users may write and not read.
-        Err(error) if error.refusal == Some(Refusal::PermissionDenied) => {
+        Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
             return context.confirm("Delete all keys in this range?");
         }
         counted => counted?,

@@ -5,13 +5,15 @@ use std::{ffi::OsString, fmt::Write as _};
 use bytes::Bytes;
 
 use crate::{
-    arguments::to_bytes,
     context::Context,
-    difference::Summary,
     error::CommandError,
-    folders::{missing, shown},
-    history::{self, Comparison, Subject, revision_of},
-    revision_times::Moment,
+    input::arguments::to_bytes,
+    keys::{
+        folders::{missing, shown},
+        history::{self, HistoryTarget, RevisionDiff, revision_of},
+        revision_times::RevisionOrTime,
+    },
+    output::diff::DiffSummary,
     settings::Format,
 };
 
@@ -29,11 +31,11 @@ pub struct DiffArgs {
     /// The key or folder
     name: OsString,
     /// The revision or time to begin with [default: before the last change]
-    #[arg(long, value_name = "REVISION|TIME", value_parser = Moment::parse)]
-    rev: Option<Moment>,
+    #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
+    rev: Option<RevisionOrTime>,
     /// The revision or time to compare with [default: the present]
-    #[arg(long, value_name = "REVISION|TIME", value_parser = Moment::parse)]
-    to: Option<Moment>,
+    #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
+    to: Option<RevisionOrTime>,
 }
 
 /// Runs the command.
@@ -46,14 +48,14 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
         Some(to) => to.revision(context).await?,
         None => 0,
     };
-    let (subject, from) = if let Some(from) = args.rev {
+    let (target, from) = if let Some(from) = args.rev {
         let from = from.revision(context).await?;
-        (find_subject(context, &name, &[to, from]).await?, from)
+        (find_target(context, &name, &[to, from]).await?, from)
     } else {
         before_last_change(context, &name).await?
     };
-    let mut comparison = Comparison::new(context, &subject, from, to);
-    let mut summary = Summary::default();
+    let mut comparison = RevisionDiff::new(context, &target, from, to);
+    let mut summary = DiffSummary::default();
     loop {
         let changes = match comparison.next().await {
             Ok(changes) if changes.is_empty() => break,
@@ -67,7 +69,7 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
         }
         context.output.write(&text.into_bytes())?;
     }
-    if context.output.is_for_person && (subject.is_folder || summary.total() == 0) {
+    if context.output.is_for_person && (target.is_folder || summary.total() == 0) {
         let mut text = context.output.text();
         _ = writeln!(text, "{summary} since revision {from}");
         context.output.write(&text.into_bytes())?;
@@ -76,13 +78,13 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
 }
 
 /// Finds a key or folder in the first of some revisions that has it.
-pub(super) async fn find_subject(
+pub(super) async fn find_target(
     context: &Context,
     name: &Bytes,
     revisions: &[i64],
-) -> Result<Subject, CommandError> {
-    match Subject::find(context, name, revisions).await? {
-        Some(subject) => Ok(subject),
+) -> Result<HistoryTarget, CommandError> {
+    match HistoryTarget::find(context, name, revisions).await? {
+        Some(target) => Ok(target),
         None => Err(missing(context, name).await),
     }
 }
@@ -91,15 +93,15 @@ pub(super) async fn find_subject(
 pub(super) async fn before_last_change(
     context: &Context,
     name: &Bytes,
-) -> Result<(Subject, i64), CommandError> {
-    let subject = Subject::find(context, name, &[0]).await?;
-    let subject =
-        subject.unwrap_or_else(|| Subject { name: name.clone(), is_folder: name.ends_with(b"/") });
-    let events = history::last_changes(context, &subject, 1).await?;
+) -> Result<(HistoryTarget, i64), CommandError> {
+    let target = HistoryTarget::find(context, name, &[0]).await?;
+    let target = target
+        .unwrap_or_else(|| HistoryTarget { name: name.clone(), is_folder: name.ends_with(b"/") });
+    let events = history::last_changes(context, &target, 1).await?;
     if let Some(last) = events.first() {
-        return Ok((subject, revision_of(last) - 1));
+        return Ok((target, revision_of(last) - 1));
     }
-    find_subject(context, name, &[0]).await?;
-    let message = format!("the history has no change of {}", shown(&subject.name));
+    find_target(context, name, &[0]).await?;
+    let message = format!("the history has no change of {}", shown(&target.name));
     Err(CommandError::failure(message).with_hint("it was last changed before the compaction"))
 }

@@ -2,15 +2,15 @@
 
 use std::{fmt::Write as _, time::Duration};
 
+use callboard_common::diagnostics::{self, Problem, Severity, Step};
 use serde::Serialize;
 use tokio::time::sleep;
 
 use crate::{
-    cluster_state::{MetricsClient, Scope, inquire, read_metrics},
+    cluster::{MetricsClient, Scope, probe_cluster, read_metrics},
     context::Context,
     error::CommandError,
     output::{Colour, Report, Table, Text, to_json},
-    problems::{self, Problem, Severity, Step},
 };
 
 /// The time between two readings of the members' counters: what grows in it is wrong now.
@@ -47,7 +47,7 @@ pub struct DoctorArgs {}
 /// Runs the command.
 pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandError> {
     let metrics = MetricsClient::new(&context.global, context.client().await?)?;
-    let mut state = inquire(context, &metrics, Scope::All).await?;
+    let mut state = probe_cluster(context, &metrics, Scope::All).await?;
     if state.members.iter().any(|member| !member.metrics.is_empty()) {
         sleep(MEASUREMENT).await;
         let mut later = read_metrics(&state, &metrics, MEASUREMENT).await;
@@ -58,7 +58,7 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
             }
         }
     }
-    let mut problems = problems::find(&state);
+    let mut problems = diagnostics::find(&state);
     for step in problems.iter_mut().flat_map(|problem| &mut problem.steps) {
         if let Some(command) = step.command.strip_prefix("callboard ").filter(|_| step.is_client) {
             step.command = context.command_line(command);

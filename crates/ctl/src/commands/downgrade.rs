@@ -1,10 +1,10 @@
 //! `callboard downgrade`: prepares etcd members for an older version.
 
 use crate::{
-    api::etcdserverpb::{DowngradeRequest, downgrade_request::DowngradeAction},
     context::Context,
     error::CommandError,
-    responses::Confirmation,
+    output::responses::Confirmation,
+    rpc::api::etcdserverpb::{DowngradeRequest, downgrade_request::DowngradeAction},
 };
 
 /// Prepare the members for an older version

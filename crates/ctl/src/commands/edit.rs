@@ -15,16 +15,22 @@ use tempfile::TempDir;
 use tokio::sync::oneshot;
 
 use crate::{
-    api::mvccpb::KeyValue,
-    arguments::to_bytes,
     context::Context,
-    difference::Difference,
     error::CommandError,
-    folders::{last_part, shown},
-    json_layout::{is_document, on_one_line, with_lines},
-    programs::{Input, RunningProgram},
-    signals::{StopSignal, StopSignals},
-    transactions::{Outcome, Transaction, Write, read_keys},
+    input::arguments::to_bytes,
+    keys::{
+        folders::{last_part, shown},
+        transactions::{Outcome, Transaction, Write, read_keys},
+    },
+    output::{
+        diff::KeyDiff,
+        json_format::{compact, is_document, pretty_print},
+    },
+    rpc::api::mvccpb::KeyValue,
+    system::{
+        signals::{StopSignal, StopSignals},
+        subprocess::{Input, RunningProgram},
+    },
 };
 
 /// JSON documents on a longer line are shown with a line for each field.
@@ -54,13 +60,13 @@ pub async fn run(context: &Context, args: EditArgs) -> Result<(), CommandError> 
         return Err(CommandError::arguments(message).with_hint(hint));
     }
     let base = read(context, &key).await?;
-    let format = Format::of(base.as_ref())?;
+    let format = EditFormat::of(base.as_ref())?;
     let file = EditedFile::create(&key, format, base.as_ref())?;
     let signals = StopSignals::new().map_err(|error| CommandError::io("signals", &error))?;
-    let mut session = Session { context, key, base, format, file, signals };
-    match session.run().await {
+    let mut key_edit = KeyEdit { context, key, base, format, file, signals };
+    match key_edit.run().await {
         Ok(()) => Ok(()),
-        Err(error) => match session.file.keep() {
+        Err(error) => match key_edit.file.keep() {
             Some(path) => Err(error.with_hint(format!("your text is in {}", path.display()))),
             None => Err(error),
         },
@@ -71,12 +77,12 @@ async fn read(context: &Context, key: &Bytes) -> Result<Option<KeyValue>, Comman
     Ok(read_keys(context, [key.clone()], 0).await?.pop().flatten())
 }
 
-struct Session<'a> {
+struct KeyEdit<'a> {
     context: &'a Context,
     key: Bytes,
     /// The key as it was when the text was last taken over from it.
     base: Option<KeyValue>,
-    format: Format,
+    format: EditFormat,
     file: EditedFile,
     signals: StopSignals,
 }
@@ -89,7 +95,7 @@ enum Choice {
     Stop,
 }
 
-impl Session<'_> {
+impl KeyEdit<'_> {
     async fn run(&mut self) -> Result<(), CommandError> {
         loop {
             self.edit().await?;
@@ -198,7 +204,7 @@ impl Session<'_> {
     ) -> Result<(), CommandError> {
         let output = &self.context.output;
         let mut text = output.text();
-        Difference { key: &self.key, before, after }.print(output, &mut text);
+        KeyDiff { key: &self.key, before, after }.print(output, &mut text);
         output.write(&text.into_bytes())
     }
 
@@ -240,7 +246,7 @@ impl Session<'_> {
 
 /// How a value is shown in the editor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-struct Format {
+struct EditFormat {
     /// The value ends with a line end.
     has_final_newline: bool,
     /// The value has line ends of Windows.
@@ -253,9 +259,9 @@ struct Format {
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
 
-impl Format {
-    fn of(key_value: Option<&KeyValue>) -> Result<Format, CommandError> {
-        let Some(KeyValue { key, value, .. }) = key_value else { return Ok(Format::default()) };
+impl EditFormat {
+    fn of(key_value: Option<&KeyValue>) -> Result<EditFormat, CommandError> {
+        let Some(KeyValue { key, value, .. }) = key_value else { return Ok(EditFormat::default()) };
         let Some(text) = str::from_utf8(value).ok().filter(|text| !text.contains('\0')) else {
             let key = shown(key);
             let message = format!("the value of {key} is not text");
@@ -265,21 +271,21 @@ impl Format {
             return Err(CommandError::input(message).with_hint(hint));
         };
         let is_json = is_document(text);
-        Ok(Format {
+        Ok(EditFormat {
             has_final_newline: text.ends_with('\n'),
             has_carriage_returns: text.contains('\r'),
             has_byte_order_mark: text.starts_with(BYTE_ORDER_MARK),
             is_json,
             gets_lines: is_json
                 && text.len() > LINE_LENGTH_MAX
-                && on_one_line(&with_lines(text)) == text,
+                && compact(&pretty_print(text)) == text,
         })
     }
 
     /// Returns the text for the editor. It ends with a line end, as editors want it.
     fn to_text(self, value: &str) -> String {
         let mut text = if self.gets_lines && is_document(value) {
-            with_lines(value)
+            pretty_print(value)
         } else {
             value.to_owned()
         };
@@ -303,7 +309,7 @@ impl Format {
             text.pop();
         }
         if self.gets_lines && is_document(&text) {
-            text = on_one_line(&text);
+            text = compact(&text);
         }
         text.into_bytes()
     }
@@ -330,7 +336,7 @@ struct EditedFile {
 impl EditedFile {
     fn create(
         key: &[u8],
-        format: Format,
+        format: EditFormat,
         base: Option<&KeyValue>,
     ) -> Result<EditedFile, CommandError> {
         // Others cannot enter the folder.
@@ -382,9 +388,9 @@ fn file_name(key: &[u8], is_json: bool) -> String {
 mod tests {
     use super::*;
 
-    fn format_of(value: &str) -> Format {
+    fn format_of(value: &str) -> EditFormat {
         let value = Bytes::copy_from_slice(value.as_bytes());
-        Format::of(Some(&KeyValue { value, ..KeyValue::default() })).unwrap()
+        EditFormat::of(Some(&KeyValue { value, ..KeyValue::default() })).unwrap()
     }
 
     #[test]

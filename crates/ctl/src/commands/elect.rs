@@ -5,22 +5,24 @@ use std::{ffi::OsString, pin::pin};
 use bytes::Bytes;
 
 use crate::{
-    api::{
+    context::Context,
+    error::CommandError,
+    input::arguments::to_bytes,
+    keys::{
+        lease_session::{DEFAULT_TTL_SECONDS, LeaseSession, interrupted},
+        range::prefix_end,
+        watcher::Watcher,
+    },
+    output::without_control_characters,
+    rpc::api::{
         etcdserverpb::{
             RangeRequest, RangeResponse, WatchCreateRequest,
             range_request::{SortOrder, SortTarget},
         },
         mvccpb::{KeyValue, event::EventType},
     },
-    arguments::to_bytes,
-    context::Context,
-    error::CommandError,
-    output::without_control_characters,
-    range::prefix_end,
-    session::{DEFAULT_TTL_SECONDS, Session, interrupted},
     settings::Format,
-    signals::StopSignals,
-    watcher::Watcher,
+    system::signals::StopSignals,
 };
 
 /// Become the leader of an election, or watch who the leader is
@@ -52,7 +54,7 @@ pub async fn run(context: &Context, args: ElectArgs) -> Result<(), CommandError>
         }
         ([name, value], false) => {
             let (name, value) = (to_bytes(name), to_bytes(value));
-            let session = Session::start(context, DEFAULT_TTL_SECONDS, &mut signals).await?;
+            let session = LeaseSession::start(context, DEFAULT_TTL_SECONDS, &mut signals).await?;
             let result = lead(context, &session, &mut signals, &name, value).await;
             session.end(&mut signals).await;
             result
@@ -66,7 +68,7 @@ pub async fn run(context: &Context, args: ElectArgs) -> Result<(), CommandError>
 /// Waits until this client is the leader, and remains it until a signal.
 async fn lead(
     context: &Context,
-    session: &Session<'_>,
+    session: &LeaseSession<'_>,
     signals: &mut StopSignals,
     name: &[u8],
     value: Bytes,

@@ -6,27 +6,29 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::sizes::format_size;
 use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
 use serde::Serialize;
 use tonic::Code;
 
 use crate::{
-    api::{
-        Rpc,
-        etcdserverpb::{
-            AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse, RangeRequest,
-            StatusRequest, StatusResponse,
-        },
-    },
-    arguments::refuse_extra,
-    connection::Client,
+    cluster::members,
     context::Context,
-    error::{CommandError, RpcError},
-    members,
-    output::{Colour, Report, Table, Text, to_json},
-    responses::header_fields,
+    error::CommandError,
+    input::arguments::reject_extra,
+    output::{Colour, Report, Table, Text, responses::header_fields, to_json},
+    rpc::{
+        RpcError,
+        api::{
+            Rpc,
+            etcdserverpb::{
+                AlarmRequest, AlarmResponse, AlarmType, HashKvRequest, HashKvResponse,
+                RangeRequest, StatusRequest, StatusResponse,
+            },
+        },
+        client::Client,
+    },
     settings::Format,
-    sizes::format_size,
 };
 
 /// Show the health and the state of members
@@ -43,12 +45,12 @@ pub struct EndpointArgs {
 enum EndpointCommand {
     /// Check that members answer and can commit changes
     #[command(after_help = "Examples:\n  callboard endpoint health --cluster")]
-    Health(Ignored),
+    Health(IgnoredArgs),
     /// Show the version, the size and the log position of members, and which one leads
     #[command(after_help = "Examples:
   callboard endpoint status --cluster
   callboard endpoint status --cluster -w json | jq '.[].Status.dbSize'")]
-    Status(Ignored),
+    Status(IgnoredArgs),
     /// Show a hash of the data, which is the same for all members
     #[command(after_help = "Examples:\n  callboard endpoint hashkv --cluster --rev=1000")]
     Hashkv {
@@ -56,13 +58,13 @@ enum EndpointCommand {
         #[arg(long, value_name = "REVISION", default_value = "0", allow_hyphen_values = true)]
         rev: i64,
         #[command(flatten)]
-        ignored: Ignored,
+        ignored: IgnoredArgs,
     },
 }
 
 /// Arguments without a meaning, which etcdctl accepts.
 #[derive(clap::Args, Debug)]
-struct Ignored {
+struct IgnoredArgs {
     #[arg(hide = true)]
     args: Vec<String>,
 }
@@ -72,7 +74,7 @@ pub async fn run(context: &Context, args: EndpointArgs) -> Result<(), CommandErr
     let (EndpointCommand::Health(ignored)
     | EndpointCommand::Status(ignored)
     | EndpointCommand::Hashkv { ignored, .. }) = &args.command;
-    refuse_extra(context.program, &ignored.args, "name members with --endpoints")?;
+    reject_extra(context.program, &ignored.args, "name members with --endpoints")?;
     let endpoints = members::endpoints(context, args.cluster).await?;
     match args.command {
         EndpointCommand::Health(_) => health(context, endpoints).await,

@@ -8,9 +8,6 @@ use std::{
 };
 
 use crate::{
-    api::etcdserverpb::RangeRequest,
-    arguments::{parse_option_number, to_bytes},
-    atomic_file::{AtomicFile, is_device},
     context::Context,
     documents::{
         DocumentFormat,
@@ -18,10 +15,15 @@ use crate::{
         writer::{DocumentWriter, Syntax},
     },
     error::{CommandError, ExitStatus},
-    folders::{folder_prefix, missing, range_of, shown},
+    input::arguments::{parse_option_number, to_bytes},
+    keys::{
+        folders::{folder_prefix, missing, range_of, shown},
+        range::Pages,
+    },
     progress::Progress,
-    range::Pages,
+    rpc::api::etcdserverpb::RangeRequest,
     settings::Format,
+    system::atomic_file::{AtomicFile, is_device},
 };
 
 /// Write a folder to a file or to files
@@ -105,7 +107,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
         Export::Document(writer) => writer
             .finish()
             .and_then(|out| out.into_inner().map_err(io::IntoInnerError::into_error))
-            .and_then(Output::commit)
+            .and_then(Destination::commit)
             .map_err(failed)?,
         Export::Files(writer) => {
             delete_outdated(context, &writer.outdated().map_err(failed)?, &args)?;
@@ -152,7 +154,7 @@ fn delete_outdated(
 }
 
 enum Export {
-    Document(DocumentWriter<BufWriter<Output>>),
+    Document(DocumentWriter<BufWriter<Destination>>),
     Files(FilesWriter),
 }
 
@@ -162,11 +164,11 @@ impl Export {
             Some(target) if format == DocumentFormat::Files => {
                 return FilesWriter::create(target).map(Export::Files);
             }
-            None => Output::Stdout(io::stdout()),
+            None => Destination::Stdout(io::stdout()),
             Some(target) if is_device(target) => {
-                Output::Device(File::options().write(true).open(target)?)
+                Destination::Device(File::options().write(true).open(target)?)
             }
-            Some(target) => Output::New(AtomicFile::create(target, 0o666)?),
+            Some(target) => Destination::New(AtomicFile::create(target, 0o666)?),
         };
         let syntax = if format == DocumentFormat::Json { Syntax::Json } else { Syntax::Yaml };
         Ok(Export::Document(DocumentWriter::new(BufWriter::new(output), syntax)))
@@ -181,36 +183,36 @@ impl Export {
 }
 
 /// Where a document is written to.
-enum Output {
+enum Destination {
     Stdout(Stdout),
     Device(File),
     New(AtomicFile),
 }
 
-impl Output {
+impl Destination {
     fn commit(self) -> io::Result<()> {
         match self {
-            Output::Stdout(mut stdout) => stdout.flush(),
-            Output::Device(_) => Ok(()),
-            Output::New(file) => file.commit(),
+            Destination::Stdout(mut stdout) => stdout.flush(),
+            Destination::Device(_) => Ok(()),
+            Destination::New(file) => file.commit(),
         }
     }
 }
 
-impl Write for Output {
+impl Write for Destination {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self {
-            Output::Stdout(stdout) => stdout.write(bytes),
-            Output::Device(file) => file.write(bytes),
-            Output::New(file) => file.write(bytes),
+            Destination::Stdout(stdout) => stdout.write(bytes),
+            Destination::Device(file) => file.write(bytes),
+            Destination::New(file) => file.write(bytes),
         }
     }
 
     fn flush(&mut self) -> io::Result<()> {
         match self {
-            Output::Stdout(stdout) => stdout.flush(),
-            Output::Device(file) => file.flush(),
-            Output::New(file) => file.flush(),
+            Destination::Stdout(stdout) => stdout.flush(),
+            Destination::Device(file) => file.flush(),
+            Destination::New(file) => file.flush(),
         }
     }
 }

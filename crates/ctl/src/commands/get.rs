@@ -5,19 +5,22 @@ use std::ffi::OsString;
 use prost::Message as _;
 
 use crate::{
-    api::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    input::arguments::parse_option_number,
+    keys::range::{self, Pages},
+    output::{
+        Report, Table, Text, go_quoted,
+        responses::{header_fields, key_value_fields, key_value_lines, key_value_list},
+        to_json, without_control_characters,
+    },
+    rpc::api::{
         etcdserverpb::{
             RangeRequest, RangeResponse,
             range_request::{SortOrder, SortTarget},
         },
         mvccpb::KeyValue,
     },
-    arguments::parse_option_number,
-    context::Context,
-    error::{CommandError, ExitStatus},
-    output::{Report, Table, Text, go_quoted, to_json, without_control_characters},
-    range::{self, Pages},
-    responses::{header_fields, key_value_fields, key_value_lines, key_value_list},
     settings::Format,
 };
 
@@ -298,7 +301,7 @@ impl Report for RangeResponse {
         let row = |kv: &KeyValue| {
             let numbers = [kv.version, kv.create_revision, kv.mod_revision].map(|n| n.to_string());
             let lease = if kv.lease == 0 { String::new() } else { format!("{:016x}", kv.lease) };
-            [on_one_line(&kv.key), on_one_line(&kv.value)]
+            [compact(&kv.key), compact(&kv.value)]
                 .into_iter()
                 .chain(numbers)
                 .chain([lease])
@@ -310,14 +313,14 @@ impl Report for RangeResponse {
 }
 
 /// Shows a key or value without line ends and other control characters.
-fn on_one_line(bytes: &[u8]) -> String {
+fn compact(bytes: &[u8]) -> String {
     without_control_characters(bytes).replace('\n', "\\n").replace('\t', "\\t")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::etcdserverpb::ResponseHeader;
+    use crate::rpc::api::etcdserverpb::ResponseHeader;
 
     /// Joins a response that is printed in pages of one key.
     fn in_pages(whole: &RangeResponse, print: impl Fn(&Page) -> Option<Vec<u8>>) -> Vec<u8> {

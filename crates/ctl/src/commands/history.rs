@@ -5,17 +5,18 @@ use std::{collections::HashMap, ffi::OsString, fmt::Write as _};
 use jiff::{Timestamp, tz::TimeZone};
 use ratatui::crossterm::terminal;
 
-use super::diff::find_subject;
+use super::diff::find_target;
 use crate::{
-    api::mvccpb::Event,
-    arguments::to_bytes,
     context::Context,
-    difference::Difference,
     error::CommandError,
-    history::{self, Subject, is_deletion, revision_of},
-    output::{Report, Text, to_json},
-    revision_times,
-    transactions::read_keys,
+    input::arguments::to_bytes,
+    keys::{
+        history::{self, HistoryTarget, is_deletion, revision_of},
+        revision_times,
+        transactions::read_keys,
+    },
+    output::{Report, Text, diff::KeyDiff, to_json},
+    rpc::api::mvccpb::Event,
 };
 
 /// The width of a time and two blanks.
@@ -45,12 +46,12 @@ pub struct HistoryArgs {
 pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandError> {
     let name = to_bytes(&args.name);
     // A deleted key has a history, too.
-    let subject = Subject::find(context, &name, &[0]).await?;
-    let subject = subject.unwrap_or(Subject { is_folder: name.ends_with(b"/"), name });
-    let events = history::last_changes(context, &subject, args.limit).await?;
+    let target = HistoryTarget::find(context, &name, &[0]).await?;
+    let target = target.unwrap_or(HistoryTarget { is_folder: name.ends_with(b"/"), name });
+    let events = history::last_changes(context, &target, args.limit).await?;
     if events.is_empty() {
         // Either there never was such a key, or it is older than the history.
-        find_subject(context, &subject.name, &[0]).await?;
+        find_target(context, &target.name, &[0]).await?;
     }
     if args.patch {
         return print_patches(context, &events).await;
@@ -61,8 +62,8 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     } else {
         HashMap::new()
     };
-    let (is_folder, is_complete) = (subject.is_folder, args.limit == 0);
-    context.print(&Changes { is_folder, is_complete, events, times })
+    let (is_folder, is_complete) = (target.is_folder, args.limit == 0);
+    context.print(&ChangeList { is_folder, is_complete, events, times })
 }
 
 async fn print_patches(context: &Context, events: &[Event]) -> Result<(), CommandError> {
@@ -79,13 +80,13 @@ async fn print_patches(context: &Context, events: &[Event]) -> Result<(), Comman
         };
         let before = before.as_ref().map(|before| &before.value[..]);
         let after = (!is_deletion(event)).then_some(&key_value.value[..]);
-        Difference { key: &key_value.key, before, after }.print(&context.output, &mut text);
+        KeyDiff { key: &key_value.key, before, after }.print(&context.output, &mut text);
         context.output.write(&text.into_bytes())?;
     }
     Ok(())
 }
 
-struct Changes {
+struct ChangeList {
     is_folder: bool,
     is_complete: bool,
     events: Vec<Event>,
@@ -101,14 +102,14 @@ fn kind(event: &Event) -> &'static str {
     }
 }
 
-impl Report for Changes {
+impl Report for ChangeList {
     fn simple(&self, text: &mut Text) {
         for event in &self.events {
             let key_value = event.kv.clone().unwrap_or_default();
             _ = write!(text, "{}\t{}\t", revision_of(event), kind(event));
             text.data(&key_value.key);
             if !is_deletion(event) {
-                let value = text.on_one_line(&key_value.value);
+                let value = text.compact(&key_value.value);
                 _ = write!(text, "\t{value}");
             }
             text.data_line(b"");
@@ -144,7 +145,7 @@ impl Report for Changes {
             }
             let time_width = if self.times.is_empty() { 0 } else { TIME_WIDTH };
             let left = width.saturating_sub(revision_width + time_width + 11 + key_width).max(20);
-            let value = text.on_one_line(&event.kv.clone().unwrap_or_default().value);
+            let value = text.compact(&event.kv.clone().unwrap_or_default().value);
             if value.chars().count() > left {
                 _ = text.write_str(&value.chars().take(left - 1).collect::<String>());
                 _ = text.write_str("…");

@@ -6,12 +6,11 @@ use std::{
 };
 
 use crate::{
-    arguments::to_bytes,
-    changes,
     context::Context,
     documents::{self, DocumentFormat},
     error::CommandError,
-    folders::folder_prefix,
+    input::arguments::to_bytes,
+    keys::{changes, folders::folder_prefix},
 };
 
 /// Store the keys of a file or of files in a folder

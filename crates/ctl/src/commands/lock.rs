@@ -11,14 +11,16 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
-    arguments::{parse_seconds, to_bytes},
-    context::{Context, Program},
+    context::Context,
     error::CommandError,
+    input::arguments::{parse_seconds, to_bytes},
+    keys::lease_session::{DEFAULT_TTL_SECONDS, LeaseSession, QueueHead, interrupted},
     output::without_control_characters,
-    programs::{Input, ProgramError, RunningProgram},
-    session::{DEFAULT_TTL_SECONDS, Session, Turn, interrupted},
-    settings::Format,
-    signals::{StopSignal, StopSignals},
+    settings::{Format, Program},
+    system::{
+        signals::{StopSignal, StopSignals},
+        subprocess::{Input, ProgramError, RunningProgram},
+    },
 };
 
 /// Hold a lock until Ctrl-C, or while a program runs
@@ -49,7 +51,7 @@ pub async fn run(context: &Context, args: LockArgs) -> Result<(), CommandError> 
     };
     let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL_SECONDS };
     let mut signals = StopSignals::new().map_err(|error| CommandError::io("signals", &error))?;
-    let session = Session::start(context, ttl, &mut signals).await?;
+    let session = LeaseSession::start(context, ttl, &mut signals).await?;
     let result = hold(context, &session, &mut signals, &to_bytes(name), command).await;
     session.end(&mut signals).await;
     result
@@ -57,7 +59,7 @@ pub async fn run(context: &Context, args: LockArgs) -> Result<(), CommandError> 
 
 async fn hold(
     context: &Context,
-    session: &Session<'_>,
+    session: &LeaseSession<'_>,
     signals: &mut StopSignals,
     name: &[u8],
     command: &[OsString],
@@ -96,7 +98,7 @@ async fn run_program(
     context: &Context,
     mut lost: Pin<&mut impl Future<Output = ()>>,
     signals: &mut StopSignals,
-    turn: &Turn,
+    turn: &QueueHead,
     command: &[OsString],
 ) -> Result<(), CommandError> {
     let revision = turn.revision.to_string();

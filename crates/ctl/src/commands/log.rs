@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
+    local_data::LocalDataError,
 };
 
 /// Print the log of a stopped member
@@ -25,7 +26,6 @@ pub struct LogArgs {
 /// Runs the command.
 pub fn run(context: &Context, args: &LogArgs) -> Result<(), CommandError> {
     const BUFFER_BYTES: usize = 64 << 10;
-    let mut output_error = None;
     let mut lines = Vec::new();
     let read = context.local_data.log(&args.dir, args.wal_dir.as_deref(), &mut |line| {
         lines.extend_from_slice(line.as_bytes());
@@ -35,15 +35,11 @@ pub fn run(context: &Context, args: &LogArgs) -> Result<(), CommandError> {
         }
         let written = context.output.write(&lines);
         lines.clear();
-        written.map_err(|error| {
-            let message = error.message.clone();
-            output_error = Some(error);
-            message
-        })
+        written
     });
-    if let Some(error) = output_error {
+    if let Err(LocalDataError::Output(error)) = read {
         return Err(error);
     }
     context.output.write(&lines)?;
-    read.map_err(|error| CommandError::new(ExitStatus::Io, error))
+    read.map_err(|error| CommandError::new(ExitStatus::Io, error.to_string()))
 }

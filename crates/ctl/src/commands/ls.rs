@@ -2,20 +2,22 @@
 
 use std::{ffi::OsString, fmt::Write as _, mem};
 
+use callboard_common::sizes::format_size;
 use ratatui::{crossterm::terminal, text::Span};
 use serde::Serialize;
 
 use crate::{
-    api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-    arguments::to_bytes,
     context::Context,
     error::CommandError,
-    folders::{self, Entry, Walk, shown},
+    input::arguments::to_bytes,
+    keys::{
+        folders::{self, Entry, FolderWalk, shown},
+        range::Pages,
+        transactions::{OPERATIONS_MAX, read_keys},
+    },
     output::{Table, Text, to_json},
-    range::Pages,
+    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     settings::Format,
-    sizes::format_size,
-    transactions::{OPERATIONS_MAX, read_keys},
 };
 
 /// Up to this number of entries are arranged in columns on a terminal.
@@ -59,7 +61,7 @@ pub(super) struct Row {
 /// Runs the command.
 pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
     let name = args.folder.as_ref().map(to_bytes).unwrap_or_default();
-    let mut walk = Walk::new(context, folders::folder_prefix(&name), 1);
+    let mut walk = FolderWalk::new(context, folders::folder_prefix(&name), 1);
     let is_long = args.long || args.total_size;
     let mut printer = Printer {
         context,
@@ -72,7 +74,7 @@ pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
     };
     printer.check_format()?;
     let rows = next_rows(context, &mut walk, is_long, args.total_size).await;
-    let mut rows = rows.map_err(|error| folders::explain_refusal(error, &name))?;
+    let mut rows = rows.map_err(|error| folders::explain_denial(error, &name))?;
     if rows.is_empty() && !name.is_empty() {
         rows = key_itself(context, &name).await?;
     }
@@ -86,7 +88,7 @@ pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
 /// Returns the next entries of a folder, none at its end.
 pub(super) async fn next_rows(
     context: &Context,
-    walk: &mut Walk<'_>,
+    walk: &mut FolderWalk<'_>,
     is_long: bool,
     has_total_size: bool,
 ) -> Result<Vec<Row>, CommandError> {
@@ -291,7 +293,7 @@ pub(super) fn print_name(name: &[u8], is_folder: bool, text: &mut Text) {
     let colour = if is_folder && text.has_colours { FOLDER_COLOUR } else { "" };
     _ = text.write_str(colour);
     if text.is_terminal {
-        let name = text.on_one_line(name);
+        let name = text.compact(name);
         _ = text.write_str(&name);
     } else {
         text.data(name);

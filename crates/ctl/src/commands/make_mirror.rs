@@ -8,22 +8,29 @@ use tokio::time::sleep;
 use tonic::Code;
 
 use crate::{
-    api::{
-        etcdserverpb::{
-            DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
-            WatchCreateRequest, request_op::Request,
-        },
-        mvccpb::event::EventType,
+    context::Context,
+    error::{CommandError, ExitStatus},
+    input::{
+        arguments::{exactly, to_bytes},
+        password,
     },
-    arguments::{exactly, to_bytes},
-    connection::Client,
-    context::{Context, Program},
-    error::{CommandError, ExitStatus, RpcError},
-    password,
+    keys::{
+        range::{NO_END, Pages, prefix_end},
+        watcher::Watcher,
+    },
     progress::Progress,
-    range::{NO_END, Pages, prefix_end},
-    settings::GlobalArgs,
-    watcher::Watcher,
+    rpc::{
+        RpcError,
+        api::{
+            etcdserverpb::{
+                DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
+                WatchCreateRequest, request_op::Request,
+            },
+            mvccpb::event::EventType,
+        },
+        client::Client,
+    },
+    settings::{GlobalArgs, Program},
 };
 
 /// How often the number of changes is printed, if standard output is not a terminal.
@@ -146,7 +153,7 @@ fn destination(
 /// Fails if the destination does not answer at the start. Later it may be away for any time.
 async fn connect(context: &Context, destination: &Client) -> Result<(), RpcError> {
     match destination.call(StatusRequest {}, context.global.command_timeout()).await {
-        Ok(_) | Err(RpcError::Refused { .. }) => Ok(()),
+        Ok(_) | Err(RpcError::Rejected { .. }) => Ok(()),
         Err(error) => Err(error),
     }
 }
@@ -323,14 +330,14 @@ fn range_of(prefix: &Bytes) -> (Bytes, Bytes) {
     if prefix.is_empty() { (NO_END, NO_END) } else { (prefix.clone(), prefix_end(prefix)) }
 }
 
-fn revision_of(event: &crate::api::mvccpb::Event) -> i64 {
+fn revision_of(event: &crate::rpc::api::mvccpb::Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
 }
 
 /// Whether the destination may accept the same changes later.
 fn is_temporary(error: &RpcError) -> bool {
     match error {
-        RpcError::Refused { code, .. } => *code == Code::Unavailable,
+        RpcError::Rejected { code, .. } => *code == Code::Unavailable,
         RpcError::Interrupted { .. } | RpcError::Unreachable { .. } | RpcError::Timeout { .. } => {
             true
         }

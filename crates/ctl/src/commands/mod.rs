@@ -3,6 +3,7 @@
 pub mod alarm;
 pub mod apply;
 pub mod auth;
+pub mod backup_now;
 pub mod check;
 pub mod compaction;
 pub mod context;
@@ -15,6 +16,7 @@ pub mod downgrade;
 pub mod edit;
 pub mod elect;
 pub mod endpoint;
+pub mod etcdutl;
 pub mod export;
 pub mod get;
 pub mod history;
@@ -36,7 +38,6 @@ pub mod role;
 pub mod run;
 pub mod snapshot;
 pub mod status;
-pub mod store_copy;
 pub mod top;
 pub mod tree;
 pub mod txn;
@@ -64,7 +65,7 @@ pub enum Command {
     Defrag(defrag::DefragArgs),
     MoveLeader(move_leader::MoveLeaderArgs),
     #[command(hide = true, name = "backup-now")]
-    StoreCopy(store_copy::StoreCopyArgs),
+    StoreCopy(backup_now::BackupNowArgs),
     Snapshot(snapshot::SnapshotArgs),
     MakeMirror(make_mirror::MakeMirrorArgs),
     Migrate(migrate::MigrateArgs),
@@ -111,7 +112,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), CommandError
         Command::Alarm(args) => alarm::run(context, args).await,
         Command::Defrag(args) => defrag::run(context, args).await,
         Command::MoveLeader(args) => move_leader::run(context, args).await,
-        Command::StoreCopy(args) => store_copy::run(context, args).await,
+        Command::StoreCopy(args) => backup_now::run(context, args).await,
         Command::Snapshot(args) => snapshot::run(context, args).await,
         Command::MakeMirror(args) => make_mirror::run(context, args).await,
         Command::Migrate(args) => Box::pin(migrate::run(context, args)).await,

@@ -1,12 +1,13 @@
 //! `callboard move-leader`: lets another member lead.
 
 use crate::{
-    api::etcdserverpb::{MoveLeaderRequest, StatusRequest},
-    arguments::exactly,
-    context::{Context, Program},
+    cluster::members,
+    context::Context,
     error::CommandError,
-    members,
-    responses::Confirmation,
+    input::arguments::exactly,
+    output::responses::Confirmation,
+    rpc::api::etcdserverpb::{MoveLeaderRequest, StatusRequest},
+    settings::Program,
 };
 
 /// Let another member lead

@@ -6,15 +6,17 @@ use bytes::Bytes;
 use serde::Serialize;
 
 use crate::{
-    api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-    arguments::to_bytes,
     context::Context,
     error::CommandError,
-    folders::{self, Place, number_of_keys, shown},
+    input::arguments::to_bytes,
+    keys::{
+        folders::{self, KeyOrPrefix, number_of_keys, shown},
+        range::Pages,
+        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, read_keys},
+    },
     output::{Report, Text, to_json},
     progress::Progress,
-    range::Pages,
-    transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, read_keys},
+    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// How often to try again when others change the same keys.
@@ -74,7 +76,7 @@ pub(super) struct Transfer<'a> {
 
 /// A key to copy or move.
 #[derive(Clone, Debug)]
-struct Item {
+struct TransferItem {
     source: KeyValue,
     target: Bytes,
     /// What the new name stands for now.
@@ -83,7 +85,7 @@ struct Item {
 
 /// The result of reading all keys, before the first is changed.
 #[derive(Debug, Default)]
-struct Survey {
+struct MovePlan {
     /// The revision at which the keys were read.
     revision: i64,
     /// The number of keys that have to be overwritten, and the first of them.
@@ -95,7 +97,7 @@ struct Survey {
 
 /// What was done.
 #[derive(Debug, Default, Serialize)]
-struct Done {
+struct TransferSummary {
     #[serde(skip)]
     is_move: bool,
     #[serde(skip)]
@@ -132,17 +134,17 @@ impl<'a> Transfer<'a> {
             is_target_empty: false,
         };
         let mut keys = 1;
-        if matches!(place, Place::Key(_)) {
+        if matches!(place, KeyOrPrefix::Key(_)) {
             transfer.note_folder(&from, "is a key, taken without").await?;
         }
         match place {
-            Place::Key(_) if to.ends_with(b"/") => {
+            KeyOrPrefix::Key(_) if to.ends_with(b"/") => {
                 let name = folders::last_part(&from);
                 let name = name.strip_prefix(b"/").unwrap_or(name);
                 transfer.to = [&to, name].concat().into();
             }
-            Place::Key(_) => transfer.note_folder(&to, "becomes a key beside").await?,
-            Place::Folder { prefix, keys: count } => {
+            KeyOrPrefix::Key(_) => transfer.note_folder(&to, "becomes a key beside").await?,
+            KeyOrPrefix::Folder { prefix, keys: count } => {
                 keys = count;
                 transfer.from = prefix;
                 transfer.to = folders::folder_prefix(&to);
@@ -153,9 +155,9 @@ impl<'a> Transfer<'a> {
         if transfer.is_folder {
             transfer.is_target_empty = folders::count(context, &transfer.to, 0).await? == 0;
         }
-        let survey = transfer.survey(keys).await?;
-        transfer.ask(keys, &survey)?;
-        let done = transfer.write_all(keys, survey.revision).await?;
+        let plan = transfer.plan(keys).await?;
+        transfer.ask(keys, &plan)?;
+        let done = transfer.write_all(keys, plan.revision).await?;
         transfer.note_rest(&done).await?;
         context.print(&done)
     }
@@ -207,20 +209,20 @@ impl<'a> Transfer<'a> {
         if self.is_move { OPERATIONS_MAX / 2 } else { OPERATIONS_MAX }
     }
 
-    async fn survey(&self, keys: u64) -> Result<Survey, CommandError> {
+    async fn plan(&self, keys: u64) -> Result<MovePlan, CommandError> {
         let progress = Progress::counting(self.context, keys, "Comparing");
-        let mut survey = Survey::default();
+        let mut plan = MovePlan::default();
         let mut transaction = Some(Transaction::default());
         let mut pages = Pages::new(self.context, self.source(0));
         while let Some(page) = pages.next().await? {
-            if survey.revision == 0 {
-                survey.revision = page.header.map_or(0, |header| header.revision);
+            if plan.revision == 0 {
+                plan.revision = page.header.map_or(0, |header| header.revision);
             }
             for chunk in page.kvs.chunks(self.transaction_keys()) {
                 for item in self.items(chunk).await? {
                     if self.is_overwritten(&item) {
-                        survey.overwritten += 1;
-                        survey.first_overwritten.get_or_insert(item.target.clone());
+                        plan.overwritten += 1;
+                        plan.first_overwritten.get_or_insert(item.target.clone());
                     }
                     if !transaction.as_mut().is_some_and(|all| all.add(&self.writes(&item))) {
                         transaction = None;
@@ -228,24 +230,24 @@ impl<'a> Transfer<'a> {
                 }
                 progress.add(chunk.len() as u64);
                 if transaction.is_none() && self.is_target_empty {
-                    return Ok(survey);
+                    return Ok(plan);
                 }
             }
         }
-        survey.is_one_transaction = transaction.is_some();
-        Ok(survey)
+        plan.is_one_transaction = transaction.is_some();
+        Ok(plan)
     }
 
     /// Refuses to overwrite keys without `--force`, and asks before much is changed.
-    fn ask(&self, keys: u64, survey: &Survey) -> Result<(), CommandError> {
-        let first = shown(survey.first_overwritten.as_deref().unwrap_or_default());
-        let others = match survey.overwritten {
+    fn ask(&self, keys: u64, plan: &MovePlan) -> Result<(), CommandError> {
+        let first = shown(plan.first_overwritten.as_deref().unwrap_or_default());
+        let others = match plan.overwritten {
             0 | 1 => String::new(),
             2 => " and another key".to_owned(),
             count => format!(" and {} other keys", count - 1),
         };
-        if survey.overwritten > 0 && !self.args.force {
-            let exist = match survey.overwritten {
+        if plan.overwritten > 0 && !self.args.force {
+            let exist = match plan.overwritten {
                 1 => "exists with another value",
                 _ => "exist with other values",
             };
@@ -253,7 +255,7 @@ impl<'a> Transfer<'a> {
             return Err(CommandError::failure(message).with_hint("--force overwrites"));
         }
         let mut question = String::new();
-        if !survey.is_one_transaction {
+        if !plan.is_one_transaction {
             let (verb, participle) =
                 if self.is_move { ("move", "moved") } else { ("copy", "copied") };
             question = format!(
@@ -261,7 +263,7 @@ impl<'a> Transfer<'a> {
                  part of them. To go on after an interruption, {verb} them again."
             );
         }
-        if survey.overwritten > 1 {
+        if plan.overwritten > 1 {
             _ = write!(question, "{first}{others} will be overwritten.");
         }
         if question.is_empty() || self.args.yes {
@@ -278,11 +280,17 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    async fn write_all(&self, keys: u64, revision: i64) -> Result<Done, CommandError> {
+    async fn write_all(&self, keys: u64, revision: i64) -> Result<TransferSummary, CommandError> {
         let message = if self.is_move { "Moving" } else { "Copying" };
         let progress = Progress::counting(self.context, keys, message);
         let (from, to) = (self.from.clone(), self.to.clone());
-        let mut done = Done { is_move: self.is_move, from, to, revision, ..Done::default() };
+        let mut done = TransferSummary {
+            is_move: self.is_move,
+            from,
+            to,
+            revision,
+            ..TransferSummary::default()
+        };
         let mut pages = Pages::new(self.context, self.source(revision));
         while let Some(page) = pages.next().await.map_err(|error| done.explain(error))? {
             for chunk in page.kvs.chunks(self.transaction_keys()) {
@@ -299,7 +307,11 @@ impl<'a> Transfer<'a> {
     }
 
     /// Copies or moves some keys, if possible in one transaction.
-    async fn write(&self, mut items: Vec<Item>, done: &mut Done) -> Result<(), CommandError> {
+    async fn write(
+        &self,
+        mut items: Vec<TransferItem>,
+        done: &mut TransferSummary,
+    ) -> Result<(), CommandError> {
         let mut attempts = 0;
         while !items.is_empty() {
             if let Some(item) = items.iter().find(|item| self.is_overwritten(item))
@@ -309,7 +321,7 @@ impl<'a> Transfer<'a> {
                 return Err(CommandError::failure(format!("{target} was stored meanwhile")));
             }
             let mut transaction = Transaction::default();
-            let is_added = |item: &&Item| transaction.add(&self.writes(item));
+            let is_added = |item: &&TransferItem| transaction.add(&self.writes(item));
             let count = items.iter().take_while(is_added).count();
             let outcome = if transaction.is_empty() {
                 Outcome::Written { revision: done.revision }
@@ -339,7 +351,10 @@ impl<'a> Transfer<'a> {
     }
 
     /// Returns the present values of keys that were changed by others. A copy keeps to its revision.
-    async fn read_again(&self, items: Vec<Item>) -> Result<Vec<Item>, CommandError> {
+    async fn read_again(
+        &self,
+        items: Vec<TransferItem>,
+    ) -> Result<Vec<TransferItem>, CommandError> {
         let sources = if self.is_move {
             let keys = items.into_iter().map(|item| item.source.key);
             read_keys(self.context, keys, 0).await?.into_iter().flatten().collect()
@@ -349,7 +364,7 @@ impl<'a> Transfer<'a> {
         self.with_targets(&sources, true).await
     }
 
-    async fn items(&self, sources: &[KeyValue]) -> Result<Vec<Item>, CommandError> {
+    async fn items(&self, sources: &[KeyValue]) -> Result<Vec<TransferItem>, CommandError> {
         self.with_targets(sources, !self.is_target_empty).await
     }
 
@@ -357,7 +372,7 @@ impl<'a> Transfer<'a> {
         &self,
         sources: &[KeyValue],
         has_targets: bool,
-    ) -> Result<Vec<Item>, CommandError> {
+    ) -> Result<Vec<TransferItem>, CommandError> {
         let target = |source: &KeyValue| -> Bytes {
             [&self.to, &source.key[self.from.len()..]].concat().into()
         };
@@ -368,27 +383,31 @@ impl<'a> Transfer<'a> {
         }
         let items = sources.iter().zip(targets).zip(present);
         Ok(items
-            .map(|((source, target), present)| Item { source: source.clone(), target, present })
+            .map(|((source, target), present)| TransferItem {
+                source: source.clone(),
+                target,
+                present,
+            })
             .collect())
     }
 
-    fn loses_lease(&self, item: &Item) -> bool {
+    fn loses_lease(&self, item: &TransferItem) -> bool {
         item.source.lease != 0 && !self.args.keep_lease
     }
 
     /// Whether the new name already has the value, as after an interruption.
-    fn is_finished(&self, item: &Item) -> bool {
+    fn is_finished(&self, item: &TransferItem) -> bool {
         item.present.as_ref().is_some_and(|present| {
             present.value == item.source.value
                 && (!self.args.keep_lease || present.lease == item.source.lease)
         })
     }
 
-    fn is_overwritten(&self, item: &Item) -> bool {
+    fn is_overwritten(&self, item: &TransferItem) -> bool {
         item.present.is_some() && !self.is_finished(item)
     }
 
-    fn writes(&self, item: &Item) -> Vec<Write> {
+    fn writes(&self, item: &TransferItem) -> Vec<Write> {
         let mut writes = Vec::new();
         // A move stores also what is there already: it must still be there when the old key is deleted.
         if self.is_move || !self.is_finished(item) {
@@ -412,7 +431,7 @@ impl<'a> Transfer<'a> {
     }
 
     /// Tells the user what differs from the expectation.
-    async fn note_rest(&self, done: &Done) -> Result<(), CommandError> {
+    async fn note_rest(&self, done: &TransferSummary) -> Result<(), CommandError> {
         if done.leases > 0 {
             let keys = number_of_keys(done.leases);
             self.context.note(format_args!(
@@ -431,7 +450,7 @@ impl<'a> Transfer<'a> {
     }
 }
 
-impl Done {
+impl TransferSummary {
     /// Adds to an error what was done before it.
     fn explain(&self, error: CommandError) -> CommandError {
         if self.keys == 0 {
@@ -443,7 +462,7 @@ impl Done {
     }
 }
 
-impl Report for Done {
+impl Report for TransferSummary {
     fn simple(&self, text: &mut Text) {
         let done = if self.is_move { "moved" } else { "copied" };
         let (from, to) = (shown(&self.from), shown(&self.to));

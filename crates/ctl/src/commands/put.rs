@@ -9,12 +9,15 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    api::etcdserverpb::{PutRequest, PutResponse},
-    arguments::{parse_lease_id, to_bytes},
     context::Context,
     error::CommandError,
-    output::{Report, Text, to_json},
-    responses::{header_fields, key_value_fields, key_value_lines},
+    input::arguments::{parse_lease_id, to_bytes},
+    output::{
+        Report, Text,
+        responses::{header_fields, key_value_fields, key_value_lines},
+        to_json,
+    },
+    rpc::api::etcdserverpb::{PutRequest, PutResponse},
 };
 
 /// Store a value under a key

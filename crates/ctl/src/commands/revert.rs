@@ -2,18 +2,20 @@
 
 use std::ffi::OsString;
 
-use super::diff::{before_last_change, find_subject};
+use super::diff::{before_last_change, find_target};
 use crate::{
-    arguments::to_bytes,
-    changes::{self, Change},
     context::Context,
-    difference::Summary,
     error::CommandError,
-    folders::{number_of_keys, shown},
-    history::{self, Comparison},
-    revision_times::Moment,
+    input::arguments::to_bytes,
+    keys::{
+        changes::{self, PlannedChange},
+        folders::{number_of_keys, shown},
+        history::{self, RevisionDiff},
+        revision_times::RevisionOrTime,
+        transactions::OPERATIONS_MAX,
+    },
+    output::diff::DiffSummary,
     settings::Format,
-    transactions::OPERATIONS_MAX,
 };
 
 /// More differences are not shown before the question.
@@ -32,8 +34,8 @@ pub struct RevertArgs {
     /// The key or folder
     name: OsString,
     /// The revision or time with the wanted values [default: before the last change]
-    #[arg(long, value_name = "REVISION|TIME", value_parser = Moment::parse)]
-    to: Option<Moment>,
+    #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
+    to: Option<RevisionOrTime>,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
@@ -48,15 +50,15 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         return Err(context.output.unsupported());
     }
     let name = to_bytes(&args.name);
-    let (subject, revision) = if let Some(moment) = args.to {
-        let revision = moment.revision(context).await?;
-        (find_subject(context, &name, &[0, revision]).await?, revision)
+    let (target, revision) = if let Some(point) = args.to {
+        let revision = point.revision(context).await?;
+        (find_target(context, &name, &[0, revision]).await?, revision)
     } else {
         before_last_change(context, &name).await?
     };
-    let name = shown(&subject.name);
-    let mut comparison = Comparison::new(context, &subject, 0, revision);
-    let (mut changes, mut summary) = (Vec::new(), Summary::default());
+    let name = shown(&target.name);
+    let mut comparison = RevisionDiff::new(context, &target, 0, revision);
+    let (mut changes, mut summary) = (Vec::new(), DiffSummary::default());
     loop {
         let found = match comparison.next().await {
             Ok(found) if found.is_empty() => break,
@@ -69,7 +71,7 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
                 change.difference().print(&context.output, &mut text);
             }
             summary.add(&change.difference());
-            changes.push(Change {
+            changes.push(PlannedChange {
                 after: change.after.map(|after| after.value),
                 // The lease that the key had then has probably ended.
                 lease: change.before.as_ref().map_or(0, |before| before.lease),

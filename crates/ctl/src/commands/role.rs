@@ -6,7 +6,16 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
-    api::{
+    context::Context,
+    error::CommandError,
+    input::arguments::{exactly, to_bytes},
+    keys::range::{NO_END, prefix_end},
+    output::{
+        Report, Table, Text, go_quoted,
+        responses::{Confirmation, header_fields},
+        to_json,
+    },
+    rpc::api::{
         authpb::{Permission, permission},
         etcdserverpb::{
             AuthRoleAddRequest, AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGetResponse,
@@ -14,12 +23,6 @@ use crate::{
             AuthRoleRevokePermissionRequest,
         },
     },
-    arguments::{exactly, to_bytes},
-    context::Context,
-    error::CommandError,
-    output::{Report, Table, Text, go_quoted, to_json},
-    range::{NO_END, prefix_end},
-    responses::{Confirmation, header_fields},
 };
 
 /// Manage roles and what they allow

@@ -9,18 +9,18 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::sizes::format_size;
 use clap::Subcommand;
 use futures_util::stream;
 use indicatif::{ProgressBar, ProgressStyle};
 use serde::Serialize;
 
 use crate::{
-    api::etcdserverpb::SnapshotRequest,
     context::Context,
-    error::{CommandError, ExitStatus},
+    error::CommandError,
     local_data::{RestoreRequest, SnapshotStatus},
     output::{Report, Table, Text},
-    sizes::format_size,
+    rpc::api::etcdserverpb::SnapshotRequest,
 };
 
 /// Save, inspect and restore a copy of all data
@@ -94,8 +94,8 @@ pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandErr
     match args.command {
         SnapshotCommand::Save { file } => save(context, &file).await,
         SnapshotCommand::Status { file } => {
-            let status = context.local_data.snapshot_status(&file);
-            context.print(&status.map_err(|error| CommandError::new(ExitStatus::Error, error))?)
+            let status = context.local_data.snapshot_status(&file)?;
+            context.print(&status)
         }
         SnapshotCommand::Restore(args) => restore(context, args),
     }
@@ -181,7 +181,7 @@ fn restore(context: &Context, args: RestoreArgs) -> Result<(), CommandError> {
         skip_hash_check: args.skip_hash_check,
         bump_revision,
     };
-    let summary = context.local_data.restore(&request).map_err(CommandError::failure)?;
+    let summary = context.local_data.restore(&request)?;
     // etcdctl logs to standard error, and prints nothing.
     _ = writeln!(io::stderr(), "{summary}");
     Ok(())

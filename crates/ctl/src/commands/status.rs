@@ -2,15 +2,17 @@
 
 use std::fmt::Write as _;
 
+use callboard_common::{
+    cluster::{ClusterJson, ClusterState, MemberState, Role, format_time},
+    diagnostics::{self, Problem, Severity},
+    sizes::format_size,
+};
+
 use crate::{
-    cluster_state::{
-        ClusterJson, ClusterState, MemberState, MetricsClient, Role, Scope, format_time, inquire,
-    },
+    cluster::{MetricsClient, Scope, probe_cluster},
     context::Context,
     error::CommandError,
     output::{Colour, Report, Table, Text, to_json},
-    problems::{self, Problem, Severity},
-    sizes::format_size,
 };
 
 const EXAMPLES: &str = "\
@@ -47,8 +49,8 @@ pub struct StatusArgs {}
 /// Runs the command.
 pub async fn run(context: &Context, _args: StatusArgs) -> Result<(), CommandError> {
     let metrics = MetricsClient::new(&context.global, context.client().await?)?;
-    let state = inquire(context, &metrics, Scope::All).await?;
-    let problems = problems::find(&state);
+    let state = probe_cluster(context, &metrics, Scope::All).await?;
+    let problems = diagnostics::find(&state);
     let urgent = problems.into_iter().filter(|problem| problem.severity != Severity::Advice);
     let report = Overview { state: &state, problems: urgent.collect() };
     context.print(&report)?;

@@ -2,14 +2,15 @@
 
 use std::{ffi::OsString, fmt::Write as _};
 
+use callboard_common::sizes::format_size;
+
 use super::ls::{next_rows, print_name};
 use crate::{
-    arguments::to_bytes,
     context::Context,
     error::CommandError,
-    folders::{self, Walk, number_of_keys},
+    input::arguments::to_bytes,
+    keys::folders::{self, FolderWalk, number_of_keys},
     settings::Format,
-    sizes::format_size,
 };
 
 /// Show the keys and folders in a folder as a tree
@@ -37,9 +38,9 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
     let name = args.folder.as_ref().map(to_bytes).unwrap_or_default();
     let folder = folders::folder_prefix(&name);
     let depth = args.depth.map_or(usize::MAX, |depth| depth as usize);
-    let mut walk = Walk::new(context, folder.clone(), depth);
+    let mut walk = FolderWalk::new(context, folder.clone(), depth);
     let rows = next_rows(context, &mut walk, args.long, false).await;
-    let mut rows = rows.map_err(|error| folders::explain_refusal(error, &name))?;
+    let mut rows = rows.map_err(|error| folders::explain_denial(error, &name))?;
     if rows.is_empty() && !name.is_empty() {
         return Err(folders::missing(context, &folder).await);
     }

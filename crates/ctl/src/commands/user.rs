@@ -5,7 +5,12 @@ use std::fmt::Write as _;
 use prost::Message as _;
 
 use crate::{
-    api::{
+    commands::role::Role,
+    context::Context,
+    error::CommandError,
+    input::{arguments::exactly, password},
+    output::{Report, Text, responses::Confirmation, to_json},
+    rpc::api::{
         authpb::UserAddOptions,
         etcdserverpb::{
             AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest,
@@ -14,13 +19,7 @@ use crate::{
             AuthUserRevokeRoleRequest,
         },
     },
-    arguments::exactly,
-    commands::role::Role,
-    context::{Context, Program},
-    error::CommandError,
-    output::{Report, Text, to_json},
-    password,
-    responses::Confirmation,
+    settings::Program,
 };
 
 /// Manage users

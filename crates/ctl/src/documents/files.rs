@@ -162,15 +162,25 @@ fn place(new: &Path, old: &Path) -> io::Result<()> {
     Ok(())
 }
 
+/// Why a directory cannot be read as a document.
+#[derive(Debug, thiserror::Error)]
+pub enum FilesError {
+    /// A file or directory cannot be read.
+    #[error("{}: {}", .0.display(), .1)]
+    Io(PathBuf, io::Error),
+    /// Two file names stand for this key.
+    #[error("there are two files for the key {}: one ends with %", .0.escape_ascii())]
+    DuplicateKey(Bytes),
+}
+
 /// Reads the files of a folder. Adds those that are no keys to `ignored`, except hidden ones.
-pub fn read(folder: &Path, ignored: &mut Vec<PathBuf>) -> Result<Document, String> {
+pub fn read(folder: &Path, ignored: &mut Vec<PathBuf>) -> Result<Document, FilesError> {
     let mut document = Document::default();
     read_folder(folder, &[], &mut document, ignored)?;
     document.entries.sort();
     for pair in document.entries.windows(2) {
         if pair[0].0 == pair[1].0 {
-            let key = pair[0].0.escape_ascii();
-            return Err(format!("there are two files for the key {key}: one ends with %"));
+            return Err(FilesError::DuplicateKey(pair[0].0.clone()));
         }
     }
     Ok(document)
@@ -181,8 +191,8 @@ fn read_folder(
     parent: &[u8],
     document: &mut Document,
     ignored: &mut Vec<PathBuf>,
-) -> Result<(), String> {
-    let failed = |path: &Path, error: io::Error| format!("{}: {error}", path.display());
+) -> Result<(), FilesError> {
+    let failed = |path: &Path, error: io::Error| FilesError::Io(path.to_owned(), error);
     for entry in fs::read_dir(folder).map_err(|error| failed(folder, error))? {
         let entry = entry.map_err(|error| failed(folder, error))?;
         let path = entry.path();

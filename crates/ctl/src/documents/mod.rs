@@ -19,7 +19,7 @@ use std::{
 use clap::ValueEnum;
 
 use self::reader::Document;
-use crate::{atomic_file::is_device, context::Context, error::CommandError};
+use crate::{context::Context, error::CommandError, system::atomic_file::is_device};
 
 /// A map with only this name is a value in base64.
 const BASE64_VALUE: &str = "$base64";
@@ -79,7 +79,8 @@ pub fn load(
         fs::metadata(path).map_err(failed)?;
         if DocumentFormat::for_path(path, format)? == DocumentFormat::Files {
             let mut ignored = Vec::new();
-            let document = files::read(path, &mut ignored).map_err(CommandError::input)?;
+            let document = files::read(path, &mut ignored)
+                .map_err(|error| CommandError::input(error.to_string()))?;
             for path in ignored {
                 context.note(format_args!("left out {}: it is no key", path.display()));
             }

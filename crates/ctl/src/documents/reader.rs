@@ -60,8 +60,24 @@ struct Entry {
     node: Rc<Node>,
 }
 
-/// Reads a YAML or JSON document. An error names the line.
-pub fn read(bytes: &[u8]) -> Result<Document, String> {
+/// Why a YAML or JSON document is invalid.
+#[derive(Debug, thiserror::Error)]
+pub enum DocumentError {
+    /// The file starts with a UTF-16 byte order mark but is not UTF-16.
+    #[error("invalid UTF-16")]
+    Utf16,
+    /// A line is invalid.
+    #[error("line {line}: {message}")]
+    Line {
+        /// The line number, starting at 1.
+        line: usize,
+        /// What is wrong with the line.
+        message: String,
+    },
+}
+
+/// Reads a YAML or JSON document.
+pub fn read(bytes: &[u8]) -> Result<Document, DocumentError> {
     let text = decode(bytes)?;
     let options: Options =
         options! { simple_key_max_lookahead: NAME_CHARS_MAX, emit_comments: false };
@@ -88,23 +104,27 @@ pub fn read(bytes: &[u8]) -> Result<Document, String> {
 }
 
 /// Returns the text of a file. Some editors and shells write UTF-16.
-fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, String> {
+fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, DocumentError> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].as_chunks().0.iter().map(|bytes| unit(*bytes)).collect();
-        String::from_utf16(&units).map(Cow::Owned).map_err(|_| "invalid UTF-16".to_owned())
+        String::from_utf16(&units).map(Cow::Owned).map_err(|_| DocumentError::Utf16)
     };
     match bytes {
         [0xff, 0xfe, ..] => utf16(u16::from_le_bytes),
         [0xfe, 0xff, ..] => utf16(u16::from_be_bytes),
         _ => str::from_utf8(bytes).map(Cow::Borrowed).map_err(|error| {
             let line = bytes[..error.valid_up_to()].split(|&byte| byte == b'\n').count();
-            format!("line {line}: invalid UTF-8")
+            at_line(line, "invalid UTF-8")
         }),
     }
 }
 
-fn at(span: &Span, message: impl Display) -> String {
-    format!("line {}: {message}", span.start.line())
+fn at(span: &Span, message: impl Display) -> DocumentError {
+    at_line(span.start.line(), message)
+}
+
+fn at_line(line: usize, message: impl Display) -> DocumentError {
+    DocumentError::Line { line, message: message.to_string() }
 }
 
 struct Reader<'a> {
@@ -116,13 +136,18 @@ struct Reader<'a> {
 }
 
 impl<'a> Reader<'a> {
-    fn next(&mut self) -> Result<(Event<'a>, Span), String> {
+    fn next(&mut self) -> Result<(Event<'a>, Span), DocumentError> {
         let event = self.parser.next_event().unwrap_or_else(|| unreachable!("after the end"));
-        event.map_err(|error| format!("line {}: {}", error.marker().line(), error.info()))
+        event.map_err(|error| at_line(error.marker().line(), error.info()))
     }
 
     /// Reads a map after its start.
-    fn folder(&mut self, start: &Span, anchor: usize, is_top: bool) -> Result<Rc<Node>, String> {
+    fn folder(
+        &mut self,
+        start: &Span,
+        anchor: usize,
+        is_top: bool,
+    ) -> Result<Rc<Node>, DocumentError> {
         let mut entries: Vec<Entry> = Vec::new();
         let mut merged: Vec<Entry> = Vec::new();
         let mut depth = 1;
@@ -172,7 +197,7 @@ impl<'a> Reader<'a> {
     }
 
     /// Reads what is under `name`.
-    fn node(&mut self, name: &[u8]) -> Result<Rc<Node>, String> {
+    fn node(&mut self, name: &[u8]) -> Result<Rc<Node>, DocumentError> {
         let (event, span) = self.next()?;
         let shown = name.escape_ascii();
         match event {
@@ -258,7 +283,7 @@ struct Collector {
 }
 
 impl Collector {
-    fn add_top(&mut self, node: &Node) -> Result<(), String> {
+    fn add_top(&mut self, node: &Node) -> Result<(), DocumentError> {
         let Node::Folder { entries, .. } = node else { return Ok(()) };
         for entry in entries {
             if matches!(&*entry.node, Node::Folder { .. }) {
@@ -269,10 +294,10 @@ impl Collector {
         Ok(())
     }
 
-    fn add(&mut self, folder: &[u8], entry: &Entry) -> Result<(), String> {
+    fn add(&mut self, folder: &[u8], entry: &Entry) -> Result<(), DocumentError> {
         self.nodes += 1;
         if self.nodes > self.nodes_max {
-            return Err(format!("line {}: aliases repeat too many keys", entry.line));
+            return Err(at_line(entry.line, "aliases repeat too many keys"));
         }
         match &*entry.node {
             Node::Folder { entries, .. } => {
@@ -287,14 +312,14 @@ impl Collector {
         }
     }
 
-    fn finish(mut self) -> Result<Document, String> {
+    fn finish(mut self) -> Result<Document, DocumentError> {
         self.entries.sort_by(|(a, _, _), (b, _, _)| a.cmp(b));
         for pair in self.entries.windows(2) {
             if let [(key, _, first), (other, _, second)] = pair
                 && key == other
             {
                 let key = key.escape_ascii();
-                return Err(format!("line {second}: {key} is also in line {first}"));
+                return Err(at_line(*second, format!("{key} is also in line {first}")));
             }
         }
         let entries = self.entries.into_iter().map(|(key, value, _)| (key, value)).collect();
@@ -377,7 +402,9 @@ mod tests {
         let doubled = |n| format!("a{n}: &a{n} {{b: *a{0}, c: *a{0}}}", n - 1);
         let text: Vec<String> = (1..200).map(doubled).collect();
         let text = format!("a0: &a0 {{x: 1}}\n{}", text.join("\n"));
-        assert!(read(text.as_bytes()).unwrap_err().contains("aliases repeat too many keys"));
+        assert!(
+            read(text.as_bytes()).unwrap_err().to_string().contains("aliases repeat too many keys")
+        );
     }
 
     #[test]
@@ -397,9 +424,9 @@ mod tests {
             ("a: 1\n b: 2", "line 2: mapping values are not allowed in this context"),
             ("{\"a\": 1", "line 1: "),
         ] {
-            let found = read(text.as_bytes()).unwrap_err();
+            let found = read(text.as_bytes()).unwrap_err().to_string();
             assert!(found.starts_with(error), "{text:?}: {found}");
         }
-        assert_eq!(read(b"a: 1\nb: \xff").unwrap_err(), "line 2: invalid UTF-8");
+        assert_eq!(read(b"a: 1\nb: \xff").unwrap_err().to_string(), "line 2: invalid UTF-8");
     }
 }

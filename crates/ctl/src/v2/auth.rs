@@ -5,10 +5,10 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     client::{Action, Client, ClientError},
+    context::{V2CommandError, V2Context, user_and_password},
     flags::Parsed,
-    members::{check_status, read_json},
     node::to_go_json,
-    session::{Failure, Session, user_and_password},
+    response::{check_status, read_json},
     url::{canonical_path, escape_path},
 };
 
@@ -79,33 +79,37 @@ struct Roles {
 
 /// Whether roles or permissions are given or taken.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Change {
+pub enum GrantOrRevoke {
     /// `grant`
     Grant,
     /// `revoke`
     Revoke,
 }
 
-fn failed(error: ClientError) -> Failure {
-    Failure::new(error.to_string())
+fn failed(error: ClientError) -> V2CommandError {
+    V2CommandError::new(error.to_string())
 }
 
-fn no_arguments(args: &Parsed) -> Result<(), Failure> {
-    if args.arguments.is_empty() { Ok(()) } else { Err(Failure::new("No arguments accepted")) }
-}
-
-fn name_of(args: &Parsed, missing: &str) -> Result<String, Failure> {
-    match args.arguments.as_slice() {
-        [name] => Ok(name.to_string_lossy().into_owned()),
-        _ => Err(Failure::new(missing)),
+fn no_arguments(args: &Parsed) -> Result<(), V2CommandError> {
+    if args.arguments.is_empty() {
+        Ok(())
+    } else {
+        Err(V2CommandError::new("No arguments accepted"))
     }
 }
 
-fn user_of(args: &Parsed) -> Result<String, Failure> {
+fn name_of(args: &Parsed, missing: &str) -> Result<String, V2CommandError> {
+    match args.arguments.as_slice() {
+        [name] => Ok(name.to_string_lossy().into_owned()),
+        _ => Err(V2CommandError::new(missing)),
+    }
+}
+
+fn user_of(args: &Parsed) -> Result<String, V2CommandError> {
     name_of(args, "Please provide a username")
 }
 
-fn role_of(args: &Parsed) -> Result<String, Failure> {
+fn role_of(args: &Parsed) -> Result<String, V2CommandError> {
     name_of(args, "Please provide a role name")
 }
 
@@ -114,91 +118,107 @@ fn path(kind: &str, name: &str) -> String {
 }
 
 /// Sends a request whose response has no content that matters.
-async fn change(session: &Session, client: &Client, action: &Action) -> Result<(), Failure> {
-    let response = client.send(action, Some(session.deadline())).await;
+async fn change(
+    context: &V2Context,
+    client: &Client,
+    action: &Action,
+) -> Result<(), V2CommandError> {
+    let response = client.send(action, Some(context.deadline())).await;
     response
         .and_then(|response| check_status(&response, &[StatusCode::OK, StatusCode::CREATED]))
         .map_err(failed)
 }
 
-fn print(session: &Session, line: &str) -> Result<(), Failure> {
-    session.print(|text| text.data_line(line.as_bytes()))
+fn print(context: &V2Context, line: &str) -> Result<(), V2CommandError> {
+    context.print(|text| text.data_line(line.as_bytes()))
 }
 
-fn print_lines(session: &Session, lines: impl Iterator<Item = String>) -> Result<(), Failure> {
-    session.print(|text| lines.for_each(|line| text.data_line(line.as_bytes())))
+fn print_lines(
+    context: &V2Context,
+    lines: impl Iterator<Item = String>,
+) -> Result<(), V2CommandError> {
+    context.print(|text| lines.for_each(|line| text.data_line(line.as_bytes())))
 }
 
 /// Runs `auth enable` and `auth disable`.
-pub async fn switch(session: &Session, args: &Parsed, is_on: bool) -> Result<(), Failure> {
+pub async fn switch(context: &V2Context, args: &Parsed, is_on: bool) -> Result<(), V2CommandError> {
     no_arguments(args)?;
     let (method, state) =
         if is_on { (Method::PUT, "Enabled") } else { (Method::DELETE, "Disabled") };
-    change(session, &session.client().await?, &Action::new(method, "/v2/auth/enable")).await?;
-    print(session, &format!("Authentication {state}"))
+    change(context, &context.client().await?, &Action::new(method, "/v2/auth/enable")).await?;
+    print(context, &format!("Authentication {state}"))
 }
 
 /// Runs `user list`.
-pub async fn user_list(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn user_list(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     no_arguments(args)?;
     let action = Action::new(Method::GET, "/v2/auth/users");
-    let response = session.client().await?.send(&action, Some(session.deadline())).await;
+    let response = context.client().await?.send(&action, Some(context.deadline())).await;
     let users: Users =
         response.and_then(|response| read_json(&response, StatusCode::OK)).map_err(failed)?;
-    print_lines(session, users.users.unwrap_or_default().into_iter().map(|user| user.name))
+    print_lines(context, users.users.unwrap_or_default().into_iter().map(|user| user.name))
 }
 
 /// Runs `user add`.
-pub async fn user_add(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn user_add(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let argument = user_of(args)?;
-    let client = session.client().await?;
+    let client = context.client().await?;
     let (user, password) = user_and_password(&argument, "New password: ")?;
     let request = UserRequest { user: &user, password: &password, ..UserRequest::default() };
     let action = Action::with_json(Method::PUT, path("users", &user), to_go_json(&request));
-    change(session, &client, &action).await?;
-    print(session, &format!("User {user} created"))
+    change(context, &client, &action).await?;
+    print(context, &format!("User {user} created"))
 }
 
 /// Runs `user passwd`.
-pub async fn user_passwd(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn user_passwd(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let user = user_of(args)?;
-    let client = session.client().await?;
-    let password = crate::password::ask(crate::context::Program::Etcdctl, "New password: ")?;
+    let client = context.client().await?;
+    let password =
+        crate::input::password::ask(crate::settings::Program::Etcdctl, "New password: ")?;
     let request = UserRequest { user: &user, password: &password, ..UserRequest::default() };
     let action = Action::with_json(Method::PUT, path("users", &user), to_go_json(&request));
-    change(session, &client, &action).await?;
-    print(session, "Password updated")
+    change(context, &client, &action).await?;
+    print(context, "Password updated")
 }
 
 /// Runs `user remove`.
-pub async fn user_remove(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn user_remove(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let user = user_of(args)?;
     let action = Action::new(Method::DELETE, path("users", &user));
-    change(session, &session.client().await?, &action).await?;
-    print(session, &format!("User {user} removed"))
+    change(context, &context.client().await?, &action).await?;
+    print(context, &format!("User {user} removed"))
 }
 
 /// Runs `user grant` and `user revoke`.
-pub async fn user_change(session: &Session, args: &Parsed, kind: Change) -> Result<(), Failure> {
+pub async fn user_change(
+    context: &V2Context,
+    args: &Parsed,
+    kind: GrantOrRevoke,
+) -> Result<(), V2CommandError> {
     let roles = args.list("roles").iter().map(|role| role.to_string_lossy().into_owned());
     let roles: Vec<String> = roles.collect();
     if roles.is_empty() {
-        return Err(Failure::new("No roles specified; please use `--roles`"));
+        return Err(V2CommandError::new("No roles specified; please use `--roles`"));
     }
     let user = user_of(args)?;
     let request = match kind {
-        Change::Grant => UserRequest { user: &user, grant: &roles, ..UserRequest::default() },
-        Change::Revoke => UserRequest { user: &user, revoke: &roles, ..UserRequest::default() },
+        GrantOrRevoke::Grant => {
+            UserRequest { user: &user, grant: &roles, ..UserRequest::default() }
+        }
+        GrantOrRevoke::Revoke => {
+            UserRequest { user: &user, revoke: &roles, ..UserRequest::default() }
+        }
     };
     let action = Action::with_json(Method::PUT, path("users", &user), to_go_json(&request));
-    change(session, &session.client().await?, &action).await?;
-    print(session, &format!("User {user} updated"))
+    change(context, &context.client().await?, &action).await?;
+    print(context, &format!("User {user} updated"))
 }
 
 /// Runs `user get`.
-pub async fn user_get(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn user_get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let action = Action::new(Method::GET, path("users", &user_of(args)?));
-    let response = session.client().await?.send(&action, Some(session.deadline())).await;
+    let response = context.client().await?.send(&action, Some(context.deadline())).await;
     let User { name: user, roles } =
         response.and_then(|response| read_json(&response, StatusCode::OK)).map_err(failed)?;
     let roles = roles.unwrap_or_default();
@@ -210,70 +230,74 @@ pub async fn user_get(session: &Session, args: &Parsed) -> Result<(), Failure> {
         RoleOfUser::Role(role) => role.name.as_str(),
     });
     let names: Vec<&str> = empty.chain(names).collect();
-    print(session, &format!("User: {user}\nRoles: {}", names.join(" ")))
+    print(context, &format!("User: {user}\nRoles: {}", names.join(" ")))
 }
 
-async fn get_role(session: &Session, client: &Client, name: &str) -> Result<Role, ClientError> {
+async fn get_role(context: &V2Context, client: &Client, name: &str) -> Result<Role, ClientError> {
     let action = Action::new(Method::GET, path("roles", name));
-    let response = client.send(&action, Some(session.deadline())).await?;
+    let response = client.send(&action, Some(context.deadline())).await?;
     read_json(&response, StatusCode::OK)
 }
 
 /// Runs `role list`.
-pub async fn role_list(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn role_list(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     no_arguments(args)?;
     let action = Action::new(Method::GET, "/v2/auth/roles");
-    let response = session.client().await?.send(&action, Some(session.deadline())).await;
+    let response = context.client().await?.send(&action, Some(context.deadline())).await;
     let roles: Roles =
         response.and_then(|response| read_json(&response, StatusCode::OK)).map_err(failed)?;
-    print_lines(session, roles.roles.unwrap_or_default().into_iter().map(|role| role.name))
+    print_lines(context, roles.roles.unwrap_or_default().into_iter().map(|role| role.name))
 }
 
 /// Runs `role get`.
-pub async fn role_get(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn role_get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let name = role_of(args)?;
-    let client = session.client().await?;
-    let Role { name, permissions, .. } = get_role(session, &client, &name).await.map_err(failed)?;
+    let client = context.client().await?;
+    let Role { name, permissions, .. } = get_role(context, &client, &name).await.map_err(failed)?;
     let paths = |paths: Option<Vec<String>>| {
         paths.unwrap_or_default().into_iter().map(|path| format!("\t{path}"))
     };
     let lines = [format!("Role: {name}"), "KV Read:".to_owned()].into_iter();
     let lines = lines.chain(paths(permissions.kv.read)).chain(["KV Write:".to_owned()]);
-    print_lines(session, lines.chain(paths(permissions.kv.write)))
+    print_lines(context, lines.chain(paths(permissions.kv.write)))
 }
 
 /// Runs `role add`.
-pub async fn role_add(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn role_add(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let name = role_of(args)?;
-    let client = session.client().await?;
-    if get_role(session, &client, &name).await.is_ok() {
-        return Err(Failure::new(format!("Role {name} already exists")));
+    let client = context.client().await?;
+    if get_role(context, &client, &name).await.is_ok() {
+        return Err(V2CommandError::new(format!("Role {name} already exists")));
     }
     let role = Role { name, ..Role::default() };
     let action = Action::with_json(Method::PUT, path("roles", &role.name), to_go_json(&role));
-    change(session, &client, &action).await?;
-    print(session, &format!("Role {} created", role.name))
+    change(context, &client, &action).await?;
+    print(context, &format!("Role {} created", role.name))
 }
 
 /// Runs `role remove`.
-pub async fn role_remove(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn role_remove(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let name = role_of(args)?;
     let action = Action::new(Method::DELETE, path("roles", &name));
-    change(session, &session.client().await?, &action).await?;
-    print(session, &format!("Role {name} removed"))
+    change(context, &context.client().await?, &action).await?;
+    print(context, &format!("Role {name} removed"))
 }
 
 /// Runs `role grant` and `role revoke`.
-pub async fn role_change(session: &Session, args: &Parsed, kind: Change) -> Result<(), Failure> {
+pub async fn role_change(
+    context: &V2Context,
+    args: &Parsed,
+    kind: GrantOrRevoke,
+) -> Result<(), V2CommandError> {
     let key = args.text("path").to_string_lossy();
     if key.is_empty() {
-        return Err(Failure::new("No path specified; please use `--path`"));
+        return Err(V2CommandError::new("No path specified; please use `--path`"));
     }
     let canonical = canonical_path(key.as_bytes());
     if canonical != key.as_bytes() {
         let canonical = String::from_utf8_lossy(&canonical);
         let message = format!("Not canonical path; please use `--path={canonical}`");
-        return Err(Failure::new(message));
+        return Err(V2CommandError::new(message));
     }
     let paths = || Some(vec![key.clone().into_owned()]);
     let kv = match ["read", "write", "readwrite"].map(|flag| args.is_on(flag)) {
@@ -281,20 +305,20 @@ pub async fn role_change(session: &Session, args: &Parsed, kind: Change) -> Resu
         [false, true, false] => Paths { read: None, write: paths() },
         [false, false, true] => Paths { read: paths(), write: paths() },
         _ => {
-            return Err(Failure::new(
+            return Err(V2CommandError::new(
                 "Please specify exactly one of --read, --write or --readwrite",
             ));
         }
     };
     let name = role_of(args)?;
-    let client = session.client().await?;
-    get_role(session, &client, &name).await.map_err(failed)?;
+    let client = context.client().await?;
+    get_role(context, &client, &name).await.map_err(failed)?;
     let (grant, revoke) = match kind {
-        Change::Grant => (Some(Permissions { kv }), None),
-        Change::Revoke => (None, Some(Permissions { kv })),
+        GrantOrRevoke::Grant => (Some(Permissions { kv }), None),
+        GrantOrRevoke::Revoke => (None, Some(Permissions { kv })),
     };
     let role = Role { name, grant, revoke, ..Role::default() };
     let action = Action::with_json(Method::PUT, path("roles", &role.name), to_go_json(&role));
-    change(session, &client, &action).await?;
-    print(session, &format!("Role {} updated", role.name))
+    change(context, &client, &action).await?;
+    print(context, &format!("Role {} updated", role.name))
 }

@@ -8,14 +8,14 @@ use std::{
 };
 
 use bytes::Bytes;
-use callboard_common::tls::{PeerAddress, is_plain_text, is_tls_error};
+use callboard_common::{
+    http1::{HttpClient, HttpError},
+    tls::{PeerAddress, is_plain_text, is_tls_error},
+};
 use http::{HeaderValue, Method, Request, Response, StatusCode, header};
 use http_body_util::Full;
 
-use crate::{
-    http_client::{HttpClient, HttpError},
-    output::go_quoted,
-};
+use crate::output::go_quoted;
 
 /// How many redirects are followed.
 const REDIRECTS_MAX: usize = 10;

@@ -56,7 +56,7 @@ pub fn find(args: Vec<OsString>) -> Result<Invocation, Usage> {
                 if is_group { '.' } else { ':' },
                 command.help_text(&path)
             ),
-            error,
+            error: error.to_string(),
             status: 1,
         })?;
         let print = |text| Usage { text, ..Usage::default() };

@@ -85,12 +85,27 @@ impl Parsed {
     }
 }
 
-/// Parses arguments. The error is Go's text.
+/// Why a command line is invalid. The messages are those of Go's flag parser.
+#[derive(Debug, thiserror::Error)]
+pub enum FlagError {
+    #[error("flag needs an argument: -{0}")]
+    MissingValue(String),
+    #[error("flag provided but not defined: -{0}")]
+    Unknown(String),
+    #[error("bad flag syntax: {0}")]
+    Syntax(String),
+    #[error("invalid boolean value {value:?} for -{name}: parse error")]
+    InvalidBoolean { name: String, value: String },
+    #[error("invalid value {value:?} for flag -{name}: parse error")]
+    InvalidValue { name: String, value: String },
+}
+
+/// Parses arguments.
 pub fn parse(
     flags: &'static [Flag],
     args: impl IntoIterator<Item = OsString>,
     order: Order,
-) -> Result<Parsed, String> {
+) -> Result<Parsed, FlagError> {
     let mut parsed = Parsed::default();
     let mut args = args.into_iter();
     while let Some(arg) = args.next() {
@@ -107,9 +122,9 @@ pub fn parse(
                 let value = match value {
                     Some(value) => value.to_owned(),
                     None if flag.kind == Kind::Switch => "true".into(),
-                    None => args.next().ok_or_else(|| {
-                        format!("flag needs an argument: -{}", name.to_string_lossy())
-                    })?,
+                    None => args
+                        .next()
+                        .ok_or_else(|| FlagError::MissingValue(name.display().to_string()))?,
                 };
                 check(flag.kind, name, &value)?;
                 parsed.values.entry(flag.names[0]).or_default().push(value);
@@ -120,10 +135,8 @@ pub fn parse(
                 && parsed.arguments.is_empty() =>
             {
                 return Err(match split(&arg) {
-                    Some((name, _)) => {
-                        format!("flag provided but not defined: -{}", name.to_string_lossy())
-                    }
-                    None => format!("bad flag syntax: {}", arg.to_string_lossy()),
+                    Some((name, _)) => FlagError::Unknown(name.display().to_string()),
+                    None => FlagError::Syntax(arg.display().to_string()),
                 });
             }
             None => parsed.arguments.push(arg),
@@ -146,8 +159,8 @@ fn split(arg: &OsStr) -> Option<(&OsStr, Option<&OsStr>)> {
     is_name.then(|| (OsStr::from_bytes(name), value.get(1..).map(OsStr::from_bytes)))
 }
 
-fn check(kind: Kind, name: &OsStr, value: &OsStr) -> Result<(), String> {
-    let (name, value) = (name.to_string_lossy(), value.to_string_lossy());
+fn check(kind: Kind, name: &OsStr, value: &OsStr) -> Result<(), FlagError> {
+    let (name, value) = (name.display().to_string(), value.display().to_string());
     let is_valid = match kind {
         Kind::Text | Kind::List => true,
         Kind::Number => parse_i64(&value).is_some(),
@@ -157,9 +170,9 @@ fn check(kind: Kind, name: &OsStr, value: &OsStr) -> Result<(), String> {
     if is_valid {
         Ok(())
     } else if kind == Kind::Switch {
-        Err(format!("invalid boolean value {value:?} for -{name}: parse error"))
+        Err(FlagError::InvalidBoolean { name, value })
     } else {
-        Err(format!("invalid value {value:?} for flag -{name}: parse error"))
+        Err(FlagError::InvalidValue { name, value })
     }
 }
 
@@ -173,7 +186,7 @@ mod tests {
         Flag { names: &["roles"], kind: Kind::List, help: "" },
     ];
 
-    fn parsed(line: &str, order: Order) -> Result<Parsed, String> {
+    fn parsed(line: &str, order: Order) -> Result<Parsed, FlagError> {
         parse(FLAGS, line.split_whitespace().map(OsString::from), order)
     }
 
@@ -211,7 +224,7 @@ mod tests {
             ("---r", "bad flag syntax: ---r"),
             ("--=r", "bad flag syntax: --=r"),
         ] {
-            assert_eq!(parsed(line, Order::Any), Err(error.to_owned()), "{line}");
+            assert_eq!(parsed(line, Order::Any).unwrap_err().to_string(), error, "{line}");
         }
     }
 }

@@ -10,9 +10,9 @@ use http::Method;
 
 use super::{
     client::{Action, Client},
+    context::{SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
     node::{self, Node, Response},
-    session::{Failure, SERVER_ERROR, Session},
     url::{canonical_path, encode_form, escape_path},
 };
 use crate::output::Text;
@@ -31,54 +31,54 @@ pub fn path_of(key: &OsStr) -> String {
 }
 
 /// Returns the first argument.
-pub fn key_of(args: &Parsed) -> Result<&OsStr, Failure> {
+pub fn key_of(args: &Parsed) -> Result<&OsStr, V2CommandError> {
     args.arguments
         .first()
         .map(OsString::as_os_str)
-        .ok_or_else(|| Failure::arguments("key required"))
+        .ok_or_else(|| V2CommandError::arguments("key required"))
 }
 
-async fn request(session: &Session, action: &Action) -> Result<Response, Failure> {
-    let client = session.client().await?;
-    request_with(session, &client, action).await
+async fn request(context: &V2Context, action: &Action) -> Result<Response, V2CommandError> {
+    let client = context.client().await?;
+    request_with(context, &client, action).await
 }
 
 async fn request_with(
-    session: &Session,
+    context: &V2Context,
     client: &Client,
     action: &Action,
-) -> Result<Response, Failure> {
-    let response = client.send(action, Some(session.deadline())).await;
+) -> Result<Response, V2CommandError> {
+    let response = client.send(action, Some(context.deadline())).await;
     let response = response.and_then(|response| node::read_response(&response));
-    response.map_err(|error| Failure::with_detail(SERVER_ERROR, &error))
+    response.map_err(|error| V2CommandError::with_detail(SERVER_ERROR, &error))
 }
 
-async fn read(session: &Session, key: &OsStr, args: &Parsed) -> Result<Response, Failure> {
+async fn read(context: &V2Context, key: &OsStr, args: &Parsed) -> Result<Response, V2CommandError> {
     let flag = |name| if args.is_on(name) { b"true".as_slice() } else { b"false" };
     let parameters =
         [("quorum", flag("quorum")), ("recursive", flag("recursive")), ("sorted", flag("sort"))];
     let action =
         Action { query: encode_form(&parameters), ..Action::new(Method::GET, path_of(key)) };
-    request(session, &action).await
+    request(context, &action).await
 }
 
 /// Runs `get`.
-pub async fn get(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    let response = read(session, key_of(args)?, args).await?;
+pub async fn get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    let response = read(context, key_of(args)?, args).await?;
     if response.node.dir {
-        return Err(Failure::new(format!("{}: is a directory", response.node.key)));
+        return Err(V2CommandError::new(format!("{}: is a directory", response.node.key)));
     }
-    node::print(session, &response)
+    node::print(context, &response)
 }
 
 /// Runs `ls`.
-pub async fn ls(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn ls(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let key = args.arguments.first().map_or(OsStr::new("/"), OsString::as_os_str);
-    let response = read(session, key, args).await?;
-    if session.format() != "simple" {
-        return node::print(session, &response);
+    let response = read(context, key, args).await?;
+    if context.format() != "simple" {
+        return node::print(context, &response);
     }
-    session.print(|text| {
+    context.print(|text| {
         if !response.node.dir {
             text.data_line(response.node.key.as_bytes());
         }
@@ -95,60 +95,60 @@ fn list(text: &mut Text, nodes: &[Node], with_slash: bool) {
 }
 
 /// Runs `set`.
-pub async fn set(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    write_value(session, args, PrevExist::Any).await
+pub async fn set(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    write_value(context, args, PrevExist::Any).await
 }
 
 /// Runs `update`.
-pub async fn update(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    write_value(session, args, PrevExist::Yes).await
+pub async fn update(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    write_value(context, args, PrevExist::Yes).await
 }
 
 /// Runs `mk`.
-pub async fn mk(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn mk(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     if !args.is_on("in-order") {
-        return write_value(session, args, PrevExist::No).await;
+        return write_value(context, args, PrevExist::No).await;
     }
     let path = path_of(key_of(args)?);
     let body = body(args, Some(&value_of(args)?));
     let action = Action { body: Some(body), ..Action::new(Method::POST, path) };
-    node::print(session, &request(session, &action).await?)
+    node::print(context, &request(context, &action).await?)
 }
 
 /// Runs `mkdir`.
-pub async fn mkdir(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    write_directory(session, args, PrevExist::No).await
+pub async fn mkdir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    write_directory(context, args, PrevExist::No).await
 }
 
 /// Runs `setdir`.
-pub async fn setdir(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    write_directory(session, args, PrevExist::Any).await
+pub async fn setdir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    write_directory(context, args, PrevExist::Any).await
 }
 
 /// Runs `updatedir`.
-pub async fn updatedir(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    write_directory(session, args, PrevExist::Yes).await
+pub async fn updatedir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    write_directory(context, args, PrevExist::Yes).await
 }
 
 async fn write_value(
-    session: &Session,
+    context: &V2Context,
     args: &Parsed,
     prev_exist: PrevExist,
-) -> Result<(), Failure> {
+) -> Result<(), V2CommandError> {
     let path = path_of(key_of(args)?);
     let body = body(args, Some(&value_of(args)?));
     let action = put(path, body, false, prev_exist, args);
-    node::print(session, &request(session, &action).await?)
+    node::print(context, &request(context, &action).await?)
 }
 
 async fn write_directory(
-    session: &Session,
+    context: &V2Context,
     args: &Parsed,
     prev_exist: PrevExist,
-) -> Result<(), Failure> {
+) -> Result<(), V2CommandError> {
     let action = put(path_of(key_of(args)?), body(args, None), true, prev_exist, args);
-    let response = request(session, &action).await?;
-    if session.format() == "simple" { Ok(()) } else { node::print(session, &response) }
+    let response = request(context, &action).await?;
+    if context.format() == "simple" { Ok(()) } else { node::print(context, &response) }
 }
 
 fn put(
@@ -179,16 +179,20 @@ fn put(
 }
 
 /// Runs `rm`.
-pub async fn rm(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    remove(session, args, args.is_on("dir")).await
+pub async fn rm(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    remove(context, args, args.is_on("dir")).await
 }
 
 /// Runs `rmdir`.
-pub async fn rmdir(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    remove(session, args, true).await
+pub async fn rmdir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    remove(context, args, true).await
 }
 
-async fn remove(session: &Session, args: &Parsed, is_directory: bool) -> Result<(), Failure> {
+async fn remove(
+    context: &V2Context,
+    args: &Parsed,
+    is_directory: bool,
+) -> Result<(), V2CommandError> {
     let mut parameters: Vec<(&str, &[u8])> = Vec::new();
     if is_directory {
         parameters.push(("dir", b"true"));
@@ -204,11 +208,11 @@ async fn remove(session: &Session, args: &Parsed, is_directory: bool) -> Result<
         is_one_shot: true,
         ..Action::new(Method::DELETE, path_of(key_of(args)?))
     };
-    let response = request(session, &action).await?;
-    if response.node.dir && session.format() == "simple" {
+    let response = request(context, &action).await?;
+    if response.node.dir && context.format() == "simple" {
         return Ok(());
     }
-    node::print(session, &response)
+    node::print(context, &response)
 }
 
 /// Returns the index that the key must have, if the user gives one.
@@ -233,13 +237,13 @@ fn body(args: &Parsed, value: Option<&[u8]>) -> (&'static str, String) {
 }
 
 /// Returns the second argument, or else all of standard input.
-fn value_of(args: &Parsed) -> Result<Vec<u8>, Failure> {
+fn value_of(args: &Parsed) -> Result<Vec<u8>, V2CommandError> {
     if let Some(value) = args.arguments.get(1) {
         return Ok(value.as_bytes().to_vec());
     }
     let mut value = Vec::new();
     match io::stdin().lock().read_to_end(&mut value) {
         Ok(1..) => Ok(value),
-        _ => Err(Failure::arguments("value required")),
+        _ => Err(V2CommandError::arguments("value required")),
     }
 }

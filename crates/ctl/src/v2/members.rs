@@ -2,43 +2,24 @@
 
 use std::time::{Duration, Instant};
 
-use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use serde::{Deserialize, Serialize};
 use tokio::time::{sleep, timeout};
 
 use super::{
     client::{Action, Client, ClientError, Endpoint, EndpointError},
+    context::{NOT_HEALTHY, SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
+    member_list::{Member, PATH, list},
     node::to_go_json,
-    session::{Failure, NOT_HEALTHY, SERVER_ERROR, Session},
+    response::{check_status, read_json},
     url::{canonical_path, escape_path},
 };
 use crate::output::go_quoted;
 
-const PATH: &str = "/v2/members";
 /// The time between two checks of `cluster-health --forever`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
-
-/// A member of the cluster.
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Member {
-    id: String,
-    /// Empty if the member never started.
-    name: String,
-    #[serde(rename = "peerURLs")]
-    peer_urls: Vec<String>,
-    #[serde(rename = "clientURLs")]
-    client_urls: Vec<String>,
-}
-
-#[derive(Debug, Default, Deserialize)]
-#[serde(default)]
-struct Members {
-    members: Option<Vec<Member>>,
-}
 
 #[derive(Serialize)]
 struct PeerUrls {
@@ -46,71 +27,24 @@ struct PeerUrls {
     peer_urls: Vec<String>,
 }
 
-/// The body of a refused request.
-#[derive(Debug, Deserialize)]
-struct Refusal {
-    message: String,
-}
-
-/// Replaces the endpoints of a client by those of all members.
-pub async fn sync(client: &Client, deadline: Instant) -> Result<(), ClientError> {
-    let members = list(client, Some(deadline)).await?;
-    let urls = members.iter().flat_map(|member| &member.client_urls);
-    let endpoints: Vec<Endpoint> = urls.filter_map(|url| Endpoint::parse(url)).collect();
-    if endpoints.is_empty() {
-        return Err(ClientError::NoEndpoints);
-    }
-    client.set_endpoints(endpoints);
-    Ok(())
-}
-
-async fn list(client: &Client, deadline: Option<Instant>) -> Result<Vec<Member>, ClientError> {
-    let response = client.send(&Action::new(Method::GET, PATH), deadline).await?;
-    let members: Members = read_json(&response, StatusCode::OK)?;
-    Ok(members.members.unwrap_or_default())
-}
-
-/// Reads the body of a successful response, or the message of a refusal.
-pub fn read_json<'a, T: Deserialize<'a>>(
-    response: &'a Response<Bytes>,
-    expected: StatusCode,
-) -> Result<T, ClientError> {
-    check_status(response, &[expected])?;
-    serde_json::from_slice(response.body())
-        .map_err(|error| ClientError::Response(format!("the response is invalid: {error}")))
-}
-
-/// Fails with the server's message if the status is not one of `expected`.
-pub fn check_status(
-    response: &Response<Bytes>,
-    expected: &[StatusCode],
-) -> Result<(), ClientError> {
-    if expected.contains(&response.status()) {
-        return Ok(());
-    }
-    let refusal = serde_json::from_slice(response.body()).map(|refusal: Refusal| refusal.message);
-    let unexpected = |_| format!("unexpected status code {}", response.status().as_u16());
-    Err(ClientError::Response(refusal.unwrap_or_else(unexpected)))
-}
-
-fn failed(error: ClientError) -> Failure {
-    Failure::new(error.to_string())
+fn failed(error: ClientError) -> V2CommandError {
+    V2CommandError::new(error.to_string())
 }
 
 /// Runs `member list`.
-pub async fn member_list(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn member_list(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     if !args.arguments.is_empty() {
-        return Err(Failure::new("No arguments accepted"));
+        return Err(V2CommandError::new("No arguments accepted"));
     }
-    let client = session.client().await?;
-    let deadline = Some(session.deadline());
+    let client = context.client().await?;
+    let deadline = Some(context.deadline());
     let members = list(&client, deadline).await.map_err(failed)?;
     let action = Action::new(Method::GET, format!("{PATH}/leader"));
     let response = client.send(&action, deadline).await;
     let leader: Member = response
         .and_then(|response| read_json(&response, StatusCode::OK))
-        .map_err(|error| Failure::new(format!("Failed to get leader:  {error}")))?;
-    session.print(|text| {
+        .map_err(|error| V2CommandError::new(format!("Failed to get leader:  {error}")))?;
+    context.print(|text| {
         for Member { id, name, peer_urls, client_urls } in &members {
             let peer_urls = peer_urls.join(",");
             let line = if name.is_empty() {
@@ -127,20 +61,20 @@ pub async fn member_list(session: &Session, args: &Parsed) -> Result<(), Failure
 }
 
 /// Runs `member add`.
-pub async fn member_add(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn member_add(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let [name, url] = args.arguments.as_slice() else {
-        return Err(Failure::new("Provide a name and a single member peerURL"));
+        return Err(V2CommandError::new("Provide a name and a single member peerURL"));
     };
     let (name, url) = (name.to_string_lossy(), url.to_string_lossy());
     let body = peer_urls(&[&url])?;
-    let client = session.client().await?;
-    let deadline = Some(session.deadline());
+    let client = context.client().await?;
+    let deadline = Some(context.deadline());
     let action = Action::with_json(Method::POST, PATH, body);
     let response = client.send(&action, deadline).await;
     let added: Member =
         response.and_then(|response| read_json(&response, StatusCode::CREATED)).map_err(failed)?;
     let id = &added.id;
-    session.print(|text| {
+    context.print(|text| {
         text.data_line(format!("Added member named {name} with ID {id} to cluster").as_bytes());
     })?;
     let members = list(&client, deadline).await.map_err(failed)?;
@@ -150,7 +84,7 @@ pub async fn member_add(session: &Session, args: &Parsed) -> Result<(), Failure>
     });
     let cluster = cluster.collect::<Vec<_>>().join(",");
     let (name, cluster) = (go_quoted(name.as_bytes()), go_quoted(cluster.as_bytes()));
-    session.print(|text| {
+    context.print(|text| {
         text.data_line(
             format!(
                 "\nETCD_NAME={name}\nETCD_INITIAL_CLUSTER={cluster}\nETCD_INITIAL_CLUSTER_STATE=\"existing\""
@@ -161,15 +95,15 @@ pub async fn member_add(session: &Session, args: &Parsed) -> Result<(), Failure>
 }
 
 /// Runs `member remove`.
-pub async fn member_remove(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn member_remove(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let [id] = args.arguments.as_slice() else {
-        return Err(Failure::new("Provide a single member ID"));
+        return Err(V2CommandError::new("Provide a single member ID"));
     };
     let id = id.to_string_lossy();
-    let client = session.client().await?;
-    let deadline = Some(session.deadline());
+    let client = context.client().await?;
+    let deadline = Some(context.deadline());
     let members = list(&client, deadline).await.map_err(|error| {
-        Failure::new(format!("Error while verifying ID against known members: {error}"))
+        V2CommandError::new(format!("Error while verifying ID against known members: {error}"))
     })?;
     if !members.iter().any(|member| member.id == id) {
         let same_name = members.iter().filter(|member| member.name == id);
@@ -182,36 +116,36 @@ pub async fn member_remove(session: &Session, args: &Parsed) -> Result<(), Failu
         });
         let message = format!("Couldn't find a member in the cluster with an ID of {id}.");
         let message = hints.chain([message]).collect::<Vec<_>>().join("\n");
-        return Err(Failure::new(message));
+        return Err(V2CommandError::new(message));
     }
     let response = client.send(&Action::new(Method::DELETE, member_path(&id)), deadline).await;
     response
         .and_then(|response| check_status(&response, &[StatusCode::NO_CONTENT, StatusCode::GONE]))
         .map_err(|error| {
             let message = format!("Received an error trying to remove member {id}: {error}");
-            Failure::new(message.trim_end())
+            V2CommandError::new(message.trim_end())
         })?;
-    session.print(|text| {
+    context.print(|text| {
         text.data_line(format!("Removed member {id} from cluster").as_bytes());
     })
 }
 
 /// Runs `member update`.
-pub async fn member_update(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn member_update(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let [id, urls] = args.arguments.as_slice() else {
-        return Err(Failure::new(
+        return Err(V2CommandError::new(
             "Provide an ID and a list of comma separated peerURL (0xabcd http://example.com,http://example1.com)",
         ));
     };
     let (id, urls) = (id.to_string_lossy(), urls.to_string_lossy());
     let body = peer_urls(&urls.split(',').collect::<Vec<_>>())?;
-    let client = session.client().await?;
+    let client = context.client().await?;
     let action = Action::with_json(Method::PUT, member_path(&id), body);
-    let response = client.send(&action, Some(session.deadline())).await;
+    let response = client.send(&action, Some(context.deadline())).await;
     response
         .and_then(|response| check_status(&response, &[StatusCode::NO_CONTENT]))
         .map_err(failed)?;
-    session.print(|text| {
+    context.print(|text| {
         text.data_line(format!("Updated member with ID {id} in cluster").as_bytes());
     })
 }
@@ -221,7 +155,7 @@ fn member_path(id: &str) -> String {
 }
 
 /// Returns the body of a request with these peer URLs. Fails if one is invalid.
-fn peer_urls(urls: &[&str]) -> Result<String, Failure> {
+fn peer_urls(urls: &[&str]) -> Result<String, V2CommandError> {
     let mut peer_urls: Vec<String> = urls.iter().map(|url| url.trim().to_owned()).collect();
     for url in &peer_urls {
         let problem = match url.split_once("://") {
@@ -239,38 +173,38 @@ fn peer_urls(urls: &[&str]) -> Result<String, Failure> {
             }
             _ => "URL scheme must be http, https, unix, or unixs",
         };
-        return Err(Failure::new(format!("{problem}: {url}")));
+        return Err(V2CommandError::new(format!("{problem}: {url}")));
     }
     peer_urls.sort();
     Ok(to_go_json(&PeerUrls { peer_urls }))
 }
 
 /// Runs `cluster-health`.
-pub async fn cluster_health(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    let client = session.client_without_sync().await?;
+pub async fn cluster_health(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    let client = context.client_without_sync().await?;
     let members = match list(&client, None).await {
         Ok(members) => members,
         Err(error) => {
-            session.print(|text| {
+            context.print(|text| {
                 text.data_line(b"cluster may be unhealthy: failed to list members");
             })?;
-            return Err(Failure::with_detail(SERVER_ERROR, &error));
+            return Err(V2CommandError::with_detail(SERVER_ERROR, &error));
         }
     };
     loop {
         let mut healthy = 0;
         for member in &members {
-            healthy += usize::from(check_member(session, &client, member).await?);
+            healthy += usize::from(check_member(context, &client, member).await?);
         }
         let state = match healthy {
             _ if healthy == members.len() => "healthy",
             0 => "unavailable",
             _ => "degraded",
         };
-        let line = |line: String| session.print(|text| text.data_line(line.as_bytes()));
+        let line = |line: String| context.print(|text| text.data_line(line.as_bytes()));
         line(format!("cluster is {state}"))?;
         if !args.is_on("forever") {
-            let failure = Failure { status: NOT_HEALTHY, message: String::new() };
+            let failure = V2CommandError { status: NOT_HEALTHY, message: String::new() };
             return if healthy == members.len() { Ok(()) } else { Err(failure) };
         }
         line(format!("\nnext check after {} second...\n", CHECK_INTERVAL.as_secs()))?;
@@ -280,18 +214,18 @@ pub async fn cluster_health(session: &Session, args: &Parsed) -> Result<(), Fail
 
 /// Prints whether a member is healthy, and returns it.
 async fn check_member(
-    session: &Session,
+    context: &V2Context,
     client: &Client,
     member: &Member,
-) -> Result<bool, Failure> {
-    let line = |line: String| session.print(|text| text.data_line(line.as_bytes()));
+) -> Result<bool, V2CommandError> {
+    let line = |line: String| context.print(|text| text.data_line(line.as_bytes()));
     let Member { id, client_urls, .. } = member;
     if client_urls.is_empty() {
         line(format!("member {id} is unreachable: no available published client urls"))?;
         return Ok(false);
     }
     for url in client_urls {
-        let limit = session.deadline().saturating_duration_since(Instant::now());
+        let limit = context.deadline().saturating_duration_since(Instant::now());
         let checked = timeout(limit, health(client, url)).await;
         let checked = checked.unwrap_or_else(|_| Err("context deadline exceeded".to_owned()));
         match checked {
@@ -346,7 +280,7 @@ mod tests {
             ("a:1", Err("URL scheme must be http, https, unix, or unixs: a:1")),
         ] {
             let body = peer_urls(&urls.split(',').collect::<Vec<_>>());
-            assert_eq!(body, expected.map(str::to_owned).map_err(Failure::new), "{urls}");
+            assert_eq!(body, expected.map(str::to_owned).map_err(V2CommandError::new), "{urls}");
         }
     }
 }

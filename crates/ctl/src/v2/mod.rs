@@ -1,16 +1,18 @@
 //! The commands of `etcdctl` for the v2 API, with `ETCDCTL_API=2`.
 //!
-//! `commands` knows the command lines, `session` the settings, `client` the endpoints; the other modules have the
+//! `commands` knows the command lines, `context` the settings, `client` the endpoints; the other modules have the
 //! commands.
 
 mod auth;
 pub(crate) mod client;
 mod commands;
+mod context;
 mod flags;
 mod keys;
+mod member_list;
 mod members;
 pub(crate) mod node;
-mod session;
+mod response;
 pub(crate) mod url;
 mod watch;
 
@@ -22,9 +24,9 @@ use std::{
 };
 
 use self::{
-    auth::Change,
+    auth::GrantOrRevoke,
     commands::{Invocation, Usage},
-    session::{Failure, Session},
+    context::{V2CommandError, V2Context},
 };
 
 /// The stack of the thread that runs the command. A directory is read and printed with a function that calls itself for
@@ -42,11 +44,11 @@ pub fn run(args: Vec<OsString>, environment: HashMap<OsString, OsString>) -> u8 
         }
     };
     let command = move || {
-        let session = Session::new(global, environment);
+        let context = V2Context::new(global, environment);
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         Ok(runtime.block_on(async {
             tokio::select! {
-                result = run_command(&session, &command, &args) => result,
+                result = run_command(&context, &command, &args) => result,
                 _ = tokio::signal::ctrl_c(), if is_endless(&command, &args) => Ok(()),
             }
         }))
@@ -56,7 +58,7 @@ pub fn run(args: Vec<OsString>, environment: HashMap<OsString, OsString>) -> u8 
         .and_then(|thread| thread.join().unwrap_or_else(|_| Err(io::ErrorKind::Other.into())));
     match result {
         Ok(Ok(())) => 0,
-        Ok(Err(Failure { status, message })) => {
+        Ok(Err(V2CommandError { status, message })) => {
             print_error(&message);
             status
         }
@@ -79,51 +81,51 @@ fn is_endless(command: &str, args: &flags::Parsed) -> bool {
 }
 
 async fn run_command(
-    session: &Session,
+    context: &V2Context,
     command: &str,
     args: &flags::Parsed,
-) -> Result<(), Failure> {
+) -> Result<(), V2CommandError> {
     match command {
-        "backup" => Err(backup_refusal()),
-        "cluster-health" => members::cluster_health(session, args).await,
-        "mk" => keys::mk(session, args).await,
-        "mkdir" => keys::mkdir(session, args).await,
-        "rm" => keys::rm(session, args).await,
-        "rmdir" => keys::rmdir(session, args).await,
-        "get" => keys::get(session, args).await,
-        "ls" => keys::ls(session, args).await,
-        "set" => keys::set(session, args).await,
-        "setdir" => keys::setdir(session, args).await,
-        "update" => keys::update(session, args).await,
-        "updatedir" => keys::updatedir(session, args).await,
-        "watch" => watch::watch(session, args).await,
-        "exec-watch" => watch::exec_watch(session, args).await,
-        "member list" => members::member_list(session, args).await,
-        "member add" => members::member_add(session, args).await,
-        "member remove" => members::member_remove(session, args).await,
-        "member update" => members::member_update(session, args).await,
-        "user add" => auth::user_add(session, args).await,
-        "user get" => auth::user_get(session, args).await,
-        "user list" => auth::user_list(session, args).await,
-        "user remove" => auth::user_remove(session, args).await,
-        "user grant" => auth::user_change(session, args, Change::Grant).await,
-        "user revoke" => auth::user_change(session, args, Change::Revoke).await,
-        "user passwd" => auth::user_passwd(session, args).await,
-        "role add" => auth::role_add(session, args).await,
-        "role get" => auth::role_get(session, args).await,
-        "role list" => auth::role_list(session, args).await,
-        "role remove" => auth::role_remove(session, args).await,
-        "role grant" => auth::role_change(session, args, Change::Grant).await,
-        "role revoke" => auth::role_change(session, args, Change::Revoke).await,
-        "auth enable" => auth::switch(session, args, true).await,
-        "auth disable" => auth::switch(session, args, false).await,
+        "backup" => Err(backup_unsupported()),
+        "cluster-health" => members::cluster_health(context, args).await,
+        "mk" => keys::mk(context, args).await,
+        "mkdir" => keys::mkdir(context, args).await,
+        "rm" => keys::rm(context, args).await,
+        "rmdir" => keys::rmdir(context, args).await,
+        "get" => keys::get(context, args).await,
+        "ls" => keys::ls(context, args).await,
+        "set" => keys::set(context, args).await,
+        "setdir" => keys::setdir(context, args).await,
+        "update" => keys::update(context, args).await,
+        "updatedir" => keys::updatedir(context, args).await,
+        "watch" => watch::watch(context, args).await,
+        "exec-watch" => watch::exec_watch(context, args).await,
+        "member list" => members::member_list(context, args).await,
+        "member add" => members::member_add(context, args).await,
+        "member remove" => members::member_remove(context, args).await,
+        "member update" => members::member_update(context, args).await,
+        "user add" => auth::user_add(context, args).await,
+        "user get" => auth::user_get(context, args).await,
+        "user list" => auth::user_list(context, args).await,
+        "user remove" => auth::user_remove(context, args).await,
+        "user grant" => auth::user_change(context, args, GrantOrRevoke::Grant).await,
+        "user revoke" => auth::user_change(context, args, GrantOrRevoke::Revoke).await,
+        "user passwd" => auth::user_passwd(context, args).await,
+        "role add" => auth::role_add(context, args).await,
+        "role get" => auth::role_get(context, args).await,
+        "role list" => auth::role_list(context, args).await,
+        "role remove" => auth::role_remove(context, args).await,
+        "role grant" => auth::role_change(context, args, GrantOrRevoke::Grant).await,
+        "role revoke" => auth::role_change(context, args, GrantOrRevoke::Revoke).await,
+        "auth enable" => auth::switch(context, args, true).await,
+        "auth disable" => auth::switch(context, args, false).await,
         _ => unreachable!("{command} is not in the table of commands"),
     }
 }
 
 /// Explains what to use instead of `backup`, which copies etcd's files.
-fn backup_refusal() -> Failure {
-    Failure::new(
+fn backup_unsupported() -> V2CommandError {
+    V2CommandError::new(
         "backup copies the files of etcd, and Callboard has others. Save a snapshot of the running server instead; it \
          has the data of both APIs:\n  ETCDCTL_API=3 etcdctl snapshot save FILE\nTo restore it:\n  \
          callboard restore --help\nTo copy the files of a stopped etcd, use its own etcdutl backup.",

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{
     client::ClientError,
-    session::{Failure, Session},
+    context::{V2CommandError, V2Context},
 };
 use crate::output::Text;
 
@@ -126,12 +126,12 @@ pub fn to_go_json(value: &impl Serialize) -> String {
 }
 
 /// Prints a response in the format that the user wants.
-pub fn print(session: &Session, response: &Response) -> Result<(), Failure> {
-    let format = session.format();
+pub fn print(context: &V2Context, response: &Response) -> Result<(), V2CommandError> {
+    let format = context.format();
     match format.as_str() {
-        "simple" => session.print(|text| simple(text, response)),
-        "extended" => session.print(|text| extended(text, response)),
-        "json" => session.print(|text| text.data_line(to_go_json(response).as_bytes())),
+        "simple" => context.print(|text| simple(text, response)),
+        "extended" => context.print(|text| extended(text, response)),
+        "json" => context.print(|text| text.data_line(to_go_json(response).as_bytes())),
         _ => {
             eprintln!("Unsupported output format: {format}");
             Ok(())

@@ -11,16 +11,16 @@ use http::Method;
 
 use super::{
     client::{Action, Client, go_text},
+    context::{SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
     keys::{key_of, path_of},
     node::{self, Response},
-    session::{Failure, SERVER_ERROR, Session},
     url::encode_form,
 };
 use crate::output::go_quoted;
 
 /// Returns one change of a key after the other.
-struct Watcher {
+struct V2Watcher {
     client: Client,
     path: String,
     is_recursive: bool,
@@ -28,18 +28,22 @@ struct Watcher {
     next_index: u64,
 }
 
-impl Watcher {
-    async fn new(session: &Session, key: &OsStr, args: &Parsed) -> Result<Watcher, Failure> {
+impl V2Watcher {
+    async fn new(
+        context: &V2Context,
+        key: &OsStr,
+        args: &Parsed,
+    ) -> Result<V2Watcher, V2CommandError> {
         let after = args.number("after-index").cast_unsigned();
-        Ok(Watcher {
-            client: session.client().await?,
+        Ok(V2Watcher {
+            client: context.client().await?,
             path: path_of(key),
             is_recursive: args.is_on("recursive"),
             next_index: if after == 0 { 0 } else { after.wrapping_add(1) },
         })
     }
 
-    async fn next(&mut self) -> Result<Response, Failure> {
+    async fn next(&mut self) -> Result<Response, V2CommandError> {
         loop {
             let recursive: &[u8] = if self.is_recursive { b"true" } else { b"false" };
             let index = self.next_index.to_string();
@@ -57,7 +61,8 @@ impl Watcher {
                 }
                 response => response.and_then(|response| node::read_response(&response)),
             };
-            let response = response.map_err(|error| Failure::with_detail(SERVER_ERROR, &error))?;
+            let response =
+                response.map_err(|error| V2CommandError::with_detail(SERVER_ERROR, &error))?;
             self.next_index = response.node.modified_index + 1;
             return Ok(response);
         }
@@ -65,8 +70,8 @@ impl Watcher {
 }
 
 /// Runs `watch`.
-pub async fn watch(session: &Session, args: &Parsed) -> Result<(), Failure> {
-    let mut watcher = Watcher::new(session, key_of(args)?, args).await?;
+pub async fn watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
+    let mut watcher = V2Watcher::new(context, key_of(args)?, args).await?;
     loop {
         let response = watcher.next().await?;
         if response.node.dir {
@@ -74,9 +79,9 @@ pub async fn watch(session: &Session, args: &Parsed) -> Result<(), Failure> {
         }
         if watcher.is_recursive {
             let line = format!("[{}] {}", response.action, response.node.key);
-            session.print(|text| text.data_line(line.as_bytes()))?;
+            context.print(|text| text.data_line(line.as_bytes()))?;
         }
-        node::print(session, &response)?;
+        node::print(context, &response)?;
         if !args.is_on("forever") {
             return Ok(());
         }
@@ -84,10 +89,10 @@ pub async fn watch(session: &Session, args: &Parsed) -> Result<(), Failure> {
 }
 
 /// Runs `exec-watch`. Commands for several changes run at the same time.
-pub async fn exec_watch(session: &Session, args: &Parsed) -> Result<(), Failure> {
+pub async fn exec_watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let (key, command) = key_and_command(args)
-        .ok_or_else(|| Failure::arguments("key and command to exec required"))?;
-    let mut watcher = Watcher::new(session, key, args).await?;
+        .ok_or_else(|| V2CommandError::arguments("key and command to exec required"))?;
+    let mut watcher = V2Watcher::new(context, key, args).await?;
     let mut running: Vec<Child> = Vec::new();
     loop {
         let response = watcher.next().await?;
@@ -105,7 +110,7 @@ pub async fn exec_watch(session: &Session, args: &Parsed) -> Result<(), Failure>
             .env("ETCD_WATCH_VALUE", &node.value)
             .stdin(Stdio::null())
             .spawn();
-        running.push(child.map_err(|error| Failure::new(not_started(&command[0], &error)))?);
+        running.push(child.map_err(|error| V2CommandError::new(not_started(&command[0], &error)))?);
     }
 }
 

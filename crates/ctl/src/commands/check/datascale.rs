@@ -4,12 +4,12 @@ use std::{cell::Cell, time::Duration};
 
 use tokio::time::timeout;
 
-use super::{LoadArgs, is_empty, load::Writes, print_errors, print_result};
+use super::{LoadArgs, is_empty, load::WriteLoad, print_errors, print_result};
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
-    http_client::HttpClient,
     progress::Progress,
+    rpc::http_client,
 };
 
 const METRIC: &str = "process_resident_memory_bytes";
@@ -30,7 +30,7 @@ pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(),
          {connections} concurrent clients].\n"
     );
     context.output.write(start.as_bytes())?;
-    let writes = Writes { prefix, key_bytes: 512, value_bytes: 512, connections };
+    let writes = WriteLoad { prefix, key_bytes: 512, value_bytes: 512, connections };
     let client = context.client().await?;
     let progress = Progress::counting(context, keys, "keys");
     let started = Cell::new(0);
@@ -61,8 +61,12 @@ pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(),
 /// Returns the memory of the first endpoint's process in bytes.
 async fn memory(context: &Context, time: &str) -> Result<f64, CommandError> {
     let client = context.client().await?;
-    let http = HttpClient::from_settings(&context.global)?;
-    let response = timeout(METRICS_TIMEOUT, http.get(&client.endpoints()[0], "/metrics")).await;
+    let http = http_client::from_settings(&context.global)?;
+    let response = timeout(
+        METRICS_TIMEOUT,
+        http_client::get(&http, &context.global, &client.endpoints()[0], "/metrics"),
+    )
+    .await;
     let cause = match response {
         Ok(Ok(response)) => match parse_memory(&String::from_utf8_lossy(response.body())) {
             Some(memory) => return Ok(memory),

@@ -9,13 +9,13 @@ use std::{
 use bytes::Bytes;
 use futures_util::future::join_all;
 
-use crate::{api::etcdserverpb::PutRequest, connection::Client};
+use crate::rpc::{api::etcdserverpb::PutRequest, client::Client};
 
 /// How long a single write may take.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What to write.
-pub struct Writes<'a> {
+pub struct WriteLoad<'a> {
     /// All keys begin with this.
     pub prefix: &'a str,
     /// The size of a key without the prefix.
@@ -40,7 +40,7 @@ pub struct Results {
     pub errors: BTreeMap<String, u64>,
 }
 
-impl Writes<'_> {
+impl WriteLoad<'_> {
     /// Writes random keys until `next` returns that there is nothing more to write. It is called before each write.
     pub async fn run(&self, client: &Client, next: impl AsyncFn() -> bool) -> Results {
         let random = RandomState::new();

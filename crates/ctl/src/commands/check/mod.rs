@@ -9,12 +9,17 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use crate::{
-    api::etcdserverpb::{CompactionRequest, DefragmentRequest, DeleteRangeRequest, RangeRequest},
-    connection::Client,
     context::Context,
-    error::{CommandError, ExitStatus, RpcError},
+    error::{CommandError, ExitStatus},
+    keys::range::prefix_end,
     output::{Colour, go_quoted},
-    range::prefix_end,
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{
+            CompactionRequest, DefragmentRequest, DeleteRangeRequest, RangeRequest,
+        },
+        client::Client,
+    },
 };
 
 /// How long compaction, defragmentation and each deletion may take.

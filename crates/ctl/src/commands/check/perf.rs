@@ -7,7 +7,7 @@ use std::{
 
 use tokio::time::sleep_until;
 
-use super::{LoadArgs, is_empty, load::Writes, print_errors, print_result};
+use super::{LoadArgs, is_empty, load::WriteLoad, print_errors, print_result};
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
@@ -26,13 +26,13 @@ pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(),
         );
         return Err(CommandError::input(message));
     }
-    let writes = Writes { prefix, key_bytes: 256, value_bytes: 1024, connections };
+    let writes = WriteLoad { prefix, key_bytes: 256, value_bytes: 1024, connections };
     let client = context.client().await?;
     let progress = Progress::counting(context, DURATION.as_secs(), "seconds");
-    let pace = Pace::new(rate, DURATION);
+    let rate_limiter = RateLimiter::new(rate, DURATION);
     let next = async || {
-        progress.set(pace.started.elapsed().as_secs());
-        pace.next().await
+        progress.set(rate_limiter.started.elapsed().as_secs());
+        rate_limiter.next().await
     };
     let results = tokio::select! {
         results = writes.run(client, next) => Some(results),
@@ -80,18 +80,18 @@ pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(),
 }
 
 /// Starts writes at a fixed rate. Those that could not start in time are left out.
-struct Pace {
+struct RateLimiter {
     started: Instant,
     end: Instant,
     interval: Duration,
     next: Cell<Instant>,
 }
 
-impl Pace {
-    fn new(rate: u32, duration: Duration) -> Pace {
+impl RateLimiter {
+    fn new(rate: u32, duration: Duration) -> RateLimiter {
         let started = Instant::now();
         let interval = Duration::from_secs(1) / rate;
-        Pace { started, end: started + duration, interval, next: Cell::new(started) }
+        RateLimiter { started, end: started + duration, interval, next: Cell::new(started) }
     }
 
     /// Waits until the next write may start. Returns whether there is one.
@@ -115,9 +115,9 @@ mod tests {
 
     #[tokio::test]
     async fn writes_start_at_a_fixed_rate() {
-        let pace = Pace::new(1000, Duration::from_millis(200));
+        let rate_limiter = RateLimiter::new(1000, Duration::from_millis(200));
         let mut count = 0;
-        while pace.next().await {
+        while rate_limiter.next().await {
             count += 1;
         }
         // A busy machine leaves some out, but there are never more.

@@ -8,17 +8,16 @@ use futures_util::{StreamExt as _, stream};
 
 use self::responses::{Granted, LeaseResponse, LeaseTable, Leases, Renewed, TimeToLive};
 use crate::{
-    api::etcdserverpb::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    input::arguments::{exactly, parse_lease_id, parse_number, parse_seconds, reject_extra},
+    keys::lease_session::{LeaseRenewer, renew},
+    output::{Table, responses::Confirmation},
+    rpc::api::etcdserverpb::{
         LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
         LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     },
-    arguments::{exactly, parse_lease_id, parse_number, parse_seconds, refuse_extra},
-    context::{Context, Program},
-    error::{CommandError, ExitStatus},
-    output::Table,
-    responses::Confirmation,
-    session::{LeaseRenewer, renew},
-    settings::Format,
+    settings::{Format, Program},
 };
 
 /// A person sees the time to live and the keys of at most this number of leases.
@@ -101,7 +100,7 @@ pub async fn run(context: &Context, args: LeaseArgs) -> Result<(), CommandError>
             context.print(&LeaseResponse::new(response.header, TimeToLive::new(response, keys)))
         }
         LeaseCommand::List { args } => {
-            refuse_extra(context.program, &args, "`lease timetolive` describes one lease")?;
+            reject_extra(context.program, &args, "`lease timetolive` describes one lease")?;
             let response =
                 context.call(LeaseLeasesRequest {}).await.map_err(as_connection_error)?;
             list(context, response).await

@@ -6,11 +6,10 @@ use prost::Message as _;
 use serde::{Serialize, Serializer};
 
 use crate::{
-    api::etcdserverpb::{
+    output::{Report, Table, Text, responses::header_fields, to_json},
+    rpc::api::etcdserverpb::{
         LeaseKeepAliveResponse, LeaseStatus, LeaseTimeToLiveResponse, ResponseHeader,
     },
-    output::{Report, Table, Text, to_json},
-    responses::header_fields,
 };
 
 /// A response with its header. In JSON, etcdctl prints the parts of the header beside the others; in Protobuf, it
@@ -136,7 +135,7 @@ fn list_or_null<S: Serializer>(keys: &[bytes::Bytes], serializer: S) -> Result<S
     if keys.is_empty() {
         serializer.serialize_none()
     } else {
-        crate::api::base64_list(keys, serializer)
+        crate::rpc::api::base64_list(keys, serializer)
     }
 }
 

@@ -7,16 +7,19 @@ use std::fmt::Write as _;
 use prost::Message as _;
 
 use crate::{
-    api::etcdserverpb::{
+    cluster::members,
+    context::Context,
+    error::CommandError,
+    input::arguments::{exactly, reject_extra},
+    output::{
+        Colour, Report, Table, Text, go_quoted,
+        responses::{Confirmation, header_fields},
+        to_json,
+    },
+    rpc::api::etcdserverpb::{
         Member, MemberAddRequest, MemberListRequest, MemberListResponse, MemberPromoteRequest,
         MemberRemoveRequest, MemberUpdateRequest,
     },
-    arguments::{exactly, refuse_extra},
-    context::Context,
-    error::CommandError,
-    members,
-    output::{Colour, Report, Table, Text, go_quoted, to_json},
-    responses::{Confirmation, header_fields},
     settings::Format,
 };
 
@@ -80,7 +83,7 @@ enum MemberCommand {
 pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CommandError> {
     match args.command {
         MemberCommand::List { args } => {
-            refuse_extra(context.program, &args, "the list always has all members")?;
+            reject_extra(context.program, &args, "the list always has all members")?;
             let response = context.call(MemberListRequest { linearizable: true }).await?;
             context.print(&MemberList { response, is_hex: context.output.is_hex })
         }
@@ -117,7 +120,7 @@ fn confirm<R: prost::Message + serde::Serialize>(
     context: &Context,
     id: u64,
     change: &str,
-    header: Option<crate::api::etcdserverpb::ResponseHeader>,
+    header: Option<crate::rpc::api::etcdserverpb::ResponseHeader>,
     response: R,
 ) -> Result<(), CommandError> {
     let cluster = header.map_or(0, |header| header.cluster_id);

@@ -12,17 +12,20 @@ use tokio::time::sleep;
 use tonic::Code;
 
 use crate::{
-    api::etcdserverpb::{
-        Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
-        StatusRequest, StatusResponse,
-    },
-    connection::Client,
+    cluster::members,
     context::Context,
-    error::{CommandError, ExitStatus, RpcError},
-    members,
+    error::{CommandError, ExitStatus},
+    input::quoting::shell_quoted,
     progress::Progress,
-    quoting::shell_quoted,
-    refusal::Refusal,
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{
+            Member, MemberAddRequest, MemberListRequest, MemberPromoteRequest, MemberRemoveRequest,
+            StatusRequest, StatusResponse,
+        },
+        client::Client,
+        server_error::ServerErrorKind,
+    },
 };
 
 /// How long to wait for the response of a single member.
@@ -297,8 +300,8 @@ impl Replacement<'_> {
         let timeout = self.context.global.command_timeout();
         match self.client.call(MemberPromoteRequest { id }, timeout).await {
             Ok(_) => Ok(true),
-            Err(error) if error.is(Refusal::LearnerBehind) => Ok(false),
-            Err(error) if error.is(Refusal::NotLearner) => Ok(true),
+            Err(error) if error.is(ServerErrorKind::LearnerBehind) => Ok(false),
+            Err(error) if error.is(ServerErrorKind::NotLearner) => Ok(true),
             Err(error) if is_temporary(&error) => Ok(false),
             Err(error) => Err(error),
         }
@@ -342,7 +345,7 @@ async fn retry_later(result: Result<(), RpcError>, started: Instant) -> Result<(
 /// Whether the same request can succeed later. After an interruption the list of members shows what happened.
 fn is_temporary(error: &RpcError) -> bool {
     match error {
-        RpcError::Refused { code, .. } => *code == Code::Unavailable,
+        RpcError::Rejected { code, .. } => *code == Code::Unavailable,
         RpcError::Interrupted { .. } | RpcError::Unreachable { .. } => true,
         RpcError::Timeout { .. } | RpcError::Login { .. } | RpcError::Settings(_) => false,
     }

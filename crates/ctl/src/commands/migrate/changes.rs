@@ -8,7 +8,7 @@ use super::{
     cluster::{MERGED_KEY, POSITION_KEY, Position, is_own_key},
     copying::{delete, put},
 };
-use crate::api::{
+use crate::rpc::api::{
     etcdserverpb::RequestOp,
     mvccpb::{Event, event::EventType},
 };
@@ -18,7 +18,7 @@ const TRANSACTION_BYTES: usize = 512 << 10;
 
 /// The changes of one revision, or of some that follow each other.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub struct Changes {
+pub struct ChangeSet {
     /// The last revision.
     pub revision: i64,
     /// The operations that make the changes. Each has another key.
@@ -31,7 +31,7 @@ pub struct Changes {
     pub is_merged: bool,
 }
 
-impl Changes {
+impl ChangeSet {
     /// Whether the target has the changes already.
     pub fn is_from_target(&self) -> bool {
         self.mirrored_by != 0 || self.is_merged
@@ -41,8 +41,8 @@ impl Changes {
 /// Collects events until all of their revision are there.
 #[derive(Default)]
 pub struct Revisions {
-    complete: VecDeque<Changes>,
-    last: Option<Changes>,
+    complete: VecDeque<ChangeSet>,
+    last: Option<ChangeSet>,
     /// Whether the response with the last events was only a part.
     is_fragment: bool,
 }
@@ -58,7 +58,7 @@ impl Revisions {
             if self.last.as_ref().is_some_and(|last| last.revision != revision) {
                 self.complete.extend(self.last.take());
             }
-            let last = self.last.get_or_insert_with(Changes::default);
+            let last = self.last.get_or_insert_with(ChangeSet::default);
             last.revision = revision;
             if is_own_key(&key_value.key) {
                 if is_put && key_value.key == POSITION_KEY {
@@ -90,7 +90,7 @@ impl Revisions {
 
     /// Takes the changes of the next revision, or of as many as fit into a transaction with `operations_max`
     /// operations. Those of a key are never in one transaction.
-    pub fn take(&mut self, operations_max: Option<usize>) -> Option<Changes> {
+    pub fn take(&mut self, operations_max: Option<usize>) -> Option<ChangeSet> {
         let mut taken = self.complete.pop_front()?;
         let Some(operations_max) = operations_max else { return Some(taken) };
         if taken.is_from_target() {
@@ -125,7 +125,7 @@ impl Revisions {
 
 /// Returns the key that an operation changes.
 pub fn key_of(operation: &RequestOp) -> &[u8] {
-    use crate::api::etcdserverpb::request_op::Request;
+    use crate::rpc::api::etcdserverpb::request_op::Request;
     match &operation.request {
         Some(Request::RequestPut(put)) => &put.key,
         Some(Request::RequestDeleteRange(delete)) => &delete.key,
@@ -136,7 +136,7 @@ pub fn key_of(operation: &RequestOp) -> &[u8] {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::mvccpb::KeyValue;
+    use crate::rpc::api::mvccpb::KeyValue;
 
     fn event(key: &'static str, revision: i64) -> Event {
         let kv =
@@ -144,7 +144,7 @@ mod tests {
         Event { kv: Some(kv), ..Event::default() }
     }
 
-    fn keys(changes: Option<Changes>) -> String {
+    fn keys(changes: Option<ChangeSet>) -> String {
         let changes = changes.unwrap();
         let keys = changes.operations.iter().map(|it| String::from_utf8_lossy(key_of(it)));
         format!("{}: {}", changes.revision, keys.collect::<Vec<_>>().join(" "))

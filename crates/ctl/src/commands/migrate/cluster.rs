@@ -8,23 +8,26 @@ use tokio::time::sleep;
 use tonic::{Code, Streaming};
 
 use crate::{
-    api::{
-        Rpc,
-        etcdserverpb::{
-            AlarmRequest, AlarmType, Compare, DeleteRangeRequest, PutRequest, RangeRequest,
-            RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest, WatchResponse,
-            alarm_request::AlarmAction,
-            compare::{CompareResult, CompareTarget, TargetUnion},
-            request_op::Request,
-            watch_request::RequestUnion,
-        },
-        mvccpb::KeyValue,
-    },
-    connection::Client,
     context::Context,
-    error::RpcError,
-    range::NO_END,
-    refusal::Refusal,
+    keys::range::NO_END,
+    rpc::{
+        RpcError,
+        api::{
+            Rpc,
+            etcdserverpb::{
+                AlarmRequest, AlarmType, Compare, DeleteRangeRequest, PutRequest, RangeRequest,
+                RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
+                WatchResponse,
+                alarm_request::AlarmAction,
+                compare::{CompareResult, CompareTarget, TargetUnion},
+                request_op::Request,
+                watch_request::RequestUnion,
+            },
+            mvccpb::KeyValue,
+        },
+        client::Client,
+        server_error::ServerErrorKind,
+    },
 };
 
 /// The key at the target that says up to which revision of the source it has all changes. Each transaction writes it.
@@ -57,7 +60,7 @@ pub struct Cluster<'a> {
 
 /// Whether a cluster accepts writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Writes {
+pub enum WriteAccess {
     /// It does.
     Accepted,
     /// [`Cluster::set_read_only`] has stopped them.
@@ -218,14 +221,14 @@ impl<'a> Cluster<'a> {
     }
 
     /// Returns whether the cluster refuses writes, and why.
-    pub async fn writes(&self) -> Result<Writes, RpcError> {
+    pub async fn writes(&self) -> Result<WriteAccess, RpcError> {
         let alarms = self.call(AlarmRequest::default()).await?.alarms;
         let corrupt = alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt);
         let members: Vec<u64> = corrupt.map(|alarm| alarm.member_id).collect();
         Ok(match members[..] {
-            [] => Writes::Accepted,
-            [SWITCH_ALARM_MEMBER] => Writes::Stopped,
-            _ => Writes::Corrupt,
+            [] => WriteAccess::Accepted,
+            [SWITCH_ALARM_MEMBER] => WriteAccess::Stopped,
+            _ => WriteAccess::Corrupt,
         })
     }
 }
@@ -285,9 +288,9 @@ pub fn revision_of(response: &TxnResponse) -> i64 {
 /// Whether the same request may succeed later, or at another member.
 pub fn is_temporary(error: &RpcError) -> bool {
     match error {
-        RpcError::Refused { code, .. } => {
+        RpcError::Rejected { code, .. } => {
             matches!(code, Code::Unavailable | Code::Cancelled)
-                || error.is(Refusal::TooManyRequests)
+                || error.is(ServerErrorKind::TooManyRequests)
         }
         RpcError::Interrupted { .. } | RpcError::Unreachable { .. } | RpcError::Timeout { .. } => {
             true
@@ -298,10 +301,10 @@ pub fn is_temporary(error: &RpcError) -> bool {
 
 /// Whether a revision is no longer in the history.
 pub fn is_compacted(error: &RpcError) -> bool {
-    error.is(Refusal::Compacted)
+    error.is(ServerErrorKind::Compacted)
 }
 
 /// Whether a cluster refuses writes because of [`Cluster::set_read_only`].
 pub fn is_refused_as_read_only(error: &RpcError) -> bool {
-    error.is(Refusal::Corrupt)
+    error.is(ServerErrorKind::Corrupt)
 }

@@ -10,14 +10,16 @@ use prost::Message as _;
 use super::{
     Interruption, Migration,
     cluster::{Position, is_compacted, revision_of},
-    pairs::{self, Side},
+    pairs::{self, KeySource},
     status::Phase,
 };
-use crate::api::{
-    etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, request_op::Request},
-    mvccpb::KeyValue,
+use crate::rpc::{
+    api::{
+        etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, request_op::Request},
+        mvccpb::KeyValue,
+    },
+    server_error::ServerErrorKind,
 };
-use crate::refusal::Refusal;
 
 /// The number of transactions that are sent at the same time.
 const PARALLEL_TRANSACTIONS: usize = 8;
@@ -74,8 +76,8 @@ async fn copy_from(
     revision: i64,
     next: &RefCell<Bytes>,
 ) -> Result<(), Interruption> {
-    let source = Side { cluster: migration.source, revision };
-    let target = Side { cluster: migration.target, revision: 0 };
+    let source = KeySource { cluster: migration.source, revision };
+    let target = KeySource { cluster: migration.target, revision: 0 };
     let first = next.borrow().clone();
     pairs::read(source, target, first, async |mut pairs| {
         let mut writes = FuturesUnordered::new();
@@ -166,8 +168,8 @@ pub fn leases_of(operations: &[RequestOp]) -> impl Iterator<Item = i64> {
 }
 
 /// Whether a lease of the request is not at the server.
-pub fn is_lease_missing(error: &crate::error::RpcError) -> bool {
-    error.is(Refusal::LeaseNotFound)
+pub fn is_lease_missing(error: &crate::rpc::RpcError) -> bool {
+    error.is(ServerErrorKind::LeaseNotFound)
 }
 
 /// Returns the operation that writes a key as it is.

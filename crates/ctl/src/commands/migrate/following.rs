@@ -12,18 +12,21 @@ use tonic::Streaming;
 
 use super::{
     Interruption, Migration,
-    changes::{Changes, Revisions, key_of},
+    changes::{ChangeSet, Revisions, key_of},
     cluster::{Position, is_temporary, revision_of},
     copying::{delete_range, is_lease_missing, leases_of},
     status::Phase,
 };
 use crate::{
-    api::etcdserverpb::{
-        LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest, RequestOp, TxnRequest,
-        TxnResponse, WatchResponse, request_op::Request,
+    error::CommandError,
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{
+            LeaseRevokeRequest, LeaseTimeToLiveRequest, RangeRequest, RequestOp, TxnRequest,
+            TxnResponse, WatchResponse, request_op::Request,
+        },
+        server_error::ServerErrorKind,
     },
-    error::{CommandError, RpcError},
-    refusal::Refusal,
 };
 
 /// The most transactions that are sent before the first is answered.
@@ -52,7 +55,7 @@ pub struct Follower<'a> {
 }
 
 /// What becomes of a transaction.
-struct Sent {
+struct TxnOutcome {
     position: Position,
     target_revision: i64,
     leases: Vec<i64>,
@@ -108,7 +111,8 @@ impl<'a> Follower<'a> {
                 let count = changes.operations.len() as u64;
                 let request = self.transaction(changes);
                 let target_revision = self.target_revision;
-                let sent = Sent { position: self.sent.clone(), target_revision, leases, count };
+                let sent =
+                    TxnOutcome { position: self.sent.clone(), target_revision, leases, count };
                 let target = self.migration.target;
                 let call = async move { (sent, target.try_call(request).await) };
                 in_flight.push_back(call.boxed_local());
@@ -148,7 +152,7 @@ impl<'a> Follower<'a> {
     }
 
     /// Returns the transaction for changes, and moves the position behind it.
-    fn transaction(&mut self, changes: Changes) -> TxnRequest {
+    fn transaction(&mut self, changes: ChangeSet) -> TxnRequest {
         let before = self.sent.clone();
         self.target_revision += 1;
         self.sent.revision = changes.revision;
@@ -163,7 +167,7 @@ impl<'a> Follower<'a> {
 
     fn check(
         &self,
-        (sent, response): (Sent, Result<TxnResponse, RpcError>),
+        (sent, response): (TxnOutcome, Result<TxnResponse, RpcError>),
     ) -> Result<(), Interruption> {
         let Migration { status, window, leases, target, .. } = self.migration;
         match response {
@@ -187,13 +191,13 @@ impl<'a> Follower<'a> {
             }
             Err(error) => {
                 let name = target.name();
-                Err(match error.refusal() {
-                    Some(Refusal::RequestTooLarge) => {
+                Err(match error.server_error() {
+                    Some(ServerErrorKind::RequestTooLarge) => {
                         Interruption::Failed(CommandError::from(error).with_hint(format!(
                             "start the members of {name} with a higher --max-request-bytes"
                         )))
                     }
-                    Some(Refusal::TooManyOperations) => Interruption::Failed(
+                    Some(ServerErrorKind::TooManyOperations) => Interruption::Failed(
                         CommandError::from(error).with_hint("choose a lower --max-txn-ops"),
                     ),
                     _ => error.into(),
@@ -204,7 +208,7 @@ impl<'a> Follower<'a> {
 
     /// Makes the changes of one revision that has more operations than a transaction may have. Most often it is the end
     /// of a lease or the deletion of a range, which is also one operation here.
-    async fn write_large(&mut self, changes: Changes) -> Result<(), Interruption> {
+    async fn write_large(&mut self, changes: ChangeSet) -> Result<(), Interruption> {
         let Migration { target, leases, status, operations_max, .. } = self.migration;
         let count = changes.operations.len() as u64;
         let revision = changes.revision;
@@ -217,10 +221,10 @@ impl<'a> Follower<'a> {
             status.target_revision.set(self.target_revision);
             status.written.update(|written| written + count);
             if !self.has_same_revisions {
-                let request = self.transaction(Changes { revision, ..Changes::default() });
+                let request = self.transaction(ChangeSet { revision, ..ChangeSet::default() });
                 let response = target.try_call(request).await;
                 let (position, target_revision) = (self.sent.clone(), self.target_revision);
-                let sent = Sent { position, target_revision, leases: Vec::new(), count: 0 };
+                let sent = TxnOutcome { position, target_revision, leases: Vec::new(), count: 0 };
                 self.check((sent, response))?;
             }
             return Ok(());
@@ -234,7 +238,8 @@ impl<'a> Follower<'a> {
             self.sent.revision = revision;
             let response = target.try_call(self.sent.guard(operations)).await;
             let (position, target_revision) = (self.sent.clone(), self.target_revision);
-            return self.check((Sent { position, target_revision, leases: ids, count }, response));
+            return self
+                .check((TxnOutcome { position, target_revision, leases: ids, count }, response));
         }
         if operations.len() > *operations_max && self.has_same_revisions {
             let message = format!(
@@ -254,18 +259,18 @@ impl<'a> Follower<'a> {
             // Until the last part is written, the position stays at the revision before.
             let revision = if rest.is_empty() { revision } else { self.sent.revision };
             let count = operations.len() as u64;
-            let part = Changes { revision, operations, ..Changes::default() };
+            let part = ChangeSet { revision, operations, ..ChangeSet::default() };
             let request = self.transaction(part);
             let (position, target_revision) = (self.sent.clone(), self.target_revision);
             let response = target.try_call(request).await;
-            self.check((Sent { position, target_revision, leases: ids, count }, response))?;
+            self.check((TxnOutcome { position, target_revision, leases: ids, count }, response))?;
             operations = rest;
         }
         Ok(())
     }
 
     /// Returns the lease at the target that has exactly the deleted keys.
-    async fn ended_lease(&self, changes: &Changes) -> Result<Option<i64>, Interruption> {
+    async fn ended_lease(&self, changes: &ChangeSet) -> Result<Option<i64>, Interruption> {
         let target = self.migration.target;
         let is_deletion =
             |it: &RequestOp| matches!(it.request, Some(Request::RequestDeleteRange(_)));
@@ -323,11 +328,11 @@ fn check_response(response: &WatchResponse) -> Result<(), Interruption> {
     }
     if response.canceled {
         let reason = &response.cancel_reason;
-        let refusal = Refusal::parse(reason);
-        if refusal == Some(Refusal::Compacted) {
+        let server_error = ServerErrorKind::parse(reason);
+        if server_error == Some(ServerErrorKind::Compacted) {
             return Err(Interruption::Compacted);
         }
-        if refusal == Some(Refusal::PermissionDenied) {
+        if server_error == Some(ServerErrorKind::PermissionDenied) {
             return Err(Interruption::Failed(
                 CommandError::failure("the user may not read all keys of the source")
                     .with_hint("--from-user=root names the user who may"),

@@ -15,13 +15,13 @@ use super::{
     cluster::{Cluster, is_refused_as_read_only, is_temporary},
     status::Status,
 };
-use crate::{
+use crate::rpc::{
+    RpcError,
     api::etcdserverpb::{
         LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
         LeaseTimeToLiveRequest,
     },
-    error::RpcError,
-    refusal::Refusal,
+    server_error::ServerErrorKind,
 };
 
 /// How often the leases of both clusters are compared.
@@ -37,7 +37,7 @@ const ENDED_LEASE_TTL: i64 = 60;
 const SHORT_TTL: Duration = Duration::from_secs(60);
 
 /// The leases of the target.
-pub struct LeaseKeeper<'a> {
+pub struct LeaseMirror<'a> {
     source: &'a Cluster<'a>,
     target: &'a Cluster<'a>,
     status: &'a Status,
@@ -57,15 +57,15 @@ struct Lease {
     ended_at: Option<i64>,
 }
 
-impl<'a> LeaseKeeper<'a> {
+impl<'a> LeaseMirror<'a> {
     /// Prepares to keep leases.
     pub fn new(
         source: &'a Cluster<'a>,
         target: &'a Cluster<'a>,
         status: &'a Status,
-    ) -> LeaseKeeper<'a> {
+    ) -> LeaseMirror<'a> {
         let (kept, may_grant) = (RefCell::default(), Cell::new(false));
-        LeaseKeeper { source, target, status, kept, may_grant }
+        LeaseMirror { source, target, status, kept, may_grant }
     }
 
     /// Creates these leases at the target if they are not there.
@@ -99,7 +99,7 @@ impl<'a> LeaseKeeper<'a> {
         };
         match self.target.call(LeaseGrantRequest { id, ttl }).await {
             Ok(_) => {}
-            Err(error) if error.is(Refusal::Exists) => {}
+            Err(error) if error.is(ServerErrorKind::Exists) => {}
             Err(error) => return Err(error),
         }
         // A lease that exists may be about to expire: it is renewed in the next round.
@@ -128,7 +128,7 @@ impl<'a> LeaseKeeper<'a> {
         let ids = |leases: Vec<_>| -> BTreeSet<i64> {
             leases
                 .into_iter()
-                .map(|lease: crate::api::etcdserverpb::LeaseStatus| lease.id)
+                .map(|lease: crate::rpc::api::etcdserverpb::LeaseStatus| lease.id)
                 .collect()
         };
         let source = match self.source.call(LeaseLeasesRequest {}).await {

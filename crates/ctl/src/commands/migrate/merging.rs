@@ -12,7 +12,8 @@ use super::{
     copying::{delete, put},
 };
 use crate::{
-    api::{
+    keys::folders::shown,
+    rpc::api::{
         etcdserverpb::{
             Compare, LeaseTimeToLiveRequest, RangeRequest, RequestOp, TxnRequest,
             compare::{CompareResult, CompareTarget, TargetUnion},
@@ -21,7 +22,6 @@ use crate::{
         },
         mvccpb::{Event, KeyValue, event::EventType},
     },
-    folders::shown,
 };
 
 /// The number of keys that are written at the same time.

@@ -15,28 +15,30 @@ mod verification;
 use std::{cell::Cell, convert::Infallible, fmt::Write as _, path::PathBuf, time::Duration};
 
 use self::{
-    cluster::{Cluster, Writes, is_compacted, is_refused_as_read_only, is_temporary},
+    cluster::{Cluster, WriteAccess, is_compacted, is_refused_as_read_only, is_temporary},
     following::{Follower, WINDOW_MAX},
-    leases::LeaseKeeper,
+    leases::LeaseMirror,
     start::Start,
     status::Status,
     users::Passwords,
 };
 use crate::{
-    api::etcdserverpb::{
-        AuthEnableRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
-        StatusRequest,
-    },
-    connection::Client,
     context::Context,
-    error::{CommandError, ExitStatus, RpcError},
-    http_client::HttpClient,
-    password,
-    quoting::shell_quoted,
-    refusal::Refusal,
+    error::{CommandError, ExitStatus},
+    input::{password, quoting::shell_quoted},
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{
+            AuthEnableRequest, LeaseGrantRequest, LeaseRevokeRequest, LeaseTimeToLiveRequest,
+            StatusRequest,
+        },
+        client::Client,
+        http_client,
+        server_error::ServerErrorKind,
+    },
     saved_contexts,
     settings::{GivenOptions, GlobalArgs},
-    signals::StopSignals,
+    system::signals::StopSignals,
 };
 
 /// How long to wait before the migration goes on after an interruption.
@@ -106,7 +108,7 @@ struct Migration<'a> {
     source: &'a Cluster<'a>,
     target: &'a Cluster<'a>,
     status: &'a Status,
-    leases: &'a LeaseKeeper<'a>,
+    leases: &'a LeaseMirror<'a>,
     passwords: Passwords,
     /// The most changes in a transaction, which also stores the position.
     operations_max: usize,
@@ -185,7 +187,7 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
     let (source, target) = if args.reverse { (&new, &old) } else { (&old, &new) };
     let last_run = last_run_of_old.max(last_run(&new).await?);
     let status = Status::default();
-    let leases = LeaseKeeper::new(source, target, &status);
+    let leases = LeaseMirror::new(source, target, &status);
     let migration = Migration {
         context,
         source,
@@ -206,7 +208,7 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
             return Err(CommandError::failure("nothing changed"));
         }
     }
-    if source.writes().await? == Writes::Stopped {
+    if source.writes().await? == WriteAccess::Stopped {
         source.set_read_only(false).await?;
         context.note(format_args!("{} accepts writes again", source.name()));
     }
@@ -316,19 +318,19 @@ impl Migration<'_> {
     async fn allow_writes(&self) -> Result<bool, CommandError> {
         let Migration { context, source, target, .. } = self;
         for cluster in [target, source] {
-            if cluster.writes().await? == Writes::Corrupt {
+            if cluster.writes().await? == WriteAccess::Corrupt {
                 let message = format!("{} has the alarm CORRUPT", cluster.name());
                 return Err(CommandError::failure(message).with_hint(
                     "`callboard endpoint hashkv --cluster` shows which member differs",
                 ));
             }
         }
-        if target.writes().await? == Writes::Stopped {
+        if target.writes().await? == WriteAccess::Stopped {
             target.set_read_only(false).await?;
             context.note(format_args!("{} accepts writes again", target.name()));
             return Ok(false);
         }
-        let is_switched = source.writes().await? == Writes::Stopped;
+        let is_switched = source.writes().await? == WriteAccess::Stopped;
         if is_switched {
             context.note(format_args!(
                 "clients write to {} since the switch: this migration has ended",
@@ -343,8 +345,8 @@ impl Migration<'_> {
         self.leases.may_grant.set(true);
         if !self.passwords.is_done.get() {
             let copied = users::copy(self.context, self.source, self.target, &self.passwords).await;
-            copied.map_err(|error| match error.refusal {
-                Some(Refusal::Corrupt) => Interruption::ReadOnly,
+            copied.map_err(|error| match error.server_error {
+                Some(ServerErrorKind::Corrupt) => Interruption::ReadOnly,
                 _ => Interruption::Failed(error),
             })?;
         }
@@ -465,8 +467,8 @@ async fn connect<'a>(
 
 /// Asks for the version in the way that all releases of etcd know.
 async fn version_over_http(context: &Context, client: &Client) -> Option<String> {
-    let http = HttpClient::from_settings(&context.global).ok()?;
-    let get = http.get(client.current_endpoint(), "/version");
+    let http = http_client::from_settings(&context.global).ok()?;
+    let get = http_client::get(&http, &context.global, client.current_endpoint(), "/version");
     let response = tokio::time::timeout(Duration::from_secs(2), get).await.ok()?.ok()?;
     let version: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
     Some(version.get("etcdserver")?.as_str()?.to_owned())

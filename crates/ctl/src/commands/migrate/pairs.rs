@@ -8,9 +8,11 @@ use tokio::sync::mpsc;
 
 use super::cluster::{Cluster, FIRST_KEY, is_own_key};
 use crate::{
-    api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
-    error::RpcError,
-    range::NO_END,
+    keys::range::NO_END,
+    rpc::{
+        RpcError,
+        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    },
 };
 
 /// The number of keys in the first page, and at most in a page.
@@ -52,7 +54,7 @@ impl Pair {
 }
 
 /// Where to read the keys of a cluster.
-pub struct Side<'a> {
+pub struct KeySource<'a> {
     /// The cluster.
     pub cluster: &'a Cluster<'a>,
     /// The revision of all keys; 0: each page is current.
@@ -100,8 +102,8 @@ impl Keys {
 
 /// Calls `use_pairs` with all keys from `first_key` on, while the next pages are being loaded.
 pub async fn read<T>(
-    source: Side<'_>,
-    target: Side<'_>,
+    source: KeySource<'_>,
+    target: KeySource<'_>,
     first_key: Bytes,
     use_pairs: impl AsyncFnOnce(Pairs) -> T,
 ) -> T {
@@ -124,7 +126,7 @@ pub async fn read<T>(
     }
 }
 
-async fn load(side: Side<'_>, mut key: Bytes, pages: mpsc::Sender<Page>) {
+async fn load(side: KeySource<'_>, mut key: Bytes, pages: mpsc::Sender<Page>) {
     let mut limit = PAGE_KEYS.0;
     loop {
         let request = RangeRequest {

@@ -5,12 +5,12 @@ use bytes::Bytes;
 
 use super::{
     Interruption, Migration,
-    cluster::{Cluster, FIRST_KEY, MERGED_KEY, POSITION_KEY, Position, Writes, is_compacted},
+    cluster::{Cluster, FIRST_KEY, MERGED_KEY, POSITION_KEY, Position, WriteAccess, is_compacted},
     merging::ClientChanges,
-    pairs::{self, Side},
+    pairs::{self, KeySource},
     status::Phase,
 };
-use crate::{api::etcdserverpb::RangeRequest, error::CommandError, range::NO_END};
+use crate::{error::CommandError, keys::range::NO_END, rpc::api::etcdserverpb::RangeRequest};
 
 /// Where to begin.
 pub enum Start {
@@ -125,7 +125,7 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
         let unmerged_since = Some(known_until + 1);
         return Ok(Start::Follow { position, target_revision, unmerged_since });
     }
-    if source.writes().await? == Writes::Stopped {
+    if source.writes().await? == WriteAccess::Stopped {
         return Err(Interruption::ReadOnly);
     }
     let changes = ClientChanges::read(target, known_until + 1, target_revision).await?;
@@ -167,8 +167,8 @@ async fn count_keys(cluster: &Cluster<'_>) -> Result<i64, Interruption> {
 
 /// Whether both clusters have the same keys with the same history at a revision.
 async fn is_snapshot(migration: &Migration<'_>, revision: i64) -> Result<bool, Interruption> {
-    let source = Side { cluster: migration.source, revision };
-    let target = Side { cluster: migration.target, revision };
+    let source = KeySource { cluster: migration.source, revision };
+    let target = KeySource { cluster: migration.target, revision };
     pairs::read(source, target, Bytes::new(), async |mut pairs| {
         loop {
             match pairs.next().await {
@@ -187,8 +187,8 @@ async fn is_snapshot(migration: &Migration<'_>, revision: i64) -> Result<bool, I
 /// Whether the keys of the target are an older state of the source: those that have not changed at the source since the
 /// target's revision are the same, and they are the most.
 async fn is_older_state(migration: &Migration<'_>, revision: i64) -> Result<bool, Interruption> {
-    let source = Side { cluster: migration.source, revision: 0 };
-    let target = Side { cluster: migration.target, revision: 0 };
+    let source = KeySource { cluster: migration.source, revision: 0 };
+    let target = KeySource { cluster: migration.target, revision: 0 };
     pairs::read(source, target, Bytes::new(), async |mut pairs| {
         let (mut same, mut others) = (0, 0);
         while let Some(pair) = pairs.next().await? {

@@ -14,19 +14,22 @@ use tonic::Code;
 
 use super::cluster::Cluster;
 use crate::{
-    api::{
-        authpb::{Permission, UserAddOptions},
-        etcdserverpb::{
-            AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
-            AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-            AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
-            AuthUserListRequest, AuthUserRevokeRoleRequest,
-        },
-    },
-    atomic_file,
     context::Context,
-    error::{CommandError, RpcError},
-    refusal::Refusal,
+    error::CommandError,
+    rpc::{
+        RpcError,
+        api::{
+            authpb::{Permission, UserAddOptions},
+            etcdserverpb::{
+                AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+                AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
+                AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
+                AuthUserListRequest, AuthUserRevokeRoleRequest,
+            },
+        },
+        server_error::ServerErrorKind,
+    },
+    system::atomic_file,
 };
 
 /// The number of random bytes in a password that is made.
@@ -49,7 +52,7 @@ impl Accounts {
     pub async fn read(cluster: &Cluster<'_>) -> Result<Option<Accounts>, RpcError> {
         match Self::read_all(cluster).await {
             Err(error) if error.code() == Some(Code::PermissionDenied) => Ok(None),
-            Err(error) if error.is(Refusal::NoUser) => Ok(None),
+            Err(error) if error.is(ServerErrorKind::NoUser) => Ok(None),
             accounts => accounts.map(Some),
         }
     }
@@ -251,8 +254,12 @@ async fn copy_roles(
 /// Accepts the errors of a request that was repeated, after it had succeeded.
 fn repeatable<T>(response: Result<T, RpcError>) -> Result<(), RpcError> {
     match response {
-        Err(error) => match error.refusal() {
-            Some(Refusal::Exists | Refusal::NotGranted | Refusal::AlreadyGranted) => Ok(()),
+        Err(error) => match error.server_error() {
+            Some(
+                ServerErrorKind::Exists
+                | ServerErrorKind::NotGranted
+                | ServerErrorKind::AlreadyGranted,
+            ) => Ok(()),
             _ => Err(error),
         },
         Ok(_) => Ok(()),

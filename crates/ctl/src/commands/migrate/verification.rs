@@ -8,16 +8,19 @@ use tonic::Code;
 
 use super::{
     cluster::{Cluster, Position, is_compacted},
-    pairs::{self, Side},
+    pairs::{self, KeySource},
     users::Accounts,
 };
 use crate::{
-    api::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest},
     context::Context,
-    error::{CommandError, RpcError},
-    folders::shown,
+    error::CommandError,
+    keys::folders::shown,
     output::{Report, Text, to_json},
     progress::Progress,
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{LeaseLeasesRequest, LeaseTimeToLiveRequest},
+    },
 };
 
 /// The number of differences that are printed.
@@ -47,11 +50,12 @@ pub async fn verify(
     new: &Cluster<'_>,
 ) -> Result<(), CommandError> {
     let comparison = loop {
-        let moment = Moment::find(old, new).await?;
-        let mut result = compare(context, old, new, &moment).await;
-        if moment.is_guess && result.as_ref().map_or(true, |comparison| !comparison.is_equal) {
+        let revision_pair = RevisionPair::find(old, new).await?;
+        let mut result = compare(context, old, new, &revision_pair).await;
+        if revision_pair.is_guess && result.as_ref().map_or(true, |comparison| !comparison.is_equal)
+        {
             let (old_revision, new_revision) = (old.revision().await?, new.revision().await?);
-            let now = Moment { old_revision, new_revision, ..moment };
+            let now = RevisionPair { old_revision, new_revision, ..revision_pair };
             result = compare(context, old, new, &now).await;
             context.note("no migration runs: changes of this moment can show as differences");
         }
@@ -73,16 +77,16 @@ async fn compare(
     context: &Context,
     old: &Cluster<'_>,
     new: &Cluster<'_>,
-    moment: &Moment,
+    revision_pair: &RevisionPair,
 ) -> Result<Comparison, RpcError> {
     let mut comparison = Comparison {
-        old_revision: moment.old_revision,
-        new_revision: moment.new_revision,
+        old_revision: revision_pair.old_revision,
+        new_revision: revision_pair.new_revision,
         ..Comparison::default()
     };
     let progress = Progress::waiting(context, "comparing keys");
-    let source = Side { cluster: old, revision: moment.old_revision };
-    let target = Side { cluster: new, revision: moment.new_revision };
+    let source = KeySource { cluster: old, revision: revision_pair.old_revision };
+    let target = KeySource { cluster: new, revision: revision_pair.new_revision };
     pairs::read(source, target, Bytes::new(), async |mut pairs| {
         while let Some(pair) = pairs.next().await? {
             comparison.keys += 1;
@@ -103,7 +107,7 @@ async fn compare(
         Ok::<(), RpcError>(())
     })
     .await?;
-    let (source, target) = if moment.is_reverse { (new, old) } else { (old, new) };
+    let (source, target) = if revision_pair.is_reverse { (new, old) } else { (old, new) };
     compare_leases(source, target, &mut comparison).await?;
     match (Accounts::read(old).await?, Accounts::read(new).await?) {
         (Some(old), Some(new)) => compare_accounts(&old, &new, &mut comparison),
@@ -114,7 +118,7 @@ async fn compare(
 }
 
 /// Revisions of both clusters at which they must have the same keys.
-struct Moment {
+struct RevisionPair {
     old_revision: i64,
     new_revision: i64,
     /// Whether changes are copied to the old cluster.
@@ -123,8 +127,8 @@ struct Moment {
     is_guess: bool,
 }
 
-impl Moment {
-    async fn find(old: &Cluster<'_>, new: &Cluster<'_>) -> Result<Moment, RpcError> {
+impl RevisionPair {
+    async fn find(old: &Cluster<'_>, new: &Cluster<'_>) -> Result<RevisionPair, RpcError> {
         loop {
             let (forward, new_revision) = new.position().await?;
             let (reverse, old_revision) = old.position().await?;
@@ -138,7 +142,7 @@ impl Moment {
                 (_, reverse) => Some(reverse.is_some()),
             }) else {
                 let revision = old_revision.min(new_revision);
-                return Ok(Moment {
+                return Ok(RevisionPair {
                     old_revision: revision,
                     new_revision: revision,
                     is_reverse: false,
@@ -154,7 +158,12 @@ impl Moment {
                 } else {
                     (source_revision, target_revision)
                 };
-                return Ok(Moment { old_revision, new_revision, is_reverse, is_guess: false });
+                return Ok(RevisionPair {
+                    old_revision,
+                    new_revision,
+                    is_reverse,
+                    is_guess: false,
+                });
             }
             tokio::time::sleep(Duration::from_millis(50)).await;
         }

@@ -10,9 +10,8 @@ use http::{Method, Response as HttpResponse};
 use serde::Deserialize;
 
 use crate::{
-    connection::Credentials,
     error::{CommandError, ExitStatus},
-    http_client::HttpClient,
+    rpc::{client::Credentials, http_client},
     settings::GlobalArgs,
     v2::{
         client::{Action, Client, ClientError, Endpoint},
@@ -63,7 +62,7 @@ pub enum V2Error {
 /// The body of a refusal.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-struct Refusal {
+struct ErrorBody {
     error_code: i64,
     message: String,
     cause: String,
@@ -99,7 +98,7 @@ impl Cluster {
             CommandError::arguments(format!("{name:?} has an endpoint that is no URL or host:port"))
         })?;
         let user = credentials.map(|credentials| (credentials.name, credentials.password));
-        let http = HttpClient::from_settings(settings)?;
+        let http = http_client::from_settings(settings)?;
         let client = Client::new(http, endpoints, user, None, settings.debug);
         Ok(Cluster { client, name, index: Cell::new(0), id: RefCell::default() })
     }
@@ -165,7 +164,7 @@ impl Cluster {
             *self.id.borrow_mut() = String::from_utf8_lossy(id.as_bytes()).into_owned();
         }
         if !response.status().is_success() {
-            return Err(self.refusal(&response));
+            return Err(self.error_body(&response));
         }
         if action.is_watch && response.body().is_empty() {
             return Ok(Response::default());
@@ -175,10 +174,10 @@ impl Cluster {
         Ok(response)
     }
 
-    fn refusal(&self, response: &HttpResponse<Bytes>) -> V2Error {
-        let refusal: Refusal = serde_json::from_slice(response.body()).unwrap_or_default();
-        self.index.set(self.index.get().max(refusal.index));
-        let Refusal { error_code: code, message, cause, .. } = refusal;
+    fn error_body(&self, response: &HttpResponse<Bytes>) -> V2Error {
+        let error_body: ErrorBody = serde_json::from_slice(response.body()).unwrap_or_default();
+        self.index.set(self.index.get().max(error_body.index));
+        let ErrorBody { error_code: code, message, cause, .. } = error_body;
         let status = response.status();
         let message = match (&message[..], &cause[..]) {
             ("", _) => format!("{}: {status}: is the v2 API enabled there?", self.name),

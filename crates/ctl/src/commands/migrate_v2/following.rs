@@ -17,7 +17,7 @@ use super::{
         Cluster, INDEX_CLEARED, KEY_NOT_FOUND, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error,
         seconds_left,
     },
-    tree::{Difference, Tree, TreeNode},
+    tree::{NodeDifference, Tree, TreeNode},
 };
 use crate::{error::CommandError, v2::node::Response};
 
@@ -129,13 +129,13 @@ impl Migration<'_> {
                 continue; // this change is still to be copied
             }
             match (difference, node.ttl) {
-                (Difference::Expiration, Some(ttl)) if node.value.is_some() => {
+                (NodeDifference::Expiration, Some(ttl)) if node.value.is_some() => {
                     let ttl = ttl.to_string();
                     let form: [(&str, &[u8]); 3] =
                         [("prevExist", b"true"), ("refresh", b"true"), ("ttl", ttl.as_bytes())];
                     ignore(self.target.put(path, &form).await, &[KEY_NOT_FOUND])?;
                 }
-                _ => write(self.target, path, node, difference != Difference::Missing).await?,
+                _ => write(self.target, path, node, difference != NodeDifference::Missing).await?,
             }
         }
         self.raise_index(position).await?;
@@ -161,7 +161,7 @@ impl Migration<'_> {
         let target = Tree::read(self.target, self.hidden).await?;
         self.raise_index(source.index).await?;
         let differences = source.differences(&target);
-        for (path, _) in differences.iter().filter(|(_, kind)| *kind == Difference::Extra) {
+        for (path, _) in differences.iter().filter(|(_, kind)| *kind == NodeDifference::Extra) {
             // It may have been deleted with its directory.
             ignore(self.target.delete(path).await, &[KEY_NOT_FOUND])?;
         }
@@ -170,10 +170,12 @@ impl Migration<'_> {
             .filter_map(|&(path, kind)| Some((path, source.nodes.get(path)?, kind)))
             .partition(|(_, node, _)| node.value.is_none());
         for (path, node, kind) in directories {
-            write(self.target, path, node, kind == Difference::Expiration).await?;
+            write(self.target, path, node, kind == NodeDifference::Expiration).await?;
         }
         stream::iter(files)
-            .map(|(path, node, kind)| write(self.target, path, node, kind != Difference::Missing))
+            .map(|(path, node, kind)| {
+                write(self.target, path, node, kind != NodeDifference::Missing)
+            })
             .buffer_unordered(PARALLEL_REQUESTS)
             .try_collect::<()>()
             .await?;

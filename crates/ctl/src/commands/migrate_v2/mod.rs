@@ -9,14 +9,14 @@ use std::{cell::Cell, fmt::Write as _, path::PathBuf};
 use self::{
     cluster::Cluster,
     following::MARKER,
-    tree::{Difference, Tree},
+    tree::{NodeDifference, Tree},
 };
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
-    password,
+    input::password,
     settings::GlobalArgs,
-    signals::StopSignals,
+    system::signals::StopSignals,
 };
 
 /// How many differences are printed.
@@ -208,10 +208,10 @@ impl Migration<'_> {
         let mut text = String::new();
         for (path, difference) in differences.iter().take(DIFFERENCES_SHOWN) {
             let difference = match difference {
-                Difference::Missing => "only in the old cluster",
-                Difference::Extra => "only in the new cluster",
-                Difference::Content => "another value",
-                Difference::Expiration => "another expiration time",
+                NodeDifference::Missing => "only in the old cluster",
+                NodeDifference::Extra => "only in the new cluster",
+                NodeDifference::Content => "another value",
+                NodeDifference::Expiration => "another expiration time",
             };
             _ = writeln!(text, "{path}: {difference}");
         }
@@ -236,10 +236,10 @@ fn first_obstacle<'a>(source: &'a Tree, target: &'a Tree) -> Option<&'a str> {
     source.differences(target).into_iter().find_map(|(path, difference)| {
         let is_old = source.nodes.get(path).is_some_and(|node| node.modified <= target.index);
         let counts = match difference {
-            Difference::Missing | Difference::Content => is_old || is_newer,
+            NodeDifference::Missing | NodeDifference::Content => is_old || is_newer,
             // It can have been deleted since, unless there is nothing since.
-            Difference::Extra => is_newer,
-            Difference::Expiration => false,
+            NodeDifference::Extra => is_newer,
+            NodeDifference::Expiration => false,
         };
         counts.then_some(path)
     })

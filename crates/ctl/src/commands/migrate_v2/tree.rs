@@ -34,7 +34,7 @@ pub struct Tree {
 
 /// How a node differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Difference {
+pub enum NodeDifference {
     /// It is only in the source.
     Missing,
     /// It is only in the target.
@@ -77,13 +77,13 @@ impl Tree {
     }
 
     /// Returns the paths at which `target` differs, in order.
-    pub fn differences<'a>(&'a self, target: &'a Tree) -> Vec<(&'a str, Difference)> {
+    pub fn differences<'a>(&'a self, target: &'a Tree) -> Vec<(&'a str, NodeDifference)> {
         let extra = target.nodes.keys().filter(|path| !self.nodes.contains_key(*path));
-        let mut differences: Vec<(&str, Difference)> =
-            extra.map(|path| (&path[..], Difference::Extra)).collect();
+        let mut differences: Vec<(&str, NodeDifference)> =
+            extra.map(|path| (&path[..], NodeDifference::Extra)).collect();
         differences.extend(self.nodes.iter().filter_map(|(path, node)| {
             let difference = match target.nodes.get(path) {
-                None => Some(Difference::Missing),
+                None => Some(NodeDifference::Missing),
                 Some(other) => node.difference(other),
             };
             Some((&path[..], difference?))
@@ -94,9 +94,9 @@ impl Tree {
 }
 
 impl TreeNode {
-    fn difference(&self, other: &TreeNode) -> Option<Difference> {
+    fn difference(&self, other: &TreeNode) -> Option<NodeDifference> {
         if self.value != other.value {
-            return Some(Difference::Content);
+            return Some(NodeDifference::Content);
         }
         let is_same = match (self.expires, other.expires) {
             (None, None) => true,
@@ -106,7 +106,7 @@ impl TreeNode {
             }
             _ => false,
         };
-        (!is_same).then_some(Difference::Expiration)
+        (!is_same).then_some(NodeDifference::Expiration)
     }
 }
 
@@ -142,11 +142,11 @@ mod tests {
             ("/g", None, None),
         ]);
         let expected = [
-            ("/b", Difference::Content),
-            ("/c", Difference::Missing),
-            ("/d", Difference::Extra),
-            ("/f", Difference::Expiration),
-            ("/g", Difference::Content),
+            ("/b", NodeDifference::Content),
+            ("/c", NodeDifference::Missing),
+            ("/d", NodeDifference::Extra),
+            ("/f", NodeDifference::Expiration),
+            ("/g", NodeDifference::Content),
         ];
         assert_eq!(source.differences(&target), expected);
     }

@@ -12,12 +12,14 @@ use std::{
 
 use self::template::{Template, describe};
 use crate::{
-    atomic_file::{AtomicFile, is_device},
     context::Context,
     error::CommandError,
-    programs::{Input, RunningProgram},
-    signals::StopSignals,
-    watched_ranges::WatchedRanges,
+    keys::watched_ranges::WatchedRanges,
+    system::{
+        atomic_file::{AtomicFile, is_device},
+        signals::StopSignals,
+        subprocess::{Input, RunningProgram},
+    },
 };
 
 /// How long to wait after the keys could not be read.
@@ -123,7 +125,8 @@ async fn write(context: &Context, args: &RenderArgs, text: &str) -> Result<(), C
         return context.output.write(text.as_bytes());
     }
     if is_device(&args.file) {
-        return crate::atomic_file::write(&args.file, 0o666, text.as_bytes()).map_err(failed);
+        return crate::system::atomic_file::write(&args.file, 0o666, text.as_bytes())
+            .map_err(failed);
     }
     if fs::read(&args.file).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
@@ -161,7 +164,7 @@ fn with_path(command: &str, path: &Path) -> String {
     if command.contains("{}") { command.replace("{}", &path) } else { format!("{command} {path}") }
 }
 
-async fn run_shell(command: &str) -> Result<(), crate::programs::ProgramError> {
+async fn run_shell(command: &str) -> Result<(), crate::system::subprocess::ProgramError> {
     let command = ["sh".into(), "-c".into(), command.into()];
     RunningProgram::start(&command, &[], Input::Nothing)?.wait().await
 }

@@ -13,17 +13,19 @@ use minijinja::{
 };
 
 use crate::{
-    api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
     context::Context,
     error::CommandError,
-    folders::{folder_prefix, range_of, shown},
-    range::Pages,
+    keys::{
+        folders::{folder_prefix, range_of, shown},
+        range::Pages,
+    },
+    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
 /// A template that is ready to be rendered.
 pub struct Template {
     environment: Environment<'static>,
-    store: Arc<Store>,
+    store: Arc<KeyCache>,
 }
 
 /// The result of rendering a template.
@@ -56,11 +58,11 @@ impl Query {
 /// The keys that were read for the present text. A template names them only while it is rendered: those that are not
 /// here yet are read afterwards, and the template is rendered again.
 #[derive(Default)]
-struct Store {
+struct KeyCache {
     keys: Mutex<HashMap<Query, Option<Vec<KeyValue>>>>,
 }
 
-impl Store {
+impl KeyCache {
     fn lock(&self) -> MutexGuard<'_, HashMap<Query, Option<Vec<KeyValue>>>> {
         self.keys.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -78,7 +80,7 @@ impl Template {
         text: String,
         variables: BTreeMap<String, String>,
     ) -> Result<Template, Error> {
-        let store = Arc::new(Store::default());
+        let store = Arc::new(KeyCache::default());
         let mut environment = Environment::new();
         // As in most programs that write configuration files: tags on their own lines leave none.
         let syntax = SyntaxConfig::builder()
@@ -185,7 +187,7 @@ fn to_value(bytes: &[u8]) -> Value {
     }
 }
 
-fn find_key(store: &Store, key: String, default: Option<Value>) -> Result<Value, Error> {
+fn find_key(store: &KeyCache, key: String, default: Option<Value>) -> Result<Value, Error> {
     let Some(found) = store.get(Query::Key(key.clone().into())) else {
         return Ok("".into());
     };
@@ -202,7 +204,7 @@ fn find_key(store: &Store, key: String, default: Option<Value>) -> Result<Value,
     }
 }
 
-fn list(store: &Store, folder: String) -> Value {
+fn list(store: &KeyCache, folder: String) -> Value {
     let prefix = folder_prefix(&folder.into());
     let keys = store.get(Query::Folder(prefix.clone())).unwrap_or_default();
     let entries = keys.iter().map(|found| {
@@ -215,7 +217,7 @@ fn list(store: &Store, folder: String) -> Value {
     entries.map(Value::from).collect()
 }
 
-fn tree(store: &Store, folder: String) -> Value {
+fn tree(store: &KeyCache, folder: String) -> Value {
     let prefix = folder_prefix(&folder.into());
     let keys = store.get(Query::Folder(prefix.clone())).unwrap_or_default();
     let mut root = Node::default();

@@ -21,13 +21,15 @@ use tokio::{
 
 use self::variables::Variables;
 use crate::{
-    api::mvccpb::KeyValue,
-    arguments::to_bytes,
     context::Context,
     error::CommandError,
-    folders::{folder_prefix, missing, range_of},
-    range::Pages,
-    watched_ranges::WatchedRanges,
+    input::arguments::to_bytes,
+    keys::{
+        folders::{folder_prefix, missing, range_of},
+        range::Pages,
+        watched_ranges::WatchedRanges,
+    },
+    rpc::api::mvccpb::KeyValue,
 };
 
 /// How long a program may take to end before it is killed.
@@ -117,9 +119,10 @@ async fn restart_on_changes(
     mut variables: Variables,
     mut revision: i64,
 ) -> Result<(), CommandError> {
-    let mut signals = Signals::new().map_err(|error| CommandError::io("signals", &error))?;
+    let mut signals =
+        ForwardedSignals::new().map_err(|error| CommandError::io("signals", &error))?;
     loop {
-        let mut program = Program::start(words, &variables)?;
+        let mut program = ChildProcess::start(words, &variables)?;
         variables = loop {
             tokio::select! {
                 status = program.wait() => return with_status(status),
@@ -203,17 +206,17 @@ fn with_status(status: io::Result<ExitStatus>) -> Result<(), CommandError> {
 }
 
 /// The program, running.
-struct Program {
+struct ChildProcess {
     pid: Pid,
     end: JoinHandle<io::Result<ExitStatus>>,
 }
 
-impl Program {
-    fn start(words: &[OsString], variables: &Variables) -> Result<Program, CommandError> {
+impl ChildProcess {
+    fn start(words: &[OsString], variables: &Variables) -> Result<ChildProcess, CommandError> {
         let child = command(words, variables).spawn();
         let mut child = child.map_err(|error| not_started(words, &error))?;
         let pid = Pid::from_child(&child);
-        Ok(Program { pid, end: tokio::task::spawn_blocking(move || child.wait()) })
+        Ok(ChildProcess { pid, end: tokio::task::spawn_blocking(move || child.wait()) })
     }
 
     /// Waits for the end. Nothing is lost if the returned future is dropped.
@@ -239,15 +242,15 @@ impl Program {
 }
 
 /// Receives the signals that are meant for the program.
-struct Signals(Vec<(Signal, SignalReceiver)>);
+struct ForwardedSignals(Vec<(Signal, SignalReceiver)>);
 
-impl Signals {
-    fn new() -> io::Result<Signals> {
+impl ForwardedSignals {
+    fn new() -> io::Result<ForwardedSignals> {
         let receivers = FORWARDED.into_iter().map(|kind| {
             let receiver = signal(SignalKind::from_raw(kind.as_raw()))?;
             Ok((kind, receiver))
         });
-        receivers.collect::<io::Result<_>>().map(Signals)
+        receivers.collect::<io::Result<_>>().map(ForwardedSignals)
     }
 
     async fn next(&mut self) -> Signal {

@@ -5,10 +5,10 @@ use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _}
 use bytes::Bytes;
 
 use crate::{
-    api::mvccpb::KeyValue,
     error::CommandError,
-    folders::{number_of_keys, shown},
-    programs::is_valid_variable,
+    keys::folders::{number_of_keys, shown},
+    rpc::api::mvccpb::KeyValue,
+    system::subprocess::is_valid_variable,
 };
 
 /// The variables of a program.

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 
 use bytes::Bytes;
 
-use crate::api::etcdserverpb::WatchResponse;
+use crate::rpc::api::etcdserverpb::WatchResponse;
 
 /// The part of all changes from which on a folder is shown. Others count for the folder above them.
 const SHARE_MIN: f64 = 0.05;
@@ -72,7 +72,7 @@ impl FolderActivity {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::api::mvccpb::{Event, KeyValue};
+    use crate::rpc::api::mvccpb::{Event, KeyValue};
 
     #[test]
     fn folders_with_few_changes_count_for_the_one_above() {

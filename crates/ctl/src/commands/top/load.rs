@@ -1,17 +1,15 @@
-//! Turns the metrics of two moments into sheets: the load of the members, by kind of request, folder and mailbox.
+//! Turns the metrics of two moments into tables: the load of the members, by kind of request, folder and mailbox.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
+use callboard_common::cluster::{ClusterState, MemberState, MetricsDelta};
 
 use super::{
     folders::Activity,
-    sheet::{Column, Sheet, Unit, Value},
+    metrics_table::{Column, MetricsTable, Unit, Value},
 };
-use crate::{
-    cluster_state::{Changes, ClusterState, MemberState},
-    output::without_control_characters,
-};
+use crate::output::without_control_characters;
 
 const fn column(heading: &'static str, field: &'static str, unit: Unit) -> Column {
     Column { heading, field, unit }
@@ -54,7 +52,7 @@ const MAILBOXES: &[Column] = &[
 const QUANTILE: f64 = 0.99;
 
 /// Returns the load of each member.
-pub fn members(state: &ClusterState) -> Sheet {
+pub fn members(state: &ClusterState) -> MetricsTable {
     let rows = state.members.iter().map(|member| {
         let now = |name| Value::from(member.metrics.value(name));
         let changes = member.changes.as_ref();
@@ -89,13 +87,13 @@ pub fn members(state: &ClusterState) -> Sheet {
     } else {
         missing.join("; ")
     };
-    Sheet { name: "members", title: "Members", note, columns: MEMBERS, rows: rows.collect() }
+    MetricsTable { name: "members", title: "Members", note, columns: MEMBERS, rows: rows.collect() }
 }
 
 /// Returns how many requests of each kind there were. Those without any are left out.
-pub fn requests(state: &ClusterState) -> Sheet {
+pub fn requests(state: &ClusterState) -> MetricsTable {
     let mut kinds: BTreeMap<String, (f64, f64)> = BTreeMap::new();
-    for Changes { metrics, seconds } in
+    for MetricsDelta { metrics, seconds } in
         state.members.iter().filter_map(|member| member.changes.as_ref())
     {
         let received = metrics.by_label("grpc_server_msg_received_total", "grpc_method");
@@ -124,33 +122,32 @@ pub fn requests(state: &ClusterState) -> Sheet {
     });
     let rows: Vec<_> = rows.collect();
     let note = if rows.is_empty() { "none".to_owned() } else { String::new() };
-    Sheet { name: "requests", title: "Requests", note, columns: REQUESTS, rows }
+    MetricsTable { name: "requests", title: "Requests", note, columns: REQUESTS, rows }
 }
 
-/// Returns the folders with the most changes in some time, or why they are not known.
-pub fn folders(busy: Result<(Vec<(Bytes, Activity)>, Duration), String>) -> Sheet {
-    let (busy, note) = match busy {
-        Ok((busy, time)) => {
-            let seconds = time.as_secs_f64().max(0.001);
-            let rows = busy.into_iter().map(|(folder, activity)| {
-                let name = match &folder[..] {
-                    b"" => "others".to_owned(),
-                    name => without_control_characters(name).replace(['\n', '\t'], " "),
-                };
-                let rate = |number: u64| Value::Number(number as f64 / seconds);
-                vec![Value::Text(name), rate(activity.changes), rate(activity.bytes)]
-            });
-            let rows: Vec<_> = rows.collect();
-            let note = if rows.is_empty() { "no changes in" } else { "from" };
-            (rows, format!("{note} a watch of all keys"))
-        }
-        Err(cause) => (Vec::new(), cause),
-    };
-    Sheet { name: "folders", title: "Folders", note, columns: FOLDERS, rows: busy }
+/// Returns the table of the folders with the most changes during `time`.
+pub fn folders(busy: Vec<(Bytes, Activity)>, time: Duration) -> MetricsTable {
+    let seconds = time.as_secs_f64().max(0.001);
+    let rows = busy.into_iter().map(|(folder, activity)| {
+        let name = match &folder[..] {
+            b"" => "others".to_owned(),
+            name => without_control_characters(name).replace(['\n', '\t'], " "),
+        };
+        let rate = |number: u64| Value::Number(number as f64 / seconds);
+        vec![Value::Text(name), rate(activity.changes), rate(activity.bytes)]
+    });
+    let rows: Vec<_> = rows.collect();
+    let note = if rows.is_empty() { "no changes in" } else { "from" };
+    MetricsTable { rows, ..no_folders(format!("{note} a watch of all keys")) }
+}
+
+/// Returns an empty table of folders, with a note that explains why.
+pub fn no_folders(note: String) -> MetricsTable {
+    MetricsTable { name: "folders", title: "Folders", note, columns: FOLDERS, rows: Vec::new() }
 }
 
 /// Returns the mailboxes, each with the member where most requests wait. etcd has none.
-pub fn mailboxes(state: &ClusterState) -> Sheet {
+pub fn mailboxes(state: &ClusterState) -> MetricsTable {
     let mut fullest: Vec<(&str, &MemberState, f64)> = Vec::new();
     for member in &state.members {
         for (mailbox, depth) in member.metrics.by_label("callboard_mailbox_depth", "mailbox") {
@@ -183,5 +180,11 @@ pub fn mailboxes(state: &ClusterState) -> Sheet {
         ]
     });
     let note = "the fullest and the slowest of all members".to_owned();
-    Sheet { name: "mailboxes", title: "Mailboxes", note, columns: MAILBOXES, rows: rows.collect() }
+    MetricsTable {
+        name: "mailboxes",
+        title: "Mailboxes",
+        note,
+        columns: MAILBOXES,
+        rows: rows.collect(),
+    }
 }

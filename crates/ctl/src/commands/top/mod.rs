@@ -2,8 +2,8 @@
 
 mod folders;
 mod load;
+mod metrics_table;
 mod screen;
-mod sheet;
 mod terminal;
 
 use std::{
@@ -15,25 +15,25 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::cluster::{ClusterState, MemberState};
 use futures_util::future::OptionFuture;
 use serde_json::{Map, Value as Json};
 use tokio::time::{sleep, sleep_until};
 
 use self::{
     folders::FolderActivity,
+    metrics_table::{MetricsTable, Order},
     screen::{Action, Screen},
-    sheet::{Order, Sheet},
     terminal::{Input, Terminal},
 };
 use crate::{
-    api::etcdserverpb::WatchCreateRequest,
-    cluster_state::{ClusterState, MemberState, MetricsClient, Scope, inquire, read_metrics},
-    connection::Client,
+    cluster::{MetricsClient, Scope, probe_cluster, read_metrics},
     context::Context,
-    error::{CommandError, ExitStatus, RpcError},
+    error::{CommandError, ExitStatus},
+    keys::watcher::Watcher,
     output::{Report, Table, Text},
+    rpc::{RpcError, api::etcdserverpb::WatchCreateRequest, client::Client},
     settings::Format,
-    watcher::Watcher,
 };
 
 /// The time between two measurements.
@@ -77,7 +77,7 @@ pub struct TopArgs {
 pub async fn run(context: &Context, args: TopArgs) -> Result<(), CommandError> {
     let client = context.client().await?;
     let metrics = MetricsClient::new(&context.global, client)?;
-    let state = inquire(context, &metrics, Scope::Members).await?;
+    let state = probe_cluster(context, &metrics, Scope::Members).await?;
     if !state.members.iter().any(MemberState::is_up) {
         let message = format!("no member answers at {}", client.endpoints().join(", "));
         let error = CommandError::new(ExitStatus::BadConnection, message);
@@ -107,14 +107,14 @@ async fn measure_once(
             () = folders.receive() => {}
         }
     }
-    let folders = folders.sheet();
+    let folders = folders.table();
     let mut second = read_metrics(&state, metrics, INTERVAL).await;
     second.compare(&first);
-    let mut sheets = sheets(&second, folders);
-    for sheet in &mut sheets {
-        sheet.sort(default_order(sheet));
+    let mut tables = tables(&second, folders);
+    for table in &mut tables {
+        table.sort(default_order(table));
     }
-    context.print(&Measurement(sheets))
+    context.print(&Measurement(tables))
 }
 
 /// Shows measurements until the user ends that.
@@ -126,7 +126,7 @@ async fn show(
 ) -> Result<(), CommandError> {
     let failed = |error| CommandError::io("the terminal", &error);
     let mut terminal = Terminal::open().map_err(failed)?;
-    let mut screen = Screen::new(sheets(&state, folders.sheet()), context.output.has_colours);
+    let mut screen = Screen::new(tables(&state, folders.table()), context.output.has_colours);
     let mut measurements = Measurements::new(context, metrics, state);
     loop {
         terminal.draw(|frame| screen.draw(frame)).map_err(failed)?;
@@ -134,7 +134,7 @@ async fn show(
             tokio::select! {
                 state = measurements.next() => {
                     let state = state?;
-                    screen.update(sheets(&state, folders.sheet()));
+                    screen.update(tables(&state, folders.table()));
                     break;
                 }
                 input = terminal.next() => match input {
@@ -196,7 +196,7 @@ impl<'a> Measurements<'a> {
             Box::pin(async move {
                 sleep_until(start.into()).await;
                 if is_list_old {
-                    inquire(context, metrics, Scope::Members).await
+                    probe_cluster(context, metrics, Scope::Members).await
                 } else {
                     Ok(read_metrics(&previous, metrics, INTERVAL).await)
                 }
@@ -248,7 +248,7 @@ impl<'a> Folders<'a> {
         match response {
             Ok(response) if response.canceled => self.end(&response.cancel_reason),
             Ok(response) => self.activity.add(&response),
-            Err(RpcError::Refused { message, .. }) => self.end(&message),
+            Err(RpcError::Rejected { message, .. }) => self.end(&message),
             Err(error) => self.end(&error.to_string()),
         }
     }
@@ -263,41 +263,41 @@ impl<'a> Folders<'a> {
         };
     }
 
-    /// Returns the sheet for the time since the last call.
-    fn sheet(&mut self) -> Sheet {
+    /// Returns the table for the time since the last call.
+    fn table(&mut self) -> MetricsTable {
         let time = self.since.elapsed();
         self.since = Instant::now();
-        load::folders(match self.watcher {
-            Some(_) => Ok((self.activity.take(), time)),
-            None => Err(self.error.clone()),
-        })
+        match self.watcher {
+            Some(_) => load::folders(self.activity.take(), time),
+            None => load::no_folders(self.error.clone()),
+        }
     }
 }
 
-fn sheets(state: &ClusterState, folders: Sheet) -> Vec<Sheet> {
+fn tables(state: &ClusterState, folders: MetricsTable) -> Vec<MetricsTable> {
     vec![load::members(state), load::requests(state), folders, load::mailboxes(state)]
 }
 
 /// Members and mailboxes keep their places; of requests and folders the most frequent are the first.
-fn default_order(sheet: &Sheet) -> Order {
-    Order::by(sheet.columns, usize::from(matches!(sheet.name, "requests" | "folders")))
+fn default_order(table: &MetricsTable) -> Order {
+    Order::by(table.columns, usize::from(matches!(table.name, "requests" | "folders")))
 }
 
 /// One measurement, for text and scripts.
-struct Measurement(Vec<Sheet>);
+struct Measurement(Vec<MetricsTable>);
 
 impl Report for Measurement {
     fn simple(&self, text: &mut Text) {
-        let shown = self.0.iter().filter(|sheet| sheet.is_shown());
-        for (index, sheet) in shown.enumerate() {
+        let shown = self.0.iter().filter(|table| table.is_shown());
+        for (index, table) in shown.enumerate() {
             if index > 0 {
                 text.line("");
             }
             let note =
-                if sheet.note.is_empty() { String::new() } else { format!(" ({})", sheet.note) };
-            text.label(format!("{}{note}\n", sheet.title));
-            if !sheet.rows.is_empty() {
-                text.table(&sheet.table(), |_, _| None);
+                if table.note.is_empty() { String::new() } else { format!(" ({})", table.note) };
+            text.label(format!("{}{note}\n", table.title));
+            if !table.rows.is_empty() {
+                text.table(&table.formatted(), |_, _| None);
             }
         }
     }
@@ -307,9 +307,9 @@ impl Report for Measurement {
     }
 
     fn fields(&self, text: &mut Text) -> Option<()> {
-        for sheet in &self.0 {
-            for row in sheet.table().rows {
-                for (column, value) in sheet.columns.iter().zip(row) {
+        for table in &self.0 {
+            for row in table.formatted().rows {
+                for (column, value) in table.columns.iter().zip(row) {
                     text.quoted_field(column.heading, value.as_bytes());
                 }
                 _ = writeln!(text);
@@ -319,14 +319,14 @@ impl Report for Measurement {
     }
 
     fn callboard_table(&self) -> Option<Table> {
-        self.0.first().map(Sheet::table)
+        self.0.first().map(MetricsTable::formatted)
     }
 
     fn json(&self) -> Option<String> {
-        let mut sheets: Map<String, Json> =
-            self.0.iter().map(|sheet| (sheet.name.to_owned(), sheet.json())).collect();
-        let notes = self.0.iter().map(|sheet| sheet.note.as_str()).filter(|note| !note.is_empty());
-        sheets.insert("notes".to_owned(), notes.collect());
-        Some(Json::Object(sheets).to_string())
+        let mut tables: Map<String, Json> =
+            self.0.iter().map(|table| (table.name.to_owned(), table.json())).collect();
+        let notes = self.0.iter().map(|table| table.note.as_str()).filter(|note| !note.is_empty());
+        tables.insert("notes".to_owned(), notes.collect());
+        Some(Json::Object(tables).to_string())
     }
 }

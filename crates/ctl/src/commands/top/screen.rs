@@ -1,4 +1,4 @@
-//! Draws the sheets on a terminal, and handles keys.
+//! Draws the tables on a terminal, and handles keys.
 
 use ratatui::{
     Frame,
@@ -11,7 +11,7 @@ use ratatui::{
 
 use super::{
     default_order,
-    sheet::{Column, Order, Sheet, Unit},
+    metrics_table::{Column, MetricsTable, Order, Unit},
 };
 
 const KEYS: &str = "q end   ? help   Tab next table   1-9 sort by column";
@@ -46,33 +46,33 @@ pub enum Action {
 
 /// What the terminal shows.
 pub struct Screen {
-    sheets: Vec<Sheet>,
+    tables: Vec<MetricsTable>,
     orders: Vec<Order>,
-    /// The index of the sheet that keys sort.
+    /// The index of the table that keys sort.
     selected: usize,
     has_help: bool,
     has_colours: bool,
 }
 
 impl Screen {
-    /// Creates a screen. It begins with the first sheet.
-    pub fn new(sheets: Vec<Sheet>, has_colours: bool) -> Screen {
-        let orders = sheets.iter().map(default_order).collect();
+    /// Creates a screen. It begins with the first table.
+    pub fn new(tables: Vec<MetricsTable>, has_colours: bool) -> Screen {
+        let orders = tables.iter().map(default_order).collect();
         let mut screen =
-            Screen { sheets: Vec::new(), orders, selected: 0, has_help: false, has_colours };
-        screen.update(sheets);
+            Screen { tables: Vec::new(), orders, selected: 0, has_help: false, has_colours };
+        screen.update(tables);
         screen
     }
 
     /// Shows new numbers.
-    pub fn update(&mut self, sheets: Vec<Sheet>) {
-        self.sheets = sheets;
+    pub fn update(&mut self, tables: Vec<MetricsTable>) {
+        self.tables = tables;
         self.sort();
     }
 
     fn sort(&mut self) {
-        for (sheet, order) in self.sheets.iter_mut().zip(&self.orders) {
-            sheet.sort(*order);
+        for (table, order) in self.tables.iter_mut().zip(&self.orders) {
+            table.sort(*order);
         }
     }
 
@@ -86,11 +86,11 @@ impl Screen {
             KeyCode::Char('q' | 'Q') | KeyCode::Esc => return Action::End,
             KeyCode::Char('?' | 'h') | KeyCode::F(1) => self.has_help = !self.has_help,
             KeyCode::Tab => self.select(1),
-            KeyCode::BackTab => self.select(self.sheets.len() - 1),
+            KeyCode::BackTab => self.select(self.tables.len() - 1),
             KeyCode::Char(digit @ '1'..='9') => {
                 let column = digit as usize - '1' as usize;
                 let (order, columns) =
-                    (&mut self.orders[self.selected], self.sheets[self.selected].columns);
+                    (&mut self.orders[self.selected], self.tables[self.selected].columns);
                 if order.column == column {
                     order.is_descending = !order.is_descending;
                 } else if column < columns.len() {
@@ -103,11 +103,11 @@ impl Screen {
         Action::Draw
     }
 
-    /// Selects another sheet that is shown.
+    /// Selects another table that is shown.
     fn select(&mut self, step: usize) {
-        let count = self.sheets.len();
+        let count = self.tables.len();
         let others = (1..=count).map(|steps| (self.selected + steps * step) % count);
-        let mut shown = others.filter(|index| self.sheets[*index].is_shown());
+        let mut shown = others.filter(|index| self.tables[*index].is_shown());
         self.selected = shown.next().unwrap_or(self.selected);
     }
 
@@ -116,7 +116,7 @@ impl Screen {
         let [body, footer] =
             Layout::vertical([Constraint::Min(0), Constraint::Length(1)]).areas(frame.area());
         for (index, area) in self.areas(body) {
-            self.draw_sheet(frame, index, area);
+            self.draw_table(frame, index, area);
         }
         frame.render_widget(Paragraph::new(KEYS).dim(), footer);
         if self.has_help {
@@ -130,15 +130,15 @@ impl Screen {
         }
     }
 
-    /// Returns where each sheet is drawn. The selected one shows as many rows as possible, then the first ones.
+    /// Returns where each table is drawn. The selected one shows as many rows as possible, then the first ones.
     fn areas(&self, body: Rect) -> Vec<(usize, Rect)> {
         /// The title, the headings and a blank line.
         const FRAME: u16 = 3;
-        /// The rows that a sheet keeps if others need space.
+        /// The rows that a table keeps if others need space.
         const ROWS_MIN: u16 = 3;
-        let shown = (0..self.sheets.len()).filter(|index| self.sheets[*index].is_shown());
+        let shown = (0..self.tables.len()).filter(|index| self.tables[*index].is_shown());
         let shown: Vec<usize> = shown.collect();
-        let rows = |index: usize| self.sheets[index].rows.len() as u16;
+        let rows = |index: usize| self.tables[index].rows.len() as u16;
         let mut heights: Vec<u16> =
             shown.iter().map(|index| FRAME + rows(*index).min(ROWS_MIN)).collect();
         let mut free = body.height.saturating_sub(heights.iter().sum());
@@ -159,33 +159,35 @@ impl Screen {
         areas.filter(|(_, area)| area.height > 1).collect()
     }
 
-    fn draw_sheet(&self, frame: &mut Frame<'_>, index: usize, area: Rect) {
-        let (sheet, order) = (&self.sheets[index], self.orders[index]);
+    fn draw_table(&self, frame: &mut Frame<'_>, index: usize, area: Rect) {
+        let (table, order) = (&self.tables[index], self.orders[index]);
         let is_selected = index == self.selected;
-        let table = sheet.table();
+        let formatted = table.formatted();
         let mut title = Style::new().add_modifier(Modifier::BOLD);
         if is_selected {
             title = title.add_modifier(Modifier::REVERSED);
         }
-        let hidden = table.rows.len().saturating_sub(usize::from(area.height.saturating_sub(3)));
-        let mut note = sheet.note.clone();
+        let hidden =
+            formatted.rows.len().saturating_sub(usize::from(area.height.saturating_sub(3)));
+        let mut note = table.note.clone();
         if hidden > 0 {
             note = format!("{note}{}{hidden} more", if note.is_empty() { "" } else { "; " });
         }
         let line = Line::from(vec![
-            Span::styled(format!(" {} ", sheet.title), title),
+            Span::styled(format!(" {} ", table.title), title),
             " ".into(),
             note.dim(),
         ]);
         let parts = [Constraint::Length(1), Constraint::Min(0), Constraint::Length(1)];
         let [head, body, _] = Layout::vertical(parts).areas(area);
         frame.render_widget(line, head);
-        if table.rows.is_empty() {
+        if formatted.rows.is_empty() {
             return;
         }
-        let cells = |column: usize| table.rows.iter().map(move |row| row[column].chars().count());
+        let cells =
+            |column: usize| formatted.rows.iter().map(move |row| row[column].chars().count());
         let sized = |has_numbers: bool| -> (Vec<String>, Vec<u16>) {
-            let columns = (0..).zip(sheet.columns).map(|(column, Column { heading, unit, .. })| {
+            let columns = (0..).zip(table.columns).map(|(column, Column { heading, unit, .. })| {
                 let number = if has_numbers { format!("{} ", column + 1) } else { String::new() };
                 let arrow = match order {
                     Order { column: sorted, .. } if sorted != column => "",
@@ -212,15 +214,15 @@ impl Screen {
             (headings, widths) = sized(false);
         }
         let spacing = if fits(&widths, SPACING) { SPACING } else { 1 };
-        let alignment = |column: usize| match sheet.columns[column].unit {
+        let alignment = |column: usize| match table.columns[column].unit {
             Unit::Text => Alignment::Left,
             _ => Alignment::Right,
         };
         let cell =
             |column: usize, text: String| Cell::new(Text::from(text).alignment(alignment(column)));
-        let rows = table.rows.iter().map(|row| {
+        let rows = formatted.rows.iter().map(|row| {
             Row::new(row.iter().enumerate().map(|(column, text)| {
-                let style = self.colour_of(sheet.columns[column].field, text);
+                let style = self.colour_of(table.columns[column].field, text);
                 cell(column, text.clone()).style(style)
             }))
         });
@@ -249,19 +251,19 @@ mod tests {
     use ratatui::{Terminal, backend::TestBackend};
 
     use super::*;
-    use crate::commands::top::sheet::Value;
+    use crate::commands::top::metrics_table::Value;
 
     const COLUMNS: &[Column] = &[
         Column { heading: "Member", field: "name", unit: Unit::Text },
         Column { heading: "Memory", field: "memory", unit: Unit::Bytes },
     ];
 
-    fn sheet(name: &'static str, title: &'static str, sizes: &[f64]) -> Sheet {
+    fn table(name: &'static str, title: &'static str, sizes: &[f64]) -> MetricsTable {
         let row = |(number, size): (usize, &f64)| {
             vec![Value::Text(format!("n{}", number + 1)), Value::Number(*size)]
         };
         let rows = sizes.iter().enumerate().map(row).collect();
-        Sheet { name, title, note: String::new(), columns: COLUMNS, rows }
+        MetricsTable { name, title, note: String::new(), columns: COLUMNS, rows }
     }
 
     fn shown(screen: &Screen, width: u16, height: u16) -> Vec<String> {
@@ -279,12 +281,12 @@ mod tests {
 
     #[test]
     fn keys_sort_and_select_tables() {
-        let sheets = vec![
-            sheet("members", "Members", &[1e6, 3e6, 2e6]),
-            sheet("requests", "Requests", &[1.0, 2.0, 3.0, 4.0, 5.0]),
-            sheet("mailboxes", "Mailboxes", &[]),
+        let tables = vec![
+            table("members", "Members", &[1e6, 3e6, 2e6]),
+            table("requests", "Requests", &[1.0, 2.0, 3.0, 4.0, 5.0]),
+            table("mailboxes", "Mailboxes", &[]),
         ];
-        let mut screen = Screen::new(sheets, false);
+        let mut screen = Screen::new(tables, false);
         press(&mut screen, "29");
         let lines = shown(&screen, 60, 13);
         assert_eq!(
@@ -319,7 +321,7 @@ mod tests {
 
     #[test]
     fn any_size_can_be_drawn() {
-        let mut screen = Screen::new(vec![sheet("members", "Members", &[1.0; 50])], true);
+        let mut screen = Screen::new(vec![table("members", "Members", &[1.0; 50])], true);
         press(&mut screen, "?");
         for (width, height) in [(1, 1), (2, 5), (9, 2), (300, 3)] {
             shown(&screen, width, height);

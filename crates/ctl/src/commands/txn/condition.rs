@@ -1,14 +1,13 @@
 //! The conditions of a transaction, as people write them.
 
 use crate::{
-    api::etcdserverpb::{
+    error::CommandError,
+    input::{arguments::parse_number, quoting::unquote},
+    output::go_quoted,
+    rpc::api::etcdserverpb::{
         Compare,
         compare::{CompareResult, CompareTarget, TargetUnion},
     },
-    arguments::parse_number,
-    error::CommandError,
-    output::go_quoted,
-    quoting::unquote,
 };
 
 /// The parts of a condition, as far as they can be read.

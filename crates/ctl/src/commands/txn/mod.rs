@@ -12,16 +12,15 @@ use clap::{Command, FromArgMatches as _, Subcommand as _};
 use prost::Message as _;
 
 use crate::{
-    api::etcdserverpb::{
+    commands::{del::DelArgs, get::GetArgs, put::PutArgs},
+    context::Context,
+    error::CommandError,
+    input::quoting::split_words,
+    output::{Report, Text, responses::header_fields, to_json},
+    rpc::api::etcdserverpb::{
         RequestOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
     },
-    commands::{del::DelArgs, get::GetArgs, put::PutArgs},
-    context::{Context, Program},
-    error::CommandError,
-    output::{Report, Text, to_json},
-    quoting::split_words,
-    responses::header_fields,
-    settings::accept_values_of_etcdctl,
+    settings::{Program, accept_values_of_etcdctl},
 };
 
 /// Change several keys at once, if conditions hold

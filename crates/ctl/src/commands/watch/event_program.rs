@@ -6,11 +6,12 @@ use std::{
 };
 
 use crate::{
-    api::{etcdserverpb::WatchResponse, mvccpb::Event},
-    context::{Context, Program},
+    context::Context,
     error::CommandError,
     output::{go_quoted, without_control_characters},
-    programs::{Input, RunningProgram, is_valid_variable, quoted_command},
+    rpc::api::{etcdserverpb::WatchResponse, mvccpb::Event},
+    settings::Program,
+    system::subprocess::{Input, RunningProgram, is_valid_variable, quoted_command},
 };
 
 /// Runs a program and waits for its end. It has etcdctl's variables, and under the name `callboard` more than those.

@@ -13,8 +13,11 @@ use tokio::sync::mpsc;
 
 use super::{Variables, Watch, WatchArgs, WatchEnd, follow};
 use crate::{
-    context::Context, error::CommandError, flag_errors, output::without_control_characters,
-    quoting::split_words, settings::accept_values_of_etcdctl,
+    context::Context,
+    error::CommandError,
+    input::{flag_errors, quoting::split_words},
+    output::without_control_characters,
+    settings::accept_values_of_etcdctl,
 };
 
 /// Runs the command.

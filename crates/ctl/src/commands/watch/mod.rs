@@ -14,15 +14,20 @@ use tokio::sync::mpsc;
 
 use self::{event_program::run_program, responses::WatchReport};
 use crate::{
-    api::etcdserverpb::{WatchCreateRequest, WatchResponse},
-    arguments::parse_option_number,
-    context::{Context, Program},
-    error::{CommandError, ExitStatus, RpcError},
+    context::Context,
+    error::{CommandError, ExitStatus},
+    input::arguments::parse_option_number,
+    keys::{
+        range,
+        watcher::{Watcher, is_progress},
+    },
     output::go_quoted,
-    range,
-    refusal::Refusal,
-    settings,
-    watcher::{Watcher, is_progress},
+    rpc::{
+        RpcError,
+        api::etcdserverpb::{WatchCreateRequest, WatchResponse},
+        server_error::ServerErrorKind,
+    },
+    settings::{self, Program},
 };
 
 /// Print changes of keys, or run a program for each
@@ -248,16 +253,16 @@ fn print_end(
             (error.to_string(), response)
         }
     };
-    let refusal = Refusal::parse(&cause);
+    let server_error = ServerErrorKind::parse(&cause);
     let explanation = match response.compact_revision {
-        0 if refusal == Some(Refusal::EmptyWatchRange) => {
+        0 if server_error == Some(ServerErrorKind::EmptyWatchRange) => {
             "the end of the range is before its start\n\
              write -- before a program that is to run for each change"
                 .to_owned()
         }
         0 => {
             let cause = cause.rsplit(" desc = ").next().unwrap_or_default();
-            let is_denied = refusal == Some(Refusal::PermissionDenied);
+            let is_denied = server_error == Some(ServerErrorKind::PermissionDenied);
             let next_step =
                 if is_denied { "\nname a user who may do this with --user" } else { "" };
             format!("the server ended the watch: {cause}{next_step}")

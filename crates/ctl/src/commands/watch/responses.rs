@@ -6,12 +6,15 @@ use prost::Message as _;
 use serde::Serialize;
 
 use crate::{
-    api::{
+    output::{
+        Colour, Report, Table, Text,
+        responses::{header_fields, key_value_fields, key_value_lines},
+        to_json,
+    },
+    rpc::api::{
         etcdserverpb::{ResponseHeader, WatchResponse},
         mvccpb::{Event, event::EventType},
     },
-    output::{Colour, Report, Table, Text, to_json},
-    responses::{header_fields, key_value_fields, key_value_lines},
 };
 
 /// A response of a watch, with the parts that etcdctl prints.

@@ -1,0 +1,83 @@
+//! Explains why a server does not answer, and what to do about it.
+
+use super::{Problem, Severity, Step};
+use crate::cluster::EndpointState;
+
+/// What to do about an error of a connection.
+pub struct Remedy {
+    /// A part of the error.
+    error: &'static str,
+    explanation: &'static str,
+    command: &'static str,
+}
+
+/// Other errors mean that no server runs there, or that the network is cut.
+const REMEDIES: [Remedy; 7] = [
+    Remedy {
+        error: " expired at ",
+        explanation: "Renew the server's certificate. DIR has the authority",
+        command: "cert member --dir DIR --name NAME --host ADDRESS --force",
+    },
+    Remedy {
+        error: "certificate required",
+        explanation: "The server wants a certificate from its clients",
+        command: "status --cert FILE --key FILE",
+    },
+    Remedy {
+        error: "remote error: tls: ",
+        explanation: "The server refuses the certificate of this client. Its log says why",
+        command: "status --cert FILE --key FILE",
+    },
+    Remedy {
+        error: "not trusted here",
+        explanation: "Name the authority that has signed the server's certificate",
+        command: "status --cacert FILE",
+    },
+    Remedy {
+        error: "InvalidContentType",
+        explanation: "The server does not use TLS",
+        command: "status --endpoints http://ADDRESS:2379",
+    },
+    Remedy {
+        error: "frame with invalid size",
+        explanation: "The server uses TLS, or is no member",
+        command: "status --endpoints https://ADDRESS:2379",
+    },
+    Remedy {
+        error: " is refused: ",
+        explanation: "The server needs another certificate. DIR has the authority",
+        command: "cert member --dir DIR --name NAME --host ADDRESS --force",
+    },
+];
+
+/// Returns what to do if an error does not mean that the server is down.
+pub fn remedy(error: &str) -> Option<&'static Remedy> {
+    REMEDIES.iter().find(|remedy| error.contains(remedy.error))
+}
+
+impl Remedy {
+    /// Adds what to do to a problem.
+    pub fn add_to(&self, mut problem: Problem, prefix: &str) -> Problem {
+        // Commands for certificates need no connection.
+        let is_client = !self.command.starts_with("cert ");
+        let command = format!("callboard {}", self.command);
+        problem.steps.push(Step { on: Vec::new(), command, is_client });
+        problem.because(format!("{prefix}{}", self.explanation))
+    }
+}
+
+/// Returns the problem that none of the user's endpoints answers.
+pub fn no_member(endpoints: &[EndpointState]) -> Problem {
+    let causes = endpoints.iter().map(|EndpointState { url, error }| match error {
+        Some(error) => format!("{url}: {error}"),
+        None => url.clone(),
+    });
+    let causes = causes.collect::<Vec<_>>().join("; ");
+    let problem = Problem::new(Severity::Error, "majority", format!("no member answers: {causes}"));
+    match remedy(&causes) {
+        Some(remedy) => remedy.add_to(problem, ""),
+        None => problem
+            .because("Is a server running there, and is --endpoints right?")
+            .on([], "systemctl restart callboard"),
+    }
+}

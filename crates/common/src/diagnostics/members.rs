@@ -1,0 +1,344 @@
+//! Checks of the members: whether they run, see each other and agree.
+
+use super::{Problem, Severity, connections, count, names, service};
+use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
+
+/// How many log entries a member may be behind. etcd refuses requests beyond it.
+const LAG_MAX: u64 = 5000;
+
+/// How far clocks may be apart, in seconds.
+const CLOCK_DIFFERENCE_MAX: f64 = 1.0;
+
+/// A majority of the voting members must answer and agree on a leader.
+pub fn quorum(state: &ClusterState) -> Vec<Problem> {
+    let (up, all) = state.votes();
+    if all == 0 {
+        return vec![connections::no_member(&state.other_endpoints)];
+    }
+    let needed = all / 2 + 1;
+    if up < needed {
+        let down: Vec<&MemberState> = state.voters().filter(|member| !member.is_up()).collect();
+        let answer = if up == 1 { "answers" } else { "answer" };
+        let message = format!(
+            "there is no majority: {up} of {} {answer}, and {needed} are needed",
+            count(all, "member")
+        );
+        let problem = Problem::new(Severity::Error, "majority", message).because(format!(
+            "Down: {}. If they are lost for good, see \"The majority is lost\" in operations.md",
+            reasons(&down)
+        ));
+        let command = format!("systemctl restart {}", service(&down));
+        return vec![problem.on(down, command)];
+    }
+    if state.leader().is_some() || state.members.iter().any(|member| member.role == Role::Unknown) {
+        return Vec::new();
+    }
+    let problem = Problem::new(Severity::Error, "majority", "the members elect no leader").because(
+        "They answer here, but do not reach each other. Each must reach the peer URLs of the others",
+    );
+    let members: Vec<&MemberState> = state.voters().filter(|member| member.is_up()).collect();
+    let urls = members.iter().filter_map(|member| member.peer_urls.first());
+    let commands = urls.map(|url| format!("curl -m 2 {url}/version"));
+    let commands = commands.collect::<Vec<_>>().join("; ");
+    vec![problem.on(members, commands)]
+}
+
+/// All members that were started should answer.
+pub fn members_down(state: &ClusterState) -> Vec<Problem> {
+    let (up, all) = state.votes();
+    if up < all / 2 + 1 {
+        return Vec::new(); // `quorum` names them
+    }
+    let down = state.members.iter().filter(|member| member.role == Role::Down);
+    let (hidden, down): (Vec<&MemberState>, Vec<&MemberState>) =
+        down.partition(|member| is_seen_by_others(state, member));
+    let mut problems = Vec::new();
+    if !down.is_empty() {
+        let verb = if down.len() == 1 { "does" } else { "do" };
+        let message = format!("{} {verb} not answer: {}", names(&down), causes(&down));
+        let is_last = up == all / 2 + 1 && down.iter().any(|member| !member.is_learner);
+        let danger = if is_last { "One more failure stops the cluster. " } else { "" };
+        let problem = Problem::new(Severity::Error, "member-down", message);
+        problems.push(match connections::remedy(&causes(&down)) {
+            Some(remedy) => remedy.add_to(problem, danger),
+            None => problem
+                .because(format!("{danger}If a machine or its data is lost, use the last command"))
+                .on(down.iter().copied(), format!("systemctl restart {}", service(&down)))
+                .client(format!("member replace {}", down[0].label())),
+        });
+    }
+    for member in hidden {
+        let (name, url) = (member.label(), member.endpoint());
+        let message =
+            format!("{name} works, but cannot be reached from here: {}", causes(&[member]));
+        let problem = Problem::new(Severity::Warning, "advertised-address", message).because(
+            format!("The other members are connected to it. It tells clients to use {url}"),
+        );
+        let example = example_url(client_urls(member), 2379);
+        problems.push(problem.setting([member], "advertise-client-urls", example));
+    }
+    problems
+}
+
+/// Whether another member is connected to this one or follows it.
+fn is_seen_by_others(state: &ClusterState, member: &MemberState) -> bool {
+    let id = format!("{:x}", member.id);
+    state.members.iter().filter(|other| other.is_up()).any(|other| {
+        other.metrics.labelled("etcd_network_active_peers", "Remote", &id) == Some(1.0)
+    })
+}
+
+/// Members that were added must be started: a member without data counts for the majority.
+pub fn never_started(state: &ClusterState) -> Vec<Problem> {
+    let new = state.members.iter().filter(|member| member.role == Role::NotStarted);
+    let problems = new.map(|member| {
+        let (id, url) = (member.label(), member.peer_urls.join(","));
+        let message = format!("the member for {url} was added, but never started");
+        let (severity, effect) = if member.is_learner {
+            (Severity::Advice, "")
+        } else {
+            (Severity::Warning, "It counts for the majority. ")
+        };
+        Problem::new(severity, "never-started", message)
+            .because(format!(
+                "{effect}Start it with the settings that `member add` printed, or remove it"
+            ))
+            .client(format!("member remove {id}"))
+    });
+    problems.collect()
+}
+
+/// Members that answer must be able to read what the majority has agreed on.
+pub fn reads(state: &ClusterState) -> Vec<Problem> {
+    let (up, all) = state.votes();
+    if up < all / 2 + 1 {
+        return Vec::new();
+    }
+    let failed: Vec<(&MemberState, &ProbeError)> = state
+        .members
+        .iter()
+        .filter_map(|member| Some((member, member.read.as_ref()?.as_ref().err()?)))
+        .collect();
+    let Some((_, cause)) = failed.first() else { return Vec::new() };
+    let members: Vec<&MemberState> = failed.iter().map(|(member, _)| *member).collect();
+    let message = format!("reads from {} fail: {cause}", names(&members));
+    let problem = Problem::new(Severity::Error, "reads", message).because(
+        "A majority must confirm each read. The network between members or a disk is too slow",
+    );
+    vec![problem.client("top")]
+}
+
+/// Each address of a member, and each one that the user names, should lead to a member.
+pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    if !state.members.is_empty() {
+        for endpoint in &state.other_endpoints {
+            let cause = endpoint.error.as_deref().unwrap_or_default();
+            let message = format!("the endpoint {} leads to no member: {cause}", endpoint.url);
+            let problem = Problem::new(Severity::Warning, "endpoint", message)
+                .because("Leave it out of --endpoints. These are the members");
+            problems.push(problem.client("member list"));
+        }
+    }
+    for member in state.members.iter().filter(|member| member.is_up()) {
+        for endpoint in &member.endpoints {
+            let Some(cause) = &endpoint.error else { continue };
+            let name = member.label();
+            let message = format!("{name} tells clients to use {}: {cause}", endpoint.url);
+            let problem = Problem::new(Severity::Advice, "advertised-address", message)
+                .because("Clients that ask for the list of members cannot reach it there");
+            let example = example_url(client_urls(member), 2379);
+            problems.push(problem.setting([member], "advertise-client-urls", example));
+        }
+    }
+    problems
+}
+
+/// Members that run should be connected to each other.
+pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
+    if state.leader().is_none() {
+        return Vec::new(); // `quorum` says what to do
+    }
+    let up = || state.members.iter().filter(|member| member.is_up());
+    let mut problems = Vec::new();
+    for (index, member) in up().enumerate() {
+        for other in up().skip(index + 1) {
+            let is_cut = |from: &MemberState, to: &MemberState| {
+                let id = format!("{:x}", to.id);
+                let active = from.metrics.labelled("etcd_network_active_peers", "Remote", &id);
+                active == Some(0.0)
+            };
+            if is_cut(member, other) || is_cut(other, member) {
+                let message =
+                    format!("{} and {} do not reach each other", member.label(), other.label());
+                let url = other.peer_urls.first().map_or("", String::as_str);
+                let problem = Problem::new(Severity::Warning, "peer-connection", message)
+                    .because("Both answer here. Each must reach the peer URL of the other");
+                problems.push(problem.on([member], format!("curl -m 2 {url}/version")));
+            }
+        }
+    }
+    problems
+}
+
+/// Members should apply changes about as fast as the leader.
+pub fn lag(state: &ClusterState) -> Vec<Problem> {
+    let lagging = state.members.iter().filter_map(|member| {
+        let lag = state.lag(member).filter(|lag| *lag > LAG_MAX)?;
+        let name = member.label();
+        let is_loading =
+            member.metrics.value("etcd_server_snapshot_apply_in_progress_total") == Some(1.0);
+        Some(if is_loading {
+            let message = format!("{name} is receiving a snapshot: it has been away for long");
+            Problem::new(Severity::Advice, "lag", message)
+                .because("Wait until it has all data")
+                .client("status")
+        } else {
+            let message = format!("{name} is {lag} changes behind the others");
+            Problem::new(Severity::Warning, "lag", message)
+                .because(
+                    "It reads old data, and its disk, its processor or the network is too slow",
+                )
+                .on([member], "iostat -x 1 3; uptime")
+        })
+    });
+    lagging.collect()
+}
+
+/// A learner that has all data should get its vote.
+pub fn learners(state: &ClusterState) -> Vec<Problem> {
+    let learners = state.members.iter().filter(|member| {
+        member.role == Role::Learner && state.lag(member).is_some_and(|lag| lag <= LAG_MAX)
+    });
+    let problems = learners.map(|member| {
+        let name = member.label();
+        let message = format!("{name} has all data, but no vote");
+        Problem::new(Severity::Advice, "learner", message)
+            .because("A learner does not help when another member fails")
+            .client(format!("member promote {name}"))
+    });
+    problems.collect()
+}
+
+/// An odd number of voting members, at least three, survives the most failures.
+pub fn few_voters(state: &ClusterState) -> Vec<Problem> {
+    let all = state.voters().count();
+    let is_growing =
+        state.members.len() > all || state.members.iter().any(|member| !member.is_up());
+    if all == 0 || all % 2 == 1 && all > 1 || is_growing {
+        return Vec::new();
+    }
+    let (message, effect) = match all {
+        1 => (
+            "the cluster has one member".to_owned(),
+            "Nobody is served while it is down".to_owned(),
+        ),
+        2 => (
+            "the cluster has two members".to_owned(),
+            "Nobody is served while one of them is down: that is worse than one member".to_owned(),
+        ),
+        _ => (
+            format!("the cluster has an even number of members: {all}"),
+            format!("It survives no more failures than one of {}", all - 1),
+        ),
+    };
+    let problem = Problem::new(Severity::Advice, "number-of-members", message).because(effect);
+    let peer_urls = state.members.iter().flat_map(|member| &member.peer_urls);
+    let example = example_url(peer_urls.map(String::as_str), 2380);
+    vec![problem.client(format!("member add NAME --learner --peer-urls={example}"))]
+}
+
+fn client_urls(member: &MemberState) -> impl Iterator<Item = &str> {
+    member.endpoints.iter().map(|endpoint| endpoint.url.as_str())
+}
+
+/// Returns an address for a command, with the scheme of similar ones.
+fn example_url<'a>(mut similar: impl Iterator<Item = &'a str>, port: u16) -> String {
+    let uses_tls = similar.any(|url| url.starts_with("https://"));
+    format!("{}://ADDRESS:{port}", if uses_tls { "https" } else { "http" })
+}
+
+/// All members should have the same version, except during an upgrade.
+pub fn versions(state: &ClusterState) -> Vec<Problem> {
+    let mut versions: Vec<(&str, Vec<&MemberState>)> = Vec::new();
+    for member in &state.members {
+        let Some(version) = member.version.as_deref() else { continue };
+        match versions.iter_mut().find(|(known, _)| *known == version) {
+            Some((_, members)) => members.push(member),
+            None => versions.push((version, vec![member])),
+        }
+    }
+    if versions.len() < 2 {
+        return Vec::new();
+    }
+    versions.sort_by_key(|(version, _)| version_numbers(version));
+    let texts = versions.iter().map(|(version, members)| format!("{}: {version}", names(members)));
+    let message = format!("versions differ: {}", texts.collect::<Vec<_>>().join("; "));
+    let outdated: Vec<&MemberState> = versions
+        .split_last()
+        .iter()
+        .flat_map(|(_, older)| *older)
+        .flat_map(|(_, m)| m.clone())
+        .collect();
+    let service = service(&outdated);
+    let problem = Problem::new(Severity::Advice, "versions", message).because(
+        "Finish the upgrade: install the new program, and restart one member after the other",
+    );
+    vec![problem.on(outdated, format!("systemctl restart {service}"))]
+}
+
+/// Returns the numbers in a version, by which versions are sorted.
+fn version_numbers(version: &str) -> Vec<u64> {
+    version.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
+}
+
+/// Clocks should agree: those of the members, and the one here.
+pub fn clocks(state: &ClusterState) -> Vec<Problem> {
+    let clocks: Vec<(&MemberState, ClockOffset)> =
+        state.members.iter().filter_map(|member| Some((member, member.clock?))).collect();
+    let differs = |a: ClockOffset, b| a.difference(b) > CLOCK_DIFFERENCE_MAX;
+    let all = || clocks.iter().map(|(_, clock)| *clock).chain([ClockOffset::HERE]);
+    if !all().any(|clock| all().any(|other| differs(clock, other))) {
+        return Vec::new();
+    }
+    if !clocks.iter().any(|(_, clock)| clocks.iter().any(|(_, other)| differs(*clock, *other))) {
+        let seconds = clocks[0].1.estimate().round();
+        let direction = if seconds > 0.0 { "behind" } else { "ahead of" };
+        let message = format!(
+            "the clock of this machine is {} s {direction} those of the members",
+            seconds.abs()
+        );
+        let problem = Problem::new(Severity::Advice, "clocks", message)
+            .because("Certificates and tokens depend on the time");
+        return vec![problem.on([], "timedatectl set-ntp true")];
+    }
+    let texts = clocks.iter().map(|(member, clock)| {
+        let name = member.label();
+        match clock.estimate().round() {
+            _ if !differs(*clock, ClockOffset::HERE) => format!("{name} agrees"),
+            ahead if ahead > 0.0 => format!("{name} is {ahead} s ahead"),
+            behind => format!("{name} is {} s behind", -behind),
+        }
+    });
+    let texts = texts.collect::<Vec<_>>().join(", ");
+    let message = format!("clocks differ: compared with this machine, {texts}");
+    let problem = Problem::new(Severity::Warning, "clocks", message)
+        .because("Certificates, tokens and the TTLs of v2 keys depend on the time");
+    vec![problem.on(clocks.iter().map(|(member, _)| *member), "timedatectl set-ntp true")]
+}
+
+/// Returns why members do not answer. One cause that all have is named once.
+fn causes(members: &[&MemberState]) -> String {
+    let mut causes: Vec<&str> = members.iter().filter_map(|member| member.error()).collect();
+    causes.dedup();
+    causes.join("; ")
+}
+
+/// Returns members, each with why it does not answer.
+fn reasons(members: &[&MemberState]) -> String {
+    let texts = members.iter().map(|member| match member.error() {
+        Some(error) => format!("{} ({error})", member.label()),
+        None => format!("{} (never started)", member.label()),
+    });
+    texts.collect::<Vec<_>>().join(", ")
+}

@@ -1,0 +1,165 @@
+//! Finds the present and coming problems of a cluster, each with the commands that solve it. `doctor` shows all of it,
+//! `status` the headlines.
+//!
+//! Each check is a function that gets the state of the cluster. No two checks report the same cause.
+
+mod connections;
+mod load;
+mod members;
+mod security;
+mod storage;
+#[cfg(test)]
+mod tests;
+
+use serde::Serialize;
+
+use crate::cluster::{ClusterState, MemberState};
+
+/// Something that is wrong or will be.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Problem {
+    /// How urgent it is.
+    pub severity: Severity,
+    /// The name of the check, for scripts.
+    pub check: &'static str,
+    /// The problem in one line.
+    pub message: String,
+    /// Why that matters or where it comes from. May be empty.
+    pub explanation: String,
+    /// What to do, one step after the other.
+    pub steps: Vec<Step>,
+}
+
+/// How urgent a problem is.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Severity {
+    /// Clients notice it, or data is at risk.
+    Error,
+    /// Clients will notice it unless it is solved.
+    Warning,
+    /// The cluster works, and could work better.
+    Advice,
+}
+
+/// A command that solves a problem, or a part of it.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
+pub struct Step {
+    /// The members on whose machines the command runs. Empty: it runs here.
+    pub on: Vec<String>,
+    /// The command. A client command begins with `callboard `.
+    pub command: String,
+    /// Whether it is a client command, which needs the endpoints and the user of this one.
+    #[serde(skip)]
+    pub is_client: bool,
+}
+
+type Check = fn(&ClusterState) -> Vec<Problem>;
+
+/// All checks. Those that explain others stand first.
+const CHECKS: [Check; 27] = [
+    members::quorum,
+    members::members_down,
+    members::never_started,
+    members::reads,
+    members::endpoints,
+    members::peer_connections,
+    members::lag,
+    members::learners,
+    members::few_voters,
+    members::versions,
+    members::clocks,
+    storage::alarms,
+    storage::quota,
+    storage::compaction,
+    storage::full_disk,
+    storage::slow_disk,
+    storage::backup,
+    load::full_mailboxes,
+    load::refused_requests,
+    load::failed_proposals,
+    load::leader_changes,
+    load::open_files,
+    load::audit_log,
+    security::certificates,
+    security::refused_certificates,
+    security::authentication,
+    security::plain_text,
+];
+
+/// Returns all problems, the most urgent first.
+pub fn find(state: &ClusterState) -> Vec<Problem> {
+    let mut problems: Vec<Problem> = CHECKS.iter().flat_map(|check| check(state)).collect();
+    problems.sort_by_key(|problem| problem.severity);
+    problems
+}
+
+impl Problem {
+    fn new(severity: Severity, check: &'static str, message: impl Into<String>) -> Problem {
+        let (message, explanation) = (message.into(), String::new());
+        Problem { severity, check, message, explanation, steps: Vec::new() }
+    }
+
+    fn because(mut self, explanation: impl Into<String>) -> Problem {
+        self.explanation = explanation.into();
+        self
+    }
+
+    /// Adds a client command, without the name of the program.
+    fn client(mut self, command: impl AsRef<str>) -> Problem {
+        let command = format!("callboard {}", command.as_ref());
+        self.steps.push(Step { on: Vec::new(), command, is_client: true });
+        self
+    }
+
+    /// Adds a command for the machines of some members.
+    fn on<'a>(
+        mut self,
+        members: impl IntoIterator<Item = &'a MemberState>,
+        command: impl Into<String>,
+    ) -> Problem {
+        let on = members.into_iter().map(MemberState::label).collect();
+        self.steps.push(Step { on, command: command.into(), is_client: false });
+        self
+    }
+
+    /// Adds the commands that change a setting of members.
+    fn setting<'a>(
+        self,
+        members: impl IntoIterator<Item = &'a MemberState>,
+        name: &str,
+        value: impl std::fmt::Display,
+    ) -> Problem {
+        let members: Vec<&MemberState> = members.into_iter().collect();
+        let service = service(&members);
+        let name = name.to_uppercase().replace('-', "_");
+        let line = format!("echo ETCD_{name}={value} >> /etc/default/{service}");
+        self.on(members, format!("{line} && systemctl restart {service}"))
+    }
+}
+
+/// Returns the name of the members' systemd unit.
+fn service(members: &[&MemberState]) -> &'static str {
+    if members.iter().all(|member| member.is_callboard()) { "callboard" } else { "etcd" }
+}
+
+/// Returns `n1`, `n1 and n2` or `n1, n2 and n3`.
+fn names(members: &[&MemberState]) -> String {
+    let labels: Vec<String> = members.iter().map(|member| member.label()).collect();
+    match labels.split_last() {
+        Some((last, [])) => last.clone(),
+        Some((last, others)) => format!("{} and {last}", others.join(", ")),
+        None => String::new(),
+    }
+}
+
+/// Returns `1 member` or `2 members`.
+fn count(number: usize, thing: &str) -> String {
+    format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
+}
+
+/// Returns for how many days and hours a member has been running, for messages.
+fn uptime(state: &ClusterState, member: &MemberState) -> Option<f64> {
+    let started = member.metrics.value("process_start_time_seconds")?;
+    Some((state.time as f64 - started).max(0.0))
+}

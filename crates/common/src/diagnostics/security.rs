@@ -1,0 +1,139 @@
+//! Checks of certificates, users and TLS.
+
+use std::net::IpAddr;
+
+use super::{Problem, Severity, count, uptime};
+use crate::cluster::{Certificate, ClusterState, MemberState, format_time};
+
+/// How many days before its end a certificate should be renewed.
+const DAYS_MIN: f64 = 14.0;
+
+/// Certificates must be renewed before they expire.
+pub fn certificates(state: &ClusterState) -> Vec<Problem> {
+    let soon = state
+        .certificates
+        .iter()
+        .filter(|certificate| certificate.days_left(state.time) < DAYS_MIN);
+    let problems = soon.map(|certificate| {
+        let days = certificate.days_left(state.time);
+        let Certificate { place, member, not_after } = certificate;
+        let time = format_time(*not_after);
+        let (severity, message) = if days <= 0.0 {
+            (Severity::Error, format!("a certificate has expired: {place}, on {time}"))
+        } else {
+            let left = if days < 2.0 {
+                count((days * 24.0) as usize, "hour")
+            } else {
+                count(days as usize, "day")
+            };
+            (Severity::Warning, format!("a certificate expires in {left}: {place}, on {time}"))
+        };
+        let problem = Problem::new(severity, "certificate", message);
+        let command = match member {
+            Some(name) => {
+                let member = state.members.iter().find(|member| member.label() == *name);
+                let host =
+                    member.and_then(|member| host_of(member.endpoint())).unwrap_or("ADDRESS");
+                format!("callboard cert member --dir DIR --name {name} --host {host} --force")
+            }
+            None if place.starts_with("--cacert") => "callboard cert ca --dir NEW-DIR".to_owned(),
+            None => "callboard cert client --dir DIR --name USER --force".to_owned(),
+        };
+        let problem = problem.because(match member {
+            Some(_) => {
+                "DIR has the authority. Copy the new files to the member, which reads them at once"
+            }
+            None => "DIR has the authority",
+        });
+        problem.on([], command)
+    });
+    problems.collect()
+}
+
+/// Members go on with their old certificates if new files are invalid.
+pub fn refused_certificates(state: &ClusterState) -> Vec<Problem> {
+    let failed = state.members.iter().filter_map(|member| {
+        let failures = member.metrics.value("callboard_tls_reload_failures_total")?;
+        let loaded = member.metrics.value("callboard_tls_reloads_total").unwrap_or_default();
+        // If others were loaded, the mistake was probably corrected.
+        (failures > 0.0 && loaded == 0.0 && uptime(state, member).is_some()).then(|| {
+            let name = member.label();
+            let message =
+                format!("{name} has refused new certificate files, and uses the old ones");
+            Problem::new(Severity::Warning, "refused-certificate", message)
+                .because("Its log says what is wrong with them")
+                .on([member], "journalctl -u callboard --grep certificate -n 5")
+        })
+    });
+    failed.collect()
+}
+
+/// On a public address, clients should need a user or a certificate.
+pub fn authentication(state: &ClusterState) -> Vec<Problem> {
+    let public = public_members(state);
+    if public.is_empty() || state.is_auth_enabled != Some(false) || state.has_client_certificate {
+        return Vec::new();
+    }
+    let address = public[0].endpoint();
+    let message = format!("everyone who reaches {address} can read and change all keys");
+    let problem = Problem::new(Severity::Warning, "authentication", message)
+        .because("The address is public, and authentication is off")
+        .client("user add root")
+        .client("user grant-role root root");
+    vec![problem.client("auth enable")]
+}
+
+/// On a public address, connections should use TLS.
+pub fn plain_text(state: &ClusterState) -> Vec<Problem> {
+    let public = public_members(state);
+    let plain = |member: &&MemberState| !has_tls(state, member);
+    let Some(member) =
+        public.into_iter().find(plain).filter(|_| state.is_auth_enabled == Some(true))
+    else {
+        return Vec::new();
+    };
+    let message = format!("passwords are sent to {} without encryption", member.endpoint());
+    let problem = Problem::new(Severity::Warning, "plain-text", message)
+        .because("See \"TLS for clients\" in operations.md");
+    vec![problem.on([], "callboard cert ca --dir clients")]
+}
+
+fn has_tls(state: &ClusterState, member: &MemberState) -> bool {
+    let name = Some(member.label());
+    member.endpoint().starts_with("https://")
+        || state.certificates.iter().any(|certificate| certificate.member == name)
+}
+
+/// Returns the members at addresses that the whole internet can reach.
+fn public_members(state: &ClusterState) -> Vec<&MemberState> {
+    let is_public = |member: &&MemberState| member.ip.is_some_and(is_public_address);
+    state.members.iter().filter(|member| member.is_up()).filter(is_public).collect()
+}
+
+fn is_public_address(address: IpAddr) -> bool {
+    match address.to_canonical() {
+        IpAddr::V4(address) => {
+            let [first, second, ..] = address.octets();
+            let is_shared = first == 100 && (64..128).contains(&second);
+            !(address.is_private()
+                || address.is_loopback()
+                || address.is_link_local()
+                || address.is_unspecified()
+                || is_shared)
+        }
+        IpAddr::V6(address) => {
+            !(address.is_loopback()
+                || address.is_unique_local()
+                || address.is_unicast_link_local()
+                || address.is_unspecified())
+        }
+    }
+}
+
+/// Returns the host of an endpoint, without brackets.
+fn host_of(endpoint: &str) -> Option<&str> {
+    let address = endpoint.split_once("://").map_or(endpoint, |(_, address)| address);
+    let address = address.split('/').next()?;
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    Some(host.trim_start_matches('[').trim_end_matches(']')).filter(|host| !host.is_empty())
+}

@@ -1,0 +1,174 @@
+//! Checks of the data: alarms, the quota, history, and the disks.
+
+use super::{Problem, Severity, names};
+use crate::{
+    cluster::{ClusterState, MemberState, Metrics},
+    sizes::format_size,
+};
+
+/// The part of the quota from which on something must be done.
+const QUOTA_USED_MAX: f64 = 0.8;
+
+/// The number of changes after which history should have been compacted once. Callboard keeps as many by default.
+const REVISIONS_MAX: f64 = 100_000.0;
+
+/// How long one percent of the writes to the log may take at least, in seconds.
+const SLOW_DISK: f64 = 0.01;
+const VERY_SLOW_DISK: f64 = 0.1;
+const FAILING_DISK: f64 = 0.5;
+
+/// For how many seconds changes may be missing in the backup.
+const BACKUP_LAG_MAX: f64 = 300.0;
+
+/// The number of writes from which a percentile means something.
+const WRITES_MIN: f64 = 100.0;
+
+/// An alarm stops some requests at all members.
+pub fn alarms(state: &ClusterState) -> Vec<Problem> {
+    let mut problems = Vec::new();
+    let raised_by = |kind: &str| -> Vec<String> {
+        let alarms = state.alarms.iter().filter(|alarm| alarm.kind == kind);
+        alarms.map(|alarm| state.name_of(alarm.member)).collect()
+    };
+    if !raised_by("NOSPACE").is_empty() {
+        let quota = state.members.iter().filter_map(|member| member.quota).min();
+        let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
+        let message = format!("writes are refused: the quota{quota} is used up");
+        let problem = Problem::new(Severity::Error, "alarm-nospace", message).because(
+            "Free the space of history. If that is not enough, delete keys and begin again",
+        );
+        problems.push(free_space(problem, state).client("alarm disarm"));
+    }
+    for name in raised_by("CORRUPT") {
+        let message = format!("the data of {name} differs from that of the others");
+        let problem = Problem::new(Severity::Error, "alarm-corrupt", message).because(
+            "Keep its data directory for a report, and clear the alarm after the replacement",
+        );
+        problems.push(problem.client(format!("member replace {name}")).client("alarm disarm"));
+    }
+    problems
+}
+
+/// The quota should not be nearly used up.
+pub fn quota(state: &ClusterState) -> Vec<Problem> {
+    if state.alarms.iter().any(|alarm| alarm.kind == "NOSPACE") {
+        return Vec::new();
+    }
+    let used = state.members.iter().filter_map(|member| Some((member, member.quota_used()?)));
+    let Some((member, used)) = used.max_by(|(_, a), (_, b)| a.total_cmp(b)) else {
+        return Vec::new();
+    };
+    if used < QUOTA_USED_MAX {
+        return Vec::new();
+    }
+    let quota = member.quota.unwrap_or_default();
+    let message = format!("{:.0} % of the quota of {} are used", used * 100.0, format_size(quota));
+    let problem = Problem::new(Severity::Warning, "quota", message).because(
+        "Writes are refused when it is used up. Free space, or raise the quota of all members",
+    );
+    let problem = free_space(problem, state);
+    vec![problem.setting(&state.members, "quota-backend-bytes", quota * 2)]
+}
+
+/// Adds the commands that free the space of history and, with etcd, of deleted data.
+fn free_space(problem: Problem, state: &ClusterState) -> Problem {
+    let problem = problem.client(format!("compaction {}", state.revision));
+    if state.members.iter().all(MemberState::is_callboard) {
+        problem
+    } else {
+        problem.client("defrag --cluster")
+    }
+}
+
+/// History should be compacted now and then: it takes space for each change.
+pub fn compaction(state: &ClusterState) -> Vec<Problem> {
+    let never = |metrics: &Metrics| {
+        let value = |name| metrics.value(name);
+        Some(
+            value("etcd_debugging_mvcc_compact_revision")? <= 0.0
+                && value("etcd_debugging_mvcc_current_revision")? > REVISIONS_MAX,
+        )
+    };
+    let members: Vec<&MemberState> =
+        state.members.iter().filter(|member| never(&member.metrics) == Some(true)).collect();
+    if members.is_empty() {
+        return Vec::new();
+    }
+    let message = format!("history has never been compacted: it has {} revisions", state.revision);
+    let problem = Problem::new(Severity::Warning, "compaction", message)
+        .because(
+            "Each change takes space until a compaction. Let the members do that by themselves",
+        )
+        .setting(members.iter().copied(), "auto-compaction-mode", "revision")
+        .setting(members, "auto-compaction-retention", REVISIONS_MAX);
+    vec![free_space(problem, state)]
+}
+
+/// A member cannot store changes while its disk is full.
+pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
+    let is_full = |member: &&MemberState| member.metrics.value("callboard_disk_full") == Some(1.0);
+    let members: Vec<&MemberState> = state.members.iter().filter(is_full).collect();
+    if members.is_empty() {
+        return Vec::new();
+    }
+    let message = format!("the disk of {} is full", names(&members));
+    let problem = Problem::new(Severity::Error, "disk-full", message)
+        .because("Writes to it are refused until there is space. It notices that by itself");
+    vec![problem.on(members, "df -h /var/lib/callboard")]
+}
+
+/// The backup should have all changes soon.
+pub fn backup(state: &ClusterState) -> Vec<Problem> {
+    let lag = |member: &MemberState| member.metrics.value("callboard_backup_lag_seconds");
+    let behind = state.members.iter().filter_map(|member| Some((member, lag(member)?)));
+    let Some((member, lag)) = behind.max_by(|(_, a), (_, b)| a.total_cmp(b)) else {
+        return Vec::new();
+    };
+    if lag <= BACKUP_LAG_MAX {
+        return Vec::new();
+    }
+    let message =
+        format!("the changes of the last {:.0} minutes are not in the backup", lag / 60.0);
+    let problem = Problem::new(Severity::Warning, "backup", message)
+        .because("They are lost if all members are lost. The log of the leader has the reason");
+    vec![problem.on([member], "journalctl -u callboard --grep backup -n 20")]
+}
+
+/// The disk must store each change before it is acknowledged.
+pub fn slow_disk(state: &ClusterState) -> Vec<Problem> {
+    let duration = |member: &MemberState| {
+        let quantile = |metrics: &Metrics| {
+            metrics.quantile("etcd_disk_wal_fsync_duration_seconds", None, 0.99, WRITES_MIN)
+        };
+        // The last second counts if there were enough writes.
+        member
+            .changes
+            .as_ref()
+            .and_then(|changes| quantile(&changes.metrics))
+            .or_else(|| quantile(&member.metrics))
+    };
+    let slow = state.members.iter().filter_map(|member| Some((member, duration(member)?)));
+    let slow: Vec<(&MemberState, f64)> = slow.filter(|(_, time)| *time > SLOW_DISK).collect();
+    let Some(worst) = slow.iter().map(|(_, time)| *time).max_by(f64::total_cmp) else {
+        return Vec::new();
+    };
+    let members: Vec<&MemberState> = slow.iter().map(|(member, _)| *member).collect();
+    let times =
+        slow.iter().map(|(member, time)| format!("{} {:.0} ms", member.label(), time * 1e3));
+    let times = times.collect::<Vec<_>>().join(", ");
+    let names = names(&members);
+    let (severity, message) = match worst {
+        worst if worst > FAILING_DISK => {
+            (Severity::Error, format!("the disk of {names} is failing or overloaded"))
+        }
+        worst if worst > VERY_SLOW_DISK => {
+            (Severity::Warning, format!("the disk of {names} is very slow"))
+        }
+        _ => (Severity::Advice, format!("the disk of {names} is slow")),
+    };
+    let problem = Problem::new(severity, "slow-disk", message).because(format!(
+        "One of 100 writes to the log takes longer than: {times}. Good disks need less than 10 ms. \
+         See what else uses the disk, or give the log a disk of its own (wal-dir)"
+    ));
+    vec![problem.on(members, "iostat -x 1 3")]
+}

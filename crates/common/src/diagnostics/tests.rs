@@ -1,0 +1,503 @@
+//! Tests each check on metrics that were recorded from healthy members, with a few values changed. A case lists all
+//! problems, so it also shows that no other check reports the same cause.
+
+use std::time::Duration;
+
+use super::*;
+use crate::cluster::{
+    Alarm, Certificate, ClockOffset, EndpointState, Metrics, MetricsDelta, ProbeError, Role,
+};
+
+const CALLBOARD: &str = include_str!("recorded/callboard.metrics");
+const ETCD: &str = include_str!("recorded/etcd.metrics");
+
+/// The ids of the three members in the recorded metrics.
+const IDS: [u64; 3] = [0xaa6e_7d45_d1e4_dc26, 0x50bb_94df_6a39_2b2e, 0x88b3_6f95_a4bf_a9df];
+/// The time of the recording.
+const TIME: i64 = 1_797_990_841;
+
+/// Returns recorded metrics with other values, each given as a line.
+fn changed(recorded: &str, lines: &[&str]) -> Metrics {
+    let series = |line: &str| line.rsplit_once(' ').map(|(series, _)| series.to_owned());
+    let is_kept = |line: &&str| lines.iter().all(|other| series(other) != series(line));
+    let kept: Vec<&str> = recorded.lines().filter(is_kept).chain(lines.iter().copied()).collect();
+    Metrics::parse(&kept.join("\n"))
+}
+
+/// Returns the metrics of a member, which names itself and the other two.
+fn recorded(index: usize) -> String {
+    let [own, first] = [IDS[index], IDS[0]].map(|id| format!("{id:x}"));
+    CALLBOARD.replace(&first, "FIRST").replace(&own, &first).replace("FIRST", &own)
+}
+
+fn member(index: usize, lines: &[&str]) -> MemberState {
+    let url = format!("http://10.0.0.{}:2379", index + 1);
+    let mut member = MemberState {
+        id: IDS[index],
+        name: format!("n{}", index + 1),
+        peer_urls: vec![format!("http://10.0.0.{}:2380", index + 1)],
+        ip: Some([10, 0, 0, index as u8 + 1].into()),
+        endpoints: vec![EndpointState { url, error: None }],
+        role: if index == 0 { Role::Leader } else { Role::Follower },
+        version: Some("callboard 0.1.0".to_owned()),
+        read: Some(Ok(Duration::from_millis(1))),
+        clock: Some(ClockOffset { at_least: -1.0, at_most: 1.0 }),
+        ..MemberState::default()
+    };
+    member.add_metrics(changed(&recorded(index), lines));
+    member
+}
+
+/// Returns a healthy cluster of three members. `lines` change the metrics of n2.
+fn cluster(lines: &[&str]) -> ClusterState {
+    ClusterState {
+        time: TIME,
+        id: 1,
+        members: vec![member(0, &[]), member(1, lines), member(2, &[])],
+        revision: 401,
+        is_auth_enabled: Some(false),
+        ..ClusterState::default()
+    }
+}
+
+/// Returns the problems of a cluster, each with its severity and its commands.
+fn described(state: &ClusterState) -> Vec<String> {
+    let problems = find(state).into_iter().map(|problem| {
+        let commands = problem.steps.iter().map(|step| match step.on.join(",") {
+            on if on.is_empty() => format!("; {}", step.command),
+            on => format!("; {on}: {}", step.command),
+        });
+        let severity = format!("{:?}", problem.severity).to_lowercase();
+        format!("{severity}: {}{}", problem.message, commands.collect::<String>())
+    });
+    problems.collect()
+}
+
+/// Changes a healthy cluster, and compares all its problems.
+fn check(change: impl Fn(&mut ClusterState), expected: &[&str]) {
+    let mut state = cluster(&[]);
+    change(&mut state);
+    assert_eq!(described(&state), expected);
+}
+
+/// Stops a member.
+fn stop(member: &mut MemberState) {
+    member.endpoints[0].error = Some("Connection refused".to_owned());
+    let MemberState { id, name, is_learner, peer_urls, endpoints, .. } = member.clone();
+    *member = MemberState { id, name, is_learner, peer_urls, endpoints, ..MemberState::default() };
+}
+
+/// Lets the others notice that a member is gone.
+fn disconnect(state: &mut ClusterState, gone: usize) {
+    let line = |index: usize| {
+        let (own, gone) = (IDS[index], IDS[gone]);
+        format!("etcd_network_active_peers{{Local=\"{own:x}\",Remote=\"{gone:x}\"}} 0")
+    };
+    for index in (0..3).filter(|index| *index != gone) {
+        if state.members[index].is_up() {
+            state.members[index].metrics = changed(&recorded(index), &[&line(index)]);
+        }
+    }
+}
+
+#[test]
+fn a_healthy_cluster_has_no_problems() {
+    check(|_| {}, &[]);
+}
+
+#[test]
+fn members_of_etcd_are_checked_too() {
+    let mut etcd = MemberState {
+        name: "e".to_owned(),
+        role: Role::Leader,
+        version: Some("etcd 3.5.1".to_owned()),
+        ..MemberState::default()
+    };
+    etcd.add_metrics(Metrics::parse(ETCD));
+    let state = ClusterState { time: TIME, members: vec![etcd], ..ClusterState::default() };
+    assert_eq!(
+        described(&state),
+        [
+            "advice: the cluster has one member; \
+             callboard member add NAME --learner --peer-urls=http://ADDRESS:2380",
+            "advice: the disk of e is slow; e: iostat -x 1 3",
+        ]
+    );
+}
+
+#[test]
+fn members_that_do_not_answer_are_reported_once() {
+    check(
+        |state| {
+            stop(&mut state.members[2]);
+            disconnect(state, 2);
+        },
+        &["error: n3 does not answer: Connection refused; n3: systemctl restart callboard; \
+           callboard member replace n3"],
+    );
+    check(
+        |state| {
+            stop(&mut state.members[1]);
+            stop(&mut state.members[2]);
+            state.members[0].role = Role::NoLeader;
+            state.members[0].read = Some(Err(ProbeError::Deadline));
+        },
+        &["error: there is no majority: 1 of 3 members answers, and 2 are needed; \
+           n2,n3: systemctl restart callboard"],
+    );
+    check(
+        |state| stop(&mut state.members[2]),
+        &["warning: n3 works, but cannot be reached from here: Connection refused; \
+           n3: echo ETCD_ADVERTISE_CLIENT_URLS=http://ADDRESS:2379 >> /etc/default/callboard && \
+           systemctl restart callboard"],
+    );
+    check(
+        |state| {
+            stop(&mut state.members[0]);
+            let endpoint = state.members.remove(0).endpoints.remove(0);
+            state.members.clear();
+            state.other_endpoints.push(endpoint);
+        },
+        &["error: no member answers: http://10.0.0.1:2379: Connection refused; \
+           systemctl restart callboard"],
+    );
+    check(
+        |state| {
+            stop(&mut state.members[2]);
+            disconnect(state, 2);
+            let error = "remote error: tls: certificate required".to_owned();
+            state.members[2].endpoints[0].error = Some(error);
+        },
+        &["error: n3 does not answer: remote error: tls: certificate required; \
+           callboard status --cert FILE --key FILE"],
+    );
+}
+
+#[test]
+fn members_that_do_not_reach_each_other_are_reported() {
+    check(
+        |state| disconnect(state, 1),
+        &[
+            "warning: n1 and n2 do not reach each other; n1: curl -m 2 http://10.0.0.2:2380/version",
+            "warning: n2 and n3 do not reach each other; n2: curl -m 2 http://10.0.0.3:2380/version",
+        ],
+    );
+    let urls = "curl -m 2 http://10.0.0.1:2380/version; curl -m 2 http://10.0.0.2:2380/version; \
+                curl -m 2 http://10.0.0.3:2380/version";
+    check(
+        |state| {
+            for member in &mut state.members {
+                (member.role, member.read) = (Role::NoLeader, None);
+            }
+        },
+        &[&format!("error: the members elect no leader; n1,n2,n3: {urls}")],
+    );
+    check(
+        |state| state.members[1].read = Some(Err(ProbeError::Deadline)),
+        &["error: reads from n2 fail: no response in time; callboard top"],
+    );
+}
+
+#[test]
+fn unfinished_changes_of_the_members_are_reported() {
+    check(
+        |state| {
+            state.members[2].is_learner = true;
+            state.members[2].role = Role::Learner;
+        },
+        &["advice: n3 has all data, but no vote; callboard member promote n3"],
+    );
+    check(
+        |state| {
+            stop(&mut state.members[2]);
+            state.members[2].name.clear();
+            state.members[2].role = Role::NotStarted;
+        },
+        &["warning: the member for http://10.0.0.3:2380 was added, but never started; \
+           callboard member remove 88b36f95a4bfa9df"],
+    );
+    check(
+        |state| _ = state.members.pop(),
+        &["advice: the cluster has two members; \
+           callboard member add NAME --learner --peer-urls=http://ADDRESS:2380"],
+    );
+    check(
+        |state| {
+            _ = state.members.pop();
+            state.members[0].peer_urls = vec!["https://10.0.0.1:2380".to_owned()];
+        },
+        &["advice: the cluster has two members; \
+           callboard member add NAME --learner --peer-urls=https://ADDRESS:2380"],
+    );
+    check(
+        |state| {
+            state.members[1].version = Some("callboard 0.10.0".to_owned());
+            state.members[2].version = Some("callboard 0.9.0".to_owned());
+        },
+        &[
+            "advice: versions differ: n1: callboard 0.1.0; n3: callboard 0.9.0; n2: callboard 0.10.0; \
+           n1,n3: systemctl restart callboard",
+        ],
+    );
+}
+
+#[test]
+fn a_member_that_cannot_keep_up_is_reported() {
+    let lag = |state: &mut ClusterState| {
+        state.members[0].commit_index = Some(20_000);
+        state.members[0].applied_index = Some(20_000);
+        state.members[2].applied_index = Some(20_000);
+    };
+    check(lag, &["warning: n2 is 19591 changes behind the others; n2: iostat -x 1 3; uptime"]);
+    check(
+        |state| {
+            lag(state);
+            let line = "etcd_server_snapshot_apply_in_progress_total 1";
+            state.members[1].metrics = changed(&recorded(1), &[line]);
+        },
+        &["advice: n2 is receiving a snapshot: it has been away for long; callboard status"],
+    );
+}
+
+#[test]
+fn clocks_that_differ_are_reported() {
+    let ahead = Some(ClockOffset { at_least: 9.0, at_most: 11.0 });
+    check(
+        |state| state.members[1].clock = ahead,
+        &[
+            "warning: clocks differ: compared with this machine, n1 agrees, n2 is 10 s ahead, n3 agrees; \
+           n1,n2,n3: timedatectl set-ntp true",
+        ],
+    );
+    check(
+        |state| state.members.iter_mut().for_each(|member| member.clock = ahead),
+        &["advice: the clock of this machine is 10 s behind those of the members; \
+           timedatectl set-ntp true"],
+    );
+}
+
+#[test]
+fn addresses_that_lead_elsewhere_are_reported() {
+    let endpoint = |url: &str, error: &str| EndpointState {
+        url: url.to_owned(),
+        error: Some(error.to_owned()),
+    };
+    check(
+        |state| {
+            state.other_endpoints.push(endpoint("a:1", "this is another cluster"));
+            let wrong = endpoint("http://localhost:2379", "another member answers here");
+            state.members[0].endpoints.push(wrong);
+        },
+        &[
+            "warning: the endpoint a:1 leads to no member: this is another cluster; callboard member list",
+            "advice: n1 tells clients to use http://localhost:2379: another member answers here; \
+           n1: echo ETCD_ADVERTISE_CLIENT_URLS=http://ADDRESS:2379 >> /etc/default/callboard && \
+           systemctl restart callboard",
+        ],
+    );
+}
+
+#[test]
+fn alarms_and_quotas_are_reported_with_the_way_to_free_space() {
+    let alarm = |kind: &str| Alarm { member: IDS[1], kind: kind.to_owned() };
+    let fill = |state: &mut ClusterState| {
+        state.members.iter_mut().for_each(|member| member.db_size = Some(2_100_000_000));
+    };
+    check(
+        |state| {
+            fill(state);
+            state.alarms.push(alarm("NOSPACE"));
+        },
+        &[
+            "error: writes are refused: the quota of 2.1 GB is used up; callboard compaction 401; callboard alarm disarm",
+        ],
+    );
+    check(
+        |state| state.alarms.push(alarm("CORRUPT")),
+        &["error: the data of n2 differs from that of the others; callboard member replace n2; \
+           callboard alarm disarm"],
+    );
+    check(
+        |state| {
+            fill(state);
+            state
+                .members
+                .iter_mut()
+                .for_each(|member| member.version = Some("etcd 3.5.1".to_owned()));
+        },
+        &["warning: 98 % of the quota of 2.1 GB are used; callboard compaction 401; \
+           callboard defrag --cluster; n1,n2,n3: echo ETCD_QUOTA_BACKEND_BYTES=4294967296 >> \
+           /etc/default/etcd && systemctl restart etcd"],
+    );
+}
+
+/// Changes metrics of n2, and compares the message of the only problem.
+fn check_metrics(lines: &[&str], expected: &str) {
+    let problems = find(&cluster(lines));
+    let messages: Vec<String> = problems
+        .iter()
+        .map(|problem| format!("{:?}: {}", problem.severity, problem.message).to_lowercase())
+        .collect();
+    assert_eq!(messages, [expected]);
+    assert!(problems.iter().all(|problem| !problem.steps.is_empty()), "{problems:?}");
+}
+
+#[test]
+fn metrics_show_what_members_lack() {
+    for (lines, expected) in [
+        (
+            &["etcd_debugging_mvcc_current_revision 200000"][..],
+            "warning: history has never been compacted: it has 401 revisions",
+        ),
+        (
+            &[
+                "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.032\"} 8000",
+                "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000",
+            ],
+            "advice: the disk of n2 is slow",
+        ),
+        (
+            &[
+                "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.256\"} 8000",
+                "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000",
+            ],
+            "warning: the disk of n2 is very slow",
+        ),
+        (
+            &["etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000"],
+            "error: the disk of n2 is failing or overloaded",
+        ),
+        (
+            &["callboard_mailbox_depth{mailbox=\"store\"} 4000"],
+            "warning: the mailbox store of n2 is nearly full",
+        ),
+        (
+            &["callboard_mailbox_rejected_total{mailbox=\"peer\"} 9"],
+            "advice: the mailbox peer of n2 was full: 9 requests refused",
+        ),
+        (
+            &["callboard_requests_refused_total{class=\"writes\"} 5"],
+            "advice: n2 has refused 5 writes: there were more than max-requests-writes",
+        ),
+        (
+            &["callboard_connections_refused_total{beyond=\"address\"} 5"],
+            "advice: n2 has refused 5 connections from one address: there were more than \
+             max-connections-per-address",
+        ),
+        (&["etcd_server_proposals_failed_total 20"], "advice: 20 changes have failed at n2"),
+        (
+            &["etcd_server_leader_changes_seen_total 21"],
+            "warning: the leader has changed 20 times in 1 hour",
+        ),
+        (
+            &["process_open_fds 19000"],
+            "warning: n2 has nearly no open files left: 19000 of 20000 are open",
+        ),
+        (&["process_max_fds 1024"], "advice: n2 may open only few files: 30 of 1024 are open"),
+        (&["callboard_audit_dropped_total 3"], "advice: the audit log of n2 has lost 3 lines"),
+        (
+            &["callboard_tls_reload_failures_total{of=\"client\"} 1"],
+            "warning: n2 has refused new certificate files, and uses the old ones",
+        ),
+    ] {
+        check_metrics(lines, expected);
+    }
+}
+
+#[test]
+fn what_grows_is_a_warning() {
+    for (line, message) in [
+        (
+            "callboard_mailbox_rejected_total{mailbox=\"store\"} 9",
+            "warning: the mailbox store of n2 is full; callboard top",
+        ),
+        (
+            "callboard_requests_refused_total{class=\"reads\"} 9",
+            "warning: n2 refuses reads: there are more than max-requests-reads; \
+             n2: echo ETCD_MAX_REQUESTS_READS=NUMBER >> /etc/default/callboard && \
+             systemctl restart callboard",
+        ),
+        ("etcd_server_proposals_failed_total 1", "warning: changes fail at n2; callboard top"),
+    ] {
+        let mut state = cluster(&[line]);
+        let member = &mut state.members[1];
+        let metrics = member.metrics.since(&Metrics::parse(CALLBOARD));
+        member.changes = Some(MetricsDelta { metrics, seconds: 1.0 });
+        assert_eq!(described(&state), [message]);
+    }
+}
+
+#[test]
+fn certificates_are_reported_before_they_expire() {
+    let certificate = |place: &str, member: Option<&str>, days: i64| Certificate {
+        place: place.to_owned(),
+        member: member.map(str::to_owned),
+        not_after: TIME + days * 86_400,
+    };
+    check(
+        |state| {
+            state.certificates = vec![
+                certificate("--cert root.crt", None, -1),
+                certificate("client port of n1", Some("n1"), 1),
+                certificate("peer port of n1", Some("n1"), 13),
+                certificate("client port of n2", Some("n2"), 15),
+            ];
+        },
+        &[
+            "error: a certificate has expired: --cert root.crt, on 2026-12-22 01:54 UTC; \
+           callboard cert client --dir DIR --name USER --force",
+            "warning: a certificate expires in 24 hours: client port of n1, on 2026-12-24 01:54 UTC; \
+           callboard cert member --dir DIR --name n1 --host 10.0.0.1 --force",
+            "warning: a certificate expires in 13 days: peer port of n1, on 2027-01-05 01:54 UTC; \
+           callboard cert member --dir DIR --name n1 --host 10.0.0.1 --force",
+        ],
+    );
+}
+
+#[test]
+fn public_addresses_need_users_and_encryption() {
+    let publish = |state: &mut ClusterState, ip: &str| {
+        state.members[0].ip = Some(ip.parse().unwrap());
+    };
+    let open = "warning: everyone who reaches http://10.0.0.1:2379 can read and change all keys; \
+                callboard user add root; callboard user grant-role root root; callboard auth enable";
+    for (ip, expected) in [
+        ("8.8.8.8", &[open][..]),
+        ("2001:4860::8888", &[open]),
+        ("::ffff:10.0.0.1", &[]),
+        ("100.64.0.1", &[]),
+        ("fd00::1", &[]),
+    ] {
+        check(|state| publish(state, ip), expected);
+    }
+    check(
+        |state| {
+            publish(state, "8.8.8.8");
+            state.has_client_certificate = true;
+        },
+        &[],
+    );
+    check(
+        |state| {
+            publish(state, "8.8.8.8");
+            state.is_auth_enabled = Some(true);
+        },
+        &["warning: passwords are sent to http://10.0.0.1:2379 without encryption; \
+           callboard cert ca --dir clients"],
+    );
+}
+
+#[test]
+fn a_full_disk_and_an_old_backup_are_reported() {
+    let changed = |line: &str| described(&cluster(&[line]));
+    assert_eq!(
+        changed("callboard_disk_full 1"),
+        ["error: the disk of n2 is full; n2: df -h /var/lib/callboard"]
+    );
+    assert_eq!(changed("callboard_backup_lag_seconds 300"), [""; 0]);
+    assert_eq!(
+        changed("callboard_backup_lag_seconds 1200"),
+        ["warning: the changes of the last 20 minutes are not in the backup; \
+          n2: journalctl -u callboard --grep backup -n 20"]
+    );
+}

@@ -1,0 +1,173 @@
+//! The members of a cluster: how arguments name them, and where clients reach them.
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    output::go_quoted,
+    rpc::{
+        api::etcdserverpb::{Member, MemberListRequest},
+        client::Client,
+    },
+    settings::Program,
+};
+
+/// Returns the id of the member that an argument names: a hexadecimal number or, under the name `callboard`, the
+/// member's name. `message` makes etcdctl's error out of the text of Go's `strconv.ParseUint`.
+pub async fn find_id(
+    context: &Context,
+    argument: &str,
+    message: impl Fn(String) -> String,
+) -> Result<u64, CommandError> {
+    let id = parse_id(argument);
+    if context.program != Program::Callboard {
+        return id.map_err(|error| CommandError::arguments(message(error)));
+    }
+    let request = MemberListRequest { linearizable: false };
+    let members = context.call(request).await?.members;
+    match find(&members, argument) {
+        Some(member) => Ok(member.id),
+        // The server says that there is no such member.
+        None => id.map_err(|_| {
+            let error = CommandError::arguments(format!("there is no member {argument:?}"));
+            error.with_hint(format!("members: {}", names(&members)))
+        }),
+    }
+}
+
+/// Returns the member with this id or, if there is none, with this name.
+pub fn find<'a>(members: &'a [Member], argument: &str) -> Option<&'a Member> {
+    let id = parse_id(argument).ok();
+    let with_id = members.iter().find(|member| Some(member.id) == id);
+    with_id.or_else(|| members.iter().find(|member| member.name == argument.trim()))
+}
+
+/// Returns the setting `initial-cluster` for a new member, which has no name in the list yet.
+pub fn initial_cluster(members: &[Member], new_id: u64, new_name: &str) -> String {
+    let parts = members.iter().flat_map(|member| {
+        let name = if member.id == new_id { new_name } else { &member.name };
+        member.peer_ur_ls.iter().map(move |url| format!("{name}={url}"))
+    });
+    parts.collect::<Vec<_>>().join(",")
+}
+
+/// Returns the names of the members with their ids, for messages.
+pub fn names(members: &[Member]) -> String {
+    let names = members.iter().map(|member| match member.name.as_str() {
+        "" => format!("{:x} (not started yet)", member.id),
+        name => format!("{name} ({:x})", member.id),
+    });
+    names.collect::<Vec<_>>().join(", ")
+}
+
+/// Parses the id of a member. The error has the text of Go's `strconv.ParseUint`.
+fn parse_id(argument: &str) -> Result<u64, String> {
+    let digits = argument.trim();
+    let failed =
+        |cause| format!("strconv.ParseUint: parsing {}: {cause}", go_quoted(argument.as_bytes()));
+    if digits.is_empty() || !digits.bytes().all(|digit| digit.is_ascii_hexdigit()) {
+        return Err(failed("invalid syntax"));
+    }
+    u64::from_str_radix(digits, 16).map_err(|_| failed("value out of range"))
+}
+
+/// Returns the endpoints of a command: those of the user or, with `--cluster`, those of all members.
+pub async fn endpoints(context: &Context, is_cluster: bool) -> Result<Vec<String>, CommandError> {
+    let endpoints = context.endpoints().await?;
+    if !is_cluster {
+        return Ok(endpoints);
+    }
+    // This needs no user, so nobody is asked for a password.
+    let client = Client::new(&context.global, endpoints, None)?;
+    // A person wants the list most when there is no majority.
+    let request = MemberListRequest { linearizable: context.program != Program::Callboard };
+    let response = client.call(request, context.global.command_timeout()).await;
+    let response = response.map_err(|error| {
+        let error = CommandError::from(error);
+        let prefix = "failed to fetch endpoints from etcd cluster member list";
+        CommandError { message: format!("{prefix}: {}", error.message), ..error }
+    })?;
+    Ok(response.members.into_iter().flat_map(|member| member.client_ur_ls).collect())
+}
+
+const EXAMPLE: &str = "example: --peer-urls=http://10.0.0.4:2380";
+
+/// Parses the value of `--peer-urls`, with the errors of etcd's client.
+pub fn parse_peer_urls(text: &str) -> Result<Vec<String>, CommandError> {
+    let urls: Vec<String> =
+        text.split(',').map(|url| url.trim().to_owned()).filter(|url| !url.is_empty()).collect();
+    for url in &urls {
+        let is_parsed = url.starts_with(|c: char| c.is_ascii_alphabetic());
+        if !is_parsed && url.split('/').next().is_some_and(|first| first.contains(':')) {
+            let error = "first path segment in URL cannot contain colon";
+            let message = format!("parse {}: {error}", go_quoted(url.as_bytes()));
+            return Err(CommandError::failure(message).with_hint(EXAMPLE));
+        }
+        let (scheme, rest) = url.split_once("://").unwrap_or((url, ""));
+        let (address, path) = rest.find('/').map_or((rest, ""), |slash| rest.split_at(slash));
+        let error = match scheme.to_lowercase().as_str() {
+            "http" | "https" if !is_host_and_port(address) => {
+                "URL address does not have the form \"host:port\""
+            }
+            "http" | "https" if !path.is_empty() => "URL must not contain a path",
+            "http" | "https" | "unix" | "unixs" => continue,
+            _ => "URL scheme must be http, https, unix, or unixs",
+        };
+        let error = CommandError::failure(format!("{error}: {url}"));
+        return Err(error.with_hint(EXAMPLE));
+    }
+    if urls.is_empty() {
+        return Err(CommandError::arguments("member peer urls not provided").with_hint(EXAMPLE));
+    }
+    Ok(urls)
+}
+
+fn is_host_and_port(address: &str) -> bool {
+    let Some((host, port)) = address.rsplit_once(':') else {
+        return false;
+    };
+    let is_host = !host.contains(':') || (host.starts_with('[') && host.ends_with(']'));
+    is_host && port.bytes().all(|digit| digit.is_ascii_digit())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_member_is_found_by_id_and_by_name() {
+        let member = |id, name: &str| Member { id, name: name.to_owned(), ..Member::default() };
+        let members = [member(0xa, "b"), member(0xb, "n1"), member(0xc, "")];
+        for (argument, id) in [("a", 0xa), ("b", 0xb), ("B ", 0xb), ("n1\r\n", 0xb), ("c", 0xc)] {
+            assert_eq!(find(&members, argument).map(|member| member.id), Some(id), "{argument:?}");
+        }
+        assert_eq!(find(&members, "n2"), None);
+    }
+
+    #[test]
+    fn ids_are_refused_in_the_words_of_go() {
+        for (argument, cause) in [
+            ("zz", "invalid syntax"),
+            ("+1", "invalid syntax"),
+            ("", "invalid syntax"),
+            ("11112222333344445", "value out of range"),
+        ] {
+            let error = format!("strconv.ParseUint: parsing \"{argument}\": {cause}");
+            assert_eq!(parse_id(argument), Err(error));
+        }
+    }
+
+    #[test]
+    fn peer_urls_have_a_scheme_and_a_port() {
+        let urls = parse_peer_urls(" http://a:1,,https://[::1]:2 ,unix://x\r\n").unwrap();
+        assert_eq!(urls, ["http://a:1", "https://[::1]:2", "unix://x"]);
+        for (text, message) in [
+            ("a:1", "URL scheme must be http, https, unix, or unixs: a:1"),
+            ("10.0.0.1:1", r#"parse "10.0.0.1:1": first path segment in URL cannot contain colon"#),
+            ("http://a", "URL address does not have the form \"host:port\": http://a"),
+            ("http://a:1/b", "URL must not contain a path: http://a:1/b"),
+            (" ,", "member peer urls not provided"),
+        ] {
+            assert_eq!(parse_peer_urls(text).unwrap_err().message, message);
+        }
+    }
+}

@@ -1,0 +1,199 @@
+//! Reads `/version` and `/metrics` of members, at their addresses for clients.
+
+use std::{
+    fmt::Display,
+    net::IpAddr,
+    sync::Arc,
+    time::{Duration, SystemTime, UNIX_EPOCH},
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use callboard_common::{
+    cluster::{ClockOffset, Metrics, ProbeError},
+    http1::HttpClient,
+    tls::{Destination, Dialer, PeerAddress},
+};
+use http::{Request, Response, StatusCode, header};
+use http_body_util::Full;
+use serde::Deserialize;
+use tokio::{net::lookup_host, time::timeout};
+
+use crate::{
+    rpc::{
+        RpcError,
+        api::etcdserverpb::Member,
+        client::{Client, address_of, is_secure_by_default},
+        http_client::dialer,
+    },
+    settings::GlobalArgs,
+};
+
+/// A client for the parts of a member that are not gRPC. It keeps its connections open.
+pub struct MetricsClient {
+    http: HttpClient,
+    dialer: Arc<Dialer>,
+    is_secure_by_default: bool,
+    /// The header for members whose metrics need a user.
+    authorization: Option<String>,
+}
+
+/// The response to `/version`. Members of etcd have no `callboard`.
+#[derive(Deserialize)]
+struct Version {
+    etcdserver: String,
+    callboard: Option<String>,
+}
+
+/// The response to `/v2/members`.
+#[derive(Deserialize)]
+struct V2Members {
+    members: Vec<V2Member>,
+}
+
+#[derive(Deserialize)]
+struct V2Member {
+    id: String,
+    name: String,
+    #[serde(rename = "peerURLs")]
+    peer_urls: Vec<String>,
+    #[serde(rename = "clientURLs")]
+    client_urls: Vec<String>,
+}
+
+impl MetricsClient {
+    /// Creates a client with the settings of a command and the user of `client`.
+    pub fn new(settings: &GlobalArgs, client: &Client) -> Result<MetricsClient, RpcError> {
+        let dialer = dialer(settings)?;
+        let authorization = client.credentials().map(|user| {
+            let text = format!("{}:{}", user.name, user.password);
+            format!("Basic {}", BASE64_STANDARD.encode(text))
+        });
+        Ok(MetricsClient {
+            http: HttpClient::new(Arc::clone(&dialer), settings.dial_timeout),
+            dialer,
+            is_secure_by_default: is_secure_by_default(settings),
+            authorization,
+        })
+    }
+
+    /// Returns where an endpoint leads to. `None` if it is invalid.
+    pub fn address_of(&self, endpoint: &str) -> Option<PeerAddress> {
+        address_of(endpoint, self.is_secure_by_default)
+    }
+
+    /// Reads all metrics of a member. The error says why there are none.
+    pub async fn metrics(
+        &self,
+        address: &PeerAddress,
+        limit: Duration,
+    ) -> Result<Metrics, ProbeError> {
+        parse(&self.metrics_page(address, limit).await?)
+    }
+
+    /// Reads the page with a member's metrics.
+    pub(super) async fn metrics_page(
+        &self,
+        address: &PeerAddress,
+        limit: Duration,
+    ) -> Result<Bytes, ProbeError> {
+        let mut response = self.get(address, "/metrics", None, limit).await?;
+        let authorization = self.authorization.as_deref();
+        if response.status() == StatusCode::UNAUTHORIZED && authorization.is_some() {
+            response = self.get(address, "/metrics", authorization, limit).await?;
+        }
+        match response.status() {
+            StatusCode::OK => Ok(response.into_body()),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(ProbeError::MetricsNeedUser),
+            _ => Err(ProbeError::NoMetricsOnClientPort),
+        }
+    }
+
+    /// Reads the program and its version, and the member's clock.
+    pub(super) async fn version(
+        &self,
+        address: &PeerAddress,
+        limit: Duration,
+    ) -> Option<(String, Option<ClockOffset>)> {
+        let sent = unix_time();
+        let response = self.get(address, "/version", None, limit).await.ok()?;
+        let clock = ClockOffset::from_response(response.headers(), sent, unix_time());
+        let version: Version = serde_json::from_slice(response.body()).ok()?;
+        let text = match version.callboard {
+            Some(version) => format!("callboard {version}"),
+            None => format!("etcd {}", version.etcdserver),
+        };
+        Some((text, clock))
+    }
+
+    /// Reads the list of members over the v2 API, which needs no user. It does not say which are learners.
+    pub(super) async fn members(
+        &self,
+        address: &PeerAddress,
+        limit: Duration,
+    ) -> Option<Vec<Member>> {
+        let response = self.get(address, "/v2/members", None, limit).await.ok()?;
+        let list: V2Members = serde_json::from_slice(response.body()).ok()?;
+        let members = list.members.into_iter().map(|member| {
+            let id = u64::from_str_radix(&member.id, 16).ok()?;
+            let V2Member { name, peer_urls, client_urls, .. } = member;
+            let (peer_ur_ls, client_ur_ls) = (peer_urls, client_urls);
+            Some(Member { id, name, peer_ur_ls, client_ur_ls, is_learner: false })
+        });
+        members.collect()
+    }
+
+    /// Returns the first network address of a server. `None` for a Unix socket.
+    pub(super) async fn ip(address: &PeerAddress, limit: Duration) -> Option<IpAddr> {
+        let PeerAddress::Tcp(destination) = address else { return None };
+        let addresses = timeout(limit, lookup_host(destination.address())).await.ok()?.ok()?;
+        addresses.map(|address| address.ip()).next()
+    }
+
+    /// Returns the certificates that a server shows, the one for itself first. `None` without TLS.
+    pub(super) async fn certificates(
+        &self,
+        address: &PeerAddress,
+        limit: Duration,
+    ) -> Option<Vec<Vec<u8>>> {
+        let (PeerAddress::Tcp(Destination { is_secure: true, .. })
+        | PeerAddress::Unix { is_secure: true, .. }) = address
+        else {
+            return None;
+        };
+        let stream = timeout(limit, self.dialer.dial_peer(address)).await.ok()?.ok()?;
+        Some(stream.peer_certificates()?.iter().map(|certificate| certificate.to_vec()).collect())
+    }
+
+    async fn get(
+        &self,
+        address: &PeerAddress,
+        path: &str,
+        authorization: Option<&str>,
+        limit: Duration,
+    ) -> Result<Response<Bytes>, ProbeError> {
+        let mut request = Request::get(path);
+        if let Some(authorization) = authorization {
+            request = request.header(header::AUTHORIZATION, authorization);
+        }
+        let request = request.body(Full::default()).map_err(request_error)?;
+        let response = timeout(limit, self.http.send(address, request, None)).await;
+        response.map_err(|_| ProbeError::Timeout(limit))?.map_err(request_error)
+    }
+}
+
+/// Parses the page with a member's metrics.
+pub(super) fn parse(page: &[u8]) -> Result<Metrics, ProbeError> {
+    let metrics = Metrics::parse(&String::from_utf8_lossy(page));
+    if metrics.is_empty() { Err(ProbeError::NoMetricsOnClientPort) } else { Ok(metrics) }
+}
+
+/// Converts the error of a request, dropping a suffix such as ` (os error 111)`.
+pub(super) fn request_error(error: impl Display) -> ProbeError {
+    let message = error.to_string();
+    ProbeError::Request(message.split(" (os error").next().unwrap_or_default().to_owned())
+}
+
+fn unix_time() -> f64 {
+    SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default().as_secs_f64()
+}

@@ -1,0 +1,11 @@
+//! Finds the members of a cluster and probes their state for `status`, `doctor` and `top`.
+//!
+//! The resulting model is [`callboard_common::cluster`], which the server shares.
+
+pub mod members;
+mod metrics_client;
+mod probe;
+mod reports;
+
+pub use metrics_client::MetricsClient;
+pub use probe::{Scope, probe_cluster, read_metrics};

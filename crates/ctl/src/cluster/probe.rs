@@ -1,0 +1,250 @@
+//! Queries all members concurrently, so that an unresponsive member does not delay the others.
+
+use std::{
+    future::Future,
+    mem,
+    pin::Pin,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use callboard_common::{
+    cluster::{ClusterState, MemberState, ProbeError, Role, certificates},
+    tls::PeerAddress,
+};
+use futures_util::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use tonic::Code;
+
+use super::{
+    MetricsClient, metrics_client,
+    reports::{EndpointReport, cause, combine},
+};
+use crate::{
+    context::Context,
+    error::CommandError,
+    progress::Progress,
+    rpc::{
+        RpcError,
+        api::{
+            Rpc,
+            etcdserverpb::{
+                AuthStatusRequest, LeaseLeasesRequest, MemberListRequest, MemberListResponse,
+                RangeRequest, StatusRequest,
+            },
+        },
+        client::Client,
+    },
+};
+
+/// How long a member may take to answer, unless the user gives another time.
+const TIMEOUT: Duration = Duration::from_secs(2);
+
+enum Event {
+    Report(Box<EndpointReport>),
+    Members(Option<MemberListResponse>),
+}
+
+type Events<'a> = FuturesUnordered<Pin<Box<dyn Future<Output = Event> + 'a>>>;
+
+/// What to ask for.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Scope {
+    /// Everything.
+    All,
+    /// No leases and users: on a large cluster, a list of all leases costs something.
+    Members,
+}
+
+/// Returns the state of the cluster. Fails only if the settings are invalid or the user's password is wrong.
+pub async fn probe_cluster(
+    context: &Context,
+    metrics: &MetricsClient,
+    scope: Scope,
+) -> Result<ClusterState, CommandError> {
+    let client = context.client().await?;
+    let _progress = Progress::waiting(context, "waiting for members that do not answer");
+    let probe = ClusterProbe {
+        client,
+        anonymous: Client::new(&context.global, client.endpoints().to_vec(), None)?,
+        metrics,
+        scope,
+        deadline: Instant::now() + context.global.command_timeout.unwrap_or(TIMEOUT),
+    };
+    let mut probed: Vec<PeerAddress> = Vec::new();
+    let events: Events<'_> = FuturesUnordered::new();
+    for endpoint in client.endpoints() {
+        let address = metrics.address_of(endpoint).ok_or_else(|| {
+            RpcError::Settings(format!("endpoint {endpoint:?} is not a URL or host:port"))
+        })?;
+        if !probed.contains(&address) {
+            probed.push(address.clone());
+            events.push(Box::pin(probe.probe_endpoint(endpoint.clone(), address.clone())));
+            events.push(Box::pin(probe.list_members(endpoint.clone(), address)));
+        }
+    }
+    let mut events = events;
+    let (mut reports, mut list) = (Vec::new(), None);
+    while let Some(event) = events.next().await {
+        match event {
+            Event::Report(report) => {
+                if let Err(error @ RpcError::Login { .. }) = report.status {
+                    return Err(error.into());
+                }
+                reports.push(*report);
+            }
+            Event::Members(Some(response)) if list.is_none() => {
+                for url in response.members.iter().flat_map(|member| &member.client_ur_ls) {
+                    if let Some(address) = metrics.address_of(url)
+                        && !probed.contains(&address)
+                    {
+                        probed.push(address.clone());
+                        events.push(Box::pin(probe.probe_endpoint(url.clone(), address)));
+                    }
+                }
+                list = Some(response);
+            }
+            Event::Members(_) => {}
+        }
+    }
+    for report in &mut reports {
+        // Not earlier: it takes a moment, in which this process could not measure response times.
+        report.metrics = mem::replace(&mut report.metrics_page, Ok(Bytes::new()))
+            .and_then(|page| metrics_client::parse(&page));
+    }
+    let mut state = combine(list.as_ref(), &reports, |url| metrics.address_of(url));
+    state.time = certificates::unix_now();
+    state.has_client_certificate = context.global.cert.is_some();
+    let (cert, cacert) = (context.global.cert.as_deref(), context.global.cacert.as_deref());
+    state.certificates.extend(certificates::of_client(cert, cacert));
+    state.certificates = certificates::sorted(state.certificates);
+    Ok(state)
+}
+
+/// Reads the metrics of the members that `state` knows, and takes their roles from them. Waits at most `limit`.
+pub async fn read_metrics(
+    state: &ClusterState,
+    metrics: &MetricsClient,
+    limit: Duration,
+) -> ClusterState {
+    let readings = state.members.iter().map(|member| async move {
+        match metrics.address_of(member.endpoint()) {
+            Some(address) => metrics.metrics(&address, limit).await,
+            None => Err(ProbeError::NoClientUrl),
+        }
+        .map(|metrics| (metrics, Instant::now()))
+    });
+    let readings = join_all(readings).await;
+    let members = state.members.iter().zip(readings).map(|(member, reading)| {
+        let MemberState { id, name, is_learner, endpoints, version, role, .. } = member;
+        let (id, is_learner, name) = (*id, *is_learner, name.clone());
+        let (endpoints, version) = (endpoints.clone(), version.clone());
+        let mut new =
+            MemberState { id, name, is_learner, endpoints, version, ..MemberState::default() };
+        match reading {
+            Ok((metrics, time)) => {
+                new.metrics_time = Some(time);
+                new.add_metrics(metrics);
+            }
+            Err(error) => {
+                // A member that never had metrics for this user may still run.
+                new.role = if member.metrics.is_empty() { *role } else { Role::Down };
+                new.metrics_error = Some(error.to_string());
+            }
+        }
+        new
+    });
+    ClusterState { members: members.collect(), ..ClusterState::default() }
+}
+
+struct ClusterProbe<'a> {
+    client: &'a Client,
+    anonymous: Client,
+    metrics: &'a MetricsClient,
+    scope: Scope,
+    deadline: Instant,
+}
+
+impl ClusterProbe<'_> {
+    /// Asks for the list of members. No leader and no user are needed for it, as long as there is a way without.
+    async fn list_members(&self, endpoint: String, address: PeerAddress) -> Event {
+        let request = MemberListRequest { linearizable: false };
+        let response = self.anonymous.call_endpoint(&endpoint, request, self.time_left()).await;
+        if !matches!(response, Err(RpcError::Rejected { .. })) {
+            return Event::Members(response.ok());
+        }
+        if let Some(members) = self.metrics.members(&address, self.time_left()).await {
+            return Event::Members(Some(MemberListResponse { header: None, members }));
+        }
+        Event::Members(self.call(&endpoint, request).await.ok())
+    }
+
+    async fn probe_endpoint(&self, endpoint: String, address: PeerAddress) -> Event {
+        let limit = self.time_left();
+        let http = async {
+            // The second request uses the connection of the first.
+            let version = self.metrics.version(&address, limit).await;
+            let page = self.metrics.metrics_page(&address, self.time_left()).await;
+            (version, page.map(|page| (page, Instant::now())))
+        };
+        let (report, (version, metrics_page), certificates, ip) = tokio::join!(
+            self.probe_status(endpoint, address.clone()),
+            http,
+            self.metrics.certificates(&address, limit),
+            MetricsClient::ip(&address, limit)
+        );
+        let certificates = certificates.unwrap_or_default();
+        let metrics_time = metrics_page.as_ref().ok().map(|(_, time)| *time);
+        let metrics_page = metrics_page.map(|(page, _)| page);
+        Event::Report(Box::new(EndpointReport {
+            ip,
+            version,
+            metrics_page,
+            metrics_time,
+            certificates,
+            ..report
+        }))
+    }
+
+    /// Asks for the status of a member, and then for what needs a leader.
+    async fn probe_status(&self, endpoint: String, address: PeerAddress) -> EndpointReport {
+        let status = self.call(&endpoint, StatusRequest {}).await;
+        let can_read = status.as_ref().is_ok_and(|status| status.leader != 0 && !status.is_learner);
+        let mut report = EndpointReport::new(endpoint, address, status);
+        if !can_read {
+            return report;
+        }
+        let endpoint = &report.endpoint;
+        let read = async {
+            let started = Instant::now();
+            let key = Bytes::from_static(b"health");
+            let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+            match self.call(endpoint, request).await {
+                // A refusal is an answer, too.
+                Err(RpcError::Rejected { code, .. }) if code != Code::Unavailable => {
+                    Ok(started.elapsed())
+                }
+                Err(error) => Err(cause(&error)),
+                Ok(_) => Ok(started.elapsed()),
+            }
+        };
+        report.read = Some(read.await);
+        if self.scope == Scope::Members {
+            return report;
+        }
+        let (leases, auth) = tokio::join!(
+            self.call(endpoint, LeaseLeasesRequest {}),
+            self.call(endpoint, AuthStatusRequest {})
+        );
+        report.leases = leases.ok().map(|response| response.leases.len());
+        report.is_auth_enabled = auth.ok().map(|response| response.enabled);
+        report
+    }
+
+    async fn call<R: Rpc>(&self, endpoint: &str, request: R) -> Result<R::Response, RpcError> {
+        self.client.call_endpoint(endpoint, request, self.time_left()).await
+    }
+
+    fn time_left(&self) -> Duration {
+        self.deadline.saturating_duration_since(Instant::now())
+    }
+}

@@ -1,0 +1,356 @@
+//! Combines the reports of all endpoints into the state of the cluster, and determines which
+//! endpoint belongs to which member.
+
+use std::{
+    net::IpAddr,
+    time::{Duration, Instant},
+};
+
+use bytes::Bytes;
+use callboard_common::{
+    cluster::{
+        Alarm, ClockOffset, ClusterState, EndpointState, MemberState, Metrics, ProbeError, Role,
+        certificates,
+    },
+    tls::PeerAddress,
+};
+
+use super::metrics_client::request_error;
+use crate::rpc::{
+    RpcError,
+    api::etcdserverpb::{MemberListResponse, StatusResponse},
+    server_error::ServerErrorKind,
+};
+
+/// The responses of one endpoint.
+pub(super) struct EndpointReport {
+    pub endpoint: String,
+    pub address: PeerAddress,
+    pub ip: Option<IpAddr>,
+    pub status: Result<StatusResponse, RpcError>,
+    /// How long a read took that a majority of the members confirmed.
+    pub read: Option<Result<Duration, ProbeError>>,
+    pub leases: Option<usize>,
+    pub is_auth_enabled: Option<bool>,
+    /// The program with its version, and its clock.
+    pub version: Option<(String, Option<ClockOffset>)>,
+    /// The page with the metrics, or why there is none.
+    pub metrics_page: Result<Bytes, ProbeError>,
+    /// When the page was read.
+    pub metrics_time: Option<Instant>,
+    /// The metrics from that page.
+    pub metrics: Result<Metrics, ProbeError>,
+    /// The certificate that the server showed, with its chain.
+    pub certificates: Vec<Vec<u8>>,
+}
+
+impl EndpointReport {
+    pub fn new(
+        endpoint: String,
+        address: PeerAddress,
+        status: Result<StatusResponse, RpcError>,
+    ) -> EndpointReport {
+        EndpointReport {
+            endpoint,
+            address,
+            ip: None,
+            status,
+            read: None,
+            leases: None,
+            is_auth_enabled: None,
+            version: None,
+            metrics_page: Ok(Bytes::new()),
+            metrics_time: None,
+            metrics: Err(ProbeError::NoMetricsOnClientPort),
+            certificates: Vec::new(),
+        }
+    }
+
+    /// Returns the ids of the cluster and the member, as far as the endpoint told them.
+    fn ids(&self) -> (Option<u64>, Option<u64>) {
+        if let Ok(status) = &self.status {
+            let header = status.header.unwrap_or_default();
+            return (Some(header.cluster_id), Some(header.member_id));
+        }
+        let metrics = self.metrics.as_ref().ok();
+        let id = metrics.and_then(|metrics| metrics.info("etcd_server_id", "server_id"));
+        (None, id.and_then(|id| u64::from_str_radix(id, 16).ok()))
+    }
+
+    /// Returns why no server answered.
+    fn error(&self) -> Option<String> {
+        match &self.status {
+            Err(RpcError::Rejected { .. }) | Ok(_) => None,
+            Err(error) if self.metrics.is_err() && self.version.is_none() => {
+                Some(cause(error).to_string())
+            }
+            // Without a leader nobody can log in.
+            Err(_) => None,
+        }
+    }
+}
+
+/// Returns why there is no response, for a table.
+pub(super) fn cause(error: &RpcError) -> ProbeError {
+    match error {
+        RpcError::Timeout { .. } => ProbeError::Deadline,
+        error => request_error(error),
+    }
+}
+
+/// Returns the state of the cluster. Without a list of the members, these are the servers that answered.
+pub(super) fn combine(
+    list: Option<&MemberListResponse>,
+    reports: &[EndpointReport],
+    address_of: impl Fn(&str) -> Option<PeerAddress>,
+) -> ClusterState {
+    let mut state = ClusterState::default();
+    let listed_id = list.and_then(|list| list.header).map(|header| header.cluster_id);
+    state.id = listed_id.or(reports.iter().find_map(|report| report.ids().0)).unwrap_or_default();
+    for member in list.iter().flat_map(|list| &list.members) {
+        state.members.push(MemberState {
+            id: member.id,
+            name: member.name.clone(),
+            is_learner: member.is_learner,
+            peer_urls: member.peer_ur_ls.clone(),
+            endpoints: member.client_ur_ls.iter().map(|url| EndpointState::new(url)).collect(),
+            role: if member.name.is_empty() { Role::NotStarted } else { Role::Down },
+            ..MemberState::default()
+        });
+    }
+    for report in reports {
+        let (cluster, id) = report.ids();
+        let is_other_cluster = cluster.is_some_and(|cluster| cluster != state.id);
+        let mut member = state.members.iter().position(|member| Some(member.id) == id);
+        if is_other_cluster {
+            member = None;
+        } else if member.is_none() && list.is_none() && report.error().is_none() {
+            member = Some(state.members.len());
+            state
+                .members
+                .push(MemberState { id: id.unwrap_or_default(), ..MemberState::default() });
+        }
+        let error = match (report.error(), id) {
+            (Some(error), _) => Some(error),
+            (None, _) if is_other_cluster => Some("this is another cluster".to_owned()),
+            (None, Some(_)) if member.is_none() => {
+                Some("this is no member of the cluster".to_owned())
+            }
+            (None, _) => None,
+        };
+        // The endpoint can be in the lists of several members, though it leads only to one.
+        let mut is_listed = false;
+        for (index, other) in state.members.iter_mut().enumerate() {
+            let mut endpoints = other.endpoints.iter_mut();
+            let same = |endpoint: &&mut EndpointState| {
+                address_of(&endpoint.url).as_ref() == Some(&report.address)
+            };
+            let Some(endpoint) = endpoints.find(same) else { continue };
+            endpoint.error = match member {
+                Some(member) if member != index => Some("another member answers here".to_owned()),
+                _ => error.clone(),
+            };
+            is_listed = true;
+            if error.is_none() && id.is_none() {
+                member = Some(index); // it tells this user nothing, but it answers
+            }
+        }
+        let endpoint = EndpointState { url: report.endpoint.clone(), error };
+        match member.map(|member| &mut state.members[member]) {
+            Some(member) => {
+                let is_known = |url: &str| address_of(url).as_ref() == Some(&report.address);
+                if !member.endpoints.iter().any(|endpoint| is_known(&endpoint.url)) {
+                    member.endpoints.push(endpoint);
+                }
+                if !member.is_up() {
+                    add_report(member, report);
+                    let shown = certificates::of_connection(member, &report.certificates);
+                    state.certificates.extend(shown);
+                    state.certificates.extend(certificates::of_metrics(member));
+                }
+            }
+            None if !is_listed => state.other_endpoints.push(endpoint),
+            None => {}
+        }
+        if report.status.as_ref().is_err_and(|error| error.is(ServerErrorKind::NoUser)) {
+            state.is_auth_enabled = Some(true);
+        }
+        if let Ok(status) = report.status.as_ref()
+            && !is_other_cluster
+        {
+            state.revision = state.revision.max(status.header.unwrap_or_default().revision);
+            for alarm in status.errors.iter().filter_map(|error| parse_alarm(error)) {
+                if !state.alarms.contains(&alarm) {
+                    state.alarms.push(alarm);
+                }
+            }
+            state.leases = state.leases.or(report.leases);
+            state.is_auth_enabled = state.is_auth_enabled.or(report.is_auth_enabled);
+        }
+    }
+    state.members.sort_by(|a, b| (&a.name, a.id).cmp(&(&b.name, b.id)));
+    state
+}
+
+fn add_report(member: &mut MemberState, report: &EndpointReport) {
+    member.role = Role::Unknown;
+    if let Ok(status) = &report.status {
+        add_status(member, status);
+    }
+    if let Err(RpcError::Rejected { message, .. }) = &report.status {
+        member.status_error = Some(message.clone());
+    }
+    match &report.metrics {
+        Ok(metrics) => member.add_metrics(metrics.clone()),
+        Err(error) => member.metrics_error = Some(error.to_string()),
+    }
+    member.is_learner |= member.role == Role::Learner;
+    member.metrics_time = report.metrics_time;
+    member.ip = report.ip;
+    member.read.clone_from(&report.read);
+    member.version = match (&report.version, &report.status) {
+        (Some((version, _)), _) => Some(version.clone()),
+        (None, Ok(status)) => Some(status.version.clone()),
+        (None, Err(_)) => None,
+    };
+    member.clock = report.version.as_ref().and_then(|(_, clock)| *clock);
+}
+
+/// Takes over what the member says about itmember.
+fn add_status(member: &mut MemberState, status: &StatusResponse) {
+    let id = status.header.unwrap_or_default().member_id;
+    member.role = match status {
+        StatusResponse { leader: 0, .. } => Role::NoLeader,
+        StatusResponse { leader, .. } if *leader == id => Role::Leader,
+        StatusResponse { is_learner: true, .. } => Role::Learner,
+        _ => Role::Follower,
+    };
+    member.leader = Some(status.leader).filter(|leader| *leader != 0);
+    member.db_size = u64::try_from(status.db_size).ok();
+    member.db_size_in_use = u64::try_from(status.db_size_in_use).ok().filter(|size| *size > 0);
+    member.quota = u64::try_from(status.db_size_quota).ok().filter(|quota| *quota > 0);
+    member.commit_index = Some(status.raft_index);
+    member.applied_index = Some(status.raft_applied_index);
+}
+
+/// Parses an alarm in the text form of etcd's message, as the status of a member has it.
+fn parse_alarm(error: &str) -> Option<Alarm> {
+    let rest = error.trim().strip_prefix("memberID:")?;
+    let (member, kind) = rest.split_once(" alarm:")?;
+    Some(Alarm { member: member.parse().ok()?, kind: kind.trim().to_owned() })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::rpc::api::etcdserverpb::{Member, ResponseHeader};
+
+    fn address(url: &str) -> Option<PeerAddress> {
+        PeerAddress::parse(&format!("http://{}", url.trim_start_matches("http://")))
+    }
+
+    fn member(id: u64, name: &str, urls: &[&str]) -> Member {
+        let client_ur_ls = urls.iter().map(ToString::to_string).collect();
+        Member { id, name: name.to_owned(), client_ur_ls, ..Member::default() }
+    }
+
+    fn report(endpoint: &str, cluster_id: u64, member_id: u64) -> EndpointReport {
+        let header = ResponseHeader { cluster_id, member_id, ..ResponseHeader::default() };
+        let status =
+            StatusResponse { header: Some(header), leader: 1, ..StatusResponse::default() };
+        EndpointReport::new(endpoint.to_owned(), address(endpoint).unwrap(), Ok(status))
+    }
+
+    fn unreachable_report(endpoint: &str) -> EndpointReport {
+        let attempts = vec![(endpoint.to_owned(), "Connection refused (os error 111)".to_owned())];
+        let error = RpcError::Unreachable { attempts };
+        EndpointReport::new(endpoint.to_owned(), address(endpoint).unwrap(), Err(error))
+    }
+
+    /// Returns a line for each member, and one for the other endpoints.
+    fn described(state: &ClusterState) -> Vec<String> {
+        let endpoints = |endpoints: &[EndpointState]| -> String {
+            let texts = endpoints.iter().map(|EndpointState { url, error }| match error {
+                Some(error) => format!(" {url}: {error}"),
+                None => format!(" {url}"),
+            });
+            texts.collect()
+        };
+        let members = state.members.iter().map(|member| {
+            format!("{} {}{}", member.label(), member.role.name(), endpoints(&member.endpoints))
+        });
+        members.chain([format!("others{}", endpoints(&state.other_endpoints))]).collect()
+    }
+
+    #[test]
+    fn alarms_are_read_from_the_status() {
+        let alarm = Alarm { member: 12_280_890_972_713_573_414, kind: "NOSPACE".to_owned() };
+        assert_eq!(parse_alarm("memberID:12280890972713573414 alarm:NOSPACE "), Some(alarm));
+        assert_eq!(parse_alarm("etcdserver: no leader"), None);
+    }
+
+    #[test]
+    fn endpoints_are_assigned_to_members() {
+        let list = MemberListResponse {
+            header: Some(ResponseHeader { cluster_id: 7, ..ResponseHeader::default() }),
+            members: vec![
+                member(2, "n2", &["http://localhost:1"]),
+                member(1, "n1", &["http://localhost:1"]),
+                member(3, "n3", &["http://c:1"]),
+                member(4, "", &[]),
+            ],
+        };
+        let reports = [
+            report("a:1", 7, 1),
+            report("http://localhost:1", 7, 2),
+            unreachable_report("http://c:1"),
+            report("d:1", 8, 1),
+            report("e:1", 7, 9),
+            unreachable_report("f:1"),
+        ];
+        assert_eq!(
+            described(&combine(Some(&list), &reports, address)),
+            [
+                "4 not started",
+                "n1 leader http://localhost:1: another member answers here a:1",
+                "n2 follower http://localhost:1",
+                "n3 down http://c:1: Connection refused",
+                "others d:1: this is another cluster e:1: this is no member of the cluster \
+                 f:1: Connection refused",
+            ]
+        );
+    }
+
+    #[test]
+    fn without_a_list_the_members_are_those_that_answer() {
+        let reports = [unreachable_report("b:1"), report("a:1", 7, 1), report("a:2", 7, 1)];
+        assert_eq!(
+            described(&combine(None, &reports, address)),
+            ["1 leader a:1 a:2", "others b:1: Connection refused"]
+        );
+    }
+
+    #[test]
+    fn a_member_answers_though_it_refuses_the_user() {
+        let list = MemberListResponse { header: None, members: vec![member(1, "n1", &["a:1"])] };
+        let refused = |metrics: Result<Metrics, ProbeError>| {
+            let error = RpcError::Rejected {
+                endpoint: "a:1".to_owned(),
+                code: tonic::Code::InvalidArgument,
+                message: "etcdserver: user name is empty".to_owned(),
+            };
+            EndpointReport {
+                metrics,
+                ..EndpointReport::new("a:1".to_owned(), address("a:1").unwrap(), Err(error))
+            }
+        };
+        let metrics = "etcd_server_id{server_id=\"1\"} 1\netcd_server_has_leader 1\n";
+        for (metrics, role) in [
+            (Err(ProbeError::NoMetricsOnClientPort), "unknown"),
+            (Ok(Metrics::parse(metrics)), "follower"),
+        ] {
+            let state = combine(Some(&list), &[refused(metrics)], address);
+            assert_eq!(described(&state), [format!("n1 {role} a:1"), "others".to_owned()]);
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! `callboard backup now`: has the leader store a full copy in the backup.
+
+use crate::{
+    cluster::members,
+    context::Context,
+    error::CommandError,
+    output::responses::Confirmation,
+    rpc::api::{callboardpb::StoreCopyRequest, etcdserverpb::StatusRequest},
+};
+
+/// Store a full copy in the backup that the members make
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  callboard backup now")]
+pub struct BackupNowArgs {}
+
+/// Runs the command.
+pub async fn run(context: &Context, _args: BackupNowArgs) -> Result<(), CommandError> {
+    let client = context.client().await?;
+    let timeout = context.global.command_timeout();
+    // The leader need not be among the endpoints of the user.
+    let mut endpoints = client.endpoints().to_vec();
+    endpoints.extend(members::endpoints(context, true).await?);
+    for endpoint in &endpoints {
+        let Ok(status) = client.call_endpoint(endpoint, StatusRequest {}, timeout).await else {
+            continue;
+        };
+        if status.header.is_some_and(|header| header.member_id == status.leader) {
+            let request = StoreCopyRequest {};
+            let response = client.call_endpoint(endpoint, request, COPY_TIMEOUT).await?;
+            let message = format!("stored {}", response.name);
+            return context.print(&Confirmation { message, header: None, response });
+        }
+    }
+    let error = CommandError::failure("the leader does not answer");
+    Err(error.with_hint("`callboard status` shows which members do"))
+}
+
+/// A large copy takes its time.
+const COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_hours(6);

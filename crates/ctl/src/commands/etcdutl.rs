@@ -1,0 +1,108 @@
+//! The commands of `etcdutl`, which work with files and need no server.
+
+use std::path::PathBuf;
+
+use clap::{Parser, Subcommand};
+use serde::Serialize;
+
+use crate::{
+    commands::snapshot::{self, SnapshotArgs},
+    context::Context,
+    error::CommandError,
+    local_data::KeyspaceHash,
+    output::{Report, Table, Text, to_json},
+    settings::GlobalArgs,
+};
+
+/// Work with the files of members that are not running
+#[derive(Debug, Parser)]
+#[command(name = "etcdutl", disable_help_subcommand = true)]
+pub struct UtilityLine {
+    /// The command.
+    #[command(subcommand)]
+    pub command: UtilityCommand,
+    /// The options that all commands have.
+    #[command(flatten)]
+    pub global: GlobalArgs,
+}
+
+/// A command with its arguments.
+#[derive(Debug, Subcommand)]
+pub enum UtilityCommand {
+    /// Inspect and restore a copy of all data
+    Snapshot(SnapshotArgs),
+    /// Release unused space of a data directory
+    Defrag {
+        /// The data directory
+        #[arg(long, value_name = "DIR")]
+        data_dir: PathBuf,
+    },
+    /// Hash the keyspace of a snapshot
+    Hashkv {
+        /// The file
+        file: PathBuf,
+        /// The revision up to which keys are hashed. 0: the last one
+        #[arg(long, default_value_t = 0)]
+        rev: i64,
+    },
+}
+
+/// Runs a command.
+pub async fn run(context: &Context, command: UtilityCommand) -> Result<(), CommandError> {
+    match command {
+        UtilityCommand::Snapshot(args) => snapshot::run(context, args).await,
+        UtilityCommand::Defrag { data_dir } => {
+            if !data_dir.join("member").is_dir() {
+                let message =
+                    format!("{} is not the data directory of a member", data_dir.display());
+                return Err(CommandError::failure(message));
+            }
+            // Files of the log are reused, and a snapshot has no unused space.
+            Ok(())
+        }
+        UtilityCommand::Hashkv { file, rev } => {
+            let hash = context.local_data.hash_kv(&file, rev)?;
+            context.print(&hash)
+        }
+    }
+}
+
+/// etcd's JSON of a hash.
+#[derive(Serialize)]
+struct HashJson {
+    hash: u32,
+    #[serde(rename = "hashRevision")]
+    revision: i64,
+    #[serde(rename = "compactRevision")]
+    compact_revision: i64,
+}
+
+impl KeyspaceHash {
+    fn cells(&self) -> [String; 3] {
+        [self.hash.to_string(), self.revision.to_string(), self.compact_revision.to_string()]
+    }
+}
+
+impl Report for KeyspaceHash {
+    fn simple(&self, text: &mut Text) {
+        text.data_line(self.cells().join(", ").as_bytes());
+    }
+
+    fn fields(&self, text: &mut Text) -> Option<()> {
+        text.field("Hash", self.hash);
+        text.field("Hash revision", self.revision);
+        text.field("Compact revision", self.compact_revision);
+        Some(())
+    }
+
+    fn table(&self) -> Option<Table> {
+        let headings = ["hash", "hash revision", "compact revision"];
+        let headings = headings.map(str::to_owned).to_vec();
+        Some(Table { headings, rows: vec![self.cells().to_vec()] })
+    }
+
+    fn json(&self) -> Option<String> {
+        let KeyspaceHash { hash, revision, compact_revision } = *self;
+        to_json(&HashJson { hash, revision, compact_revision })
+    }
+}

@@ -1,0 +1,110 @@
+//! Parses arguments of several commands: numbers, lease ids, keys.
+
+use std::{ffi::OsString, num::IntErrorKind, os::unix::ffi::OsStrExt as _};
+
+use bytes::Bytes;
+use callboard_common::go_values;
+
+use crate::{error::CommandError, output::go_quoted, settings::Program};
+
+/// Returns the arguments if there are `N`. Otherwise `message` is the error.
+pub fn exactly<T, const N: usize>(args: Vec<T>, message: &str) -> Result<[T; N], CommandError> {
+    args.try_into().map_err(|_| CommandError::arguments(message))
+}
+
+/// Refuses arguments that have no meaning. Under the name `etcdctl` they are ignored.
+pub fn reject_extra(program: Program, args: &[String], hint: &str) -> Result<(), CommandError> {
+    match args.first() {
+        Some(argument) if program == Program::Callboard => {
+            let message = format!("unexpected argument {argument:?}");
+            Err(CommandError::arguments(message).with_hint(hint))
+        }
+        _ => Ok(()),
+    }
+}
+
+/// Why an argument is not a valid number.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum NumberError {
+    /// The text is not a number. The message is that of Go's `strconv.ParseInt`.
+    #[error("strconv.ParseInt: parsing {}: invalid syntax", go_quoted(.0.as_bytes()))]
+    Syntax(String),
+    /// The number does not fit in 64 bits. The message is that of Go's `strconv.ParseInt`.
+    #[error("strconv.ParseInt: parsing {}: value out of range", go_quoted(.0.as_bytes()))]
+    OutOfRange(String),
+    /// The value of an option is not a number.
+    #[error("a number is expected")]
+    NotANumber,
+    /// The text is neither a number nor a duration.
+    #[error("a number of seconds is expected, or a duration like 10m")]
+    NotSeconds,
+}
+
+/// Parses a number as Go's `strconv.ParseInt` does.
+pub fn parse_number(text: &str, radix: u32) -> Result<i64, NumberError> {
+    i64::from_str_radix(text, radix).map_err(|error| match error.kind() {
+        IntErrorKind::PosOverflow | IntErrorKind::NegOverflow => {
+            NumberError::OutOfRange(text.to_owned())
+        }
+        _ => NumberError::Syntax(text.to_owned()),
+    })
+}
+
+/// Parses the id of a lease, a hexadecimal number. People may copy it with `0x` or blanks.
+pub fn parse_lease_id(text: &str) -> Result<i64, CommandError> {
+    let digits = text.trim();
+    let digits = digits.strip_prefix("0x").or(digits.strip_prefix("0X")).unwrap_or(digits);
+    parse_number(digits, 16).map_err(|error| {
+        let message = format!("bad lease ID ({error}), expecting ID in Hex");
+        CommandError::arguments(message)
+            .with_hint("`callboard lease list` prints the ids of all leases")
+    })
+}
+
+/// Returns an argument as the bytes of a key or value.
+pub fn to_bytes(argument: &OsString) -> Bytes {
+    Bytes::copy_from_slice(argument.as_bytes())
+}
+
+/// Parses the number of an option, in any notation that Go knows.
+pub fn parse_option_number(text: &str) -> Result<i64, NumberError> {
+    go_values::parse_i64(text.trim()).ok_or(NumberError::NotANumber)
+}
+
+/// Parses a number of seconds, or a duration like `10m`.
+pub fn parse_seconds(text: &str) -> Result<i64, NumberError> {
+    if let Some(seconds) = go_values::parse_i64(text.trim()) {
+        return Ok(seconds);
+    }
+    let duration = go_values::parse_duration(text.trim());
+    let duration = duration.ok_or(NumberError::NotSeconds)?;
+    Ok(duration.as_secs_f64().ceil() as i64)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn numbers_are_refused_in_the_words_of_go() {
+        assert_eq!(parse_number("-7", 10), Ok(-7));
+        let refused = |text| parse_number(text, 10).unwrap_err().to_string();
+        assert_eq!(refused("x\n"), r#"strconv.ParseInt: parsing "x\n": invalid syntax"#);
+        assert_eq!(
+            refused("9223372036854775808"),
+            r#"strconv.ParseInt: parsing "9223372036854775808": value out of range"#
+        );
+    }
+
+    #[test]
+    fn lease_ids_are_hexadecimal() {
+        for text in ["694d5765fc71500b", " 0x694D5765FC71500B\r\n"] {
+            assert_eq!(parse_lease_id(text).unwrap(), 0x694d_5765_fc71_500b);
+        }
+        let refused = parse_lease_id("lease").unwrap_err().message;
+        assert_eq!(
+            refused,
+            r#"bad lease ID (strconv.ParseInt: parsing "lease": invalid syntax), expecting ID in Hex"#
+        );
+    }
+}

@@ -1,0 +1,92 @@
+//! Asks for passwords: on the terminal without showing them, and otherwise as lines of standard input.
+
+use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
+
+use crate::{error::CommandError, rpc::client::Credentials, settings::Program};
+
+/// Returns the credentials of the options `--user`, which may be `NAME:PASSWORD`, and `--password`. A missing password
+/// is asked for. `None`: there is no user.
+pub fn credentials(
+    program: Program,
+    user: Option<&str>,
+    password: Option<&str>,
+    prompt: &str,
+) -> Result<Option<Credentials>, CommandError> {
+    let Some(user) = user.filter(|user| !user.is_empty()) else {
+        return Ok(None);
+    };
+    let (name, password) = match (password.filter(|it| !it.is_empty()), user.split_once(':')) {
+        (Some(password), _) => (user, password.to_owned()),
+        (None, Some((name, password))) => (name, password.to_owned()),
+        (None, None) => (user, ask(program, prompt)?),
+    };
+    Ok(Some(Credentials { name: name.to_owned(), password }))
+}
+
+/// Asks for the password of a user that exists.
+pub fn ask(program: Program, prompt: &str) -> Result<String, CommandError> {
+    let failed = |error: io::Error| CommandError::io("cannot read the password", &error);
+    if io::stdin().is_terminal() {
+        return rpassword::prompt_password(prompt).map_err(failed);
+    }
+    // etcdctl writes its question to standard output, where scripts may expect it.
+    let mut output: Box<dyn io::Write> = match program {
+        Program::Callboard => Box::new(io::stderr()),
+        Program::Etcdctl | Program::Etcdutl => Box::new(io::stdout()),
+    };
+    _ = write!(output, "{prompt}").and_then(|()| output.flush());
+    let password = read_line();
+    _ = writeln!(output);
+    password
+}
+
+/// Asks twice for the new password of a user.
+pub fn ask_for_new(program: Program, user: &str) -> Result<String, CommandError> {
+    let password = ask(program, &format!("Password of {user}: "))?;
+    if password.is_empty() {
+        return Err(CommandError::arguments("empty password"));
+    }
+    let prompt = format!("Type password of {user} again for confirmation: ");
+    if ask(program, &prompt)? != password {
+        return Err(CommandError::arguments("given passwords are different"));
+    }
+    Ok(password)
+}
+
+/// Reads a new password from standard input, without a question.
+pub fn read_new(program: Program) -> Result<String, CommandError> {
+    let line = read_line()?;
+    if program != Program::Callboard {
+        // etcdctl takes the first word, and accepts that there is none.
+        return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
+    }
+    if line.is_empty() {
+        let error = CommandError::arguments("empty password");
+        return Err(error.with_hint("write it to standard input, as one line"));
+    }
+    Ok(line)
+}
+
+/// Reads a line. It may come from a file with a byte order mark or the line ends of Windows.
+fn read_line() -> Result<String, CommandError> {
+    let mut line = String::new();
+    let read = io::stdin().lock().read_line(&mut line);
+    read.map_err(|error| CommandError::io("cannot read the password", &error))?;
+    Ok(without_line_marks(&line).to_owned())
+}
+
+fn without_line_marks(line: &str) -> &str {
+    line.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n'])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_password_keeps_its_blanks() {
+        for line in ["a b ", "a b \n", "a b \r\n", "\u{feff}a b \r\n"] {
+            assert_eq!(without_line_marks(line), "a b ");
+        }
+    }
+}

@@ -1,0 +1,164 @@
+//! What a document changes in the store, and how that is written.
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, stream};
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    keys::{
+        folders::{range_of, shown},
+        range::Pages,
+        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, read_keys},
+    },
+    output::diff::{DiffSummary, KeyDiff},
+    progress::Progress,
+    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+};
+
+/// The number of transactions that are sent at the same time if their order does not matter.
+const PARALLEL_TRANSACTIONS: usize = 8;
+
+/// A key that is to be changed.
+#[derive(Clone, Debug, PartialEq)]
+pub struct PlannedChange {
+    /// The key.
+    pub key: Bytes,
+    /// The key as it is in the store.
+    pub before: Option<KeyValue>,
+    /// The new value, or `None` to delete the key.
+    pub after: Option<Bytes>,
+    /// The lease for the new value; 0: none.
+    pub lease: i64,
+}
+
+impl PlannedChange {
+    /// Returns the difference that the change makes.
+    pub fn difference(&self) -> KeyDiff<'_> {
+        let before = self.before.as_ref().map(|key| &key.value[..]);
+        KeyDiff { key: &self.key, before, after: self.after.as_deref() }
+    }
+
+    fn write(&self, is_guarded: bool) -> Write {
+        let revision = self.before.as_ref().map_or(0, |before| before.mod_revision);
+        Write {
+            key: self.key.clone(),
+            value: self.after.clone(),
+            lease: self.lease,
+            expected_revision: is_guarded.then_some(revision),
+        }
+    }
+}
+
+/// Counts changes.
+pub fn summary(changes: &[PlannedChange]) -> DiffSummary {
+    let mut summary = DiffSummary::default();
+    for change in changes {
+        summary.add(&change.difference());
+    }
+    summary
+}
+
+/// Returns the changes that give `entries`, which are in the order of their keys, their values.
+pub async fn to_write(
+    context: &Context,
+    entries: Vec<(Bytes, Bytes)>,
+) -> Result<Vec<PlannedChange>, CommandError> {
+    let progress = Progress::counting(context, entries.len() as u64, "Comparing");
+    let mut changes = Vec::new();
+    for entries in entries.chunks(OPERATIONS_MAX) {
+        let keys = entries.iter().map(|(key, _)| key.clone());
+        let before = read_keys(context, keys, 0).await?;
+        for ((key, value), before) in entries.iter().zip(before) {
+            if before.as_ref().is_none_or(|before| before.value != value) {
+                changes.push(PlannedChange {
+                    key: key.clone(),
+                    before,
+                    after: Some(value.clone()),
+                    lease: 0,
+                });
+            }
+        }
+        progress.add(entries.len() as u64);
+    }
+    Ok(changes)
+}
+
+/// Returns the changes that delete all other keys than `entries` in a folder. Keys with a lease stay: they belong to
+/// programs that are running, and end with them.
+pub async fn to_delete(
+    context: &Context,
+    folder: &Bytes,
+    entries: &[Bytes],
+) -> Result<Vec<PlannedChange>, CommandError> {
+    let request = RangeRequest { keys_only: true, ..range_of(folder) };
+    let mut pages = Pages::new(context, request);
+    let mut keys = Vec::new();
+    while let Some(page) = pages.next().await? {
+        let outdated = page.kvs.into_iter().filter(|key_value| {
+            key_value.lease == 0 && entries.binary_search(&key_value.key).is_err()
+        });
+        keys.extend(outdated.map(|key_value| key_value.key));
+    }
+    let mut changes = Vec::new();
+    for keys in keys.chunks(OPERATIONS_MAX) {
+        let before = read_keys(context, keys.iter().cloned(), 0).await?;
+        let before = before.into_iter().flatten().filter(|key_value| key_value.lease == 0);
+        changes.extend(before.map(|before| PlannedChange {
+            key: before.key.clone(),
+            before: Some(before),
+            after: None,
+            lease: 0,
+        }));
+    }
+    Ok(changes)
+}
+
+/// Makes the changes in as few transactions as possible. If `is_guarded`, these are made one after the other, and each
+/// fails if one of its keys has changed since it was compared.
+pub async fn write(
+    context: &Context,
+    changes: &[PlannedChange],
+    is_guarded: bool,
+) -> Result<(), CommandError> {
+    let progress = Progress::counting(context, changes.len() as u64, "Writing");
+    let mut rest = changes;
+    let transactions = std::iter::from_fn(|| {
+        let mut transaction = Transaction::default();
+        let count = rest.iter().take_while(|change| transaction.add(&[change.write(is_guarded)]));
+        let (changes, after) = rest.split_at(count.count());
+        rest = after;
+        (!changes.is_empty()).then_some((changes, transaction))
+    });
+    let parallel = if is_guarded { 1 } else { PARALLEL_TRANSACTIONS };
+    let mut outcomes = stream::iter(transactions)
+        .map(|(changes, transaction)| async move { (changes, transaction.commit(context).await) })
+        .buffered(parallel);
+    let mut written = 0;
+    while let Some((changed, outcome)) = outcomes.next().await {
+        let error = match outcome {
+            Ok(Outcome::Written { .. }) => {
+                written += changed.len();
+                progress.add(changed.len() as u64);
+                continue;
+            }
+            Ok(Outcome::Conflict { keys }) => {
+                let first = shown(keys.first().unwrap_or(&changed[0].key));
+                let message = match keys.len() {
+                    0 | 1 => format!("{first} has changed meanwhile"),
+                    count => format!("{first} and {} more have changed meanwhile", count - 1),
+                };
+                CommandError::failure(message).with_hint("run the command again")
+            }
+            Err(error) => {
+                let first = shown(&changed[0].key);
+                error.with_hint(format!("the failed transaction begins with {first}"))
+            }
+        };
+        return Err(match (written, changes.len()) {
+            (0, _) if is_guarded => error.with_hint("nothing is written"),
+            (_, total) => error.with_hint(format!("{written} of {total} keys are written")),
+        });
+    }
+    Ok(())
+}

@@ -1,0 +1,369 @@
+//! Earlier values of keys, as far back as the server has not compacted them.
+
+use std::{cmp::Ordering, collections::VecDeque, time::Duration};
+
+use bytes::Bytes;
+use tokio::time::{Instant, sleep};
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    keys::{
+        cursor::Cursor,
+        folders::{self, KeyOrPrefix, range_of},
+        transactions::{OPERATIONS_MAX, read_keys},
+        watcher::Watcher,
+    },
+    output::diff::KeyDiff,
+    rpc::{
+        api::{
+            etcdserverpb::{RangeRequest, StatusRequest, WatchCreateRequest, WatchResponse},
+            mvccpb::{Event, KeyValue, event::EventType},
+        },
+        server_error::ServerErrorKind,
+    },
+};
+
+/// How long to wait for the first event of servers that do not tell whether there are any.
+const QUIET_TIME: Duration = Duration::from_secs(2);
+/// The number of revisions of which etcd sends events at once.
+const ETCD_BATCH_REVISIONS: usize = 1000;
+/// The longest pause between two questions for the progress of a watch.
+const PROGRESS_INTERVAL_MAX: Duration = Duration::from_millis(200);
+
+/// A key or a folder with a history.
+#[derive(Clone, Debug, PartialEq)]
+pub struct HistoryTarget {
+    /// The key, or the prefix of the folder.
+    pub name: Bytes,
+    /// Whether it is a folder.
+    pub is_folder: bool,
+}
+
+impl HistoryTarget {
+    /// Finds the key or folder with a name in the first of some revisions that has it.
+    pub async fn find(
+        context: &Context,
+        name: &Bytes,
+        revisions: &[i64],
+    ) -> Result<Option<HistoryTarget>, CommandError> {
+        let mut folder = None;
+        for &revision in revisions {
+            match folders::find(context, name, revision).await {
+                Ok(Some(KeyOrPrefix::Key(_))) => {
+                    return Ok(Some(HistoryTarget { name: name.clone(), is_folder: false }));
+                }
+                Ok(Some(KeyOrPrefix::Folder { prefix, .. })) => folder = Some(prefix),
+                Ok(None) => {}
+                Err(error) => return Err(explain(context, error).await),
+            }
+        }
+        Ok(folder.map(|name| HistoryTarget { name, is_folder: true }))
+    }
+
+    /// Returns a request for the key, or for all keys in the folder.
+    pub fn range(&self) -> RangeRequest {
+        if self.is_folder {
+            range_of(&self.name)
+        } else {
+            RangeRequest { key: self.name.clone(), ..RangeRequest::default() }
+        }
+    }
+}
+
+/// Whether a request failed because its revision is older than the history.
+pub fn is_compacted(error: &CommandError) -> bool {
+    error.server_error == Some(ServerErrorKind::Compacted)
+}
+
+/// Returns an error that tells which revisions there are, if the server does not have the wanted one.
+pub async fn explain(context: &Context, error: CommandError) -> CommandError {
+    if is_compacted(&error) {
+        let range = RangeRequest { key: Bytes::from_static(&[0]), ..RangeRequest::default() };
+        let oldest = read_events(context, &range, 1, None, |_| {}).await;
+        if let Ok(Some(oldest)) = oldest {
+            let message = format!("the history begins at revision {oldest}, after a compaction");
+            return CommandError::failure(message);
+        }
+    } else if error.server_error == Some(ServerErrorKind::FutureRevision) {
+        let request = RangeRequest { count_only: true, ..range_of(&Bytes::from_static(b"/")) };
+        if let Ok(response) = context.call(request).await {
+            let revision = response.header.map_or(0, |header| header.revision);
+            return CommandError::failure(format!("the present revision is only {revision}"));
+        }
+    }
+    error
+}
+
+/// A key that differs between two revisions.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ChangedKey {
+    /// The key.
+    pub key: Bytes,
+    /// The key at the first revision.
+    pub before: Option<KeyValue>,
+    /// The key at the second revision.
+    pub after: Option<KeyValue>,
+}
+
+impl ChangedKey {
+    /// Returns the difference of the values.
+    pub fn difference(&self) -> KeyDiff<'_> {
+        fn value(key_value: Option<&KeyValue>) -> Option<&[u8]> {
+            key_value.map(|key_value| &key_value.value[..])
+        }
+        let (before, after) = (value(self.before.as_ref()), value(self.after.as_ref()));
+        KeyDiff { key: &self.key, before, after }
+    }
+}
+
+/// Finds the keys with different values at two revisions. Only the values of keys that were written between them are
+/// read.
+pub struct RevisionDiff<'a> {
+    context: &'a Context,
+    before: Cursor<'a>,
+    after: Cursor<'a>,
+}
+
+impl<'a> RevisionDiff<'a> {
+    /// Compares a key or folder at two revisions. The second one may be 0 for the present.
+    pub fn new(
+        context: &'a Context,
+        target: &HistoryTarget,
+        before: i64,
+        after: i64,
+    ) -> RevisionDiff<'a> {
+        let cursor = |revision| {
+            let request = RangeRequest { revision, keys_only: true, ..target.range() };
+            Cursor::new(context, request)
+        };
+        RevisionDiff { context, before: cursor(before), after: cursor(after) }
+    }
+
+    /// Returns the first revision, which is known after the first changes.
+    pub fn first_revision(&self) -> i64 {
+        self.before.revision()
+    }
+
+    /// Returns the next changes, none at the end.
+    pub async fn next(&mut self) -> Result<Vec<ChangedKey>, CommandError> {
+        loop {
+            let keys = self.next_written().await?;
+            if keys.is_empty() {
+                return Ok(Vec::new());
+            }
+            let before = read_keys(self.context, keys.clone(), self.before.revision()).await?;
+            let after = read_keys(self.context, keys.clone(), self.after.revision()).await?;
+            let changes = keys.into_iter().zip(before).zip(after);
+            let changes: Vec<ChangedKey> = changes
+                .map(|((key, before), after)| ChangedKey { key, before, after })
+                .filter(|change| !change.difference().is_empty())
+                .collect();
+            if !changes.is_empty() {
+                return Ok(changes);
+            }
+        }
+    }
+
+    /// Returns the next keys that were written between the revisions.
+    async fn next_written(&mut self) -> Result<Vec<Bytes>, CommandError> {
+        let mut keys = Vec::new();
+        while keys.len() < OPERATIONS_MAX {
+            let order = match (self.before.peek().await?, self.after.peek().await?) {
+                (None, None) => break,
+                (Some(_), None) => Ordering::Less,
+                (None, Some(_)) => Ordering::Greater,
+                (Some(before), Some(after)) => before.key.cmp(&after.key),
+            };
+            let before = if order.is_le() { self.before.next().await? } else { None };
+            let after = if order.is_ge() { self.after.next().await? } else { None };
+            let revision = |key: &Option<KeyValue>| key.as_ref().map(|key| key.mod_revision);
+            if revision(&before) != revision(&after) {
+                keys.extend(before.or(after).map(|key| key.key));
+            }
+        }
+        Ok(keys)
+    }
+}
+
+/// Returns the last changes of a key or folder, the newest first. The number is limited unless `limit` is 0.
+pub async fn last_changes(
+    context: &Context,
+    target: &HistoryTarget,
+    limit: usize,
+) -> Result<Vec<Event>, CommandError> {
+    let is_complete = |events: &VecDeque<Event>| limit > 0 && events.len() >= limit;
+    let mut events = VecDeque::new();
+    // An existing key names the revision before which its previous value can be read.
+    let mut next_revision = 0;
+    while !target.is_folder && !is_complete(&events) {
+        let found = match read_keys(context, [target.name.clone()], next_revision).await {
+            Ok(mut found) => found.pop().flatten(),
+            Err(error) if is_compacted(&error) => return Ok(events.into()),
+            Err(error) => return Err(error),
+        };
+        let Some(key_value) = found else { break };
+        let is_new = key_value.version <= 1;
+        next_revision = key_value.mod_revision - 1;
+        events.push_back(Event { kv: Some(key_value), ..Event::default() });
+        if is_new || next_revision == 0 {
+            break;
+        }
+    }
+    if is_complete(&events) {
+        return Ok(events.into());
+    }
+    // Only a watch tells of deletions, and of keys that do not exist any more.
+    let end = events.back().map(revision_of);
+    let mut older = VecDeque::new();
+    let mut oldest = 1;
+    while let Some(compacted) = read_events(context, &target.range(), oldest, end, |event| {
+        older.push_back(event);
+        if limit > 0 && older.len() > limit - events.len() {
+            older.pop_front();
+        }
+    })
+    .await?
+    {
+        oldest = compacted;
+    }
+    events.extend(older.into_iter().rev());
+    Ok(events.into())
+}
+
+/// Returns the revision of an event.
+pub fn revision_of(event: &Event) -> i64 {
+    event.kv.as_ref().map_or(0, |key_value| key_value.mod_revision)
+}
+
+/// Whether an event is a deletion.
+pub fn is_deletion(event: &Event) -> bool {
+    event.r#type() == EventType::Delete
+}
+
+/// Calls `add` with all events from a revision on. Ends before the revision `end`, at which there is an event; without
+/// it at the present. Returns the oldest revision if `start` is compacted.
+async fn read_events(
+    context: &Context,
+    range: &RangeRequest,
+    start: i64,
+    end: Option<i64>,
+    mut add: impl FnMut(Event),
+) -> Result<Option<i64>, CommandError> {
+    let is_progress_exact = is_progress_exact(&context.call(StatusRequest {}).await?.version);
+    let mut watcher = Watcher::new(
+        context,
+        context.client().await?,
+        WatchCreateRequest {
+            key: range.key.clone(),
+            range_end: range.range_end.clone(),
+            start_revision: start,
+            fragment: true,
+            ..WatchCreateRequest::default()
+        },
+    );
+    let mut last_response = Instant::now();
+    let mut interval = Duration::from_millis(5);
+    let mut batch = RevisionCounter::default();
+    loop {
+        let response = tokio::select! {
+            response = watcher.next() => response?,
+            () = sleep(interval) => {
+                interval = (interval * 2).min(PROGRESS_INTERVAL_MAX);
+                watcher.request_progress();
+                if !is_progress_exact && last_response.elapsed() > QUIET_TIME {
+                    return Ok(None);
+                }
+                continue;
+            }
+        };
+        if response.canceled {
+            return match response.compact_revision {
+                0 => Err(CommandError::watch_ended(response.cancel_reason)),
+                oldest => Ok(Some(oldest)),
+            };
+        }
+        if response.events.is_empty() {
+            if is_progress_exact {
+                return Ok(None);
+            }
+            continue;
+        }
+        last_response = Instant::now();
+        let is_last = !is_progress_exact && batch.is_last(&response);
+        for event in response.events {
+            if end.is_some_and(|end| revision_of(&event) >= end) {
+                return Ok(None);
+            }
+            add(event);
+        }
+        if is_last {
+            return Ok(None);
+        }
+    }
+}
+
+/// Counts the revisions that etcd sends at once, perhaps in several fragments.
+#[derive(Debug, Default)]
+struct RevisionCounter {
+    revisions: usize,
+    last_revision: i64,
+}
+
+impl RevisionCounter {
+    /// Whether a response ends a batch that is the last one of the history.
+    fn is_last(&mut self, response: &WatchResponse) -> bool {
+        for event in &response.events {
+            self.revisions += usize::from(revision_of(event) != self.last_revision);
+            self.last_revision = revision_of(event);
+        }
+        if response.fragment {
+            return false;
+        }
+        std::mem::take(&mut self.revisions) < ETCD_BATCH_REVISIONS
+    }
+}
+
+/// Whether the answer to a question for progress means that all events were sent. Older versions of etcd answer at
+/// once, or not at all if there are no events.
+fn is_progress_exact(version: &str) -> bool {
+    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().unwrap_or(0));
+    let mut next = || numbers.next().unwrap_or(0);
+    match (next(), next(), next()) {
+        (3, 4, patch) => patch >= 31,
+        (3, 5, patch) => patch >= 13,
+        (major, minor, _) => (major, minor) >= (3, 6),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_versions_of_etcd_tell_their_progress() {
+        for version in ["3.4.31", "3.5.13", "3.6.0", "3.6.0-rc.1", "4.0"] {
+            assert!(is_progress_exact(version), "{version}");
+        }
+        for version in ["3.4.23", "3.5.1", "3.3.27", ""] {
+            assert!(!is_progress_exact(version), "{version}");
+        }
+    }
+
+    #[test]
+    fn a_batch_with_few_revisions_is_the_last() {
+        let event = |mod_revision| {
+            let kv = Some(KeyValue { mod_revision, ..KeyValue::default() });
+            Event { kv, ..Event::default() }
+        };
+        let response = |revisions: std::ops::Range<i64>, fragment| WatchResponse {
+            events: revisions.map(event).collect(),
+            fragment,
+            ..WatchResponse::default()
+        };
+        let mut batch = RevisionCounter::default();
+        assert!(!batch.is_last(&response(1..500, true)));
+        assert!(!batch.is_last(&response(499..1001, false)));
+        assert!(batch.is_last(&response(1001..1002, false)));
+    }
+}

@@ -1,0 +1,259 @@
+//! Leases that a command keeps alive, and the queues by which clients share a lock or elect a leader.
+//!
+//! Each client in a queue has a key below the name of the lock or election. The key that was created first has the
+//! lock. It is gone when its client releases it, or when the client's lease expires. Clients of etcd use the same keys.
+
+use std::{future::Future, time::Duration};
+
+use bytes::Bytes;
+use futures_util::stream;
+use tokio::time::{Instant, sleep, sleep_until, timeout};
+use tonic::Code;
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    keys::{range::prefix_end, watcher::Watcher},
+    output::without_control_characters,
+    rpc::{
+        RpcError,
+        api::{
+            Rpc,
+            etcdserverpb::{
+                Compare, LeaseGrantRequest, LeaseKeepAliveRequest, LeaseKeepAliveResponse,
+                LeaseRevokeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, TxnRequest,
+                WatchCreateRequest,
+                compare::{CompareResult, CompareTarget, TargetUnion},
+                range_request::{SortOrder, SortTarget},
+                request_op, response_op,
+            },
+            mvccpb::event::EventType,
+        },
+        client::Client,
+    },
+    system::signals::StopSignals,
+};
+
+/// The time to live of a session if the user does not choose one.
+pub const DEFAULT_TTL_SECONDS: i64 = 60;
+
+/// How long to wait after a renewal failed.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// How long the end of a session may take. After that, the lease expires by itself.
+const END_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Renews a lease each time when a third of its time to live has passed.
+pub struct LeaseRenewer<'a> {
+    client: &'a Client,
+    lease: i64,
+    next: Instant,
+    /// When the lease may have expired.
+    deadline: Instant,
+}
+
+impl LeaseRenewer<'_> {
+    /// Prepares to renew a lease, at once for the first time. The lease is given up if that takes longer than `ttl`.
+    pub fn new(client: &Client, lease: i64, ttl: Duration) -> LeaseRenewer<'_> {
+        let now = Instant::now();
+        LeaseRenewer { client, lease, next: now, deadline: now + ttl }
+    }
+
+    /// Waits until the lease was renewed. Returns `None` if it has expired or was revoked, and an error if no endpoint
+    /// renewed it in time.
+    pub async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, RpcError> {
+        sleep_until(self.next).await;
+        loop {
+            let started = Instant::now();
+            let endpoint = self.client.current_endpoint().to_owned();
+            // Leaves time to try another endpoint.
+            let limit = ((self.deadline - started) / 2).max(RETRY_DELAY);
+            let renewed = timeout(limit, renew(self.client, &endpoint, self.lease)).await;
+            let error = match renewed {
+                Ok(Ok(response)) if response.ttl <= 0 => return Ok(None),
+                Ok(Ok(response)) => {
+                    let ttl = Duration::from_secs(response.ttl as u64);
+                    self.next = started + ttl / 3;
+                    self.deadline = started + ttl;
+                    return Ok(Some(response));
+                }
+                Ok(Err(error)) => error,
+                Err(_) => {
+                    let attempts = vec![(endpoint.clone(), "no response".to_owned())];
+                    RpcError::Timeout { attempts, after: limit }
+                }
+            };
+            self.client.leave(&endpoint);
+            if Instant::now() + RETRY_DELAY >= self.deadline {
+                return Err(error);
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+}
+
+/// Renews a lease once. The time to live of the response is 0 if there is no such lease.
+pub async fn renew(
+    client: &Client,
+    endpoint: &str,
+    lease: i64,
+) -> Result<LeaseKeepAliveResponse, RpcError> {
+    let request = stream::iter([LeaseKeepAliveRequest { id: lease }]);
+    let mut responses = client.stream_from(endpoint, request).await?;
+    let response = responses.message().await.map_err(|status| client.failed(endpoint, &status))?;
+    response.ok_or_else(|| RpcError::Unreachable {
+        attempts: vec![(endpoint.to_owned(), "closed by the server".to_owned())],
+    })
+}
+
+/// A lease with the keys of this command. They are deleted when the command ends, or loses its connection for longer
+/// than the lease's time to live.
+pub struct LeaseSession<'a> {
+    context: &'a Context,
+    client: &'a Client,
+    lease: i64,
+    ttl: Duration,
+}
+
+/// A key that is the first of its queue.
+pub struct QueueHead {
+    /// The key.
+    pub key: Bytes,
+    /// A revision of the store at which the key was the first one.
+    pub revision: i64,
+}
+
+/// Returns the error after a signal that arrived while the command waited.
+pub fn interrupted() -> CommandError {
+    let explanation = Some("interrupted while waiting".to_owned());
+    CommandError { explanation, ..CommandError::failure("context canceled") }
+}
+
+impl<'a> LeaseSession<'a> {
+    /// Creates the lease. Fails if a signal arrives before that is done.
+    pub async fn start(
+        context: &'a Context,
+        ttl_seconds: i64,
+        signals: &mut StopSignals,
+    ) -> Result<LeaseSession<'a>, CommandError> {
+        let client = context.client().await?;
+        let granted = tokio::select! {
+            granted = context.call(LeaseGrantRequest { ttl: ttl_seconds, id: 0 }) => granted?,
+            _ = signals.next() => return Err(interrupted()),
+        };
+        let ttl = Duration::from_secs(granted.ttl.max(1) as u64);
+        Ok(LeaseSession { context, client, lease: granted.id, ttl })
+    }
+
+    /// Keeps the lease alive. Returns when it is lost.
+    pub fn lost(&self) -> impl Future<Output = ()> {
+        let mut renewer = LeaseRenewer::new(self.client, self.lease, self.ttl);
+        async move { while let Ok(Some(_)) = renewer.next().await {} }
+    }
+
+    /// Deletes the lease with its keys. A second signal cuts this short: the lease expires soon by itself.
+    pub async fn end(&self, signals: &mut StopSignals) {
+        tokio::select! {
+            _ = self.client.call(LeaseRevokeRequest { id: self.lease }, END_TIMEOUT) => (),
+            _ = signals.next() => (),
+        }
+    }
+
+    /// Adds a key to the queue `name`, and waits until it is the first one. Returns `None` if the lease expired.
+    pub async fn wait_turn(
+        &self,
+        name: &[u8],
+        value: Bytes,
+    ) -> Result<Option<QueueHead>, RpcError> {
+        let queue = [name, b"/"].concat();
+        let key = Bytes::from([&queue[..], format!("{:x}", self.lease).as_bytes()].concat());
+        let (created, revision) = self.join(&key, value).await?;
+        let earlier = RangeRequest {
+            range_end: prefix_end(&queue),
+            key: queue.into(),
+            max_create_revision: created - 1,
+            sort_target: SortTarget::Create.into(),
+            sort_order: SortOrder::Descend.into(),
+            limit: 1,
+            ..RangeRequest::default()
+        };
+        let mut has_waited = false;
+        loop {
+            let response = self.call(earlier.clone()).await?;
+            let Some(last) = response.kvs.first() else { break };
+            if !has_waited && self.context.output.is_for_person {
+                let last = without_control_characters(&last.key);
+                self.context
+                    .note(format_args!("waiting until {last} is released; Ctrl-C ends this"));
+            }
+            has_waited = true;
+            let header = response.header.unwrap_or_default();
+            self.wait_deleted(last.key.clone(), header.revision + 1).await?;
+        }
+        if !has_waited {
+            return Ok(Some(QueueHead { key, revision }));
+        }
+        let own = self.get(key.clone()).await?;
+        let revision = own.header.unwrap_or_default().revision;
+        Ok((!own.kvs.is_empty()).then_some(QueueHead { key, revision }))
+    }
+
+    /// Reads one key.
+    pub async fn get(&self, key: Bytes) -> Result<RangeResponse, RpcError> {
+        self.call(RangeRequest { key, ..RangeRequest::default() }).await
+    }
+
+    /// Creates a key. Returns the revision of its creation, and that of the store.
+    async fn join(&self, key: &Bytes, value: Bytes) -> Result<(i64, i64), RpcError> {
+        let put =
+            PutRequest { key: key.clone(), value, lease: self.lease, ..PutRequest::default() };
+        let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
+        // The key exists if the client sent this a second time, because the first response was lost.
+        let is_new = Compare {
+            key: key.clone(),
+            target: CompareTarget::Create.into(),
+            result: CompareResult::Equal.into(),
+            target_union: Some(TargetUnion::CreateRevision(0)),
+            ..Compare::default()
+        };
+        let request = TxnRequest {
+            compare: vec![is_new],
+            success: vec![RequestOp { request: Some(request_op::Request::RequestPut(put)) }],
+            failure: vec![RequestOp { request: Some(request_op::Request::RequestRange(get)) }],
+        };
+        let response = self.call(request).await?;
+        let revision = response.header.unwrap_or_default().revision;
+        let existing = match response.responses.into_iter().next().and_then(|op| op.response) {
+            Some(response_op::Response::ResponseRange(range)) => range.kvs.into_iter().next(),
+            _ => None,
+        };
+        Ok((existing.map_or(revision, |key_value| key_value.create_revision), revision))
+    }
+
+    async fn wait_deleted(&self, key: Bytes, start_revision: i64) -> Result<(), RpcError> {
+        let request = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
+        let mut watcher = Watcher::new(self.context, self.client, request);
+        loop {
+            let response = watcher.next().await?;
+            let mut events = response.events.iter();
+            // A canceled watch has been overtaken by a compaction: the caller looks at the key again.
+            if response.canceled || events.any(|event| event.r#type() == EventType::Delete) {
+                return Ok(());
+            }
+        }
+    }
+
+    /// Sends a request that may be sent more than once. It may take as long as the lease lives.
+    async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
+        let limit = self.ttl.max(self.context.global.command_timeout());
+        loop {
+            match self.client.call(request.clone(), limit).await {
+                Err(
+                    RpcError::Interrupted { .. }
+                    | RpcError::Rejected { code: Code::Unavailable, .. },
+                ) => sleep(RETRY_DELAY).await,
+                response => return response,
+            }
+        }
+    }
+}

@@ -1,0 +1,155 @@
+//! Revisions by time: `--to "10m ago"` instead of `--to 1234`. Only Callboard keeps the times of revisions.
+
+use std::collections::HashMap;
+
+use callboard_common::go_values;
+use jiff::{
+    Span, Timestamp, ZonedDateTime,
+    civil::{DateTime, Time},
+    tz::TimeZone,
+};
+use tonic::Code;
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    rpc::{
+        RpcError,
+        api::callboardpb::{RevisionTimesRequest, RevisionTimesResponse},
+    },
+};
+
+/// The most revisions in a request.
+const REVISIONS_MAX: usize = 1000;
+
+/// A point in the history of the store, given as a revision or as a time.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RevisionOrTime {
+    /// A revision.
+    Revision(i64),
+    /// A time.
+    Time(Timestamp),
+}
+
+/// Why a text is not a valid [`RevisionOrTime`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RevisionOrTimeError {
+    /// The revision is zero or negative.
+    #[error("the first revision is 1")]
+    RevisionNotPositive,
+    /// The text is neither a revision, a time nor a duration.
+    #[error("allowed: a revision like 1234, or a time like 10m, 14:30, 2026-01-31T14:30:00Z")]
+    Syntax,
+}
+
+impl RevisionOrTime {
+    /// Parses a revision, a time, or a duration before now.
+    pub fn parse(text: &str) -> Result<RevisionOrTime, RevisionOrTimeError> {
+        RevisionOrTime::parse_at(text, &ZonedDateTime::now())
+    }
+
+    fn parse_at(text: &str, now: &ZonedDateTime) -> Result<RevisionOrTime, RevisionOrTimeError> {
+        let text = text.trim();
+        if let Ok(revision) = text.parse::<i64>() {
+            let is_valid = revision > 0;
+            return is_valid
+                .then_some(RevisionOrTime::Revision(revision))
+                .ok_or(RevisionOrTimeError::RevisionNotPositive);
+        }
+        let ago = text.strip_suffix("ago").unwrap_or(text).trim();
+        let span = match go_values::parse_duration(ago) {
+            Some(duration) => Span::try_from(duration).ok(),
+            None => ago.parse::<Span>().ok(),
+        };
+        let local = |time: DateTime| time.to_zoned_datetime(now.time_zone().clone()).ok();
+        let time = if let Some(span) = span {
+            now.checked_sub(span.abs()).ok()
+        } else if let Ok(time) = text.parse::<Timestamp>() {
+            Some(time.to_zoned_datetime(TimeZone::UTC))
+        } else if let Ok(time) = text.parse::<DateTime>() {
+            local(time)
+        } else {
+            text.parse::<Time>().ok().and_then(|time| local(now.date().to_datetime(time)))
+        };
+        let time = time.ok_or(RevisionOrTimeError::Syntax)?;
+        Ok(RevisionOrTime::Time(time.timestamp()))
+    }
+
+    /// Returns the last revision that was made until this moment.
+    pub async fn revision(self, context: &Context) -> Result<i64, CommandError> {
+        let time = match self {
+            RevisionOrTime::Revision(revision) => return Ok(revision),
+            RevisionOrTime::Time(time) => time,
+        };
+        let last_until = i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
+        let request = RevisionTimesRequest { revisions: Vec::new(), last_until };
+        let found = send(context, request).await.map_err(|error| match error.code() {
+            Some(Code::Unimplemented) => {
+                CommandError::input("this server does not keep the times of revisions")
+                    .with_hint("give a revision; `callboard history` lists them")
+            }
+            Some(Code::OutOfRange) => {
+                CommandError::failure(format!("the history begins after {time}"))
+                    .with_hint("older changes are compacted")
+            }
+            _ => error.into(),
+        })?;
+        let found = found.revisions.first().map(|found| found.revision);
+        found.ok_or_else(|| CommandError::failure(format!("there is no revision until {time}")))
+    }
+}
+
+async fn send(
+    context: &Context,
+    request: RevisionTimesRequest,
+) -> Result<RevisionTimesResponse, RpcError> {
+    let client = match context.client().await {
+        Ok(client) => client,
+        Err(error) => return Err(RpcError::Settings(error.message)),
+    };
+    client.call(request, context.global.command_timeout()).await
+}
+
+/// Returns when revisions were made, as far as the server knows it.
+pub async fn times(context: &Context, revisions: &[i64]) -> HashMap<i64, Timestamp> {
+    let mut times = HashMap::new();
+    for revisions in revisions.chunks(REVISIONS_MAX) {
+        let request = RevisionTimesRequest { revisions: revisions.to_vec(), last_until: 0 };
+        let Ok(response) = send(context, request).await else { break };
+        times.extend(response.revisions.into_iter().filter_map(|found| {
+            let time = Timestamp::from_nanosecond(found.time.into()).ok()?;
+            Some((found.revision, time))
+        }));
+    }
+    times
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn moments_are_parsed_as_people_write_them() {
+        let now: ZonedDateTime = "2026-12-23T10:00:00+01:00[+01:00]".parse().unwrap();
+        for (text, expected) in [
+            ("10m", "2026-12-23T08:50:00Z"),
+            ("1h30m ago", "2026-12-23T07:30:00Z"),
+            ("2 days ago", "2026-12-21T09:00:00Z"),
+            ("09:15", "2026-12-23T08:15:00Z"),
+            ("2026-12-22", "2026-12-21T23:00:00Z"),
+            ("2026-12-22 14:30", "2026-12-22T13:30:00Z"),
+            ("2026-12-22T14:30:00Z", "2026-12-22T14:30:00Z"),
+        ] {
+            let time = expected.parse().unwrap();
+            assert_eq!(
+                RevisionOrTime::parse_at(text, &now),
+                Ok(RevisionOrTime::Time(time)),
+                "{text}"
+            );
+        }
+        assert_eq!(RevisionOrTime::parse_at(" 12 ", &now), Ok(RevisionOrTime::Revision(12)));
+        for text in ["", "0", "-3", "yesterday", "12:61"] {
+            assert!(RevisionOrTime::parse_at(text, &now).is_err(), "{text}");
+        }
+    }
+}

@@ -1,0 +1,181 @@
+//! Reads and changes many keys in as few transactions as possible.
+
+use bytes::Bytes;
+use prost::Message as _;
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    rpc::api::{
+        etcdserverpb::{
+            Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+            request_op::Request,
+            response_op::Response,
+        },
+        mvccpb::KeyValue,
+    },
+};
+
+/// The most operations of a transaction, with the default settings of a server.
+pub const OPERATIONS_MAX: usize = 128;
+/// The most bytes of a transaction. Servers accept 1.5 MiB by default, with some fields of their own.
+pub const BYTES_MAX: usize = (3 << 19) - (4 << 10);
+
+/// Reads up to [`OPERATIONS_MAX`] keys at a revision, 0 for the current one. Missing keys are `None`.
+pub async fn read_keys(
+    context: &Context,
+    keys: impl IntoIterator<Item = Bytes>,
+    revision: i64,
+) -> Result<Vec<Option<KeyValue>>, CommandError> {
+    let read = |key| RangeRequest { key, revision, ..RangeRequest::default() };
+    let success: Vec<RequestOp> =
+        keys.into_iter().map(|key| operation(Request::RequestRange(read(key)))).collect();
+    if success.is_empty() {
+        return Ok(Vec::new());
+    }
+    let response = context.call(TxnRequest { success, ..TxnRequest::default() }).await?;
+    let values = response.responses.into_iter().map(|response| match response.response {
+        Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),
+        _ => None,
+    });
+    Ok(values.collect())
+}
+
+/// A change of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Write {
+    /// The key.
+    pub key: Bytes,
+    /// The new value, or `None` to delete the key.
+    pub value: Option<Bytes>,
+    /// The lease for the new value; 0: none.
+    pub lease: i64,
+    /// Write only if this revision was the last to change the key; 0: if the key does not exist. `None`: always.
+    pub expected_revision: Option<i64>,
+}
+
+/// The outcome of a transaction.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Outcome {
+    /// All changes were made at this revision.
+    Written {
+        /// The revision.
+        revision: i64,
+    },
+    /// No change was made: these keys do not have the expected revisions.
+    Conflict {
+        /// The keys.
+        keys: Vec<Bytes>,
+    },
+}
+
+/// Changes that are made together or not at all.
+#[derive(Clone, Debug, Default)]
+pub struct Transaction {
+    request: TxnRequest,
+    bytes: usize,
+}
+
+impl Transaction {
+    /// Whether there are no changes.
+    pub fn is_empty(&self) -> bool {
+        self.request.success.is_empty()
+    }
+
+    /// Adds changes of different keys. Returns `false` and adds none if the transaction would become larger than
+    /// servers accept. The first ones are always added.
+    pub fn add(&mut self, writes: &[Write]) -> bool {
+        let mut added = TxnRequest::default();
+        for write in writes {
+            write.add_to(&mut added);
+        }
+        let bytes = added.encoded_len();
+        let operations = self.request.success.len() + writes.len();
+        if !self.is_empty() && (operations > OPERATIONS_MAX || self.bytes + bytes > BYTES_MAX) {
+            return false;
+        }
+        self.request.compare.append(&mut added.compare);
+        self.request.success.append(&mut added.success);
+        self.request.failure.append(&mut added.failure);
+        self.bytes += bytes;
+        true
+    }
+
+    /// Makes the changes.
+    pub async fn commit(self, context: &Context) -> Result<Outcome, CommandError> {
+        let compare = self.request.compare.clone();
+        let response = context.call(self.request).await?;
+        if response.succeeded {
+            let revision = response.header.map_or(0, |header| header.revision);
+            return Ok(Outcome::Written { revision });
+        }
+        let is_changed = |(compare, response): (&Compare, &Option<Response>)| {
+            let Some(Response::ResponseRange(range)) = response else { return false };
+            let revision = range.kvs.first().map_or(0, |kv| kv.mod_revision);
+            compare.target_union != Some(TargetUnion::ModRevision(revision))
+        };
+        let responses = response.responses.into_iter().map(|response| response.response);
+        let keys = compare.into_iter().zip(responses);
+        let keys = keys.filter(|(compare, response)| is_changed((compare, response)));
+        Ok(Outcome::Conflict { keys: keys.map(|(compare, _)| compare.key).collect() })
+    }
+}
+
+impl Write {
+    fn add_to(&self, request: &mut TxnRequest) {
+        let key = self.key.clone();
+        if let Some(revision) = self.expected_revision {
+            request.compare.push(Compare {
+                key: key.clone(),
+                target: CompareTarget::Mod.into(),
+                result: CompareResult::Equal.into(),
+                target_union: Some(TargetUnion::ModRevision(revision)),
+                ..Compare::default()
+            });
+            // After a conflict, this tells which keys have changed.
+            let range =
+                RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
+            request.failure.push(operation(Request::RequestRange(range)));
+        }
+        request.success.push(operation(match &self.value {
+            Some(value) => Request::RequestPut(PutRequest {
+                key,
+                value: value.clone(),
+                lease: self.lease,
+                ..PutRequest::default()
+            }),
+            None => Request::RequestDeleteRange(DeleteRangeRequest {
+                key,
+                ..DeleteRangeRequest::default()
+            }),
+        }));
+    }
+}
+
+fn operation(request: Request) -> RequestOp {
+    RequestOp { request: Some(request) }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_transaction_stays_within_the_limits_of_servers() {
+        let write = |bytes: usize| Write {
+            key: Bytes::from_static(b"key"),
+            value: Some(vec![0; bytes].into()),
+            lease: 0,
+            expected_revision: Some(1),
+        };
+        let added = |bytes, together| {
+            let mut transaction = Transaction::default();
+            (0..1000).take_while(|_| transaction.add(&vec![write(bytes); together])).count()
+        };
+        assert_eq!(added(1, 1), 128);
+        assert_eq!(added(1, 2), 64);
+        assert_eq!(added(500_000, 1), 3);
+        assert_eq!(added(5_000_000, 1), 1);
+    }
+}

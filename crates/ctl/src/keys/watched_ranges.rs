@@ -1,0 +1,73 @@
+//! Waits until keys in any of several ranges change.
+
+use std::time::Duration;
+
+use futures_util::future::select_all;
+use tokio::time::timeout;
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    keys::watcher::Watcher,
+    rpc::api::etcdserverpb::{RangeRequest, WatchCreateRequest},
+};
+
+/// Changes that follow within this time count as one.
+const QUIET_TIME: Duration = Duration::from_millis(100);
+/// After this time, changes count even if they go on.
+const WAIT_MAX: Duration = Duration::from_secs(1);
+
+/// Ranges of keys that are watched.
+pub struct WatchedRanges<'a> {
+    watchers: Vec<Watcher<'a>>,
+}
+
+impl<'a> WatchedRanges<'a> {
+    /// Watches the ranges of `requests` for changes after `revision`; 0: from now on.
+    pub async fn new(
+        context: &'a Context,
+        requests: Vec<RangeRequest>,
+        revision: i64,
+    ) -> Result<WatchedRanges<'a>, CommandError> {
+        let client = context.client().await?;
+        let start_revision = if revision == 0 { 0 } else { revision + 1 };
+        let watchers = requests.into_iter().enumerate().map(|(index, request)| {
+            let RangeRequest { key, range_end, .. } = request;
+            let request =
+                WatchCreateRequest { key, range_end, start_revision, ..Default::default() };
+            let mut watcher = Watcher::new(context, client, request);
+            watcher.is_quiet = index > 0;
+            watcher
+        });
+        let watchers = watchers.collect();
+        Ok(WatchedRanges { watchers })
+    }
+
+    /// Waits for a change, and until no other follows. Without ranges it waits for ever.
+    pub async fn changed(&mut self) -> Result<(), CommandError> {
+        self.next().await?;
+        _ = timeout(WAIT_MAX, async {
+            while let Ok(result) = timeout(QUIET_TIME, self.next()).await {
+                if result.is_err() {
+                    break;
+                }
+            }
+        })
+        .await;
+        Ok(())
+    }
+
+    async fn next(&mut self) -> Result<(), CommandError> {
+        if self.watchers.is_empty() {
+            return std::future::pending().await;
+        }
+        let next = self.watchers.iter_mut().map(|watcher| Box::pin(watcher.next()));
+        let (response, ..) = select_all(next).await;
+        let response = response?;
+        // A compaction counts as a change: the caller reads the keys again.
+        if response.canceled && response.compact_revision == 0 {
+            return Err(CommandError::watch_ended(response.cancel_reason));
+        }
+        Ok(())
+    }
+}

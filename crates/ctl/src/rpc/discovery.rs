@@ -1,0 +1,43 @@
+//! Finds the endpoints of a cluster by DNS records.
+
+use std::{error::Error, io};
+
+use callboard_common::dns::{lookup_srv, srv_targets, system_resolver};
+
+/// Why DNS discovery found no endpoints.
+#[derive(Debug, thiserror::Error)]
+pub enum DiscoveryError {
+    /// The system's resolver configuration cannot be read.
+    #[error(transparent)]
+    Resolver(io::Error),
+    /// The last SRV query failed.
+    #[error(transparent)]
+    Lookup(Box<dyn Error + Send + Sync>),
+    /// The queries succeeded but returned no SRV records.
+    #[error("no records")]
+    NoRecords,
+}
+
+/// Returns the URLs that the DNS records of `domain` name, those with TLS first. `name` is a suffix of the service name.
+pub async fn client_endpoints(
+    domain: &str,
+    name: Option<&str>,
+    with_insecure: bool,
+) -> Result<Vec<String>, DiscoveryError> {
+    let suffix = name.filter(|name| !name.is_empty()).map(|name| format!("-{name}"));
+    let suffix = suffix.unwrap_or_default();
+    let resolver = system_resolver().map_err(DiscoveryError::Resolver)?;
+    let (mut endpoints, mut cause) = (Vec::new(), DiscoveryError::NoRecords);
+    for (scheme, service) in [("https", "etcd-client-ssl"), ("http", "etcd-client")] {
+        if scheme == "http" && !with_insecure {
+            continue;
+        }
+        match lookup_srv(&resolver, &format!("_{service}{suffix}._tcp.{domain}")).await {
+            Ok(lookup) => endpoints.extend(srv_targets(lookup.answers()).map(|target| {
+                format!("{scheme}://{}:{}", target.host.trim_end_matches('.'), target.port)
+            })),
+            Err(error) => cause = DiscoveryError::Lookup(error.into()),
+        }
+    }
+    if endpoints.is_empty() { Err(cause) } else { Ok(endpoints) }
+}

@@ -1,0 +1,80 @@
+//! Unary RPCs as bytes. With the types of their messages, all code that sends and repeats a request would be compiled
+//! for each RPC.
+
+use bytes::{Buf as _, BufMut as _, Bytes};
+use tonic::{
+    Code, Status,
+    codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder},
+};
+
+use crate::rpc::{RpcError, api::Rpc};
+
+/// A request, with the constants of its [`Rpc`].
+pub(crate) struct EncodedRequest {
+    pub path: &'static str,
+    pub is_read: bool,
+    pub message: Bytes,
+}
+
+impl EncodedRequest {
+    pub fn new<R: Rpc>(request: R) -> EncodedRequest {
+        EncodedRequest {
+            path: R::PATH,
+            is_read: R::IS_READ,
+            message: request.encode_to_vec().into(),
+        }
+    }
+}
+
+/// A response, and the endpoint that has sent it.
+pub(crate) struct EncodedResponse {
+    pub endpoint: String,
+    pub message: Bytes,
+}
+
+impl EncodedResponse {
+    pub fn decode<M: prost::Message + Default>(self) -> Result<M, RpcError> {
+        M::decode(self.message).map_err(|error| RpcError::Rejected {
+            endpoint: self.endpoint,
+            code: Code::Internal,
+            message: error.to_string(),
+        })
+    }
+}
+
+/// Passes messages to and from tonic unchanged.
+pub(crate) struct BytesCodec;
+
+impl Codec for BytesCodec {
+    type Encode = Bytes;
+    type Decode = Bytes;
+    type Encoder = BytesCodec;
+    type Decoder = BytesCodec;
+
+    fn encoder(&mut self) -> BytesCodec {
+        BytesCodec
+    }
+
+    fn decoder(&mut self) -> BytesCodec {
+        BytesCodec
+    }
+}
+
+impl Encoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn encode(&mut self, message: Bytes, out: &mut EncodeBuf<'_>) -> Result<(), Status> {
+        out.put_slice(&message);
+        Ok(())
+    }
+}
+
+impl Decoder for BytesCodec {
+    type Item = Bytes;
+    type Error = Status;
+
+    fn decode(&mut self, message: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
+        Ok(Some(message.copy_to_bytes(message.remaining())))
+    }
+}

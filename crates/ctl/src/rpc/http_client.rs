@@ -1,0 +1,37 @@
+//! HTTP requests with the connection settings of a command, for routes such as `/metrics`.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use callboard_common::{
+    http1::{HttpClient, HttpError},
+    tls::Dialer,
+};
+use http::Response;
+
+use super::{
+    RpcError,
+    client::{address_of, is_secure_by_default, tls_config},
+};
+use crate::settings::GlobalArgs;
+
+/// Creates a dialer for HTTP/1.1. Fails if certificate files are invalid.
+pub fn dialer(settings: &GlobalArgs) -> Result<Arc<Dialer>, RpcError> {
+    Dialer::new(tls_config(settings), None).map_err(|error| RpcError::Settings(error.to_string()))
+}
+
+/// Creates an HTTP client. Fails if certificate files are invalid.
+pub fn from_settings(settings: &GlobalArgs) -> Result<HttpClient, RpcError> {
+    Ok(HttpClient::new(dialer(settings)?, settings.dial_timeout))
+}
+
+/// Sends a `GET` request to an endpoint as the user wrote it. The caller sets the timeout.
+pub async fn get(
+    client: &HttpClient,
+    settings: &GlobalArgs,
+    endpoint: &str,
+    path: &str,
+) -> Result<Response<Bytes>, HttpError> {
+    let address = address_of(endpoint, is_secure_by_default(settings));
+    client.get(&address.ok_or_else(|| HttpError::Url(endpoint.to_owned()))?, path).await
+}

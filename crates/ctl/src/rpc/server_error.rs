@@ -1,0 +1,102 @@
+//! Classifies the errors that servers report. etcd's API has few status codes, so most errors can
+//! only be recognized by their text; no other file matches on those texts.
+
+/// A server error that at least one command handles specially.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ServerErrorKind {
+    /// The user has the role already.
+    AlreadyGranted,
+    /// Access control is off.
+    AuthNotEnabled,
+    /// The revision is older than the history.
+    Compacted,
+    /// The alarm CORRUPT is raised.
+    Corrupt,
+    /// The range of a watch ends before it starts.
+    EmptyWatchRange,
+    /// The lease, user or role exists already.
+    Exists,
+    /// The revision does not exist yet.
+    FutureRevision,
+    /// The learner lacks too much of the log to be promoted.
+    LearnerBehind,
+    /// The lease does not exist.
+    LeaseNotFound,
+    /// The member knows no leader.
+    NoLeader,
+    /// The user `root` lacks the role `root`.
+    NoRootRole,
+    /// The user `root` does not exist.
+    NoRootUser,
+    /// The role or permission that is to be revoked is not granted.
+    NotGranted,
+    /// The member that is to be promoted has its vote.
+    NotLearner,
+    /// Access control is on, and the request names no user.
+    NoUser,
+    /// Users or roles have changed since the login.
+    OutdatedToken,
+    /// The user may not do this.
+    PermissionDenied,
+    /// The request exceeds `--max-request-bytes`.
+    RequestTooLarge,
+    /// The transaction exceeds `--max-txn-ops`.
+    TooManyOperations,
+    /// The member is overloaded.
+    TooManyRequests,
+}
+
+/// Parts of the messages, whose prefixes differ between versions of etcd. The first match counts.
+const TEXTS: &[(&str, ServerErrorKind)] = &[
+    ("already granted", ServerErrorKind::AlreadyGranted),
+    ("authentication is not enabled", ServerErrorKind::AuthNotEnabled),
+    ("required revision has been compacted", ServerErrorKind::Compacted),
+    ("corrupt cluster", ServerErrorKind::Corrupt),
+    ("watcher range is empty", ServerErrorKind::EmptyWatchRange),
+    ("already exists", ServerErrorKind::Exists),
+    ("required revision is a future revision", ServerErrorKind::FutureRevision),
+    ("learner member which is in sync with leader", ServerErrorKind::LearnerBehind),
+    ("requested lease not found", ServerErrorKind::LeaseNotFound),
+    ("etcdserver: no leader", ServerErrorKind::NoLeader),
+    ("root user does not have root role", ServerErrorKind::NoRootRole),
+    ("root user does not exist", ServerErrorKind::NoRootUser),
+    ("is not granted", ServerErrorKind::NotGranted),
+    ("can only promote a learner member", ServerErrorKind::NotLearner),
+    ("user name is empty", ServerErrorKind::NoUser),
+    ("revision in header is old", ServerErrorKind::OutdatedToken),
+    ("revision of auth store is old", ServerErrorKind::OutdatedToken),
+    ("permission denied", ServerErrorKind::PermissionDenied),
+    ("request is too large", ServerErrorKind::RequestTooLarge),
+    ("too many operations in txn request", ServerErrorKind::TooManyOperations),
+    ("too many requests", ServerErrorKind::TooManyRequests),
+];
+
+impl ServerErrorKind {
+    /// Parses a server's message, or its reason for ending a watch.
+    pub fn parse(message: &str) -> Option<ServerErrorKind> {
+        TEXTS.iter().find(|(text, _)| message.contains(text)).map(|(_, server_error)| *server_error)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn similar_messages_are_told_apart() {
+        for (message, expected) in [
+            ("etcdserver: can only promote a learner member", Some(ServerErrorKind::NotLearner)),
+            (
+                "etcdserver: can only promote a learner member which is in sync with leader",
+                Some(ServerErrorKind::LearnerBehind),
+            ),
+            (
+                "rpc error: code = Unknown desc = auth: user name is empty",
+                Some(ServerErrorKind::NoUser),
+            ),
+            ("etcdserver: not leader", None),
+        ] {
+            assert_eq!(ServerErrorKind::parse(message), expected, "{message}");
+        }
+    }
+}

@@ -1,0 +1,43 @@
+//! Sends requests of one message so that the message and the end of the request are one frame of HTTP/2.
+//!
+//! Otherwise the end follows in a frame of its own. A server that responds before it arrives resets the stream, and
+//! closes the connection after about a thousand of them.
+
+use std::{
+    error::Error,
+    future::Future,
+    pin::Pin,
+    task::{Context, Poll},
+};
+
+use http::{Request, Response};
+use http_body_util::{BodyExt as _, Full};
+use tonic::{body::Body, transport::Channel};
+use tower_service::Service;
+
+type BoxError = Box<dyn Error + Send + Sync>;
+
+/// A channel for unary RPCs. It would not send the messages of a stream before its end.
+#[derive(Clone)]
+pub struct SingleFrameChannel(pub Channel);
+
+impl Service<Request<Body>> for SingleFrameChannel {
+    type Response = Response<Body>;
+    type Error = BoxError;
+    type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
+
+    fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
+        self.0.poll_ready(context).map_err(BoxError::from)
+    }
+
+    fn call(&mut self, request: Request<Body>) -> Self::Future {
+        // The clone is not ready yet, unlike the original.
+        let clone = self.0.clone();
+        let mut channel = std::mem::replace(&mut self.0, clone);
+        Box::pin(async move {
+            let (head, body) = request.into_parts();
+            let message = Full::new(body.collect().await?.to_bytes());
+            Ok(channel.call(Request::from_parts(head, Body::new(message))).await?)
+        })
+    }
+}
