@@ -3,7 +3,7 @@
 
 use std::{fmt::Write as _, fs, io::Read as _, ops::ControlFlow, path::Path, process::Command};
 
-use crate::support::{grpc::Grpc, http::Client, server::Server};
+use crate::support::{etcd, grpc::Grpc, http::Client, server::Server};
 use callboard::{
     http::v3::pb::etcdserverpb::{
         HashKvRequest, HashKvResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
@@ -246,15 +246,11 @@ fn check_raised_revision(server: &Server, raised_revision: i64) {
     assert_eq!(put.header.unwrap().revision, raised_revision + 1);
 }
 
-/// Exports a snapshot to etcd's tools and imports the result. Does nothing where `etcdutl` is not
-/// installed.
+/// Exports a snapshot to etcd's tools and imports the result.
 #[test]
 fn etcds_tools_can_read_a_snapshot_and_callboard_their_result() {
-    let etcdutl = |args: &[&Path]| Command::new("etcdutl").args(args).output();
-    let version = etcdutl(&[Path::new("version")]);
-    if !version.is_ok_and(|output| output.status.success()) {
-        return;
-    }
+    let Some(tool) = etcd::snapshot_tool() else { return };
+    let etcdutl = |args: &[&Path]| Command::new(&tool).args(args).output();
     let mut server = Server::start(&[]);
     let grpc = Grpc::connect(server.client_addr());
     for n in 0..300 {

@@ -10,6 +10,7 @@ pub mod certs;
 pub mod clock;
 pub mod cluster;
 pub mod diff;
+pub mod etcd;
 pub mod fake;
 pub mod golden;
 pub mod grpc;

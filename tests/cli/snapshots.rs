@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Server, run};
+use crate::harness::{Server, run};
 
 #[test]
 fn a_snapshot_makes_a_cluster_of_several_members() {

@@ -2,7 +2,7 @@
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
-use crate::support::{Server, command, command_as_etcdctl, output_of};
+use crate::harness::{Server, command, command_as_etcdctl, output_of};
 
 #[test]
 fn the_strongest_setting_wins() {
@@ -51,9 +51,10 @@ fn the_strongest_setting_wins() {
     let missing = run(&["get", "key", "--context", "goood"]);
     assert_eq!(missing, "callboard: there is no context \"goood\"\n  saved are: bad, good\n");
 
-    // etcdctl knows no contexts.
+    // etcdctl ignores contexts, so a missing one is an error only for `callboard`.
+    assert_eq!(callboard(&["get", "key"], &[("CALLBOARD_CONTEXT", "goood")]), missing);
     let mut etcdctl: Command = command_as_etcdctl(&server, &["get", "key"]);
-    run(&["context", "use", "bad"]);
+    etcdctl.env("CALLBOARD_CONTEXT", "goood");
     assert_eq!(output_of(&mut etcdctl, b"").stdout, "key\nvalue\n");
 }
 

@@ -1,6 +1,6 @@
 //! `ETCDCTL_API=2 etcdctl`. The expected output is that of etcdctl 3.5 against the same server.
 
-use crate::support::{Output, Server, command_as_etcdctl, output_of};
+use crate::harness::{Output, Server, command_as_etcdctl, output_of};
 
 fn run(server: &Server, line: &str) -> Output {
     let args: Vec<&str> = line.split(' ').collect();
@@ -51,9 +51,11 @@ fn keys_are_written_read_and_removed() {
             ("rmdir /q", 4, "Error:  108: Directory not empty (/q) [7]\n"),
             ("rm --recursive /q", 0, ""),
             ("member bogus", 3, "No help topic for 'bogus'\n"),
-            ("backup --data-dir x", 1, run(&server, "backup").stderr.as_str()),
         ],
     );
+    let backup = run(&server, "backup --data-dir x");
+    assert_eq!((backup.status, backup.stdout.as_str()), (1, ""));
+    assert!(backup.stderr.contains("callboard restore --help"), "{backup:?}");
     let usage = run(&server, "get --bogus /a");
     assert_eq!(
         (usage.status, usage.stderr.as_str()),

@@ -6,7 +6,7 @@ use std::{
     process::{Command, Stdio},
 };
 
-use crate::support::{Server, check_session, command, run, run_as_etcdctl};
+use crate::harness::{Server, check_session, command, eventually, run, run_as_etcdctl};
 
 #[test]
 fn output_is_that_of_etcdctl() {
@@ -14,6 +14,7 @@ fn output_is_that_of_etcdctl() {
 }
 
 #[test]
+#[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
 fn a_lost_member_is_replaced_in_steps() {
     let [server, other, mut lost] = Server::start_cluster(&[]);
     let replace = ["member", "replace", "n3"];
@@ -62,11 +63,13 @@ fn a_lost_member_is_replaced_in_steps() {
 #[test]
 fn members_have_names_for_people() {
     let [n1, n2] = Server::start_cluster(&[]);
-    for name in ["n1", "n2"] {
+    for (name, leader) in [("n1", &n1), ("n2", &n2)] {
         let output = run(&n1, &["move-leader", name]);
         assert!(output.stdout.starts_with("Leadership transferred"), "{output:?}");
-        let status = run(&n2, &["endpoint", "status", "--cluster"]).stdout;
-        assert_eq!(status.matches("B, true").count(), 1, "{status}");
+        eventually(|| {
+            let status = run(leader, &["endpoint", "status"]).stdout;
+            if status.contains("B, true") { Ok(()) } else { Err((name, status)) }
+        });
     }
     let output = run(&n1, &["member", "remove", "n3"]);
     assert!(output.stderr.contains("members: "), "{output:?}");

@@ -1,29 +1,12 @@
 //! `make-mirror`.
 
-use std::{
-    process::{Child, Stdio},
-    thread::sleep,
-    time::{Duration, Instant},
-};
+use std::process::Stdio;
 
-use crate::support::{Server, command, run, run_with_input};
+use crate::harness::{Background, Server, command, run, run_with_input, wait_for_output};
 
-/// Waits until a command prints `expected`.
-fn expect(server: &Server, args: &[&str], expected: &str) {
-    let started = Instant::now();
-    loop {
-        let stdout = run(server, args).stdout;
-        if stdout == expected {
-            return;
-        }
-        assert!(started.elapsed() < Duration::from_secs(20), "{stdout:?} is not {expected:?}");
-        sleep(Duration::from_millis(20));
-    }
-}
-
-fn start(source: &Server, args: &[&str]) -> Child {
+fn start(source: &Server, args: &[&str]) -> Background {
     let args = [&["make-mirror"], args].concat();
-    command(source, &args).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap()
+    Background(command(source, &args).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
 }
 
 #[test]
@@ -49,21 +32,19 @@ fn keys_and_their_changes_are_copied_and_go_on_after_a_restart() {
 
     let endpoint = copy.endpoint();
     let flags = ["--prefix=/app/", "--dest-prefix=/copy/", "--dest-user=mirror:pw", &endpoint];
-    let mut mirror = start(&source, &flags);
+    let _mirror = start(&source, &flags);
     let user = "--user=mirror:pw";
-    expect(&copy, &["get", "/copy/", "--prefix", "--count-only", user], "300\n");
+    wait_for_output(&copy, &["get", "/copy/", "--prefix", "--count-only", user], "300\n");
 
     run(&source, &["del", "/app/1", "--prefix"]);
     run(&source, &["put", "/app/new", "1"]);
-    expect(&copy, &["get", "/copy/new", "--print-value-only", user], "1\n");
-    expect(&copy, &["get", "/copy/1", "--prefix", "--count-only", user], "0\n");
+    wait_for_output(&copy, &["get", "/copy/new", "--print-value-only", user], "1\n");
+    wait_for_output(&copy, &["get", "/copy/1", "--prefix", "--count-only", user], "0\n");
 
     copy.kill();
     run(&source, &["put", "/app/new", "2"]);
     copy.restart();
-    expect(&copy, &["get", "/copy/new", "--print-value-only", user], "2\n");
-    mirror.kill().unwrap();
-    mirror.wait().unwrap();
+    wait_for_output(&copy, &["get", "/copy/new", "--print-value-only", user], "2\n");
 }
 
 #[test]
@@ -71,9 +52,7 @@ fn a_mirror_goes_on_from_a_revision() {
     let (source, copy) = (Server::start(&[]), Server::start(&[]));
     run(&source, &["put", "/a/old", "1"]); // revision 2
     run(&source, &["put", "/a/new", "1"]);
-    let mut mirror =
+    let _mirror =
         start(&source, &["--prefix=/a/", "--no-dest-prefix", "--rev=3", &copy.endpoint()]);
-    expect(&copy, &["get", "", "--prefix"], "new\n1\n");
-    mirror.kill().unwrap();
-    mirror.wait().unwrap();
+    wait_for_output(&copy, &["get", "", "--prefix"], "new\n1\n");
 }

@@ -1,8 +1,8 @@
 //! `lease`, `lock` and `elect`.
 
-use std::{process::Command, thread, time::Duration};
+use std::process::Command;
 
-use crate::support::{Server, check_session, command, run, write_script};
+use crate::harness::{Server, check_session, command, run, wait_for_output, write_script};
 
 #[test]
 fn output_is_that_of_etcdctl() {
@@ -15,12 +15,8 @@ fn output_is_that_of_etcdctl() {
 #[test]
 fn a_signal_releases_a_lock_with_its_lease() {
     let server = Server::start(&[]);
-    let keys = || run(&server, &["get", "--prefix", "job/", "--count-only"]).stdout;
-    let wait_for_keys = |count: &str| {
-        while keys().trim() != count {
-            thread::sleep(Duration::from_millis(20));
-        }
-    };
+    let count_keys = ["get", "--prefix", "job/", "--count-only"];
+    let wait_for_keys = |count: &str| wait_for_output(&server, &count_keys, &format!("{count}\n"));
     let mut first = command(&server, &["lock", "job"]).spawn().unwrap();
     wait_for_keys("1");
     let mut second =

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::support::{Server, check_session, run, run_with_input};
+use crate::harness::{Server, check_session, run, run_with_input};
 
 #[test]
 fn keys_are_listed_copied_and_moved_as_folders() {

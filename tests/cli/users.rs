@@ -1,6 +1,6 @@
 //! `user`, `role` and `auth`.
 
-use crate::support::{Server, check_session, run, run_with_input};
+use crate::harness::{Server, check_session, run, run_with_input};
 
 #[test]
 fn output_is_that_of_etcdctl() {

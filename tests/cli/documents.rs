@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::support::{Output, Server, run, run_with_input};
+use crate::harness::{Output, Server, run, run_with_input};
 
 /// Runs a command that must succeed without a message, and returns what it prints.
 #[track_caller]

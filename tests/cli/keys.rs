@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use crate::support::{Server, check_session, run, run_with_input};
+use crate::harness::{Server, check_session, run, run_with_input};
 
 #[test]
 fn output_is_that_of_etcdctl() {

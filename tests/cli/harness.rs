@@ -1,25 +1,26 @@
 //! Starts servers in temporary folders, and runs commands against them.
 
-#![allow(dead_code, reason = "each module uses a part of it")]
-#![allow(clippy::disallowed_methods, reason = "tests wait for processes and write their own files")]
-
 use std::{
     env,
     ffi::OsStr,
-    fmt::Write as _,
+    fmt::{Debug, Write as _},
     fs::{self, File, Permissions},
     io::{Read as _, Write as _},
-    net::{Ipv4Addr, TcpListener, TcpStream},
+    net::{Ipv4Addr, TcpStream},
     os::unix::fs::{PermissionsExt as _, symlink},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::atomic::{AtomicU32, Ordering},
     thread,
-    time::{Duration, Instant},
+    time::Duration,
 };
 
-/// How long a server may take to start.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+use crate::support::{clock::poll, process::free_addr};
+
+/// The binary of this build.
+const BINARY: &str = env!("CARGO_BIN_EXE_callboard");
+
+/// How long a test waits for an event before it fails.
+const WAIT: Duration = Duration::from_secs(30);
 
 /// A server with a folder of its own. It is killed when it is dropped.
 pub struct Server {
@@ -49,7 +50,7 @@ impl Server {
 
     /// Starts the members `n1`, `n2`, … of a cluster, and waits until all answer.
     pub fn start_cluster<const N: usize>(args: &[&str]) -> [Server; N] {
-        let ports = [(); N].map(|()| (free_port(), free_port()));
+        let ports = [(); N].map(|()| (free_addr().port(), free_addr().port()));
         let cluster: Vec<String> = (1..)
             .zip(&ports)
             .map(|(number, (_, peer))| format!("n{number}=http://127.0.0.1:{peer}"))
@@ -102,24 +103,32 @@ impl Server {
         self.wait_ready();
     }
 
+    /// Replaces the data of a single-member cluster with a snapshot or with a copy of etcd's data
+    /// directory, and starts the server again.
+    pub fn restore_from(&mut self, source: &str) {
+        self.kill();
+        fs::remove_dir_all(self.folder().join("data")).unwrap();
+        let peer_urls =
+            self.args.iter().find(|arg| arg.starts_with("--initial-advertise-peer-urls"));
+        let restored = run(self, &["restore", source, "data", "--name=n1", peer_urls.unwrap()]);
+        assert_eq!(restored.status, 0, "{}", restored.stderr);
+        self.restart();
+    }
+
     fn spawn(&mut self) {
         let log = File::options().create(true).append(true).open(self.log_path()).unwrap();
-        let mut command = Command::new(program());
+        let mut command = Command::new(BINARY);
         command.args(&self.args).stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log);
         self.child = Some(command.spawn().unwrap());
     }
 
     fn wait_ready(&mut self) {
-        let started = Instant::now();
-        while !self.is_ready() {
-            let exited = self.child.as_mut().and_then(|child| child.try_wait().unwrap());
-            assert!(
-                exited.is_none() && started.elapsed() < START_TIMEOUT,
-                "the server does not answer\n{}",
-                fs::read_to_string(self.log_path()).unwrap_or_default()
-            );
-            thread::sleep(Duration::from_millis(20));
-        }
+        let is_ready = poll(WAIT, || {
+            let has_exited = self.child.as_mut()?.try_wait().unwrap().is_some();
+            if has_exited { Some(false) } else { self.is_ready().then_some(true) }
+        });
+        let log = || fs::read_to_string(self.log_path()).unwrap_or_default();
+        assert_eq!(is_ready, Some(true), "the server is not ready\n{}", log());
     }
 
     fn is_ready(&self) -> bool {
@@ -158,18 +167,9 @@ pub fn run_as_etcdctl(server: &Server, args: &[&str]) -> Output {
     output_of(&mut command_as_etcdctl(server, args), b"")
 }
 
-/// Runs a command under the name `etcdctl` with standard input.
-pub fn run_as_etcdctl_with_input(
-    server: &Server,
-    args: &[&str],
-    input: impl AsRef<[u8]>,
-) -> Output {
-    output_of(&mut command_as_etcdctl(server, args), input.as_ref())
-}
-
 /// Returns a command that is not started yet: to set variables, or to read its output while it runs.
 pub fn command(server: &Server, args: &[&str]) -> Command {
-    prepared(program(), server, args)
+    prepared(BINARY, server, args)
 }
 
 /// Returns a command under the name `etcdctl` that is not started yet.
@@ -180,11 +180,12 @@ pub fn command_as_etcdctl(server: &Server, args: &[&str]) -> Command {
 /// Runs the shell commands of a session, and compares what they print. `text` has each command after `$ `, with
 /// further lines after `> `, and then its output. Numbers of 16 digits and more are ids, which differ: `ID`.
 ///
-/// To record a session from another `etcdctl`, put that beside the program of `CALLBOARD_BIN`: the test prints its
-/// output.
+/// To record a session from another `etcdctl`, set `GOLDEN_ETCDCTL` to its path: the test prints
+/// its output.
 pub fn check_session(server: &Server, text: &str) {
     let etcdctl = etcdctl(server);
-    let folders = [&etcdctl, &program()].map(|path| path.parent().unwrap().display().to_string());
+    let folders =
+        [&etcdctl, Path::new(BINARY)].map(|path| path.parent().unwrap().display().to_string());
     let path = format!("{}:{}", folders.join(":"), env::var("PATH").unwrap());
     let mut actual = String::new();
     let mut lines = text.lines().peekable();
@@ -205,6 +206,7 @@ pub fn check_session(server: &Server, text: &str) {
             _ = writeln!(actual, "[exit status {}]", output.status);
         }
     }
+    assert!(!actual.is_empty(), "the session has no commands");
     assert!(actual == text, "the session is now:\n{actual}");
 }
 
@@ -225,17 +227,41 @@ fn without_ids(line: &str) -> String {
     text
 }
 
-/// Returns the program under the name `etcdctl`.
+/// Returns a link named `etcdctl` to the binary under test, or to `$GOLDEN_ETCDCTL`.
 fn etcdctl(server: &Server) -> PathBuf {
-    let beside = program().with_file_name("etcdctl");
-    if beside.exists() {
-        return beside;
-    }
+    let binary = env::var_os("GOLDEN_ETCDCTL").unwrap_or_else(|| BINARY.into());
     let link = server.folder().join("etcdctl");
-    if let Err(error) = symlink(program(), &link) {
+    if let Err(error) = symlink(binary, &link) {
         assert!(link.exists(), "cannot create a link: {error}");
     }
     link
+}
+
+/// Calls `check` until it returns `Ok`. Panics with the last error if that takes too long.
+#[track_caller]
+pub fn eventually<T, E: Debug>(mut check: impl FnMut() -> Result<T, E>) -> T {
+    let mut last_error = None;
+    let value = poll(WAIT, || check().map_err(|error| last_error = Some(error)).ok());
+    value.unwrap_or_else(|| panic!("timed out; the last result was {last_error:#?}"))
+}
+
+/// Runs a command until it succeeds and prints exactly `expected`.
+#[track_caller]
+pub fn wait_for_output(server: &Server, args: &[&str], expected: &str) {
+    eventually(|| match run(server, args) {
+        output if output.status == 0 && output.stdout == expected => Ok(()),
+        output => Err((args, expected, output)),
+    });
+}
+
+/// A background process that is killed when it is dropped.
+pub struct Background(pub Child);
+
+impl Drop for Background {
+    fn drop(&mut self) {
+        _ = self.0.kill();
+        _ = self.0.wait();
+    }
 }
 
 /// Runs a command that was made by [`command`], and waits for its end.
@@ -266,30 +292,6 @@ fn prepared(program: impl AsRef<OsStr>, server: &Server, args: &[&str]) -> Comma
         .env("HOME", server.folder())
         .env("ETCDCTL_ENDPOINTS", server.endpoint());
     command
-}
-
-fn program() -> PathBuf {
-    if let Some(program) = env::var_os("CALLBOARD_BIN") {
-        return program.into();
-    }
-    // The tests are in target/debug/deps.
-    let test = env::current_exe().unwrap();
-    let program = test.parent().unwrap().with_file_name("callboard");
-    assert!(program.exists(), "build the program first: cargo build");
-    program
-}
-
-/// Returns a free port outside the range from which the system takes ports for outgoing connections.
-fn free_port() -> u16 {
-    static NEXT: AtomicU32 = AtomicU32::new(0);
-    let first = std::process::id().wrapping_mul(101); // other test processes may run at the same time
-    loop {
-        let offset = first.wrapping_add(NEXT.fetch_add(1, Ordering::Relaxed)) % 22_000;
-        let port = 10_000 + u16::try_from(offset).unwrap();
-        if TcpListener::bind((Ipv4Addr::LOCALHOST, port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 #[test]

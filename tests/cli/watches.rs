@@ -4,11 +4,11 @@ use std::{
     fs::{self, File},
     io::{BufRead as _, BufReader},
     process::{Child, Stdio},
-    thread,
-    time::Duration,
 };
 
-use crate::support::{Server, check_session, command, run, run_with_input, write_script};
+use crate::harness::{
+    Server, check_session, command, run, run_with_input, wait_for_output, write_script,
+};
 
 /// A watch that runs until it is dropped. Its output is read line by line.
 struct Watch {
@@ -18,6 +18,7 @@ struct Watch {
 
 impl Watch {
     /// Starts a watch. Standard error goes to the file `notes` in the server's folder.
+    #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
     fn start(server: &Server, args: &[&str]) -> Watch {
         let notes = File::create(server.folder().join("notes")).unwrap();
         let mut command = command(server, args);
@@ -76,9 +77,7 @@ fn a_watch_goes_on_at_another_endpoint() {
 
     servers[0].kill();
     // The other two may have to elect a leader.
-    while run(&servers[2], &["put", "k", "2"]).status != 0 {
-        thread::sleep(Duration::from_millis(50));
-    }
+    wait_for_output(&servers[2], &["put", "k", "2"], "OK\n");
     assert_eq!(watch.lines(3), ["PUT", "k", "2"]);
     run(&servers[2], &["put", "k", "3"]);
     assert_eq!(watch.lines(3), ["PUT", "k", "3"]);

@@ -1,10 +1,9 @@
 //! Runs the client commands as processes against a server. One module for each topic.
-//!
-//! The program is the variable `CALLBOARD_BIN`, or else `callboard` in the folder of this build.
 
 mod contexts;
 mod documents;
 mod folders;
+mod harness;
 mod history;
 mod keys;
 mod keys_in_programs;
@@ -15,6 +14,7 @@ mod migrate_v2;
 mod mirror;
 mod screens;
 mod snapshots;
+#[path = "../support/mod.rs"]
 mod support;
 mod users;
 mod v2;

@@ -7,7 +7,7 @@ use std::{
 
 use serde_json::Value;
 
-use crate::support::{Server, command, run};
+use crate::harness::{Server, command, run};
 
 /// Runs a command whose output is JSON. Returns its exit status, too.
 fn json(server: &Server, args: &[&str]) -> (i32, Value) {

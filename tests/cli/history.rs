@@ -1,6 +1,6 @@
 //! `history`, `diff`, `revert` and `edit`.
 
-use crate::support::{Server, check_session};
+use crate::harness::{Server, check_session};
 
 #[test]
 fn earlier_values_are_shown_and_restored() {

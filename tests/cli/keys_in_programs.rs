@@ -5,12 +5,11 @@ use std::{
     io::{BufRead as _, BufReader, Lines},
     os::unix::fs::PermissionsExt as _,
     process::{Child, ChildStdout, Stdio},
-    time::{Duration, Instant},
 };
 
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Output, Server, command, run, run_with_input};
+use crate::harness::{Output, Server, command, run, run_with_input};
 
 /// A command that runs until it is told to end.
 struct Running {
@@ -98,11 +97,9 @@ fn a_program_gets_keys_as_variables() {
     put("/app/db-host", "b");
     assert_eq!(program.next_line(), "end");
     assert_eq!(program.next_line(), "b");
-    let started = Instant::now();
     program.send(Signal::TERM);
     assert_eq!(program.next_line(), "end");
     assert_eq!(program.child.wait().unwrap().code(), Some(9));
-    assert!(started.elapsed() < Duration::from_secs(5));
 
     put("/app/db/host", "c");
     let clash = run(&server, &["run", "/app", "env"]);

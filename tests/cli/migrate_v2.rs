@@ -1,0 +1,138 @@
+//! `migrate-v2`, from a second Callboard cluster and from etcd.
+
+use std::process::{Command, Stdio};
+
+use crate::{
+    harness::{
+        Background, Output, Server, command, command_as_etcdctl, eventually, output_of, run,
+    },
+    support::etcd::Etcd,
+};
+
+/// Runs a command of the v2 API against `endpoint`, in the directory of `server`.
+fn v2_at(server: &Server, endpoint: &str, line: &str) -> Output {
+    let args: Vec<&str> = line.split(' ').collect();
+    let mut command = command_as_etcdctl(server, &args);
+    output_of(command.env("ETCDCTL_API", "2").env("ETCDCTL_ENDPOINTS", endpoint), b"")
+}
+
+/// Runs a command of the v2 API.
+fn v2(server: &Server, line: &str) -> Output {
+    v2_at(server, &server.endpoint(), line)
+}
+
+/// Runs a command of the v2 API until it prints `expected`.
+#[track_caller]
+fn expect(server: &Server, line: &str, expected: &str) {
+    eventually(|| match v2(server, line) {
+        output if output.stdout == expected => Ok(()),
+        output => Err((line, output)),
+    });
+}
+
+/// Starts a migration from the endpoint `old`.
+fn start(old: &str, new: &Server, options: &[&str]) -> Background {
+    let args = [&["migrate-v2", "--from", old], options].concat();
+    Background(command(new, &args).stdin(Stdio::null()).stderr(Stdio::null()).spawn().unwrap())
+}
+
+#[test]
+fn an_empty_cluster_gets_all_keys_and_changes() {
+    let old = Server::start(&[]);
+    check_migration_from(&old.endpoint());
+}
+
+#[test]
+fn an_empty_cluster_gets_all_keys_and_changes_from_etcd() {
+    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    check_migration_from(&etcd.endpoint());
+}
+
+#[test]
+fn after_a_restore_from_etcd_each_change_keeps_its_index() {
+    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
+    let set = |new: &Server, key: &str| {
+        assert_eq!(v2_at(new, &old, &format!("set {key} value")).status, 0, "{key}");
+    };
+    set(&new, "/restored");
+    set(&new, "/last-before-the-copy");
+    let copy =
+        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.folder().join("copy")).status();
+    assert!(copy.unwrap().success());
+    new.restore_from("copy");
+
+    // A watch does not report a hidden key, so this leaves a gap in the indexes.
+    set(&new, "/_hidden");
+    set(&new, "/before-the-start");
+    let _migration = start(&old, &new, &[]);
+    expect(&new, "get /before-the-start", "value\n");
+    set(&new, "/while-running");
+    for key in ["/restored", "/last-before-the-copy", "/before-the-start", "/while-running"] {
+        let get = format!("-o json get {key}");
+        let node = v2_at(&new, &old, &get).stdout;
+        assert!(node.contains("\"modifiedIndex\":"), "{key}: {node}");
+        expect(&new, &get, &node);
+    }
+}
+
+/// Migrates the cluster at the endpoint `old`, which must be empty, while it is being written to.
+fn check_migration_from(old: &str) {
+    let new = Server::start(&[]);
+    let at_old = |line: &str| {
+        let output = v2_at(&new, old, line);
+        assert_eq!(output.status, 0, "{line}: {output:?}");
+        output.stdout
+    };
+    let verify = |options: &[&str]| {
+        run(&new, &[&["migrate-v2", "--verify", "--from", old], options].concat())
+    };
+    for line in ["set /app/port 80", "mkdir /empty", "mk --in-order /queue job", "set /_own/key 1"]
+    {
+        at_old(line);
+    }
+    let output = verify(&[]);
+    assert_eq!(output.status, 1);
+    assert!(output.stdout.contains("/app/port: only in the old cluster\n"), "{}", output.stdout);
+
+    let migration = start(old, &new, &["--hidden=/_own"]);
+    expect(&new, "get /app/port", "80\n");
+    expect(&new, &format!("get {}", at_old("ls /queue").trim_end()), "job\n");
+    expect(&new, "get /_own/key", "1\n");
+    for line in [
+        "set /app/port 81",
+        "rm --recursive /queue",
+        "set --ttl 500 /app/ttl x",
+        "mkdir /empty/not",
+    ] {
+        at_old(line);
+    }
+    expect(&new, "ls --sort --recursive -p", "/app/\n/app/port\n/app/ttl\n/empty/\n/empty/not/\n");
+    assert_eq!(v2(&new, "get /app/port").stdout, "81\n");
+    drop(migration);
+
+    // It resumes after an interruption, and also copies deletions made in the meantime.
+    at_old("rm /app/port");
+    at_old("set /app/last 1");
+    let _migration = start(old, &new, &["--hidden=/_own"]);
+    expect(&new, "ls --sort /app", "/app/last\n/app/ttl\n");
+    let output = verify(&["--hidden=/_own"]);
+    assert_eq!(output.status, 0, "{}{}", output.stdout, output.stderr);
+    assert!(output.stdout.contains(" 0 differ"), "{}", output.stdout);
+}
+
+#[test]
+fn other_data_is_not_overwritten() {
+    let (old, new) = (Server::start(&[]), Server::start(&[]));
+    v2(&old, "set /a old");
+    for value in ["new", "newer"] {
+        v2(&new, &format!("set /a {value}"));
+    }
+    let from = format!("--from={}", old.endpoint());
+    let output = run(&new, &["migrate-v2", &from]);
+    assert_eq!(output.status, 1);
+    assert!(output.stderr.contains("has other keys than"), "{}", output.stderr);
+    assert_eq!(v2(&new, "get /a").stdout, "newer\n");
+    let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
+    expect(&new, "get /a", "old\n");
+}
