@@ -3,6 +3,7 @@
 //! The table [`IMPORTS`] says which module may import which; every other rule is a function.
 
 mod folder_cycles;
+mod modules;
 
 use std::fs;
 use std::path::Path;
@@ -113,6 +114,10 @@ struct Violation {
 }
 
 impl File {
+    fn new(path: &str, text: &str) -> File {
+        File { path: path.to_owned(), text: text.to_owned() }
+    }
+
     fn violation(&self, line: usize, rule: impl Into<String>) -> Violation {
         Violation { path: self.path.clone(), line, rule: rule.into() }
     }
@@ -174,7 +179,6 @@ fn is_import(code: &str) -> bool {
 /// Expands an import tree: `a::{b, c::{d, self}}` gives `a::b`, `a::c::d` and `a::c`.
 fn expand_import(stem: &str, tree: &str, found: &mut impl FnMut(String)) {
     let tree = tree.trim();
-    let tree = tree.split_once(" as ").map_or(tree, |(path, _)| path.trim());
     let join = |path: &str| match (stem, path) {
         ("", path) => path.to_owned(),
         (stem, "self") => stem.to_owned(),
@@ -182,7 +186,7 @@ fn expand_import(stem: &str, tree: &str, found: &mut impl FnMut(String)) {
     };
     let Some((head, inner)) = tree.split_once('{') else {
         if !tree.is_empty() {
-            found(join(tree));
+            found(join(tree.split(" as ").next().unwrap_or(tree)));
         }
         return;
     };
@@ -220,6 +224,21 @@ fn check_imports(file: &File) -> Vec<Violation> {
         let is_allowed =
             allowed == "*" || other == module || allowed.split(' ').any(|name| name == other);
         (!is_allowed).then(|| file.violation(line, format!("{module} may not use {other}")))
+    };
+    file.named_paths().into_iter().filter_map(violation).collect()
+}
+
+/// Only `src/cli/` imports the client crate, and the crates under `crates/` do not import the server.
+fn check_crate_imports(file: &File) -> Vec<Violation> {
+    if modules::module_path(file).is_none() {
+        return Vec::new();
+    }
+    let may_use_client = file.path.starts_with("src/cli/") || file.path.starts_with("crates/ctl/");
+    let may_use_server = file.path.starts_with("src/");
+    let violation = |(line, path): (usize, String)| {
+        let is_forbidden = (!may_use_client && is_below(&path, "callboard_ctl"))
+            || (!may_use_server && path.starts_with("callboard::"));
+        is_forbidden.then(|| file.violation(line, format!("may not use {path} from that crate")))
     };
     file.named_paths().into_iter().filter_map(violation).collect()
 }
@@ -375,8 +394,9 @@ fn read(path: &str, files: &mut Vec<File>) {
 
 #[test]
 fn all_files_follow_the_conventions() {
-    let rules: [Rule; 8] = [
+    let rules: [Rule; 9] = [
         check_imports,
+        check_crate_imports,
         check_no_actors,
         check_purity,
         check_heads,
@@ -393,7 +413,7 @@ fn all_files_follow_the_conventions() {
     assert!(lines.is_empty(), "code conventions are violated:\n{}", lines.join("\n"));
 }
 
-/// No two folders of the crate import each other.
+/// No two folders of a crate import each other.
 #[test]
 fn folders_import_one_way() {
     let files = all_files();
@@ -417,7 +437,12 @@ fn the_test_command_is_the_same_everywhere() {
 /// Each rule finds an example of what it forbids.
 #[test]
 fn each_rule_finds_violations() {
-    let cases: [(Rule, &str, &str, usize); 15] = [
+    let cases: [(Rule, &str, &str, usize); 20] = [
+        (check_crate_imports, "src/service/mod.rs", "use callboard_ctl::cluster::Scope;", 1),
+        (check_crate_imports, "src/config/x.rs", "fn f() {\n    callboard_ctl::command();\n}", 2),
+        (check_crate_imports, "crates/common/src/x.rs", "use callboard_ctl as ctl;", 1),
+        (check_crate_imports, "crates/ctl/src/x.rs", "use callboard::storage;", 1),
+        (check_imports, "src/storage/x.rs", "use crate::{types::Index as _, http};", 1),
         (
             check_imports,
             "src/storage/x.rs",
@@ -450,7 +475,7 @@ fn each_rule_finds_violations() {
         (check_links, "docs/x.md", "see [it](gone.md)", 1),
     ];
     for (rule, path, text, line) in cases {
-        let file = File { path: path.to_owned(), text: text.to_owned() };
+        let file = File::new(path, text);
         let lines: Vec<usize> = rule(&file).iter().map(|violation| violation.line).collect();
         assert_eq!(lines, [line], "{path}: {text}");
     }
@@ -462,6 +487,13 @@ fn each_rule_finds_violations() {
             "//! No `HashMap`, no `std::fs`.\nlet rand = 1; // std::thread",
         ),
         (check_imports, "src/cli/x.rs", "use crate::node;"),
+        (check_crate_imports, "src/cli/x.rs", "use callboard_ctl::run;"),
+        (check_crate_imports, "src/http/x.rs", "use callboard_common::cluster;"),
+        (
+            check_crate_imports,
+            "crates/ctl/src/x.rs",
+            "let hint = \"callboard: run callboard doctor\";",
+        ),
         (check_no_actors, "src/http/x.rs", "let host = request.host();"),
         (
             check_links,
@@ -469,7 +501,7 @@ fn each_rule_finds_violations() {
             "`src/{a,b}.rs`, `docs/*.md`, [home](https://example.com/docs/)",
         ),
     ] {
-        let file = File { path: path.to_owned(), text: text.to_owned() };
+        let file = File::new(path, text);
         assert_eq!(rule(&file), [], "{path}: {text}");
     }
 }
