@@ -120,6 +120,7 @@ async fn probe_cluster(api: &ApiContext) -> ClusterState {
         ..ClusterState::default()
     };
     state.add_loaded_certificates();
+    state.add_snapshot_transfers();
     state
 }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde::Serialize;
 
-use super::{ClusterState, EndpointState, MemberState};
+use super::{ClusterState, EndpointState, MemberState, SnapshotPhase};
 
 /// The state of a cluster with its problems, which are texts or objects.
 #[derive(Serialize)]
@@ -34,6 +34,15 @@ struct MemberJson<'a> {
     size: Option<u64>,
     quota: Option<u64>,
     endpoints: Vec<EndpointJson<'a>>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    snapshot: Option<SnapshotJson>,
+}
+
+#[derive(Serialize)]
+struct SnapshotJson {
+    phase: SnapshotPhase,
+    size: u64,
+    sent: u64,
 }
 
 #[derive(Serialize)]
@@ -95,6 +104,11 @@ fn describe<'a>(state: &ClusterState, member: &'a MemberState) -> MemberJson<'a>
         size: member.db_size,
         quota: member.quota,
         endpoints: member.endpoints.iter().map(EndpointJson::new).collect(),
+        snapshot: member.snapshot.map(|transfer| SnapshotJson {
+            phase: transfer.phase(),
+            size: transfer.size_bytes,
+            sent: transfer.sent_bytes,
+        }),
     }
 }
 

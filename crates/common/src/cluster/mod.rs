@@ -5,6 +5,7 @@ pub mod certificates;
 mod clocks;
 mod json;
 mod metrics;
+mod snapshot_transfer;
 
 use std::{
     net::IpAddr,
@@ -15,6 +16,7 @@ pub use certificates::{Certificate, format_time, unix_now};
 pub use clocks::ClockOffset;
 pub use json::ClusterJson;
 pub use metrics::Metrics;
+pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 
 /// The state of a cluster at one moment.
 #[derive(Clone, Debug, Default)]
@@ -86,6 +88,8 @@ pub struct MemberState {
     pub changes: Option<MetricsDelta>,
     /// The member's clock.
     pub clock: Option<ClockOffset>,
+    /// The snapshot that the leader is sending to the member.
+    pub snapshot: Option<SnapshotTransfer>,
 }
 
 /// Why a request for a member's state or metrics failed.
@@ -144,6 +148,8 @@ pub enum Role {
     Down,
     /// It is in the list of members, but has never been started.
     NotStarted,
+    /// It does not serve clients yet, but the leader is sending it a snapshot.
+    ReceivingSnapshot,
 }
 
 impl Role {
@@ -166,7 +172,8 @@ impl Role {
             Role::Follower => "follower",
             Role::Learner => "learner",
             Role::NoLeader => "no leader",
-            Role::Unknown => "unknown",
+            // Scripts rely on this set of names; a transfer is reported in a separate field.
+            Role::Unknown | Role::ReceivingSnapshot => "unknown",
             Role::Down => "down",
             Role::NotStarted => "not started",
         }
@@ -192,6 +199,17 @@ pub struct Alarm {
 }
 
 impl EndpointState {
+    /// The error of an endpoint at which a member of another cluster responds.
+    pub const OTHER_CLUSTER: &str = "this is another cluster";
+    /// The error of an endpoint at which a server responds that is not in the member list.
+    pub const NOT_A_MEMBER: &str = "this is no member of the cluster";
+
+    /// Whether no server responded at the endpoint.
+    fn is_unreachable(&self) -> bool {
+        let responses = [EndpointState::OTHER_CLUSTER, EndpointState::NOT_A_MEMBER];
+        self.error.as_deref().is_some_and(|error| !responses.contains(&error))
+    }
+
     /// Creates the state of an endpoint that has no known error.
     pub fn new(url: &str) -> EndpointState {
         EndpointState { url: url.to_owned(), error: None }
@@ -244,6 +262,33 @@ impl ClusterState {
         self.certificates = certificates::sorted(loaded.collect());
     }
 
+    /// Marks the members to which the leader is sending a snapshot. Call it once all members have
+    /// their metrics.
+    pub fn add_snapshot_transfers(&mut self) {
+        for index in 0..self.members.len() {
+            let id = self.members[index].id;
+            let mut leaders = self.members.iter().filter(|member| member.role == Role::Leader);
+            let transfer =
+                leaders.find_map(|leader| SnapshotTransfer::from_metrics(&leader.metrics, id));
+            let member = &mut self.members[index];
+            member.snapshot = transfer;
+            if transfer.is_none() || member.is_up() {
+                continue;
+            }
+            member.role = Role::ReceivingSnapshot;
+            // A new member advertises no client URL yet, but the user may already list one.
+            if member.endpoints.is_empty() {
+                let is_on_its_host = |endpoint: &EndpointState| {
+                    let host = host_of(&endpoint.url);
+                    host.is_some() && member.peer_urls.iter().any(|url| host_of(url) == host)
+                };
+                let mut others = self.other_endpoints.iter();
+                let own = others.position(|other| other.is_unreachable() && is_on_its_host(other));
+                member.endpoints.extend(own.map(|own| self.other_endpoints.remove(own)));
+            }
+        }
+    }
+
     /// Returns what is not known, each with the reason.
     pub fn missing(&self) -> Vec<String> {
         let status_errors =
@@ -287,7 +332,7 @@ impl MemberState {
 
     /// Whether the member answers.
     pub fn is_up(&self) -> bool {
-        !matches!(self.role, Role::Down | Role::NotStarted)
+        !matches!(self.role, Role::Down | Role::NotStarted | Role::ReceivingSnapshot)
     }
 
     /// Whether the member runs Callboard, and not etcd.
@@ -328,6 +373,14 @@ impl MemberState {
         self.applied_index = self.applied_index.or(whole("etcd_server_proposals_applied_total"));
         self.metrics = metrics;
     }
+}
+
+/// Returns the host of an endpoint, without brackets.
+pub(crate) fn host_of(endpoint: &str) -> Option<&str> {
+    let address = endpoint.split_once("://").map_or(endpoint, |(_, address)| address);
+    let address = address.split('/').next()?;
+    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
+    Some(host.trim_start_matches('[').trim_end_matches(']')).filter(|host| !host.is_empty())
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! Checks of the members: whether they run, see each other and agree.
 
-use super::{Problem, Severity, connections, count, names, service};
+use super::{Problem, SNAPSHOT_CHECK, Severity, connections, count, names, service};
 use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
 
 /// How many log entries a member may be behind. etcd refuses requests beyond it.
@@ -17,7 +17,16 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     }
     let needed = all / 2 + 1;
     if up < needed {
-        let down: Vec<&MemberState> = state.voters().filter(|member| !member.is_up()).collect();
+        let absent = state.voters().filter(|member| !member.is_up());
+        let (receiving, down): (Vec<&MemberState>, Vec<&MemberState>) =
+            absent.partition(|member| member.snapshot.is_some());
+        if down.is_empty() {
+            let message =
+                format!("there is no quorum until the snapshot is loaded on {}", names(&receiving));
+            let problem = Problem::new(Severity::Error, "majority", message)
+                .because("Writes resume when the transfer is complete. To avoid this, add members as learners");
+            return vec![problem.client("status")];
+        }
         let answer = if up == 1 { "answers" } else { "answer" };
         let message = format!(
             "there is no majority: {up} of {} {answer}, and {needed} are needed",
@@ -88,6 +97,25 @@ fn is_seen_by_others(state: &ClusterState, member: &MemberState) -> bool {
     })
 }
 
+/// Reports the progress of members that are catching up from a snapshot.
+///
+/// A voter is a warning, so that scripts do not restart the next member too early.
+pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
+    let problems = state.members.iter().filter_map(|member| {
+        let message = format!("{} is receiving a snapshot: {}", member.label(), member.snapshot?);
+        let (severity, risk) = if member.is_learner {
+            (Severity::Advice, "")
+        } else {
+            (Severity::Warning, ", and it cannot acknowledge writes. Do not stop other members")
+        };
+        let problem = Problem::new(severity, SNAPSHOT_CHECK, message).because(format!(
+            "It catches up by itself. Until then it may not respond to clients{risk}"
+        ));
+        Some(problem.client("status"))
+    });
+    problems.collect()
+}
+
 /// Members that were added must be started: a member without data counts for the majority.
 pub fn never_started(state: &ClusterState) -> Vec<Problem> {
     let new = state.members.iter().filter(|member| member.role == Role::NotStarted);
@@ -117,6 +145,7 @@ pub fn reads(state: &ClusterState) -> Vec<Problem> {
     let failed: Vec<(&MemberState, &ProbeError)> = state
         .members
         .iter()
+        .filter(|member| member.snapshot.is_none())
         .filter_map(|member| Some((member, member.read.as_ref()?.as_ref().err()?)))
         .collect();
     let Some((_, cause)) = failed.first() else { return Vec::new() };
@@ -140,7 +169,8 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
             problems.push(problem.client("member list"));
         }
     }
-    for member in state.members.iter().filter(|member| member.is_up()) {
+    for member in state.members.iter().filter(|member| member.is_up() && member.snapshot.is_none())
+    {
         for endpoint in &member.endpoints {
             let Some(cause) = &endpoint.error else { continue };
             let name = member.label();
@@ -184,7 +214,7 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
 /// Members should apply changes about as fast as the leader.
 pub fn lag(state: &ClusterState) -> Vec<Problem> {
     let lagging = state.members.iter().filter_map(|member| {
-        let lag = state.lag(member).filter(|lag| *lag > LAG_MAX)?;
+        let lag = state.lag(member).filter(|lag| *lag > LAG_MAX && member.snapshot.is_none())?;
         let name = member.label();
         let is_loading =
             member.metrics.value("etcd_server_snapshot_apply_in_progress_total") == Some(1.0);
@@ -208,7 +238,9 @@ pub fn lag(state: &ClusterState) -> Vec<Problem> {
 /// A learner that has all data should get its vote.
 pub fn learners(state: &ClusterState) -> Vec<Problem> {
     let learners = state.members.iter().filter(|member| {
-        member.role == Role::Learner && state.lag(member).is_some_and(|lag| lag <= LAG_MAX)
+        member.role == Role::Learner
+            && member.snapshot.is_none()
+            && state.lag(member).is_some_and(|lag| lag <= LAG_MAX)
     });
     let problems = learners.map(|member| {
         let name = member.label();
@@ -272,8 +304,10 @@ pub fn versions(state: &ClusterState) -> Vec<Problem> {
         return Vec::new();
     }
     versions.sort_by_key(|(version, _)| version_numbers(version));
-    let texts = versions.iter().map(|(version, members)| format!("{}: {version}", names(members)));
-    let message = format!("versions differ: {}", texts.collect::<Vec<_>>().join("; "));
+    let texts =
+        versions.iter().map(|(version, members)| format!("{version} on {}", names(members)));
+    let message =
+        format!("members run different versions: {}", texts.collect::<Vec<_>>().join("; "));
     let outdated: Vec<&MemberState> = versions
         .split_last()
         .iter()
@@ -281,9 +315,11 @@ pub fn versions(state: &ClusterState) -> Vec<Problem> {
         .flat_map(|(_, m)| m.clone())
         .collect();
     let service = service(&outdated);
-    let problem = Problem::new(Severity::Advice, "versions", message).because(
-        "Finish the upgrade: install the new program, and restart one member after the other",
-    );
+    let problem = Problem::new(Severity::Advice, "versions", message).because(format!(
+        "Finish the rolling upgrade: install {} on {}, restarting one member at a time",
+        versions[versions.len() - 1].0,
+        names(&outdated)
+    ));
     vec![problem.on(outdated, format!("systemctl restart {service}"))]
 }
 

@@ -7,6 +7,8 @@ mod connections;
 mod load;
 mod members;
 mod security;
+#[cfg(test)]
+mod snapshot_tests;
 mod storage;
 #[cfg(test)]
 mod tests;
@@ -54,12 +56,16 @@ pub struct Step {
     pub is_client: bool,
 }
 
+/// The name of the check that reports a member which is receiving a snapshot.
+pub const SNAPSHOT_CHECK: &str = "snapshot";
+
 type Check = fn(&ClusterState) -> Vec<Problem>;
 
 /// All checks. Those that explain others stand first.
-const CHECKS: [Check; 27] = [
+const CHECKS: [Check; 29] = [
     members::quorum,
     members::members_down,
+    members::snapshot_transfers,
     members::never_started,
     members::reads,
     members::endpoints,
@@ -85,6 +91,7 @@ const CHECKS: [Check; 27] = [
     security::refused_certificates,
     security::authentication,
     security::plain_text,
+    security::any_origin,
 ];
 
 /// Returns all problems, the most urgent first.

@@ -2,8 +2,8 @@
 
 use std::net::IpAddr;
 
-use super::{Problem, Severity, count, uptime};
-use crate::cluster::{Certificate, ClusterState, MemberState, format_time};
+use super::{Problem, Severity, count, names, uptime};
+use crate::cluster::{Certificate, ClusterState, MemberState, format_time, host_of};
 
 /// How many days before its end a certificate should be renewed.
 const DAYS_MIN: f64 = 14.0;
@@ -98,6 +98,27 @@ pub fn plain_text(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on([], "callboard cert ca --dir clients")]
 }
 
+/// Without authentication, members should not accept cross-origin requests from every website.
+///
+/// This is only advice, because `*` is the default.
+pub fn any_origin(state: &ClusterState) -> Vec<Problem> {
+    let allows_any =
+        |member: &&MemberState| member.metrics.value("callboard_cors_any_origin") == Some(1.0);
+    let members: Vec<&MemberState> = state.members.iter().filter(allows_any).collect();
+    if members.is_empty() || state.is_auth_enabled != Some(false) {
+        return Vec::new();
+    }
+    let message = format!(
+        "any website can read and change all keys through a browser that can reach {}",
+        names(&members)
+    );
+    let problem = Problem::new(Severity::Advice, "cors", message).because(
+        "The option cors is * and authentication is off. Set cors to none or to the origins that \
+         need access, or enable authentication",
+    );
+    vec![problem.setting(members, "cors", "none")]
+}
+
 fn has_tls(state: &ClusterState, member: &MemberState) -> bool {
     let name = Some(member.label());
     member.endpoint().starts_with("https://")
@@ -128,12 +149,4 @@ fn is_public_address(address: IpAddr) -> bool {
                 || address.is_unspecified())
         }
     }
-}
-
-/// Returns the host of an endpoint, without brackets.
-fn host_of(endpoint: &str) -> Option<&str> {
-    let address = endpoint.split_once("://").map_or(endpoint, |(_, address)| address);
-    let address = address.split('/').next()?;
-    let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
-    Some(host.trim_start_matches('[').trim_end_matches(']')).filter(|host| !host.is_empty())
 }

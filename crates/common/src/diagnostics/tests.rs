@@ -12,12 +12,13 @@ const CALLBOARD: &str = include_str!("recorded/callboard.metrics");
 const ETCD: &str = include_str!("recorded/etcd.metrics");
 
 /// The ids of the three members in the recorded metrics.
-const IDS: [u64; 3] = [0xaa6e_7d45_d1e4_dc26, 0x50bb_94df_6a39_2b2e, 0x88b3_6f95_a4bf_a9df];
+pub(super) const IDS: [u64; 3] =
+    [0xaa6e_7d45_d1e4_dc26, 0x50bb_94df_6a39_2b2e, 0x88b3_6f95_a4bf_a9df];
 /// The time of the recording.
 const TIME: i64 = 1_797_990_841;
 
 /// Returns recorded metrics with other values, each given as a line.
-fn changed(recorded: &str, lines: &[&str]) -> Metrics {
+pub(super) fn changed(recorded: &str, lines: &[&str]) -> Metrics {
     let series = |line: &str| line.rsplit_once(' ').map(|(series, _)| series.to_owned());
     let is_kept = |line: &&str| lines.iter().all(|other| series(other) != series(line));
     let kept: Vec<&str> = recorded.lines().filter(is_kept).chain(lines.iter().copied()).collect();
@@ -25,7 +26,7 @@ fn changed(recorded: &str, lines: &[&str]) -> Metrics {
 }
 
 /// Returns the metrics of a member, which names itself and the other two.
-fn recorded(index: usize) -> String {
+pub(super) fn recorded(index: usize) -> String {
     let [own, first] = [IDS[index], IDS[0]].map(|id| format!("{id:x}"));
     CALLBOARD.replace(&first, "FIRST").replace(&own, &first).replace("FIRST", &own)
 }
@@ -49,7 +50,7 @@ fn member(index: usize, lines: &[&str]) -> MemberState {
 }
 
 /// Returns a healthy cluster of three members. `lines` change the metrics of n2.
-fn cluster(lines: &[&str]) -> ClusterState {
+pub(super) fn cluster(lines: &[&str]) -> ClusterState {
     ClusterState {
         time: TIME,
         id: 1,
@@ -61,7 +62,7 @@ fn cluster(lines: &[&str]) -> ClusterState {
 }
 
 /// Returns the problems of a cluster, each with its severity and its commands.
-fn described(state: &ClusterState) -> Vec<String> {
+pub(super) fn described(state: &ClusterState) -> Vec<String> {
     let problems = find(state).into_iter().map(|problem| {
         let commands = problem.steps.iter().map(|step| match step.on.join(",") {
             on if on.is_empty() => format!("; {}", step.command),
@@ -81,14 +82,14 @@ fn check(change: impl Fn(&mut ClusterState), expected: &[&str]) {
 }
 
 /// Stops a member.
-fn stop(member: &mut MemberState) {
+pub(super) fn stop(member: &mut MemberState) {
     member.endpoints[0].error = Some("Connection refused".to_owned());
     let MemberState { id, name, is_learner, peer_urls, endpoints, .. } = member.clone();
     *member = MemberState { id, name, is_learner, peer_urls, endpoints, ..MemberState::default() };
 }
 
 /// Lets the others notice that a member is gone.
-fn disconnect(state: &mut ClusterState, gone: usize) {
+pub(super) fn disconnect(state: &mut ClusterState, gone: usize) {
     let line = |index: usize| {
         let (own, gone) = (IDS[index], IDS[gone]);
         format!("etcd_network_active_peers{{Local=\"{own:x}\",Remote=\"{gone:x}\"}} 0")
@@ -234,10 +235,8 @@ fn unfinished_changes_of_the_members_are_reported() {
             state.members[1].version = Some("callboard 0.10.0".to_owned());
             state.members[2].version = Some("callboard 0.9.0".to_owned());
         },
-        &[
-            "advice: versions differ: n1: callboard 0.1.0; n3: callboard 0.9.0; n2: callboard 0.10.0; \
-           n1,n3: systemctl restart callboard",
-        ],
+        &["advice: members run different versions: callboard 0.1.0 on n1; callboard 0.9.0 on n3; \
+             callboard 0.10.0 on n2; n1,n3: systemctl restart callboard"],
     );
 }
 
@@ -484,6 +483,38 @@ fn public_addresses_need_users_and_encryption() {
         },
         &["warning: passwords are sent to http://10.0.0.1:2379 without encryption; \
            callboard cert ca --dir clients"],
+    );
+}
+
+#[test]
+fn any_origin_is_reported_only_without_authentication() {
+    let advice = "advice: any website can read and change all keys through a browser that can \
+                  reach n2; n2: echo ETCD_CORS=none >> /etc/default/callboard && \
+                  systemctl restart callboard";
+    for (gauge, is_auth_enabled, expected) in [
+        (1, Some(false), &[advice][..]),
+        (1, Some(true), &[]),
+        (1, None, &[]),
+        (0, Some(false), &[]),
+    ] {
+        let line = format!("callboard_cors_any_origin {gauge}");
+        let state = ClusterState { is_auth_enabled, ..cluster(&[&line]) };
+        assert_eq!(described(&state), expected, "{line}, authentication {is_auth_enabled:?}");
+    }
+}
+
+#[test]
+fn an_unfinished_upgrade_names_the_version_to_install() {
+    let mut state = cluster(&[]);
+    state.members[1].version = Some("callboard 0.2.0".to_owned());
+    let [problem] = &find(&state)[..] else { panic!("{:?}", described(&state)) };
+    assert_eq!(
+        problem.message,
+        "members run different versions: callboard 0.1.0 on n1 and n3; callboard 0.2.0 on n2"
+    );
+    assert_eq!(
+        problem.explanation,
+        "Finish the rolling upgrade: install callboard 0.2.0 on n1 and n3, restarting one member at a time"
     );
 }
 

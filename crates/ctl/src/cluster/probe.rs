@@ -112,6 +112,7 @@ pub async fn probe_cluster(
             .and_then(|page| metrics_client::parse(&page));
     }
     let mut state = combine(list.as_ref(), &reports, |url| metrics.address_of(url));
+    state.add_snapshot_transfers();
     state.time = certificates::unix_now();
     state.has_client_certificate = context.global.cert.is_some();
     let (cert, cacert) = (context.global.cert.as_deref(), context.global.cacert.as_deref());

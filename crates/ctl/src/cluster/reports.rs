@@ -132,10 +132,8 @@ pub(super) fn combine(
         }
         let error = match (report.error(), id) {
             (Some(error), _) => Some(error),
-            (None, _) if is_other_cluster => Some("this is another cluster".to_owned()),
-            (None, Some(_)) if member.is_none() => {
-                Some("this is no member of the cluster".to_owned())
-            }
+            (None, _) if is_other_cluster => Some(EndpointState::OTHER_CLUSTER.to_owned()),
+            (None, Some(_)) if member.is_none() => Some(EndpointState::NOT_A_MEMBER.to_owned()),
             (None, _) => None,
         };
         // The endpoint can be in the lists of several members, though it leads only to one.

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 
 use callboard_common::{
     cluster::{ClusterJson, ClusterState, MemberState, Role, format_time},
-    diagnostics::{self, Problem, Severity},
+    diagnostics::{self, Problem, SNAPSHOT_CHECK, Severity},
     sizes::format_size,
 };
 
@@ -35,11 +35,16 @@ JSON (a field is null if the member does not tell it to this user):
     behind               changes that the member has still to apply
     size, quota          in bytes
     endpoints[]          url, and error if it does not lead to the member
+    snapshot             only while the member receives one: phase (writing, sending or
+                         loading), size and sent in bytes
   other_endpoints[]      those of --endpoints that lead to no member: url, error
   alarms[]               member, alarm
   certificates[]         place, expires (Unix time)
   not_known[]            what is missing, and why
   problems[]             what `callboard doctor` explains";
+
+/// What the role column shows during a snapshot transfer.
+const RECEIVING: &str = "receiving snapshot";
 
 /// Show the cluster on one screen
 #[derive(clap::Args, Debug)]
@@ -50,9 +55,7 @@ pub struct StatusArgs {}
 pub async fn run(context: &Context, _args: StatusArgs) -> Result<(), CommandError> {
     let metrics = MetricsClient::new(&context.global, context.client().await?)?;
     let state = probe_cluster(context, &metrics, Scope::All).await?;
-    let problems = diagnostics::find(&state);
-    let urgent = problems.into_iter().filter(|problem| problem.severity != Severity::Advice);
-    let report = Overview { state: &state, problems: urgent.collect() };
+    let report = Overview::new(&state);
     context.print(&report)?;
     if report.problems.is_empty() { Ok(()) } else { Err(CommandError::failure("")) }
 }
@@ -61,9 +64,19 @@ struct Overview<'a> {
     state: &'a ClusterState,
     /// The problems, without those that are only advice.
     problems: Vec<Problem>,
+    /// Snapshot transfers that are only advice. Their progress is shown anyway.
+    transfers: Vec<Problem>,
 }
 
 impl Overview<'_> {
+    fn new(state: &ClusterState) -> Overview<'_> {
+        let all = diagnostics::find(state).into_iter();
+        let (mut transfers, problems): (Vec<Problem>, _) =
+            all.partition(|problem| problem.severity == Severity::Advice);
+        transfers.retain(|advice| advice.check == SNAPSHOT_CHECK);
+        Overview { state, problems, transfers }
+    }
+
     fn members(&self) -> Table {
         let headings =
             ["Member", "Role", "Latency", "Behind", "Version", "Size", "Of quota", "Endpoint"];
@@ -91,7 +104,7 @@ impl Overview<'_> {
             |number: Option<u64>| number.map(|number| number.to_string()).unwrap_or_default();
         vec![
             member.label(),
-            member.role.name().to_owned(),
+            if member.snapshot.is_some() { RECEIVING } else { member.role.name() }.to_owned(),
             read,
             text(self.state.lag(member)),
             // The program is the same for all.
@@ -139,13 +152,17 @@ impl Report for Overview<'_> {
     fn simple(&self, text: &mut Text) {
         text.table(&self.members(), |heading, content| match (heading, content) {
             ("Role", "leader" | "follower") => Some(Colour::Green),
-            ("Role", "learner" | "unknown" | "not started") => Some(Colour::Yellow),
+            ("Role", "learner" | "unknown" | "not started" | RECEIVING) => Some(Colour::Yellow),
             ("Role", _) | ("Latency", "failed") => Some(Colour::Red),
             _ => None,
         });
         text.line("");
         if self.state.members.iter().any(MemberState::is_up) {
             text.label(self.summary() + "\n");
+        }
+        for transfer in &self.transfers {
+            text.coloured(Colour::Yellow, &transfer.message);
+            text.line("");
         }
         for missing in self.state.missing() {
             text.label(format!("not known: {missing}\n"));
@@ -190,6 +207,10 @@ impl Report for Overview<'_> {
             text.field("Quota", member.quota.unwrap_or_default());
             text.quoted_field("Endpoint", member.endpoint().as_bytes());
             text.quoted_field("Error", member.error().unwrap_or_default().as_bytes());
+            if let Some(transfer) = member.snapshot {
+                text.field("SnapshotSize", transfer.size_bytes);
+                text.field("SnapshotSent", transfer.sent_bytes);
+            }
         }
         for problem in &self.problems {
             _ = writeln!(text);
@@ -205,5 +226,50 @@ impl Report for Overview<'_> {
     fn json(&self) -> Option<String> {
         let problems = self.problems.iter().map(|problem| problem.message.as_str()).collect();
         to_json(&ClusterJson::new(self.state, self.problems.is_empty(), problems))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use callboard_common::cluster::Metrics;
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    #[test]
+    fn a_snapshot_transfer_is_shown_with_its_progress() {
+        for (is_learner, size, sent, phase, progress) in [
+            (true, 0, 0, "writing", "the leader is still writing it"),
+            (true, 100, 25, "sending", "25 B of 100 B sent (25 %)"),
+            (false, 100, 100, "loading", "all 100 B sent, now loading"),
+        ] {
+            let member = |id, role| MemberState { id, role, ..MemberState::default() };
+            let metrics = Metrics::parse(&format!(
+                "callboard_peer_snapshot_size_bytes{{To=\"c\"}} {size}\n\
+                 callboard_peer_snapshot_sent_bytes{{To=\"c\"}} {sent}\n"
+            ));
+            let members = vec![
+                MemberState { metrics, ..member(0xa, Role::Leader) },
+                member(0xb, Role::Follower),
+                MemberState { is_learner, ..member(0xc, Role::NotStarted) },
+            ];
+            let mut state = ClusterState { members, ..ClusterState::default() };
+            state.add_snapshot_transfers();
+
+            let overview = Overview::new(&state);
+            assert_eq!(overview.members().rows[2][..2], ["c", RECEIVING]);
+            let shown = overview.transfers.iter().chain(&overview.problems);
+            let shown: Vec<&str> = shown.map(|problem| problem.message.as_str()).collect();
+            assert_eq!(shown, [format!("c is receiving a snapshot: {progress}")]);
+
+            let json: Value = serde_json::from_str(&overview.json().unwrap()).unwrap();
+            assert_eq!(json["healthy"], is_learner);
+            assert_eq!(json["members"][1].get("snapshot"), None);
+            assert_eq!(json["members"][2]["role"], "unknown");
+            assert_eq!(
+                json["members"][2]["snapshot"],
+                json!({"phase": phase, "size": size, "sent": sent})
+            );
+        }
     }
 }
