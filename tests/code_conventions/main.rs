@@ -4,6 +4,8 @@
 
 mod folder_cycles;
 mod modules;
+mod sibling_cycles;
+mod string_errors;
 
 use std::fs;
 use std::path::Path;
@@ -128,6 +130,14 @@ impl File {
 
     fn has_extension(&self, extension: &str) -> bool {
         Path::new(&self.path).extension().is_some_and(|found| found == extension)
+    }
+
+    /// Returns the file without its inline test module.
+    fn without_tests(&self) -> File {
+        File::new(
+            &self.path,
+            self.text.split("\n#[cfg(test)]\nmod tests {").next().unwrap_or_default(),
+        )
     }
 
     /// Returns the lines without comments, numbered from 1.
@@ -419,6 +429,21 @@ fn folders_import_one_way() {
     let files = all_files();
     let cycles: Vec<String> = folder_cycles::folder_cycles(&files).into_iter().collect();
     assert!(cycles.is_empty(), "imports go both ways:\n{}", cycles.join("\n"));
+}
+
+#[test]
+fn sibling_files_import_one_way() {
+    let cycles = sibling_cycles::sibling_cycles(&all_files());
+    assert!(cycles.is_empty(), "imports go both ways:\n{}", cycles.join("\n"));
+}
+
+#[test]
+fn errors_between_modules_are_typed() {
+    let files = all_files();
+    let violations = files.iter().flat_map(string_errors::check_string_errors);
+    let lines: Vec<String> =
+        violations.map(|b| format!("{}:{}: {}", b.path, b.line, b.rule)).collect();
+    assert!(lines.is_empty(), "errors are not typed:\n{}", lines.join("\n"));
 }
 
 /// The README and CI use the same command to run the tests.
