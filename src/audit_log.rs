@@ -202,7 +202,7 @@ mod tests {
         let (log, commands) = AuditLog::without_writer(1 << 20);
         let mut operation = AuditedOperation::of("txn");
         for _ in 0..operation::WRITES_MAX {
-            operation.parts.push(AuditedKeys::new("put", &[0xff; 1000], b""));
+            operation.success_writes.push(AuditedKeys::new("put", &[0xff; 1000], b""));
         }
         let len = line::encode(&event(&operation)).len();
         let many = BYTES_MAX / len + 10;

@@ -4,7 +4,7 @@
 //! ARCHITECTURE.md describes the modules.
 
 pub mod audit_log;
-mod backup_place;
+mod backup_target;
 pub mod bootstrap;
 pub mod cli;
 pub mod config;

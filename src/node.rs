@@ -165,7 +165,8 @@ async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunE
     let backup = config.backup.as_ref().map(|settings| runtime.start_backup(settings, &disk));
     let backup = backup.transpose().map_err(system("starting the backup"))?;
     let api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
-    let api = Arc::new(ApiContext { backup: backup.as_ref().map(BackupHandle::copies), ..api });
+    let api =
+        Arc::new(ApiContext { backup: backup.as_ref().map(BackupHandle::full_backups), ..api });
     if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
         let api = Arc::clone(&api);
         runtime.peering.show_metrics(Box::new(move || http::scrape::text(&api)));

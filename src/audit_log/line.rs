@@ -38,8 +38,8 @@ impl Default for AuditEvent<'_> {
             is_logged: false,
             keys: None,
             detail: Vec::new(),
-            parts: Vec::new(),
-            failure_parts: Vec::new(),
+            success_writes: Vec::new(),
+            failure_writes: Vec::new(),
         };
         AuditEvent {
             time: UnixNanos(0),
@@ -74,7 +74,7 @@ pub fn encode(event: &AuditEvent<'_>) -> Vec<u8> {
     for (name, value) in &event.operation.detail {
         line.text(name, value);
     }
-    let lists = [(&event.operation.parts, true), (&event.operation.failure_parts, false)];
+    let lists = [(&event.operation.success_writes, true), (&event.operation.failure_writes, false)];
     let writes: Vec<&AuditedKeys> = lists
         .iter()
         .filter(|(_, on_success)| event.succeeded.is_none_or(|succeeded| succeeded == *on_success))
@@ -228,8 +228,8 @@ mod tests {
     #[test]
     fn transaction_lists_the_writes_of_the_executed_branch() {
         let mut operation = AuditedOperation::of("txn");
-        operation.parts = (0..40).map(|_| AuditedKeys::new("put", b"a", b"")).collect();
-        operation.failure_parts = vec![AuditedKeys::new("delete", b"b", b"c")];
+        operation.success_writes = (0..40).map(|_| AuditedKeys::new("put", b"a", b"")).collect();
+        operation.failure_writes = vec![AuditedKeys::new("delete", b"b", b"c")];
         let event =
             AuditEvent { operation: &operation, succeeded: Some(false), ..AuditEvent::default() };
         let text = encoded(&event);

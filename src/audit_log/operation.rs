@@ -18,9 +18,9 @@ pub struct AuditedOperation {
     /// The users, roles, leases and members affected, each with its JSON field name.
     pub detail: Vec<(&'static str, String)>,
     /// The writes in a transaction's success branch.
-    pub parts: Vec<AuditedKeys>,
+    pub success_writes: Vec<AuditedKeys>,
     /// The writes in a transaction's failure branch.
-    pub failure_parts: Vec<AuditedKeys>,
+    pub failure_writes: Vec<AuditedKeys>,
 }
 
 /// A key range and the operation on it.
@@ -51,7 +51,7 @@ impl AuditedOperation {
     }
 
     /// Creates an operation that is logged only when rejected.
-    pub fn refusals_only(op: &'static str) -> AuditedOperation {
+    pub fn rejections_only(op: &'static str) -> AuditedOperation {
         AuditedOperation { op, ..AuditedOperation::default() }
     }
 

@@ -82,7 +82,7 @@ impl Token {
             tracing::info!(
                 found = registrations.entries.len(),
                 needed = registrations.size,
-                "waiting for other members at the discovery token"
+                "waiting for other members to register with the discovery service"
             );
             self.wait_for_change(registrations.index).await;
         }
@@ -106,11 +106,11 @@ impl Token {
         let size_error = |reason| BootstrapError::Size { token: self.url.clone(), reason };
         let (status, _, body) = self.get(&format!("{}/_config/size", self.url)).await?;
         let number = match status {
-            404 => return Err(size_error("it has no size")),
+            404 => return Err(size_error("no cluster size is set")),
             _ => self.read(status, &body)?.node.value,
         };
         let size = match number.trim().parse::<usize>() {
-            Ok(0) | Err(_) => return Err(size_error("its size is not a number above 0")),
+            Ok(0) | Err(_) => return Err(size_error("the cluster size is not a positive number")),
             Ok(number) => number,
         };
         let (status, index, body) = self.get(&format!("{}?quorum=true", self.url)).await?;
@@ -140,7 +140,7 @@ impl Token {
                     return Err(self.refused(response.status().as_u16(), response.body()));
                 }
                 Ok(response) => {
-                    self.log_retry(&format!("it answers {}", response.status().as_u16()));
+                    self.log_retry(&format!("HTTP status {}", response.status().as_u16()));
                 }
                 Err(error) => self.log_retry(&self.temporary(error)?),
             }
@@ -179,7 +179,7 @@ impl Token {
                     return Ok((status, index.unwrap_or(0), response.into_body()));
                 }
                 Ok(response) => {
-                    self.log_retry(&format!("it answers {}", response.status().as_u16()));
+                    self.log_retry(&format!("HTTP status {}", response.status().as_u16()));
                 }
                 Err(error) => self.log_retry(&self.temporary(error)?),
             }
@@ -199,7 +199,7 @@ impl Token {
     }
 
     fn log_retry(&self, trouble: &str) {
-        tracing::warn!(token = self.url, trouble, "retrying a request to the discovery server");
+        tracing::warn!(token = self.url, trouble, "discovery request failed; retrying");
     }
 
     /// Parses the token's directory. Returns the first `size` registered members, in order: the last part of the key,

@@ -23,14 +23,14 @@ use super::{
 };
 use crate::{
     actors::background,
-    backup_place::{self, BackupKey},
+    backup_target::{self, BackupKey},
     clock,
     config::ExitStatus,
     storage::{
         backup::{
-            BackupError, BackupTarget, Catalog, FileName, Moment, Restored,
-            catalog::shown_time,
-            restore::{restore, verify_copy},
+            BackupError, BackupTarget, Catalog, FileName, RestorePoint, Restored,
+            catalog::format_time,
+            restore::{restore, verify_full_backup},
         },
         disk::{Disk, RealDisk},
         etcd_db::ImportedDatabase,
@@ -193,7 +193,7 @@ impl Backup {
         let key = key.filter(|path| !path.as_os_str().is_empty()).map(|path| {
             BackupKey::read(&path).map_err(|error| format!("{}: {error}", path.display()))
         });
-        let target = backup_place::open(&place, key.transpose()?, MemberId(0));
+        let target = backup_target::open(&place, key.transpose()?, MemberId(0));
         let target = target.map_err(|error| error.to_string())?;
         let mut backup = Backup {
             target,
@@ -229,7 +229,7 @@ impl Backup {
             _ = writeln!(text, "cluster {cluster:x}");
             for chain in &catalog.chains {
                 let (copy, end) = (&chain.full, chain.end());
-                let (from, to) = (shown_time(copy.time), shown_time(end.time));
+                let (from, to) = (format_time(copy.time), format_time(end.time));
                 _ = if copy == end {
                     writeln!(text, "  {from}  revision {}", copy.revision)
                 } else {
@@ -250,13 +250,13 @@ impl Backup {
         let text = |error: BackupError| error.to_string();
         if let Some(copy) = args.get_one::<String>("copy") {
             let copy = FileName::parse(copy).ok_or("--copy is no name of a file")?;
-            verify_copy(&mut *self.target, &copy, &self.disk, &scratch.0).map_err(text)?;
+            verify_full_backup(&mut *self.target, &copy, &self.disk, &scratch.0).map_err(text)?;
             return Ok(String::new());
         }
         let catalog = self.catalog()?;
         let moment = moment(args)?;
         let chain = catalog.find(moment).map_err(text)?.clone();
-        verify_copy(&mut *self.target, &chain.full, &self.disk, &scratch.0).map_err(text)?;
+        verify_full_backup(&mut *self.target, &chain.full, &self.disk, &scratch.0).map_err(text)?;
         let restored = self.restore(&catalog, moment, &scratch)?;
         Ok(format!("{} can be restored\n", describe(&restored)))
     }
@@ -264,7 +264,7 @@ impl Backup {
     fn restore(
         &mut self,
         catalog: &Catalog,
-        moment: Moment,
+        moment: RestorePoint,
         scratch: &Scratch,
     ) -> Result<Restored, String> {
         let restored = restore(&mut *self.target, catalog, moment, &self.disk, &scratch.0);
@@ -315,26 +315,26 @@ fn eprint_line(text: &str) {
     _ = writeln!(std::io::stderr(), "{text}");
 }
 
-fn moment(args: &ArgMatches) -> Result<Moment, String> {
+fn moment(args: &ArgMatches) -> Result<RestorePoint, String> {
     if let Some(revision) = args.get_one::<u64>("revision") {
-        return Ok(Moment::Revision(Revision(*revision)));
+        return Ok(RestorePoint::Revision(Revision(*revision)));
     }
     let flag = if args.contains_id("time") { "time" } else { "to" };
-    let Some(text) = args.get_one::<String>(flag) else { return Ok(Moment::Newest) };
+    let Some(text) = args.get_one::<String>(flag) else { return Ok(RestorePoint::Latest) };
     Ok(match RevisionOrTime::parse(text).map_err(|error| format!("--{flag}: {error}"))? {
         RevisionOrTime::Revision(_) if flag == "time" => {
             return Err(format!("--time: {text} is no time; for a revision use --revision"));
         }
-        RevisionOrTime::Revision(revision) => Moment::Revision(Revision(revision as u64)),
+        RevisionOrTime::Revision(revision) => RestorePoint::Revision(Revision(revision as u64)),
         RevisionOrTime::Time(time) => {
-            Moment::Time(UnixNanos(u64::try_from(time.as_nanosecond()).unwrap_or_default()))
+            RestorePoint::Time(UnixNanos(u64::try_from(time.as_nanosecond()).unwrap_or_default()))
         }
     })
 }
 
 fn describe(restored: &Restored) -> String {
     let state = &restored.state;
-    let time = restored.last_change.map(|time| format!(" of {}", shown_time(time)));
+    let time = restored.last_change.map(|time| format!(" of {}", format_time(time)));
     let (time, size) = (time.unwrap_or_default(), format_size(state.live_bytes()));
     format!("revision {}{time}: {} keys, {size}", state.revision, state.key_count())
 }

@@ -9,7 +9,7 @@ use super::{BackupSettings, error::ConfigError, raw::RawSettings};
 /// Reads the `backup-*` options. Returns `None` if `backup-to` is not set.
 pub(super) fn read(raw: &RawSettings) -> Result<Option<BackupSettings>, ConfigError> {
     let to = raw.text("backup-to");
-    let (every_moment, copies) = parse_keep(&raw.text("backup-keep")).ok_or_else(|| {
+    let (recovery_window, tiers) = parse_keep(&raw.text("backup-keep")).ok_or_else(|| {
         let expected = "a duration, then optional comma-separated tiers such as `24h for 720h`";
         raw.expected("backup-keep", expected)
     })?;
@@ -33,25 +33,25 @@ pub(super) fn read(raw: &RawSettings) -> Result<Option<BackupSettings>, ConfigEr
         to,
         key_file: Some(PathBuf::from(raw.text("backup-key-file")))
             .filter(|path| !path.as_os_str().is_empty()),
-        every_moment,
-        copies,
+        recovery_window,
+        tiers,
         interval: positive("backup-interval")?,
-        copy_interval: positive("backup-full-interval")?,
+        full_interval: positive("backup-full-interval")?,
     }))
 }
 
 /// Parses a retention policy such as `24h, 24h for 720h`.
 fn parse_keep(text: &str) -> Option<(Duration, Vec<(Duration, Duration)>)> {
     let mut parts = text.split(',').map(str::trim).filter(|part| !part.is_empty());
-    let every_moment = parse_duration(parts.next()?)?;
-    let copies = parts.map(|part| {
+    let recovery_window = parse_duration(parts.next()?)?;
+    let tiers = parts.map(|part| {
         let (interval, age) = part.split_once(" for ")?;
         let interval = parse_duration(interval.trim()).filter(|interval| !interval.is_zero())?;
         Some((interval, parse_duration(age.trim())?))
     });
-    let mut copies: Vec<_> = copies.collect::<Option<_>>()?;
-    copies.sort_unstable();
-    Some((every_moment, copies))
+    let mut tiers: Vec<_> = tiers.collect::<Option<_>>()?;
+    tiers.sort_unstable();
+    Some((recovery_window, tiers))
 }
 
 #[cfg(test)]
@@ -70,9 +70,9 @@ mod tests {
             ("24h, 0h for 24h", None),
             ("soon", None),
         ] {
-            let expected = expected.map(|(every_moment, copies)| {
-                let copies = copies.into_iter().map(|(interval, age)| (hour(interval), hour(age)));
-                (hour(every_moment), copies.collect::<Vec<_>>())
+            let expected = expected.map(|(recovery_window, tiers)| {
+                let tiers = tiers.into_iter().map(|(interval, age)| (hour(interval), hour(age)));
+                (hour(recovery_window), tiers.collect::<Vec<_>>())
             });
             assert_eq!(parse_keep(text), expected, "{text}");
         }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::error::ConfigError;
 use super::members::{InitialMember, parse_members};
-pub(super) use super::raw::{RawSetting, RawSettings, path_text};
+use super::raw::{RawSetting, RawSettings};
 use super::settings::{Setting, by_name, invalid_part};
 use super::{
     AuditFile, AutoCompaction, ClientLimits, ClusterState, Config, LogFormat, LogOutput,

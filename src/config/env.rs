@@ -6,9 +6,9 @@
 use std::collections::BTreeMap;
 use std::ffi::OsString;
 
-use super::build::{RawSetting, RawSettings, path_text};
 use super::error::{ConfigError, ValueSource, did_you_mean};
 use super::flags::Flags;
+use super::raw::{RawSetting, RawSettings, path_text};
 use super::settings::{SETTINGS, by_name, nearest_name};
 use callboard_common::{client_options::CLIENT_OPTIONS, go_values::unquoted};
 

@@ -198,14 +198,14 @@ pub struct BackupSettings {
     /// The file that contains the encryption key.
     pub key_file: Option<PathBuf>,
     /// The point-in-time recovery window.
-    pub every_moment: Duration,
+    pub recovery_window: Duration,
     /// Retention tiers beyond that window, as (interval, maximum age). Each tier keeps one full
     /// backup per interval.
-    pub copies: Vec<(Duration, Duration)>,
+    pub tiers: Vec<(Duration, Duration)>,
     /// The interval between incremental backups.
     pub interval: Duration,
     /// The interval between full backups.
-    pub copy_interval: Duration,
+    pub full_interval: Duration,
 }
 
 /// The listeners that serve the dashboard: `ui` and `ui-listeners`.

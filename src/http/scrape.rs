@@ -194,7 +194,7 @@ fn certificates(page: &mut PrometheusText, api: &ApiContext) {
             "callboard_tls_reload_failures_total",
             "How often changed certificates were invalid. The previous ones remain in use.",
             "counter",
-            |metrics| metrics.refusals.load(Ordering::Relaxed),
+            |metrics| metrics.reload_failures.load(Ordering::Relaxed),
         ),
     ];
     for (name, help, kind, read) in families {

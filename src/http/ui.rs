@@ -67,7 +67,7 @@ fn find(name: &[u8]) -> Option<&'static UiFile> {
 
 /// Returns whether a request accepts HTML, as a browser's does. Such a request for `/` is
 /// redirected to the dashboard; any other gets 404, as in etcd.
-pub fn is_for_people(request: &Request) -> bool {
+pub fn accepts_html(request: &Request) -> bool {
     let accept = request.head().headers().get(header::ACCEPT);
     accept.and_then(|accept| accept.to_str().ok()).is_some_and(|types| types.contains("text/html"))
 }

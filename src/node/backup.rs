@@ -13,14 +13,14 @@ use crossbeam_channel::{Receiver, Sender};
 use crate::{
     actors::{
         backup_writer::{
-            ArchiveLog, ArchivedLog, LeaderState, ReadLog, StoreCopy, actor,
+            ArchiveLog, ArchivedLog, LeaderState, ReadLog, TakeFullBackup, actor,
             full_backup::{FullBackupDeps, FullBackupWriter, VerifyError},
             lag::{BackupStatus, LagTimer},
             log_archiver::{LogArchiver, LogArchiverDeps, LogReader},
         },
         raft_node::actor::RaftNode,
     },
-    backup_place::{self, BackupKey},
+    backup_target::{self, BackupKey},
     clock::wall_clock,
     config::BackupSettings,
     metrics::Metrics,
@@ -42,7 +42,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// A handle to the running BackupWriter.
 pub(super) struct BackupHandle {
     log: Sender<ArchiveLog>,
-    full_backups: Sender<StoreCopy>,
+    full_backups: Sender<TakeFullBackup>,
 }
 
 impl BackupHandle {
@@ -61,7 +61,7 @@ impl BackupHandle {
                 BackupKey::read(path)
                     .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
             });
-            let target = backup_place::open(&settings.to, key.transpose()?, identity.member_id);
+            let target = backup_target::open(&settings.to, key.transpose()?, identity.member_id);
             target.map_err(io::Error::other)
         };
         let status = BackupStatus::default();
@@ -89,11 +89,11 @@ impl BackupHandle {
             }),
             disk: Arc::clone(disk),
             scratch: data_dir.backup_scratch(&**disk).map_err(io::Error::other)?,
-            full_interval: settings.copy_interval,
+            full_interval: settings.full_interval,
             status: status.clone(),
             retention: Retention {
-                recovery_window: settings.every_moment,
-                full_backups: settings.copies.clone(),
+                recovery_window: settings.recovery_window,
+                full_backups: settings.tiers.clone(),
             },
             metrics: Arc::clone(metrics),
         });
@@ -106,7 +106,7 @@ impl BackupHandle {
     }
 
     /// Returns a sender for full backup requests.
-    pub(super) fn copies(&self) -> Sender<StoreCopy> {
+    pub(super) fn full_backups(&self) -> Sender<TakeFullBackup> {
         self.full_backups.clone()
     }
 

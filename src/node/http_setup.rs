@@ -39,7 +39,7 @@ pub(super) fn authenticator(config: &Config) -> Result<Authenticator, RunError> 
             let jwt = jwt.map_err(|error| {
                 let file = match &error {
                     KeyError::Private(_) => priv_key.as_ref(),
-                    KeyError::Public(_) | KeyError::NoPair => pub_key.as_ref(),
+                    KeyError::Public(_) | KeyError::Mismatch => pub_key.as_ref(),
                     _ => None,
                 };
                 let value = file.map_or(sign_method.clone(), |file| file.display().to_string());

@@ -13,7 +13,7 @@ use std::{
 
 use tokio::time::Instant;
 
-use super::upstream::Pool;
+use super::pool::Pool;
 use crate::{config::Url, tls::Destination};
 
 /// A member that requests are forwarded to.

@@ -16,6 +16,7 @@ pub mod gateway;
 pub mod headers;
 pub mod local;
 pub mod metrics;
+pub mod pool;
 pub mod refresh;
 pub mod server;
 pub mod share;

@@ -3,8 +3,6 @@
 //! After a failure the error tells whether the endpoint can have received the request, so that callers never send a
 //! write twice.
 
-mod pool;
-
 use std::{
     fmt,
     future::Future,
@@ -27,9 +25,8 @@ use hyper::{
 };
 use tokio::{net::TcpStream, time::Sleep};
 
-pub use self::pool::Pool;
-use self::pool::UpstreamConnection;
 use super::director::Endpoint;
+use super::pool::UpstreamConnection;
 use crate::{config, tls::Dialer};
 
 /// Time without data after which the kernel checks whether a connection is still alive.

@@ -20,7 +20,7 @@ use crate::{
     storage::{
         mvcc::{
             State,
-            auth::{KeySpan, Rights},
+            auth::{EffectivePermissions, KeySpan},
         },
         v3::{self, V3Error},
     },
@@ -57,7 +57,7 @@ impl From<V3Error> for AccessError {
 struct AuthorizedUser {
     state: Arc<State>,
     user: String,
-    rights: Arc<Rights>,
+    rights: Arc<EffectivePermissions>,
     /// The caller's token is for users and roles as they were before a change.
     is_outdated: bool,
 }
@@ -123,7 +123,7 @@ impl ApiContext {
             }
             (None, None, None) => return Err(AccessError::UserEmpty),
         };
-        let rights = auth.rights_of(&found.user, found.auth_revision).cloned();
+        let rights = auth.permissions_of(&found.user, found.auth_revision).cloned();
         let is_outdated = found.pinned && found.auth_revision < auth.revision();
         match rights {
             Some(rights) => {
@@ -268,13 +268,13 @@ impl ApiContext {
     fn current_rights(
         &self,
         user: Option<&AuthenticatedUser>,
-    ) -> Result<Option<Arc<Rights>>, AccessError> {
+    ) -> Result<Option<Arc<EffectivePermissions>>, AccessError> {
         let state = self.published.state.load();
         if !state.auth().enabled() {
             return Ok(None);
         }
         let AuthenticatedUser { user, auth_revision, .. } = user.ok_or(AccessError::UserEmpty)?;
-        let rights = state.auth().rights_of(user, *auth_revision).cloned();
+        let rights = state.auth().permissions_of(user, *auth_revision).cloned();
         rights.map(Some).ok_or(AccessError::InvalidToken)
     }
 }

@@ -12,7 +12,7 @@ use crossbeam_channel::Sender;
 
 use crate::{
     actors::{
-        backup_writer::StoreCopy,
+        backup_writer::TakeFullBackup,
         lease_keeper::LeaderLeaseRequest,
         mailbox::Mailbox,
         raft_node::{Propose, ReadIndex, TransferLeadership},
@@ -89,7 +89,7 @@ pub struct ApiContext {
     /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
     pub drain: drain::DrainSignal,
     /// Asks BackupWriter for full copies, if there is a backup.
-    pub backup: Option<Sender<StoreCopy>>,
+    pub backup: Option<Sender<TakeFullBackup>>,
     /// Connects to other members.
     pub peer_dialer: Arc<Dialer>,
     /// The last answer for `/cluster` and its time.

@@ -1,7 +1,7 @@
 //! Authorization of requests to `/v2`: the same users and roles as for v3, by name and password in each request or by
 //! client certificate. A request without either has the rights of the role `guest`, if that exists.
 //!
-//! v2's pattern `/a/*` is the range of keys that start with `/a/`. [`crate::storage::v2_tree::rights`] says what a
+//! v2's pattern `/a/*` is the range of keys that start with `/a/`. [`crate::storage::v2_tree::permissions`] says what a
 //! request needs. A write is checked again when it is applied, a read against the very state that it reads.
 
 use std::net::IpAddr;
@@ -18,7 +18,7 @@ use crate::{
     published::PublishedState,
     storage::{
         mvcc::State,
-        v2_tree::rights::{self, RequestPath},
+        v2_tree::permissions::{self, RequestPath},
     },
 };
 
@@ -157,8 +157,8 @@ impl Credentials {
         let caller = self.caller(api).await?;
         let is_allowed = |at: RequestPath<'_>| {
             let state = api.published.state.load();
-            rights::is_authorized(&state, &caller, |held| {
-                rights::may_request_write(&state, held, at, op)
+            permissions::is_authorized(&state, &caller, |held| {
+                permissions::may_request_write(&state, held, at, op)
             })
         };
         if is_allowed(RequestPath { has_slash: false, ..at }) {
@@ -207,7 +207,7 @@ impl Credentials {
         }
         let user = self.user(api, accepted).await?.ok_or(V2AccessError::Unauthorized)?;
         let state = api.published.state.load();
-        let rights = state.auth().rights_of(&user.user, user.auth_revision);
+        let rights = state.auth().permissions_of(&user.user, user.auth_revision);
         if rights.is_some_and(|rights| rights.is_root()) {
             Ok(Some(AuthInfo { user: user.user, auth_revision: state.auth().revision() }))
         } else {
@@ -221,8 +221,8 @@ impl ReadGrant {
     pub fn is_still_valid(&self, state: &State) -> bool {
         let ReadScope { path, has_slash, recursive } = &self.scope;
         let at = RequestPath { path, has_slash: *has_slash };
-        rights::is_authorized(state, &self.caller, |held| {
-            rights::may_read_path(state, held, at, *recursive)
+        permissions::is_authorized(state, &self.caller, |held| {
+            permissions::may_read_path(state, held, at, *recursive)
         })
     }
 

@@ -8,7 +8,7 @@ use crate::{
     command::{Command, MemberChange, Proposal, V2Command},
     storage::{
         mvcc::{CompactError, MemberError, State, record::RevisionRecord},
-        v2_tree::{self, V2StoreError, rights},
+        v2_tree::{self, V2StoreError, permissions},
         v3::{self, V3Applied},
     },
     types::{Index, LeaseId, Revision, Term},
@@ -75,8 +75,8 @@ impl State {
         let Some(Proposal { time, command, .. }) = proposal else { return outcome };
         outcome.applied = match command {
             Command::V2(V2Command { path, op, caller: Some(caller) })
-                if !rights::is_authorized(self, caller, |rights| {
-                    rights::may_write(self, rights, path, op)
+                if !permissions::is_authorized(self, caller, |rights| {
+                    permissions::may_write(self, rights, path, op)
                 }) =>
             {
                 Applied::V2Denied

@@ -196,8 +196,9 @@ fn assert_learner_serves_only_stale_reads(learner: &Grpc, only_voters: &str) {
     assert_refused(range(false), FAILED_PRECONDITION, only_voters);
     let found = poll(SETTLE, || range(true).unwrap().kvs.into_iter().next());
     assert_eq!(found.expect("the learner has the key").key(), b"k1");
-    for (rpc, _, _) in
-        Unary::ALL.iter().filter(|row| !matches!(row.0, Unary::Range | Unary::Status))
+    for (rpc, _, _) in Unary::ALL
+        .iter()
+        .filter(|row| !matches!(row.0, Unary::Range | Unary::Status | Unary::Authenticate))
     {
         let response = learner.unary::<_, RangeResponse>(rpc.grpc_path(), &RangeRequest::default());
         assert_refused(response, FAILED_PRECONDITION, only_voters);

@@ -9,7 +9,7 @@ use std::{
 };
 
 use crate::support::{
-    certs::{self, Authority, CertificateSpec, VALID},
+    certs::{self, CertificateSpec, TestCa, VALID},
     clock::poll,
     cluster::{FAST, SETTLE},
     http::{Client, Request, Response},
@@ -50,7 +50,7 @@ struct SecureCluster {
 impl SecureCluster {
     fn start(size: usize, flags: &[&str]) -> SecureCluster {
         let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-        let authority = Authority::new("ca");
+        let authority = TestCa::new("ca");
         certs::write_file(dir.path(), "ca.crt", &authority.pem);
         for name in ["member", "root", "nobody"] {
             authority.sign(dir.path(), name, CertificateSpec { name, ..VALID });

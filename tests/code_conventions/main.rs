@@ -27,7 +27,7 @@ const IMPORTS: [(&str, &str); 24] = [
     ("config", "tls"),
     ("telemetry", "config"),
     ("storage", "types command"),
-    ("backup_place", "types storage"),
+    ("backup_target", "types storage"),
     ("published", "types command storage"),
     ("wire", "types command storage"),
     ("admission", "types storage wire identity"),
@@ -36,7 +36,7 @@ const IMPORTS: [(&str, &str); 24] = [
     ("service", "types command storage published actors clock identity metrics audit_log telemetry tls"),
     ("http", "types command storage published wire actors service clock identity metrics audit_log telemetry tls"),
     ("proxy", "types http service bootstrap clock metrics net tls config"),
-    ("node", "backup_place types command storage published wire actors service http admission bootstrap clock identity metrics audit_log telemetry net tls config"),
+    ("node", "backup_target types command storage published wire actors service http admission bootstrap clock identity metrics audit_log telemetry net tls config"),
     ("cli", "*"),
     ("core", "tls"),
     ("lib", "*"),
@@ -446,7 +446,7 @@ fn errors_between_modules_are_typed() {
     assert!(lines.is_empty(), "errors are not typed:\n{}", lines.join("\n"));
 }
 
-/// The README and CI use the same command to run the tests.
+/// The README and `./check` use the same command to run the tests.
 #[test]
 fn the_test_command_is_the_same_everywhere() {
     let command = |path: &str| {
@@ -456,7 +456,7 @@ fn the_test_command_is_the_same_everywhere() {
         assert_eq!(found.len(), 1, "{path} has one line with the test command: {found:?}");
         found[0].clone()
     };
-    assert_eq!(command("README.md"), command(".ci/run"));
+    assert_eq!(command("README.md"), command("check"));
 }
 
 /// Each rule finds an example of what it forbids.

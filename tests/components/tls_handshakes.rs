@@ -26,12 +26,12 @@ const PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
 /// A CA and the directory for the certificates that it issues.
 struct CaFixture {
     dir: PathBuf,
-    issuer: certs::Authority,
+    issuer: certs::TestCa,
 }
 
 impl CaFixture {
     fn new(dir: &Path, name: &str) -> CaFixture {
-        CaFixture { dir: dir.to_owned(), issuer: certs::Authority::new(name) }
+        CaFixture { dir: dir.to_owned(), issuer: certs::TestCa::new(name) }
     }
 
     /// Writes the CA certificate.
@@ -255,12 +255,16 @@ async fn changed_files_are_reloaded_and_invalid_ones_ignored() {
     fs::write(key_file, "no key").unwrap();
     reloading.reload_if_changed();
     assert!(is_trusted_by(&later).await, "the old certificate is still served");
-    assert_eq!(reloading.metrics.refusals.load(Ordering::Relaxed), 1);
+    assert_eq!(reloading.metrics.reload_failures.load(Ordering::Relaxed), 1);
     reloading.reload_if_changed();
-    assert_eq!(reloading.metrics.refusals.load(Ordering::Relaxed), 1, "a change counts once");
+    assert_eq!(
+        reloading.metrics.reload_failures.load(Ordering::Relaxed),
+        1,
+        "a change counts once"
+    );
     reloading.reload();
     assert_eq!(
-        reloading.metrics.refusals.load(Ordering::Relaxed),
+        reloading.metrics.reload_failures.load(Ordering::Relaxed),
         2,
         "another error for an explicit reload"
     );

@@ -79,7 +79,7 @@ fn an_error_is_one_line_with_etcds_exit_status() {
         (
             &["serve", "--log-outputs=none/x.log"],
             &[],
-            "callboard: setting log-outputs: value \"none/x.log\": No such file or directory (os error 2); allowed: stderr, stdout, and files that can be written",
+            "callboard: invalid value \"none/x.log\" for log-outputs: No such file or directory (os error 2); expected stderr, stdout or a writable file",
             1,
         ),
         (&["srve"], &[], "callboard: \"srve\" is not a command; did you mean serve?", 2),

@@ -107,7 +107,7 @@ kept leased = here (5, 5.0, 1)
     assert_eq!([user(0), user(1), user(2)].map(|user| user.1.len()), [1, 0, 1]);
     let hash = |user: usize| users[user].1.password_hash.as_ref().map(|hash| hash.0.as_str());
     assert!(hash(1).is_none() && bcrypt::verify("pass", hash(0).unwrap()).unwrap());
-    let ann = auth.rights_of("ann", 9).unwrap();
+    let ann = auth.permissions_of("ann", 9).unwrap();
     assert!(ann.may_write_key(b"/app/x") && ann.may_read_key(b"a") && !ann.may_write_key(b"a"));
 }
 

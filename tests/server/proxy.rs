@@ -444,7 +444,11 @@ fn serve_as_a_proxy_finds_and_stores_the_peers() {
     fs::create_dir(proxy.dir.path().join("data/member")).unwrap();
     let mut process = Process::spawn(proxy.dir.path(), &args);
     assert_eq!(process.wait_exit().code(), Some(1));
-    assert!(process.log().contains("has both folders, member and proxy"), "{}", process.log());
+    assert!(
+        process.log().contains("contains both a member and a proxy directory"),
+        "{}",
+        process.log()
+    );
 }
 
 #[test]

@@ -4,7 +4,7 @@
 use std::{fs, io, net::SocketAddr, path::PathBuf, process::Command, sync::Arc, time::Duration};
 
 use crate::support::{
-    certs::{Authority, CertificateSpec, VALID, write_file},
+    certs::{CertificateSpec, TestCa, VALID, write_file},
     clock::poll,
     http::{Client, Request},
     server::Server,
@@ -29,7 +29,7 @@ struct Fixture {
 }
 
 impl Fixture {
-    fn new(ca: &Authority, flags: &[&str]) -> Fixture {
+    fn new(ca: &TestCa, flags: &[&str]) -> Fixture {
         let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
         write_file(dir.path(), "ca.crt", &ca.pem);
         ca.sign(dir.path(), "server", CertificateSpec { name: "server", ..VALID });
@@ -93,7 +93,7 @@ async fn request_health(stream: &mut TlsStream<TcpStream>) -> io::Result<String>
 
 #[tokio::test]
 async fn each_port_accepts_only_its_protocol_and_valid_certificates() {
-    let (ca, other_ca) = (Authority::new("ours"), Authority::new("theirs"));
+    let (ca, other_ca) = (TestCa::new("ours"), TestCa::new("theirs"));
     let fixture = Fixture::new(&ca, &["--client-cert-auth"]);
     let dir: PathBuf = fixture.dir.path().to_owned();
     ca.sign(&dir, "anna", CertificateSpec { name: "anna", ..VALID });
@@ -157,7 +157,7 @@ async fn the_cert_command_sets_up_mutual_tls() {
 
 #[tokio::test]
 async fn certificates_are_reloaded_without_closing_connections() {
-    let (before, after) = (Authority::new("before"), Authority::new("after"));
+    let (before, after) = (TestCa::new("before"), TestCa::new("after"));
     let fixture = Fixture::new(&before, &[]);
     let mut kept = fixture.connect(fixture.client(None)).await.unwrap();
     assert_eq!(request_health(&mut kept).await.unwrap(), "HTTP/1.1 200 OK");
@@ -191,7 +191,7 @@ async fn certificates_are_reloaded_without_closing_connections() {
 /// The common name of an accepted certificate is logged, and that of a rejected one is not.
 #[tokio::test]
 async fn the_audit_log_has_certificates_and_rejected_handshakes() {
-    let (ca, other_ca) = (Authority::new("ours"), Authority::new("theirs"));
+    let (ca, other_ca) = (TestCa::new("ours"), TestCa::new("theirs"));
     let logs = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
     let path = logs.path().join("audit.log");
     let flag = format!("--audit-log={}", path.display());
@@ -255,7 +255,7 @@ async fn the_audit_log_has_certificates_and_rejected_handshakes() {
 #[tokio::test]
 async fn a_half_closed_tls_connection_gets_its_response() {
     const PUT: &[u8] = b"PUT /v2/keys/a?value=1 HTTP/1.1\r\nHost: localhost\r\n\r\n";
-    let ca = Authority::new("ours");
+    let ca = TestCa::new("ours");
     for flags in [&[][..], &["--tls-max-version=TLS1.2"]] {
         let fixture = Fixture::new(&ca, flags);
         for is_abrupt in [false, true] {

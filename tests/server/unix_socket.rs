@@ -13,7 +13,7 @@ use std::{
 };
 
 use crate::support::{
-    certs::{self, Authority, VALID},
+    certs::{self, TestCa, VALID},
     clock::poll,
     cluster::{FAST, SETTLE},
     http::{Client, Request},
@@ -148,7 +148,7 @@ fn a_file_at_the_sockets_path_is_not_overwritten() {
 
 /// Writes a certificate for the server and returns the flags that use it on both ports.
 fn write_certificate(dir: &Path) -> Vec<String> {
-    let ca = Authority::new("ours");
+    let ca = TestCa::new("ours");
     certs::write_file(dir, "ca.crt", &ca.pem);
     ca.sign(dir, "n", VALID);
     let path = |name: &str| dir.join(name).display().to_string();
@@ -232,7 +232,7 @@ fn rejected_connections_are_logged() {
     });
     server.spawn();
     server.wait_ready();
-    certs::write_file(dir.path(), "other.crt", &Authority::new("other").pem);
+    certs::write_file(dir.path(), "other.crt", &TestCa::new("other").pem);
     let (trusting, not_trusting) = (
         certs::client_tls_config(dir.path(), "ca", None),
         certs::client_tls_config(dir.path(), "other", None),

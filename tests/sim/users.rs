@@ -3,7 +3,7 @@
 use callboard_core::command::{
     AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Permission, V2AuthInfo,
 };
-use callboard_core::storage::mvcc::{State, auth::Rights};
+use callboard_core::storage::mvcc::{State, auth::EffectivePermissions};
 
 use super::random::Random;
 use super::world::World;
@@ -86,6 +86,6 @@ impl World {
 /// Whether a client may read these keys, by the users and roles of `state`.
 pub fn may_read(state: &State, client: Option<usize>, keys: &KeyRange) -> bool {
     let Some(caller) = authenticate(state, client) else { return true };
-    let rights = state.auth().rights_of(&caller.user, caller.auth_revision);
-    rights.is_some_and(|rights| Rights::may_read(rights, keys))
+    let rights = state.auth().permissions_of(&caller.user, caller.auth_revision);
+    rights.is_some_and(|rights| EffectivePermissions::may_read(rights, keys))
 }

@@ -20,7 +20,7 @@ use x509_parser::{asn1_rs::Any, prelude::FromDer as _};
 use super::http::TIMEOUT;
 
 /// A certificate authority (CA) for tests.
-pub struct Authority {
+pub struct TestCa {
     issuer: Issuer<'static, KeyPair>,
     /// The CA certificate, PEM-encoded.
     pub pem: String,
@@ -42,7 +42,7 @@ pub struct CertificateSpec<'a> {
     /// The extended key usages. Empty means no restriction.
     pub usages: &'a [ExtendedKeyUsagePurpose],
     /// Whether the certificate has `CA:TRUE`.
-    pub is_authority: bool,
+    pub is_ca: bool,
     /// Whether to issue an X.509 v1 certificate, which has no extensions and therefore ignores
     /// `hosts` and `usages`.
     pub is_version_1: bool,
@@ -56,32 +56,32 @@ pub const VALID: CertificateSpec<'_> = CertificateSpec {
     until: 3000,
     serial: 7,
     usages: &[],
-    is_authority: false,
+    is_ca: false,
     is_version_1: false,
 };
 
-impl Authority {
+impl TestCa {
     /// Creates a CA with a new key.
-    pub fn new(name: &str) -> Authority {
-        Authority::with_limits(name, IsCa::Ca(BasicConstraints::Unconstrained), 3000)
+    pub fn new(name: &str) -> TestCa {
+        TestCa::with_limits(name, IsCa::Ca(BasicConstraints::Unconstrained), 3000)
     }
 
     /// Creates a CA with the basic constraints `is_ca` that expires at the end of the year `until`.
     /// Its certificate is also valid for localhost.
-    pub fn with_limits(name: &str, is_ca: IsCa, until: i32) -> Authority {
+    pub fn with_limits(name: &str, is_ca: IsCa, until: i32) -> TestCa {
         let (params, key) = ca_params(name, is_ca, until);
         let pem = params.self_signed(&key).unwrap().pem();
-        Authority { issuer: Issuer::new(params, key), pem }
+        TestCa { issuer: Issuer::new(params, key), pem }
     }
 
     /// Creates an intermediate CA signed by this CA.
-    pub fn intermediate(&self, name: &str, is_ca: IsCa, until: i32) -> Authority {
+    pub fn intermediate(&self, name: &str, is_ca: IsCa, until: i32) -> TestCa {
         let (params, key) = ca_params(name, is_ca, until);
         let pem = params.signed_by(&key, &self.issuer).unwrap().pem();
-        Authority { issuer: Issuer::new(params, key), pem }
+        TestCa { issuer: Issuer::new(params, key), pem }
     }
 
-    /// Writes the CA's certificate and key, named as in [`Authority::sign`].
+    /// Writes the CA's certificate and key, named as in [`TestCa::sign`].
     pub fn write_ca_pair(&self, dir: &Path, file: &str) {
         write_file(dir, &format!("{file}.key"), &self.issuer.key().serialize_pem());
         write_file(dir, &format!("{file}.crt"), &self.pem);
@@ -97,7 +97,7 @@ impl Authority {
         params.not_before = date_time_ymd(spec.from, 1, 1);
         params.not_after = date_time_ymd(spec.until, 12, 31);
         params.extended_key_usages = spec.usages.to_vec();
-        if spec.is_authority {
+        if spec.is_ca {
             params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
         }
         let key = KeyPair::generate().unwrap();
@@ -121,7 +121,7 @@ impl Authority {
         wrap(0x30, &[&content, signed[1], &signature].concat())
     }
 
-    /// Like [`Authority::revoke`], but returns a v1 CRL.
+    /// Like [`TestCa::revoke`], but returns a v1 CRL.
     pub fn revoke_in_version_1(&self, serial: u64) -> String {
         let list = callboard::tls::pem::blocks(self.revoke(serial).as_bytes()).remove(0);
         pem("X509 CRL", &self.sign_parts(&list.der.unwrap(), 1..6))

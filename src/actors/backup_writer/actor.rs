@@ -4,7 +4,7 @@ use std::{io, thread, time::Duration};
 
 use crossbeam_channel::{Receiver, RecvTimeoutError};
 
-use super::{ArchiveLog, StoreCopy, full_backup::FullBackupWriter, log_archiver::LogArchiver};
+use super::{ArchiveLog, TakeFullBackup, full_backup::FullBackupWriter, log_archiver::LogArchiver};
 use crate::{actors::background, storage::backup::BackupError, types::UnixNanos};
 
 /// How often new log entries are collected.
@@ -54,7 +54,7 @@ pub fn spawn_log_archiver(
 /// Starts the thread that takes full backups. It checks for pending work once per `interval`.
 pub fn spawn_full_backups(
     writer: FullBackupWriter,
-    inbox: Receiver<StoreCopy>,
+    inbox: Receiver<TakeFullBackup>,
     interval: Duration,
     clock: fn() -> UnixNanos,
 ) -> io::Result<()> {
@@ -63,7 +63,7 @@ pub fn spawn_full_backups(
         loop {
             match inbox.recv_timeout(writer.delay(interval)) {
                 Err(RecvTimeoutError::Timeout) => _ = failures.record(writer.step(clock, false)),
-                Ok(StoreCopy(response)) => {
+                Ok(TakeFullBackup(response)) => {
                     let backup = failures.record(writer.step(clock, true));
                     let name = backup.and_then(|name| name.ok_or(BackupError::NotLeader));
                     _ = response.send(name.map(|name| name.to_string()));

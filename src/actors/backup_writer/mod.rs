@@ -36,13 +36,7 @@ use crate::{
 
 /// Requests an immediate full backup. The response is the name of its file.
 #[derive(Debug)]
-pub struct StoreCopy(pub ReplySender<Result<String, BackupError>>);
-
-impl From<BackupError> for String {
-    fn from(error: BackupError) -> String {
-        error.to_string()
-    }
-}
+pub struct TakeFullBackup(pub ReplySender<Result<String, BackupError>>);
 
 /// Requests that the log be archived up to an entry, unless it is already.
 #[derive(Debug)]

@@ -19,7 +19,9 @@ use crate::{
     command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
     metrics::Metrics,
     storage::{
-        backup::{BackupTarget, Catalog, DirectoryTarget, Moment, restore, retention::Retention},
+        backup::{
+            BackupTarget, Catalog, DirectoryTarget, RestorePoint, restore, retention::Retention,
+        },
         disk::Disk,
         mvcc::codec,
         sim_disk::{Crash, InjectedFault, SimDisk},
@@ -85,7 +87,7 @@ fn log_reader(cluster: &SharedCluster) -> LogReader {
 
 fn verify_backup(target: &SimDisk, backup: &FileName) -> Result<(), BackupError> {
     let mut dir = open(target, 0);
-    restore::verify_copy(&mut dir, backup, &scratch_disk(), Path::new("/scratch"))
+    restore::verify_full_backup(&mut dir, backup, &scratch_disk(), Path::new("/scratch"))
 }
 
 fn open(target: &SimDisk, writer: u64) -> DirectoryTarget {
@@ -206,7 +208,7 @@ fn check_all(target: &SimDisk, cluster: &Cluster) -> usize {
     let Some(catalog) = Catalog::by_cluster(names).remove(&ClusterId(7)) else { return 0 };
     let mut restored = 0;
     for (revision, digest) in &cluster.states {
-        let point = Moment::Revision(*revision);
+        let point = RestorePoint::Revision(*revision);
         if catalog.find(point).is_err() {
             continue;
         }

@@ -135,7 +135,7 @@ pub fn operation(path: &[u8], query: &str, method: &Method) -> AuditedOperation 
     let operation = match *method {
         Method::PUT => AuditedOperation::of("put"),
         Method::DELETE => AuditedOperation::of("delete"),
-        _ => AuditedOperation::refusals_only("read"),
+        _ => AuditedOperation::rejections_only("read"),
     };
     let params = Params::parse(query).unwrap_or_default();
     let path_key = path.strip_prefix(PREFIX).unwrap_or_default();

@@ -124,7 +124,7 @@ fn operation(path: &[u8], method: &Method) -> AuditedOperation {
         _ => "read",
     };
     let operation =
-        if op == "read" { AuditedOperation::refusals_only(op) } else { AuditedOperation::of(op) };
+        if op == "read" { AuditedOperation::rejections_only(op) } else { AuditedOperation::of(op) };
     match key {
         Some(b"") => operation.key(b"/"),
         Some(key) => operation.key(key),
@@ -162,7 +162,7 @@ mod tests {
             (&b"/v2/keys/a/b"[..], Method::PUT, AuditedOperation::of("put").key(b"/a/b")),
             (b"/v2/keys", Method::POST, AuditedOperation::of("create").key(b"/")),
             (b"/v2/keys/a\xff", Method::DELETE, AuditedOperation::of("delete").key(b"/a\xff")),
-            (b"/v2/keys/a", Method::GET, AuditedOperation::refusals_only("read").key(b"/a")),
+            (b"/v2/keys/a", Method::GET, AuditedOperation::rejections_only("read").key(b"/a")),
             (
                 b"/v2/members/7",
                 Method::DELETE,

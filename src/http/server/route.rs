@@ -337,7 +337,7 @@ fn dispatch(
         Route::V2Auth => return v2::auth::handle(api, path, request),
         Route::Cluster => return cluster::handle(api, request),
         Route::Ui => ui::handle(path, request),
-        Route::Root if ui::is_for_people(request) => ui::redirect(),
+        Route::Root if ui::accepts_html(request) => ui::redirect(),
         Route::Root => response::not_found(),
         Route::LogLevel => return log_level::handle(api, request),
         Route::V2Machines => match *request.method() {

@@ -40,8 +40,9 @@ use crate::{
             watch::EventSelector,
         },
         v2_tree::{
-            V2Event, V2StoreError, read,
-            rights::{self, RequestPath},
+            V2Event, V2StoreError,
+            permissions::{self, RequestPath},
+            read,
         },
     },
     types::Revision,
@@ -420,8 +421,8 @@ async fn write(
         };
         let (record, state) = (result?, api.published.state.load());
         let request_path = RequestPath { path: &command.path, has_slash };
-        let may_read = rights::is_authorized(&state, &grant.caller, |held| {
-            rights::may_read_result(held, request_path, &command.op)
+        let may_read = permissions::is_authorized(&state, &grant.caller, |held| {
+            permissions::may_read_result(held, request_path, &command.op)
         });
         return Ok(write_response(api, &record, no_value_on_success, may_read));
     }

@@ -6,7 +6,7 @@ use super::{
     pb::callboardpb::{StoreCopyRequest, StoreCopyResponse},
 };
 use crate::{
-    actors::{backup_writer::StoreCopy, mailbox::ReplySender},
+    actors::{backup_writer::TakeFullBackup, mailbox::ReplySender},
     service::caller::RequestContext,
 };
 
@@ -26,9 +26,10 @@ impl Services {
             return Err(NOT_LEADER);
         }
         let (reply, stored) = ReplySender::channel();
-        commands.try_send(StoreCopy(reply)).map_err(|_| STOPPED)?;
+        commands.try_send(TakeFullBackup(reply)).map_err(|_| STOPPED)?;
         let stored = stored.await.map_err(|_| STOPPED)?;
-        let name = stored.map_err(|error| RpcError::with_text(Code::Unavailable, error))?;
+        let name =
+            stored.map_err(|error| RpcError::with_text(Code::Unavailable, error.to_string()))?;
         Ok(StoreCopyResponse { header: self.header_now(), name })
     }
 }

@@ -305,7 +305,7 @@ impl Streaming {
                 let requests = decoded(codec, requests);
                 let started_stream = services.watch(caller, requests, encode, codec.frame_head());
                 let audit = services.audit_stream(caller, &started_stream, || {
-                    AuditedOperation::refusals_only("watch")
+                    AuditedOperation::rejections_only("watch")
                 });
                 let responses = started_stream?;
                 let Some(audit) = audit else { return Ok(responses) };
@@ -320,7 +320,7 @@ impl Streaming {
                 let started_stream = enter(RequestClass::KeepAlives)
                     .map_err(RpcError::from)
                     .and_then(|permit| Ok((services.lease_keep_alive(caller, requests)?, permit)));
-                let operation = || AuditedOperation::refusals_only("lease-keep-alive");
+                let operation = || AuditedOperation::rejections_only("lease-keep-alive");
                 let audit = services.audit_stream(caller, &started_stream, operation);
                 Ok(encoded(services, codec, started_stream?, audit))
             }
@@ -332,7 +332,8 @@ impl Streaming {
                     Ok((services.range_stream(caller, request).await?, permit))
                 };
                 let started_stream = call.await;
-                let operation = || AuditedOperation::refusals_only("range").range(&keys.0, &keys.1);
+                let operation =
+                    || AuditedOperation::rejections_only("range").range(&keys.0, &keys.1);
                 let audit = services.audit_stream(caller, &started_stream, operation);
                 Ok(encoded(services, codec, started_stream?, audit))
             }
@@ -350,7 +351,7 @@ impl Streaming {
                 let started_stream = enter(RequestClass::Held)
                     .map_err(RpcError::from)
                     .and_then(|permit| Ok((services.observe(caller, request)?, permit)));
-                let operation = || AuditedOperation::refusals_only("observe").key(&name);
+                let operation = || AuditedOperation::rejections_only("observe").key(&name);
                 let audit = services.audit_stream(caller, &started_stream, operation);
                 Ok(encoded(services, codec, started_stream?, audit))
             }

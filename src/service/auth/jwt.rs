@@ -120,7 +120,7 @@ pub enum KeyError {
     Public(InvalidKey),
     /// The public key does not match the private key.
     #[error("pub-key: does not match priv-key; use the matching public key or omit pub-key")]
-    NoPair,
+    Mismatch,
 }
 
 /// The reason why a key file is unusable.
@@ -301,7 +301,7 @@ fn keys(method: &str, public: Option<&[u8]>, private: Option<&[u8]>) -> Result<K
     if let (Some(derived), Some(public)) = (&derived, &public)
         && derived.bits != public.bits
     {
-        return Err(KeyError::NoPair);
+        return Err(KeyError::Mismatch);
     }
     let verify = derived.or(public).ok_or(KeyError::NoKey)?.bits;
     let unusable = || KeyError::Private(wrong_type.clone());

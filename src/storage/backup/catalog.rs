@@ -7,9 +7,9 @@ use crate::types::{ClusterId, Index, Revision, UnixNanos};
 
 /// The point in a cluster's history to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Moment {
+pub enum RestorePoint {
     /// The latest state in the backup.
-    Newest,
+    Latest,
     /// The state at a revision.
     Revision(Revision),
     /// The state at a point in time: all changes up to then, according to the clocks of the members
@@ -17,12 +17,12 @@ pub enum Moment {
     Time(UnixNanos),
 }
 
-impl fmt::Display for Moment {
+impl fmt::Display for RestorePoint {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Moment::Newest => f.write_str("the latest restore point"),
-            Moment::Revision(revision) => write!(f, "revision {revision}"),
-            Moment::Time(time) => f.write_str(&shown_time(*time)),
+            RestorePoint::Latest => f.write_str("the latest restore point"),
+            RestorePoint::Revision(revision) => write!(f, "revision {revision}"),
+            RestorePoint::Time(time) => f.write_str(&format_time(*time)),
         }
     }
 }
@@ -58,13 +58,15 @@ impl Chain {
 
     /// Returns whether this chain covers `point`. If `is_newest` is set, the backup has nothing
     /// later, so the chain's final state also applies to all later times.
-    fn reaches(&self, point: Moment, is_newest: bool) -> bool {
+    fn reaches(&self, point: RestorePoint, is_newest: bool) -> bool {
         match point {
-            Moment::Newest => is_newest,
-            Moment::Revision(revision) => {
+            RestorePoint::Latest => is_newest,
+            RestorePoint::Revision(revision) => {
                 (self.full.revision..=self.end().revision).contains(&revision)
             }
-            Moment::Time(time) => self.full.time <= time && (is_newest || time <= self.end().time),
+            RestorePoint::Time(time) => {
+                self.full.time <= time && (is_newest || time <= self.end().time)
+            }
         }
     }
 }
@@ -90,18 +92,18 @@ impl Catalog {
     }
 
     /// Returns the chains that cover `point`, starting with the cheapest to restore.
-    pub fn chains_to(&self, point: Moment) -> impl Iterator<Item = &Chain> {
+    pub fn chains_to(&self, point: RestorePoint) -> impl Iterator<Item = &Chain> {
         let newest = self.chains.last().map(|chain| chain.end().position());
         let chains = self.chains.iter().rev();
         chains.filter(move |chain| chain.reaches(point, Some(chain.end().position()) == newest))
     }
 
     /// Returns the chain from which `point` is cheapest to restore.
-    pub fn find(&self, point: Moment) -> Result<&Chain, BackupError> {
+    pub fn find(&self, point: RestorePoint) -> Result<&Chain, BackupError> {
         // Times are displayed in whole seconds, and the time displayed for a full backup must
         // select it.
         let has_displayed_time = |chain: &&Chain| match point {
-            Moment::Time(time) => shown_time(time) == shown_time(chain.full.time),
+            RestorePoint::Time(time) => format_time(time) == format_time(chain.full.time),
             _ => false,
         };
         let found =
@@ -116,9 +118,9 @@ impl Catalog {
     }
 
     /// Describes the restorable ranges, as times or revisions to match `point`.
-    fn ranges(&self, point: Moment) -> String {
+    fn ranges(&self, point: RestorePoint) -> String {
         let describe = |name: &FileName| match point {
-            Moment::Time(_) => shown_time(name.time),
+            RestorePoint::Time(_) => format_time(name.time),
             _ => name.revision.to_string(),
         };
         let mut ranges: Vec<String> = Vec::new();
@@ -153,7 +155,7 @@ fn logs_after(logs: &[&FileName], full: &FileName) -> Vec<FileName> {
 }
 
 /// Formats a time in UTC, in whole seconds.
-pub fn shown_time(time: UnixNanos) -> String {
+pub fn format_time(time: UnixNanos) -> String {
     let time = i64::try_from(time.0).unwrap_or(i64::MAX);
     let time = jiff::Timestamp::from_nanosecond(time.into()).unwrap_or_default();
     time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
@@ -215,26 +217,32 @@ mod tests {
     fn full_backup_is_found_by_its_displayed_time() {
         let backup = FileName { time: UnixNanos(3_500_000_000), ..file("3") };
         let catalog = Catalog::new(vec![backup, file("20")]);
-        assert_eq!(catalog.find(Moment::Time(UnixNanos(3_000_000_000))).unwrap().full, backup);
-        assert!(catalog.find(Moment::Time(UnixNanos(2_999_000_000))).is_err());
+        assert_eq!(
+            catalog.find(RestorePoint::Time(UnixNanos(3_000_000_000))).unwrap().full,
+            backup
+        );
+        assert!(catalog.find(RestorePoint::Time(UnixNanos(2_999_000_000))).is_err());
     }
 
     #[test]
     fn restore_uses_the_latest_preceding_full_backup() {
         let catalog = catalog("3 4-6 6 7-9 20 21-30");
         let find = |point| catalog.find(point).map(|chain| chain.full.last.0);
-        let seconds = |seconds: u64| Moment::Time(UnixNanos(seconds * 1_000_000_000));
-        assert_eq!(find(Moment::Newest).unwrap(), 20);
+        let seconds = |seconds: u64| RestorePoint::Time(UnixNanos(seconds * 1_000_000_000));
+        assert_eq!(find(RestorePoint::Latest).unwrap(), 20);
         for (number, expected) in [(3, 3), (5, 3), (6, 6), (9, 6), (20, 20), (30, 20)] {
-            assert_eq!(find(Moment::Revision(Revision(number))).unwrap(), expected);
+            assert_eq!(find(RestorePoint::Revision(Revision(number))).unwrap(), expected);
             assert_eq!(find(seconds(number)).unwrap(), expected);
         }
-        let error = find(Moment::Revision(Revision(12))).unwrap_err().to_string();
+        let error = find(RestorePoint::Revision(Revision(12))).unwrap_err().to_string();
         assert_eq!(error, "revision 12 is outside the backup's range (3 to 9, 20 to 30)");
         assert_eq!(find(seconds(1000)).unwrap(), 20, "nothing has changed since");
         let error = find(seconds(12)).unwrap_err().to_string();
         assert!(error.starts_with("1970-01-01T00:00:12Z is outside"), "{error}");
         assert!(error.ends_with("1970-01-01T00:00:20Z to 1970-01-01T00:00:30Z)"), "{error}");
-        assert!(matches!(Catalog::default().find(Moment::Newest), Err(BackupError::Missing(_))));
+        assert!(matches!(
+            Catalog::default().find(RestorePoint::Latest),
+            Err(BackupError::Missing(_))
+        ));
     }
 }

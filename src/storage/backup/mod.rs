@@ -19,7 +19,7 @@ pub mod retention;
 use std::io::{self, Read};
 
 pub use self::{
-    catalog::{Catalog, Chain, Moment},
+    catalog::{Catalog, Chain, RestorePoint},
     directory::{DirectoryTarget, FileReader},
     name::FileName,
     restore::{Restored, restore},

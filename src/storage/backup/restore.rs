@@ -3,7 +3,7 @@
 use std::{io::Read as _, path::Path, sync::Arc};
 
 use super::{
-    BackupError, BackupTarget, Catalog, Chain, FileName, Moment,
+    BackupError, BackupTarget, Catalog, Chain, FileName, RestorePoint,
     archive::{decode_full, decode_log},
 };
 use crate::{
@@ -40,7 +40,7 @@ pub struct Restored {
 pub fn restore(
     target: &mut dyn BackupTarget,
     catalog: &Catalog,
-    point: Moment,
+    point: RestorePoint,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<Restored, BackupError> {
@@ -66,7 +66,7 @@ pub fn restore(
 
 /// Verifies a full backup by rebuilding its state from the preceding files and comparing the two.
 /// If no chain leads to it, only checks that it can be loaded.
-pub fn verify_copy(
+pub fn verify_full_backup(
     target: &mut dyn BackupTarget,
     backup: &FileName,
     disk: &Arc<dyn Disk>,
@@ -92,7 +92,7 @@ fn verify(
     let expected_digest = codec::digest(&loaded);
     drop(loaded); // avoid holding two large states in memory
     let (state, _) = load_full(target, &chain.full, disk, scratch)?;
-    let point = Moment::Newest;
+    let point = RestorePoint::Latest;
     let mut replay = Replay { state, point, last_change: None, is_done: false };
     for log in &chain.logs {
         if replay.state.applied_index == expected.last {
@@ -147,7 +147,7 @@ fn load_full(
 /// Applies log entries to a state, up to a restore point.
 struct Replay {
     state: State,
-    point: Moment,
+    point: RestorePoint,
     last_change: Option<UnixNanos>,
     /// Whether the next entry is past the restore point.
     is_done: bool,
@@ -157,9 +157,9 @@ impl Replay {
     /// Returns whether a change with this revision and time is past the restore point.
     fn is_after(&self, revision: Revision, time: Option<UnixNanos>) -> bool {
         match self.point {
-            Moment::Newest => false,
-            Moment::Revision(wanted) => revision > wanted,
-            Moment::Time(wanted) => time.is_some_and(|time| time > wanted),
+            RestorePoint::Latest => false,
+            RestorePoint::Revision(wanted) => revision > wanted,
+            RestorePoint::Time(wanted) => time.is_some_and(|time| time > wanted),
         }
     }
 
@@ -208,7 +208,7 @@ impl Replay {
         }
         // An entry can create several revisions, so overshooting is only detected after applying
         // it.
-        let before = matches!(self.point, Moment::Revision(_)).then(|| self.state.clone());
+        let before = matches!(self.point, RestorePoint::Revision(_)).then(|| self.state.clone());
         self.state.apply(entry.index, entry.term, proposal.as_ref());
         if let Some(before) = before
             && self.is_after(self.state.revision, None)

@@ -253,7 +253,7 @@ fn database_opened_by_etcd_is_imported_as_an_etcd_database() {
     assert_eq!(state.auth().roles(), before.auth().roles());
     assert!(state.auth().enabled());
     let may = |state: &State, user: &str, keys: &KeyRange| {
-        let permissions = state.auth().rights_of(user, state.auth().revision()).unwrap();
+        let permissions = state.auth().permissions_of(user, state.auth().revision()).unwrap();
         (permissions.may_read(keys), permissions.may_write(keys))
     };
     for user in ["root", "cert"] {

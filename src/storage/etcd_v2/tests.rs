@@ -158,12 +158,12 @@ fn users_and_roles_keep_their_passwords_and_permissions() {
         assert_eq!(auth.roles().keys().collect::<Vec<_>>(), ["app", "guest"]);
         let hash = auth.users()["ann"].password_hash.as_ref().unwrap();
         assert!(bcrypt::verify("annpass", &hash.0).unwrap());
-        let ann = auth.rights_of("ann", auth.revision()).unwrap();
+        let ann = auth.permissions_of("ann", auth.revision()).unwrap();
         assert!(ann.may_write_key(b"/dir1/x") && ann.may_read_key(b"/file1"));
         assert!(!ann.may_write_key(b"/file1") && !ann.may_read_key(b"/file2"));
-        let root = auth.rights_of("root", auth.revision()).unwrap();
+        let root = auth.permissions_of("root", auth.revision()).unwrap();
         assert!(root.may_write_key(b"/any"));
-        let guest = auth.rights_of_role("guest");
+        let guest = auth.permissions_of_role("guest");
         assert!(guest.may_read_key(b"/any") && !guest.may_write_key(b"/any"));
     }
 }

@@ -4,7 +4,7 @@
 //!
 //! A verified password or a token is tied to the auth revision at which it was checked or issued.
 //! It becomes invalid if, at a later revision, the user is recreated or gets a new password, or
-//! authentication is disabled. See [`AuthState::rights_of`].
+//! authentication is disabled. See [`AuthState::permissions_of`].
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -86,7 +86,7 @@ pub struct AuthState {
     roles: BTreeMap<String, Arc<Role>>,
     /// Each user's effective permissions, derived from the other fields.
     #[serde(skip)]
-    effective: BTreeMap<String, Arc<Rights>>,
+    effective: BTreeMap<String, Arc<EffectivePermissions>>,
 }
 
 /// A user.
@@ -149,13 +149,17 @@ impl AuthState {
 
     /// Returns the permissions of `user`, who authenticated at `auth_revision`. Returns `None` if
     /// the user does not exist or must authenticate again.
-    pub fn rights_of(&self, user: &str, auth_revision: u64) -> Option<&Arc<Rights>> {
+    pub fn permissions_of(
+        &self,
+        user: &str,
+        auth_revision: u64,
+    ) -> Option<&Arc<EffectivePermissions>> {
         let since = self.users.get(user)?.since.max(self.disabled_at);
         self.effective.get(user).filter(|_| auth_revision >= since)
     }
 
     /// Returns the permissions that a role grants. Empty if the role does not exist.
-    pub fn rights_of_role(&self, role: &str) -> Rights {
+    pub fn permissions_of_role(&self, role: &str) -> EffectivePermissions {
         self.permissions_from([role].into_iter())
     }
 
@@ -351,7 +355,10 @@ impl AuthState {
         }
     }
 
-    fn permissions_from<'a>(&self, roles: impl Iterator<Item = &'a str> + Clone) -> Rights {
+    fn permissions_from<'a>(
+        &self,
+        roles: impl Iterator<Item = &'a str> + Clone,
+    ) -> EffectivePermissions {
         let permissions = roles.clone().filter_map(|role| self.roles.get(role));
         let permissions = permissions.flat_map(|role| &role.permissions);
         let keys_with = |wanted: fn(&Permission) -> bool| {
@@ -362,7 +369,7 @@ impl AuthState {
                     .map(|permission| &permission.keys),
             )
         };
-        Rights {
+        EffectivePermissions {
             root: roles.clone().any(|role| role == ROOT),
             read: keys_with(|permission| permission.read),
             write: keys_with(|permission| permission.write),
@@ -372,13 +379,13 @@ impl AuthState {
 
 /// The keys that a user or role may read and write.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Rights {
+pub struct EffectivePermissions {
     root: bool,
     read: KeySet,
     write: KeySet,
 }
 
-impl Rights {
+impl EffectivePermissions {
     /// Returns whether everything is allowed.
     pub fn is_root(&self) -> bool {
         self.root

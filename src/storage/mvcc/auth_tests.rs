@@ -79,7 +79,7 @@ fn adjacent_ranges_are_merged_but_gaps_are_not() {
 fn permissions_are_updated_by_every_change() {
     let mut auth = AuthState::default();
     let may = |auth: &AuthState| {
-        let permissions = auth.rights_of("ann", u64::MAX).cloned().unwrap_or_default();
+        let permissions = auth.permissions_of("ann", u64::MAX).cloned().unwrap_or_default();
         (
             permissions.may_read(&keys("a", "")),
             permissions.may_write(&keys("a", "")),
@@ -122,23 +122,26 @@ fn earlier_logins_are_invalid_after_a_password_change() {
     auth.add_user("ann", Some(hash.clone())).unwrap();
     auth.enable().unwrap();
     let login_revision = auth.revision();
-    assert!(auth.rights_of("ann", login_revision).is_some());
+    assert!(auth.permissions_of("ann", login_revision).is_some());
     auth.add_role("r").unwrap();
     auth.grant_role("ann", "r").unwrap();
-    assert!(auth.rights_of("ann", login_revision).is_some(), "changing roles keeps tokens valid");
+    assert!(
+        auth.permissions_of("ann", login_revision).is_some(),
+        "changing roles keeps tokens valid"
+    );
     auth.change_password("ann", &hash).unwrap();
-    assert!(auth.rights_of("ann", login_revision).is_none());
-    assert!(auth.rights_of(ROOT, login_revision).is_some());
+    assert!(auth.permissions_of("ann", login_revision).is_none());
+    assert!(auth.permissions_of(ROOT, login_revision).is_some());
     let login_revision = auth.revision();
-    assert!(auth.rights_of("ann", login_revision).is_some());
+    assert!(auth.permissions_of("ann", login_revision).is_some());
     auth.delete_user("ann").unwrap();
     auth.add_user("ann", None).unwrap();
-    assert!(auth.rights_of("ann", login_revision).is_none(), "a new user with the same name");
+    assert!(auth.permissions_of("ann", login_revision).is_none(), "a new user with the same name");
     let login_revision = auth.revision();
     auth.disable();
     auth.enable().unwrap();
-    assert!(auth.rights_of("ann", login_revision).is_none());
-    assert!(auth.rights_of(ROOT, login_revision).is_none());
+    assert!(auth.permissions_of("ann", login_revision).is_none());
+    assert!(auth.permissions_of(ROOT, login_revision).is_none());
 }
 
 #[test]

@@ -6,8 +6,8 @@
 pub mod error;
 pub(super) mod lease_id;
 pub mod node;
+pub mod permissions;
 pub mod read;
-pub mod rights;
 pub mod stats;
 pub mod write;
 

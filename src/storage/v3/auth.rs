@@ -10,7 +10,7 @@ use crate::{
     },
     storage::mvcc::{
         State,
-        auth::{AuthError, AuthState, Rights},
+        auth::{AuthError, AuthState, EffectivePermissions},
     },
     types::LeaseId,
 };
@@ -30,12 +30,12 @@ pub(super) fn authorize(state: &State, command: &V3Command) -> Result<(), V3Erro
         return Ok(());
     }
     let caller = command.caller.as_ref().ok_or(V3Error::Auth(AuthError::UserEmpty))?;
-    let rights = auth.rights_of(&caller.user, caller.auth_revision);
+    let rights = auth.permissions_of(&caller.user, caller.auth_revision);
     permits(state, rights.ok_or(V3Error::AuthOldRevision)?, &command.op)
 }
 
 /// Checks that `rights` allow `op`.
-pub fn permits(state: &State, rights: &Rights, op: &V3Op) -> Result<(), V3Error> {
+pub fn permits(state: &State, rights: &EffectivePermissions, op: &V3Op) -> Result<(), V3Error> {
     match op {
         V3Op::Put(put) => permits_put(state, rights, put),
         V3Op::DeleteRange(delete) => permits_delete(rights, delete),
@@ -51,18 +51,22 @@ pub fn permits(state: &State, rights: &Rights, op: &V3Op) -> Result<(), V3Error>
 }
 
 /// Checks that `rights` allow reading a range.
-pub fn permits_range(rights: &Rights, query: &V3Range) -> Result<(), V3Error> {
+pub fn permits_range(rights: &EffectivePermissions, query: &V3Range) -> Result<(), V3Error> {
     permits_read(rights, &query.keys)
 }
 
 /// Checks that `rights` allow reading these keys.
-pub fn permits_read(rights: &Rights, keys: &KeyRange) -> Result<(), V3Error> {
+pub fn permits_read(rights: &EffectivePermissions, keys: &KeyRange) -> Result<(), V3Error> {
     require(rights.may_read(keys))
 }
 
 /// Checks that `rights` allow everything that a transaction may do: both branches, and those of nested
 /// transactions.
-pub fn permits_txn(state: &State, rights: &Rights, txn: &V3Txn) -> Result<(), V3Error> {
+pub fn permits_txn(
+    state: &State,
+    rights: &EffectivePermissions,
+    txn: &V3Txn,
+) -> Result<(), V3Error> {
     for compare in &txn.compare {
         require(rights.may_read(&compare.keys))?;
     }
@@ -75,22 +79,30 @@ pub fn permits_txn(state: &State, rights: &Rights, txn: &V3Txn) -> Result<(), V3
 }
 
 /// Checks that `rights` allow revoking a lease or attaching a key to it. Both can affect all keys of the lease.
-pub fn permits_lease(state: &State, rights: &Rights, lease: LeaseId) -> Result<(), V3Error> {
+pub fn permits_lease(
+    state: &State,
+    rights: &EffectivePermissions,
+    lease: LeaseId,
+) -> Result<(), V3Error> {
     require(rights.may_write_each(|from| state.key_of_lease_from(lease, from)))
 }
 
 /// Checks that `rights` allow returning the keys of a lease.
-pub fn permits_lease_keys(state: &State, rights: &Rights, lease: LeaseId) -> Result<(), V3Error> {
+pub fn permits_lease_keys(
+    state: &State,
+    rights: &EffectivePermissions,
+    lease: LeaseId,
+) -> Result<(), V3Error> {
     require(rights.may_read_each(|from| state.key_of_lease_from(lease, from)))
 }
 
-fn permits_put(state: &State, rights: &Rights, put: &V3Put) -> Result<(), V3Error> {
+fn permits_put(state: &State, rights: &EffectivePermissions, put: &V3Put) -> Result<(), V3Error> {
     require(rights.may_write_key(&put.key))?;
     require(!put.prev_kv || rights.may_read_key(&put.key))?;
     if put.lease.0 == 0 { Ok(()) } else { permits_lease(state, rights, put.lease) }
 }
 
-fn permits_delete(rights: &Rights, delete: &V3DeleteRange) -> Result<(), V3Error> {
+fn permits_delete(rights: &EffectivePermissions, delete: &V3DeleteRange) -> Result<(), V3Error> {
     require(rights.may_write(&delete.keys))?;
     require(!delete.prev_kv || rights.may_read(&delete.keys))
 }
@@ -104,7 +116,7 @@ pub(super) fn change(auth: &mut Arc<AuthState>, change: &AuthChange) -> Result<V
     // Each member has its own table of tokens. This only decides, equally on all members, whether the login is
     // valid.
     if let AuthChange::Login { user, auth_revision, .. } = change {
-        return match auth.rights_of(user, *auth_revision) {
+        return match auth.permissions_of(user, *auth_revision) {
             _ if !auth.enabled() => Err(V3Error::Auth(AuthError::NotEnabled)),
             Some(_) => Ok(V3Outcome::Done),
             None => Err(V3Error::AuthOldRevision),

@@ -13,7 +13,7 @@ use serde_json::Value;
 
 use super::{list, text, yaml};
 use crate::support::{
-    certs::{self, Authority, VALID},
+    certs::{self, TestCa, VALID},
     cluster::FAST,
     server::{Server, free_addrs},
 };
@@ -40,7 +40,7 @@ impl Pods {
         for secret in ["clients", "members"] {
             let dir = secrets.path().join(secret);
             fs::create_dir(&dir).unwrap();
-            let ca = Authority::new(secret);
+            let ca = TestCa::new(secret);
             certs::write_file(&dir, "ca.crt", &ca.pem);
             ca.sign(&dir, "tls", VALID);
         }

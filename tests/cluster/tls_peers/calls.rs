@@ -13,7 +13,7 @@ use std::{
 };
 
 use crate::support::{
-    certs::{self, Authority, CertificateSpec, VALID},
+    certs::{self, CertificateSpec, TestCa, VALID},
     clock::poll,
     cluster::SETTLE,
     http::Client,
@@ -52,9 +52,9 @@ fn start_member(dir: &Path, flags: &[&str]) -> (Server, SocketAddr, SocketAddr) 
     (server, clients, plain)
 }
 
-fn make_certificates() -> (tempfile::TempDir, Authority) {
+fn make_certificates() -> (tempfile::TempDir, TestCa) {
     let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-    let authority = Authority::new("members");
+    let authority = TestCa::new("members");
     certs::write_file(dir.path(), "ca.crt", &authority.pem);
     authority.sign(dir.path(), "server", VALID);
     authority.sign(dir.path(), "client", CertificateSpec { name: "client", ..VALID });

@@ -6,7 +6,7 @@ use rustix::process::Signal;
 use rustls::ClientConfig;
 
 use crate::support::{
-    certs::{self, Authority, CertificateSpec, VALID},
+    certs::{self, CertificateSpec, TestCa, VALID},
     clock::poll,
     cluster::{FAST, SETTLE, agreed_leader},
     http::Client,
@@ -17,7 +17,7 @@ use crate::support::{
 pub struct Fixture {
     dir: tempfile::TempDir,
     /// The authority in `ca.crt`.
-    pub authority: Authority,
+    pub authority: TestCa,
     members: Vec<Member>,
     client: Arc<ClientConfig>,
 }
@@ -48,7 +48,7 @@ impl Fixture {
 
     fn prepare(peers: Peers, flags: &[&str]) -> Fixture {
         let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-        let authority = Authority::new("members");
+        let authority = TestCa::new("members");
         certs::write_file(dir.path(), "ca.crt", &authority.pem);
         certs::write_file(dir.path(), "revoked.pem", &authority.revoke(66));
         authority.sign(dir.path(), "server", CertificateSpec { name: "server", ..VALID });

@@ -12,7 +12,7 @@ use std::{
 
 use crate::{
     support::{
-        certs::{self, Authority, VALID},
+        certs::{self, TestCa, VALID},
         clock::poll,
         cluster::{FAST, SETTLE},
         http::{Client, Request},
@@ -85,7 +85,7 @@ fn certificates_can_be_replaced_under_load() {
     let stop = Arc::new(AtomicBool::new(false));
     let writers = [leader, follower].map(|n| writer(&fixture, n, &stop));
 
-    let (dir, new_authority) = (fixture.dir(), Authority::new("after"));
+    let (dir, new_authority) = (fixture.dir(), TestCa::new("after"));
     let set_trusted =
         |pem: &str| (0..3).for_each(|n| certs::write_file(&dir, &format!("ca-n{n}.crt"), pem));
     fixture.change_certificates(|| {
@@ -156,7 +156,7 @@ fn auto_tls_certificates_are_generated_once() {
 #[test]
 fn a_cluster_can_migrate_from_http_to_https() {
     let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-    let authority = Authority::new("members");
+    let authority = TestCa::new("members");
     certs::write_file(dir.path(), "ca.crt", &authority.pem);
     authority.sign(dir.path(), "member", VALID);
     let path = |name: &str| dir.path().join(name).display().to_string();

@@ -8,7 +8,7 @@ use std::{
 
 use crate::{
     support::{
-        certs::{self, Authority, CertificateSpec, VALID},
+        certs::{self, CertificateSpec, TestCa, VALID},
         clock::poll,
         cluster::SETTLE,
         http::{Client, Request},
@@ -27,7 +27,7 @@ const ROUTES: [&str; 5] =
 #[test]
 fn peers_without_a_valid_certificate_are_rejected() {
     let mut fixture = Fixture::start(Peers::Mutual, &["--peer-cert-allowed-cn=member,guest"]);
-    let (dir, other_authority) = (fixture.dir(), Authority::new("members")); // the same common name
+    let (dir, other_authority) = (fixture.dir(), TestCa::new("members")); // the same common name
     let authority = &fixture.authority;
     other_authority.sign(&dir, "theirs", VALID);
     authority.sign(&dir, "guest", CertificateSpec { name: "guest", ..VALID });
@@ -46,7 +46,7 @@ fn peers_without_a_valid_certificate_are_rejected() {
         "version-1-revoked",
         CertificateSpec { is_version_1: true, serial: 66, ..VALID },
     );
-    authority.sign(&dir, "authority", CertificateSpec { is_authority: true, ..VALID });
+    authority.sign(&dir, "authority", CertificateSpec { is_ca: true, ..VALID });
     for (certificate, is_accepted) in [
         (Some("n0"), true),
         (Some("guest"), true),
@@ -113,7 +113,7 @@ fn peers_without_a_valid_certificate_are_rejected() {
 #[test]
 fn a_rejected_member_without_data_does_not_start_a_new_cluster() {
     let mut fixture = Fixture::start(Peers::Mutual, &[]);
-    let (dir, other_authority) = (fixture.dir(), Authority::new("members"));
+    let (dir, other_authority) = (fixture.dir(), TestCa::new("members"));
     fixture.member(2).kill();
     std::fs::remove_dir_all(fixture.member(2).data_dir()).unwrap();
     let waits = |fixture: &mut Fixture, reason: &str| {
@@ -143,7 +143,7 @@ fn a_rejected_member_without_data_does_not_start_a_new_cluster() {
 /// Starts a single member whose peer port accepts both http and https, at two addresses.
 fn start_with_http_and_https(dir: &tempfile::TempDir) -> (Server, SocketAddr, SocketAddr) {
     let [client, plain, tls] = free_addrs();
-    let authority = Authority::new("members");
+    let authority = TestCa::new("members");
     certs::write_file(dir.path(), "ca.crt", &authority.pem);
     authority.sign(dir.path(), "n", VALID);
     let path = |name: &str| dir.path().join(name).display().to_string();
@@ -223,7 +223,7 @@ fn unfinished_handshakes_do_not_block_members() {
 #[test]
 fn a_stalled_tls_handshake_times_out() {
     let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();
-    let authority = Authority::new("members");
+    let authority = TestCa::new("members");
     certs::write_file(dir.path(), "ca.crt", &authority.pem);
     authority.sign(dir.path(), "n", VALID);
     let path = |name: &str| dir.path().join(name).display().to_string();

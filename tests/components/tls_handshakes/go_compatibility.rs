@@ -14,7 +14,7 @@ use crate::support::certs::{self, CertificateSpec, VALID};
 #[tokio::test]
 async fn version_1_and_ca_certificates_are_accepted_as_in_go() {
     const V1: CertificateSpec<'_> = CertificateSpec { is_version_1: true, ..VALID };
-    const CA: CertificateSpec<'_> = CertificateSpec { is_authority: true, ..VALID };
+    const CA: CertificateSpec<'_> = CertificateSpec { is_ca: true, ..VALID };
     const FOR_SERVERS: &[ExtendedKeyUsagePurpose] = &[ExtendedKeyUsagePurpose::ServerAuth];
     const FOR_ANY: &[ExtendedKeyUsagePurpose] = &[ExtendedKeyUsagePurpose::Any];
     let dir = dir();
@@ -23,13 +23,13 @@ async fn version_1_and_ca_certificates_are_accepted_as_in_go() {
     let ca = CaFixture::new(dir.path(), "ours");
     let (same_name_ca, other_ca) =
         (CaFixture::new(dir.path(), "ours"), CaFixture::new(dir.path(), "theirs"));
-    let without_intermediates = with_dir(certs::Authority::with_limits(
+    let without_intermediates = with_dir(certs::TestCa::with_limits(
         "flat",
         IsCa::Ca(BasicConstraints::Constrained(0)),
         3000,
     ));
-    let expired_ca = with_dir(certs::Authority::with_limits("expired", any(), 2020));
-    let trusted_leaf = with_dir(certs::Authority::with_limits("pinned", IsCa::NoCa, 3000));
+    let expired_ca = with_dir(certs::TestCa::with_limits("expired", any(), 2020));
+    let trusted_leaf = with_dir(certs::TestCa::with_limits("pinned", IsCa::NoCa, 3000));
     let intermediate = |issuer: &CaFixture, is_ca, until| {
         with_dir(issuer.issuer.intermediate("intermediate", is_ca, until))
     };

@@ -29,7 +29,7 @@ const REMEDIES: [Remedy; 7] = [
         command: "status --cert FILE --key FILE",
     },
     Remedy {
-        error: "not trusted here",
+        error: "the issuer is not trusted",
         explanation: "Name the authority that has signed the server's certificate",
         command: "status --cacert FILE",
     },
@@ -44,7 +44,7 @@ const REMEDIES: [Remedy; 7] = [
         command: "status --endpoints https://ADDRESS:2379",
     },
     Remedy {
-        error: " is refused: ",
+        error: " was rejected: ",
         explanation: "The server needs another certificate. DIR has the authority",
         command: "cert member --dir DIR --name NAME --host ADDRESS --force",
     },

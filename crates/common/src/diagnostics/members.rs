@@ -33,7 +33,7 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
             count(all, "member")
         );
         let problem = Problem::new(Severity::Error, "majority", message).because(format!(
-            "Down: {}. If they are lost for good, see \"The majority is lost\" in operations.md",
+            "Down: {}. If they are lost for good, see \"Loss of quorum\" in troubleshooting.md",
             reasons(&down)
         ));
         let command = format!("systemctl restart {}", service(&down));

@@ -94,7 +94,7 @@ pub fn plain_text(state: &ClusterState) -> Vec<Problem> {
     };
     let message = format!("passwords are sent to {} without encryption", member.endpoint());
     let problem = Problem::new(Severity::Warning, "plain-text", message)
-        .because("See \"TLS for clients\" in operations.md");
+        .because("See \"Client TLS\" in security.md");
     vec![problem.on([], "callboard cert ca --dir clients")]
 }
 

@@ -51,7 +51,7 @@ pub struct CertificateMetrics {
     /// The number of successful reloads.
     pub reloads: AtomicU64,
     /// The number of file changes that were rejected as invalid.
-    pub refusals: AtomicU64,
+    pub reload_failures: AtomicU64,
     /// When the certificate expires, in Unix seconds; 0 without a certificate.
     pub not_after: AtomicI64,
     /// Whether a TLS configuration exists. The metrics are exported only if it does.
@@ -152,7 +152,7 @@ impl<S: ReloadableConfig> ReloadingConfig<S> {
                 last_load.stamps = None;
                 let text = error.to_string();
                 if last_load.error.as_ref() != Some(&text) {
-                    self.metrics.refusals.fetch_add(1, Ordering::Relaxed);
+                    self.metrics.reload_failures.fetch_add(1, Ordering::Relaxed);
                     warn!(%error, "failed to reload TLS certificates; keeping the previous ones");
                     last_load.error = Some(text);
                 }

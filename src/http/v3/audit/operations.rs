@@ -48,9 +48,9 @@ macro_rules! operations {
 
 operations! {
     only_reads: true;
-    RangeRequest |r| AuditedOperation::refusals_only("range").range(&r.key, &r.range_end);
-    LeaseTimeToLiveRequest |r| AuditedOperation::refusals_only("lease-time-to-live").lease(r.id);
-    LeaseLeasesRequest |_| AuditedOperation::refusals_only("lease-leases");
+    RangeRequest |r| AuditedOperation::rejections_only("range").range(&r.key, &r.range_end);
+    LeaseTimeToLiveRequest |r| AuditedOperation::rejections_only("lease-time-to-live").lease(r.id);
+    LeaseLeasesRequest |_| AuditedOperation::rejections_only("lease-leases");
 }
 
 operations! {
@@ -64,14 +64,14 @@ operations! {
     MemberRemoveRequest |r| AuditedOperation::of("member-remove").member(r.id);
     MemberUpdateRequest
         |r| AuditedOperation::of("member-update").member(r.id).details("peer_urls", r.peer_ur_ls.join(","));
-    MemberListRequest |_| AuditedOperation::refusals_only("member-list");
+    MemberListRequest |_| AuditedOperation::rejections_only("member-list");
     MemberPromoteRequest |r| AuditedOperation::of("member-promote").member(r.id);
     AlarmRequest alarm;
-    StatusRequest |_| AuditedOperation::refusals_only("status");
+    StatusRequest |_| AuditedOperation::rejections_only("status");
     DefragmentRequest |_| AuditedOperation::of("defragment");
-    HashRequest |_| AuditedOperation::refusals_only("hash");
-    HashKvRequest |_| AuditedOperation::refusals_only("hash-kv");
-    RevisionTimesRequest |_| AuditedOperation::refusals_only("revision-times");
+    HashRequest |_| AuditedOperation::rejections_only("hash");
+    HashKvRequest |_| AuditedOperation::rejections_only("hash-kv");
+    RevisionTimesRequest |_| AuditedOperation::rejections_only("revision-times");
     StoreCopyRequest |_| AuditedOperation::of("backup");
     MoveLeaderRequest |r| AuditedOperation::of("move-leader").member(r.target_id);
     DowngradeRequest |r| {
@@ -80,11 +80,11 @@ operations! {
     };
     AuthEnableRequest |_| AuditedOperation::of("auth-enable");
     AuthDisableRequest |_| AuditedOperation::of("auth-disable");
-    AuthStatusRequest |_| AuditedOperation::refusals_only("auth-status");
+    AuthStatusRequest |_| AuditedOperation::rejections_only("auth-status");
     AuthenticateRequest |r| AuditedOperation::of("authenticate").details("name", &r.name);
     AuthUserAddRequest |r| AuditedOperation::of("user-add").details("name", &r.name);
-    AuthUserGetRequest |r| AuditedOperation::refusals_only("user-get").details("name", &r.name);
-    AuthUserListRequest |_| AuditedOperation::refusals_only("user-list");
+    AuthUserGetRequest |r| AuditedOperation::rejections_only("user-get").details("name", &r.name);
+    AuthUserListRequest |_| AuditedOperation::rejections_only("user-list");
     AuthUserDeleteRequest |r| AuditedOperation::of("user-delete").details("name", &r.name);
     AuthUserChangePasswordRequest |r| AuditedOperation::of("user-change-password").details("name", &r.name);
     AuthUserGrantRoleRequest
@@ -92,8 +92,8 @@ operations! {
     AuthUserRevokeRoleRequest
         |r| AuditedOperation::of("user-revoke-role").details("name", &r.name).details("role", &r.role);
     AuthRoleAddRequest |r| AuditedOperation::of("role-add").details("role", &r.name);
-    AuthRoleGetRequest |r| AuditedOperation::refusals_only("role-get").details("role", &r.role);
-    AuthRoleListRequest |_| AuditedOperation::refusals_only("role-list");
+    AuthRoleGetRequest |r| AuditedOperation::rejections_only("role-get").details("role", &r.role);
+    AuthRoleListRequest |_| AuditedOperation::rejections_only("role-list");
     AuthRoleDeleteRequest |r| AuditedOperation::of("role-delete").details("role", &r.role);
     AuthRoleGrantPermissionRequest |r| {
         let operation = AuditedOperation::of("role-grant-permission").details("role", &r.name);
@@ -108,10 +108,10 @@ operations! {
     UnlockRequest |r| AuditedOperation::of("unlock").key(&r.key);
     CampaignRequest |r| AuditedOperation::of("campaign").key(&r.name).optional_lease(r.lease);
     ProclaimRequest |r| contender_operation("proclaim", r.leader.as_ref());
-    LeaderRequest |r| AuditedOperation::refusals_only("leader").key(&r.name);
+    LeaderRequest |r| AuditedOperation::rejections_only("leader").key(&r.name);
     ResignRequest |r| contender_operation("resign", r.leader.as_ref());
     SnapshotRequest |_| AuditedOperation::of("snapshot");
-    WatchCreateRequest |r| AuditedOperation::refusals_only("watch").range(&r.key, &r.range_end);
+    WatchCreateRequest |r| AuditedOperation::rejections_only("watch").range(&r.key, &r.range_end);
 }
 
 impl AuditedOperation {
@@ -135,7 +135,7 @@ fn contender_operation(op: &'static str, leader: Option<&LeaderKey>) -> AuditedO
 
 fn alarm(request: &AlarmRequest) -> AuditedOperation {
     let op = match request.action() {
-        AlarmAction::Get => return AuditedOperation::refusals_only("alarm-list"),
+        AlarmAction::Get => return AuditedOperation::rejections_only("alarm-list"),
         AlarmAction::Activate => "alarm-activate",
         AlarmAction::Deactivate => "alarm-disarm",
     };
@@ -146,9 +146,9 @@ fn alarm(request: &AlarmRequest) -> AuditedOperation {
 
 impl Auditable for TxnRequest {
     fn operation(&self) -> AuditedOperation {
-        let mut operation = AuditedOperation::refusals_only("txn");
-        collect_writes(&self.success, 0, &mut operation.parts);
-        collect_writes(&self.failure, 0, &mut operation.failure_parts);
+        let mut operation = AuditedOperation::rejections_only("txn");
+        collect_writes(&self.success, 0, &mut operation.success_writes);
+        collect_writes(&self.failure, 0, &mut operation.failure_writes);
         operation.is_logged = !self.only_reads();
         operation
     }
@@ -212,8 +212,8 @@ mod tests {
         };
         let operation = request.operation();
         let keys = |parts: &[AuditedKeys]| parts.iter().map(|p| p.key.clone()).collect::<Vec<_>>();
-        assert_eq!(keys(&operation.parts), [b"a", b"b"]);
-        assert_eq!(keys(&operation.failure_parts), [b"c"]);
+        assert_eq!(keys(&operation.success_writes), [b"a", b"b"]);
+        assert_eq!(keys(&operation.failure_writes), [b"c"]);
         assert!(operation.is_logged && !format!("{operation:?}").contains("secret"));
         let read_only = TxnRequest { success: vec![range], ..TxnRequest::default() };
         assert!(

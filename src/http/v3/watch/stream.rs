@@ -387,8 +387,8 @@ impl WatchStream {
             watch.auth_revision = auth_revision;
             return Ok(true);
         };
-        let operation =
-            AuditedOperation::refusals_only("watch").range(&watch.keys.key, &watch.keys.range_end);
+        let operation = AuditedOperation::rejections_only("watch")
+            .range(&watch.keys.key, &watch.keys.range_end);
         self.services.audit_refused_watch(&self.caller, &error, || operation);
         let canceled = responses::canceled(self.services.header_now(), watch.watch_id);
         self.remove(tag);

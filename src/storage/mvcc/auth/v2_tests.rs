@@ -1,7 +1,7 @@
 //! Tests v2's rules for users and roles, and their effect on v3.
 
 use super::*;
-use crate::{command::PasswordHash, storage::mvcc::auth::Rights};
+use crate::{command::PasswordHash, storage::mvcc::auth::EffectivePermissions};
 
 fn hash(text: &str) -> PasswordHash {
     PasswordHash(text.to_owned())
@@ -94,15 +94,19 @@ fn users_are_created_and_changed() {
     // A role can be granted before it exists.
     assert_eq!(put_user(&mut auth, update("bob", &["s", "r"], &[])), Ok(updated(&["r", "s"])));
     assert_eq!(put_role(&mut auth, role("s", &["/s/*"], &[])), Ok(V2AuthOutcome::RoleCreated));
-    let effective =
-        |auth: &AuthState| Rights::clone(auth.rights_of("bob", auth.revision()).unwrap());
+    let effective = |auth: &AuthState| {
+        EffectivePermissions::clone(auth.permissions_of("bob", auth.revision()).unwrap())
+    };
     assert!(effective(&auth).may_read_key(b"/s/x") && !effective(&auth).may_write_key(b"/s/x"));
     assert_eq!(put_user(&mut auth, update("bob", &[], &["s"])), Ok(updated(&["r"])));
     assert!(!effective(&auth).may_read_key(b"/s/x"));
     // A new password invalidates earlier logins.
     let before = auth.revision();
     assert_eq!(put_user(&mut auth, user("bob", "new", &[])), Ok(updated(&["r"])));
-    assert!(auth.rights_of("bob", before).is_none() && effective(&auth) == Rights::default());
+    assert!(
+        auth.permissions_of("bob", before).is_none()
+            && effective(&auth) == EffectivePermissions::default()
+    );
     let delete = |name: &str| V2AuthChange::DeleteUser { name: name.to_owned() };
     assert_eq!(auth.change_v2(&delete("bob")), Ok(V2AuthOutcome::Done));
     assert_eq!(auth.change_v2(&delete("bob")), Err(V2AuthError::NoSuchUser));
@@ -145,7 +149,7 @@ fn roles_are_created_and_changed() {
     put_role(&mut auth, grant(&[], &["/z", "/b"])).unwrap();
     put_role(&mut auth, revoke(&["/a/*", "/z"], &["/a/*"])).unwrap();
     assert_eq!(visible_patterns(&auth), [vec![], vec!["/b", "/z"]]);
-    let effective = auth.rights_of_role("w");
+    let effective = auth.permissions_of_role("w");
     assert!(effective.may_write_key(b"/z") && !effective.may_read_key(b"/a/x"));
     assert!(effective.may_read(&other) && effective.may_write(&other));
     let delete = |name: &str| V2AuthChange::DeleteRole { name: name.to_owned() };
@@ -163,8 +167,8 @@ fn enabling_requires_root_and_creates_the_guest_role() {
     auth.add_user(ROOT, Some(hash("pw"))).unwrap();
     auth.change_v2(&V2AuthChange::Enable).unwrap();
     assert_eq!(auth.change_v2(&V2AuthChange::Enable), Err(V2AuthError::AlreadyEnabled));
-    assert!(auth.enabled() && auth.rights_of(ROOT, auth.revision()).unwrap().is_root());
-    let guest = auth.rights_of_role(GUEST);
+    assert!(auth.enabled() && auth.permissions_of(ROOT, auth.revision()).unwrap().is_root());
+    let guest = auth.permissions_of_role(GUEST);
     assert!(guest.may_read_key(b"/a") && guest.may_write_key(b"/a/b"));
     assert!(!guest.may_read_key(b"a") && !guest.is_root());
     let delete = V2AuthChange::DeleteUser { name: ROOT.to_owned() };
@@ -173,11 +177,11 @@ fn enabling_requires_root_and_creates_the_guest_role() {
     assert_eq!(put_user(&mut auth, update(ROOT, &[], &[ROOT])), Ok(updated(&[])));
     let again = put_user(&mut auth, update(ROOT, &[ROOT], &[]));
     assert_eq!(again, Err(V2AuthError::DuplicateRole(0)));
-    assert!(auth.rights_of(ROOT, auth.revision()).unwrap().is_root());
+    assert!(auth.permissions_of(ROOT, auth.revision()).unwrap().is_root());
     // A deleted guest role stays deleted until authentication is enabled again.
     let delete = V2AuthChange::DeleteRole { name: GUEST.to_owned() };
     auth.change_v2(&delete).unwrap();
-    assert_eq!(auth.rights_of_role(GUEST), Rights::default());
+    assert_eq!(auth.permissions_of_role(GUEST), EffectivePermissions::default());
     auth.change_v2(&V2AuthChange::Disable).unwrap();
     assert!(!auth.enabled());
 }

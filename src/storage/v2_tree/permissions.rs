@@ -16,7 +16,7 @@ use crate::{
     command::{KeyRange, V2AuthInfo, V2Op},
     storage::mvcc::{
         State,
-        auth::{GUEST, Rights},
+        auth::{EffectivePermissions, GUEST},
     },
 };
 
@@ -25,16 +25,16 @@ use crate::{
 pub fn is_authorized(
     state: &State,
     caller: &V2AuthInfo,
-    check: impl FnOnce(&Rights) -> bool,
+    check: impl FnOnce(&EffectivePermissions) -> bool,
 ) -> bool {
     let auth = state.auth();
     if !auth.enabled() {
         return true;
     }
     match caller {
-        V2AuthInfo::Guest => check(&auth.rights_of_role(GUEST)),
+        V2AuthInfo::Guest => check(&auth.permissions_of_role(GUEST)),
         V2AuthInfo::User(user) => auth
-            .rights_of(&user.user, user.auth_revision)
+            .permissions_of(&user.user, user.auth_revision)
             .is_some_and(|permissions| check(permissions)),
     }
 }
@@ -63,7 +63,7 @@ impl<'a> RequestPath<'a> {
 /// Returns whether `permissions` allow reading a path and, with `recursive`, everything below it.
 pub fn may_read_path(
     state: &State,
-    permissions: &Rights,
+    permissions: &EffectivePermissions,
     request: RequestPath<'_>,
     recursive: bool,
 ) -> bool {
@@ -73,7 +73,12 @@ pub fn may_read_path(
 }
 
 /// Returns whether `permissions` allow a write to a path taken from the log.
-pub fn may_write(state: &State, permissions: &Rights, path: &[u8], op: &V2Op) -> bool {
+pub fn may_write(
+    state: &State,
+    permissions: &EffectivePermissions,
+    path: &[u8],
+    op: &V2Op,
+) -> bool {
     may_request_write(state, permissions, RequestPath::from_log(path), op)
 }
 
@@ -82,7 +87,7 @@ pub fn may_write(state: &State, permissions: &Rights, path: &[u8], op: &V2Op) ->
 /// the write may set a TTL that deletes all of it.
 pub fn may_request_write(
     state: &State,
-    permissions: &Rights,
+    permissions: &EffectivePermissions,
     request: RequestPath<'_>,
     op: &V2Op,
 ) -> bool {
@@ -100,7 +105,11 @@ pub fn may_request_write(
 }
 
 /// Returns whether `permissions` allow returning the new and previous nodes of a write.
-pub fn may_read_result(permissions: &Rights, request: RequestPath<'_>, op: &V2Op) -> bool {
+pub fn may_read_result(
+    permissions: &EffectivePermissions,
+    request: RequestPath<'_>,
+    op: &V2Op,
+) -> bool {
     let below = below(request.path);
     match op {
         V2Op::CreateInOrder(_) => permissions.may_read(&below),
@@ -203,7 +212,7 @@ mod tests {
         // With a trailing slash, the same permission applies to a directory and to a file.
         apply(&mut state, "/t", V2Op::Delete { dir: true, recursive: true }, None);
         apply(&mut state, "/t", V2Op::Set(V2Write::default()), None);
-        let guest = &state.auth().rights_of_role(GUEST);
+        let guest = &state.auth().permissions_of_role(GUEST);
         for (has_slash, expected) in [(true, true), (false, false)] {
             let at = RequestPath { path: b"/t", has_slash };
             assert_eq!(may_read_path(&state, guest, at, false), expected);

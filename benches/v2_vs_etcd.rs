@@ -1,7 +1,7 @@
 //! Compares a single member with a single-member etcd through the v2 API. Both run in turn on the
 //! same disk under the same load, and every response is checked.
 //!
-//! `cargo bench --bench v2_beside_etcd`, with these environment variables:
+//! `cargo bench --bench v2_vs_etcd`, with these environment variables:
 //! - `ETCD`: the etcd binary (3.4 or 3.5) to compare with, by default the one on `PATH`. Without
 //!   one, only callboard is measured.
 //! - `BENCH_SECONDS`: how long each workload runs in each round (3)
