@@ -100,7 +100,7 @@ pub async fn resolve_with(
         own: own.clone(),
         initial: members,
         is_new: config.initial_cluster_state == ClusterState::New,
-        accepts_quorum: false,
+        accepts_quorum: config.unsafe_quorum_bootstrap,
     }))
 }
 

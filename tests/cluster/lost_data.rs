@@ -66,6 +66,15 @@ fn new_cluster_forms_when_its_last_founder_starts() {
     (0..3).for_each(|n| cluster.member(n).wait_ready());
 }
 
+#[test]
+fn quorum_of_founders_is_enough_with_the_unsafe_option() {
+    let mut cluster = Cluster::stopped(3, &FAST);
+    (0..2).for_each(|n| cluster.member(n).spawn_with(&["--unsafe-quorum-bootstrap"]));
+    cluster.put(0, "/k", "v");
+    cluster.member(2).restart();
+    assert_eq!(cluster.get(2, "/k").as_deref(), Some("v"));
+}
+
 /// Without a quorum nothing is committed, so only the record of connected peers shows the start.
 #[test]
 fn member_that_never_published_itself_is_remembered() {

@@ -3,9 +3,9 @@
 use std::error::Error;
 
 use bytes::Bytes;
+use callboard_common::http1::{Connection, upgraded_stream};
 use http_body_util::{BodyExt as _, Empty, Limited};
-use hyper::{Request, StatusCode, client::conn::http1, header};
-use hyper_util::rt::TokioIo;
+use hyper::{Request, StatusCode, header};
 
 use super::engine::ConnectFailure;
 use crate::{
@@ -43,9 +43,7 @@ pub(super) async fn dial(
         }
         failed(&error)
     })?;
-    let (mut sender, connection) =
-        http1::handshake(TokioIo::new(io)).await.map_err(|error| failed(&error))?;
-    let driver = tokio::spawn(connection.with_upgrades());
+    let mut connection = Connection::open(io).await.map_err(|error| failed(&error))?;
     let mut request = Request::builder()
         .uri(STREAM_PATH)
         .header(header::HOST, address.host_header())
@@ -55,7 +53,7 @@ pub(super) async fn dial(
         request = request.header(name, value);
     }
     let request = request.body(Empty::<Bytes>::new()).map_err(|error| failed(&error))?;
-    let response = sender.send_request(request).await.map_err(|error| failed(&error))?;
+    let response = connection.send(request).await.map_err(|error| failed(&error))?;
     let mut status = response.status();
     let proof = response.headers().get(PROOF).and_then(|value| value.to_str().ok());
     if status == StatusCode::GONE && proof != Some(&format!("{:x}", hello.cluster)) {
@@ -64,15 +62,11 @@ pub(super) async fn dial(
     if status != StatusCode::SWITCHING_PROTOCOLS {
         let body = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).collect().await;
         let text = body.map(http_body_util::Collected::to_bytes).unwrap_or_default();
-        driver.abort();
         let text = String::from_utf8_lossy(&text).trim().to_owned();
         return Err(ConnectFailure::Refused { status: status.as_u16(), text });
     }
-    let upgraded = hyper::upgrade::on(response).await.map_err(|error| failed(&error))?;
-    let parts = upgraded
-        .downcast::<TokioIo<MaybeTlsStream>>()
-        .map_err(|_| unreachable("no stream".into()))?;
-    Ok(Connected { io: parts.io.into_inner(), read_already: parts.read_buf })
+    let (io, read_already) = upgraded_stream(response).await.map_err(|error| failed(&error))?;
+    Ok(Connected { io, read_already })
 }
 
 /// Returns the text of an error with its sources: the reason of a TLS refusal is below HTTP's broken connection.

@@ -14,16 +14,15 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::http1::Connection;
 use crc32c::crc32c;
 use futures_util::{Stream, StreamExt, stream};
 use http_body_util::{BodyExt, Empty, StreamBody, combinators::UnsyncBoxBody};
 use hyper::{
     Method, Request, Response, StatusCode,
     body::{Frame, Incoming},
-    client::conn::http1,
     header,
 };
-use hyper_util::rt::TokioIo;
 use raft::eraftpb::Message;
 use tokio::{sync::oneshot, task, time};
 
@@ -382,11 +381,9 @@ impl Attempt<'_> {
         let connecting = self.deps.dialer.dial_peer(&address);
         let stream = time::timeout(self.deps.config.stall_timeout, connecting);
         let stream = stream.await.map_err(|_| SendError::Silence)??;
-        let (mut sender, connection) = http1::handshake(TokioIo::new(stream)).await?;
-        let mut connection = ConnectionGuard(Some(tokio::spawn(connection)));
-        let response = sender.send_request(request).await?;
-        // The body may still be on the way. The connection ends by itself with the last byte.
-        connection.0.take();
+        let mut connection = Connection::open(stream).await?;
+        let response = connection.send(request).await?;
+        connection.detach(); // the body of the response may still be in flight
         Ok(response)
     }
 
@@ -472,17 +469,6 @@ async fn accepted(response: Response<Incoming>) -> Result<Option<Response<Incomi
             text.truncate(TEXT_MAX);
             let text = String::from_utf8_lossy(&text).trim().to_owned();
             Err(SendError::Refused { status, text })
-        }
-    }
-}
-
-/// Closes a connection with the attempt that opened it.
-struct ConnectionGuard(Option<task::JoinHandle<hyper::Result<()>>>);
-
-impl Drop for ConnectionGuard {
-    fn drop(&mut self) {
-        if let Some(connection) = &self.0 {
-            connection.abort();
         }
     }
 }

@@ -361,6 +361,8 @@ pub const SETTINGS: &[Setting] = &[
     // Unsafe
     setting(Section::Unsafe, "unsafe-no-fsync", Kind::Bool, "false",
         "Disable fsync. Acknowledged writes can be lost, so use this only for disposable data."),
+    setting(Section::Unsafe, "unsafe-quorum-bootstrap", Kind::Bool, "false",
+        "Start without data once a quorum, rather than every voting member, has confirmed that this member's ID has never started. If this member has lost its data, acknowledged writes can be lost.").not_in_etcd(),
     setting(Section::Unsafe, "force-new-cluster", Kind::Bool, "false",
         "Start a new single-member cluster from this member's data, after the other members are permanently lost. Remove this option once the member has started."),
 

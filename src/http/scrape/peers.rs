@@ -3,7 +3,9 @@
 use std::sync::atomic::Ordering;
 
 use super::text::PrometheusText;
-use crate::published::{PeerPortMetrics, PeerStatus, PublishedState, ROUND_TRIP_BOUNDS};
+use crate::published::{
+    PeerPortMetrics, PeerStatus, PublishedState, ROUND_TRIP_BOUNDS, SnapshotProgress,
+};
 
 /// Writes the metrics of each peer. Without peers it writes nothing, like etcd.
 pub fn write(page: &mut PrometheusText, published: &PublishedState) {
@@ -62,6 +64,26 @@ pub fn write(page: &mut PrometheusText, published: &PublishedState) {
         let local = if label == "Remote" { format!("Local=\"{local:x}\",") } else { String::new() };
         for (id, peer) in peers.iter() {
             page.line(format_args!("{name}{{{local}{label}=\"{id:x}\"}} {}", value(peer)));
+        }
+    }
+    let gauges: [(_, _, fn(SnapshotProgress) -> u64); 2] = [
+        (
+            "callboard_peer_snapshot_size_bytes",
+            "The size of the snapshot that a peer is receiving; 0 while it is being written.",
+            |progress| progress.size,
+        ),
+        (
+            "callboard_peer_snapshot_sent_bytes",
+            "The bytes of the snapshot that have been sent to a peer.",
+            |progress| progress.sent,
+        ),
+    ];
+    let uploads = peers.iter().filter_map(|(id, peer)| Some((id, peer.snapshot_progress()?)));
+    let uploads: Vec<_> = uploads.collect();
+    for (name, help, value) in gauges {
+        page.head(name, help, "gauge");
+        for &(id, progress) in &uploads {
+            page.line(format_args!("{name}{{To=\"{id:x}\"}} {}", value(progress)));
         }
     }
     let name = "etcd_network_peer_round_trip_time_seconds";
