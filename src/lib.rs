@@ -1,21 +1,30 @@
-//! Callboard: a linearizable key-value store for configuration and service discovery, built as actors.
+//! Callboard: a linearizable key-value store for configuration and service discovery, built as
+//! actors.
 //!
-//! Dependencies point one way: `types`, `command` ← `storage`, `wire` ← engines ← actors ← `http` ← `node` ← `cli`.
-//! ARCHITECTURE.md describes the modules.
+//! Dependencies point one way: `types`, `command` ← `storage`, `wire` ← engines ← actors ←
+//! `service` ← `http` ← `node` ← `cli`. ARCHITECTURE.md describes the modules.
 
+pub mod actors;
+pub mod admission;
 pub mod audit_log;
 mod backup_target;
 pub mod bootstrap;
 pub mod cli;
+pub mod clock;
+pub mod command;
 pub mod config;
 pub mod http;
+pub mod identity;
+pub mod metrics;
 pub mod net;
 pub mod node;
 pub mod proxy;
+pub mod published;
 pub mod service;
+pub mod storage;
 pub mod telemetry;
+pub mod types;
+pub mod wire;
 
 #[doc(inline)]
-pub use callboard_core::{
-    actors, admission, clock, command, identity, metrics, published, storage, tls, types, wire,
-};
+pub use callboard_common::tls;

@@ -16,7 +16,7 @@ const LINES_MAX: usize = 600;
 /// The modules that each module of the crate may import besides itself. `*` allows all. A new module needs a row. `tls`
 /// is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
-const IMPORTS: [(&str, &str); 24] = [
+const IMPORTS: [(&str, &str); 23] = [
     ("types", ""),
     ("command", "types"),
     ("clock", "types"),
@@ -38,7 +38,6 @@ const IMPORTS: [(&str, &str); 24] = [
     ("proxy", "types http service bootstrap clock metrics net tls config"),
     ("node", "backup_target types command storage published wire actors service http admission bootstrap clock identity metrics audit_log telemetry net tls config"),
     ("cli", "*"),
-    ("core", "tls"),
     ("lib", "*"),
     ("main", "cli"),
 ];

@@ -1,10 +1,10 @@
 //! Members without data: the product's bootstrap decision, and disks that are wiped.
 
-use callboard_core::admission::{Admission, AdmissionError, Applicant, Decision};
-use callboard_core::storage::mvcc::Member as MemberRecord;
-use callboard_core::storage::sim_disk::SimDisk;
-use callboard_core::types::{ClusterId, MemberId, Version};
-use callboard_core::wire::report::{ClusterView, PeerReport};
+use callboard::admission::{Admission, AdmissionError, Applicant, Decision};
+use callboard::storage::mvcc::Member as MemberRecord;
+use callboard::storage::sim_disk::SimDisk;
+use callboard::types::{ClusterId, MemberId, Version};
+use callboard::wire::report::{ClusterView, PeerReport};
 
 use super::invariants::Invariant;
 use super::invariants::durability::LogRecord;
@@ -175,6 +175,6 @@ impl World {
 
     fn cluster_id(&self) -> ClusterId {
         let founders: Vec<MemberId> = (0..self.settings.members as usize).map(id_of).collect();
-        callboard_core::identity::cluster_id(&founders)
+        callboard::identity::cluster_id(&founders)
     }
 }

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use callboard_core::storage::mvcc::record::{Action, Change, KeyHead, KeyRecord, RevisionRecord};
-use callboard_core::storage::v2_tree::{V2Code, V2StoreError};
-use callboard_core::storage::v3::{OpOutcome, TxnOutcome, V3Applied, V3Error, V3Outcome};
-use callboard_core::types::{LeaseId, Revision, UnixNanos};
-use callboard_core::{
+use callboard::storage::mvcc::record::{Action, Change, KeyHead, KeyRecord, RevisionRecord};
+use callboard::storage::v2_tree::{V2Code, V2StoreError};
+use callboard::storage::v3::{OpOutcome, TxnOutcome, V3Applied, V3Error, V3Outcome};
+use callboard::types::{LeaseId, Revision, UnixNanos};
+use callboard::{
     command::{
         CompareResult, CompareTarget, KeyRange, V3Compare, V3DeleteRange, V3Op, V3Put, V3RequestOp,
         V3Txn,

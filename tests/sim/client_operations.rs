@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use callboard_core::command::{
+use callboard::command::{
     AuthChange, Command, CompareResult, CompareTarget, KeyRange, V2Command, V2Compare, V2Op,
     V2Write, V3Command, V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn,
 };
-use callboard_core::storage::mvcc::record::KeyRecord;
-use callboard_core::types::{Index, LeaseId};
+use callboard::storage::mvcc::record::KeyRecord;
+use callboard::types::{Index, LeaseId};
 
 use super::clients::Kind;
 use super::random::Random;

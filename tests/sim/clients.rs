@@ -2,16 +2,16 @@
 
 use std::mem;
 
-use callboard_core::actors::mailbox::{MailboxError, ReplySender};
-use callboard_core::actors::{lease_keeper::LeaseRequestError, proposal::ProposeError};
-use callboard_core::command::{
+use callboard::actors::mailbox::{MailboxError, ReplySender};
+use callboard::actors::{lease_keeper::LeaseRequestError, proposal::ProposeError};
+use callboard::command::{
     Command, CompareResult, CompareTarget, KeyRange, MemberChange, ProposalId, V3Command,
     V3Compare, V3Op, V3Txn,
 };
-use callboard_core::storage::v3::{self, V3Applied, V3Error};
-use callboard_core::storage::{apply::Applied, mvcc::State};
-use callboard_core::types::{Index, LeaseId};
-use callboard_core::wire::{LeaseRequest, LeaseState};
+use callboard::storage::v3::{self, V3Applied, V3Error};
+use callboard::storage::{apply::Applied, mvcc::State};
+use callboard::types::{Index, LeaseId};
+use callboard::wire::{LeaseRequest, LeaseState};
 
 use super::client_operations::{Known, command};
 use super::histories::is_denied;

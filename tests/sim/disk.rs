@@ -1,10 +1,10 @@
 //! When WalWriter and Snapshotter run, and what becomes of a process whose disk fails.
 
-use callboard_core::actors::raft_node::engine::RaftInput;
-use callboard_core::actors::raft_node::wal_entry::to_raft;
-use callboard_core::actors::snapshotter::SnapshotterCommand;
-use callboard_core::storage::wal::{EntryRange, WalError};
-use callboard_core::types::MemberId;
+use callboard::actors::raft_node::engine::RaftInput;
+use callboard::actors::raft_node::wal_entry::to_raft;
+use callboard::actors::snapshotter::SnapshotterCommand;
+use callboard::storage::wal::{EntryRange, WalError};
+use callboard::types::MemberId;
 
 use super::invariants::Invariant;
 use super::member::Running;

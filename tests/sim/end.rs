@@ -1,6 +1,6 @@
 //! The end of a run: the faults end, all members start, and the cluster must recover completely.
 
-use callboard_core::storage::mvcc::{State, codec};
+use callboard::storage::mvcc::{State, codec};
 
 use super::invariants::{Invariant, leases, range_watches, watches};
 use super::member::Running;

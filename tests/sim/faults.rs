@@ -1,8 +1,8 @@
 //! Carries out the faults of the plan, and ends those that last for some time.
 
-use callboard_core::actors::raft_node::engine::RaftInput;
-use callboard_core::storage::disk::Disk;
-use callboard_core::storage::sim_disk::InjectedFault as DiskFault;
+use callboard::actors::raft_node::engine::RaftInput;
+use callboard::storage::disk::Disk;
+use callboard::storage::sim_disk::InjectedFault as DiskFault;
 use raft::eraftpb::{Message, MessageType};
 use std::path::Path;
 

@@ -2,8 +2,8 @@
 //!
 //! The ledger only suggests which order to try first, so that the search is short when all is well.
 
-use callboard_core::storage::v3::{OpOutcome, V3Applied, V3Error, V3Outcome};
-use callboard_core::{command::V3Op, storage::apply::Applied};
+use callboard::storage::v3::{OpOutcome, V3Applied, V3Error, V3Outcome};
+use callboard::{command::V3Op, storage::apply::Applied};
 
 use super::clients::{Ended, Kind, Op};
 use super::invariants::Invariant;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_core::command::{Command, KeyRange, Proposal, ProposalId, V2Op};
-use callboard_core::storage::mvcc::record::{KeyRecord, RevisionRecord};
-use callboard_core::storage::wal;
-use callboard_core::storage::{
+use callboard::command::{Command, KeyRange, Proposal, ProposalId, V2Op};
+use callboard::storage::mvcc::record::{KeyRecord, RevisionRecord};
+use callboard::storage::wal;
+use callboard::storage::{
     apply::Applied,
     mvcc::{Member, State, codec},
 };
-use callboard_core::types::{Index, MemberId, Revision, Term};
+use callboard::types::{Index, MemberId, Revision, Term};
 
 use super::invariants::lease_terms::{self, LeaseTerms};
 use super::invariants::{Broken, Invariant, leases};

@@ -5,16 +5,16 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
-use callboard_core::command::{
+use callboard::command::{
     CompareResult, CompareTarget, KeyRange, V3Compare, V3Op, V3Put, V3RequestOp, V3Txn,
 };
-use callboard_core::storage::v2_tree::V2Code;
-use callboard_core::storage::v3::{OpOutcome, V3Applied, V3Error, V3Outcome};
-use callboard_core::storage::{
+use callboard::storage::v2_tree::V2Code;
+use callboard::storage::v3::{OpOutcome, V3Applied, V3Error, V3Outcome};
+use callboard::storage::{
     apply::Applied,
     mvcc::record::{KeyRecord, RevisionRecord},
 };
-use callboard_core::types::LeaseId;
+use callboard::types::LeaseId;
 
 use super::clients::{Ended, Kind};
 

@@ -7,17 +7,17 @@ use std::path::Path;
 use std::time::Duration;
 
 use bytes::Bytes;
-use callboard_core::actors::lease_keeper::engine::LeaseKeeperInput;
-use callboard_core::actors::peer::{InboundMessage, OutboundMessage, UploadOutcome};
-use callboard_core::actors::raft_node::engine::RaftInput;
-use callboard_core::actors::snapshotter::receive::{
+use callboard::actors::lease_keeper::engine::LeaseKeeperInput;
+use callboard::actors::peer::{InboundMessage, OutboundMessage, UploadOutcome};
+use callboard::actors::raft_node::engine::RaftInput;
+use callboard::actors::snapshotter::receive::{
     SnapshotFileId, SnapshotUpload, UploadError, UploadProgress,
 };
-use callboard_core::storage::mvcc::State;
-use callboard_core::storage::snapshot::SnapshotName;
-use callboard_core::types::{Index, MemberId, Term};
-use callboard_core::wire::snapshot_chunk::HEAD_BYTES;
-use callboard_core::wire::{
+use callboard::storage::mvcc::State;
+use callboard::storage::snapshot::SnapshotName;
+use callboard::types::{Index, MemberId, Term};
+use callboard::wire::snapshot_chunk::HEAD_BYTES;
+use callboard::wire::{
     CheckedForward, Forward, check,
     decoder::Decoder,
     peer_frame::{self, PeerFrame},

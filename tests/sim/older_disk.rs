@@ -8,10 +8,10 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use callboard_core::actors::raft_node::engine::RaftInput;
-use callboard_core::storage::mvcc::Membership;
-use callboard_core::storage::sim_disk::{Crash, SimDisk};
-use callboard_core::types::MemberId;
+use callboard::actors::raft_node::engine::RaftInput;
+use callboard::storage::mvcc::Membership;
+use callboard::storage::sim_disk::{Crash, SimDisk};
+use callboard::types::MemberId;
 
 use super::invariants::Invariant;
 use super::invariants::durability::{Durable, LogRecord};

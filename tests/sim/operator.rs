@@ -2,8 +2,8 @@
 
 use std::collections::VecDeque;
 
-use callboard_core::command::MemberChange;
-use callboard_core::types::MemberId;
+use callboard::command::MemberChange;
+use callboard::types::MemberId;
 
 use super::clients::{Ended, Kind};
 use super::member::Member;

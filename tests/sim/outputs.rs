@@ -2,24 +2,24 @@
 //!
 //! On the way they are compared with the ledger, and planted bugs change them.
 
-use callboard_core::actors::ascending_map::AscendingMap;
-use callboard_core::actors::mailbox::{MailboxError, ReplyReceiver, ReplySender};
-use callboard_core::actors::peer::OutboundMessage;
-use callboard_core::actors::raft_node::engine::RaftInput;
-use callboard_core::actors::snapshotter::SnapshotterCommand;
-use callboard_core::actors::store::driver::StoreOutput;
-use callboard_core::actors::store::{LocalLeaseRequest, engine::Committed};
-use callboard_core::actors::wal_writer::Append;
-use callboard_core::actors::{
+use callboard::actors::ascending_map::AscendingMap;
+use callboard::actors::mailbox::{MailboxError, ReplyReceiver, ReplySender};
+use callboard::actors::peer::OutboundMessage;
+use callboard::actors::raft_node::engine::RaftInput;
+use callboard::actors::snapshotter::SnapshotterCommand;
+use callboard::actors::store::driver::StoreOutput;
+use callboard::actors::store::{LocalLeaseRequest, engine::Committed};
+use callboard::actors::wal_writer::Append;
+use callboard::actors::{
     lease_keeper::engine::{Leadership, LeaseKeeperEffect, LeaseKeeperInput, RequestId},
     proposal::ProposeError,
 };
-use callboard_core::actors::{proposal::ProposeReply, raft_node::driver::RaftOutput};
-use callboard_core::command::{Command, Proposal, ProposalId, UnsupportedCommand};
-use callboard_core::storage::mvcc::{Membership, State, codec};
-use callboard_core::storage::wal::EntryRange;
-use callboard_core::types::{Index, MemberId, UnixNanos};
-use callboard_core::wire::LeaseRequest;
+use callboard::actors::{proposal::ProposeReply, raft_node::driver::RaftOutput};
+use callboard::command::{Command, Proposal, ProposalId, UnsupportedCommand};
+use callboard::storage::mvcc::{Membership, State, codec};
+use callboard::storage::wal::EntryRange;
+use callboard::types::{Index, MemberId, UnixNanos};
+use callboard::wire::LeaseRequest;
 
 use super::invariants::Invariant;
 use super::member::LeaseCaller;

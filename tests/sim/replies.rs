@@ -6,7 +6,7 @@ use std::pin::Pin;
 use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Poll, Wake, Waker};
 
-use callboard_core::actors::mailbox::{MailboxError, ReplyReceiver};
+use callboard::actors::mailbox::{MailboxError, ReplyReceiver};
 
 use super::world::{Event, World};
 

@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_core::actors::mailbox::{ReplyReceiver, ReplySender};
-use callboard_core::actors::store::SubscriptionId;
-use callboard_core::actors::store::watch_channel::{
+use callboard::actors::mailbox::{ReplyReceiver, ReplySender};
+use callboard::actors::store::SubscriptionId;
+use callboard::actors::store::watch_channel::{
     SubscribeRange, SubscribeRangeError, WatchChannel, WatchMessage, WatchReceiver,
 };
-use callboard_core::command::KeyRange;
-use callboard_core::storage::mvcc::record::RevisionRecord;
-use callboard_core::types::Revision;
+use callboard::command::KeyRange;
+use callboard::storage::mvcc::record::RevisionRecord;
+use callboard::types::Revision;
 use prometheus::IntGauge;
 
 use super::invariants::range_watches;

@@ -1,9 +1,9 @@
 //! Users and roles: on whose behalf clients write and read, and how an administrator changes what they may do.
 
-use callboard_core::command::{
+use callboard::command::{
     AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Permission, V2AuthInfo,
 };
-use callboard_core::storage::mvcc::{State, auth::EffectivePermissions};
+use callboard::storage::mvcc::{State, auth::EffectivePermissions};
 
 use super::random::Random;
 use super::world::World;

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_core::actors::mailbox::{ReplyReceiver, ReplySender};
-use callboard_core::actors::store::{EventSink, Subscribe, SubscribeError, SubscriptionId};
-use callboard_core::storage::mvcc::watch::{SharedEvent, WatchPattern};
-use callboard_core::types::Revision;
+use callboard::actors::mailbox::{ReplyReceiver, ReplySender};
+use callboard::actors::store::{EventSink, Subscribe, SubscribeError, SubscriptionId};
+use callboard::storage::mvcc::watch::{SharedEvent, WatchPattern};
+use callboard::types::Revision;
 use tokio::sync::mpsc::{self, error::TryRecvError};
 
 use super::invariants::watches::{self, Progress};

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use callboard_core::actors::lease_keeper::engine::LeaseKeeperInput;
-use callboard_core::actors::snapshotter::SnapshotterCommand;
-use callboard_core::metrics::Metrics;
-use callboard_core::storage::mvcc::Member as MemberRecord;
-use callboard_core::storage::wal::EntryRange;
-use callboard_core::types::MemberId;
+use callboard::actors::lease_keeper::engine::LeaseKeeperInput;
+use callboard::actors::snapshotter::SnapshotterCommand;
+use callboard::metrics::Metrics;
+use callboard::storage::mvcc::Member as MemberRecord;
+use callboard::storage::wal::EntryRange;
+use callboard::types::MemberId;
 
 use super::client_operations::Client;
 use super::clients::{Op, Response};

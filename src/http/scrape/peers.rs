@@ -10,6 +10,7 @@ use crate::published::{
 /// Writes the metrics of each peer. Without peers it writes nothing, like etcd.
 pub fn write(page: &mut PrometheusText, published: &PublishedState) {
     type Read = fn(&PeerStatus) -> u64;
+    type ReadProgress = fn(SnapshotProgress) -> u64;
     let peers = published.peers.load();
     if peers.is_empty() {
         return;
@@ -66,7 +67,7 @@ pub fn write(page: &mut PrometheusText, published: &PublishedState) {
             page.line(format_args!("{name}{{{local}{label}=\"{id:x}\"}} {}", value(peer)));
         }
     }
-    let gauges: [(_, _, fn(SnapshotProgress) -> u64); 2] = [
+    let gauges: [(&str, &str, ReadProgress); 2] = [
         (
             "callboard_peer_snapshot_size_bytes",
             "The size of the snapshot that a peer is receiving; 0 while it is being written.",

@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use callboard_core::actors::wal_writer::Append;
-use callboard_core::command::ProposalId;
-use callboard_core::storage::wal;
-use callboard_core::types::{Index, Term};
-use callboard_core::{actors::raft_node::engine::RaftInput, storage::apply::Applied};
+use callboard::actors::wal_writer::Append;
+use callboard::command::ProposalId;
+use callboard::storage::wal;
+use callboard::types::{Index, Term};
+use callboard::{actors::raft_node::engine::RaftInput, storage::apply::Applied};
 
 use super::{Broken, Invariant};
 use crate::world::{World, id_of};
@@ -73,7 +73,7 @@ impl World {
         self.check(result);
         self.trace.line(self.now, || {
             let ids = batch.entries.iter().map(|entry| {
-                let id = callboard_core::command::proposer(&entry.data).map_or(0, |(id, _)| id.0);
+                let id = callboard::command::proposer(&entry.data).map_or(0, |(id, _)| id.0);
                 format!("{}/{} {id:x}", entry.index, entry.term)
             });
             let ids: Vec<String> = ids.collect();

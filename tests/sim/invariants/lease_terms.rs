@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard_core::command::{Command, KeyRange, Proposal, V3Command, V3Op};
-use callboard_core::storage::mvcc::record::RevisionRecord;
-use callboard_core::types::{Index, LeaseId, Term};
+use callboard::command::{Command, KeyRange, Proposal, V3Command, V3Op};
+use callboard::storage::mvcc::record::RevisionRecord;
+use callboard::types::{Index, LeaseId, Term};
 
 use super::{Broken, Invariant};
 use crate::ledger::Ledger;

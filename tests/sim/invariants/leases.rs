@@ -1,8 +1,8 @@
 //! v2 leases expire neither early nor never.
 
-use callboard_core::storage::mvcc::State;
-use callboard_core::storage::mvcc::record::LeaseRecord;
-use callboard_core::types::UnixNanos;
+use callboard::storage::mvcc::State;
+use callboard::storage::mvcc::record::LeaseRecord;
+use callboard::types::UnixNanos;
 
 use super::{Broken, Invariant};
 

@@ -1,6 +1,6 @@
 //! The membership is the same in RaftNode, in the state and in the `raft` crate, and removed members stay out.
 
-use callboard_core::storage::mvcc::Membership;
+use callboard::storage::mvcc::Membership;
 
 use super::{Broken, Invariant};
 use crate::member::Running;

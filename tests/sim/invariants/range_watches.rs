@@ -3,9 +3,9 @@
 
 use std::sync::Arc;
 
-use callboard_core::command::KeyRange;
-use callboard_core::storage::mvcc::record::RevisionRecord;
-use callboard_core::types::Revision;
+use callboard::command::KeyRange;
+use callboard::storage::mvcc::record::RevisionRecord;
+use callboard::types::Revision;
 
 use super::{Broken, Invariant};
 

@@ -1,10 +1,10 @@
 //! A linearizable read sees all writes that were acknowledged before it began. A serializable read sees some past state, and
 //! never an older one than before on the same member.
 
-use callboard_core::command::{KeyRange, V3Range};
-use callboard_core::storage::mvcc::{State, record::KeyRecord};
-use callboard_core::storage::v3::{self, V3Error};
-use callboard_core::types::{Index, Revision};
+use callboard::command::{KeyRange, V3Range};
+use callboard::storage::mvcc::{State, record::KeyRecord};
+use callboard::storage::v3::{self, V3Error};
+use callboard::types::{Index, Revision};
 
 use super::{Broken, Invariant};
 use crate::clients::Op;

@@ -1,6 +1,6 @@
 //! All members have the same state after the same entry, and the same users and roles.
 
-use callboard_core::storage::mvcc::{State, codec};
+use callboard::storage::mvcc::{State, codec};
 
 use super::Invariant;
 use crate::world::World;

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use callboard_core::types::MemberId;
+use callboard::types::MemberId;
 use raft::eraftpb::{Message, MessageType};
 
 use super::{Broken, Invariant, durability::Durable};

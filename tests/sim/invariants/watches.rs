@@ -2,11 +2,9 @@
 
 use std::sync::Arc;
 
-use callboard_core::storage::mvcc::record::RevisionRecord;
-use callboard_core::storage::mvcc::watch::{
-    DeliveryMode, EventSelector, SharedEvent, WatchPattern,
-};
-use callboard_core::types::Revision;
+use callboard::storage::mvcc::record::RevisionRecord;
+use callboard::storage::mvcc::watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern};
+use callboard::types::Revision;
 
 use super::{Broken, Invariant};
 
