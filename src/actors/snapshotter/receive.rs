@@ -26,6 +26,10 @@ use crate::{
 /// An upload without any progress for so long is abandoned, and its file removed.
 pub const ABANDONED: Duration = Duration::from_secs(300);
 
+/// An upload without progress for this long yields to that of an older snapshot. Its sender may be
+/// a former leader, and the current leader may have no newer snapshot.
+const STALLED: Duration = Duration::from_secs(3);
+
 /// Identifies a file. The files of two members differ in the head, though they hold the same state, and a broken upload
 /// can only go on with the same file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -164,8 +168,10 @@ impl SnapshotUpload {
         applied: Index,
         now: Duration,
     ) -> Result<Option<UploadId>, UploadError> {
-        let is_newer =
-            |partial: &Partial| partial.id.name > id.name && partial.id.name.index > applied;
+        let is_newer = |partial: &Partial| {
+            let is_active = now.saturating_sub(partial.active) < STALLED;
+            is_active && partial.id.name > id.name && partial.id.name.index > applied
+        };
         if self.partial.as_ref().is_some_and(is_newer) {
             return Err(UploadError::Busy);
         }

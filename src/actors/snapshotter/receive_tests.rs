@@ -130,6 +130,15 @@ fn a_newer_snapshot_replaces_an_older_upload() {
 }
 
 #[test]
+fn stalled_upload_yields_to_an_older_snapshot() {
+    let ((_, older, ..), (_, newer, ..)) = (snapshot(20, CLUSTER), snapshot(30, CLUSTER));
+    let (sim, mut uploads) = uploads();
+    begin(&mut uploads, newer, 0);
+    assert!(uploads.begin(older, 0, NONE, NOW + STALLED).unwrap().is_some());
+    assert_eq!(names(&sim).len(), 1);
+}
+
+#[test]
 fn invalid_files_are_removed() {
     let (good, id, message, _) = snapshot(20, CLUSTER);
     let (foreign, foreign_id, _, _) = snapshot(20, ClusterId(8));
