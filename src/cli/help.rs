@@ -24,10 +24,10 @@ const TASKS: [(&str, &str, &[&str]); 8] = [
         "callboard tree /app/",
         &["ls", "tree", "cp", "mv", "edit", "export", "import", "apply"],
     ),
-    ("The past", "callboard revert /app/ --to 1200", &["history", "diff", "revert", "log"]),
+    ("History", "callboard revert /app/ --to 1200", &["history", "diff", "revert", "log"]),
     ("Programs", "callboard run /app/ --restart -- ./server", &["run", "render", "lock", "elect"]),
     (
-        "Look after a cluster",
+        "Cluster operations",
         "callboard status",
         &[
             "status",
@@ -48,7 +48,7 @@ const TASKS: [(&str, &str, &[&str]); 8] = [
     ),
     ("Users", "callboard role grant-permission web read /app/ --prefix", &["user", "role", "auth"]),
     (
-        "This program",
+        "Setup and help",
         "callboard completion bash",
         &["context", "completion", "man", "version", "help"],
     ),
@@ -82,8 +82,8 @@ pub(super) fn overview() -> String {
         }
     }
     text.push_str(
-        "\n`callboard help COMMAND` shows the options and examples of a command.\n\
-         Under the name etcdctl or etcdutl, the program acts as etcd's tool.\n",
+        "\n`callboard help COMMAND` shows options and examples for a command.\n\
+         When invoked as etcdctl or etcdutl, the binary behaves like that etcd tool.\n",
     );
     text
 }

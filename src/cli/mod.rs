@@ -233,11 +233,11 @@ fn server_commands() -> Vec<Command> {
             .arg(Arg::new("SHELL").required(true).help("bash, elvish, fish, powershell or zsh"))
             .after_help("Example:\n  source <(callboard completion bash)"),
         Command::new("man")
-            .about("Write a manual page for each command into a folder")
+            .about("Write a man page for each command to a directory")
             .arg(Arg::new("DIR").required(true).help("The folder, which is created"))
             .after_help("Example:\n  callboard man /usr/local/share/man/man1"),
         Command::new("version").about("Print the version"),
-        Command::new("help").about("Print all commands, or the help of one"),
+        Command::new("help").about("List all commands, or show help for one"),
     ]
 }
 

@@ -37,7 +37,7 @@ pub(super) enum RestoreError {
 pub(super) fn command() -> Command {
     let path = || value_parser!(PathBuf);
     Command::new("restore")
-        .about("Create the data directory of the first member of a new cluster from a snapshot")
+        .about("Restore a snapshot as the first member of a new cluster")
         .after_help(
             "The new cluster has the keys, revisions, leases, users and roles of the snapshot. Cluster and member \
              get new ids, so that they cannot be confused with the old ones. Other members join as new members.",

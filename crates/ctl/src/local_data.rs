@@ -123,7 +123,7 @@ pub struct RestoreRequest {
     pub file: PathBuf,
     /// The new data directory.
     pub data_dir: PathBuf,
-    /// The folder of the log, if it is not in the data directory.
+    /// The WAL directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,
     /// The name of the member.
     pub name: String,

@@ -42,10 +42,10 @@ pub enum Format {
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection and output")]
 pub struct GlobalArgs {
-    /// A saved context: the settings of a cluster. `callboard context` shows them
+    /// The saved context to use. `callboard context` lists them
     #[arg(id = "global-context", long = "context", global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// The members to talk to. If one fails, the next is tried
+    /// The endpoints to connect to. If one fails, the next is tried
     #[arg(
         id = "global-endpoints",
         long = "endpoints",
@@ -55,13 +55,13 @@ pub struct GlobalArgs {
     )]
     #[arg(default_value = DEFAULT_ENDPOINT)]
     pub endpoints: Vec<String>,
-    /// How to print results
+    /// The output format
     #[arg(long, short, global = true, value_name = "FORMAT", default_value = "simple")]
     pub write_out: Format,
     /// Print keys and values in hexadecimal
     #[arg(id = "global-hex", long = "hex", global = true)]
     pub hex: bool,
-    /// The name of a user, or NAME:PASSWORD. A missing password is asked for
+    /// The user name, or NAME:PASSWORD. Prompts for the password if omitted
     #[arg(id = "global-user", long = "user", global = true, value_name = "NAME")]
     pub user: Option<String>,
     /// The user's password
@@ -76,16 +76,16 @@ pub struct GlobalArgs {
     /// The key of the client's certificate (PEM)
     #[arg(id = "global-key", long = "key", global = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Use endpoints without a scheme without TLS, also if certificates are given
+    /// Disable TLS for endpoints that have no scheme, even if certificates are given
     #[arg(long, global = true, default_value = "true", hide = true)]
     pub insecure_transport: bool,
-    /// Accept any certificate of a server
+    /// Skip server certificate verification
     #[arg(long, global = true)]
     pub insecure_skip_tls_verify: bool,
-    /// Find the endpoints by the DNS records of this domain
+    /// Discover endpoints from this domain's DNS SRV records
     #[arg(long, short = 'd', global = true, value_name = "DOMAIN")]
     pub discovery_srv: Option<String>,
-    /// A suffix of the DNS records' service name
+    /// The service name suffix for DNS discovery
     #[arg(long, global = true, value_name = "NAME")]
     pub discovery_srv_name: Option<String>,
     /// Accept insecure endpoints from DNS records
@@ -97,11 +97,11 @@ pub struct GlobalArgs {
     /// How long to wait for a connection
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration, default_value = "2s")]
     pub dial_timeout: Duration,
-    /// Check the connection after this time without data
+    /// Send a keepalive ping after this much idle time
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration, default_value = "2s")]
     #[arg(hide_short_help = true)]
     pub keepalive_time: Duration,
-    /// How long to wait for the answer to such a check
+    /// How long to wait for a keepalive response
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration, default_value = "6s")]
     #[arg(hide_short_help = true)]
     pub keepalive_timeout: Duration,

@@ -30,7 +30,7 @@ enum AlarmCommand {
         #[arg(hide = true)]
         args: Vec<String>,
     },
-    /// Clear all alarms, after their cause is gone
+    /// Clear all alarms. Fix their cause first
     #[command(after_help = "Examples:
   callboard compaction 1000 --physical && callboard defrag --cluster
   callboard alarm disarm")]

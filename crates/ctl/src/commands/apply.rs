@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// Make the store like a file
+/// Sync a prefix to match a file
 ///
 /// Shows what differs, asks, and writes. Nothing is overwritten that has changed since it was shown. Running the
 /// command again changes nothing. With --dry-run the exit status is 2 if there are differences.
@@ -29,20 +29,21 @@ use crate::{
   callboard apply app.yaml /app/ --prune --dry-run
   callboard apply all.yaml --yes    # with full keys in the file, like /app/version: 2")]
 pub struct ApplyArgs {
-    /// A YAML or JSON file, a folder with a file for each key, or - for standard input
+    /// A YAML or JSON file, a directory with one file per key, or - for standard input
     file: PathBuf,
-    /// The folder for the keys. Default: the names in the file are full keys
+    /// The destination folder. If omitted, names in the file are treated as full keys
     folder: Option<OsString>,
-    /// Only show what differs
+    /// Show the differences without applying them
     #[arg(long)]
     dry_run: bool,
-    /// Delete keys that the file does not have, in FOLDER or else in the file's own folders. Keys with a lease stay
+    /// Delete keys missing from the file, in FOLDER or else in the file's own folders. Leased keys
+    /// are kept
     #[arg(long)]
     prune: bool,
-    /// Write without a question
+    /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// The format, if the name of the file does not show it
+    /// The format, if it cannot be inferred from the file name
     #[arg(long, value_enum)]
     format: Option<DocumentFormat>,
 }

@@ -18,7 +18,7 @@ use crate::{
     },
 };
 
-/// Turn access control on and off
+/// Enable or disable authentication
 #[derive(clap::Args, Debug)]
 pub struct AuthArgs {
     #[command(subcommand)]
@@ -27,16 +27,16 @@ pub struct AuthArgs {
 
 #[derive(clap::Subcommand, Debug)]
 enum AuthCommand {
-    /// Ask all clients for a user and a password
+    /// Require all clients to authenticate
     #[command(after_help = "Examples:
   callboard user add root
   callboard auth enable
   callboard --user root auth status")]
     Enable(NoArgs),
-    /// Let all clients do everything
+    /// Disable authentication, giving all clients full access
     #[command(after_help = "Examples:\n  callboard --user root auth disable")]
     Disable(NoArgs),
-    /// Show whether access control is on
+    /// Show whether authentication is enabled
     #[command(after_help = "Examples:\n  callboard auth status")]
     Status(NoArgs),
 }

@@ -10,14 +10,14 @@ use crate::{
 /// How long to wait until the history is deleted from the disk.
 const PHYSICAL_TIMEOUT: Duration = Duration::from_hours(1);
 
-/// Forget the history before a revision
+/// Discard the history before a revision
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard compaction 5000
   callboard compaction 5000 --physical")]
 #[command(override_usage = "callboard compaction [OPTIONS] <REVISION>")]
 pub struct CompactionArgs {
-    /// The first revision that can still be read
+    /// The oldest revision to keep
     #[arg(value_name = "REVISION")]
     revisions: Vec<String>,
     /// Wait until the history is deleted from the disk

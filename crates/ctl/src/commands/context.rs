@@ -12,7 +12,7 @@ use crate::{
     saved_contexts::{ContextFiles, SavedContext, SavedContexts},
 };
 
-/// Save the settings of clusters under names
+/// Manage named connection profiles
 ///
 /// A context has endpoints, certificates and a user, so that nobody types them twice. Flags and variables are stronger.
 /// Use another context for one command with --context NAME or the variable `CALLBOARD_CONTEXT`, and none with --context "".
@@ -28,7 +28,7 @@ pub struct ContextArgs {
 
 #[derive(clap::Subcommand, Debug)]
 enum ContextCommand {
-    /// Save the settings of this command line under a name. Settings that are not given stay as they are
+    /// Save the given connection options as a context. Omitted options are unchanged
     #[command(after_help = "Examples:
   callboard context save local --endpoints 127.0.0.1:2379
   callboard context save prod --endpoints https://db1:2379,https://db2:2379 --cacert ca.pem
@@ -36,11 +36,11 @@ enum ContextCommand {
     Save {
         /// The name
         name: String,
-        /// Save the user's password, too, in a file that only you can read
+        /// Also save the password, in a file that only you can read
         #[arg(long)]
         save_password: bool,
     },
-    /// Use a context from now on
+    /// Set the current context
     #[command(after_help = "Examples:
   callboard context use prod
   callboard context use --none")]
@@ -48,17 +48,17 @@ enum ContextCommand {
         /// The name
         #[arg(required_unless_present = "none")]
         name: Option<String>,
-        /// Use no context
+        /// Unset the current context
         #[arg(long, conflicts_with = "name")]
         none: bool,
     },
     /// List all contexts
     #[command(visible_alias = "ls", after_help = "Examples:\n  callboard context list")]
     List,
-    /// Show the settings of a context
+    /// Show a context's options
     #[command(after_help = "Examples:\n  callboard context show\n  callboard context show prod")]
     Show {
-        /// The name. Default: the context in use
+        /// The context name [default: the current context]
         name: Option<String>,
     },
     /// Delete a context and its password

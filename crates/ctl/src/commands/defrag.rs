@@ -15,14 +15,14 @@ use crate::{
 /// How long a member may take if the user does not say.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Give free space in the members' files back to the disk
+/// Reclaim unused disk space on members
 #[derive(clap::Args, Debug)]
 #[command(after_help = "A member does not answer while it does this.
 
 Examples:
   callboard defrag --cluster")]
 pub struct DefragArgs {
-    /// All members of the cluster, not only those of --endpoints
+    /// Use all cluster members instead of only --endpoints
     #[arg(long)]
     cluster: bool,
     /// The data directory of a stopped member

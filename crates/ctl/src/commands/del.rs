@@ -26,7 +26,7 @@ use crate::{
   callboard del --prefix /app/")]
 #[command(override_usage = "callboard del [OPTIONS] <KEY> [RANGE_END]")]
 pub struct DelArgs {
-    /// The key. With a second one, all keys from the first up to it, but without it
+    /// The key, optionally followed by the exclusive end of a range
     #[arg(value_names = ["KEY", "RANGE_END"])]
     keys: Vec<OsString>,
     /// Delete all keys that start with KEY
@@ -35,13 +35,13 @@ pub struct DelArgs {
     /// Delete KEY and all keys after it
     #[arg(long)]
     from_key: bool,
-    /// Delete a range without a pause, which only later versions of etcdctl have
+    /// Delete a range without the delay that newer etcdctl versions add
     #[arg(long, hide = true)]
     range: bool,
     /// Print the deleted keys with their values
     #[arg(long)]
     prev_kv: bool,
-    /// Delete several keys without a question
+    /// Do not prompt before deleting multiple keys
     #[arg(long, short)]
     yes: bool,
 }

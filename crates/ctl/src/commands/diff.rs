@@ -30,10 +30,10 @@ Examples:
 pub struct DiffArgs {
     /// The key or folder
     name: OsString,
-    /// The revision or time to begin with [default: before the last change]
+    /// The revision or time to compare from [default: before the last change]
     #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
     rev: Option<RevisionOrTime>,
-    /// The revision or time to compare with [default: the present]
+    /// The revision or time to compare to [default: now]
     #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
     to: Option<RevisionOrTime>,
 }

@@ -39,7 +39,7 @@ JSON:
       on[]        the members on whose machines it runs; empty: it runs here
   not_known[]   what is not known, and why";
 
-/// Find problems, and how to solve them
+/// Diagnose cluster problems and suggest fixes
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{JSON_FIELDS}\n\n{EXAMPLES}"))]
 pub struct DoctorArgs {}

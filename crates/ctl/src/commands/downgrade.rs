@@ -7,7 +7,7 @@ use crate::{
     rpc::api::etcdserverpb::{DowngradeRequest, downgrade_request::DowngradeAction},
 };
 
-/// Prepare the members for an older version
+/// Prepare the cluster for a downgrade
 #[derive(clap::Args, Debug)]
 pub struct DowngradeArgs {
     #[command(subcommand)]
@@ -28,7 +28,7 @@ enum DowngradeCommand {
         #[arg(value_name = "VERSION")]
         args: Vec<String>,
     },
-    /// Stop a downgrade that is not finished
+    /// Cancel a downgrade in progress
     #[command(after_help = "Examples:\n  callboard downgrade cancel")]
     Cancel {
         #[arg(hide = true)]

@@ -38,7 +38,7 @@ const LINE_LENGTH_MAX: usize = 80;
 /// The start of a line between the versions of a text that could not be merged.
 const MERGE_MARK: &str = "<<<<<<< ";
 
-/// Change a value in your editor
+/// Edit a value in your editor
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:

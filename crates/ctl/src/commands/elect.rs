@@ -25,17 +25,17 @@ use crate::{
     system::signals::StopSignals,
 };
 
-/// Become the leader of an election, or watch who the leader is
+/// Campaign in an election, or observe its leader
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard elect worker host-1
   callboard elect --listen worker")]
 #[command(override_usage = "callboard elect [OPTIONS] <NAME> [VALUE]")]
 pub struct ElectArgs {
-    /// The name of the election, and the value by which others know this candidate
+    /// The election name, and the value that identifies this candidate
     #[arg(value_names = ["NAME", "VALUE"])]
     args: Vec<OsString>,
-    /// Print the leader, and each one after it
+    /// Print the current leader and every leader change
     #[arg(long, short)]
     listen: bool,
 }

@@ -31,10 +31,10 @@ use crate::{
     settings::Format,
 };
 
-/// Show the health and the state of members
+/// Show endpoint health and status
 #[derive(clap::Args, Debug)]
 pub struct EndpointArgs {
-    /// Ask all members of the cluster, not only those of --endpoints
+    /// Query all cluster members instead of only --endpoints
     #[arg(long, global = true)]
     cluster: bool,
     #[command(subcommand)]
@@ -43,18 +43,18 @@ pub struct EndpointArgs {
 
 #[derive(clap::Subcommand, Debug)]
 enum EndpointCommand {
-    /// Check that members answer and can commit changes
+    /// Check that members respond and can commit proposals
     #[command(after_help = "Examples:\n  callboard endpoint health --cluster")]
     Health(IgnoredArgs),
-    /// Show the version, the size and the log position of members, and which one leads
+    /// Show each member's version, database size, Raft index and leader status
     #[command(after_help = "Examples:
   callboard endpoint status --cluster
   callboard endpoint status --cluster -w json | jq '.[].Status.dbSize'")]
     Status(IgnoredArgs),
-    /// Show a hash of the data, which is the same for all members
+    /// Show a hash of the keyspace, which should match across members
     #[command(after_help = "Examples:\n  callboard endpoint hashkv --cluster --rev=1000")]
     Hashkv {
-        /// Include changes up to this revision. 0: all
+        /// Include changes up to this revision (0 for all)
         #[arg(long, value_name = "REVISION", default_value = "0", allow_hyphen_values = true)]
         rev: i64,
         #[command(flatten)]

@@ -14,7 +14,7 @@ use crate::{
     settings::GlobalArgs,
 };
 
-/// Work with the files of members that are not running
+/// Operate on the files of stopped members
 #[derive(Debug, Parser)]
 #[command(name = "etcdutl", disable_help_subcommand = true)]
 pub struct UtilityLine {
@@ -29,9 +29,9 @@ pub struct UtilityLine {
 /// A command with its arguments.
 #[derive(Debug, Subcommand)]
 pub enum UtilityCommand {
-    /// Inspect and restore a copy of all data
+    /// Inspect and restore snapshots
     Snapshot(SnapshotArgs),
-    /// Release unused space of a data directory
+    /// Reclaim unused space in a data directory
     Defrag {
         /// The data directory
         #[arg(long, value_name = "DIR")]
@@ -41,7 +41,7 @@ pub enum UtilityCommand {
     Hashkv {
         /// The file
         file: PathBuf,
-        /// The revision up to which keys are hashed. 0: the last one
+        /// Hash keys up to this revision (0 for the latest)
         #[arg(long, default_value_t = 0)]
         rev: i64,
     },

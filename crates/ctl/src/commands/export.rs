@@ -26,7 +26,7 @@ use crate::{
     system::atomic_file::{AtomicFile, is_device},
 };
 
-/// Write a folder to a file or to files
+/// Export a folder to a file or directory
 ///
 /// A YAML or JSON document has a map for each folder; names are relative to FOLDER. `callboard import` and
 /// `callboard apply` read it again. Leases are not exported.
@@ -38,15 +38,15 @@ use crate::{
 pub struct ExportArgs {
     /// The folder; "" for all keys
     folder: OsString,
-    /// A file that ends with .yaml or .json, or a folder for files. Default: YAML to standard output
+    /// A .yaml or .json file, or a directory [default: YAML on standard output]
     target: Option<PathBuf>,
-    /// The format, if the name of the target does not show it
+    /// The format, if it cannot be inferred from the target's name
     #[arg(long, value_enum)]
     format: Option<DocumentFormat>,
-    /// Delete files in the target folder that are no keys any more
+    /// Delete files in the target directory that no longer have a matching key
     #[arg(long)]
     prune: bool,
-    /// Delete files without a question
+    /// Do not prompt before deleting files
     #[arg(long, short)]
     yes: bool,
     /// Export the keys as they were at this revision

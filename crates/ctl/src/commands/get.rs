@@ -32,7 +32,7 @@ use crate::{
   callboard get --prefix /app/ --sort-by modify --order descend --limit 10")]
 #[command(override_usage = "callboard get [OPTIONS] <KEY> [RANGE_END]")]
 pub struct GetArgs {
-    /// The key. With a second one, all keys from the first up to it, but without it
+    /// The key, optionally followed by the exclusive end of a range
     #[arg(value_names = ["KEY", "RANGE_END"])]
     keys: Vec<OsString>,
     /// Print all keys that start with KEY
@@ -41,7 +41,7 @@ pub struct GetArgs {
     /// Print KEY and all keys after it
     #[arg(long)]
     from_key: bool,
-    /// Print at most this number of keys
+    /// Print at most this many keys
     #[arg(long, value_name = "NUMBER", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true)]
     limit: i64,
@@ -51,7 +51,7 @@ pub struct GetArgs {
     /// Sort in this order: ascend or descend
     #[arg(long, value_name = "ORDER", default_value = "", hide_default_value = true)]
     order: String,
-    /// Print the state at this earlier revision
+    /// Read the keys as of this revision
     #[arg(long, value_name = "REVISION", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true)]
     rev: i64,
@@ -64,7 +64,7 @@ pub struct GetArgs {
     /// Print only the values
     #[arg(long)]
     print_value_only: bool,
-    /// Read the latest state (l), or the state of one member, which may be late (s)
+    /// Linearizable (l), or serializable (s), which may return stale data
     #[arg(long, value_name = "l|s", default_value = "l")]
     consistency: String,
     /// Print only keys that were created at this revision or later

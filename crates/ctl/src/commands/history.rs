@@ -22,7 +22,7 @@ use crate::{
 /// The width of a time and two blanks.
 const TIME_WIDTH: usize = 21;
 
-/// List the last changes of a key or a folder
+/// List recent changes to a key or folder
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -34,7 +34,7 @@ The history reaches back to the last compaction.")]
 pub struct HistoryArgs {
     /// The key or folder
     name: OsString,
-    /// How many changes to list, the newest first. 0: all
+    /// The number of changes to list, newest first (0 for all)
     #[arg(long, short = 'n', value_name = "N", default_value_t = 20)]
     limit: usize,
     /// Show the lines that changed

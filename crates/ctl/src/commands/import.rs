@@ -13,7 +13,7 @@ use crate::{
     keys::{changes, folders::folder_prefix},
 };
 
-/// Store the keys of a file or of files in a folder
+/// Import keys from a file or directory
 ///
 /// Reads what `callboard export` writes, and what people write: a map for each folder, with the keys and their values.
 /// Other keys in the folder stay; `callboard apply --prune` deletes them.
@@ -25,12 +25,12 @@ use crate::{
 pub struct ImportArgs {
     /// The folder; "" if the names in the file are full keys
     folder: OsString,
-    /// A YAML or JSON file, a folder with a file for each key, or - for standard input
+    /// A YAML or JSON file, a directory with one file per key, or - for standard input
     source: PathBuf,
-    /// The format, if the name of the source does not show it
+    /// The format, if it cannot be inferred from the source's name
     #[arg(long, value_enum)]
     format: Option<DocumentFormat>,
-    /// Overwrite keys without a question
+    /// Do not prompt before overwriting keys
     #[arg(long, short)]
     yes: bool,
 }

@@ -35,7 +35,7 @@ Examples:
 )]
 #[command(override_usage = "callboard lock [OPTIONS] <NAME> [-- PROGRAM [ARGUMENTS]...]")]
 pub struct LockArgs {
-    /// The name of the lock, and the program to run with its arguments
+    /// The lock name, optionally followed by a program and its arguments
     #[arg(value_names = ["NAME", "PROGRAM"])]
     args: Vec<OsString>,
     /// Release the lock this many seconds after the connection is lost

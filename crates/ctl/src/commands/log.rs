@@ -18,7 +18,7 @@ keys and values in base64. `uncertain` marks entries at the end that may not hav
 pub struct LogArgs {
     /// The data directory of a member that is not running
     dir: PathBuf,
-    /// The folder of the log, if it is not in the data directory
+    /// The WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
 }

@@ -36,13 +36,13 @@ Examples:
 pub struct LsArgs {
     /// The folder. The key /app/db/host is host in the folder /app/db/
     folder: Option<OsString>,
-    /// Show the number of keys in folders; of keys the size of the value, revision, version and lease
+    /// Show key counts for folders, and value size, revision, version and lease for keys
     #[arg(long, short)]
     long: bool,
-    /// Also show the size of all values in each folder, which reads them all
+    /// Also show each folder's total size. This reads every value
     #[arg(long)]
     total_size: bool,
-    /// Print whole keys, with the folders that contain them
+    /// Print full keys instead of relative names
     #[arg(long, short)]
     full: bool,
 }

@@ -10,11 +10,11 @@ use crate::{
     settings::Program,
 };
 
-/// Let another member lead
+/// Transfer leadership to another member
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:\n  callboard move-leader n2")]
 pub struct MoveLeaderArgs {
-    /// The id or the name of the new leader
+    /// The ID or name of the new leader
     #[arg(value_name = "MEMBER")]
     args: Vec<String>,
 }

@@ -42,15 +42,15 @@ pub struct MvArgs {
 pub(super) struct TransferArgs {
     /// The key or folder
     from: OsString,
-    /// The new name. With a slash at the end, a key keeps its name in this folder
+    /// The destination. With a trailing slash, a key keeps its name inside that folder
     to: OsString,
-    /// Overwrite keys that have other values
+    /// Overwrite existing keys that have different values
     #[arg(long, short)]
     force: bool,
     /// Attach the new keys to the leases of the old ones
     #[arg(long)]
     keep_lease: bool,
-    /// Ask no questions
+    /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
 }

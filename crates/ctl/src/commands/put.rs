@@ -28,19 +28,19 @@ use crate::{
   callboard put /app/offset -- -5")]
 #[command(override_usage = "callboard put [OPTIONS] <KEY> [VALUE]")]
 pub struct PutArgs {
-    /// The key, and its value. A missing value is read from standard input
+    /// The key and its value. If omitted, the value is read from standard input
     #[arg(value_names = ["KEY", "VALUE"], hide_possible_values = true)]
     arguments: Vec<OsString>,
-    /// Delete the key when this lease ends
+    /// Attach the key to this lease
     #[arg(long, value_name = "ID", default_value = "0", hide_default_value = true)]
     lease: String,
-    /// Print the value before
+    /// Print the previous value
     #[arg(long)]
     prev_kv: bool,
-    /// Keep the value of the key, and change only its lease
+    /// Keep the current value and update only the lease
     #[arg(long)]
     ignore_value: bool,
-    /// Keep the lease of the key
+    /// Keep the current lease
     #[arg(long)]
     ignore_lease: bool,
 }

@@ -21,7 +21,7 @@ use crate::{
 /// More differences are not shown before the question.
 const SHOWN_MAX: usize = 50;
 
-/// Undo changes of a key or a folder
+/// Undo changes to a key or folder
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
@@ -33,13 +33,13 @@ Examples:
 pub struct RevertArgs {
     /// The key or folder
     name: OsString,
-    /// The revision or time with the wanted values [default: before the last change]
+    /// The revision or time to revert to [default: before the last change]
     #[arg(long, value_name = "REVISION|TIME", value_parser = RevisionOrTime::parse)]
     to: Option<RevisionOrTime>,
     /// Only show what would change
     #[arg(long)]
     dry_run: bool,
-    /// Ask no questions
+    /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
 }

@@ -25,7 +25,7 @@ use crate::{
     },
 };
 
-/// Manage roles and what they allow
+/// Manage roles and their permissions
 #[derive(clap::Args, Debug)]
 pub struct RoleArgs {
     #[command(subcommand)]
@@ -46,7 +46,7 @@ enum RoleCommand {
         #[arg(value_name = "NAME")]
         args: Vec<String>,
     },
-    /// Show what a role allows
+    /// Show a role's permissions
     #[command(after_help = "Examples:\n  callboard role get reader")]
     Get {
         #[arg(value_name = "NAME")]
@@ -63,13 +63,13 @@ enum RoleCommand {
   callboard role grant-permission reader read /app/ --prefix
   callboard role grant-permission admin readwrite '' --prefix     # all keys")]
     GrantPermission {
-        /// The access is read, write or readwrite. With END all keys from KEY to before END are meant
+        /// The access is read, write or readwrite. With END, it applies to the range [KEY, END)
         #[arg(value_names = ["ROLE", "ACCESS", "KEY", "END"], num_args = 0..)]
         args: Vec<OsString>,
         #[command(flatten)]
         range: RangeArgs,
     },
-    /// Take a permission from a role
+    /// Revoke a permission from a role
     #[command(after_help = "Examples:
   callboard role revoke-permission reader /app/ --prefix")]
     RevokePermission {
@@ -86,7 +86,7 @@ struct RangeArgs {
     /// All keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// All keys from KEY on
+    /// KEY and all keys after it
     #[arg(long)]
     from_key: bool,
 }

@@ -23,7 +23,7 @@ use crate::{
     rpc::api::etcdserverpb::SnapshotRequest,
 };
 
-/// Save, inspect and restore a copy of all data
+/// Save, inspect and restore snapshots
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard snapshot save backup.db
@@ -36,28 +36,28 @@ pub struct SnapshotArgs {
 
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
-    /// Save all data of one endpoint in a file
+    /// Save a snapshot of one endpoint to a file
     Save {
         /// The file
         file: PathBuf,
     },
-    /// Describe a file
+    /// Show information about a snapshot file
     Status {
         /// The file
         file: PathBuf,
     },
-    /// Make the data directory of a member of a new cluster from a file
+    /// Restore a snapshot into a data directory for a new cluster
     Restore(RestoreArgs),
 }
 
 #[derive(clap::Args, Debug)]
 struct RestoreArgs {
-    /// The file: of `snapshot save`, or a copy of etcd's member/snap/db
+    /// A file written by `snapshot save`, or a copy of etcd's member/snap/db
     file: PathBuf,
     /// The new data directory [default: NAME.etcd]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
-    /// The folder of the log, if it is not in the data directory
+    /// The WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
     /// The name of the member
@@ -66,7 +66,7 @@ struct RestoreArgs {
     /// All members of the new cluster. Each restores the same file
     #[arg(long, value_name = "NAME=URL,…", default_value = "default=http://localhost:2380")]
     initial_cluster: String,
-    /// The members' ids are made from this and the file
+    /// The cluster token. Member IDs are derived from it and the snapshot
     #[arg(long, value_name = "TOKEN", default_value = "etcd-cluster")]
     initial_cluster_token: String,
     /// The peer URLs of the member

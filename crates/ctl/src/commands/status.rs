@@ -46,7 +46,7 @@ JSON (a field is null if the member does not tell it to this user):
 /// What the role column shows during a snapshot transfer.
 const RECEIVING: &str = "receiving snapshot";
 
-/// Show the cluster on one screen
+/// Show a summary of the cluster
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{JSON_FIELDS}\n\n{EXAMPLES}"))]
 pub struct StatusArgs {}

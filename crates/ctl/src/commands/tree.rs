@@ -22,7 +22,7 @@ Examples:
 pub struct TreeArgs {
     /// The folder
     folder: Option<OsString>,
-    /// How many levels of folders to open [default: all]
+    /// The maximum depth [default: unlimited]
     #[arg(long, short = 'L', value_name = "N", value_parser = clap::value_parser!(u32).range(1..))]
     depth: Option<u32>,
     /// Show the number of keys in folders, and the sizes of values

@@ -48,7 +48,7 @@ enum UserCommand {
     Get {
         #[arg(value_name = "NAME")]
         args: Vec<String>,
-        /// Show what the roles allow
+        /// Also show each role's permissions
         #[arg(long)]
         detail: bool,
     },
@@ -63,17 +63,17 @@ enum UserCommand {
     Passwd {
         #[arg(value_name = "NAME")]
         args: Vec<String>,
-        /// Ask for the password. `false`: read a line of standard input
+        /// Prompt for the password. If `false`, read it from standard input
         #[arg(long, default_value = "true")]
         interactive: bool,
     },
-    /// Give a role to a user
+    /// Grant a role to a user
     #[command(after_help = "Examples:\n  callboard user grant-role alice reader")]
     GrantRole {
         #[arg(value_names = ["NAME", "ROLE"], num_args = 0..)]
         args: Vec<String>,
     },
-    /// Take a role from a user
+    /// Revoke a role from a user
     #[command(after_help = "Examples:\n  callboard user revoke-role alice reader")]
     RevokeRole {
         #[arg(value_names = ["NAME", "ROLE"], num_args = 0..)]
@@ -86,13 +86,13 @@ struct AddArgs {
     /// The name, or NAME:PASSWORD
     #[arg(value_name = "NAME")]
     args: Vec<String>,
-    /// Ask for the password. `false`: read a line of standard input
+    /// Prompt for the password. If `false`, read it from standard input
     #[arg(long, default_value = "true")]
     interactive: bool,
     /// The password. Other users of this machine can see it
     #[arg(long, value_name = "PASSWORD", default_value = "", hide_default_value = true)]
     new_user_password: String,
-    /// Add a user who logs in with a client certificate alone
+    /// Add a user who can authenticate only with a client certificate
     #[arg(long)]
     no_password: bool,
 }

@@ -27,7 +27,7 @@ const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
 /// The number of keys that are deleted at once.
 const DELETED_KEYS: i64 = 10_000;
 
-/// Measure the speed and the memory use of a cluster
+/// Measure a cluster's performance and memory usage
 #[derive(clap::Args, Debug)]
 pub struct CheckArgs {
     #[command(subcommand)]
@@ -36,19 +36,19 @@ pub struct CheckArgs {
 
 #[derive(clap::Subcommand, Debug)]
 enum CheckCommand {
-    /// Write for a minute, and check the rate and the response times
+    /// Run a one-minute write load and check throughput and latency
     #[command(after_help = "Examples:\n  callboard check perf --load=m")]
     Perf {
-        /// Where to write. Keys with this prefix are deleted at the end
+        /// The prefix for test keys. All keys with this prefix are deleted afterwards
         #[arg(long, default_value = "/etcdctl-check-perf/")]
         prefix: String,
         #[command(flatten)]
         load: LoadArgs,
     },
-    /// Write many keys, and measure how much memory the server needs for them
+    /// Write many keys and measure the server's memory usage
     #[command(after_help = "Examples:\n  callboard check datascale --load=m --auto-compact")]
     Datascale {
-        /// Where to write. Keys with this prefix are deleted at the end
+        /// The prefix for test keys. All keys with this prefix are deleted afterwards
         #[arg(long, default_value = "/etcdctl-check-datascale/")]
         prefix: String,
         #[command(flatten)]
@@ -58,7 +58,7 @@ enum CheckCommand {
 
 #[derive(clap::Args, Debug)]
 struct LoadArgs {
-    /// How much to write: s, m, l or xl
+    /// The workload size: s, m, l or xl
     #[arg(long, default_value = "s")]
     load: String,
     /// Compact the history afterwards

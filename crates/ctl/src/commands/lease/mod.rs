@@ -23,7 +23,7 @@ use crate::{
 /// A person sees the time to live and the keys of at most this number of leases.
 const DESCRIBED_LEASES_MAX: usize = 1000;
 
-/// Create, renew and end leases, with which keys expire
+/// Grant, renew and revoke leases
 #[derive(clap::Args, Debug)]
 pub struct LeaseArgs {
     #[command(subcommand)]
@@ -38,29 +38,29 @@ enum LeaseCommand {
   callboard put --lease 694d5765fc71500b /app/worker-1 up")]
     #[command(override_usage = "callboard lease grant [OPTIONS] <TTL>")]
     Grant {
-        /// After this time without renewal, the lease ends: seconds, or a duration like 10m
+        /// The time to live, in seconds or as a duration such as 10m
         #[arg(value_name = "TTL")]
         args: Vec<String>,
     },
-    /// End a lease and delete its keys
+    /// Revoke a lease and delete its keys
     #[command(after_help = "Examples:\n  callboard lease revoke 694d5765fc71500b")]
     #[command(override_usage = "callboard lease revoke [OPTIONS] <LEASE>")]
     Revoke {
-        /// The id of the lease
+        /// The lease ID
         #[arg(value_name = "LEASE")]
         args: Vec<String>,
-        /// Delete several keys without a question
+        /// Do not prompt before deleting multiple keys
         #[arg(long, short)]
         yes: bool,
     },
-    /// Print when a lease ends
+    /// Print a lease's remaining time to live
     #[command(after_help = "Examples:\n  callboard lease timetolive --keys 694d5765fc71500b")]
     #[command(override_usage = "callboard lease timetolive [OPTIONS] <LEASE>")]
     Timetolive {
-        /// The id of the lease
+        /// The lease ID
         #[arg(value_name = "LEASE")]
         args: Vec<String>,
-        /// Print also the keys of the lease
+        /// Also print the keys attached to the lease
         #[arg(long)]
         keys: bool,
     },
@@ -70,13 +70,13 @@ enum LeaseCommand {
         #[arg(hide = true)]
         args: Vec<String>,
     },
-    /// Renew a lease again and again
+    /// Keep a lease alive by renewing it periodically
     #[command(after_help = "Examples:
   callboard lease keep-alive 694d5765fc71500b
   callboard lease keep-alive --once 694d5765fc71500b")]
     #[command(override_usage = "callboard lease keep-alive [OPTIONS] <LEASE>")]
     KeepAlive {
-        /// The id of the lease
+        /// The lease ID
         #[arg(value_name = "LEASE")]
         args: Vec<String>,
         /// Renew the lease once

@@ -38,41 +38,41 @@ enum MemberCommand {
         #[arg(hide = true)]
         args: Vec<String>,
     },
-    /// Announce a new member, before it is started
+    /// Add a member to the cluster. Run this before starting the member
     #[command(after_help = "Examples:
   callboard member add n4 --learner --peer-urls=http://10.0.0.4:2380")]
     Add {
         #[arg(value_name = "NAME")]
         args: Vec<String>,
-        /// The addresses of the new member for other members
+        /// The new member's peer URLs
         #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
         peer_urls: String,
-        /// Without a vote until it is promoted
+        /// Add the member as a non-voting learner
         #[arg(long)]
         learner: bool,
     },
-    /// Remove a member. It can never return with its data
+    /// Remove a member. It cannot rejoin with its existing data
     #[command(after_help = "Examples:\n  callboard member remove n4")]
     Remove {
-        /// The id or the name
+        /// The member ID or name
         #[arg(value_name = "MEMBER")]
         args: Vec<String>,
     },
-    /// Change the addresses of a member
+    /// Update a member's peer URLs
     #[command(after_help = "Examples:
   callboard member update n4 --peer-urls=https://10.0.0.4:2380")]
     Update {
-        /// The id or the name
+        /// The member ID or name
         #[arg(value_name = "MEMBER")]
         args: Vec<String>,
-        /// The addresses of the member for other members
+        /// The member's new peer URLs
         #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
         peer_urls: String,
     },
-    /// Give a vote to a learner
+    /// Promote a learner to a voting member
     #[command(after_help = "Examples:\n  callboard member promote n4")]
     Promote {
-        /// The id or the name
+        /// The member ID or name
         #[arg(value_name = "MEMBER")]
         args: Vec<String>,
     },

@@ -46,15 +46,15 @@ Examples:
   callboard member replace n3
   callboard member replace n3 --peer-urls=http://10.0.0.9:2380")]
 pub struct ReplaceArgs {
-    /// The name or the id of the member. The successor has the same name
+    /// The member name or ID. The replacement keeps the same name
     member: String,
-    /// The addresses of the successor for other members, if they change
+    /// The replacement's peer URLs, if different
     #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
     peer_urls: String,
-    /// The addresses of the successor for clients, if they change
+    /// The replacement's client URLs, if different
     #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
     client_urls: String,
-    /// Ask nothing, and replace also a member that works
+    /// Do not prompt, and replace the member even if it is healthy
     #[arg(long)]
     yes: bool,
 }

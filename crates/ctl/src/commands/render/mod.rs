@@ -25,7 +25,7 @@ use crate::{
 /// How long to wait after the keys could not be read.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Write a file from a template, and keep it current
+/// Render a template to a file and keep it up to date
 ///
 /// Templates have the syntax of Jinja and these functions:
 ///
@@ -53,7 +53,7 @@ pub struct RenderArgs {
     /// Run this command after the file has changed
     #[arg(long, value_name = "COMMAND")]
     reload: Option<String>,
-    /// Write the file once, and end
+    /// Render the file once and exit
     #[arg(long)]
     once: bool,
 }

@@ -41,7 +41,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 const FORWARDED: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
-/// Start a program with the keys of a folder as variables
+/// Run a program with a folder's keys as environment variables
 ///
 /// The key /app/db-host below /app/ is the variable `DB_HOST`, and /app/db/port is `DB_PORT`. The exit status is that of the
 /// program.
@@ -53,10 +53,10 @@ const FORWARDED: [Signal; 6] =
 pub struct RunArgs {
     /// The folder
     folder: OsString,
-    /// Start the program again when the keys change
+    /// Restart the program when the keys change
     #[arg(long)]
     restart: bool,
-    /// The program with its arguments
+    /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
 }

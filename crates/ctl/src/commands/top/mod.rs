@@ -61,14 +61,14 @@ JSON (durations: 99 of 100 were not longer; null: nothing was measured):
   mailboxes[]    mailbox, member, depth, capacity, waited_seconds, refused_per_second
   notes[]        what is missing, and why";
 
-/// Show the load of the cluster as it changes
+/// Monitor cluster load in real time
 #[derive(clap::Args, Debug)]
 #[command(after_help = EXAMPLES, after_long_help = format!("{JSON_FIELDS}\n\n{EXAMPLES}"))]
 pub struct TopArgs {
-    /// Measure for a second, print the result and end. This is the default in a pipe
+    /// Sample for one second, print the result and exit. The default when output is piped
     #[arg(long)]
     once: bool,
-    /// Do not watch all keys, from which the busiest folders are known
+    /// Do not watch the keyspace to find the busiest folders
     #[arg(long)]
     no_folders: bool,
 }

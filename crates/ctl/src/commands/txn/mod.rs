@@ -23,7 +23,7 @@ use crate::{
     settings::{Program, accept_values_of_etcdctl},
 };
 
-/// Change several keys at once, if conditions hold
+/// Run a conditional, atomic transaction
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Standard input has three parts: conditions, commands for the case that all
 hold, and commands for the other case. An empty line ends each part.
@@ -41,7 +41,7 @@ Example:
 Conditions compare version, create, mod (revisions), value or lease by = != < >")]
 #[command(override_usage = "callboard txn [OPTIONS]")]
 pub struct TxnArgs {
-    /// Ask for each part
+    /// Prompt for each part of the transaction
     #[arg(long, short)]
     interactive: bool,
     #[arg(hide = true)]

@@ -30,7 +30,7 @@ use crate::{
     settings::{self, Program},
 };
 
-/// Print changes of keys, or run a program for each
+/// Watch keys and print each change, or run a program for it
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 A key that ends in / stands for all keys below it. The program reads the new value from standard
@@ -43,23 +43,23 @@ Examples:
   callboard watch /app/ -- sh -c 'echo \"$CALLBOARD_EVENT_KEY is now $(cat)\"'")]
 #[command(override_usage = "callboard watch [OPTIONS] <KEY> [RANGE_END] [-- PROGRAM...]")]
 pub struct WatchArgs {
-    /// The key. With a second one, all keys from the first up to it, but without it
+    /// The key, optionally followed by the exclusive end of a range
     #[arg(value_names = ["KEY", "RANGE_END"])]
     keys: Vec<OsString>,
     /// Watch all keys that start with KEY
     #[arg(long)]
     prefix: bool,
-    /// Begin with the changes of this earlier revision
+    /// Start watching from this revision
     #[arg(long, value_name = "REVISION", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true, allow_negative_numbers = true)]
     rev: i64,
-    /// Print also the values before the changes
+    /// Also print previous values
     #[arg(long)]
     prev_kv: bool,
-    /// Print now and then up to which revision all changes were printed
+    /// Print periodic progress notifications
     #[arg(long)]
     progress_notify: bool,
-    /// Read the watches from standard input, a line like `watch KEY` for each
+    /// Read commands such as `watch KEY` from standard input, one per line
     #[arg(long, short)]
     interactive: bool,
     /// The program to run for each change, with its arguments
