@@ -15,7 +15,7 @@ pub struct Remedy {
 const REMEDIES: [Remedy; 7] = [
     Remedy {
         error: " expired at ",
-        explanation: "Renew the server's certificate. DIR has the authority",
+        explanation: "Renew the server's certificate. DIR is the CA directory",
         command: "cert member --dir DIR --name NAME --host ADDRESS --force",
     },
     Remedy {
@@ -25,12 +25,12 @@ const REMEDIES: [Remedy; 7] = [
     },
     Remedy {
         error: "remote error: tls: ",
-        explanation: "The server refuses the certificate of this client. Its log says why",
+        explanation: "The server rejected this client's certificate. See the server log for the reason",
         command: "status --cert FILE --key FILE",
     },
     Remedy {
         error: "the issuer is not trusted",
-        explanation: "Name the authority that has signed the server's certificate",
+        explanation: "Specify the CA that signed the server's certificate",
         command: "status --cacert FILE",
     },
     Remedy {
@@ -45,7 +45,7 @@ const REMEDIES: [Remedy; 7] = [
     },
     Remedy {
         error: " was rejected: ",
-        explanation: "The server needs another certificate. DIR has the authority",
+        explanation: "The server needs another certificate. DIR is the CA directory",
         command: "cert member --dir DIR --name NAME --host ADDRESS --force",
     },
 ];

@@ -43,7 +43,7 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
         return Vec::new();
     }
     let problem = Problem::new(Severity::Error, "majority", "the members elect no leader").because(
-        "They answer here, but do not reach each other. Each must reach the peer URLs of the others",
+        "They respond to this client but cannot reach each other. Check that their peer URLs are reachable",
     );
     let members: Vec<&MemberState> = state.voters().filter(|member| member.is_up()).collect();
     let urls = members.iter().filter_map(|member| member.peer_urls.first());
@@ -125,7 +125,7 @@ pub fn never_started(state: &ClusterState) -> Vec<Problem> {
         let (severity, effect) = if member.is_learner {
             (Severity::Advice, "")
         } else {
-            (Severity::Warning, "It counts for the majority. ")
+            (Severity::Warning, "It counts toward the quorum. ")
         };
         Problem::new(severity, "never-started", message)
             .because(format!(
@@ -151,9 +151,8 @@ pub fn reads(state: &ClusterState) -> Vec<Problem> {
     let Some((_, cause)) = failed.first() else { return Vec::new() };
     let members: Vec<&MemberState> = failed.iter().map(|(member, _)| *member).collect();
     let message = format!("reads from {} fail: {cause}", names(&members));
-    let problem = Problem::new(Severity::Error, "reads", message).because(
-        "A majority must confirm each read. The network between members or a disk is too slow",
-    );
+    let problem = Problem::new(Severity::Error, "reads", message)
+        .because("A quorum must confirm each read. The peer network or a disk is too slow");
     vec![problem.client("top")]
 }
 
@@ -202,8 +201,9 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
                 let message =
                     format!("{} and {} do not reach each other", member.label(), other.label());
                 let url = other.peer_urls.first().map_or("", String::as_str);
-                let problem = Problem::new(Severity::Warning, "peer-connection", message)
-                    .because("Both answer here. Each must reach the peer URL of the other");
+                let problem = Problem::new(Severity::Warning, "peer-connection", message).because(
+                    "Both respond to this client. Check that each can reach the other's peer URL",
+                );
                 problems.push(problem.on([member], format!("curl -m 2 {url}/version")));
             }
         }

@@ -41,9 +41,9 @@ pub fn certificates(state: &ClusterState) -> Vec<Problem> {
         };
         let problem = problem.because(match member {
             Some(_) => {
-                "DIR has the authority. Copy the new files to the member, which reads them at once"
+                "DIR is the CA directory. Copy the new files to the member, which reloads them immediately"
             }
-            None => "DIR has the authority",
+            None => "DIR is the CA directory",
         });
         problem.on([], command)
     });
@@ -59,7 +59,7 @@ pub fn refused_certificates(state: &ClusterState) -> Vec<Problem> {
         (failures > 0.0 && loaded == 0.0 && uptime(state, member).is_some()).then(|| {
             let name = member.label();
             let message =
-                format!("{name} has refused new certificate files, and uses the old ones");
+                format!("{name} rejected the new certificate files and still uses the old ones");
             Problem::new(Severity::Warning, "refused-certificate", message)
                 .because("Its log says what is wrong with them")
                 .on([member], "journalctl -u callboard --grep certificate -n 5")

@@ -64,7 +64,7 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
     let quota = member.quota.unwrap_or_default();
     let message = format!("{:.0} % of the quota of {} are used", used * 100.0, format_size(quota));
     let problem = Problem::new(Severity::Warning, "quota", message).because(
-        "Writes are refused when it is used up. Free space, or raise the quota of all members",
+        "Writes are rejected once the quota is exceeded. Free space, or raise the quota on all members",
     );
     let problem = free_space(problem, state);
     vec![problem.setting(&state.members, "quota-backend-bytes", quota * 2)]
@@ -113,7 +113,7 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     }
     let message = format!("the disk of {} is full", names(&members));
     let problem = Problem::new(Severity::Error, "disk-full", message)
-        .because("Writes to it are refused until there is space. It notices that by itself");
+        .because("It rejects writes until space is freed, then recovers automatically");
     vec![problem.on(members, "df -h /var/lib/callboard")]
 }
 

@@ -396,7 +396,7 @@ fn metrics_show_what_members_lack() {
         (&["callboard_audit_dropped_total 3"], "advice: the audit log of n2 has lost 3 lines"),
         (
             &["callboard_tls_reload_failures_total{of=\"client\"} 1"],
-            "warning: n2 has refused new certificate files, and uses the old ones",
+            "warning: n2 rejected the new certificate files and still uses the old ones",
         ),
     ] {
         check_metrics(lines, expected);

@@ -62,7 +62,7 @@ pub async fn probe_cluster(
     scope: Scope,
 ) -> Result<ClusterState, CommandError> {
     let client = context.client().await?;
-    let _progress = Progress::waiting(context, "waiting for members that do not answer");
+    let _progress = Progress::waiting(context, "waiting for unresponsive members");
     let probe = ClusterProbe {
         client,
         anonymous: Client::new(&context.global, client.endpoints().to_vec(), None)?,

@@ -17,7 +17,7 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reclaim unused disk space on members
 #[derive(clap::Args, Debug)]
-#[command(after_help = "A member does not answer while it does this.
+#[command(after_help = "A member does not respond while it is being defragmented.
 
 Examples:
   callboard defrag --cluster")]

@@ -54,5 +54,5 @@ pub async fn run(context: &Context, args: MoveLeaderArgs) -> Result<(), CommandE
     }
     let message = format!("no leader endpoint given at [{}]", client.endpoints().join(" "));
     let error = CommandError::arguments(message);
-    Err(error.with_hint("`callboard endpoint status --cluster` shows which members answer"))
+    Err(error.with_hint("`callboard endpoint status --cluster` shows which members respond"))
 }

@@ -458,7 +458,7 @@ impl TransferSummary {
         }
         let done = if self.is_move { "moved" } else { "copied" };
         let keys = number_of_keys(self.keys);
-        error.with_hint(format!("{done} {keys} before; run the command again to go on"))
+        error.with_hint(format!("{done} {keys} before; run the command again to resume"))
     }
 }
 

@@ -132,7 +132,7 @@ async fn check(
     let question = if old_works {
         format!("{name} works. Replace it anyway?")
     } else {
-        format!("{name} does not answer. Remove it? It can never return with its data.")
+        format!("{name} is not responding. Remove it? It cannot rejoin with its existing data.")
     };
     if old_works && !context.is_interactive() {
         let message = format!("{name} works: there is nothing to replace");
