@@ -13,7 +13,7 @@ use tonic::Streaming;
 use super::{
     Interruption, Migration,
     changes::{ChangeSet, Revisions, key_of},
-    cluster::{Position, is_temporary, revision_of},
+    cluster::{POSITION_KEY, Position, is_temporary, revision_of},
     copying::{delete_range, is_lease_missing, leases_of},
     status::Phase,
 };
@@ -81,6 +81,12 @@ impl<'a> Follower<'a> {
         status.revision.set(self.sent.revision);
         status.target_revision.set(self.target_revision);
         status.phase.set(Phase::Following);
+        // etcd before 3.4.36 and 3.5.18 accepts a watch that starts at the compacted revision but
+        // omits that revision's deletes. Reading the revision before it fails in that case.
+        let revision = self.sent.revision;
+        let probe = RangeRequest { key: POSITION_KEY, revision, ..RangeRequest::default() };
+        source.call(probe).await?;
+        let mut received = revision;
         let mut responses = source.watch(self.sent.revision + 1, false).await?;
         let mut revisions = Revisions::default();
         let mut in_flight = FuturesOrdered::new();
@@ -133,6 +139,14 @@ impl<'a> Follower<'a> {
                         error
                     })?;
                     check_response(&response)?;
+                    // A watch on all keys has an event for every revision, so a gap means that a
+                    // compaction overtook the watch.
+                    for key_value in response.events.iter().filter_map(|event| event.kv.as_ref()) {
+                        if key_value.mod_revision > received + 1 {
+                            return Err(Interruption::Compacted);
+                        }
+                        received = key_value.mod_revision;
+                    }
                     revisions.add(response.events, response.fragment);
                     settled = Instant::now() + SETTLE_TIME;
                 }
