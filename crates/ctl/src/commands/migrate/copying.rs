@@ -95,18 +95,23 @@ async fn copy_from(
                 continue;
             }
             let key = pair.key().clone();
-            batch.add(match pair.source {
+            let operation = match pair.source {
                 Some(key_value) => put(key_value),
                 None => delete(key),
-            });
-            if batch.operations.len() < migration.operations_max && batch.bytes < TRANSACTION_BYTES
-            {
+            };
+            // A value near the request limit needs a transaction of its own.
+            let fits = batch.operations.len() < migration.operations_max
+                && batch.bytes + operation.encoded_len() <= TRANSACTION_BYTES;
+            if fits || batch.operations.is_empty() {
+                batch.add(operation);
                 continue;
             }
+            let full = std::mem::take(&mut batch);
+            batch.add(operation);
             if writes.len() == PARALLEL_TRANSACTIONS {
                 writes.next().await.unwrap_or(Ok(()))?;
             }
-            writes.push(write(migration, position, std::mem::take(&mut batch)));
+            writes.push(write(migration, position, full));
             // This sends it.
             if let Some(Some(written)) = poll_immediate(writes.next()).await {
                 written?;
