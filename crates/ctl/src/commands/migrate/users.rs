@@ -188,8 +188,12 @@ pub async fn copy(
             if password.is_none() {
                 without.push(name.as_str());
             }
-            let options = Some(UserAddOptions { no_password: password.is_none() });
-            let (name, password) = (name.clone(), password.unwrap_or_default());
+            // A user created with `no_password` can never be given one, so use a random password
+            // that nobody knows.
+            let password = password
+                .map_or_else(new_password, Ok)
+                .map_err(|error| CommandError::io("cannot generate a password", &error))?;
+            let (name, options) = (name.clone(), Some(UserAddOptions { no_password: false }));
             let request =
                 AuthUserAddRequest { name, password, options, ..AuthUserAddRequest::default() };
             repeatable(target.call(request).await)?;
