@@ -43,6 +43,8 @@ use crate::{
 
 /// How long to wait before the migration goes on after an interruption.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
+/// How long an interrupted switch tries to make the source writable again.
+const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Move a running etcd 3 cluster here, and keep both the same until clients have changed
 #[derive(clap::Args, Debug)]
@@ -219,14 +221,37 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
             context.note(next_steps(context, &args));
         }
     };
-    tokio::select! {
+    let mut is_interrupted = false;
+    let result = tokio::select! {
         result = migration.copy_for_ever() => result,
         result = leases.run() => result.map_err(CommandError::from),
         result = status.report(context, source, when_current) => result.map(|never| match never {}),
         result = migration.switch(args.enable_auth), if args.switch => result,
-        _ = signals.next() => Err(interrupted(context, &args)),
-    }?;
-    Ok(())
+        _ = signals.next() => {
+            is_interrupted = true;
+            Err(interrupted(context, &args))
+        }
+    };
+    match result {
+        Err(error) if migration.is_switching.get() => {
+            Err(error.with_hint(abandon_switch(source, is_interrupted).await))
+        }
+        result => result,
+    }
+}
+
+/// Returns a hint about whether the source accepts writes after an incomplete switch. Only an
+/// interrupted switch is undone: after a failure, another process may have taken over.
+async fn abandon_switch(source: &Cluster<'_>, is_interrupted: bool) -> String {
+    let name = source.name();
+    let unblock = tokio::time::timeout(UNBLOCK_TIMEOUT, source.set_read_only(false));
+    if is_interrupted && matches!(unblock.await, Ok(Ok(_))) {
+        return format!("the switch was canceled: {name} accepts writes again");
+    }
+    format!(
+        "{name} may still refuse writes: to unblock it, run this command again without --switch, \
+         or run `callboard alarm disarm` against it"
+    )
 }
 
 fn next_steps(context: &Context, args: &MigrateArgs) -> String {
