@@ -405,6 +405,14 @@ impl Migration<'_> {
         }
         self.leases.renew_all().await?;
         users::copy(self.context, source, target, &self.passwords).await?;
+        let target_revision = target.revision().await?;
+        if target_revision < revision {
+            self.context.note(format_args!(
+                "warning: {} is at revision {target_revision}, which is lower than {revision}: \
+                 restart all clients that remember a revision, or their watches will miss changes",
+                target.name()
+            ));
+        }
         if is_auth_wanted {
             target.call(AuthEnableRequest {}).await?;
         }
