@@ -56,7 +56,7 @@ impl Revisions {
             let key_value = event.kv.unwrap_or_default();
             let revision = key_value.mod_revision;
             if self.last.as_ref().is_some_and(|last| last.revision != revision) {
-                self.complete.extend(self.last.take());
+                self.finish();
             }
             let last = self.last.get_or_insert_with(ChangeSet::default);
             last.revision = revision;
@@ -68,7 +68,6 @@ impl Revisions {
                 continue;
             }
             let operation = if is_put { put(key_value) } else { delete(key_value.key) };
-            last.bytes += operation.encoded_len();
             last.operations.push(operation);
         }
     }
@@ -80,7 +79,15 @@ impl Revisions {
 
     /// Ends the last revision: no more events have arrived for a while.
     pub fn finish(&mut self) {
-        self.complete.extend(self.last.take());
+        let Some(mut changes) = self.last.take() else { return };
+        // etcd's check for duplicate keys misses some transactions, such as a put followed by an
+        // open-ended delete. Only the last change of each key can be replayed.
+        let mut seen = HashSet::new();
+        changes.operations.reverse();
+        changes.operations.retain(|operation| seen.insert(key_of(operation).to_vec()));
+        changes.operations.reverse();
+        changes.bytes = changes.operations.iter().map(RequestOp::encoded_len).sum();
+        self.complete.push_back(changes);
     }
 
     /// Returns the number of complete revisions.
