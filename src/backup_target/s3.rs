@@ -12,7 +12,8 @@ use std::{
 use bytes::Bytes;
 use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
 use object_store::{
-    ObjectStore, ObjectStoreExt as _, WriteMultipart, aws::AmazonS3Builder,
+    ClientConfigKey, ObjectStore as _, ObjectStoreExt as _, WriteMultipart,
+    aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum},
     path::Path as ObjectPath,
 };
 use tokio::runtime::Runtime;
@@ -24,37 +25,53 @@ use crate::storage::backup::BackupTarget;
 const PART_BYTES: usize = 8 << 20;
 /// The number of parts uploaded concurrently.
 const CONCURRENT_PARTS: usize = 3;
+/// The largest upload that counts as a small request.
+const SMALL_BYTES: usize = 256 << 10;
+/// How long a download or a small request may go without receiving data.
+const STALL_TIMEOUT: &str = "30s";
+/// How long one large upload request may take. The HTTP client does not report upload progress, so
+/// this allows a part to be sent at 10 kB/s.
+const UPLOAD_TIMEOUT: &str = "15m";
+/// Replaces the client's limit on the total duration of a request.
+const UNLIMITED: &str = "30d";
 
 /// An S3 bucket, or a prefix within one.
 pub(super) struct Bucket {
     runtime: Runtime,
-    store: Box<dyn ObjectStore>,
+    name: String,
+    /// The credentials that the clients use, if they came from the credentials file.
+    credentials: Option<AwsCredentials>,
+    /// The client for downloads and small requests.
+    store: AmazonS3,
+    /// The client for large uploads.
+    uploads: AmazonS3,
     prefix: String,
 }
 
 impl Bucket {
     /// Opens `BUCKET` or `BUCKET/PREFIX`.
     pub(super) fn open(location: &str) -> io::Result<Bucket> {
-        let (bucket, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let mut builder = AmazonS3Builder::from_env().with_bucket_name(bucket);
-        if let Some(endpoint) = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
-            .into_iter()
-            .find_map(|name| env::var(name).ok())
-        {
-            builder =
-                builder.with_allow_http(endpoint.starts_with("http://")).with_endpoint(endpoint);
+        let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
+        let credentials = file_credentials();
+        Ok(Bucket {
+            runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
+            store: client(name, credentials.as_ref(), STALL_TIMEOUT)?,
+            uploads: client(name, credentials.as_ref(), UPLOAD_TIMEOUT)?,
+            name: name.to_owned(),
+            credentials,
+            prefix: prefix.trim_matches('/').to_owned(),
+        })
+    }
+
+    /// Switches to new credentials if the credentials file has changed.
+    fn reload_credentials(&mut self) -> io::Result<()> {
+        let credentials = file_credentials();
+        if credentials.is_some() && credentials != self.credentials {
+            self.store = client(&self.name, credentials.as_ref(), STALL_TIMEOUT)?;
+            self.uploads = client(&self.name, credentials.as_ref(), UPLOAD_TIMEOUT)?;
+            self.credentials = credentials;
         }
-        if env::var_os("AWS_ACCESS_KEY_ID").is_none()
-            && let Some(AwsCredentials { id, secret, token }) = credentials_from_file()
-        {
-            builder = builder.with_access_key_id(id).with_secret_access_key(secret);
-            if let Some(token) = token {
-                builder = builder.with_token(token);
-            }
-        }
-        let store = Box::new(builder.build()?);
-        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-        Ok(Bucket { runtime, store, prefix: prefix.trim_matches('/').to_owned() })
+        Ok(())
     }
 
     fn path(&self, name: &str) -> ObjectPath {
@@ -62,29 +79,69 @@ impl Bucket {
     }
 }
 
+/// Reads the credentials file, unless the environment provides credentials.
+fn file_credentials() -> Option<AwsCredentials> {
+    env::var_os("AWS_ACCESS_KEY_ID").is_none().then(credentials_from_file).flatten()
+}
+
+/// Creates a client whose requests fail after `read_timeout` without any response data.
+fn client(
+    bucket: &str,
+    credentials: Option<&AwsCredentials>,
+    read_timeout: &str,
+) -> io::Result<AmazonS3> {
+    let mut builder = AmazonS3Builder::from_env()
+        .with_bucket_name(bucket)
+        .with_checksum_algorithm(Checksum::SHA256) // Object Lock requires a checksum
+        .with_disable_bulk_delete(true) // not every service implements it
+        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), read_timeout);
+    if env::var_os("AWS_TIMEOUT").is_none() {
+        builder =
+            builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), UNLIMITED);
+    }
+    if let Some(endpoint) = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
+        .into_iter()
+        .find_map(|name| env::var(name).ok())
+    {
+        builder = builder.with_allow_http(endpoint.starts_with("http://")).with_endpoint(endpoint);
+    }
+    if let Some(AwsCredentials { id, secret, token }) = credentials {
+        builder = builder.with_access_key_id(id).with_secret_access_key(secret);
+        if let Some(token) = token {
+            builder = builder.with_token(token);
+        }
+    }
+    Ok(builder.build()?)
+}
+
 impl BackupTarget for Bucket {
     fn list(&mut self) -> io::Result<Vec<String>> {
+        self.reload_credentials()?;
+        // Object keys contain the prefix in this percent-encoded form.
         let prefix = ObjectPath::from(self.prefix.as_str());
         let files = self.store.list(Some(&prefix).filter(|_| !self.prefix.is_empty()));
         let files: Vec<_> = self.runtime.block_on(files.try_collect()).map_err(redact_s3_error)?;
+        let prefix = prefix.to_string();
         let names = files.into_iter().filter_map(|file| {
             let path = file.location.to_string();
-            let name = path.strip_prefix(&self.prefix)?.trim_start_matches('/');
+            let name = path.strip_prefix(&prefix)?.trim_start_matches('/');
             Some(name.to_owned())
         });
         Ok(names.collect())
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
+        self.reload_credentials()?;
         let path = self.path(name);
         let mut first = Vec::new();
         content.take(PART_BYTES as u64).read_to_end(&mut first)?;
         self.runtime.block_on(async {
             if first.len() < PART_BYTES {
-                self.store.put(&path, first.into()).await.map_err(redact_s3_error)?;
+                let client = if first.len() <= SMALL_BYTES { &self.store } else { &self.uploads };
+                client.put(&path, first.into()).await.map_err(redact_s3_error)?;
                 return Ok(());
             }
-            let upload = self.store.put_multipart(&path).await.map_err(redact_s3_error)?;
+            let upload = self.uploads.put_multipart(&path).await.map_err(redact_s3_error)?;
             let mut writer = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
             if let Err(error) = send_parts(&mut writer, first, content).await {
                 _ = writer.abort().await; // otherwise the parts remain and are billed
@@ -96,6 +153,7 @@ impl BackupTarget for Bucket {
     }
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
+        self.reload_credentials()?;
         let path = self.path(name);
         let file = self.runtime.block_on(self.store.get(&path)).map_err(redact_s3_error)?;
         let stream = file.into_stream();
@@ -103,6 +161,7 @@ impl BackupTarget for Bucket {
     }
 
     fn delete(&mut self, name: &str) -> io::Result<()> {
+        self.reload_credentials()?;
         let path = self.path(name);
         match self.runtime.block_on(self.store.delete(&path)) {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -114,7 +173,13 @@ impl BackupTarget for Bucket {
 /// Converts an S3 error, keeping only the code and message of its XML body. S3 echoes the access
 /// key ID and the session token in the other elements.
 fn redact_s3_error(error: object_store::Error) -> io::Error {
-    let text = error.to_string();
+    let mut text = error.to_string();
+    for cause in std::iter::successors(std::error::Error::source(&error), |cause| cause.source()) {
+        let cause = cause.to_string();
+        if !text.contains(&cause) {
+            text = format!("{text}: {cause}");
+        }
+    }
     let element = |name: &str| Some(text.split_once(name)?.1.split_once('<')?.0);
     let details: Vec<&str> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
     let start = text.split('<').next().unwrap_or_default();

@@ -70,6 +70,7 @@ impl Bucket {
         let (method, target) = line.split_once(' ').unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
         let name = path.trim_start_matches('/').split_once('/').map_or("", |(_, name)| name);
+        let name = &*name.replace("%25", "%");
         let mut files = self.files.lock().unwrap();
         match (method, query) {
             ("PUT", _) => {
@@ -93,16 +94,9 @@ impl Bucket {
                 xml.push_str("</ListBucketResult>");
                 respond(request, "200 OK", xml.as_bytes());
             }
-            ("POST", "delete") => {
-                let body = String::from_utf8_lossy(&request.body).into_owned();
-                let names = body.split("<Key>").skip(1);
-                let mut xml = "<DeleteResult>".to_owned();
-                for name in names.filter_map(|rest| rest.split("</Key>").next()) {
-                    files.remove(name);
-                    _ = write!(xml, "<Deleted><Key>{name}</Key></Deleted>");
-                }
-                xml.push_str("</DeleteResult>");
-                respond(request, "200 OK", xml.as_bytes());
+            ("DELETE", "") => {
+                files.remove(name);
+                respond(request, "204 No Content", b"");
             }
             _ => respond(request, "501 Not Implemented", b""),
         }
