@@ -3,16 +3,14 @@
 mod credentials;
 mod encryption;
 mod s3;
+mod shared_disk;
 
 use std::{io, path::Path, sync::Arc};
 
 pub use self::encryption::BackupKey;
-use self::{encryption::EncryptedTarget, s3::Bucket};
+use self::{encryption::EncryptedTarget, s3::Bucket, shared_disk::SharedDisk};
 use crate::{
-    storage::{
-        backup::{BackupTarget, DirectoryTarget},
-        disk::RealDisk,
-    },
+    storage::backup::{BackupTarget, DirectoryTarget},
     types::MemberId,
 };
 
@@ -65,8 +63,8 @@ fn open_plain(location: &str, writer: MemberId) -> Result<Box<dyn BackupTarget>,
         let (location, scheme) = (location.to_owned(), scheme.to_owned());
         return Err(TargetError::UnsupportedScheme { location, scheme });
     }
-    let dir = location.strip_prefix("file://").unwrap_or(location);
-    Ok(Box::new(DirectoryTarget::new(Arc::new(RealDisk), Path::new(dir), writer)))
+    let dir = Path::new(location.strip_prefix("file://").unwrap_or(location));
+    Ok(Box::new(DirectoryTarget::new(Arc::new(SharedDisk::new(dir)), dir, writer)))
 }
 
 #[cfg(test)]
