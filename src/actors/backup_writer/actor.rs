@@ -9,6 +9,8 @@ use crate::{actors::background, storage::backup::BackupError, types::UnixNanos};
 
 /// How often new log entries are collected.
 const COLLECT_INTERVAL: Duration = Duration::from_millis(100);
+/// How often a follower checks whether it has become the leader.
+const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Starts the thread that archives the log. It uploads once per `interval`, or earlier if a file
 /// fills up.
@@ -60,9 +62,17 @@ pub fn spawn_full_backups(
 ) -> io::Result<()> {
     spawn("backup-copies", move || {
         let (mut writer, mut failures) = (writer, FailureLog::default());
+        let mut is_follower = true;
         loop {
-            match inbox.recv_timeout(writer.delay(interval)) {
-                Err(RecvTimeoutError::Timeout) => _ = failures.record(writer.step(clock, false)),
+            let delay = if is_follower {
+                interval.min(LEADER_POLL_INTERVAL)
+            } else {
+                writer.delay(interval)
+            };
+            match inbox.recv_timeout(delay) {
+                Err(RecvTimeoutError::Timeout) => {
+                    is_follower = matches!(failures.record(writer.step(clock, false)), Ok(None));
+                }
                 Ok(TakeFullBackup(response)) => {
                     let backup = failures.record(writer.step(clock, true));
                     let name = backup.and_then(|name| name.ok_or(BackupError::NotLeader));

@@ -17,6 +17,7 @@ use crate::{
         backup::{
             BackupError, BackupTarget, Chain, FileName,
             archive::{LogEncoder, decode_log},
+            check_key,
         },
         mvcc::State,
         wal::Entry,
@@ -205,6 +206,21 @@ impl LogArchiver {
         let Some(state) = (self.deps.state)() else { return Ok(None) };
         let Some(end) = catalog.files.last() else { return Ok(Some(Progress::after(&state, 0))) };
         let generation = end.generation;
+        // A chain can only be restored if all of its files have the same key.
+        let full = catalog.chains.last().map(|chain| &chain.full);
+        for file in full.into_iter().chain([end]) {
+            match check_key(&mut *self.deps.target, file) {
+                Err(error @ BackupError::Corrupt(..)) => {
+                    tracing::warn!(
+                        %error,
+                        "cannot read the existing backup with this member's backup-key-file \
+                         setting; starting a new full backup (all members need the same key)"
+                    );
+                    return Ok(Some(Progress::after(&state, generation.saturating_add(1))));
+                }
+                checked => checked?,
+            }
+        }
         if !self.matches_log(end, &state)? {
             tracing::warn!(
                 file = %end,

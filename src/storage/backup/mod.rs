@@ -44,6 +44,20 @@ pub trait BackupTarget: Send {
     fn delete(&mut self, name: &str) -> io::Result<()>;
 }
 
+/// Checks that a file was written with the target's encryption key, or unencrypted if the target
+/// has none. Reads only the start of the file. A mismatch is reported as [`BackupError::Corrupt`].
+pub fn check_key(target: &mut dyn BackupTarget, file: &FileName) -> Result<(), BackupError> {
+    let (name, mut start) = (file.to_string(), Vec::new());
+    let len = archive::ENCRYPTED.len() as u64;
+    let read = target.get(&name).and_then(|content| content.take(len).read_to_end(&mut start));
+    read.map_err(BackupError::of(&name))?;
+    if start == archive::ENCRYPTED {
+        let reason = "file is encrypted; specify the key with --key-file";
+        return Err(BackupError::Corrupt(name, reason.to_owned()));
+    }
+    Ok(())
+}
+
 /// An error reading or writing a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
