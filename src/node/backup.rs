@@ -2,6 +2,7 @@
 
 use std::{
     io,
+    path::Path,
     process::{Command, Stdio},
     sync::Arc,
     time::Duration,
@@ -74,6 +75,7 @@ impl BackupHandle {
             metrics: Arc::clone(metrics),
         });
         let (log, log_inbox) = crossbeam_channel::bounded(8);
+        let scratch = data_dir.backup_scratch(&**disk).map_err(io::Error::other)?;
         let full_backups = FullBackupWriter::new(FullBackupDeps {
             cluster: identity.cluster_id,
             member: identity.member_id,
@@ -84,11 +86,11 @@ impl BackupHandle {
                 move |up_to| flush_log(&log, up_to)?.recv().ok()?
             }),
             verify: Box::new({
-                let settings = settings.clone();
-                move |backup| verify(&settings, backup)
+                let (settings, scratch) = (settings.clone(), scratch.clone());
+                move |backup| verify(&settings, &scratch, backup)
             }),
             disk: Arc::clone(disk),
-            scratch: data_dir.backup_scratch(&**disk).map_err(io::Error::other)?,
+            scratch,
             full_interval: settings.full_interval,
             status: status.clone(),
             retention: Retention {
@@ -168,10 +170,11 @@ fn log_reader(raft_node: Addr<RaftNode>) -> LogReader {
 }
 
 /// Runs `callboard backup verify` in a separate process, so that its memory use is not added to the
-/// server's.
-fn verify(settings: &BackupSettings, backup: &FileName) -> Result<(), VerifyError> {
+/// server's. Its temporary files go into `scratch`, because `/tmp` may not be writable.
+fn verify(settings: &BackupSettings, scratch: &Path, backup: &FileName) -> Result<(), VerifyError> {
     let mut command = Command::new("/proc/self/exe");
     command.args(["backup", "verify", "--from", &settings.to, "--copy", &backup.to_string()]);
+    command.arg("--scratch-dir").arg(scratch);
     if let Some(path) = &settings.key_file {
         command.arg("--key-file").arg(path);
     }
