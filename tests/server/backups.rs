@@ -104,14 +104,14 @@ fn any_revision_can_be_restored_from_a_directory() {
 
     let occupied = server.data_dir().display().to_string();
     for (args, expected) in [
-        (&["list"][..], "where is the backup?"),
+        (&["list"][..], "no backup location specified"),
         (&["list", "--from", "/nowhere"], "/nowhere has no backup"),
         (&["verify", "--from", &target], "file is encrypted; specify the key"),
         (&["verify", "--from", &target, "--to", "900"], "revision 900 is outside the backup's"),
         (&["verify", "--from", &target, "--to", "soon"], "--to: allowed: a revision"),
         (&["verify", "--from", &target, "--time", "5"], "for a revision use --revision"),
         (&["verify", "--from", &target, "--time", "1h"], "is outside the backup's range"),
-        (&["restore", "--from", &target], "--data-dir DIR or --only FOLDER"),
+        (&["restore", "--from", &target], "--data-dir DIR or --only PREFIX"),
         (&with_key(&["restore", "--from", &target, "--data-dir", &occupied], &key), "is locked by"),
     ] {
         let output = backup(args, &[]);
@@ -154,4 +154,93 @@ fn bucket_outage_loses_no_changes() {
     assert!(output.status.success(), "{}", text(&output));
     assert!(text(&output).contains("revision 17"), "{}", text(&output));
     assert!(bucket.names().iter().all(|name| name.starts_with("backups/")));
+}
+
+fn succeed(args: &[&str]) -> String {
+    let output = backup(args, &[]);
+    assert!(output.status.success(), "{}", text(&output));
+    text(&output)
+}
+
+#[test]
+fn backups_written_by_0_1_0_can_be_restored() {
+    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/backup-0.1.0");
+    let key = format!("{golden}/key");
+    for (kind, flags) in [("plain", &[][..]), ("encrypted", &["--key-file", &key])] {
+        let dir = tempfile::tempdir().unwrap();
+        let (from, data) = (format!("{golden}/{kind}"), dir.path().join("data"));
+        let args = ["restore", "--from", &from, "--data-dir", data.to_str().unwrap()];
+        succeed(&[&args[..], flags].concat());
+        assert_eq!(get(&start_restored(&data), "app/a"), "3");
+    }
+}
+
+#[test]
+fn changing_the_key_starts_a_new_full_backup() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let (target, key) = (path("backup"), path("key"));
+    let flags = [format!("--backup-to={target}"), format!("--backup-key-file={key}")];
+    let mut server = Server::prepare(&[&flags[0], &flags[1], "--backup-interval=100ms"]);
+    for (digit, revision) in [("1", "revision 2"), ("2", "revision 3")] {
+        std::fs::write(&key, digit.repeat(64)).unwrap();
+        assert!(!backup(&["list", "--from", &target, "--key-file", &key], &[]).status.success());
+        // Verification must not depend on a writable temporary directory.
+        server.spawn_with_variables(&[("TMPDIR", path("missing"))]);
+        server.wait_ready();
+        put(&server, "a", digit);
+        let is_restorable = || {
+            let output = backup(&["verify", "--from", &target, "--key-file", &key], &[]);
+            (output.status.success() && text(&output).contains(revision)).then_some(())
+        };
+        poll(WAIT, is_restorable).expect("the change can be restored with the current key");
+        succeed(&["now", "--endpoints", &format!("http://{}", server.client_addr())]);
+        server.terminate();
+    }
+}
+
+#[test]
+fn restoring_a_prefix_makes_no_expiring_key_permanent() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().display().to_string();
+    let server = Server::start(&[&format!("--backup-to={target}"), "--backup-interval=100ms"]);
+    let endpoint = format!("http://{}", server.client_addr());
+    let v2 = |method, path: &str| {
+        let request = Request::new(method, &format!("/v2/keys/app/{path}"));
+        assert!(Client::new(server.client_addr()).send(&request).unwrap().status() < 300);
+    };
+    wait_for_any(&target);
+    for path in [
+        "ttl?value=old&ttl=600",
+        "dir?dir=true&ttl=600",
+        "dir/a?value=old",
+        "plain?value=old",
+        "live?value=old",
+    ] {
+        v2("PUT", path);
+    }
+    v2("DELETE", "ttl"); // revision 7
+    v2("DELETE", "dir?recursive=true");
+    v2("PUT", "plain?value=new");
+    v2("PUT", "live?value=new&ttl=600");
+    wait_for(&target, &[], 10);
+    let args = ["restore", "--from", &target, "--revision", "6", "--only", "/app", "--"];
+    let said = succeed(&[&args[..], &["--endpoints", &endpoint, "--yes"]].concat());
+    assert!(said.contains("had a lease or a TTL: 2"), "{said}");
+    assert_eq!([get(&server, "app/plain"), get(&server, "app/live")], ["old", "new"]);
+    assert!(["app/ttl", "app/dir/a"].iter().all(|key| get(&server, key) != "old"));
+}
+
+#[test]
+fn bucket_prefix_may_contain_characters_that_are_escaped() {
+    let (bucket, target) = (Bucket::new(), "s3://b/etcd~prod");
+    let variables = bucket.variables();
+    let mut server = Server::prepare(&[&format!("--backup-to={target}"), "--backup-interval=1h"]);
+    server.spawn_with_variables(&variables);
+    server.wait_ready();
+    // The first full backup does not wait for the interval.
+    let is_verified = || bucket.names().into_iter().find(|name| name.ends_with(".verified"));
+    poll(WAIT, is_verified).expect("a verified full backup");
+    let output = backup(&["verify", "--from", target], &variables);
+    assert!(output.status.success(), "{}", text(&output));
 }
