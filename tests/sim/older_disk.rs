@@ -153,6 +153,7 @@ impl World {
             Invariant::ElectionSafety
             | Invariant::LogMatching
             | Invariant::LeaderCompleteness
+            | Invariant::StateMachineSafety
             | Invariant::OneVoteATerm => true,
             Invariant::Liveness => !self.ledger.state.membership().voters().any(has_committed),
             _ => false,
