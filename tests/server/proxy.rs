@@ -471,7 +471,7 @@ fn unsupported_endpoint_urls_are_a_one_line_error() {
     let mut process = Process::spawn(dir.path(), &["proxy", "--endpoints=unix:///x"]);
     assert!(!process.wait_exit().success());
     let log = process.log();
-    assert!(log.contains("setting --endpoints") && log.contains("Unix sockets"), "{log}");
+    assert!(log.contains("for --endpoints") && log.contains("Unix sockets"), "{log}");
     assert_eq!(log.lines().count(), 1, "{log}");
 }
 
