@@ -4,6 +4,8 @@
 //! The state machine reads no clock and makes no ids: the proposer decides everything of that kind, so that all
 //! members compute the same state from the same bytes. Encoded as MessagePack (see docs/on-disk-format.md).
 
+mod hashes;
+mod key_range;
 pub(crate) mod msgpack;
 mod v2_auth;
 mod v3;
@@ -15,11 +17,12 @@ use serde::{Deserialize, Serialize};
 use self::msgpack::FastMsgpackReader;
 use crate::types::{Index, LeaseId, MemberId, Revision, UnixNanos};
 
+pub use hashes::{PasswordHash, TokenHash};
+pub use key_range::{KeyRange, prefix_range_end};
 pub use v2_auth::{V2AuthChange, V2Permissions, V2RolePut, V2UserPut};
 pub use v3::{
-    AuthChange, AuthInfo, CompareResult, CompareTarget, KeyRange, PasswordHash, Permission,
-    SortOrder, SortTarget, TokenHash, V3Command, V3Compare, V3DeleteRange, V3Op, V3Put, V3Range,
-    V3RequestOp, V3Txn, prefix_range_end,
+    AuthChange, AuthInfo, CompareResult, CompareTarget, Permission, SortOrder, SortTarget,
+    V3Command, V3Compare, V3DeleteRange, V3Op, V3Put, V3Range, V3RequestOp, V3Txn,
 };
 pub use versions::{UnsupportedCommand, required_version};
 

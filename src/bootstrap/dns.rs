@@ -55,7 +55,7 @@ pub async fn from_dns(
     let mut names: BTreeMap<(String, u16), String> = BTreeMap::new();
     for (scheme, host, port) in targets {
         let url = member_url(scheme, &host, port)
-            .map_err(|url| failed(format!("{url} has no valid host")))?;
+            .ok_or_else(|| failed(format!("{scheme}://{host}:{port} has no valid host")))?;
         // A host without an address is a member too: it may start later.
         let addresses = addresses(resolver, &host, port).await.unwrap_or_default();
         let is_own = |(_, address): &&(&str, SocketAddr)| addresses.contains(address);
@@ -92,10 +92,10 @@ pub(super) fn targets(records: &[Record]) -> Vec<(String, u16)> {
     targets
 }
 
-/// Builds the peer URL of a member. The error is the invalid URL.
-pub(super) fn member_url(scheme: &str, host: &str, port: u16) -> Result<Url, String> {
+/// Builds the peer URL of a member, or returns `None` if the host is invalid.
+pub(super) fn member_url(scheme: &str, host: &str, port: u16) -> Option<Url> {
     let url = format!("{scheme}://{}:{port}", host.trim_end_matches('.'));
-    Url::parse(&url).map_err(|_| url)
+    Url::parse(&url).ok()
 }
 
 async fn addresses(

@@ -31,5 +31,5 @@ pub fn v3_token(body: &[u8], size: usize) -> bool {
 pub fn dns_answer(packet: &[u8]) -> usize {
     let Ok(message) = Message::from_vec(packet) else { return 0 };
     let targets = dns::targets(&message.answers);
-    targets.iter().filter(|(host, port)| dns::member_url("https", host, *port).is_ok()).count()
+    targets.iter().filter(|(host, port)| dns::member_url("https", host, *port).is_some()).count()
 }

@@ -3,7 +3,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::v3::{KeyRange, PasswordHash};
+use super::{KeyRange, PasswordHash};
 
 /// A change through `/v2/auth`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]

@@ -128,10 +128,27 @@ async fn check_validity<E: Display>(
     check().map_err(MemberChangeError::Invalid)
 }
 
-/// Normalizes the peer URLs of a new member: trimmed, with lower-case schemes, sorted. An error has etcd's text.
-pub fn peer_urls(given: &[String]) -> Result<Vec<String>, String> {
+/// Why a member's peer URLs are invalid. The messages are etcd's.
+#[derive(Debug, thiserror::Error)]
+pub enum PeerUrlError {
+    /// The list is empty.
+    #[error("no valid URLs given")]
+    Empty,
+    /// The scheme is not supported.
+    #[error("URL scheme must be http, https, unix, or unixs: {0}")]
+    Scheme(String),
+    /// The port is missing.
+    #[error("URL address does not have the form \"host:port\": {0}")]
+    NoPort(String),
+    /// The URL has a path.
+    #[error("URL must not contain a path: {0}")]
+    Path(String),
+}
+
+/// Normalizes the peer URLs of a new member: trimmed, with lower-case schemes, sorted.
+pub fn peer_urls(given: &[String]) -> Result<Vec<String>, PeerUrlError> {
     if given.is_empty() {
-        return Err("no valid URLs given".to_owned());
+        return Err(PeerUrlError::Empty);
     }
     let mut urls = Vec::with_capacity(given.len());
     for url in given {
@@ -146,21 +163,21 @@ pub fn peer_urls(given: &[String]) -> Result<Vec<String>, String> {
     Ok(urls)
 }
 
-fn check_url(url: &str) -> Result<(), String> {
+fn check_url(url: &str) -> Result<(), PeerUrlError> {
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
     match scheme {
         "http" | "https" => {}
         "unix" | "unixs" => return Ok(()),
-        _ => return Err(format!("URL scheme must be http, https, unix, or unixs: {url}")),
+        _ => return Err(PeerUrlError::Scheme(url.to_owned())),
     }
     let end = rest.find(['/', '?', '#']).unwrap_or(rest.len());
     let host = rest[..end].rsplit('@').next().unwrap_or_default();
     let port_start = host.rfind(':').filter(|&at| !host[at..].contains(']'));
     if port_start.is_none() {
-        return Err(format!("URL address does not have the form \"host:port\": {url}"));
+        return Err(PeerUrlError::NoPort(url.to_owned()));
     }
     if rest[end..].starts_with('/') {
-        return Err(format!("URL must not contain a path: {url}"));
+        return Err(PeerUrlError::Path(url.to_owned()));
     }
     Ok(())
 }

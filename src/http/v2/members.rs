@@ -264,7 +264,7 @@ fn parse(body: &[u8]) -> Result<MemberChangeRequest, String> {
     let request: MemberRequest = serde_json::from_slice(body).map_err(|error| {
         if error.is_eof() { "unexpected end of JSON input".to_owned() } else { error.to_string() }
     })?;
-    let urls = membership::peer_urls(&request.peer_urls)?;
+    let urls = membership::peer_urls(&request.peer_urls).map_err(|error| error.to_string())?;
     Ok(MemberChangeRequest { peer_urls: urls, learner: request.learner })
 }
 

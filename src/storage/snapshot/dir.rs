@@ -3,54 +3,10 @@
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use super::{SnapshotError, SnapshotMeta, SnapshotReader};
+use super::{SnapshotError, SnapshotMeta, SnapshotName, SnapshotReader, name::TEMPORARY_SUFFIX};
 use crate::storage::disk::{Disk, DiskError, DiskFile};
-use crate::types::{Index, Term};
 
-const SUFFIX: &str = ".snap";
-const TEMPORARY_SUFFIX: &str = ".snap.tmp";
 const BROKEN_SUFFIX: &str = ".broken";
-
-/// The name of a snapshot file. Names are ordered by age; a later snapshot is greater.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SnapshotName {
-    /// The index of the last entry in the snapshot.
-    pub index: Index,
-    /// The term of that entry.
-    pub term: Term,
-}
-
-impl SnapshotName {
-    /// Parses a file name. `None` if it is not that of a snapshot.
-    pub fn parse(name: &str) -> Option<SnapshotName> {
-        let (term, index) = name.strip_suffix(SUFFIX)?.split_once('-')?;
-        let parsed = SnapshotName {
-            index: Index(u64::from_str_radix(index, 16).ok()?),
-            term: Term(u64::from_str_radix(term, 16).ok()?),
-        };
-        (parsed.file_name() == name).then_some(parsed)
-    }
-
-    /// Returns the file name.
-    pub fn file_name(self) -> String {
-        format!("{:016x}-{:016x}{SUFFIX}", self.term.0, self.index.0)
-    }
-
-    /// Returns the file's path in the directory `dir`.
-    pub fn path(self, dir: &Path) -> PathBuf {
-        dir.join(self.file_name())
-    }
-
-    pub(super) fn temporary_path(self, dir: &Path) -> PathBuf {
-        dir.join(format!("{:016x}-{:016x}{TEMPORARY_SUFFIX}", self.term.0, self.index.0))
-    }
-
-    /// Returns the temporary path of a received snapshot. It differs from a writer's, because a member may
-    /// receive a snapshot while it writes the same one.
-    pub(super) fn received_path(self, dir: &Path) -> PathBuf {
-        dir.join(format!("{:016x}-{:016x}.received{TEMPORARY_SUFFIX}", self.term.0, self.index.0))
-    }
-}
 
 /// A damaged snapshot.
 #[derive(Debug)]

@@ -13,14 +13,16 @@ mod encoder;
 mod error;
 mod footer;
 mod meta;
+mod name;
 mod reader;
 mod receiver;
 mod writer;
 
-pub use dir::{InvalidSnapshot, NewestSnapshot, SnapshotDir, SnapshotName};
+pub use dir::{InvalidSnapshot, NewestSnapshot, SnapshotDir};
 pub use error::{SnapshotDamage, SnapshotError};
 pub use footer::SnapshotFooter;
 pub use meta::{ConfState, SnapshotMeta};
+pub use name::SnapshotName;
 pub(in crate::storage) use reader::Chunk;
 pub use reader::SnapshotReader;
 pub use receiver::SnapshotReceiver;

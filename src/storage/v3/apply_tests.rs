@@ -1,11 +1,19 @@
 //! Tests the effects of puts, deletions, leases, compactions and alarms on a state.
 
+use std::sync::Arc;
+
 use super::*;
 use crate::storage::test_store::{TestStore, put, shown};
 use crate::{
-    command::{Command, V2Command, V2Op, V3RequestOp, V3Txn},
-    storage::{apply::LeaseChange, mvcc::Member},
-    types::MemberId,
+    command::{Command, V2Command, V2Op, V3DeleteRange, V3Put, V3RequestOp, V3Txn},
+    storage::{
+        apply::LeaseChange,
+        mvcc::{
+            Member,
+            record::{Action, Change},
+        },
+    },
+    types::{LeaseId, MemberId},
 };
 
 fn lease_of(store: &TestStore, key: &str) -> i64 {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{V3Error, apply::V3WriteTxn};
+use super::{V3Error, expiry::expiry, write_txn::V3WriteTxn};
 use crate::{
     storage::{
         apply::LeaseChange,
@@ -75,16 +75,4 @@ fn remove_lease(writer: &mut V3WriteTxn<'_>, id: LeaseId) -> bool {
     writer.leases.push(LeaseChange::Revoked(id));
     writer.commit_as(Action::Expire);
     true
-}
-
-/// Returns the lease expiry that the v2 API shows for a key written at `time`. If the recorded
-/// expiry has passed, the lease has been renewed, but only the leader knows the new expiry, so the
-/// full TTL is shown.
-pub(super) fn v2_expiry(lease: &LeaseRecord, time: UnixNanos) -> UnixNanos {
-    if lease.expires > time { lease.expires } else { expiry(time, lease.ttl) }
-}
-
-fn expiry(time: UnixNanos, ttl: u64) -> UnixNanos {
-    let end = time.0.saturating_add(ttl.saturating_mul(1_000_000_000));
-    UnixNanos(end.min(i64::MAX as u64)) // clamped to the year 2262
 }

@@ -5,13 +5,16 @@ mod apply;
 mod auth;
 mod browse;
 mod error;
+mod expiry;
 mod historical_range;
 mod lease;
+mod outcome;
 mod range;
 mod revisions;
 mod txn;
+mod write_txn;
 
-pub use apply::{V3Applied, V3ApplyOutcome, V3Outcome, apply};
+pub use apply::apply;
 pub use auth::{
     permits, permits_lease, permits_lease_keys, permits_range, permits_read, permits_txn,
 };
@@ -19,6 +22,7 @@ pub use browse::{FolderEntry, Page, count_keys, list_folder, search_keys};
 pub use error::V3Error;
 pub use historical_range::{RangeAtRevision, revision_of};
 pub use lease::new_lease;
+pub use outcome::{V3Applied, V3ApplyOutcome, V3Outcome};
 pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
 pub use revisions::{RevisionRow, compacted, later_rows, revisions};
 pub use txn::{OpOutcome, TxnOutcome, read_txn, read_txn_cost, writes};

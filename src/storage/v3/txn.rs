@@ -9,9 +9,9 @@ use std::cmp::Ordering;
 
 use super::{
     RangeOutcome, V3Error,
-    apply::V3WriteTxn,
     historical_range::{RangeAtRevision, revision_of},
     range::{self, range},
+    write_txn::{V3WriteTxn, check_put},
 };
 use crate::{
     command::{
@@ -91,7 +91,7 @@ impl<'a> Branch<'a> {
     fn check(&self, state: &State) -> Result<(), V3Error> {
         self.ops.iter().try_for_each(|step| match step {
             Step::Range(query) => check_range(state, query),
-            Step::Put(put) => super::apply::check_put(state, put),
+            Step::Put(put) => check_put(state, put),
             Step::DeleteRange(_) => Ok(()),
             Step::Txn(inner) => inner.check(state),
         })

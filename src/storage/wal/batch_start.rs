@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::RecordKind;
+use super::record_kind::RecordKind;
 use crate::storage::frame::{self, HEADER_LEN, Salt};
 
 /// The first record of each batch.

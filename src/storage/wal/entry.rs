@@ -3,7 +3,7 @@
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::record::RecordKind;
+use super::record_kind::RecordKind;
 use crate::{
     command::msgpack::FastMsgpackReader,
     types::{Index, Term},
@@ -77,15 +77,20 @@ impl From<EntryType> for u8 {
     }
 }
 
-impl TryFrom<u8> for EntryType {
-    type Error = String;
+/// A number that is not an [`EntryType`].
+#[derive(Debug, thiserror::Error)]
+#[error("unknown entry type {0}")]
+pub struct UnknownEntryType(u8);
 
-    fn try_from(number: u8) -> Result<EntryType, String> {
+impl TryFrom<u8> for EntryType {
+    type Error = UnknownEntryType;
+
+    fn try_from(number: u8) -> Result<EntryType, UnknownEntryType> {
         match number {
             0 => Ok(EntryType::Normal),
             1 => Ok(EntryType::ConfChange),
             2 => Ok(EntryType::ConfChangeV2),
-            _ => Err(format!("unknown entry type {number}")),
+            _ => Err(UnknownEntryType(number)),
         }
     }
 }

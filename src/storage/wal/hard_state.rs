@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::RecordKind;
+use super::record_kind::RecordKind;
 use crate::types::{Index, MemberId, Term};
 
 /// Raft's term, vote and commit index.

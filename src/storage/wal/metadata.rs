@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 use super::HardState;
-use super::record::RecordKind;
+use super::record_kind::RecordKind;
 use crate::storage::frame::Salt;
 use crate::types::{ClusterId, Index, MemberId};
 

@@ -20,6 +20,7 @@ mod metadata;
 mod read_back;
 mod reader;
 mod record;
+mod record_kind;
 mod scan;
 mod sectors;
 mod segment;
@@ -28,7 +29,7 @@ mod snapshot_mark;
 mod stats;
 mod writer;
 
-pub use entry::{Entry, EntryType};
+pub use entry::{Entry, EntryType, UnknownEntryType};
 pub use error::{Damage, DamageKind, WalError};
 pub use hard_state::HardState;
 pub use log::RecoveredLog;

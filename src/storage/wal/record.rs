@@ -4,10 +4,8 @@
 //! new version, and the old one stays readable.
 
 use bytes::Bytes;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use super::{Entry, HardState, SnapshotMark};
+use super::{Entry, HardState, SnapshotMark, record_kind::RecordKind};
 use crate::storage::frame::{self, Salt};
 
 /// A record that a replay returns, in the order of writing.
@@ -19,14 +17,6 @@ pub enum Record {
     HardState(HardState),
     /// A snapshot was made or installed.
     SnapshotMark(SnapshotMark),
-}
-
-/// A type that is the payload of one kind of record.
-pub(super) trait RecordKind: Serialize + DeserializeOwned {
-    /// The kind's number in the frame. Never reused for another kind.
-    const KIND: u8;
-    /// The version that this program writes.
-    const VERSION: u8 = 1;
 }
 
 /// Why a frame's payload is not a valid record.

@@ -12,7 +12,8 @@ use std::path::PathBuf;
 use bytes::{Bytes, BytesMut};
 
 use super::batch_start::BatchStart;
-use super::record::{self, Record, RecordError, RecordKind};
+use super::record::{self, Record, RecordError};
+use super::record_kind::RecordKind;
 use super::sectors::{self, SECTOR_DATA};
 use super::segment_end::SegmentEnd;
 use super::{DamageKind, WalError};

@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::RecordKind;
+use super::record_kind::RecordKind;
 
 /// The last record of every segment except the newest. It is written after the next segment is durable. So if
 /// the newest segment on disk has this record, a segment was lost.

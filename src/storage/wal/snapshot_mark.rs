@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::record::RecordKind;
+use super::record_kind::RecordKind;
 use crate::types::{Index, Term};
 
 /// Records that a snapshot of the state after `index` is durable.

@@ -245,7 +245,7 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
 async fn abandon_switch(source: &Cluster<'_>, is_interrupted: bool) -> String {
     let name = source.name();
     let unblock = tokio::time::timeout(UNBLOCK_TIMEOUT, source.set_read_only(false));
-    if is_interrupted && matches!(unblock.await, Ok(Ok(_))) {
+    if is_interrupted && matches!(unblock.await, Ok(Ok(()))) {
         return format!("the switch was canceled: {name} accepts writes again");
     }
     format!(

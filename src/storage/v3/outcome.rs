@@ -1,0 +1,52 @@
+//! The results of v3 commands.
+
+use std::sync::Arc;
+
+use smallvec::SmallVec;
+
+use super::{TxnOutcome, V3Error};
+use crate::{
+    storage::{
+        apply::LeaseChange,
+        mvcc::{
+            auth::V2AuthOutcome,
+            record::{KeyRecord, RevisionRecord},
+        },
+    },
+    types::Revision,
+};
+
+/// The result of a v3 write.
+#[derive(Clone, Debug, PartialEq)]
+pub struct V3Applied {
+    /// The revision after the write, for the response header.
+    pub revision: Revision,
+    /// The outcome, or the reason for the failure.
+    pub result: Result<V3Outcome, V3Error>,
+}
+
+/// The outcome of a successful v3 write.
+#[derive(Clone, Debug, PartialEq)]
+pub enum V3Outcome {
+    /// The previous version of the key, if requested.
+    Put(Option<KeyRecord>),
+    /// The number of deleted keys, and the keys themselves if requested.
+    DeleteRange(u64, Vec<KeyRecord>),
+    /// The outcome of a transaction.
+    Txn(TxnOutcome),
+    /// The outcome of a v2 request that changed users or roles.
+    V2Auth(V2AuthOutcome),
+    /// The command has no further result.
+    Done,
+}
+
+/// All effects of a v3 command.
+#[derive(Debug)]
+pub struct V3ApplyOutcome {
+    /// The result for the proposer.
+    pub applied: V3Applied,
+    /// The new revisions: at most one, or one for each lease that ended.
+    pub records: SmallVec<[Arc<RevisionRecord>; 1]>,
+    /// Leases that were granted or revoked.
+    pub leases: SmallVec<[LeaseChange; 2]>,
+}
