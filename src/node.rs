@@ -1,9 +1,11 @@
-//! Runs a member: opens its data, starts the actors, serves until a signal arrives, and stops the actors.
+//! Runs a member: opens its data, starts the actors, serves until a signal arrives, and shuts down.
 //!
-//! Start: data directory, listeners, Store, RaftNode, LeaseKeeper, peer port, WalWriter, Snapshotter. The member then
-//! publishes itself through the log, and the APIs are served once that is applied, or if there is no leader for long.
-//! Stop: the APIs end long polls and streams, RaftNode completes the accepted proposals, then Snapshotter and WalWriter
-//! end. Everything that was acknowledged is on disk.
+//! The startup order is: data directory, listeners, Store, RaftNode, LeaseKeeper, peer port,
+//! WalWriter, Snapshotter. The member then publishes itself through the log. The APIs are served
+//! once that entry is applied, or after a long period without a leader.
+//!
+//! On shutdown, the APIs close long polls and streams, RaftNode completes the accepted proposals,
+//! and then Snapshotter and WalWriter exit. Every acknowledged write is on disk.
 
 mod backup;
 mod boot;

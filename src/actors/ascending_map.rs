@@ -1,9 +1,9 @@
-//! A map for entries that are added and removed in about the order of their keys, like the proposals that wait for their
-//! outcome. That costs a fraction of what a `BTreeMap` needs.
+//! A map for entries that are inserted and removed roughly in key order, such as pending proposals.
+//! For that access pattern it is much cheaper than a `BTreeMap`.
 
 use std::collections::VecDeque;
 
-/// The entries, in ascending order. Adding one before others or removing one from the middle moves those behind or before it.
+/// The entries, sorted by key. Inserting or removing in the middle shifts the entries on one side.
 #[derive(Clone, Debug)]
 pub struct AscendingMap<K, V>(VecDeque<(K, V)>);
 

@@ -1,10 +1,12 @@
-//! Bounded mailboxes: each request takes a permit until its actor handles it.
+//! Bounded mailboxes: each request holds a permit until its actor handles it.
 //!
-//! actix counts a mailbox's capacity for each sender and does not know its depth, so permits are counted here. When
-//! there is no permit left, the caller learns that at once. An accepted request is never dropped: it gets a response, or
-//! the caller learns that the actor has stopped.
+//! actix applies a mailbox's capacity per sender and does not expose its depth, so this module
+//! counts permits itself. When they are exhausted, sending fails immediately. An accepted request
+//! is never dropped: the caller gets either a response or an error saying that the actor has
+//! stopped.
 //!
-//! [`thread_waker`] wakes threads that have no actix mailbox. [`wake_batch`] wakes many tasks with one message.
+//! [`thread_waker`] wakes threads that have no actix mailbox. [`wake_batch`] wakes many tasks with
+//! one message.
 
 pub mod thread_waker;
 pub mod wake_batch;
@@ -34,7 +36,7 @@ pub trait ActorRequest: Send + 'static {
 /// Why a request got no response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MailboxError {
-    /// There is no permit left. Nothing was done, and a later attempt may succeed.
+    /// The permits are exhausted. The request had no effect, and a retry may succeed.
     #[error("mailbox is full")]
     Full,
     /// The actor stopped before it responded. It may or may not have handled the request.
@@ -42,7 +44,7 @@ pub enum MailboxError {
     Stopped,
 }
 
-/// Bounds the messages that wait in a mailbox, and their bytes. Several kinds of requests may share one.
+/// Limits the number and total size of queued messages. Several request types may share a limiter.
 #[derive(Debug)]
 pub struct MailboxLimiter {
     name: &'static str,
@@ -61,12 +63,13 @@ pub const WAIT_BOUNDS_MICROS: [u64; 9] =
     [10, 30, 100, 300, 1_000, 3_000, 10_000, 100_000, 1_000_000];
 
 impl MailboxLimiter {
-    /// Creates the limiter of the mailbox `name` (as in the `[mailbox]` settings). `capacity` must not be 0.
+    /// Creates the limiter for the mailbox `name`, as named in the `[mailbox]` configuration.
+    /// `capacity` must not be 0.
     pub fn new(name: &'static str, capacity: usize) -> Arc<MailboxLimiter> {
         MailboxLimiter::of_bytes(name, capacity, usize::MAX)
     }
 
-    /// Creates a limiter that also bounds the bytes of [`Self::try_acquire_bytes`].
+    /// Creates a limiter that also limits the bytes acquired through [`Self::try_acquire_bytes`].
     pub fn of_bytes(name: &'static str, capacity: usize, bytes_max: usize) -> Arc<MailboxLimiter> {
         assert!(capacity >= 1, "mailbox {name} needs a permit");
         Arc::new(MailboxLimiter {
@@ -97,12 +100,14 @@ impl MailboxLimiter {
         self.try_acquire_bytes(0)
     }
 
-    /// Acquires a permit for a request that must not wait behind a flood: there is an eighth more for these.
+    /// Acquires a permit for an urgent request. These get an extra eighth of the capacity, so that
+    /// a flood cannot lock them out.
     pub fn try_acquire_urgent(self: &Arc<Self>) -> Result<MailboxPermit, MailboxError> {
         self.acquire(self.capacity + self.capacity / 8 + 1, 0)
     }
 
-    /// Acquires a permit for a message of so many bytes. One that is larger than the limit passes when nothing waits.
+    /// Acquires a permit for a message of the given size. A message larger than the limit is
+    /// admitted if the queue is empty.
     pub fn try_acquire_bytes(
         self: &Arc<Self>,
         bytes: usize,
@@ -119,7 +124,7 @@ impl MailboxLimiter {
             let sum = held.saturating_add(bytes);
             (held == 0 || sum <= self.bytes_max).then_some(sum)
         };
-        // Most mailboxes count no bytes.
+        // Most mailboxes do not count bytes.
         if bytes > 0
             && self.bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, reserve).is_err()
         {
@@ -171,7 +176,7 @@ fn now() -> Instant {
     Instant::now()
 }
 
-/// The right to wait in a mailbox. Dropping it gives it back and records how long it was held.
+/// A slot in a mailbox. Dropping the permit releases the slot and records how long it was held.
 #[derive(Debug)]
 pub struct MailboxPermit {
     limiter: Arc<MailboxLimiter>,
@@ -199,13 +204,13 @@ impl Drop for MailboxPermit {
 #[derive(Debug)]
 pub struct ReplySender<A>(Option<Arc<ReplySlot<A>>>);
 
-/// What both ends of a reply channel share.
+/// The state shared by both ends of a reply channel.
 #[derive(Debug)]
 struct ReplySlot<A>(Mutex<ReplyState<A>>);
 
 #[derive(Debug)]
 enum ReplyState<A> {
-    /// There is no response yet. Holds the task to wake, and the queue of its thread.
+    /// No response yet. Holds the task's waker and the wake queue of its thread.
     Awaited(Option<(Waker, Option<WakeQueue>)>),
     Answered(A),
     /// The actor has dropped its end.
@@ -220,7 +225,8 @@ impl<A> ReplySlot<A> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Stores the outcome and wakes the caller. Returns the outcome if the caller no longer waits.
+    /// Stores the outcome and wakes the caller. Returns the outcome if the caller is no longer
+    /// waiting.
     fn complete(&self, outcome: ReplyState<A>) -> Result<(), ReplyState<A>> {
         let mut state = self.lock();
         let ReplyState::Awaited(waiting) = &mut *state else { return Err(outcome) };
@@ -241,7 +247,7 @@ impl<A> ReplySender<A> {
         (ReplySender(Some(Arc::clone(&slot))), ReplyReceiver(slot))
     }
 
-    /// Sends the response. Returns it if the caller has gone.
+    /// Sends the response, or returns it if the receiver was dropped.
     pub fn send(mut self, response: A) -> Result<(), A> {
         let slot = self.0.take().expect("taken only here and on drop");
         match slot.complete(ReplyState::Answered(response)) {
@@ -281,7 +287,8 @@ impl<A> Future for ReplyReceiver<A> {
 }
 
 impl<A> ReplyReceiver<A> {
-    /// Stops waiting. Returns the response if it is there; a later one goes back to the actor.
+    /// Closes the channel and returns the response if it has arrived. A later response is returned
+    /// to the actor.
     pub fn close(&mut self) -> Option<A> {
         let state = std::mem::replace(&mut *self.0.lock(), ReplyState::Closed);
         match state {
@@ -305,7 +312,7 @@ pub struct Envelope<Q: ActorRequest> {
 }
 
 impl<Q: ActorRequest> Envelope<Q> {
-    /// Takes the request out, with the sender of its response, and gives its permit back.
+    /// Returns the request and its reply sender, and releases the permit.
     pub fn take(self) -> (Q, ReplySender<Q::Response>) {
         drop(self.permit);
         (self.request, self.reply)
@@ -329,7 +336,7 @@ impl<Q: ActorRequest> Clone for Mailbox<Q> {
 }
 
 impl<Q: ActorRequest> Mailbox<Q> {
-    /// Creates a mailbox whose requests take permits of `limiter`.
+    /// Creates a mailbox whose requests acquire permits from `limiter`.
     pub fn new(recipient: Recipient<Envelope<Q>>, limiter: Arc<MailboxLimiter>) -> Self {
         Mailbox { recipient, limiter }
     }
@@ -339,7 +346,7 @@ impl<Q: ActorRequest> Mailbox<Q> {
         Ok(self.enqueue(request, self.limiter.try_acquire()?))
     }
 
-    /// Sends a request that must not wait behind a flood of others.
+    /// Sends a request that must not be locked out by a flood of others.
     pub fn send_urgent(&self, request: Q) -> Result<ReplyReceiver<Q::Response>, MailboxError> {
         Ok(self.enqueue(request, self.limiter.try_acquire_urgent()?))
     }

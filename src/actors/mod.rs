@@ -1,4 +1,5 @@
-//! The actors: one folder for each, with its messages, its engine and the thread or mailbox that runs it.
+//! The actors. Each has a directory containing its messages, its engine, and the thread or mailbox
+//! that runs it.
 
 pub mod ascending_map;
 pub mod background;

@@ -1,4 +1,4 @@
-//! The response to a proposal. RaftNode or Store sends it to the proposer.
+//! The response to a proposal, sent to the proposer by RaftNode or Store.
 
 use super::mailbox::ReplySender;
 use crate::{storage::apply::Applied, types::Version};
@@ -12,7 +12,7 @@ pub enum ProposeError {
     /// No leader is known; nothing was proposed.
     #[error("no leader")]
     NoLeader,
-    /// Too many proposals are in progress. Nothing was proposed; try again later.
+    /// Too many proposals are in flight. Nothing was proposed; retry later.
     #[error("too many requests")]
     TooManyRequests,
     /// The encoded command exceeds the limit. Nothing was proposed.
@@ -24,11 +24,11 @@ pub enum ProposeError {
     /// The command was not applied in time, or the leader changed. It may still be applied later.
     #[error("request timed out")]
     TimedOut,
-    /// The leader rejects a promotion: the learner is behind, or another membership change is in progress. Nothing was
-    /// proposed.
+    /// The leader rejected a promotion because the learner is behind or another membership change
+    /// is in progress. Nothing was proposed.
     #[error("the learner is not in sync with the leader")]
     LearnerNotReady,
-    /// A member runs an older version than the command needs. Nothing was proposed.
+    /// A member runs an older version than the command requires. Nothing was proposed.
     #[error("this request requires callboard {0} or later on every member of the cluster")]
     Unsupported(Version),
     /// The member is shutting down; nothing was proposed.

@@ -1,4 +1,4 @@
-//! Opens a member's data before the actors start, and derives the start state of RaftNode from it.
+//! Opens a member's data before the actors start, and derives RaftNode's initial state from it.
 
 use std::{
     path::{Path, PathBuf},

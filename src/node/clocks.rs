@@ -1,7 +1,7 @@
 //! Sends ticks to the actors at regular intervals.
 //!
-//! Ticks are messages from outside, because an actor with a full mailbox does not get to its own timers. The next
-//! tick is only sent after the last one was handled, so that ticks do not pile up in the mailbox of a slow actor.
+//! Ticks are external messages because a full mailbox starves an actor's own timers. A tick is sent
+//! only after the previous one has been handled, so ticks do not pile up behind a slow actor.
 
 use std::{
     sync::{Arc, atomic::Ordering},

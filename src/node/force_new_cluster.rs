@@ -1,7 +1,9 @@
-//! `--force-new-cluster`: turns a member and its data into a cluster of one, after the other members are lost.
+//! `--force-new-cluster`: turns a member into a single-member cluster after the other members are
+//! lost.
 //!
-//! As in etcd, entries that are not known to be committed are dropped. Then entries that remove all other members are
-//! appended to the log as committed, and synced. So an interrupted start can be repeated, with or without the flag.
+//! As in etcd, entries not known to be committed are discarded. Entries that remove all other
+//! members are then appended to the log as committed, and synced. An interrupted startup can
+//! therefore be retried with or without the flag.
 
 use raft::eraftpb;
 

@@ -1,4 +1,4 @@
-//! Opens the listeners of a member, with their certificates.
+//! Opens a member's listeners and loads their certificates.
 
 use std::{
     collections::BTreeMap,

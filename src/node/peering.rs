@@ -1,5 +1,4 @@
-//! Connects this member to the others: the tasks that send messages to them, the peer port that receives theirs, and
-//! the thread on which both run.
+//! Sets up peer communication: the sender tasks, the peer port, and the thread that runs both.
 
 use std::{
     io,

@@ -1,5 +1,5 @@
-//! A disk that measures how long it takes to write and to sync new files. The snapshot code uses it, as it has no
-//! access to a clock itself.
+//! A disk wrapper that measures write and sync latency for new files. The snapshot code uses it
+//! because it has no access to a clock.
 
 use std::{ops::Range, path::Path, sync::Arc};
 

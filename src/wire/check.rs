@@ -1,19 +1,19 @@
-//! Checks a peer's message before the `raft` crate gets it, because the crate panics on messages that a correct
-//! member never sends.
+//! Validates peer messages before they reach the `raft` crate, which panics on messages that a
+//! correct member never sends.
 //!
-//! [`check_message`] checks what depends only on the message, [`check_state`] what depends on the state of this
-//! member just before the message is stepped. The comments at the rules say what the crate would do without them. A
-//! message that passes both cannot make the crate panic, neither now nor at the next Ready. Its content can still be
-//! wrong: Raft trusts its members.
+//! [`check_message`] performs the stateless checks. [`check_state`] checks the message against this
+//! member's state just before it is stepped. The comment on each rule says what the crate would do
+//! without it. A message that passes both cannot make the crate panic, either now or at the next
+//! Ready. Its content can still be wrong, because Raft trusts its members.
 //!
-//! The caller has three duties:
+//! The caller must:
 //!
-//! - It uses asynchronous Readies, takes none between the check and the step, and tells whether one is still being
-//!   written.
-//! - It does not tick while a snapshot is being installed ([`is_installing`]): an election would read entries that
-//!   the snapshot has replaced.
-//! - It does not tick while the only voter has entries that are not on disk yet, unless it is the leader: it would
-//!   win the election before they are persisted.
+//! - Use asynchronous Readies, take none between the check and the step, and report whether one is
+//!   still being written.
+//! - Not tick while a snapshot is being installed ([`is_installing`]), because an election would
+//!   read entries that the snapshot has replaced.
+//! - Not tick while the sole voter has unpersisted entries, unless it is the leader, because it
+//!   would win the election before they are persisted.
 
 use raft::{
     Raft, RaftLog, StateRole, Storage,

@@ -1,8 +1,8 @@
-//! Decodes a stream of bytes into frames.
+//! Decodes a byte stream into frames.
 //!
-//! Memory for a frame is only allocated after its length was checked, and then as its bytes arrive. The decoded
-//! values of a frame share its buffer. Each frame has its own, because log entries live long, and would otherwise
-//! keep all data of the same read in memory.
+//! Memory for a frame is allocated only after its length has been checked, and then incrementally
+//! as data arrives. The values decoded from a frame share its buffer. Each frame has a separate
+//! buffer, because log entries are long-lived and would otherwise pin all data from the same read.
 
 use std::collections::VecDeque;
 

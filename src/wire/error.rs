@@ -1,4 +1,4 @@
-//! Errors in the frames of a peer.
+//! Frame decoding errors.
 
 use super::pack::MsgpackError;
 

@@ -1,8 +1,8 @@
-//! Checks forwarded proposals before they can enter the log.
+//! Validates forwarded proposals before they enter the log.
 //!
-//! A log entry that cannot be decoded would stop all members, at each start again. The check is the most expensive
-//! step for a forwarded proposal, so the task that reads the peer's stream does it, and not RaftNode. The type
-//! [`CheckedForward`] proves that it was done.
+//! An undecodable log entry would halt every member, and again on every restart. Validation is the
+//! most expensive step for a forwarded proposal, so it runs in the task that reads the peer's
+//! stream rather than in RaftNode. The [`CheckedForward`] type proves that it was done.
 
 use crate::{
     command::{Command, Proposal},

@@ -1,7 +1,7 @@
-//! The frames that peers exchange: a header of [`HEADER_LEN`] bytes with length, kind, version and checksums, and the
-//! payload.
+//! Peer protocol framing: a [`HEADER_LEN`]-byte header with length, kind, version and checksums,
+//! followed by the payload.
 //!
-//! The header has its own checksum, so that a damaged length is noticed before memory is allocated for it.
+//! The header has its own checksum, so a corrupt length is detected before any memory is allocated.
 
 use crc32c::crc32c;
 

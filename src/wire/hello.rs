@@ -1,5 +1,5 @@
-//! The handshake between members: the HTTP headers by which the connecting member identifies itself, and the checks
-//! of the other member. docs/peer-protocol.md describes the whole request.
+//! The peer handshake: the HTTP headers that identify the connecting member, and their validation
+//! by the accepting member. docs/peer-protocol.md describes the full request.
 
 use crate::types::{ClusterId, MemberId};
 

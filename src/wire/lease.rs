@@ -1,7 +1,7 @@
-//! Requests about v3 leases that members send to the leader, and its responses. Only the leader knows the remaining
-//! TTLs.
+//! The v3 lease requests that members send to the leader, and its responses. Only the leader knows
+//! the remaining TTLs.
 //!
-//! They do not go through the log. If a response does not arrive, the request is sent again.
+//! These messages bypass the log. A request is retried if no response arrives.
 
 use super::pack::{MsgpackError, MsgpackReader, put_array, put_int, put_uint};
 use crate::types::LeaseId;

@@ -1,8 +1,8 @@
-//! Encodes and decodes messages of the `raft` crate as MessagePack.
+//! Encodes and decodes the `raft` crate's messages as MessagePack.
 //!
-//! Records are arrays of their fields in a fixed order, which docs/peer-protocol.md lists. The crate's deprecated
-//! fields are omitted, and so is the data of a snapshot, which is sent separately. Decoding does not copy the data of
-//! entries. Decoded messages must pass [`super::check`] before the crate gets them.
+//! A record is an array of fields in the fixed order listed in docs/peer-protocol.md. The crate's
+//! deprecated fields are omitted, as is snapshot data, which is sent separately. Decoding does not
+//! copy entry data. Decoded messages must pass [`super::check`] before they reach the crate.
 
 use raft::eraftpb::{ConfState, Entry, EntryType, Message, MessageType, Snapshot};
 

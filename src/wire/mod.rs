@@ -1,8 +1,8 @@
-//! The messages between members, and their encoding: MessagePack in frames with checksums.
+//! Peer messages and their encoding: MessagePack in checksummed frames.
 //!
-//! Messages of the `raft` crate are encoded here as well, so that no data from a peer reaches a protobuf parser.
-//! After decoding they must pass [`check`], because the crate panics on messages that a correct member never sends.
-//! Does no I/O. docs/peer-protocol.md describes the format.
+//! The `raft` crate's messages are encoded here too, so that no peer data reaches a protobuf
+//! parser. After decoding they must pass [`check`], because the crate panics on messages that a
+//! correct member never sends. This module does no I/O. docs/peer-protocol.md describes the format.
 
 pub mod check;
 pub mod decoder;

@@ -1,8 +1,9 @@
-//! The frames that members send each other, and the encoding of their payloads. [`super::decoder`] splits a stream
-//! into frames.
+//! The frames that members exchange, and the encoding of their payloads. [`super::decoder`] splits
+//! a stream into frames.
 //!
-//! Long batches are split into several frames, in order: a frame ends after the message that makes it longer than
-//! [`BATCH_BYTES`]. This limit and those on the numbers of elements bound the memory of a frame.
+//! A large batch is split across several frames, in order: a frame ends with the message that takes
+//! it past [`BATCH_BYTES`]. This limit and the limits on element counts bound the memory used by a
+//! frame.
 
 use bytes::Bytes;
 use raft::eraftpb::Message;

@@ -1,4 +1,4 @@
-//! What a process reports to a member without data, which asks whether its ID is still unused.
+//! The report sent to a member that has no data and is checking whether its ID is still unused.
 
 use std::collections::BTreeSet;
 

@@ -14,7 +14,7 @@ use crate::{
     types::Index,
 };
 
-/// Hashes states on threads of its own.
+/// Hashes states on dedicated threads.
 pub struct StateHasher {
     busy: Arc<AtomicBool>,
     done: Arc<dyn Fn(Index, u64) + Send + Sync>,
@@ -26,7 +26,7 @@ impl StateHasher {
         StateHasher { busy: Arc::default(), done: Arc::new(done) }
     }
 
-    /// Starts to hash `state`. Does nothing while another state is being hashed: that checkpoint is skipped.
+    /// Starts hashing `state`. If another state is still being hashed, this checkpoint is skipped.
     pub fn digest(&self, state: State) {
         if self.busy.swap(true, Ordering::AcqRel) {
             return;

@@ -7,7 +7,7 @@ use crate::{
     types::{Index, MemberId},
 };
 
-/// Checkpoints that are compared at the same time, at most.
+/// The maximum number of checkpoints compared concurrently.
 const ROUNDS_MAX: usize = 4;
 
 /// Decides when to compare the members' states, and which of them differ.
@@ -16,12 +16,12 @@ pub struct CorruptionChecker {
     interval: u64,
     timeout: u64,
     now: u64,
-    /// The tick of the next checkpoint. `None` while this member does not lead.
+    /// The tick of the next checkpoint. `None` unless this member is the leader.
     next: Option<u64>,
     rounds: BTreeMap<Index, HashRound>,
 }
 
-/// The hashes of the members' states after one entry.
+/// The members' state hashes at one log index.
 #[derive(Debug, Default)]
 struct HashRound {
     since: u64,
@@ -34,8 +34,8 @@ impl CorruptionChecker {
         CorruptionChecker { interval, timeout, now: 0, next: None, rounds: BTreeMap::new() }
     }
 
-    /// Handles a tick. Returns whether a checkpoint is due. The first one of a new leader is due after a tenth of the
-    /// interval.
+    /// Handles a tick and returns whether a checkpoint is due. A new leader's first checkpoint is
+    /// due after a tenth of the interval.
     pub fn tick(&mut self, leads: bool) -> bool {
         self.now += 1;
         if !leads || self.interval == 0 {
@@ -62,8 +62,9 @@ impl CorruptionChecker {
         round.hashes.insert(member, hash);
     }
 
-    /// Returns the members that differ, with the index of the state, and ends the rounds that are complete or have timed
-    /// out. Where no quorum agrees, no member can be trusted: all that sent a hash are returned.
+    /// Returns the diverging members with the index of the state, and closes rounds that are
+    /// complete or timed out. If no quorum agrees, no member can be trusted, so all that sent a
+    /// hash are returned.
     pub fn differing(&mut self, membership: &Membership) -> Vec<(Index, MemberId)> {
         let (now, timeout) = (self.now, self.timeout);
         let ended = self.rounds.extract_if(.., |_, round| {

@@ -1,8 +1,11 @@
-//! The corruption check compares a hash of the members' whole states after the same log entry, in the background.
+//! The corruption check compares hashes of the members' full states at the same log index, in the
+//! background.
 //!
-//! The leader proposes a checkpoint now and then. Each member that applies it keeps that state (a clone costs nothing),
-//! hashes it on a thread of its own ([`digest`]), and sends the hash to the leader, whose [`engine`] compares them. The
-//! state on which most voters agree is right. A member that differs gets an alarm and stops serving.
+//! The leader periodically proposes a checkpoint. Each member that applies it clones its state
+//! (which is cheap), hashes it on a dedicated thread ([`digest`]), and sends the hash to the
+//! leader, whose [`engine`] compares the hashes. The state on which a majority of voters agree is
+//! considered correct. An alarm is raised for any member that differs, and that member stops
+//! serving.
 
 pub mod digest;
 pub mod engine;

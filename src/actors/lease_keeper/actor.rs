@@ -1,4 +1,4 @@
-//! The actor around LeaseKeeper's engine: keeps the callers that wait for a response, and carries out effects.
+//! The LeaseKeeper actor: tracks waiting callers and executes the engine's effects.
 
 use std::sync::Arc;
 
@@ -27,17 +27,17 @@ use crate::{
 pub struct LeaseKeeperDeps {
     /// The current leader and term.
     pub published: Arc<PublishedState>,
-    /// Proves that this member still leads.
+    /// Confirms that this member is still the leader.
     pub read_index: Mailbox<ReadIndex>,
     /// Commits checkpoints of renewed leases.
     pub propose: Mailbox<Propose>,
-    /// Keeps the time of the leases.
+    /// Tracks lease expiry.
     pub store: Mailbox<LocalLeaseRequest>,
     /// Sends messages to peers.
     pub to_peers: Recipient<SendToPeer>,
 }
 
-/// Answers requests about v3 leases; see [`super`].
+/// Serves v3 lease requests; see [`super`].
 pub struct LeaseKeeper {
     engine: LeaseKeeperEngine,
     deps: LeaseKeeperDeps,
@@ -46,7 +46,7 @@ pub struct LeaseKeeper {
 }
 
 impl LeaseKeeper {
-    /// Creates an actor, which is not started yet.
+    /// Creates the actor without starting it.
     pub fn new(engine: LeaseKeeperEngine, deps: LeaseKeeperDeps) -> Self {
         LeaseKeeper { engine, deps, callers: AscendingMap::default(), next_request: 0 }
     }
@@ -99,7 +99,7 @@ impl LeaseKeeper {
     }
 }
 
-/// Handles `input` once the response to a request is there. It gets `None` if the request was refused or lost.
+/// Handles `input` when the response arrives, passing `None` if the request was rejected or lost.
 fn handle_response<T: 'static>(
     ctx: &mut Context<LeaseKeeper>,
     sent: Result<ReplyReceiver<T>, MailboxError>,
@@ -139,7 +139,7 @@ impl Handler<PeerLeaseMessageReceived> for LeaseKeeper {
     }
 }
 
-/// Ends a turn. The actor sends it to itself; it arrives once the mailbox is empty.
+/// Ends a turn. The actor sends this to itself, and it arrives once the mailbox is empty.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct EndTurn;

@@ -1,15 +1,15 @@
-//! Decides how requests about v3 leases are answered: here, where this member leads, or by the leader.
+//! Serves v3 lease requests locally if this member is the leader, and forwards them otherwise.
 //!
-//! All requests of a turn share a batch. A follower sends the batch to the leader. The leader answers it in steps, and
-//! gives up at the first that fails:
+//! All requests of a turn form one batch. A follower forwards the batch to the leader. The leader
+//! processes it in three steps and aborts at the first failure:
 //!
-//! 1. It finds a read index. Afterwards its term must be the one in which it began: no member leads twice in one term,
-//!    so it led all the time in between. A later leader is elected after the batch began, and gives each lease its
-//!    full time anew.
-//! 2. It requests the state of the leases from Store, which also renews them.
-//! 3. It commits checkpoints for the renewed leases that have less time left according to the log.
+//! 1. It obtains a read index and checks that its term has not changed. No member becomes leader
+//!    twice in one term, so it was the leader throughout. Any later leader is elected after the
+//!    batch started, and resets every lease to its full duration.
+//! 2. It queries Store for the state of the leases, which also renews them.
+//! 3. It commits checkpoints for renewed leases for which the log records less remaining time.
 //!
-//! There is no clock here: when too many batches wait for the leader, the oldest is given up.
+//! The engine has no clock. When too many batches are waiting for the leader, it drops the oldest.
 
 use std::{collections::BTreeMap, mem};
 
@@ -23,20 +23,20 @@ use crate::{
     },
 };
 
-/// Requests about leases that wait for the end of the turn, at most.
+/// The maximum number of lease requests waiting for the end of the turn.
 const WAITING_MAX: usize = 1 << 16;
-/// Batches that the leader answers at the same time, at most. What comes meanwhile waits.
+/// The maximum number of batches that the leader processes concurrently. Further requests wait.
 const LOCAL_BATCHES_MAX: usize = 16;
-/// Batches that wait for the leader's response, at most.
+/// The maximum number of batches awaiting the leader's response.
 const FORWARDED_BATCHES_MAX: usize = 1024;
-/// Leases in one checkpoint, at most.
+/// The maximum number of leases per checkpoint.
 const CHECKPOINT_LEASES_MAX: usize = 1000;
 
-/// Identifies a request of this member's clients until it is answered.
+/// Identifies an in-flight request from a local client.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RequestId(pub u64);
 
-/// The leader and the term that RaftNode published last.
+/// The leader and term most recently published by RaftNode.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Leadership {
     /// `None` while no leader is known.
@@ -48,14 +48,14 @@ pub struct Leadership {
 /// An event that the engine handles.
 #[derive(Debug)]
 pub enum LeaseKeeperInput {
-    /// Client requests of this member.
+    /// Requests from a local client.
     Request {
         /// A fresh id.
         id: RequestId,
         /// The requests.
         requests: Vec<LeaseRequest>,
     },
-    /// Requests of a peer that takes this member for the leader.
+    /// Requests from a peer that believes this member is the leader.
     PeerRequests {
         /// The peer.
         from: MemberId,
@@ -73,14 +73,14 @@ pub enum LeaseKeeperInput {
     ReadIndexDone {
         /// The batch it was for.
         batch: u64,
-        /// Whether there is a read index.
+        /// Whether a read index was obtained.
         succeeded: bool,
     },
     /// Store's response to a [`LeaseKeeperEffect::AskStore`].
     StoreResponded {
         /// The batch it was for.
         batch: u64,
-        /// One for each request; `None` if Store has not seen this member lead in that term.
+        /// One per request; `None` if Store has not seen this member as the leader of that term.
         responses: Option<Vec<LocalLeaseResponse>>,
     },
     /// The outcome of a [`LeaseKeeperEffect::Propose`].
@@ -90,25 +90,25 @@ pub enum LeaseKeeperInput {
         /// Whether the command was applied.
         succeeded: bool,
     },
-    /// The mailbox is empty: all requests that came together are here.
+    /// The mailbox is empty, so the whole burst of requests has been received.
     EndTurn,
 }
 
-/// What the actor must do.
+/// An action for the actor to execute.
 #[derive(Debug, PartialEq)]
 pub enum LeaseKeeperEffect {
     /// Handle [`LeaseKeeperInput::EndTurn`] once the mailbox is empty.
     ScheduleEndTurn,
-    /// Ask RaftNode for a read index.
+    /// Request a read index from RaftNode.
     ReadIndex {
         /// The batch that needs it.
         batch: u64,
     },
-    /// Ask Store how leases stand.
+    /// Query Store for the state of leases.
     AskStore {
         /// The batch that needs it.
         batch: u64,
-        /// The term in which this member leads.
+        /// The term in which this member is the leader.
         term: Term,
         /// The requests.
         requests: Vec<LeaseRequest>,
@@ -117,7 +117,7 @@ pub enum LeaseKeeperEffect {
     Propose {
         /// The batch that needs it.
         batch: u64,
-        /// A checkpoint of leases.
+        /// A lease checkpoint.
         command: Command,
     },
     /// Send requests to the leader.
@@ -134,7 +134,7 @@ pub enum LeaseKeeperEffect {
         /// The responses.
         batch: LeaseResponseBatch,
     },
-    /// Answer a request of this member's clients.
+    /// Respond to a local client's request.
     Respond(RequestId, Result<Vec<LeaseState>, LeaseRequestError>),
 }
 
@@ -144,10 +144,10 @@ enum Requester {
     Peer { member: MemberId, number: u64 },
 }
 
-/// The requesters of a batch in the order of their requests, each with the number of its requests.
+/// A batch's requesters in request order, each with its request count.
 type Requesters = Vec<(Requester, usize)>;
 
-/// A batch that this member answers as the leader.
+/// A batch that this member serves as the leader.
 #[derive(Debug)]
 struct LocalBatch {
     /// The term in which it began.
@@ -156,11 +156,11 @@ struct LocalBatch {
     requests: Vec<LeaseRequest>,
     /// Known once Store has responded.
     states: Vec<LeaseState>,
-    /// Leases, with the TTL of each, whose checkpoint is still to be proposed.
+    /// The leases whose checkpoint has yet to be proposed, with their TTLs.
     checkpoints: Vec<(LeaseId, u64)>,
 }
 
-/// The state machine of LeaseKeeper; see the head of the module.
+/// LeaseKeeper's state machine; see the module documentation.
 #[derive(Debug)]
 pub struct LeaseKeeperEngine {
     member: MemberId,
@@ -174,8 +174,8 @@ pub struct LeaseKeeperEngine {
 }
 
 impl LeaseKeeperEngine {
-    /// Creates the engine of `member`. Its batches are numbered after `last_batch`, which must differ between starts:
-    /// responses to an earlier start may still arrive.
+    /// Creates the engine for `member`. Batch numbers start after `last_batch`, which must differ
+    /// across restarts because responses to an earlier process may still arrive.
     pub fn new(member: MemberId, last_batch: u64) -> LeaseKeeperEngine {
         LeaseKeeperEngine {
             member,
@@ -253,7 +253,8 @@ impl LeaseKeeperEngine {
         {
             effects.extend(respond(requesters, None));
         }
-        // What is left: peers that take this member for the leader and, if there is none, its own clients.
+        // What remains are peers that believe this member is the leader and, if there is no leader,
+        // local clients.
         self.waiting_requests = 0;
         let left = mem::take(&mut self.waiting);
         let left = left.into_iter().map(|(requester, _)| (requester, 0)).collect();
@@ -330,7 +331,8 @@ impl LeaseKeeperEngine {
         now == Leadership { leader: Some(self.member), term }
     }
 
-    /// Answers the requesters of a local batch with the states that Store gave or, if a step failed, with an error.
+    /// Responds to the requesters of a local batch with the states from Store, or with an error if
+    /// a step failed.
     fn finish(&mut self, batch: u64, succeeded: bool) -> Vec<LeaseKeeperEffect> {
         let Some(local) = self.local.remove(&batch) else { return Vec::new() };
         respond(local.requesters, succeeded.then_some(local.states))
@@ -348,8 +350,8 @@ impl LeaseKeeperEngine {
         respond(requesters, Some(states))
     }
 
-    /// Takes as many waiting requests as fit into one batch, in their order, from the requesters that `is_included`
-    /// selects. Returns the batch's number with them, or `None` if there are none.
+    /// Dequeues, in order, as many requests as fit in one batch from the requesters selected by
+    /// `is_included`. Returns them with the batch number, or `None` if there are none.
     fn next_batch(
         &mut self,
         is_included: impl Fn(&Requester) -> bool,
@@ -379,7 +381,7 @@ impl LeaseKeeperEngine {
 }
 
 impl LocalBatch {
-    /// Takes the next leases whose checkpoint is due, and proposes it.
+    /// Proposes a checkpoint for the next leases that need one.
     fn propose_checkpoint(&mut self, batch: u64) -> LeaseKeeperEffect {
         let count = self.checkpoints.len().min(CHECKPOINT_LEASES_MAX);
         let leases = self.checkpoints.drain(..count).collect();
@@ -389,7 +391,8 @@ impl LocalBatch {
     }
 }
 
-/// Gives each requester its part of `states`, or an error if there are none or not as many as there were requests.
+/// Sends each requester its part of `states`, or an error if they are missing or their number does
+/// not match the requests.
 fn respond(requesters: Requesters, states: Option<Vec<LeaseState>>) -> Vec<LeaseKeeperEffect> {
     let requested: usize = requesters.iter().map(|(_, count)| count).sum();
     let states = states.filter(|states| states.len() == requested);

@@ -1,8 +1,9 @@
-//! LeaseKeeper handles requests about v3 leases that only the leader can answer: renewals, and the remaining TTL.
+//! LeaseKeeper handles the v3 lease requests that only the leader can serve: renewals and
+//! remaining-TTL queries.
 //!
-//! On the leader it confirms with one read index for all requests of a turn that this member still leads, and sends the
-//! requests to Store. On other members it forwards them to the leader. Neither the requests nor the responses go through
-//! the log, so they may be lost. Repeating a request does no harm.
+//! On the leader, it confirms leadership with one read index per turn and passes the requests to
+//! Store. On other members, it forwards them to the leader. Requests and responses bypass the log
+//! and may be lost. Requests are safe to retry.
 
 pub mod actor;
 pub mod engine;
@@ -13,8 +14,8 @@ use crate::{
     wire::{LeaseRequest, LeaseRequestBatch, LeaseResponseBatch, LeaseState},
 };
 
-/// Requests to the leader, sent by the APIs. There is no reply if the leader's response is lost, so the caller needs a
-/// timeout.
+/// Requests from the APIs to the leader. There is no reply if the leader's response is lost, so the
+/// caller needs a timeout.
 #[derive(Debug)]
 pub struct LeaderLeaseRequest(
     /// At most [`crate::wire::lease::LEASE_REQUESTS_MAX`].
@@ -26,18 +27,18 @@ impl ActorRequest for LeaderLeaseRequest {
     type Response = Result<Vec<LeaseState>, LeaseRequestError>;
 }
 
-/// Why a request failed. It may succeed if it is repeated.
+/// Why a request failed. A retry may succeed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum LeaseRequestError {
-    /// No leader is known, or the member that was asked does not lead.
+    /// No leader is known, or the queried member is not the leader.
     #[error("no leader")]
     NoLeader,
-    /// Too many requests wait.
+    /// Too many requests are queued.
     #[error("too many requests")]
     TooMany,
 }
 
-/// A message about leases that arrived on a peer's stream.
+/// A lease message received on a peer's stream.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct PeerLeaseMessageReceived {
@@ -45,11 +46,11 @@ pub struct PeerLeaseMessageReceived {
     pub from: MemberId,
     /// The message.
     pub message: PeerLeaseMessage,
-    /// Its permit of the mailbox for messages of peers.
+    /// Its permit for the peer message mailbox.
     pub permit: MailboxPermit,
 }
 
-/// A message about leases between members.
+/// A lease message between members.
 #[derive(Debug)]
 pub enum PeerLeaseMessage {
     /// Requests to this member as the leader.

@@ -1,8 +1,9 @@
-//! Wakes a thread that waits for several channels.
+//! Wakes a thread that waits on several channels.
 //!
-//! A receiver that sleeps inside a crossbeam channel is woken by a sender that still holds the channel's lock. On
-//! another core it runs into that lock at once, and sleeps a second time. Here the sender releases the channel first and
-//! wakes the thread then: a single write costs one wake-up instead of two, and none if the thread is awake.
+//! When a receiver blocks inside a crossbeam channel, the sender wakes it while still holding the
+//! channel's lock. If the receiver runs on another core, it immediately contends for that lock and
+//! blocks again. Here the sender releases the channel before waking the thread, so a single write
+//! costs one wake-up instead of two, and none if the thread is already awake.
 
 use std::{
     sync::{
@@ -23,7 +24,7 @@ pub struct ThreadWaker {
 }
 
 impl ThreadWaker {
-    /// Wakes the thread, if it sleeps.
+    /// Wakes the thread if it is asleep.
     fn wake(&self) {
         if self.asleep.swap(false, Ordering::SeqCst)
             && let Some(thread) = self.thread.get()
@@ -32,12 +33,12 @@ impl ThreadWaker {
         }
     }
 
-    /// Sleeps until a sender wakes the thread, at most for `timeout`. Does not sleep if `is_idle` returns false, and may
-    /// return early. Must always be called by the same thread.
+    /// Sleeps until a sender wakes the thread or `timeout` elapses. Does not sleep if `is_idle`
+    /// returns false, and may return early. Must always be called from the same thread.
     ///
-    /// A sender fills its channel and then checks whether the thread sleeps. The thread marks itself as asleep and then
-    /// checks whether the channels are empty. All four steps are sequentially consistent, so one of the two sees the
-    /// other.
+    /// A sender writes to its channel and then checks whether the thread is asleep. The thread
+    /// marks itself as asleep and then checks whether the channels are empty. All four steps are
+    /// sequentially consistent, so at least one side observes the other.
     pub fn wait(&self, timeout: Duration, is_idle: impl FnOnce() -> bool) {
         self.thread.get_or_init(thread::current);
         self.asleep.store(true, Ordering::SeqCst);
@@ -62,14 +63,14 @@ impl<T> Clone for WakingSender<T> {
 }
 
 impl<T> WakingSender<T> {
-    /// Sends a message. Fails if there is no room or no receiver.
+    /// Sends a message. Fails if the channel is full or disconnected.
     pub fn try_send(&self, message: T) -> Result<(), TrySendError<T>> {
         self.sender.try_send(message)?;
         self.waker.wake();
         Ok(())
     }
 
-    /// Waits for room and sends a message. Fails if there is no receiver.
+    /// Sends a message, blocking while the channel is full. Fails if it is disconnected.
     pub fn send(&self, message: T) -> Result<(), SendError<T>> {
         self.sender.send(message)?;
         self.waker.wake();

@@ -1,14 +1,15 @@
-//! Wakes the tasks of another thread together.
+//! Batches cross-thread task wake-ups.
 //!
-//! Waking a task on another thread costs a system call. An applied batch answers dozens of callers on a few threads, so
-//! [`batch_wakes`] collects the wake-ups, and sends each thread all of its own in one message. A thread takes part once
-//! it has called [`start`]; tasks of other threads are woken one by one.
+//! Waking a task on another thread costs a system call. Applying a batch completes dozens of
+//! requests on a few threads, so [`batch_wakes`] collects the wake-ups and sends one message per
+//! thread. A thread opts in by calling [`start`]; tasks on other threads are woken individually.
 
 use std::{cell::RefCell, sync::Arc, task::Waker};
 
 use tokio::sync::mpsc::{UnboundedReceiver, UnboundedSender, unbounded_channel};
 
-/// Sends wake-ups to one thread. It never holds more than there are waiting tasks on that thread.
+/// Sends wake-ups to one thread. Its length is bounded by the number of waiting tasks on that
+/// thread.
 #[derive(Clone, Debug)]
 pub struct WakeQueue(Arc<UnboundedSender<Vec<Waker>>>);
 
@@ -24,7 +25,7 @@ type WakeBatch = Vec<(WakeQueue, Vec<Waker>)>;
 thread_local! {
     /// The queue of this thread, once it has called [`start`].
     static OWN: RefCell<Option<WakeQueue>> = const { RefCell::new(None) };
-    /// Wake-ups of the batch that this thread works on; `None` outside a batch.
+    /// The wake-ups collected for this thread's current batch; `None` outside a batch.
     static BATCH: RefCell<Option<WakeBatch>> = const { RefCell::new(None) };
 }
 
@@ -50,7 +51,8 @@ pub(super) fn of_this_thread() -> Option<WakeQueue> {
     OWN.with_borrow(Option::clone)
 }
 
-/// Wakes a task now, or with the batch that this thread works on. `queue` is that of the task's thread.
+/// Wakes a task, either immediately or with the current batch. `queue` belongs to the task's
+/// thread.
 pub(super) fn wake(waker: Waker, queue: Option<WakeQueue>) {
     let Some(queue) = queue else { return waker.wake() };
     if OWN.with_borrow(|own| own.as_ref().is_some_and(|own| own.is(&queue))) {
@@ -69,7 +71,7 @@ pub(super) fn wake(waker: Waker, queue: Option<WakeQueue>) {
     }
 }
 
-/// Runs `work`, and sends the wake-ups that it causes when it is done.
+/// Runs `work`, deferring the wake-ups it causes until it returns.
 pub fn batch_wakes<R>(work: impl FnOnce() -> R) -> R {
     let outermost = BATCH.with_borrow_mut(|batch| batch.replace(Vec::new()).is_none());
     assert!(outermost, "a batch inside another would send its wake-ups early");

@@ -1,10 +1,10 @@
-//! The task of one peer: connects to it, writes RaftNode's messages, and reads the responses to pings.
+//! The per-peer task: connects to the peer, writes RaftNode's messages and reads ping responses.
 //!
-//! Only this task waits for the network, never RaftNode. Messages that the socket does not take are kept up to a limit
-//! and then dropped.
+//! Only this task waits on the network; RaftNode never does. Messages that the socket cannot accept
+//! are buffered up to a limit and dropped beyond it.
 //!
-//! It is a task and not an actix actor, because one loop waits for four things: commands, room in the socket, bytes from
-//! it, and time. Its commands take permits, as in a mailbox.
+//! It is a task rather than an actix actor because a single loop waits on four sources: commands,
+//! socket writability, incoming data and timers. Its commands hold permits, like mailbox requests.
 
 use std::{
     future::pending,
@@ -36,24 +36,25 @@ use crate::{
     wire::{self, Decoder, Hello, PeerFrame},
 };
 
-/// The time for connecting and the handshake.
+/// The timeout for connecting, including the handshake.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Raft messages are dropped while more bytes than this wait for the socket.
+/// Raft messages are dropped while the send buffer exceeds this size.
 const RAFT_BYTES_MAX: usize = 16 * 1024 * 1024;
-/// Other messages, for which a client may wait, are dropped while more bytes than this wait for the socket.
+/// Other messages, which a client may be waiting on, are dropped while the send buffer exceeds this
+/// size.
 const BYTES_MAX: usize = 2 * RAFT_BYTES_MAX;
 /// An empty buffer that is larger than this is freed.
 const BUFFER_KEPT: usize = 1024 * 1024;
-/// Commands that are taken at once. Their messages share one write.
+/// The number of commands dequeued at a time. Their messages share one write.
 const COMMANDS_AT_ONCE: usize = 64;
-/// The longest frame that the peer sends on this connection.
+/// The maximum size of a frame from the peer on this connection.
 const RESPONSE_BYTES_MAX: usize = 4096;
 
 /// A command to a peer's task. The task ends when the sender is dropped.
 pub(super) enum PeerCommand {
     /// Send a message. Never a snapshot.
     Send(OutboundMessage, MailboxPermit),
-    /// The peer has other URLs from now on. An open connection stays.
+    /// The peer's URLs have changed. An open connection is kept.
     Moved(Vec<String>),
 }
 
@@ -71,12 +72,12 @@ pub(super) struct PeerTask {
 
 /// Why a connection ended.
 enum DisconnectReason {
-    /// The sender of the commands was dropped.
+    /// The command sender was dropped.
     Closed,
     Failed(String),
 }
 
-/// Keeps a connection to the peer until the sender of the commands is dropped.
+/// Maintains a connection to the peer until the command sender is dropped.
 pub(super) async fn run(mut task: PeerTask, mut session: PeerSession) {
     let start = Instant::now();
     loop {
@@ -149,7 +150,7 @@ impl PeerTask {
         self.perform(effects, &mut Vec::new());
     }
 
-    /// Carries out effects; frames go to `out`. Returns whether the connection must be closed.
+    /// Executes effects, writing frames to `out`. Returns whether the connection must be closed.
     fn perform(&self, effects: Vec<PeerEffect>, out: &mut Vec<u8>) -> bool {
         let peer = || format!("{:x}", self.id);
         let mut close = false;
@@ -207,7 +208,8 @@ impl PeerTask {
                     }
                     for command in commands.drain(..) {
                         match command {
-                            // The peer moves after it is announced, so the connection is still good.
+                            // A peer moves only after the change is announced, so the connection is
+                            // still usable.
                             PeerCommand::Moved(urls) => self.urls = urls,
                             PeerCommand::Send(message, permit) => {
                                 drop(permit);
@@ -217,8 +219,8 @@ impl PeerTask {
                             }
                         }
                     }
-                    // Mostly the socket has room, and nothing else is written in this turn: one write, and one flush
-                    // for TLS.
+                    // Usually the socket is writable and nothing else is sent in this turn: one
+                    // write, plus one flush for TLS.
                     for _ in 0..2 {
                         if !out.has_work() {
                             break;
@@ -280,15 +282,15 @@ impl PeerTask {
     }
 }
 
-/// Encoded frames that wait for the socket.
+/// Encoded frames waiting to be written to the socket.
 #[derive(Default)]
 struct SendBuffer {
     bytes: Vec<u8>,
-    /// The number of bytes that are written.
+    /// The number of bytes already written.
     done: usize,
     /// A message was dropped since the buffer was last empty.
     overflowed: bool,
-    /// The socket may hold back written bytes until it is flushed, as TLS does.
+    /// The socket may buffer writes until it is flushed, as TLS does.
     needs_flush: bool,
     /// Bytes were written since the last flush.
     unflushed: bool,
@@ -303,7 +305,7 @@ impl SendBuffer {
         self.unflushed || !self.waiting().is_empty()
     }
 
-    /// Writes some of the waiting bytes and returns how many, or flushes the socket if there are none.
+    /// Writes some buffered bytes and returns the count, or flushes the socket if there are none.
     async fn write_to(&self, io: &mut (impl AsyncWrite + Unpin)) -> io::Result<usize> {
         if self.waiting().is_empty() {
             return io.flush().await.map(|()| 0);
@@ -314,7 +316,7 @@ impl SendBuffer {
         }
     }
 
-    /// Encodes a message. Returns false if there is no room for it.
+    /// Encodes a message. Returns false if the buffer is full.
     fn push(&mut self, message: OutboundMessage) -> bool {
         let is_raft = matches!(message, OutboundMessage::Raft(_));
         let max = if is_raft { RAFT_BYTES_MAX } else { BYTES_MAX };
@@ -332,7 +334,7 @@ impl SendBuffer {
         true
     }
 
-    /// Records what [`Self::write_to`] has done. Returns whether the buffer is empty.
+    /// Records the result of [`Self::write_to`]. Returns whether the buffer is empty.
     fn written(&mut self, count: usize) -> bool {
         self.unflushed = self.needs_flush && count > 0;
         self.done += count;
@@ -354,7 +356,7 @@ mod tests {
 
     use super::*;
 
-    /// TLS may hold back written bytes. They must leave even if nothing is written afterwards.
+    /// TLS may buffer writes. They must be sent even if nothing is written afterwards.
     #[actix_rt::test]
     async fn written_bytes_are_flushed() {
         let (near, mut far) = tokio::io::duplex(64);

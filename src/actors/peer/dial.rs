@@ -1,4 +1,4 @@
-//! Connects to a peer: TCP, TLS if its URL says so, and a handshake as an HTTP/1.1 upgrade.
+//! Connects to a peer: TCP, TLS if the URL requires it, and an HTTP/1.1 upgrade handshake.
 
 use std::error::Error;
 
@@ -16,13 +16,13 @@ use crate::{
     },
 };
 
-/// The longest error text that is read.
+/// The maximum number of bytes read from an error response.
 const REFUSAL_BYTES_MAX: usize = 1024;
 
 /// A connection that the peer has accepted.
 pub(super) struct Connected {
     pub(super) io: MaybeTlsStream,
-    /// Bytes that arrived together with the head of the response.
+    /// Bytes received along with the response headers.
     pub(super) read_already: Bytes,
 }
 
@@ -69,7 +69,8 @@ pub(super) async fn dial(
     Ok(Connected { io, read_already })
 }
 
-/// Returns the text of an error with its sources: the reason of a TLS refusal is below HTTP's broken connection.
+/// Formats an error with its source chain, because the reason for a TLS rejection is nested inside
+/// an HTTP connection error.
 fn text_with_sources(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

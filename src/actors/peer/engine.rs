@@ -1,19 +1,20 @@
-//! Decides when to connect to a peer, when to ping it, when a connection is broken, and what RaftNode learns of it.
+//! The peer session state machine: decides when to connect, when to ping, when a connection is
+//! considered broken, and what to report to RaftNode.
 //!
-//! Time is a duration since some start, randomness a seed.
+//! Time is a duration since an arbitrary epoch, and randomness comes from a seed.
 
 use std::time::Duration;
 
 /// The intervals and timeouts of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionTimeouts {
-    /// The first delay between two attempts to connect. It doubles with each.
+    /// The initial reconnect delay. It doubles with each attempt.
     pub retry_min: Duration,
-    /// The longest delay.
+    /// The maximum reconnect delay.
     pub retry_max: Duration,
-    /// The time between two pings.
+    /// The interval between pings.
     pub ping_interval: Duration,
-    /// A connection without a response for so long is broken.
+    /// A connection is considered broken after this long without a response.
     pub silence_max: Duration,
 }
 
@@ -36,11 +37,11 @@ impl SessionTimeouts {
 pub enum ConnectFailure {
     /// The peer could not be reached, or the connection broke.
     Unreachable(String),
-    /// The peer refuses the connection.
+    /// The peer rejected the connection.
     Refused {
         /// The HTTP status.
         status: u16,
-        /// The text of the response.
+        /// The response body.
         text: String,
     },
 }
@@ -50,13 +51,13 @@ pub enum ConnectFailure {
 pub enum PeerInput {
     /// The peer has accepted the connection.
     Connected,
-    /// An attempt to connect failed, or the connection ended.
+    /// A connection attempt failed, or the connection ended.
     Failed(ConnectFailure),
-    /// Messages were dropped: there is no connection, or too much waits for it.
+    /// Messages were dropped because there is no connection or its buffer is full.
     Dropped,
-    /// All waiting messages have been written.
+    /// All buffered messages have been written.
     Drained,
-    /// The peer has answered a ping.
+    /// The peer responded to a ping.
     Pong {
         /// The nonce of the ping.
         nonce: u64,
@@ -65,55 +66,55 @@ pub enum PeerInput {
     Tick,
 }
 
-/// What the peer's task must do.
+/// An action for the peer's task to execute.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum PeerEffect {
-    /// Tell RaftNode that messages are lost.
+    /// Report lost messages to RaftNode.
     Unreachable,
     /// Send a ping.
     Ping {
-        /// The response carries it too.
+        /// Echoed in the response.
         nonce: u64,
     },
-    /// Close the connection: the peer does not respond.
+    /// Close the connection because the peer is unresponsive.
     Close,
-    /// Record that the peer responds from now on, or no longer.
+    /// Record that the peer has become responsive or unresponsive.
     Active(bool),
-    /// Record the round trip of a ping.
+    /// Record the round-trip time of a ping.
     RoundTrip(Duration),
     /// Log a failure that differs from the last one.
     Warn(ConnectFailure),
-    /// Stop the process: the peer says that this member was removed.
+    /// Stop the process: the peer reports that this member was removed.
     RefusedAsRemoved,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Connection {
-    /// There is none. The next attempt is due at `dial_at`.
+    /// Disconnected. The next attempt is due at `dial_at`.
     Down { dial_at: Duration },
-    /// The peer responded last at `heard`.
+    /// Connected. The peer last responded at `heard`.
     Up { heard: Duration, ping_at: Duration },
 }
 
-/// The session with one peer, over all its connections.
+/// The session with one peer, across reconnects.
 #[derive(Debug)]
 pub struct PeerSession {
     timeouts: SessionTimeouts,
     random: u64,
     connection: Connection,
-    /// Attempts to connect since the peer responded last.
+    /// Connection attempts since the peer last responded.
     attempts: u32,
-    /// RaftNode knows that messages are being lost.
+    /// Message loss has been reported to RaftNode.
     is_loss_reported: bool,
-    /// The failure that was logged last.
+    /// The most recently logged failure.
     reason: Option<ConnectFailure>,
-    /// The nonce of the ping that has no response yet, and when it was sent.
+    /// The nonce and send time of the outstanding ping.
     ping: Option<(u64, Duration)>,
     nonce: u64,
 }
 
 impl PeerSession {
-    /// Creates a session without a connection. The first attempt is due at once.
+    /// Creates a disconnected session. The first attempt is due immediately.
     pub fn new(timeouts: SessionTimeouts, seed: u64) -> PeerSession {
         PeerSession {
             timeouts,
@@ -135,12 +136,13 @@ impl PeerSession {
         }
     }
 
-    /// Returns which of the peer's `count` URLs is next. Each is tried in turn.
+    /// Returns which of the peer's `count` URLs to try next, in round-robin order.
     pub fn next_url(&self, count: usize) -> usize {
         self.attempts as usize % count.max(1)
     }
 
-    /// Makes the next attempt due at once: the peer has other URLs now, or has connected here.
+    /// Makes the next attempt due immediately, because the peer's URLs changed or it connected to
+    /// this member.
     pub fn retry_now(&mut self, now: Duration) {
         self.attempts = 0;
         if let Connection::Down { dial_at } = &mut self.connection {
@@ -168,7 +170,8 @@ impl PeerSession {
                     return Vec::new(); // an old one, or made up
                 };
                 self.connection = Connection::Up { heard: now, ping_at };
-                // Only now, so that a peer that takes streams and drops them is not dialled in a rush.
+                // Reset only here, so that a peer that accepts streams and then drops them still
+                // gets backoff.
                 self.attempts = 0;
                 self.reason = None;
                 vec![PeerEffect::Active(true), PeerEffect::RoundTrip(now.saturating_sub(sent))]
@@ -224,8 +227,9 @@ impl PeerSession {
         (!std::mem::replace(&mut self.is_loss_reported, true)).then_some(PeerEffect::Unreachable)
     }
 
-    /// Returns the delay before the next attempt: between half of the step and all of it, so that members that lost each
-    /// other at the same time do not dial at the same time. A peer that refuses gets the longest.
+    /// Returns the delay before the next attempt, jittered to between half and all of the backoff
+    /// step so that members that disconnected together do not redial in lockstep. A rejection gets
+    /// the maximum delay.
     fn retry_delay(&mut self, failure: &ConnectFailure) -> Duration {
         let step = match failure {
             // 503: the peer is still bootstrapping.
@@ -239,7 +243,7 @@ impl PeerSession {
         half + half.mul_f64(self.fraction())
     }
 
-    /// Returns a random number from 0 to 1, by SplitMix64.
+    /// Returns a random number between 0 and 1, using SplitMix64.
     fn fraction(&mut self) -> f64 {
         self.random = self.random.wrapping_add(0x9e37_79b9_7f4a_7c15);
         let mut z = self.random;

@@ -1,7 +1,7 @@
-//! Connections to the other members: each has a task that sends what RaftNode has for that member.
+//! Connections to the other members, with one task per peer to send RaftNode's messages.
 //!
-//! Delivery is not guaranteed, for Raft sends again. When a peer cannot be reached, or too much waits for it, messages
-//! are dropped and RaftNode learns of it. RaftNode never waits.
+//! Delivery is best effort because Raft retransmits. If a peer is unreachable or its queue is full,
+//! messages are dropped and RaftNode is notified. RaftNode never blocks.
 
 mod actor;
 mod dial;
@@ -27,15 +27,15 @@ pub enum OutboundMessage {
     Raft(Vec<Message>),
     /// Proposals, for the leader.
     Forward(Forward),
-    /// Proposals of the peer that the leader rejects.
+    /// Proposals from the peer that the leader rejected.
     Refusal(ForwardRejected),
     /// The hash of this member's state, for the leader.
     StateHash(StateHash),
-    /// Requests about leases, for the leader.
+    /// Lease requests for the leader.
     LeaseRequests(LeaseRequestBatch),
-    /// Responses to the peer's requests about leases.
+    /// Responses to the peer's lease requests.
     LeaseResponses(LeaseResponseBatch),
-    /// A message with the metadata of a snapshot. The snapshot's file goes first;
+    /// A message with snapshot metadata. The snapshot file is sent first;
     /// [`super::raft_node::actor::SnapshotSent`] reports whether both arrived.
     Snapshot(Message),
 }
@@ -51,11 +51,13 @@ pub enum UploadOutcome {
     Invalid(Index),
 }
 
-/// Bytes of messages that wait in each direction, for all peers together, at most. Later ones are dropped.
+/// The maximum bytes of queued messages per direction, across all peers. Further messages are
+/// dropped.
 pub const WAITING_BYTES_MAX: usize = 64 << 20;
 
 impl OutboundMessage {
-    /// Returns the message as it goes to the peer's stream; `None` for a snapshot, which has a connection of its own.
+    /// Converts the message to a frame for the peer's stream. Returns `None` for a snapshot, which
+    /// uses a separate connection.
     pub fn into_frame(self) -> Option<PeerFrame> {
         Some(match self {
             OutboundMessage::Raft(messages) => PeerFrame::Raft(messages),
@@ -68,7 +70,7 @@ impl OutboundMessage {
         })
     }
 
-    /// Returns about how many bytes of memory the message takes.
+    /// Returns the approximate size in memory, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             OutboundMessage::Raft(messages) => messages.iter().map(message_bytes).sum(),
@@ -84,7 +86,7 @@ impl OutboundMessage {
 }
 
 impl InboundMessage {
-    /// Returns about how many bytes of memory the message takes.
+    /// Returns the approximate size in memory, in bytes.
     pub fn bytes(&self) -> usize {
         match self {
             InboundMessage::Raft(messages) => messages.iter().map(message_bytes).sum(),
@@ -112,22 +114,22 @@ pub enum InboundMessage {
     Raft(Vec<Message>),
     /// Proposals, for this member as the leader.
     Forward(CheckedForward),
-    /// Proposals of this member that the leader rejects.
+    /// Proposals from this member that the leader rejected.
     Refusal(ForwardRejected),
     /// The hash of the peer's state.
     StateHash(StateHash),
 }
 
-/// The peers, as RaftNode sees them. No method blocks.
+/// RaftNode's interface to its peers. No method blocks.
 pub trait Network: Send {
     /// Sends a message, or drops it.
     fn send(&mut self, to: MemberId, message: OutboundMessage);
 
-    /// Connects to a member that has connected here although this one does not know it (yet). The connection stays until
-    /// the membership says that the member was removed.
+    /// Connects back to a member that is not (yet) known here. The connection is kept until the
+    /// membership lists that member as removed.
     fn contact(&mut self, id: MemberId, urls: Vec<String>);
 
-    /// Connects to new members and disconnects from those that are gone.
+    /// Connects to new members and disconnects from removed ones.
     fn members(&mut self, membership: &Membership);
 }
 

@@ -1,4 +1,4 @@
-//! All peers of a member: the [`Network`] of RaftNode. Starts a task for each, and gives it its messages.
+//! RaftNode's [`Network`] implementation. Starts a task for each peer and routes messages to it.
 
 use std::{
     collections::BTreeMap,
@@ -30,23 +30,24 @@ use crate::{
 /// other end of the channel is dropped.
 pub type SendSnapshot = Box<dyn Fn(MemberId, Vec<String>, Message, oneshot::Receiver<()>) + Send>;
 
-/// What the peers use.
+/// The dependencies of the peer tasks.
 pub struct PeersDeps {
     /// Runs their tasks.
     pub arbiter: ArbiterHandle,
     /// This member's identity, and where the status of the peers is published.
     pub published: Arc<PublishedState>,
-    /// Bounds the messages that wait for all tasks.
+    /// Limits the queued messages across all tasks.
     pub mailbox_limiter: Arc<MailboxLimiter>,
     /// The timeouts of their sessions.
     pub timeouts: SessionTimeouts,
     /// Opens connections.
     pub dialer: Arc<Dialer>,
-    /// Seeds the delays between attempts to connect.
+    /// Seeds the reconnect jitter.
     pub seed: u64,
     /// Called when a peer could not be reached, or messages to it were dropped. Must not block.
     pub unreachable: Arc<dyn Fn(MemberId) + Send + Sync>,
-    /// Called when a peer says that this member was removed from the cluster. The process must stop.
+    /// Called when a peer reports that this member was removed from the cluster. The process must
+    /// stop.
     pub refused_as_removed: Arc<dyn Fn(MemberId) + Send + Sync>,
     /// Uploads a snapshot in the background, and tells RaftNode whether it arrived.
     pub send_snapshot: SendSnapshot,
@@ -63,15 +64,15 @@ struct Peer {
     urls: Vec<String>,
     commands: UnboundedSender<PeerCommand>,
     status: Arc<PeerStatus>,
-    /// RaftNode knows that messages are dropped because too many wait.
+    /// Drops caused by a full queue have been reported to RaftNode.
     is_full_reported: bool,
-    /// It has connected here, but is no member as far as this one knows.
+    /// The peer connected to this member but is not in the local membership.
     is_unknown: bool,
-    /// Uploads of snapshots to it. Dropping them cancels them.
+    /// Snapshot uploads to the peer. Dropping a sender cancels its upload.
     uploads: Vec<oneshot::Sender<()>>,
 }
 
-/// Peers that are no members as far as this one knows, at most.
+/// The maximum number of peers that are not in the local membership.
 const UNKNOWN_PEERS_MAX: usize = 8;
 
 impl Peers {
@@ -104,7 +105,7 @@ impl Peers {
             refused_as_removed: Box::new(move |id| removed(id)),
         };
         let session = PeerSession::new(self.deps.timeouts, self.deps.seed ^ id.0);
-        // Fails only when the arbiter has stopped, and then the process is stopping.
+        // Fails only if the arbiter has stopped, in which case the process is shutting down.
         _ = self.deps.arbiter.spawn(actor::run(task, session));
         Peer {
             urls,
@@ -142,7 +143,7 @@ impl Network for Peers {
             return;
         };
         peer.is_full_reported = false;
-        // The task ends only when this end is dropped, or with its arbiter.
+        // The task exits only when this sender is dropped or its arbiter stops.
         _ = peer.commands.send(PeerCommand::Send(message, permit));
     }
 

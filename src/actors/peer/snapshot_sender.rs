@@ -1,7 +1,9 @@
-//! Uploads snapshots to peers: asks how much of the file is there, sends the rest, and then the Raft message.
+//! Uploads snapshots to peers: queries how much of the file the peer has, then sends the remainder
+//! followed by the Raft message.
 //!
-//! The outcome is reported once for each upload, whatever happens. An upload holds one chunk of the file in memory. The
-//! file stays open over all attempts, because retention may remove its name meanwhile. It is read on the blocking pool.
+//! The outcome of every upload is reported exactly once. An upload holds one chunk of the file in
+//! memory. The file stays open across retries because retention may unlink it in the meantime.
+//! Reads run on the blocking pool.
 
 use std::{
     future::Future,
@@ -46,17 +48,17 @@ use crate::{
 /// The limits of an upload.
 #[derive(Clone, Copy, Debug)]
 pub struct UploadConfig {
-    /// The upload fails after so many attempts in a row that made no progress.
+    /// The upload fails after this many consecutive attempts without progress.
     pub attempts: u32,
     /// The delay between two attempts.
     pub retry_delay: Duration,
     /// The timeout for connecting, for a response, and between two chunks.
     pub stall_timeout: Duration,
-    /// The time for the whole upload, in which the peer also loads the state.
+    /// The timeout for the entire upload, including the time the peer takes to load the state.
     pub deadline: Duration,
     /// The rate limit; `None` for no limit.
     pub bytes_per_second: Option<u64>,
-    /// Bytes of the file in one chunk, at most [`CHUNK_BYTES_MAX`].
+    /// The chunk size in bytes, at most [`CHUNK_BYTES_MAX`].
     pub chunk_bytes: usize,
 }
 
@@ -73,13 +75,13 @@ impl Default for UploadConfig {
     }
 }
 
-/// What uploads use.
+/// The dependencies of snapshot uploads.
 pub struct SnapshotSenderDeps {
-    /// The folder of the snapshots.
+    /// The snapshot directory.
     pub dir: SnapshotDir,
     /// Opens connections.
     pub dialer: Arc<Dialer>,
-    /// Returns the headers with which this member introduces itself to a peer.
+    /// Returns the handshake headers for a peer.
     pub hello: Box<dyn Fn(MemberId) -> Hello + Send + Sync>,
     /// Called once for each [`SnapshotSender::send`] with the peer, and whether it has the snapshot.
     pub sent: Box<dyn Fn(MemberId, UploadOutcome) + Send + Sync>,
@@ -91,7 +93,7 @@ pub struct SnapshotSenderDeps {
     pub bytes_read: AtomicU64,
 }
 
-/// Uploads snapshots to peers. Clones share everything.
+/// Uploads snapshots to peers. Clones share their state.
 #[derive(Clone)]
 pub struct SnapshotSender(Arc<SnapshotSenderDeps>);
 
@@ -103,7 +105,7 @@ struct UploadGuard {
 }
 
 impl UploadGuard {
-    /// A method, so that the task captures the whole guard and not a copy of the field.
+    /// This is a method so that the task captures the whole guard rather than a copy of the field.
     fn set_outcome(&mut self, outcome: UploadOutcome) {
         self.outcome = outcome;
     }
@@ -144,7 +146,7 @@ impl SendError {
         match self {
             SendError::Io(_) | SendError::Http(_) | SendError::Silence => true,
             SendError::Refused { status, .. } => {
-                // The file was damaged on the way, or another upload is in progress.
+                // The file was corrupted in transit, or another upload is in progress.
                 *status == StatusCode::BAD_REQUEST
                     || *status == StatusCode::CONFLICT
                     || *status == StatusCode::SERVICE_UNAVAILABLE
@@ -169,7 +171,8 @@ impl SnapshotSender {
         &self.0
     }
 
-    /// Starts to upload the snapshot that `message` names, and then the message. Must be called within a tokio runtime.
+    /// Starts uploading the snapshot that `message` refers to, followed by the message. Must be
+    /// called within a tokio runtime.
     pub fn send(
         &self,
         to: MemberId,
@@ -208,7 +211,7 @@ impl SnapshotSender {
     }
 }
 
-/// Tries to upload a snapshot, at one URL after the other.
+/// Uploads a snapshot, trying each URL in turn.
 async fn send(
     deps: &Arc<SnapshotSenderDeps>,
     to: MemberId,
@@ -276,7 +279,7 @@ impl UploadFile {
         .await
     }
 
-    /// Returns the frame of the chunk at `offset`, and the bytes in it.
+    /// Returns the frame for the chunk at `offset`, and the chunk's length.
     async fn chunk(self, offset: u64, bytes: usize) -> Result<(Vec<u8>, u64), SendError> {
         blocking(move || {
             let wanted = (self.len - offset).min(bytes.min(CHUNK_BYTES_MAX) as u64) as usize;
@@ -301,7 +304,7 @@ async fn blocking<T: Send + 'static>(
 
 type RequestBody = UnsyncBoxBody<Bytes, io::Error>;
 
-/// One attempt to upload a file, with connections of its own.
+/// A single upload attempt, which opens its own connections.
 struct Attempt<'a> {
     deps: &'a Arc<SnapshotSenderDeps>,
     file: &'a UploadFile,
@@ -311,7 +314,8 @@ struct Attempt<'a> {
 }
 
 impl Attempt<'_> {
-    /// Runs the attempt. An error comes with whether the peer had more of the file than ever before.
+    /// Runs the attempt. An error includes whether the peer got further than in any earlier
+    /// attempt.
     async fn run(&self, furthest: &mut u64) -> Result<(), (SendError, bool)> {
         let received = self.received_bytes().await.map_err(|error| (error, false))?;
         let Some(offset) = received else { return Ok(()) };
@@ -320,7 +324,8 @@ impl Attempt<'_> {
         self.send_rest(offset).await.map_err(|error| (error, has_progressed))
     }
 
-    /// Asks how many bytes of the file the peer has; `None` if it has applied the snapshot already.
+    /// Queries how many bytes of the file the peer has; `None` if it has already applied the
+    /// snapshot.
     async fn received_bytes(&self) -> Result<Option<u64>, SendError> {
         let empty = Empty::new().map_err(|never| match never {}).boxed_unsync();
         let request = self.request(Method::GET, None, empty)?;
@@ -387,8 +392,8 @@ impl Attempt<'_> {
         Ok(response)
     }
 
-    /// Returns the file from `offset` on in chunks, each read when the one before is being sent, and then the message.
-    /// `polled` counts the requested chunks.
+    /// Streams the file in chunks from `offset`, followed by the message. Each chunk is read while
+    /// the previous one is being sent. `polled` counts the requested chunks.
     fn frames(
         &self,
         offset: u64,
@@ -429,10 +434,11 @@ impl Attempt<'_> {
     }
 }
 
-/// Marks a body that is sent completely. The peer may take any time now to sync and load the file.
+/// Marks the body as fully sent. The stall timeout no longer applies while the peer syncs and loads
+/// the file.
 const DONE: u64 = u64::MAX;
 
-/// Fails when the connection does not take the next chunk of the body within `stall_timeout`.
+/// Fails if the connection does not accept the next body chunk within `stall_timeout`.
 async fn fail_if_stalled<T>(
     exchange: impl Future<Output = Result<T, SendError>>,
     polled: &AtomicU64,

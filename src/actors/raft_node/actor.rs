@@ -1,4 +1,5 @@
-//! The actor around RaftNode's driver: owns the mailbox and the ways to WalWriter, the Store and the peers.
+//! The RaftNode actor: wraps the driver and owns the mailbox and the handles to WalWriter, the
+//! Store and the peers.
 
 mod messages;
 
@@ -40,7 +41,7 @@ use crate::{
 /// The size of a chunk of entries that is read back from the WAL.
 const WAL_CHUNK_BYTES: usize = 4 << 20;
 
-/// The ways from RaftNode to other parts of the member.
+/// RaftNode's handles to the other parts of the member.
 pub struct RaftNodeDeps {
     /// Applies committed entries.
     pub store: Addr<Store>,
@@ -48,9 +49,9 @@ pub struct RaftNodeDeps {
     pub wal_writer: WakingSender<Append>,
     /// Sends messages to the peers.
     pub network: Box<dyn Network>,
-    /// Orders a snapshot at or after this index; [`SnapshotTaken`] follows. Must not block.
+    /// Requests a snapshot at or after this index; [`SnapshotTaken`] follows. Must not block.
     pub request_snapshot: Box<dyn Fn(Index) + Send>,
-    /// Orders the verification of the snapshot at this index. Must not block.
+    /// Requests verification of the snapshot at this index. Must not block.
     pub verify_snapshot: Box<dyn Fn(Index) + Send>,
     /// Reads entries back from the WAL.
     pub wal_reader: WalReader,
@@ -58,18 +59,18 @@ pub struct RaftNodeDeps {
     pub removed: Box<dyn Fn() + Send>,
 }
 
-/// Owns the member's part in Raft; see [`super`].
+/// Runs the Raft protocol for this member; see [`super`].
 pub struct RaftNode {
     driver: RaftDriver,
     deps: RaftNodeDeps,
-    /// The position in the WAL of each follower that has been supplied from there.
+    /// The WAL read position of each follower that has been served from the WAL.
     wal_readers: BTreeMap<MemberId, WalReader>,
-    /// Answered when the actor has stopped.
+    /// Completed when the actor has stopped.
     stopping: Option<ReplySender<()>>,
 }
 
 impl RaftNode {
-    /// Creates an actor, which is not started yet.
+    /// Creates the actor without starting it.
     pub fn new(driver: RaftDriver, deps: RaftNodeDeps) -> Self {
         RaftNode { driver, deps, wal_readers: BTreeMap::new(), stopping: None }
     }
@@ -102,8 +103,8 @@ impl RaftOutput for ActorOutput<'_> {
     }
 
     fn append(&mut self, batch: Append) {
-        // The channel has room for each permit, and WalWriter outlives this actor unless it has failed. Then the
-        // process is ending.
+        // The channel has a slot for every permit, and WalWriter outlives this actor unless it has
+        // failed, in which case the process is exiting.
         if self.deps.wal_writer.try_send(batch).is_err() {
             tracing::error!("the WAL writer has gone; nothing more can be acknowledged");
             std::process::abort();
@@ -202,7 +203,7 @@ impl Actor for RaftNode {
     }
 }
 
-/// Ends a turn. The actor sends it to itself; it arrives once the mailbox is empty.
+/// Ends a turn. The actor sends this to itself, and it arrives once the mailbox is empty.
 #[derive(Message)]
 #[rtype(result = "()")]
 struct EndTurn;

@@ -1,6 +1,7 @@
-//! Converts membership changes to configuration changes of the `raft` crate.
+//! Converts membership changes to the `raft` crate's configuration changes.
 //!
-//! They are made from Callboard's own commands, so that no bytes of a peer reach the crate's protobuf parser.
+//! They are built from Callboard's own commands, so that no peer data reaches the crate's protobuf
+//! parser.
 
 use bytes::Bytes;
 use protobuf::Message as _;
@@ -43,13 +44,13 @@ pub(super) fn conf_change(change: &MemberChange) -> Option<ConfChangeV2> {
     Some(conf_change)
 }
 
-/// Returns a log entry for a proposal. A membership change becomes a configuration change, of which the crate allows one
-/// at a time. It takes effect when [`super::engine`] applies it.
+/// Returns the log entry for a proposal. A membership change becomes a configuration change; the
+/// crate allows only one at a time. It takes effect when [`super::engine`] applies it.
 pub fn entry_of(proposal: Bytes, members: bool) -> Entry {
     if !members {
         return Entry { data: proposal, ..Entry::default() };
     }
-    // The crate requires a change, so one of URLs alone changes a member that does not exist.
+    // The crate requires a change, so a URL-only update targets a nonexistent member.
     let conf_change = membership_change(&proposal).as_ref().and_then(conf_change);
     let conf_change = conf_change.unwrap_or_else(|| {
         let mut no_change = ConfChangeV2::default();

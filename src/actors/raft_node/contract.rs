@@ -1,4 +1,4 @@
-//! The inputs and effects of RaftNode's engine, and the state from which it starts.
+//! The inputs, effects and initial state of RaftNode's engine.
 
 use std::sync::Arc;
 
@@ -20,38 +20,40 @@ use crate::{
 /// An event that the engine handles.
 #[derive(Debug)]
 pub enum RaftInput {
-    /// Commit a proposal, here or through the leader. Without a leader it waits.
+    /// Commit a proposal, locally or through the leader. It is queued while there is no leader.
     Propose {
-        /// Greater than all earlier ids of this member. An [`RaftEffect::Refuse`] names it.
+        /// Greater than all of this member's earlier IDs. [`RaftEffect::Refuse`] refers to it.
         id: ProposalId,
         /// An encoded [`crate::command::Proposal`] with this id and this member.
         data: Bytes,
         /// Whether its command is [`crate::command::Command::Members`], which needs a configuration-change entry.
         members: bool,
     },
-    /// Find a read index.
+    /// Obtain a read index.
     Read {
-        /// [`RaftEffect::ReadReady`] and [`RaftEffect::ReadFailed`] name it.
+        /// [`RaftEffect::ReadReady`] and [`RaftEffect::ReadFailed`] refer to this ID.
         id: ReadId,
     },
-    /// A message from a peer that passed [`crate::wire::check`]. One with a snapshot comes as [`RaftInput::Snapshot`].
+    /// A peer message that passed [`crate::wire::check`]. Snapshots arrive as
+    /// [`RaftInput::Snapshot`] instead.
     Step(Message),
-    /// A [`raft::eraftpb::MessageType::MsgSnapshot`] from a peer, after the snapshot's file is durable here and was read.
+    /// A [`raft::eraftpb::MessageType::MsgSnapshot`] from a peer, after the snapshot file has been
+    /// persisted and loaded.
     Snapshot {
-        /// The message, with metadata alone.
+        /// The message, which contains only metadata.
         message: Message,
         /// The membership in the snapshot's state.
         membership: Arc<Membership>,
     },
-    /// Proposals from a peer that takes this member for the leader.
+    /// Proposals from a peer that believes this member is the leader.
     Forwarded(CheckedForward),
     /// The leader has rejected proposals that this member forwarded.
     Refused(ForwardRejected),
     /// A peer could not be reached, or messages to it were dropped.
     Unreachable(MemberId),
-    /// A snapshot is on disk here that may be sent to peers.
+    /// A local snapshot is on disk and may be sent to peers.
     SnapshotTaken(SnapshotMetadata),
-    /// The upload of a snapshot to a peer has ended. Comes once for each
+    /// A snapshot upload has finished. Occurs once for each
     /// [`raft::eraftpb::MessageType::MsgSnapshot`] in [`RaftEffect::Send`].
     SnapshotSent {
         /// The peer.
@@ -68,12 +70,12 @@ pub enum RaftInput {
     },
     /// A peer has advertised its version.
     PeerVersion(MemberId, Version),
-    /// Transfer the leadership to this voter, or to the one that is furthest along. Does nothing if this member does not
-    /// lead or no other can.
+    /// Transfer leadership to this voter, or to the most up-to-date one. Does nothing if this
+    /// member is not the leader or no other member is eligible.
     Transfer(Option<MemberId>),
     /// A heartbeat interval has passed.
     Tick,
-    /// A batch and all before it are on disk.
+    /// A batch and all earlier ones are on disk.
     Persisted {
         /// The number of the [`RaftEffect::Append`].
         number: u64,
@@ -89,11 +91,12 @@ pub enum RaftInput {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReadId(pub u64);
 
-/// What the driver must do, in the order of the list.
+/// An action for the driver to execute. Effects must be executed in order.
 #[derive(Debug, PartialEq)]
 pub enum RaftEffect {
-    /// Send messages to the peers that they name. Any of them may be lost. A
-    /// [`raft::eraftpb::MessageType::MsgSnapshot`] carries metadata alone: the snapshot's file must be uploaded first.
+    /// Send messages to their recipients. Any of them may be lost. A
+    /// [`raft::eraftpb::MessageType::MsgSnapshot`] carries only metadata, so the snapshot file must
+    /// be uploaded first.
     Send(Vec<Message>),
     /// Send proposals to the leader. They may be lost.
     Forward {
@@ -127,12 +130,12 @@ pub enum RaftEffect {
     },
     /// Apply committed entries. [`RaftInput::Applied`] follows.
     Apply(Vec<Entry>),
-    /// Tell the caller that its proposal failed. After [`ProposeError::TimedOut`] it may still be applied, after all other
-    /// errors it will never be.
+    /// Report a failed proposal to its caller. After [`ProposeError::TimedOut`] it may still be
+    /// applied; after any other error it never will be.
     Refuse(ProposalId, ProposeError),
     /// Tell the callers that the published state is fresh enough for their reads.
     ReadReady(Vec<ReadId>, Index),
-    /// Tell the callers that no read index was found.
+    /// Tell the callers that no read index could be obtained.
     ReadFailed(Vec<ReadId>, ReadError),
     /// Take a snapshot at or after this index, which a peer needs. [`RaftInput::SnapshotTaken`] follows. Repeated until
     /// then.
@@ -144,25 +147,26 @@ pub enum RaftEffect {
     ReadWal {
         /// The follower that needs the entries.
         peer: MemberId,
-        /// The entries, of which the chunk is the beginning.
+        /// The requested entries. The chunk is a prefix of this range.
         range: EntryRange,
     },
-    /// Report that this member takes part in elections without knowing, or having caught up with,
-    /// this voter's log. That is unsafe only if its own disk was rolled back.
+    /// Report that this member now participates in elections without knowing, or having caught up
+    /// with, this voter's log. This is unsafe only if its own disk was rolled back.
     StoppedWaitingFor(MemberId),
-    /// Connect to the members as of the last committed entry. Comes with each change.
+    /// Connect to the members as of the last committed entry. Emitted on every change.
     Membership(Arc<Membership>),
     /// Propose to promote a learner that has caught up. Repeated until it is promoted.
     Promote(MemberId),
-    /// Report that there is no leader and this member cannot become one: its log lacks an entry that is known to be
-    /// committed. Comes once, after some election timeouts.
+    /// Report that there is no leader and this member cannot become one, because its log lacks an
+    /// entry known to be committed. Emitted once, after several election timeouts.
     LacksCommitted {
         /// The end of the log.
         last: Index,
         /// The last entry that is known to be committed.
         committed: Index,
     },
-    /// Report that the leader's log contradicts the committed log of this member, which cannot follow it. Comes once.
+    /// Report that this member cannot follow the leader, whose log conflicts with locally committed
+    /// entries. Emitted once.
     Contradicts {
         /// The leader.
         leader: MemberId,
@@ -173,7 +177,7 @@ pub enum RaftEffect {
     Removed,
 }
 
-/// The state and the settings with which an engine starts.
+/// The engine's initial state and configuration.
 #[derive(Debug)]
 pub struct RaftStartState {
     /// This member.
@@ -184,15 +188,15 @@ pub struct RaftStartState {
     pub pre_vote: bool,
     /// Whether a leader promotes learners that have caught up.
     pub promote_learners: bool,
-    /// Ticks after which a proposal that is not applied fails.
+    /// The number of ticks after which an unapplied proposal fails.
     pub proposal_ticks: u64,
-    /// Bytes of proposals that may be in the log without being committed.
+    /// The maximum bytes of uncommitted proposals in the log.
     pub uncommitted_bytes_max: u64,
-    /// Applied entries that stay in memory for slow peers.
+    /// The number of applied entries kept in memory for slow peers.
     pub catch_up_entries: u64,
-    /// Whether as many applied entries as memory allows stay there, for BackupWriter.
+    /// Whether to keep as many applied entries as memory allows, for BackupWriter.
     pub keeps_log: bool,
-    /// Determines the election timeouts. Must differ between starts, so that their read rounds differ.
+    /// Seeds the election timeouts. Must differ across restarts, so that read rounds are unique.
     pub seed: u64,
     /// The last applied entry.
     pub applied: Index,
@@ -202,6 +206,6 @@ pub struct RaftStartState {
     pub hard_state: HardState,
     /// The membership as of `applied`. Empty for a member that joins.
     pub membership: Arc<Membership>,
-    /// The log after `before`. The applied part of it is for slow peers.
+    /// The log after `before`. The applied part is kept for slow peers.
     pub entries: Vec<Entry>,
 }

@@ -1,7 +1,9 @@
-//! Drives RaftNode's engine: ends turns, encodes proposals, keeps the callers that wait, and carries out effects.
+//! Drives RaftNode's engine: ends turns, encodes proposals, tracks waiting callers and executes
+//! effects.
 //!
-//! The actor and the simulator both use this driver, so whatever decides lives here or in the engine. What differs
-//! between them is [`RaftOutput`]: where the log, the Store and the peers are, and the wall clock.
+//! The actor and the simulator share this driver, so all decision logic belongs here or in the
+//! engine. They differ only in [`RaftOutput`], which provides the log, the Store, the peers and the
+//! wall clock.
 
 use std::{
     collections::BTreeMap,
@@ -41,16 +43,16 @@ use crate::{
     wire::StateHash,
 };
 
-/// The inputs after which a turn ends early, so that a flood delays no caller for long.
+/// A turn ends early after this many inputs, so that a flood cannot delay callers for long.
 const TURN_INPUTS_MAX: usize = 512;
-/// A turn ends early after so many bytes of proposals.
+/// A turn ends early after this many bytes of proposals.
 const TURN_BYTES_MAX: usize = 1024 * 1024;
-/// The WAL that is retained for followers may reach this multiple of the state's size.
+/// The limit on WAL retained for followers, as a multiple of the state's size.
 const WAL_RETENTION_PER_STATE: u64 = 4;
-/// The memory that is kept for encoding proposals.
+/// The maximum retained size of the proposal encoding buffer.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
 
-/// Carries out what the driver decides. No method may block.
+/// Executes the driver's side effects. No method may block.
 pub trait RaftOutput {
     /// Returns the time for new proposals.
     fn wall_clock(&self) -> UnixNanos;
@@ -58,14 +60,14 @@ pub trait RaftOutput {
     /// Calls [`RaftDriver::end_turn`] once the mailbox is empty, so that a burst of messages shares one batch.
     fn schedule_end_turn(&mut self);
 
-    /// Gives a batch to WalWriter. [`RaftInput::Persisted`] follows.
+    /// Sends a batch to WalWriter. [`RaftInput::Persisted`] follows.
     fn append(&mut self, batch: Append);
 
-    /// Gives committed entries to the Store, with the callers whose proposals are in this batch or a later one.
-    /// [`RaftInput::Applied`] follows.
+    /// Sends committed entries to the Store, with the callers whose proposals are in this batch or
+    /// a later one. [`RaftInput::Applied`] follows.
     fn apply(&mut self, entries: Vec<Committed>, callers: AscendingMap<ProposalId, ProposeReply>);
 
-    /// Reports to the Store that a proposal failed. The Store has its caller.
+    /// Reports a failed proposal to the Store, which holds its caller.
     fn fail_proposal(&mut self, id: ProposalId, error: ProposeError);
 
     /// Replaces the Store's state with that of a peer's snapshot. [`RaftInput::Applied`] follows.
@@ -77,10 +79,11 @@ pub trait RaftOutput {
     /// Connects to new members and disconnects from removed ones.
     fn set_members(&mut self, membership: &Membership);
 
-    /// Orders a snapshot at or after this index, for a peer. [`RaftInput::SnapshotTaken`] follows.
+    /// Requests a snapshot at or after this index, for a peer. [`RaftInput::SnapshotTaken`]
+    /// follows.
     fn request_snapshot(&mut self, index: Index);
 
-    /// Orders the verification of the snapshot at this index.
+    /// Requests verification of the snapshot at this index.
     fn verify_snapshot(&mut self, index: Index);
 
     /// Reads the beginning of `range` from the WAL for a peer. [`RaftInput::WalRead`] follows.
@@ -103,19 +106,19 @@ pub trait RaftOutput {
 pub struct RaftDriverConfig {
     /// Where term, commit index and leader are published.
     pub published: Arc<PublishedState>,
-    /// Bounds the batches that WalWriter has not taken yet.
+    /// Limits the batches queued for WalWriter.
     pub wal_limiter: Arc<MailboxLimiter>,
-    /// Tells whether the disk is full.
+    /// Reports whether the disk is full.
     pub wal_status: Arc<WalStatus>,
-    /// Compares the members' states where this member leads.
+    /// Compares the members' states while this member is the leader.
     pub corruption_checker: CorruptionChecker,
-    /// The size of the largest encoded proposal.
+    /// The maximum size of an encoded proposal.
     pub proposal_bytes_max: usize,
-    /// The first proposal id. No earlier start of this member may have used it or a later one.
+    /// The first proposal ID. No earlier run of this member may have used this or any later ID.
     pub first_proposal: ProposalId,
 }
 
-/// RaftNode without its mailbox; see the head of the module.
+/// The mailbox-independent part of RaftNode; see the module documentation.
 pub struct RaftDriver {
     engine: RaftEngine,
     config: RaftDriverConfig,
@@ -126,14 +129,15 @@ pub struct RaftDriver {
     reading: AscendingMap<ReadId, ReplySender<Result<Index, ReadError>>>,
     turn_inputs: usize,
     turn_bytes: usize,
-    /// The time for all proposals of the turn, once there is one.
+    /// The timestamp shared by all proposals of the turn, set by the first one.
     turn_time: Option<UnixNanos>,
     is_turn_scheduled: bool,
     /// False once the member is stopping.
     is_accepting: bool,
-    /// Answered when all accepted proposals are applied.
+    /// Completed when all accepted proposals have been applied.
     stopping: Option<ReplySender<()>>,
-    /// Proposals are encoded here and then copied, because a buffer of their own would have to grow several times.
+    /// Proposals are encoded here and then copied, because a fresh buffer would be reallocated
+    /// several times.
     buffer: Vec<u8>,
     /// Raft messages of this turn.
     outbox: BTreeMap<MemberId, Vec<eraftpb::Message>>,
@@ -178,7 +182,7 @@ impl RaftDriver {
         self.engine.read_log(from, to, bytes_max)
     }
 
-    /// Connects to the peers and carries out the effects of the engine's start.
+    /// Connects to the peers and executes the engine's startup effects.
     pub fn start(&mut self, output: &mut impl RaftOutput) {
         output.set_members(self.engine.membership());
         self.end_turn(output);
@@ -195,7 +199,7 @@ impl RaftDriver {
         }
     }
 
-    /// Ends the turn, as [`RaftOutput::schedule_end_turn`] has scheduled.
+    /// Ends the turn scheduled by [`RaftOutput::schedule_end_turn`].
     pub fn scheduled_end_turn(&mut self, output: &mut impl RaftOutput) {
         self.is_turn_scheduled = false;
         self.end_turn(output);
@@ -212,7 +216,7 @@ impl RaftDriver {
         }
     }
 
-    /// Carries out effects until the engine has no more, or WalWriter no room.
+    /// Executes effects until the engine has none left or WalWriter's queue is full.
     fn carry_out(&mut self, output: &mut impl RaftOutput) {
         loop {
             let effects = self.engine.end_turn(!self.config.wal_limiter.is_full());
@@ -306,7 +310,7 @@ impl RaftDriver {
         }
     }
 
-    /// Sends the Raft messages of this turn, those to one peer together. Snapshots are sent separately.
+    /// Sends this turn's Raft messages, batched by peer. Snapshots are sent separately.
     fn send_raft_messages(&mut self, output: &mut impl RaftOutput) {
         for (to, mut messages) in mem::take(&mut self.outbox) {
             let is_snapshot = |m: &mut eraftpb::Message| m.get_msg_type() == MsgSnapshot;
@@ -342,7 +346,8 @@ impl RaftDriver {
         tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");
     }
 
-    /// Proposes a command. `caller` is answered when it is applied or has failed. Returns the proposal's id.
+    /// Proposes a command and returns the proposal ID. `caller` gets a response when it is applied
+    /// or fails.
     pub fn propose(
         &mut self,
         command: Command,
@@ -366,14 +371,14 @@ impl RaftDriver {
         id
     }
 
-    /// Proposes a command of the driver's own, without a caller.
+    /// Proposes an internal command that has no caller.
     fn propose_within_turn(&mut self, command: Command, now: UnixNanos) {
         if let Ok((_, input)) = self.encode(command, now) {
             self.engine.handle(input);
         }
     }
 
-    /// Makes a proposal of a command under the next id. Returns its size with it.
+    /// Encodes a command as a proposal with the next ID. Also returns its size.
     fn encode(
         &mut self,
         command: Command,
@@ -401,7 +406,7 @@ impl RaftDriver {
         Ok((data.len(), RaftInput::Propose { id, data, members }))
     }
 
-    /// Finds a read index for `caller`.
+    /// Obtains a read index for `caller`.
     pub fn read_index(
         &mut self,
         caller: ReplySender<Result<Index, ReadError>>,
@@ -417,7 +422,7 @@ impl RaftDriver {
         self.handle(RaftInput::Read { id }, output);
     }
 
-    /// Handles a heartbeat interval that has passed.
+    /// Handles a heartbeat tick.
     pub fn tick(&mut self, output: &mut impl RaftOutput) {
         self.check_for_corruption(output.wall_clock());
         self.track_catch_up();
@@ -436,7 +441,8 @@ impl RaftDriver {
         }
     }
 
-    /// Proposes a checkpoint when it is time to compare the members' states, and an alarm for each that differs.
+    /// Proposes a checkpoint when a state comparison is due, and an alarm for each diverging
+    /// member.
     fn check_for_corruption(&mut self, now: UnixNanos) {
         let is_alone = self.engine.membership().members().len() < 2;
         if self.config.corruption_checker.tick(self.engine.leads() && !is_alone) {
@@ -485,7 +491,8 @@ impl RaftDriver {
         }
     }
 
-    /// Handles a snapshot from the leader. Its file is durable here, and `state` was read from it.
+    /// Handles a snapshot from the leader. The file is already durable, and `state` was loaded from
+    /// it.
     pub fn receive_snapshot(
         &mut self,
         message: eraftpb::Message,
@@ -503,7 +510,8 @@ impl RaftDriver {
         }
     }
 
-    /// Handles the hash of this member's state after `index`: the leader compares it with the others'.
+    /// Handles this member's state hash at `index`, which the leader compares with those of the
+    /// other members.
     pub fn state_hashed(&mut self, index: Index, hash: u64, output: &mut impl RaftOutput) {
         let own = self.config.published.identity.member_id;
         match self.engine.leader() {
@@ -517,7 +525,8 @@ impl RaftDriver {
         }
     }
 
-    /// Refuses proposals and reads from now on. `caller` is answered when all accepted proposals are settled.
+    /// Rejects further proposals and reads. `caller` gets a response when all accepted proposals
+    /// are settled.
     pub fn stop_accepting(&mut self, caller: ReplySender<()>, output: &mut impl RaftOutput) {
         self.is_accepting = false;
         self.stopping = Some(caller);

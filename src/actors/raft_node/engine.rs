@@ -1,11 +1,11 @@
-//! RaftNode's state machine around the `raft` crate's `RawNode`.
+//! RaftNode's state machine, built on the `raft` crate's `RawNode`.
 //!
-//! A turn is any number of inputs followed by [`RaftEngine::end_turn`], which takes one Ready. So everything that came in
-//! since the last turn shares one batch for the disk and one message to each peer. Later turns go on while earlier batches
-//! are being synced.
+//! A turn is any number of inputs followed by [`RaftEngine::end_turn`], which takes one Ready. All
+//! inputs of a turn therefore share one disk batch and one message per peer. Later turns proceed
+//! while earlier batches are being synced.
 //!
-//! Time is [`RaftInput::Tick`]. The crate's random election timeout is replaced after every call by a function of seed,
-//! member and term, so that a run can be replayed.
+//! Time advances with [`RaftInput::Tick`]. To make runs reproducible, the crate's randomized
+//! election timeout is overwritten after every call with a function of the seed, member and term.
 
 mod acknowledgements;
 mod batches;
@@ -48,7 +48,7 @@ use crate::{
     wire::check::{self, Verdict},
 };
 
-/// Decides what a member does as part of a Raft cluster; see the head of the module.
+/// The Raft state machine of a member; see the module documentation.
 #[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct RaftEngine {
     node: RawNode<LogStorage>,
@@ -61,27 +61,29 @@ pub struct RaftEngine {
     proposal_ticks: u64,
     pending_bytes_max: u64,
     catch_up_entries: u64,
-    /// The first entry that BackupWriter may still ask for. `None`: there is no backup.
+    /// The first entry that BackupWriter may still request. `None` if backup is disabled.
     backup_from: Option<Index>,
     now: u64,
     applied: Index,
     membership: Arc<Membership>,
     effects: Vec<RaftEffect>,
-    /// Batches that are not known to be on disk, and whether they are written at all.
+    /// Batches not yet known to be durable, and whether each is actually written.
     unpersisted: VecDeque<(u64, bool)>,
-    /// The hard state of a batch that was not written. It is written with the next batch, or after some quiet.
+    /// The hard state of a skipped batch. It is written with the next batch or after an idle
+    /// period.
     hard_state: Option<HardState>,
-    /// The tick since which it waits.
+    /// The tick at which the hard state was deferred.
     hard_state_since: u64,
-    /// It must be written at the end of this turn.
+    /// The hard state must be written at the end of this turn.
     hard_state_due: bool,
     /// The number of the last Ready.
     last_ready: u64,
-    /// No message leaves before this batch is on disk, because it has a term, a vote or a membership change.
+    /// Messages are held until this batch is durable, because it contains a term, a vote or a
+    /// membership change.
     hold_messages_until: Option<u64>,
     /// [`RaftEffect::Membership`] waits for that batch too.
     membership_due: bool,
-    /// Messages that may leave once the batch of this number is on disk.
+    /// Messages to send once the batch with this number is durable.
     held: VecDeque<(u64, Vec<Message>)>,
     /// Index and membership of the last received snapshot.
     received_membership: Option<(Index, Arc<Membership>)>,
@@ -104,7 +106,7 @@ pub struct RaftEngine {
 }
 
 impl RaftEngine {
-    /// Creates the engine of a member that starts. An only voter leads at once.
+    /// Creates the engine at startup. A sole voter becomes the leader immediately.
     pub fn new(boot: RaftStartState, logger: &slog::Logger) -> Result<RaftEngine, Error> {
         let config = Config {
             id: boot.id.0,
@@ -118,8 +120,9 @@ impl RaftEngine {
             read_only_option: ReadOnlyOption::Safe,
             max_uncommitted_size: boot.uncommitted_bytes_max,
             max_committed_size_per_ready: 4 * 1024 * 1024,
-            // The crate joins messages wrongly: it adds entries to an empty message with a later index, and the
-            // follower acknowledges entries that it never got. The messages are sent together anyway.
+            // The crate merges messages incorrectly: it adds entries to an empty message with a
+            // later index, so the follower acknowledges entries it never received. Messages are
+            // sent in batches anyway.
             batch_append: false,
             ..Config::default()
         };
@@ -174,7 +177,7 @@ impl RaftEngine {
         Ok(engine)
     }
 
-    /// Handles one input. Its effects come with the end of the turn.
+    /// Handles one input. Its effects are returned at the end of the turn.
     pub fn handle(&mut self, input: RaftInput) {
         match input {
             RaftInput::Propose { id, data, members } => {
@@ -210,10 +213,11 @@ impl RaftEngine {
         self.set_election_timeout();
     }
 
-    /// Ends the turn: proposes or forwards waiting proposals, starts a round for waiting reads, and takes one Ready.
+    /// Ends the turn: proposes or forwards queued proposals, starts a round for queued reads, and
+    /// takes one Ready.
     ///
-    /// Must be called again until it returns nothing. If `may_append` is false, because WalWriter has no room, no Ready is
-    /// taken, and only reads make progress.
+    /// Must be called repeatedly until it returns nothing. If `may_append` is false because
+    /// WalWriter's queue is full, no Ready is taken and only reads make progress.
     pub fn end_turn(&mut self, may_append: bool) -> Vec<RaftEffect> {
         self.propose_waiting();
         self.start_read_round();
@@ -252,7 +256,7 @@ impl RaftEngine {
         Some(self.node.raft.leader_id).filter(|&id| id != 0).map(MemberId)
     }
 
-    /// Returns whether this member leads.
+    /// Returns whether this member is the leader.
     pub fn leads(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
@@ -262,12 +266,13 @@ impl RaftEngine {
         self.proposals.is_empty()
     }
 
-    /// Returns the bytes of log in memory.
+    /// Returns the size of the in-memory log, in bytes.
     pub fn log_bytes(&self) -> usize {
         self.node.store().bytes()
     }
 
-    /// Returns whether a received snapshot waits for its [`RaftEffect::Install`]. Another one would be ignored.
+    /// Returns whether a received snapshot is awaiting its [`RaftEffect::Install`]. If so, another
+    /// would be ignored.
     pub fn has_snapshot_to_install(&self) -> bool {
         self.node.snap().is_some()
     }
@@ -277,7 +282,7 @@ impl RaftEngine {
         &self.membership
     }
 
-    /// Returns the last index up to which each peer's log agrees with the leader's. Empty if this member does not lead.
+    /// Returns each peer's match index. Empty unless this member is the leader.
     pub fn matched(&self) -> impl Iterator<Item = (MemberId, Index)> {
         let progress = self.leads().then(|| self.node.raft.prs().iter());
         let others = progress.into_iter().flatten().filter(|&(&id, _)| id != self.id.0);
@@ -320,8 +325,8 @@ impl RaftEngine {
         }
     }
 
-    /// Returns whether the crate may count a tick. While a snapshot is being installed, an election would read entries that
-    /// it replaced. An only voter would win an election before its log is on disk.
+    /// Returns whether the crate may be ticked. During a snapshot install, an election would read
+    /// replaced entries. A sole voter would win an election before its log is durable.
     fn may_tick(&self) -> bool {
         let raft = &self.node.raft;
         let alone = raft.promotable() && raft.prs().is_singleton();
@@ -334,8 +339,8 @@ impl RaftEngine {
         self.unpersisted.iter().any(|&(_, written)| written)
     }
 
-    /// Promotes a learner that has nine tenths of the log and gets each new entry. etcd requires the same share of a
-    /// learner that is promoted by hand.
+    /// Promotes a learner that has 90% of the log and is receiving new entries. etcd applies the
+    /// same threshold to manual promotion.
     fn promote_learner(&mut self) {
         let timeout = self.election_ticks as u64;
         let is_requested = self.promoted_at.is_some_and(|at| self.now - at < timeout);
@@ -350,7 +355,8 @@ impl RaftEngine {
                     && progress.matched >= last - last / 10
             })
         };
-        // Checked with every tick, because once in an election timeout the crate resets `recent_active`.
+        // Checked on every tick, because the crate resets `recent_active` once per election
+        // timeout.
         if let Some(id) = self.membership.learners().find(caught_up) {
             self.promoted_at = Some(self.now);
             self.effects.push(RaftEffect::Promote(id));
@@ -384,7 +390,8 @@ impl RaftEngine {
         let others = self.node.raft.prs().iter().filter(|&(&id, _)| {
             id != self.id.0 && voters.member(MemberId(id)).is_some_and(|member| !member.learner)
         });
-        // Once in an election timeout no peer is `recent_active`. Then the one that is furthest along is chosen.
+        // Once per election timeout, no peer is `recent_active`. Fall back to the most up-to-date
+        // one.
         let furthest =
             others.max_by_key(|&(&id, progress)| (progress.recent_active, progress.matched, id));
         if let Some(to) = to.map(|id| id.0).or(furthest.map(|(&id, _)| id)) {
@@ -400,7 +407,8 @@ impl RaftEngine {
         self.effects.extend(served.into_iter().map(|(ids, at)| RaftEffect::ReadReady(ids, at)));
     }
 
-    /// Tells the crate which entries are applied, an installed snapshot only once it is on disk, and frees old entries.
+    /// Advances the crate's applied index and frees old entries. An installed snapshot counts only
+    /// once it is durable.
     fn advance_applied(&mut self) {
         if self.installing.is_some() {
             return;
@@ -409,8 +417,8 @@ impl RaftEngine {
         self.compact_log();
     }
 
-    /// Returns applied entries of the log for BackupWriter, as many as fit into `bytes_max` but at least one. `None` if the first
-    /// is no longer in memory. Entries before `from` need not stay there.
+    /// Returns applied entries for BackupWriter, up to `bytes_max` but at least one. Returns `None`
+    /// if the first is no longer in memory. Entries before `from` may then be dropped from memory.
     pub fn read_log(&mut self, from: Index, to: Index, bytes_max: u64) -> Option<Vec<Entry>> {
         self.backup_from = self.backup_from.max(Some(from));
         let log = self.node.store();
@@ -427,8 +435,9 @@ impl RaftEngine {
         self.node.raft.prs().iter().any(|(&id, _)| id != self.id.0)
     }
 
-    /// Starts one round for all waiting reads. The crate silently drops a round that a new leader cannot serve yet, so a
-    /// leader waits until it can. The rounds of other members may be lost on the way.
+    /// Starts one round for all queued reads. The crate silently drops a round that a new leader
+    /// cannot serve yet, so a leader waits until it can. Rounds from other members may be lost in
+    /// transit.
     fn start_read_round(&mut self) {
         if !self.reads.wants_round(self.has_peers()) {
             return;
@@ -446,8 +455,8 @@ impl RaftEngine {
         }
     }
 
-    /// Handles the rounds that have their read index. They are not taken from a Ready, so that reads do not wait for the
-    /// disk.
+    /// Completes the rounds that have a read index. They bypass the Ready so that reads do not wait
+    /// for the disk.
     fn end_read_rounds(&mut self) {
         for state in mem::take(&mut self.node.raft.read_states) {
             let index = Index(state.index);
@@ -493,7 +502,7 @@ impl RaftEngine {
         self.effects.push(RaftEffect::Apply(entries));
     }
 
-    /// Applies a committed membership change, if it is valid. The Store decides by the same rule.
+    /// Applies a committed membership change if it is valid. The Store uses the same rule.
     fn change_members(&mut self, entry: &Entry) {
         let Some(change) = membership_change(&entry.context) else { return };
         if Arc::make_mut(&mut self.membership).apply(&change).is_err() {
@@ -510,7 +519,7 @@ impl RaftEngine {
 
     /// Publishes the new membership once it is on disk.
     fn membership_changed(&mut self) {
-        // A removed member must not lead: the crate would still count its vote.
+        // A removed member must step down, or the crate would still count its vote.
         if self.leads() && self.is_removed() {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
@@ -521,8 +530,9 @@ impl RaftEngine {
         }
     }
 
-    /// Publishes the membership and sends the messages that waited for it. A removed member stops afterwards: without these
-    /// messages the others may never learn that they no longer need its vote.
+    /// Publishes the membership and sends the messages held for it. A removed member stops only
+    /// afterwards, because without these messages the others may never learn that they no longer
+    /// need its vote.
     fn publish_membership(&mut self, messages: Vec<Message>) {
         self.effects.push(RaftEffect::Membership(Arc::clone(&self.membership)));
         if !messages.is_empty() {

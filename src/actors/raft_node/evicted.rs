@@ -7,7 +7,7 @@ use crate::{
     types::{Index, Term},
 };
 
-/// A span ends at this size, which is the precision with which the total size is limited.
+/// The size at which a span is closed, and thus the granularity of the size limit.
 const SPAN_BYTES: u64 = 1 << 20;
 
 /// Consecutive entries of one term.
@@ -64,7 +64,8 @@ impl EvictedEntries {
         self.spans.get(at).map(|span| span.term)
     }
 
-    /// Returns the entries from `first` to the end of its term. `None` if `first` is not here.
+    /// Returns the entries from `first` to the end of its term, or `None` if `first` is not
+    /// tracked.
     pub(super) fn range_from(&self, first: Index) -> Option<EntryRange> {
         let term = self.term(first).filter(|_| first > self.before.0)?;
         let end = self.spans.partition_point(|span| span.term <= term);

@@ -1,8 +1,8 @@
-//! The recent part of the Raft log, in memory: the `Storage` of the `raft` crate.
+//! The in-memory tail of the Raft log; implements the `raft` crate's `Storage`.
 //!
-//! Entries are added when they go to WalWriter, before they are on disk; the crate itself tracks
-//! what is persisted. Applied entries are compacted once no member needs them. Those that are still
-//! needed but do not fit in memory are evicted, and read back from the WAL in chunks.
+//! Entries are added when they are sent to WalWriter, before they are durable; the crate tracks
+//! persistence itself. Applied entries are compacted once no member needs them. Those that are
+//! still needed but do not fit in memory are evicted and read back from the WAL in chunks.
 
 use std::{
     cell::Cell,
@@ -37,7 +37,7 @@ pub struct LogStorage {
     offered: Option<SnapshotMetadata>,
     /// A peer needs a snapshot at or after this index.
     snapshot_request: Cell<Option<Index>>,
-    /// Peers that get no snapshot for now.
+    /// Peers to which no snapshot may be sent for now.
     held_back: BTreeSet<u64>,
 }
 
@@ -79,7 +79,7 @@ impl LogStorage {
         self.offered.take_if(|offered| offered.index == index.0);
     }
 
-    /// Returns the index at or after which a peer needs a snapshot, if that was found out since the last call.
+    /// Returns the minimum snapshot index that a peer has needed since the last call, if any.
     pub fn take_snapshot_request(&self) -> Option<Index> {
         self.snapshot_request.take()
     }
@@ -255,8 +255,8 @@ impl Storage for LogStorage {
         Ok(self.offset().0 + self.entries.len() as u64)
     }
 
-    /// Returns the offered snapshot, with metadata alone. It must reach the beginning of the log, and have `to` as a member:
-    /// a peer ignores a snapshot without itself.
+    /// Returns the metadata of the offered snapshot. The snapshot must reach the start of the log
+    /// and include `to` as a member, because a peer ignores a snapshot that does not list it.
     fn snapshot(&self, request_index: u64, to: u64) -> Result<Snapshot> {
         if self.held_back.contains(&to) {
             return Err(Error::Store(StorageError::SnapshotTemporarilyUnavailable));

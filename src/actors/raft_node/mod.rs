@@ -1,10 +1,12 @@
-//! RaftNode is the member's part in Raft: it owns the `raft` crate's node and the recent log in memory.
+//! RaftNode runs the Raft protocol for this member. It owns the `raft` crate's node and the
+//! in-memory tail of the log.
 //!
-//! It commits proposals ([`Propose`]) and finds read indexes ([`ReadIndex`]) for the APIs. Batches of the log go to
-//! WalWriter, committed entries to the Store, and both report their progress. Each proposal gets one response: it is
-//! applied, it was refused before it entered the log, or its outcome is unknown.
+//! It commits proposals ([`Propose`]) and obtains read indexes ([`ReadIndex`]) for the APIs. It
+//! sends log batches to WalWriter and committed entries to the Store, and both report their
+//! progress. Each proposal gets one response: applied, rejected before entering the log, or outcome
+//! unknown.
 //!
-//! [`engine`] decides, [`driver`] carries out, [`actor`] owns the mailbox.
+//! [`engine`] makes the decisions, [`driver`] executes them, and [`actor`] owns the mailbox.
 
 pub mod actor;
 pub mod conf_change;
@@ -24,7 +26,7 @@ use crate::{
     types::{Index, MemberId},
 };
 
-/// Commits a command. The response comes when it is applied or has failed.
+/// Commits a command, and responds when it is applied or has failed.
 ///
 /// Sent by the APIs and by LeaseKeeper. If the mailbox is full, nothing was proposed.
 #[derive(Debug)]
@@ -34,10 +36,10 @@ impl ActorRequest for Propose {
     type Response = Result<Applied, ProposeError>;
 }
 
-/// Makes sure that the published state has every write that was acknowledged before this request.
+/// Ensures that the published state includes every write acknowledged before this request.
 ///
-/// The response is the read index, and comes once that entry is applied and published here. Requests of one turn share
-/// one round of messages.
+/// The response is the read index, sent once that entry is applied and published locally. Requests
+/// in the same turn share one round of messages.
 #[derive(Debug)]
 pub struct ReadIndex;
 
@@ -45,7 +47,7 @@ impl ActorRequest for ReadIndex {
     type Response = Result<Index, ReadError>;
 }
 
-/// Why there is no read index.
+/// Why a read index request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
     /// No leader is known.
@@ -59,8 +61,8 @@ pub enum ReadError {
     Stopping,
 }
 
-/// Transfers the leadership to this voter, or to the one that is furthest along. Does nothing if this member does not lead
-/// or there is no other voter. The published state shows the new leader.
+/// Transfers leadership to this voter, or to the most up-to-date one. Does nothing if this member
+/// is not the leader or there is no other voter. The published state shows the new leader.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct TransferLeadership(pub Option<MemberId>);
@@ -73,6 +75,6 @@ pub struct PeerMessageReceived {
     pub from: MemberId,
     /// The message.
     pub message: crate::actors::peer::InboundMessage,
-    /// Its permit to wait in the mailbox.
+    /// Its mailbox permit.
     pub permit: crate::actors::mailbox::MailboxPermit,
 }

@@ -1,9 +1,10 @@
-//! The pending proposals of this member, and the proposals that peers forwarded to it.
+//! Tracks this member's pending proposals and the proposals forwarded by peers.
 //!
-//! A proposal enters the log in a term that its proposer knows: this member appends it as the leader of that term, or
-//! forwards it to that leader. A leader of another term drops it. So once an entry of a later term is committed, the
-//! uncommitted proposals of earlier terms never will be, and can be proposed again without being applied twice. Within a
-//! term the leader recognizes a proposal that is sent twice.
+//! A proposal enters the log in a term known to its proposer, which either appends it as the leader
+//! of that term or forwards it to that leader. A leader of any other term drops it. Once an entry
+//! of a later term is committed, uncommitted proposals from earlier terms can never commit, so they
+//! can be proposed again without being applied twice. Within a term, the leader deduplicates
+//! proposals.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,14 +22,15 @@ use crate::{
 pub(super) struct Pending {
     pub data: Bytes,
     pub members: bool,
-    /// The tick at which it came.
+    /// The tick at which it arrived.
     since: u64,
     /// Term and tick in which it was appended or forwarded. `None` while it waits for a leader.
     sent: Option<(Term, u64)>,
 }
 
 impl Pending {
-    /// Whether it may be sent in `term`. Not if it was sent in an earlier one: it may be in a log, and still commit.
+    /// Returns whether it may be sent in `term`. A proposal sent in an earlier term may not,
+    /// because it may be in a log and still commit.
     fn may_be_sent_in(&self, term: Term) -> bool {
         self.sent.is_none_or(|(sent, _)| sent == term)
     }
@@ -87,7 +89,7 @@ impl Proposals {
         unsuspended.map(|(id, pending)| (id, pending.clone())).collect()
     }
 
-    /// Puts proposals back that cannot be appended yet.
+    /// Requeues proposals that cannot be appended yet.
     pub fn put_back(&mut self, ids: impl IntoIterator<Item = ProposalId>) {
         self.waiting.extend(ids.into_iter().map(|id| (id, ())));
     }
@@ -126,7 +128,8 @@ impl Proposals {
         Some(Forward { term, oldest, proposals })
     }
 
-    /// Forwards proposals again that were forwarded in `term` and not applied for `timeout` ticks: a message may be lost.
+    /// Resends proposals that were forwarded in `term` and are still unapplied after `timeout`
+    /// ticks, in case a message was lost.
     pub fn resend(&mut self, term: Term, now: u64, timeout: u64) {
         for (id, pending) in self.pending.iter_mut() {
             if pending.sent.is_some_and(|(sent, at)| sent == term && now - at >= timeout) {
@@ -147,7 +150,7 @@ impl Proposals {
         self.pending.first().map_or(ProposalId(self.newest.0 + 1), |(id, _)| id)
     }
 
-    /// Handles a committed entry. `own` is the proposal of this member in it, if any.
+    /// Handles a committed entry. `own` is this member's proposal in it, if any.
     pub fn committed(&mut self, term: Term, own: Option<ProposalId>) {
         if let Some(id) = own {
             self.settle(id);
@@ -197,8 +200,8 @@ impl Proposals {
         abandoned
     }
 
-    /// Removes and returns the proposals that may be among the entries which an installed snapshot replaced: their outcome
-    /// will never be known.
+    /// Removes and returns the proposals that may be among the entries replaced by an installed
+    /// snapshot. Their outcome will never be known.
     pub fn skipped(&mut self) -> Vec<ProposalId> {
         let sent = self.pending.iter().filter(|(_, pending)| pending.sent.is_some());
         let skipped: Vec<ProposalId> = sent.map(|(id, _)| id).collect();
@@ -209,7 +212,7 @@ impl Proposals {
     }
 }
 
-/// Recognizes forwarded proposals that come twice in the leader's term.
+/// Deduplicates forwarded proposals within the leader's term.
 #[derive(Debug, Default)]
 pub(super) struct ForwardDedup {
     term: Term,
@@ -220,15 +223,15 @@ pub(super) struct ForwardDedup {
 struct SeenProposals {
     /// All earlier ones are applied or have failed.
     oldest: ProposalId,
-    /// The later ones that came.
+    /// The later IDs that have been seen.
     ids: BTreeSet<ProposalId>,
 }
 
-/// Starts of one member that are tracked in one term, at most.
+/// The maximum number of runs of one member that are tracked per term.
 const BOOTS_MAX: usize = 8;
 
 impl ForwardDedup {
-    /// Returns the proposals that did not come before in the leader's `term`.
+    /// Returns the proposals not seen before in the leader's `term`.
     pub fn take(&mut self, checked: CheckedForward, term: Term) -> Vec<ForwardedProposal> {
         let from = checked.from();
         let forward = checked.into_forward();

@@ -1,21 +1,22 @@
-//! Reads that wait for a read index: for the next round, for the response to a round, or for an entry to be applied.
+//! Pending linearizable reads, which wait for the next round, for a round's response, or for an
+//! entry to be applied.
 //!
-//! One round of messages serves all reads that came before it. With peers there is one round at a time, and reads that
-//! come meanwhile share the next one. A round without a response is repeated under a new name, because the `raft` crate
-//! keeps the first index of a name that comes twice.
+//! One round of messages serves all reads that arrived before it. With peers, only one round is in
+//! flight at a time, and reads that arrive meanwhile share the next. An unanswered round is retried
+//! with a new context, because the `raft` crate keeps the first index for a duplicate context.
 
 use std::{collections::BTreeMap, mem};
 
 use super::engine::ReadId;
 use crate::types::{Index, MemberId};
 
-/// The reads of this member that are not served yet.
+/// This member's pending reads.
 #[derive(Debug)]
 pub(super) struct PendingReads {
     member: MemberId,
-    /// Distinguishes the rounds of this start from those of any other.
+    /// Distinguishes this process's rounds from those of other runs.
     boot: u64,
-    /// Reads for the next round, each with the tick at which it came.
+    /// Reads queued for the next round, each with its arrival tick.
     waiting: Vec<(ReadId, u64)>,
     /// Rounds without a response, each with the tick at which it began.
     rounds: BTreeMap<u64, (u64, Vec<(ReadId, u64)>)>,
@@ -47,7 +48,7 @@ impl PendingReads {
         !self.waiting.is_empty() && (!one_at_a_time || self.rounds.is_empty())
     }
 
-    /// Starts a round for all waiting reads. Returns its name for the `raft` crate.
+    /// Starts a round for all queued reads and returns its context for the `raft` crate.
     pub fn start_round(&mut self, now: u64) -> Vec<u8> {
         let round = self.next_round;
         self.next_round += 1;
@@ -77,8 +78,8 @@ impl PendingReads {
         served.into_iter().map(|(index, ids)| (ids, index)).collect()
     }
 
-    /// Repeats rounds without a response for `round_timeout` ticks. Removes and returns the reads that have no index after
-    /// `timeout` ticks.
+    /// Retries rounds that have had no response for `round_timeout` ticks. Removes and returns the
+    /// reads that have no index after `timeout` ticks.
     pub fn expire(&mut self, now: u64, round_timeout: u64, timeout: u64) -> Vec<ReadId> {
         let old = self.rounds.extract_if(.., |_, round| now - round.0 >= round_timeout);
         let old: Vec<_> = old.flat_map(|(_, (_, reads))| reads).collect();

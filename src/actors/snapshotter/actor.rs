@@ -1,4 +1,4 @@
-//! The thread of Snapshotter.
+//! The Snapshotter thread.
 
 use std::{thread, time::Instant};
 

@@ -1,8 +1,8 @@
-//! Takes snapshots: when one is due, on request, or for a peer that needs one.
+//! Takes snapshots when one is due, on request, or when a peer needs one.
 //!
-//! The thread and the simulator both use this driver; each gives it a clock. It writes an immutable view of the
-//! published state, so no other actor waits for it. WalWriter learns of each snapshot, and then removes the log that no kept
-//! snapshot needs.
+//! The thread and the simulator share this driver, and each supplies a clock. It writes an
+//! immutable view of the published state, so it blocks no other actor. WalWriter is notified of
+//! each snapshot and then removes the log that no retained snapshot needs.
 
 use std::{
     sync::{Arc, atomic::Ordering},

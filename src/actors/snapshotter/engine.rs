@@ -1,7 +1,8 @@
 //! Decides when a snapshot is due.
 //!
-//! A snapshot writes the whole state, so it waits until the log has grown by a share of the state's size. This bounds
-//! both the write amplification and the log that a restart must replay.
+//! A snapshot writes the entire state, so it is deferred until the log has grown by a fraction of
+//! the state's size. This bounds both write amplification and the amount of log replayed on
+//! restart.
 
 /// The conditions under which a snapshot is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -1,10 +1,11 @@
-//! Snapshotter owns the snapshot folder: it saves the published state when the log has grown, and removes old snapshots.
+//! Snapshotter owns the snapshot directory. It saves the published state when the log has grown,
+//! and removes old snapshots.
 //!
-//! It then tells WalWriter which part of the log is no longer needed. The state that it saves is an immutable view, so
-//! the Store never waits for it.
+//! It then tells WalWriter which part of the log is no longer needed. It saves an immutable view of
+//! the state, so it never blocks the Store.
 //!
-//! It runs on a thread of its own. A second thread ([`receiver`]) receives snapshots from peers, so that neither waits for
-//! the other. They share only the folder.
+//! It runs on a dedicated thread. A second thread ([`receiver`]) receives snapshots from peers, so
+//! that neither blocks the other. They share only the directory.
 
 pub mod actor;
 pub mod driver;

@@ -1,10 +1,11 @@
-//! Receives a snapshot from a peer: knows which bytes of the file are here, and checks the file when it is complete.
+//! Receives a snapshot from a peer: tracks upload progress and validates the completed file.
 //!
-//! Works on any [`Disk`](crate::storage::disk::Disk), and gets the time with each call. [`super::receiver`] is the thread
-//! around it.
+//! Works on any [`Disk`](crate::storage::disk::Disk) and takes the current time as an argument.
+//! [`super::receiver`] runs it on a thread.
 //!
-//! RaftNode learns of a snapshot only after its file is durable under its name and was read completely. Until then there
-//! is a temporary file, which the next start removes.
+//! RaftNode is notified of a snapshot only after the file is durable under its final name and has
+//! been read in full. Until then the data is in a temporary file, which is removed at the next
+//! startup.
 
 use std::time::Duration;
 

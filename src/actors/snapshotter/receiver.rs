@@ -1,7 +1,7 @@
-//! The thread that receives snapshots from peers, and the handle to it.
+//! The thread that receives snapshots from peers, and its handle.
 //!
-//! The handler of a request body waits until its last chunk is written. So there is at most one chunk of each body in
-//! memory, and a slow disk slows the sender down.
+//! A request handler waits until its previous chunk is written. At most one chunk per request body
+//! is therefore in memory, and a slow disk applies backpressure to the sender.
 
 use std::{
     thread,

@@ -1,4 +1,4 @@
-//! The actor around the Store's driver: owns the mailbox and the way to RaftNode.
+//! The Store actor: wraps the driver and owns the mailbox and the handles to RaftNode.
 
 use actix::{Actor, Context, Handler, Message, Recipient};
 

@@ -1,4 +1,4 @@
-//! Metrics of the Store's work: how long batches take, and what they change.
+//! Store metrics: how long batches take to apply and what they change.
 
 use std::{
     sync::Arc,

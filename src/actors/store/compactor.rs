@@ -1,6 +1,7 @@
-//! Decides when history is compacted automatically: etcd's `--auto-compaction-*` settings, and a limit on its bytes.
+//! Schedules automatic history compaction, based on etcd's `--auto-compaction-*` options and a size
+//! limit.
 //!
-//! The leader decides. The compaction itself is a command in the log.
+//! The leader makes the decision; the compaction itself is a command in the log.
 
 use std::collections::VecDeque;
 

@@ -1,6 +1,7 @@
-//! Drives the Store's engine: publishes states, answers callers, and sends events to watchers.
+//! Drives the Store's engine: publishes states, responds to callers and sends events to watchers.
 //!
-//! The actor and the simulator both use this driver. What differs between them is [`StoreOutput`], the way to RaftNode.
+//! The actor and the simulator share this driver. They differ only in [`StoreOutput`], the
+//! interface to RaftNode.
 
 use std::{
     collections::BTreeMap,

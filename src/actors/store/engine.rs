@@ -1,7 +1,7 @@
-//! The Store's state machine: applies batches to the state, and finds the watchers of each change.
+//! The Store's state machine: applies batches to the state and matches changes to watchers.
 //!
-//! On the leader it also decides which leases have expired and how much history is compacted. Time is
-//! [`StoreInput::Tick`].
+//! On the leader, it also decides which leases have expired and how much history to compact. Time
+//! advances with [`StoreInput::Tick`].
 
 mod leases;
 

@@ -1,7 +1,8 @@
-//! The clock of v2 leases: finds those that have expired.
+//! Tracks the expiry of v2 leases.
 //!
-//! It is not part of the replicated state. Every member counts, but only the leader proposes to end leases. It counts
-//! ticks, so a jump of the wall clock ends no lease. A lease never ends early, and at most a few ticks and a commit late.
+//! This clock is not part of the replicated state. Every member runs it, but only the leader
+//! proposes revocations. It counts ticks, so a wall clock jump cannot expire a lease. A lease never
+//! expires early, and is late by at most a few ticks plus one commit.
 
 use std::collections::{BTreeMap, BTreeSet};
 

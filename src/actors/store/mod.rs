@@ -1,10 +1,10 @@
 //! The Store owns the MVCC keyspace and the watchers.
 //!
-//! It applies the committed entries of RaftNode, publishes the new state for readers, answers the callers of applied
-//! proposals, and sends events to watchers in the order of revisions. On the leader it also expires leases and compacts
-//! history, through the log.
+//! It applies the entries that RaftNode commits, publishes the new state to readers, responds to
+//! proposers, and sends events to watchers in revision order. On the leader, it also expires leases
+//! and compacts history, both through the log.
 //!
-//! [`engine`] decides, [`driver`] carries out, [`actor`] owns the mailbox.
+//! [`engine`] makes the decisions, [`driver`] executes them, and [`actor`] owns the mailbox.
 
 pub mod actor;
 pub mod apply_timer;

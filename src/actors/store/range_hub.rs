@@ -1,8 +1,8 @@
-//! Finds the watchers of keys and ranges that a revision concerns.
+//! Finds the key and range watchers affected by a revision.
 //!
-//! Watchers of a single key are in a map. Ranges are in a search tree ordered by their start, an interval treap: each node
-//! knows the farthest end below it, so whole subtrees are skipped. Its weights are derived from a counter, so the same
-//! calls always make the same tree.
+//! Single-key watchers are stored in a map. Ranges are stored in an interval treap ordered by start
+//! key. Each node records the greatest end in its subtree, so a search can skip entire subtrees.
+//! Weights are derived from a counter, which makes the tree deterministic.
 
 use std::collections::BTreeMap;
 

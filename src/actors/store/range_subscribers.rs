@@ -1,7 +1,7 @@
-//! Sends revisions to subscribers of ranges: those of one channel get one message.
+//! Sends revisions to range subscribers, with one message per channel.
 //!
-//! A thousand watches of one key get each of its changes. They are grouped by channel once, and the groups are reused until
-//! a subscription is added or removed.
+//! A thousand watches on one key all receive every change to it, so they are grouped by channel
+//! once, and the groups are cached until a subscription is added or removed.
 
 use std::{
     collections::{BTreeMap, btree_map::Range},

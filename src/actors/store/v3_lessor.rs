@@ -1,14 +1,15 @@
-//! The clock of v3 leases, which clients renew.
+//! Tracks the expiry of v3 leases, which clients renew.
 //!
-//! Renewals do not go through the log: only the leader's clock knows how much time a lease has left.
+//! Renewals bypass the log, so only the leader knows a lease's remaining TTL.
 //!
-//! A new leader gives every lease its time anew: that of the last checkpoint, or its whole TTL. So no lease expires early.
-//! Without checkpoints, a long lease could get its whole TTL again with each new leader. Therefore the leader commits the
-//! remaining time of leases that are not renewed every `CHECKPOINT_TICKS`, and a new leader adds at most about that much.
-//! A renewal after a checkpoint needs another checkpoint before its client gets a response: [`Renewed::needs_checkpoint`].
+//! A new leader resets every lease to its last checkpoint or its full TTL, so no lease expires
+//! early. Without checkpoints, every leader change could restore a long lease to its full TTL. The
+//! leader therefore commits the remaining TTL of unrenewed leases every `CHECKPOINT_TICKS`, and a
+//! leader change extends a lease by at most about that much. A renewal that follows a checkpoint
+//! needs another checkpoint before the client gets a response; see [`Renewed::needs_checkpoint`].
 //!
-//! Leases are renewed far more often than they expire, so a renewal only updates the lease. It keeps its place in the queue
-//! and is moved to the right one when its turn comes.
+//! Renewals are far more frequent than expirations, so a renewal only updates the lease. Its queue
+//! entry is repositioned lazily, when it comes due.
 //!
 //! Like [`super::lessor`], it counts ticks.
 

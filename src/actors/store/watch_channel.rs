@@ -1,10 +1,11 @@
-//! The channel from the Store to a stream of v3 watches: one queue for all watches of the stream.
+//! The channel from the Store to a v3 watch stream. All watches of the stream share one queue.
 //!
-//! So the events of all watches come in order, and one capacity bounds the memory. When the queue is full, the watches that
-//! miss an event end, and the receiver learns which. It takes what is in the queue, brings each of these watches up to date
-//! from history, and subscribes again.
+//! This keeps events in order across watches and bounds memory with a single capacity. When the
+//! queue is full, watches that miss an event are unsubscribed and reported to the receiver. The
+//! receiver drains the queue, catches those watches up from history, and resubscribes.
 //!
-//! Each revision uses the channels of many streams. So a channel is a single lock around little memory, and keeps its waker.
+//! Each revision touches the channels of many streams, so a channel is a single lock around a small
+//! amount of memory, and it caches its waker.
 
 use std::{
     collections::VecDeque,

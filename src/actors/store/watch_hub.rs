@@ -1,6 +1,7 @@
-//! Finds the watchers of v2 paths that a revision concerns.
+//! Finds the v2 watchers affected by a revision.
 //!
-//! They are indexed by path. An event looks up its own path and the directories above it, so other watchers cost nothing.
+//! Watchers are indexed by path. An event looks up only its own path and its ancestors, so
+//! unrelated watchers cost nothing.
 
 use std::{collections::BTreeMap, ops::Bound};
 

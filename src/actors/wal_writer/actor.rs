@@ -1,4 +1,4 @@
-//! The thread of WalWriter. It alone waits for the disk.
+//! The WalWriter thread, which does the blocking disk I/O.
 
 use std::{
     sync::Arc,

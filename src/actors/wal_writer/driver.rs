@@ -1,7 +1,7 @@
-//! Drives WalWriter's engine: takes batches and commands from the channels, writes them in groups, prepares space for
-//! later ones, and reports what is on disk.
+//! Drives WalWriter's engine: receives batches and commands, writes batches in groups, prefills
+//! space for later ones, and reports what is durable.
 //!
-//! The thread and the simulator both use this driver. They only decide when it runs.
+//! The thread and the simulator share this driver and only decide when it runs.
 
 use std::{
     sync::{Arc, atomic::Ordering},

@@ -1,4 +1,5 @@
-//! Writes groups of batches to a [`Wal`], and keeps them while the disk is full. The disk may be a simulated one.
+//! Writes groups of batches to a [`Wal`], and holds them while the disk is full. The disk may be
+//! simulated.
 
 use std::collections::VecDeque;
 

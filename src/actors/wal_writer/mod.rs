@@ -1,9 +1,10 @@
-//! WalWriter owns the write-ahead log: it writes RaftNode's batches and reports which are on disk.
+//! WalWriter owns the write-ahead log. It writes RaftNode's batches and reports which are durable.
 //!
-//! A batch is reported only after the sync that covers it. After a failed write or sync the process stops.
+//! A batch is reported only after the sync that covers it. A failed write or sync stops the
+//! process.
 //!
-//! It runs on a thread of its own behind a bounded channel. All batches that wait when the disk becomes free share one write
-//! and one fdatasync.
+//! It runs on a dedicated thread behind a bounded channel. All batches that are queued when the
+//! disk becomes free share one write and one fdatasync (group commit).
 
 pub mod actor;
 pub mod driver;

@@ -1,4 +1,5 @@
-//! The messages that RaftNode handles, beside those in [`crate::actors::raft_node`] that the APIs send.
+//! The messages that RaftNode handles, in addition to the API requests in
+//! [`crate::actors::raft_node`].
 
 use actix::{ActorContext as _, Context, Handler, Message};
 use raft::eraftpb::{self, SnapshotMetadata};
@@ -57,8 +58,8 @@ impl Handler<ProposeInternal> for RaftNode {
     }
 }
 
-/// A heartbeat interval has passed. It comes from outside, because a flood of messages would starve the actor's own
-/// timer.
+/// A heartbeat interval has elapsed. Sent externally, because a flood of messages would starve the
+/// actor's own timer.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Tick;
@@ -72,7 +73,7 @@ impl Handler<Tick> for RaftNode {
     }
 }
 
-/// WalWriter has this batch and all before it on disk.
+/// WalWriter has persisted this batch and all earlier ones.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Persisted {
@@ -88,7 +89,7 @@ impl Handler<Persisted> for RaftNode {
     }
 }
 
-/// The most bytes of entries in one response, so that no other message waits for long.
+/// The maximum bytes of entries per response, so that other messages are not delayed for long.
 const READ_BYTES_MAX: u64 = 2 << 20;
 
 impl Handler<ReadLog> for RaftNode {
@@ -110,7 +111,8 @@ impl Handler<AppliedUpTo> for RaftNode {
     }
 }
 
-/// Refuses proposals and reads from now on. Answered when all accepted proposals are applied or have failed.
+/// Rejects further proposals and reads. Completes when all accepted proposals have been applied or
+/// have failed.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct StopAccepting(pub ReplySender<()>);
@@ -124,7 +126,8 @@ impl Handler<StopAccepting> for RaftNode {
     }
 }
 
-/// Stops the actor; later messages are lost. Answered when it gives WalWriter no more batches, which may then stop too.
+/// Stops the actor; later messages are lost. Completes once no more batches will be sent to
+/// WalWriter, which may then stop too.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Stop(pub ReplySender<()>);
@@ -162,7 +165,7 @@ impl Handler<Unreachable> for RaftNode {
     }
 }
 
-/// The upload of a snapshot to a peer has ended. Sent once for each [`OutboundMessage::Snapshot`].
+/// A snapshot upload has finished. Sent once for each [`OutboundMessage::Snapshot`].
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SnapshotSent {
@@ -180,11 +183,11 @@ impl Handler<SnapshotSent> for RaftNode {
     }
 }
 
-/// A snapshot from the leader is durable here, and was read.
+/// A snapshot from the leader has been persisted and loaded.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SnapshotArrived {
-    /// The leader's message, with metadata alone.
+    /// The leader's message, which contains only metadata.
     pub message: eraftpb::Message,
     /// The state in the file. Its index and term are those of the metadata.
     pub state: State,
@@ -213,7 +216,8 @@ impl Handler<SnapshotTaken> for RaftNode {
     }
 }
 
-/// Sends a message of LeaseKeeper to a peer: RaftNode owns the network. The message may be lost.
+/// Sends a LeaseKeeper message to a peer through RaftNode, which owns the network. The message may
+/// be lost.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct SendToPeer {
@@ -239,7 +243,8 @@ impl Handler<TransferLeadership> for RaftNode {
     }
 }
 
-/// The hash of this member's state after `index` is known. A leader compares it, others send it to the leader.
+/// This member's state hash at `index` is ready. The leader compares it; other members send it to
+/// the leader.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Digested {
@@ -258,7 +263,7 @@ impl Handler<Digested> for RaftNode {
     }
 }
 
-/// A member that is unknown here has connected; see [`crate::actors::peer::Network::contact`].
+/// An unknown member has connected; see [`crate::actors::peer::Network::contact`].
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct UnknownPeerConnected {

@@ -1,7 +1,7 @@
-//! Leaves out acknowledgements that tell the leader nothing.
+//! Suppresses redundant acknowledgements.
 //!
-//! When entries are committed, the leader tells each follower with an append without entries. The crate answers that like
-//! any other append, which makes a quarter of all messages between members.
+//! The leader announces a new commit index to each follower with an empty append. The crate
+//! acknowledges it like any other append, which accounts for a quarter of all peer messages.
 
 use std::mem;
 
@@ -10,14 +10,14 @@ use raft::eraftpb::{Message, MessageType};
 use super::RaftEngine;
 
 impl RaftEngine {
-    /// Lets the crate handle a message. If that brings a new commit index, a response that only repeats the last
+    /// Steps a message. If it advances the commit index, a response that only repeats the last
     /// acknowledgement is dropped.
     ///
-    /// A leader that has lost that acknowledgement asks again after each heartbeat. It soon has no new commit index to
-    /// send with that, and gets its response.
+    /// A leader that missed that acknowledgement retries after each heartbeat. Soon a retry carries
+    /// no new commit index and gets a response.
     pub(super) fn step_node(&mut self, message: Message) {
         let (commit, queued) = (self.commit(), self.node.raft.msgs.len());
-        // An error means that the crate ignored the message, as one from a removed member.
+        // An error means that the crate ignored the message, for example one from a removed member.
         _ = self.node.step(message);
         let is_commit_new = self.commit() > commit;
         let messages = &mut self.node.raft.msgs;

@@ -1,4 +1,4 @@
-//! Batches for the disk: what each Ready writes, and what may happen once it is on disk.
+//! Disk batches: what each Ready writes, and what must wait until it is durable.
 
 use std::mem;
 
@@ -6,11 +6,12 @@ use raft::eraftpb::{Entry, EntryType, HardState};
 
 use super::{RaftEffect, RaftEngine};
 
-/// Ticks after which a new commit index is written even if there are no entries to write it with.
+/// The number of ticks after which a new commit index is written even without new entries.
 const QUIET_TICKS: u64 = 2;
 
 impl RaftEngine {
-    /// Handles that a batch is on disk, with all before it and those after it that were not written.
+    /// Marks a batch as durable, along with all earlier batches and the skipped ones that follow
+    /// it.
     pub(super) fn persisted(&mut self, mut number: u64) {
         while let Some(&(next, written)) = self.unpersisted.front()
             && (next <= number || !written)
@@ -47,11 +48,11 @@ impl RaftEngine {
             let before = self.node.store().hard_state();
             (hard.term, hard.vote) != (before.term, before.vote)
         };
-        // An only voter leads before its vote is on disk. If the vote were lost, it would lead in the same term again,
-        // with other entries.
+        // A sole voter becomes the leader before its vote is durable. If the vote were lost, it
+        // would be the leader of the same term again, with different entries.
         let has_voted = ready.hs().is_some_and(voted);
-        // A member that learns of its removal stops voting. If this member forgot that the removal was committed, as the
-        // last of two it would ask for that vote for ever.
+        // A member stops voting when it learns of its removal. If the remaining member of two
+        // forgot that the removal was committed, it would request that vote forever.
         let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
         let changes_members = ready.committed_entries().iter().any(is_change);
         let must_sync = ready.must_sync() || changes_members;
@@ -84,7 +85,8 @@ impl RaftEngine {
         if !committed.is_empty() {
             self.committed(committed);
         }
-        // A new commit index alone may be lost, so it waits for the next entries. This halves the number of batches.
+        // A commit index update may safely be lost, so it is deferred to the next entries. This
+        // halves the number of batches.
         let written = must_sync || !entries.is_empty();
         self.unpersisted.push_back((number, written));
         if written {
@@ -102,19 +104,19 @@ impl RaftEngine {
         written
     }
 
-    /// Returns whether a new commit index has waited long enough for entries to be written with. A member without peers
-    /// finds the index again after a restart, so it never writes it alone.
+    /// Returns whether a deferred commit index has waited long enough for new entries. A member
+    /// without peers recomputes the index after a restart, so it never writes the index alone.
     pub(super) fn is_quiet(&self) -> bool {
         self.now - self.hard_state_since >= QUIET_TICKS && self.has_peers()
     }
 
-    /// Writes a waiting commit index at the end of the turn.
+    /// Writes a deferred commit index at the end of the turn.
     pub fn flush(&mut self) {
         self.hard_state_due = true;
     }
 
-    /// Writes the waiting commit index without a sync. A process that restarts without a quorum then shows all that was
-    /// acknowledged.
+    /// Writes the deferred commit index without a sync, so that a process that restarts without a
+    /// quorum still serves all acknowledged writes.
     pub(super) fn write_hard_state(&mut self) {
         if !self.unpersisted.is_empty() {
             return; // it may change again with the batches that are being written

@@ -1,8 +1,8 @@
-//! Decides how much of the log is retained, and supplies followers that have fallen behind.
+//! Manages log retention and sends entries to lagging followers.
 //!
 //! The leader retains every entry that a responsive follower still needs, including those after a
-//! snapshot that is being written, uploaded or loaded. Otherwise a follower under load would need
-//! the next snapshot by the time it had loaded one. Entries that do not fit in memory stay in the
+//! snapshot that is being written, uploaded or loaded. Otherwise, under load, a follower would need
+//! another snapshot by the time it had loaded one. Entries that do not fit in memory stay in the
 //! WAL and are read back in chunks.
 
 use std::collections::BTreeMap;
@@ -57,8 +57,8 @@ pub(super) struct Followers {
 }
 
 impl Followers {
-    /// Stops retaining entries for a peer, unless it is catching up: a full send buffer also counts
-    /// as unreachable, and catching up fills it.
+    /// Stops retaining entries for a peer, unless it is catching up: catching up fills the send
+    /// buffer, which also counts as unreachable.
     pub(super) fn unreachable(&mut self, peer: MemberId) {
         self.by_id.retain(|&id, follower| id != peer.0 || follower.is_catching_up);
     }
@@ -76,7 +76,7 @@ impl RaftEngine {
         }
     }
 
-    /// Forgets silent followers, and notes which have caught up. Called with each tick.
+    /// Forgets silent followers and records which have caught up. Called on every tick.
     pub(super) fn check_followers(&mut self) {
         let (is_leader, now, timeout) = (self.leads(), self.now, self.election_ticks as u64);
         let Followers { by_id, caught_up_at } = &mut self.followers;
@@ -131,8 +131,8 @@ impl RaftEngine {
                 follower.needed_snapshot = true;
                 continue;
             };
-            // Two chunks are in flight, which the peer's send buffer can hold. If both are lost,
-            // only a third makes the follower report that.
+            // Two chunks are kept in flight, which fits the peer's send buffer. If both are lost,
+            // it takes a third for the follower to report the loss.
             let is_overdue = self.now - follower.read_at >= self.election_ticks as u64;
             let is_due = log.chunk_of(id).is_none_or(|chunk| {
                 let is_acknowledged = progress.matched + 1 >= *chunk.start();
@@ -174,7 +174,7 @@ impl RaftEngine {
         })
     }
 
-    /// Returns the limits of the retained log, to change them.
+    /// Returns a mutable reference to the retention limits.
     pub fn retention_mut(&mut self) -> &mut RetentionLimits {
         &mut self.retention
     }

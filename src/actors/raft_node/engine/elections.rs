@@ -1,10 +1,9 @@
-//! Keeps members from electing a leader that lacks committed entries, even if disks were rolled
-//! back to older copies.
+//! Prevents the election of a leader that lacks committed entries, even if disks were rolled back.
 //!
-//! No member votes for a log that lacks an entry known to be committed, or campaigns with one.
-//! Without a rolled-back disk this changes nothing, because a quorum has each committed entry. With
-//! several, it keeps the cluster from continuing without acknowledged entries as long as one member
-//! knows of them. [`super::startup_guard`] adds restrictions after startup.
+//! No member campaigns with, or votes for, a log that lacks an entry known to be committed. Without
+//! a rollback this has no effect, because a quorum has every committed entry. If several disks were
+//! rolled back, it keeps the cluster from continuing without acknowledged entries, as long as one
+//! member knows of them. [`super::startup_guard`] adds restrictions after startup.
 
 use std::mem;
 
@@ -27,7 +26,7 @@ const SKIPPED_ELECTIONS_MAX: u32 = 3;
 pub(super) struct ElectionLimits {
     /// The last entry that is known to be committed, here or elsewhere.
     committed: Index,
-    /// At most the term of that entry.
+    /// A lower bound on the term of that entry.
     committed_term: Term,
     /// [`RaftEffect::Contradicts`] was reported.
     is_contradiction_reported: bool,
@@ -36,7 +35,7 @@ pub(super) struct ElectionLimits {
 }
 
 impl ElectionLimits {
-    /// Returns whether a log with this end can have all entries that are known to be committed.
+    /// Returns whether a log with this last entry can contain all entries known to be committed.
     fn allows(&self, end: LogEnd) -> bool {
         end.index >= self.committed.0 && end.term >= self.committed_term.0
     }
@@ -62,7 +61,7 @@ impl RaftEngine {
         }
     }
 
-    /// Reports a leader whose entries contradict what is committed here. This member can never
+    /// Reports a leader whose entries conflict with locally committed ones. This member can never
     /// follow it: either the leader continued alone from a copy made when it had no peers, or the
     /// others continued without entries that they had acknowledged.
     pub(super) fn message_dropped(&mut self, message: &Message, reason: DropReason) {
@@ -110,8 +109,8 @@ impl RaftEngine {
         self.commit() >= self.limits.committed || self.limits.allows(self.log_end())
     }
 
-    /// Lets the crate count a tick. If it would campaign and must not, its election timeout
-    /// restarts instead, and another candidate can have its vote.
+    /// Ticks the crate. If that would start a campaign that is not allowed, resets the election
+    /// timeout instead, leaving this member's vote available to another candidate.
     pub(super) fn tick_node(&mut self) {
         if self.leader().is_some() {
             self.limits.skipped_elections = 0;
@@ -170,8 +169,8 @@ impl RaftEngine {
         true
     }
 
-    /// Asks the leader for entries that this member acknowledged and then lost with its disk. The
-    /// message requests a snapshot; the leader sends entries instead if it still has them.
+    /// Requests from the leader the entries that this member acknowledged and then lost with its
+    /// disk. The message is a snapshot request, but the leader sends entries if it still has them.
     pub(super) fn request_lost_tail(&mut self, message: &Message, commit: u64) {
         let raft = &self.node.raft;
         if message.term < raft.term {

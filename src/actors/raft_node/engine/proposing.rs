@@ -1,4 +1,5 @@
-//! Brings proposals into the log: a leader appends them, other members forward them to it.
+//! Routes proposals to the log: the leader appends them, and other members forward them to the
+//! leader.
 
 use std::mem;
 
@@ -14,7 +15,7 @@ use crate::{
     wire::{CheckedForward, ForwardRejected},
 };
 
-/// Bytes of proposals in one forward.
+/// The size limit for the proposals in one forwarded message, in bytes.
 const FORWARD_BYTES: usize = 1 << 20;
 
 impl RaftEngine {
@@ -67,8 +68,8 @@ impl RaftEngine {
         (!is_supported).then_some(required)
     }
 
-    /// Returns whether a proposal promotes a learner that has less than nine tenths of the log, as in etcd. Whether the
-    /// member is a learner at all is checked when the change is applied.
+    /// Returns whether a proposal promotes a learner that has less than 90% of the log, as in etcd.
+    /// Whether the member is actually a learner is checked when the change is applied.
     fn promotes_too_early(&self, proposal: &[u8]) -> bool {
         let Some(MemberChange::Promote { id }) = membership_change(proposal) else { return false };
         let is_learner = self.membership.learners().any(|learner| learner == id);
@@ -82,7 +83,7 @@ impl RaftEngine {
         for (id, pending) in self.proposals.refused(refusal) {
             let promotion = pending.members
                 && matches!(membership_change(&pending.data), Some(MemberChange::Promote { .. }));
-            // A rejection has no reason, so the most likely one is reported.
+            // A rejection carries no reason, so report the most likely one.
             let error = match required_version(&pending.data) {
                 Some(version) => ProposeError::Unsupported(version),
                 None if promotion => ProposeError::LearnerNotReady,
@@ -92,7 +93,7 @@ impl RaftEngine {
         }
     }
 
-    /// Appends proposals of this member, which leads, to the log.
+    /// Appends the leader's own proposals to the log.
     fn append(&mut self, entries: Vec<Entry>, ids: &[ProposalId]) {
         if entries.is_empty() {
             return;
@@ -119,8 +120,8 @@ impl RaftEngine {
         self.node.raft.step(message).is_ok()
     }
 
-    /// Appends proposals of a peer, if this member leads in the term that the peer assumes. During a transfer of the
-    /// leadership they are dropped: the peer sends them again to the next leader.
+    /// Appends a peer's proposals if this member is the leader of the term that the peer expects.
+    /// During a leadership transfer they are dropped, and the peer resends them to the next leader.
     pub(super) fn forwarded(&mut self, checked: CheckedForward) {
         if !self.leads() || self.node.raft.lead_transferee.is_some() {
             return;

@@ -22,10 +22,10 @@ use crate::types::MemberId;
 
 /// The number of election timeouts without a leader after which longer logs no longer count.
 const LEADERLESS_TIMEOUTS_MAX: u64 = 5;
-/// The beginning of the context of a probe and of its response.
+/// The context prefix of probes and their responses.
 const PROBE_PREFIX: &[u8] = b"probe";
 
-/// The last entry of a log. A greater one belongs to a more up-to-date log.
+/// The position of a log's last entry. A greater value means a more up-to-date log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogEnd {
     pub term: u64,
@@ -72,7 +72,7 @@ impl StartupGuard {
 }
 
 impl RaftEngine {
-    /// Begins to probe the other voters. A member that has just joined knows none.
+    /// Starts probing the other voters. A member that has just joined knows of none.
     pub(super) fn start_guard(&mut self) {
         let others = self.membership.voters().filter(|&id| id != self.id);
         let voters: BTreeMap<_, _> = others.map(|id| (id.0, ProbedVoter::default())).collect();

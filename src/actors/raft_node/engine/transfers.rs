@@ -19,7 +19,7 @@ pub(super) struct Transfer {
 pub(super) type Transfers = BTreeMap<u64, Transfer>;
 
 impl RaftEngine {
-    /// Requests a snapshot that a peer needs, at most once in a tick.
+    /// Requests a snapshot that a peer needs, at most once per tick.
     pub(super) fn request_snapshot(&mut self) {
         if let Some(index) = self.node.store().take_snapshot_request()
             && self.snapshot_requested_at.replace(self.now) != Some(self.now)
@@ -28,8 +28,8 @@ impl RaftEngine {
         }
     }
 
-    /// Handles the end of an upload. The second may begin immediately. The delay doubles with each
-    /// later one, up to two election timeouts.
+    /// Handles the end of an upload. The first retry may start immediately. After that the delay
+    /// doubles each time, up to two election timeouts.
     pub(super) fn snapshot_sent(&mut self, to: MemberId, outcome: UploadOutcome) {
         let status = match outcome {
             UploadOutcome::Delivered => SnapshotStatus::Finish,

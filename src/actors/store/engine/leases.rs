@@ -1,4 +1,5 @@
-//! Leases in the Store's engine: which clock counts for a lease, and the leader's responses about v3 leases.
+//! Lease handling in the Store's engine: assigns leases to clocks and serves v3 lease requests on
+//! the leader.
 
 use super::{LeaseEvent, StatEvent, StoreEffect, StoreEngine};
 use crate::{
