@@ -47,7 +47,7 @@ pub use boot::BootError;
 /// Why a member failed or could not start.
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
-    /// The members of the cluster could not be found out.
+    /// The cluster's members could not be determined.
     #[error(transparent)]
     Bootstrap(#[from] BootstrapError),
     /// The member has no data and must not start.
@@ -56,10 +56,10 @@ pub enum RunError {
     /// The data could not be opened.
     #[error(transparent)]
     Boot(#[from] BootError),
-    /// A listener could not be opened, or a file that a setting names.
+    /// A listener, or a file named in the configuration, could not be opened.
     #[error("setting {setting}: value {url:?}: {error}")]
     Listen {
-        /// The setting.
+        /// The name of the option.
         setting: &'static str,
         /// The URL or path.
         url: String,
@@ -69,10 +69,10 @@ pub enum RunError {
     /// A certificate or key is missing or invalid.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsError),
-    /// The `raft` crate refused the start state.
+    /// The `raft` crate rejected the initial state.
     #[error("raft: {0}")]
     Raft(#[from] raft::Error),
-    /// A system call failed, like starting a thread.
+    /// A system call failed, for example when starting a thread.
     #[error("{what}: {error}")]
     System {
         /// The operation.
@@ -96,8 +96,8 @@ pub enum RunError {
 pub enum RunOutcome {
     /// The member stopped after a signal, or because it was removed from the cluster.
     Stopped,
-    /// The process must run as a proxy instead, because the cluster was complete without it. The values are the peer
-    /// URLs of the members.
+    /// The process must run as a proxy instead, because the cluster was already full. Holds the
+    /// members' peer URLs.
     Proxy(Vec<String>),
 }
 
@@ -176,7 +176,8 @@ async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunE
     let raft_node = runtime.raft_node.clone();
     let publishing = publish::publish(config, &runtime.published, raft_node, &runtime.raft_limiter);
     tokio::pin!(publishing);
-    // Without a quorum the member still serves what needs none, but does not report that it is ready.
+    // Without a quorum, the member still serves requests that do not need one, but does not report
+    // readiness.
     let no_leader_timeout = Duration::from_millis(10 * config.election_timeout_ms);
     let mut is_ready = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
@@ -187,7 +188,8 @@ async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunE
             return Ok(RunOutcome::Stopped);
         }
     };
-    // With one worker, HTTP runs on the thread of RaftNode and Store, so the server needs no workers of its own.
+    // With one worker, HTTP shares the thread of RaftNode and Store, so the server needs no
+    // dedicated workers.
     let workers = if config.http_workers == 1 { 0 } else { config.http_workers };
     let server_config = http_setup::server_config(config, workers);
     let server = {
@@ -235,8 +237,8 @@ async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunE
     Ok(RunOutcome::Stopped)
 }
 
-/// Waits until a member without data may start. Meanwhile its peer port tells the other members that
-/// it has none.
+/// Waits until a member without data may start. Meanwhile, its peer port reports to other members
+/// that it has no data.
 async fn admit(
     admission: Admission,
     config: &Config,

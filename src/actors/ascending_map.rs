@@ -82,7 +82,7 @@ impl<K: Ord + Copy, V> AscendingMap<K, V> {
 
     fn position(&self, key: K) -> Result<usize, usize> {
         match self.0.front() {
-            Some((first, _)) if *first == key => Ok(0), // the most frequent case
+            Some((first, _)) if *first == key => Ok(0), // the common case
             _ => self.0.binary_search_by_key(&key, |(key, _)| *key),
         }
     }

@@ -11,7 +11,7 @@ const PAUSE: Duration = Duration::from_micros(20);
 
 /// Lowers the scheduling priority of the calling thread.
 pub fn lower_priority() {
-    _ = rustix::process::setpriority_process(None, NICENESS); // it works without as well
+    _ = rustix::process::setpriority_process(None, NICENESS); // best effort
 }
 
 /// Returns a function that takes the length of each processed record and sleeps periodically.

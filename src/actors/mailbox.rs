@@ -260,7 +260,7 @@ impl<A> ReplySender<A> {
 impl<A> Drop for ReplySender<A> {
     fn drop(&mut self) {
         if let Some(slot) = self.0.take() {
-            _ = slot.complete(ReplyState::Stopped); // the caller may have gone
+            _ = slot.complete(ReplyState::Stopped); // the receiver may be dropped
         }
     }
 }
@@ -385,7 +385,7 @@ mod tests {
     #[test]
     fn a_message_beyond_the_byte_limit_is_rejected_and_counted() {
         let limiter = MailboxLimiter::of_bytes("test", 3, 100);
-        let large = limiter.try_acquire_bytes(1000).unwrap(); // alone it passes, or it never would
+        let large = limiter.try_acquire_bytes(1000).unwrap(); // admitted when the queue is empty
         assert_eq!(limiter.try_acquire_bytes(1).unwrap_err(), MailboxError::Full);
         assert_eq!((limiter.bytes(), limiter.depth(), limiter.rejected()), (Some(1000), 1, 1));
         drop(large);

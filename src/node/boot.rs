@@ -48,7 +48,8 @@ use crate::{
     types::MemberId,
 };
 
-/// How long a start waits for another process to release the data directory, and how often it tries again.
+/// How long startup waits for another process to release the data directory, and how often it
+/// retries.
 const LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 const LOCK_RETRY_DELAY: Duration = Duration::from_millis(20);
 
@@ -70,12 +71,13 @@ pub enum BootError {
     /// The WAL cannot be written.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The WAL disappeared during the start.
+    /// The WAL disappeared during startup.
     #[error("{} holds no member, and its log is gone", .0.display())]
     NoMember(PathBuf),
 }
 
-/// Whether the data directory has the data of a member. The `initial-` settings are ignored then.
+/// Returns whether the data directory contains a member's data. If so, the `initial-` options are
+/// ignored.
 pub fn has_member(disk: &Arc<dyn Disk>, config: &Config) -> Result<bool, BootError> {
     DataDir::check(&**disk, &config.data_dir, config.wal_dir.as_deref())?;
     if !config.data_dir.join("member").exists() {
@@ -85,8 +87,8 @@ pub fn has_member(disk: &Arc<dyn Disk>, config: &Config) -> Result<bool, BootErr
     Ok(Wal::exists(&**disk, data_dir.wal())?)
 }
 
-/// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock: a process that was just killed holds it
-/// until the kernel has freed its memory.
+/// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock: a process that was
+/// just killed holds it until the kernel has freed its memory.
 #[expect(
     clippy::disallowed_methods,
     reason = "nothing else runs yet, and the release of the lock causes no event"
@@ -107,19 +109,20 @@ fn open_data_dir(disk: &Arc<dyn Disk>, config: &Config) -> Result<DataDir, DataD
 pub struct OpenedStorage {
     /// The data directory. It is locked until this is dropped.
     pub data_dir: DataDir,
-    /// The folder of snapshots.
+    /// The snapshot directory.
     pub snapshots: SnapshotDir,
-    /// The state and the log that were read.
+    /// The recovered state and log.
     pub recovered: Recovered,
     /// The WAL, open for appending.
     pub wal: Wal,
     /// The peers that have ever connected.
     pub known_peers: KnownPeers,
-    /// Ids and name of this member.
+    /// This member's IDs and name.
     pub identity: MemberIdentity,
 }
 
-/// Opens the data directory and reads the member's data. If there is none, creates it from `initial`.
+/// Opens the data directory and reads the member's data. If there is none, creates it from
+/// `initial`.
 pub fn open(
     disk: &Arc<dyn Disk>,
     config: &Config,
@@ -152,8 +155,8 @@ pub fn open(
         };
         member_init::init_member(disk, &data_dir, meta, &state, options)?;
     }
-    // Repeated at each start: release 0.1.0 did not do it, and an earlier start may have been interrupted. It can
-    // wait for the next start, as the disk may be full.
+    // Repeated at every startup, because release 0.1.0 did not do it and an earlier startup may
+    // have been interrupted. The disk may be full, so a failure is left to the next startup.
     if let Err(error) = data_dir.create_log_marker(&**disk) {
         tracing::warn!(%error, "cannot mark the data directory as initialized; the next start tries again");
     }
@@ -177,8 +180,8 @@ pub fn open(
     Ok(OpenedStorage { data_dir, snapshots, recovered, wal, known_peers, identity })
 }
 
-/// Returns the state before the first log entry, for a member whose first snapshot is lost. The WAL has the ids of the
-/// first members, but not their names and URLs.
+/// Returns the state before the first log entry, for a member whose first snapshot is lost. The WAL
+/// has the IDs of the initial members, but not their names or URLs.
 fn initial_state(meta: &WalMeta) -> State {
     let member = |&id: &MemberId| Member { id, ..Member::default() };
     match meta.voters.len() {
@@ -212,7 +215,7 @@ fn log_recovery(recovered: &Recovered, wal_dir: &Path) {
     );
 }
 
-/// Size of the uncommitted entries in the log above which new proposals are refused.
+/// New proposals are rejected when the uncommitted entries in the log exceed this size.
 const UNCOMMITTED_BYTES_MAX: u64 = 64 << 20;
 
 /// Builds the Store, which starts from the published state.
@@ -247,7 +250,7 @@ pub fn raft_driver(
         wal_status,
         corruption_checker: corruption_checker(config),
         proposal_bytes_max: proposal_bytes_max(config),
-        // Never an id that an earlier start of this member used.
+        // Must not reuse an ID from an earlier run of this member.
         first_proposal: ProposalId::first_of(rand::random()),
     };
     Ok(RaftDriver::new(RaftEngine::new(start, &raft_logger())?, driver_config))
@@ -283,7 +286,8 @@ fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> Raft
     }
 }
 
-/// The timeout of a proposal, in ticks. As in etcd, it is 5 seconds for a slow disk, and two elections.
+/// Returns the proposal timeout in ticks. As in etcd, it allows 5 seconds for a slow disk plus two
+/// elections.
 fn proposal_ticks(config: &Config) -> u64 {
     let timeout_ms = 5000 + 2 * config.election_timeout_ms;
     timeout_ms.div_ceil(config.heartbeat_interval_ms.max(1))
@@ -291,26 +295,26 @@ fn proposal_ticks(config: &Config) -> u64 {
 
 /// Creates the checker that compares the members' states every `--corrupt-check-time`.
 fn corruption_checker(config: &Config) -> CorruptionChecker {
-    /// Time to hash a large state in the background.
+    /// The time allowed for hashing a large state in the background.
     const HASH_TIMEOUT: Duration = Duration::from_secs(60);
     let ticks = |time: Duration| time.as_millis() as u64 / config.heartbeat_interval_ms.max(1);
     CorruptionChecker::new(ticks(config.corrupt_check_time), ticks(HASH_TIMEOUT))
 }
 
-/// Returns the largest size of an encoded proposal: the largest request, and space for the path and the other fields of
-/// the command.
+/// Returns the maximum size of an encoded proposal: the largest request plus overhead for the path
+/// and the command's other fields.
 pub fn proposal_bytes_max(config: &Config) -> usize {
     const OVERHEAD: u64 = 512 << 10; // as in etcd's gRPC limit
     (config.max_request_bytes + OVERHEAD) as usize
 }
 
-/// Returns a logger for the `raft` crate, which uses slog, that writes to our log.
+/// Returns a slog logger for the `raft` crate that forwards to our log.
 fn raft_logger() -> slog::Logger {
     slog::Logger::root(tracing_slog::TracingSlogDrain.fuse(), slog::o!())
 }
 
-/// Makes every panic end the process. In builds that unwind, it would otherwise only end one actor or thread,
-/// unnoticed.
+/// Makes every panic abort the process. In builds that unwind, a panic would otherwise silently
+/// kill only one actor or thread.
 pub fn abort_on_panic() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {

@@ -43,7 +43,7 @@ impl Clocks {
             let mut interval = tick_interval(store_interval);
             loop {
                 interval.tick().await;
-                // A busy snapshotter is asked at a later tick.
+                // If the snapshotter is busy, try again on a later tick.
                 if limiter.depth() == 0
                     && let Ok(permit) = limiter.try_acquire()
                     && snapshotter
@@ -74,13 +74,14 @@ impl Clocks {
 
 fn tick_interval(period: Duration) -> tokio::time::Interval {
     let mut interval = tokio::time::interval(period);
-    // The time between two ticks may be longer, but never shorter: leases must not expire early.
+    // The interval between ticks may be longer but never shorter, because leases must not expire
+    // early.
     interval.set_missed_tick_behavior(MissedTickBehavior::Delay);
     interval
 }
 
-/// Returns a function to call after each tick of RaftNode. On the leader, which sends heartbeats at ticks, it counts
-/// late heartbeats.
+/// Returns a function to call after each RaftNode tick. On the leader, which sends heartbeats on
+/// ticks, it counts late heartbeats.
 #[allow(clippy::disallowed_methods, reason = "measures the ticks that are sent here")]
 fn count_late_heartbeats(published: Arc<PublishedState>, interval: Duration) -> impl FnMut() {
     let mut last = None;
@@ -94,8 +95,8 @@ fn count_late_heartbeats(published: Arc<PublishedState>, interval: Duration) -> 
     }
 }
 
-/// Whether a heartbeat is late: as in etcd, more than two intervals after the last one. A time is `None` if this member
-/// was not the leader then.
+/// Returns whether a heartbeat is late, which, as in etcd, means more than two intervals after the
+/// previous one. A time is `None` if this member was not the leader then.
 fn is_late(last: Option<Instant>, now: Option<Instant>, interval: Duration) -> bool {
     last.zip(now).is_some_and(|(last, now)| now.duration_since(last) > 2 * interval)
 }

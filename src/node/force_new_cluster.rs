@@ -42,7 +42,7 @@ pub fn force(recovered: &mut Recovered, wal: &mut Wal, own: MemberId) -> Result<
         let encoded = rmp_serde::to_vec(&proposal).expect("plain data into memory");
         entries.push(wal_entry(entry_of(encoded.into(), true), index, recovered));
     }
-    // Without other members, no recent entries are needed for followers that are behind.
+    // With no other members, there are no lagging followers to retain entries for.
     let applied = (recovered.state.applied_index, recovered.state.applied_term);
     recovered.recent = RecentEntries { after: applied, entries: Vec::new() };
     if entries.is_empty() && dropped == 0 {
@@ -54,7 +54,8 @@ pub fn force(recovered: &mut Recovered, wal: &mut Wal, own: MemberId) -> Result<
     wal.sync()
 }
 
-/// Returns the changes that leave `own` as the only member. A learner is promoted first, as the cluster needs a voter.
+/// Returns the changes that leave `own` as the only member. A learner is promoted first, as the
+/// cluster needs a voter.
 fn changes(recovered: &Recovered, own: MemberId) -> Vec<MemberChange> {
     let membership = recovered.state.membership();
     let promote = membership.learners().filter(|&id| id == own);

@@ -1,4 +1,5 @@
-//! Creates the parts of the HTTP server that depend on the configuration: authenticator, audit log and limits.
+//! Creates the parts of the HTTP server that depend on the configuration: authenticator, audit log
+//! and limits.
 
 use std::{
     io,
@@ -69,7 +70,7 @@ pub(super) fn limits(config: &Config) -> Limits {
     Limits::new(LimitsConfig { leases, writes, reads, large, held, response_bytes })
 }
 
-/// Returns the options of the HTTP server. With 0 `workers` it has no threads of its own.
+/// Returns the HTTP server's options. With 0 `workers`, it has no dedicated threads.
 pub(super) fn server_config(config: &Config, workers: usize) -> HttpServerConfig {
     let ClientLimits { connections, connections_per_address, idle_timeout, .. } = config.limits;
     HttpServerConfig {
@@ -107,7 +108,7 @@ pub(super) fn api_config(config: &Config) -> ApiConfig {
             keepalive_timeout: config.grpc_keepalive_timeout,
         },
         host_whitelist: config.host_whitelist.clone(),
-        // As in etcd: 5 seconds for a slow disk, and two elections.
+        // As in etcd: 5 seconds for a slow disk plus two elections.
         request_timeout: Duration::from_millis(5000 + 2 * config.election_timeout_ms),
         election_timeout: Duration::from_millis(config.election_timeout_ms),
         slow_request: config.warning_unary_request_duration,

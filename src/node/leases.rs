@@ -28,7 +28,8 @@ pub(super) struct LeaseKeeperBuilder<'a> {
 }
 
 impl LeaseKeeperBuilder<'_> {
-    /// Starts LeaseKeeper. `arbiter` is that of RaftNode and Store, as each lease request needs one of them.
+    /// Starts LeaseKeeper. `arbiter` is the one that runs RaftNode and Store, because every lease
+    /// request needs one of them.
     pub(super) fn start(self, arbiter: &Arbiter) -> Addr<LeaseKeeper> {
         let LeaseKeeperBuilder { published, raft_node, raft_limiter, store, store_limiter } = self;
         let deps = LeaseKeeperDeps {

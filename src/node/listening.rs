@@ -24,9 +24,9 @@ use crate::{
     },
 };
 
-/// The application protocols of the client port under TLS, in order of preference.
+/// The ALPN protocols of the client port, in order of preference.
 const CLIENT_PROTOCOLS: &[&[u8]] = &[b"h2", b"http/1.1"];
-/// The application protocols of the peer port under TLS.
+/// The ALPN protocols of the peer port.
 const PEER_PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
 /// The listeners for other members.
@@ -34,13 +34,13 @@ const PEER_PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 pub struct PeerListeners {
     /// TCP listeners.
     pub tcp: Vec<BoundListener>,
-    /// Listeners at Unix sockets.
+    /// Unix socket listeners.
     pub local: Vec<BoundUnixListener>,
-    /// The files of the Unix sockets. They are deleted when this is dropped.
+    /// The Unix socket files, which are deleted on drop.
     pub files: Vec<SocketFile>,
 }
 
-/// The listeners for clients at Unix sockets, and the files of the sockets.
+/// The Unix socket listeners for clients, and their socket files.
 type ClientSockets = (Vec<(ListenerKind, BoundUnixListener)>, Vec<SocketFile>);
 
 /// The certificates of the client port and the peer port. `None` for a port without `https` URLs.
@@ -51,7 +51,7 @@ pub struct Certificates {
 }
 
 impl Certificates {
-    /// Loads the certificates. Generates those of `--auto-tls` and `--peer-auto-tls`.
+    /// Loads the certificates, generating them for `--auto-tls` and `--peer-auto-tls`.
     pub fn read(config: &Config) -> Result<Certificates, RunError> {
         let http = config.listen_client_http_urls.iter().chain(&config.listen_metrics_urls);
         let clients: Vec<&Url> = config.listen_client_urls.iter().chain(http).collect();
@@ -74,8 +74,8 @@ impl Certificates {
         })
     }
 
-    /// Listens for clients at all `urls` except Unix sockets, with TLS for `https` URLs. `setting` is their name, for
-    /// errors.
+    /// Listens for clients on all `urls` except Unix sockets, with TLS for `https` URLs. `setting`
+    /// is the option name used in errors.
     pub fn listen(
         &self,
         setting: &'static str,
@@ -93,7 +93,8 @@ impl Certificates {
         Ok(PeerListeners { tcp, local, files })
     }
 
-    /// Listens for clients at Unix sockets. The files of the sockets are deleted when the second value is dropped.
+    /// Listens for clients on Unix sockets. The socket files are deleted when the second value is
+    /// dropped.
     pub fn listen_local(&self, config: &Config) -> Result<ClientSockets, RunError> {
         let (mut listeners, mut files) = (Vec::new(), Vec::new());
         for (setting, port, urls) in [
@@ -109,7 +110,7 @@ impl Certificates {
         Ok((listeners, files))
     }
 
-    /// Returns the metrics of all certificates, with the values of their label `of`.
+    /// Returns the metrics of all certificates, each with its value for the `of` label.
     pub fn metrics(&self, dialer: &Dialer) -> Vec<(&'static str, Arc<CertificateMetrics>)> {
         let mut metrics: Vec<_> = [("client", &self.client), ("peer", &self.peer)]
             .into_iter()
@@ -119,7 +120,7 @@ impl Certificates {
         metrics
     }
 
-    /// Starts the task that reloads changed certificates, also those of `dialer`.
+    /// Starts the task that reloads changed certificates, including those of `dialer`.
     pub fn watch(&self, dialer: &Arc<Dialer>, hangup: Signal) {
         let mut reloaders = self.reloaders.clone();
         reloaders.push(Arc::<Dialer>::clone(dialer));
@@ -127,8 +128,8 @@ impl Certificates {
     }
 }
 
-/// Loads the certificates for connections to other members, if a peer URL is `https`. So errors in the files are logged
-/// at the start, and changes of the files are noticed from then on.
+/// Loads the certificates for outgoing peer connections if a peer URL is `https`, so that errors in
+/// the files are logged at startup and later changes are detected.
 pub fn prepare(dialer: &Dialer, config: &Config) {
     let own = config.initial_advertise_peer_urls.iter().chain(&config.listen_peer_urls);
     let others = config.initial_cluster.iter().flat_map(|member| &member.peer_urls);
@@ -139,8 +140,8 @@ pub fn prepare(dialer: &Dialer, config: &Config) {
     }
 }
 
-/// Loads or generates the certificates of a port. `None` if it has no `https` URL. `auto` is the name of the setting
-/// that generates them in `dir`.
+/// Loads or generates a port's certificates. Returns `None` if it has no `https` URL. `auto` is the
+/// name of the option that generates them in `dir`.
 fn load(
     tls: &PortTls,
     urls: &[&Url],
@@ -202,8 +203,8 @@ fn no_certificate(setting: &'static str, url: &Url) -> RunError {
     listen_error(setting, url, io::Error::other("there is no certificate"))
 }
 
-/// Replaces port 0 in the listening URLs by a free port that the system chooses, and port 0 in the advertised URLs by
-/// that of a listening URL. The chosen ports are reserved until the second value is dropped.
+/// Replaces port 0 in the listen URLs with an ephemeral port, and port 0 in the advertised URLs
+/// with the port of a listen URL. The chosen ports stay reserved until the second value is dropped.
 pub fn choose_ports(config: &Config) -> Result<(Config, Vec<OwnedFd>), RunError> {
     let (mut config, mut reserved) = (config.clone(), Vec::new());
     for (setting, urls) in [
@@ -215,7 +216,7 @@ pub fn choose_ports(config: &Config) -> Result<(Config, Vec<OwnedFd>), RunError>
         let mut chosen = BTreeMap::new();
         for url in urls.iter_mut().filter(|url| url.port() == 0 && !url.scheme().is_unix()) {
             let port = if let Some(port) = chosen.get(url.host()) {
-                *port // http and https at one address
+                *port // http and https on the same address
             } else {
                 let (socket, port) =
                     reserve_port(url.host()).map_err(|error| listen_error(setting, url, error))?;
@@ -237,8 +238,8 @@ pub fn choose_ports(config: &Config) -> Result<(Config, Vec<OwnedFd>), RunError>
         }
     };
     fill_ports(&mut config.advertise_client_urls, &config.listen_client_urls);
-    // Member ids depend on the peer URLs. In a cluster of several members, all must have the same URLs in their
-    // settings, so they cannot have chosen ports.
+    // Member IDs depend on the peer URLs. In a multi-member cluster, every member must be
+    // configured with the same URLs, so ephemeral ports cannot be used.
     if let [member] = &mut config.initial_cluster[..] {
         fill_ports(&mut config.initial_advertise_peer_urls, &config.listen_peer_urls);
         fill_ports(&mut member.peer_urls, &config.listen_peer_urls);

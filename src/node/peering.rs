@@ -48,15 +48,15 @@ use crate::{
     wire::{self, Hello, hello::PROTOCOL},
 };
 
-/// Time without data after which a peer's connection is closed. Peers ping several times a second.
+/// The idle timeout of a peer connection. Peers ping several times a second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Everything that communicates with other members.
 pub(super) struct PeerRuntime {
     /// Sends snapshots.
     arbiter: Arbiter,
-    /// Runs the streams of messages: `arbiter` or, on a small machine, that of RaftNode. Waking another thread costs more
-    /// there than sending a message.
+    /// Runs the message streams. This is `arbiter` or, on a small machine, RaftNode's arbiter,
+    /// because there waking another thread costs more than sending a message.
     streams_arbiter: ArbiterHandle,
     snapshots: SnapshotDir,
     dialer: Arc<Dialer>,
@@ -68,10 +68,10 @@ pub(super) struct PeerRuntime {
     inbox: Arc<MailboxLimiter>,
     timeouts: SessionTimeouts,
     payload_max: usize,
-    /// Set once RaftNode runs. It needs [`peers`](Self::peers) to start.
+    /// Set once RaftNode is running, since it needs [`peers`](Self::peers) to start.
     raft_node: Arc<OnceLock<Addr<RaftNode>>>,
     api: OnceLock<Arc<PeerApiContext>>,
-    /// The files of the Unix sockets of the peer port. They are deleted when this is dropped.
+    /// The peer port's Unix socket files, which are deleted on drop.
     socket_files: OnceLock<Vec<SocketFile>>,
 }
 
@@ -113,8 +113,8 @@ impl PeerRuntime {
         }
     }
 
-    /// Creates the object by which RaftNode sends messages and snapshots to peers. Notifies `removed` when a peer
-    /// reports that this member was removed from the cluster.
+    /// Creates the network through which RaftNode sends messages and snapshots to peers. Notifies
+    /// `removed` when a peer reports that this member was removed from the cluster.
     pub(super) fn peers(&self, removed: Arc<Notify>) -> Peers {
         let to_raft = Arc::clone(&self.raft_node);
         let unreachable = move |peer| {
@@ -148,7 +148,7 @@ impl PeerRuntime {
         let arbiter = self.arbiter.handle();
         let send_snapshot = move |to, urls, message, wanted| {
             let sender = sender.clone();
-            // Fails only if the arbiter has stopped, when the process is ending.
+            // Fails only if the arbiter has stopped, in which case the process is exiting.
             _ = arbiter.spawn(async move {
                 sender.send_while(to, urls, message, wanted).await;
             });
@@ -172,8 +172,8 @@ impl PeerRuntime {
         })
     }
 
-    /// Opens the peer port and connects it to RaftNode and LeaseKeeper. Returns the thread that receives snapshots.
-    /// Must be called once.
+    /// Opens the peer port and connects it to RaftNode and LeaseKeeper. Returns the thread that
+    /// receives snapshots. Must be called once.
     pub(super) fn open(
         &self,
         raft_node: Addr<RaftNode>,
@@ -222,7 +222,7 @@ impl PeerRuntime {
             }
         };
         for listener in tcp {
-            listener.socket.set_nonblocking(true)?; // here, an error can be returned
+            listener.socket.set_nonblocking(true)?; // done here so errors can be returned
             let api = Arc::clone(&api);
             self.streams_arbiter.spawn_fn(move || log_error(server::serve(&api, listener)));
         }
@@ -236,7 +236,7 @@ impl PeerRuntime {
         Ok(thread)
     }
 
-    /// Shows the metrics to other members.
+    /// Exposes the metrics to other members.
     pub(super) fn show_metrics(&self, page: MetricsPage) {
         if let Some(api) = self.api.get() {
             _ = api.metrics_page.set(page);
@@ -259,7 +259,8 @@ impl PeerRuntime {
         })
     }
 
-    /// Closes the peer port, and stops sending and receiving snapshots. The streams to peers end with RaftNode at the latest.
+    /// Closes the peer port and stops sending and receiving snapshots. The streams to peers close
+    /// no later than when RaftNode stops.
     pub(super) async fn stop(&self) {
         const RETRY_DELAY: Duration = Duration::from_millis(5);
         self.arbiter.stop();
@@ -277,7 +278,7 @@ pub(super) fn source_check(config: &Config) -> SourceCheck {
     if config.peer_tls.checks_address { SourceCheck::OfCertificate } else { SourceCheck::Any }
 }
 
-/// Builds the message by which this member identifies itself to a peer.
+/// Builds the handshake that identifies this member to a peer.
 fn hello(published: &PublishedState, to: MemberId) -> Hello {
     let (state, identity) = (published.state.load(), &published.identity);
     let own = state.membership().member(identity.member_id);

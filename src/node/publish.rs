@@ -16,8 +16,8 @@ use crate::{
     published::{MemberIdentity, PublishedState},
 };
 
-/// Proposes the name and client URLs of this member, and retries until the proposal is applied. The member is ready
-/// then. Done at each start, as the settings may have changed.
+/// Proposes this member's name and client URLs, retrying until the proposal is applied. The member
+/// is then ready. Runs at every startup because the configuration may have changed.
 pub(super) fn publish(
     config: &Config,
     published: &PublishedState,
@@ -50,8 +50,8 @@ pub(super) fn publish(
     }
 }
 
-/// Waits until there has been no leader for `duration`. While there is one, this member is still catching up, and
-/// should not serve data that is older than what its clients have already seen.
+/// Waits until there has been no leader for `duration`. While there is a leader, this member is
+/// still catching up and should not serve data older than what its clients have already seen.
 pub(super) async fn no_leader_for(duration: Duration, published: &PublishedState) {
     const POLL_INTERVAL: Duration = Duration::from_millis(20);
     let mut elapsed = Duration::ZERO;

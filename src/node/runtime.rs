@@ -67,7 +67,7 @@ impl StopReason {
     }
 }
 
-/// How long a stop waits for accepted proposals to be applied.
+/// How long shutdown waits for accepted proposals to be applied.
 const PROPOSALS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The listeners for other members, and the dialer for connections to them.
@@ -129,7 +129,8 @@ impl MemberRuntime {
         let raft_driver =
             boot::raft_driver(config, recovered, &published, wal_gauge, Arc::clone(&wal_status))?;
 
-        // RaftNode and Store share a thread: a message between them takes 0.1 µs there, and several µs between threads.
+        // RaftNode and Store share a thread: a message between them takes 0.1 µs there, and several
+        // µs between threads.
         let arbiter = Arbiter::new();
         let PeerTransport { listeners, dialer } = peers;
         let received = TimedDisk::received_snapshots(disk, &snapshots, metrics);
@@ -241,7 +242,7 @@ impl MemberRuntime {
         })
     }
 
-    /// Builds what the API handlers use.
+    /// Builds the dependencies of the API handlers.
     pub(super) fn api(
         &self,
         config: &Config,
@@ -309,7 +310,7 @@ impl MemberRuntime {
         BackupHandle::start(settings, disk, data_dir, raft_node, published, &self.metrics)
     }
 
-    /// Waits until the member has to stop. Takes a snapshot at each SIGUSR1.
+    /// Waits until the member has to stop. Takes a snapshot on each SIGUSR1.
     pub(super) async fn wait_for_stop(&self, signals: &mut signals::Signals) -> StopReason {
         tokio::select! {
             signal = signals.wait(|| self.snapshot_now()) => StopReason::Signal(signal),
@@ -317,8 +318,8 @@ impl MemberRuntime {
         }
     }
 
-    /// Transfers leadership to another member before this one stops, so that clients need not wait for an election.
-    /// Returns at once if there is no other voter, and after `timeout` if the transfer fails.
+    /// Transfers leadership before shutdown, so that clients need not wait for an election. Returns
+    /// immediately if there is no other voter, and after `timeout` if the transfer fails.
     pub(super) async fn transfer_leadership(&self, timeout: Duration) {
         const POLL_INTERVAL: Duration = Duration::from_millis(2);
         let has_other_voters = {
@@ -339,7 +340,7 @@ impl MemberRuntime {
         }
     }
 
-    /// Tells Snapshotter to take a snapshot, and does not wait for it.
+    /// Requests a snapshot from Snapshotter without waiting for it.
     fn snapshot_now(&self) {
         let command = SnapshotterCommand::Take;
         let permit = self.snapshotter_limiter.try_acquire();
@@ -351,21 +352,23 @@ impl MemberRuntime {
         }
     }
 
-    /// Stops the actors in order. Everything that was accepted is on disk afterwards.
+    /// Stops the actors in order. Afterwards, every accepted write is on disk.
     pub(super) async fn stop(self) {
         self.clocks.stop();
-        // RaftNode replies when all accepted proposals are applied. On a full disk that may never happen.
+        // RaftNode replies when all accepted proposals are applied, which may never happen if the
+        // disk is full.
         let (reply, applied) = ReplySender::channel();
         self.raft_node.do_send(StopAccepting(reply));
         if tokio::time::timeout(PROPOSALS_TIMEOUT, applied).await.is_err() {
             tracing::warn!("stopping with proposals that are not committed");
         }
         self.peering.stop().await;
-        // Closing connections may still deliver entries, which need the WAL writer. So RaftNode stops before it.
+        // Connections that are closing may still deliver entries, which need the WAL writer, so
+        // RaftNode stops first.
         let (reply, stopped) = ReplySender::channel();
         self.raft_node.do_send(Stop(reply));
-        _ = stopped.await; // an error means that it had stopped before
-        // RaftNode has a sender of this channel too, so dropping ours does not end the thread.
+        _ = stopped.await; // an error means it had already stopped
+        // RaftNode also holds a sender for this channel, so dropping ours does not end the thread.
         let permit = loop {
             match self.snapshotter_limiter.try_acquire() {
                 Ok(permit) => break permit,

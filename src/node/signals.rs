@@ -1,4 +1,5 @@
-//! Signals: SIGTERM and SIGINT stop the member, SIGUSR1 takes a snapshot, SIGHUP reloads certificates.
+//! Signals: SIGTERM and SIGINT stop the member, SIGUSR1 takes a snapshot, SIGHUP reloads
+//! certificates.
 
 use std::io;
 
@@ -12,8 +13,8 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs handlers for all signals. From then on, they do not end the process by themselves. The second value
-    /// receives SIGHUP.
+    /// Installs handlers for all signals, so that they no longer terminate the process. The second
+    /// value receives SIGHUP.
     pub fn listen() -> io::Result<(Signals, Signal)> {
         let signals = Signals {
             terminate: signal(SignalKind::terminate())?,
@@ -23,7 +24,7 @@ impl Signals {
         Ok((signals, signal(SignalKind::hangup())?))
     }
 
-    /// Waits for SIGTERM or SIGINT and returns its name. Calls `snapshot` at each SIGUSR1.
+    /// Waits for SIGTERM or SIGINT and returns its name. Calls `snapshot` on each SIGUSR1.
     pub async fn wait(&mut self, snapshot: impl Fn()) -> &'static str {
         loop {
             tokio::select! {

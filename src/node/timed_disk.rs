@@ -13,7 +13,7 @@ use crate::{
     },
 };
 
-/// Measures files that are created through it, but not files that are opened.
+/// Measures files created through it, but not existing files that it opens.
 pub(super) struct TimedDisk {
     /// The disk that does the I/O.
     inner: Arc<dyn Disk>,
@@ -24,7 +24,8 @@ pub(super) struct TimedDisk {
 }
 
 impl TimedDisk {
-    /// Returns a disk for the snapshots that this member takes. It measures only syncs: Snapshotter measures the rest.
+    /// Returns a disk for locally taken snapshots. It measures only syncs, because Snapshotter
+    /// measures the rest.
     pub(super) fn for_snapshots(disk: &Arc<dyn Disk>, metrics: &Metrics) -> Arc<dyn Disk> {
         let (inner, sync_seconds) = (Arc::clone(disk), metrics.snapshot_sync_seconds.clone());
         Arc::new(TimedDisk { inner, sync_seconds, write_seconds: None })
@@ -39,7 +40,7 @@ impl TimedDisk {
         }
     }
 
-    /// Returns the folder `snapshots` for those that other members send, on a disk that measures them.
+    /// Returns the `snapshots` directory on a disk that measures snapshots received from peers.
     pub(super) fn received_snapshots(
         disk: &Arc<dyn Disk>,
         snapshots: &SnapshotDir,

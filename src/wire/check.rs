@@ -22,20 +22,23 @@ use raft::{
 
 use super::message::MEMBERS_MAX;
 
-/// Terms and indexes must be lower than this, because the crate adds to them without checking for overflow.
+/// The exclusive upper bound for terms and indexes, because the crate adds to them without overflow
+/// checks.
 pub const NUMBER_END: u64 = 1 << 62;
-/// The longest context of a message. Reads, heartbeats that confirm reads, and votes have one.
+/// The maximum length of a message context. Reads, heartbeats that confirm reads, and votes have a
+/// context.
 pub const CONTEXT_BYTES_MAX: usize = 256;
-/// The most read requests that may wait for heartbeats of the leader.
+/// The maximum number of read requests waiting for the leader's heartbeats.
 pub const READS_MAX: usize = 4096;
 
-/// Why a message is invalid. No member of this version sends such a message, so the connection is closed.
+/// Why a message is invalid. No member of this version sends such a message, so the connection is
+/// closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
-    /// The type is only for messages inside a member. The crate would take the message for its own.
+    /// The message type is for local use only. The crate would treat the message as its own.
     #[error("message type {0} is not for messages between members")]
     Type(u8),
-    /// Sender or receiver is 0, or both are the same.
+    /// The sender or receiver is 0, or they are the same.
     #[error("message from {from:x} to {to:x}")]
     Ends {
         /// The sender.
@@ -43,10 +46,10 @@ pub enum MessageError {
         /// The receiver.
         to: u64,
     },
-    /// The message has a term although its type must not have one, or the other way round.
+    /// The term is missing where the message type requires one, or present where it forbids one.
     #[error("term {0} in a message of this type")]
     Term(u64),
-    /// A term or index is not lower than [`NUMBER_END`].
+    /// A term or index is at least [`NUMBER_END`].
     #[error("{what} {number} is too high")]
     Number {
         /// The name of the number.
@@ -64,10 +67,10 @@ pub enum MessageError {
         /// The term of the message.
         term: u64,
     },
-    /// The number of entries does not fit the type of the message.
+    /// The number of entries is invalid for the message type.
     #[error("{0} entries in a message of this type")]
     Entries(usize),
-    /// Index or term of an entry does not fit the previous entry.
+    /// An entry's index or term is inconsistent with the previous entry.
     #[error("entry ({index}, {term}) does not follow the previous one")]
     Gap {
         /// The index of the entry.
@@ -75,13 +78,13 @@ pub enum MessageError {
         /// The term of the entry.
         term: u64,
     },
-    /// A membership change has the crate's old format, or no proposal.
+    /// A membership change uses the crate's old format or has no proposal.
     #[error("entry {index} is a membership change without a proposal")]
     ConfChange {
         /// The index of the entry.
         index: u64,
     },
-    /// Only one of the index and the term of an entry is 0.
+    /// Either the index or the term of an entry is 0, but not both.
     #[error("entry {index} cannot have term {term}")]
     Previous {
         /// The index.
@@ -95,14 +98,14 @@ pub enum MessageError {
     /// The message has a priority, which members do not use.
     #[error("priority {0}")]
     Priority(i64),
-    /// The message has a snapshot although its type must not have one, or the other way round. Or the snapshot has
-    /// data.
+    /// The snapshot is missing where the message type requires one, is present where it forbids
+    /// one, or contains data.
     #[error("unexpected or missing snapshot")]
     Snapshot,
     /// The members in a snapshot are invalid.
     #[error("snapshot with invalid members: {0}")]
     Members(&'static str),
-    /// A message requests a snapshot, but is not a rejection of entries.
+    /// The message requests a snapshot but is not an append rejection.
     #[error("unexpected request for a snapshot")]
     RequestSnapshot,
 }
@@ -112,11 +115,11 @@ pub enum MessageError {
 pub enum Verdict {
     /// Step it.
     Pass,
-    /// Drop it. Raft repeats important messages.
+    /// Drop it. Raft retransmits important messages.
     Drop(DropReason),
-    /// This member has lost entries that it had acknowledged: the leader knows that it had all entries up to
-    /// `commit`, but its log is shorter. The message must not be stepped unchanged. With its commit lowered to the
-    /// last index it can be stepped, and the member then requests a snapshot.
+    /// This member has lost entries that it acknowledged: the leader knows that it had all entries
+    /// up to `commit`, but its log is shorter. The message may be stepped only after its commit
+    /// index is lowered to the last index. The member then requests a snapshot.
     LostTail {
         /// The commit index of the message.
         commit: u64,
@@ -129,7 +132,7 @@ pub enum DropReason {
     /// The message is for another member.
     #[error("it is for another member")]
     NotAddressed,
-    /// The sender is not a known member, but must be for this type of message.
+    /// This message type requires a known sender, but the sender is not a known member.
     #[error("it is from an unknown member")]
     UnknownPeer,
     /// The message is for the leader, and this member is not the leader.
@@ -138,7 +141,7 @@ pub enum DropReason {
     /// Only the leader may send this type of message.
     #[error("it is not from the leader")]
     NotFromLeader,
-    /// The message contradicts an entry that is committed here.
+    /// The message conflicts with a locally committed entry.
     #[error("it contradicts a committed entry")]
     Committed,
     /// The message would replace entries that are not on disk yet, or rely on them.
@@ -170,7 +173,7 @@ pub fn check_message(message: &Message) -> Result<(), MessageError> {
     let kind = message.get_msg_type();
     let Message { from, to, term, index, .. } = *message;
     match kind {
-        // Messages of a member to itself. The crate would panic (`unreachable!`), or record wrong progress.
+        // Local messages. The crate would panic (`unreachable!`) or record incorrect progress.
         T::MsgHup | T::MsgBeat | T::MsgUnreachable | T::MsgSnapStatus | T::MsgCheckQuorum => {
             return Err(MessageError::Type(kind as u8));
         }
@@ -178,13 +181,13 @@ pub fn check_message(message: &Message) -> Result<(), MessageError> {
         T::MsgPropose => return Err(MessageError::Type(kind as u8)),
         _ => {}
     }
-    // A leader would take a read from 0 or from itself for its own, and an append response from itself for one of its
-    // disk.
+    // A leader would treat a read from 0 or from itself as local, and an append response from
+    // itself as coming from its own disk.
     if from == 0 || to == 0 || from == to {
         return Err(MessageError::Ends { from, to });
     }
-    // The crate takes a message without a term for one of this member. It panics when it forwards a read that has a
-    // term.
+    // The crate treats a message without a term as local. It panics when it forwards a read that
+    // has a term.
     if (term == 0) != (kind == T::MsgReadIndex) {
         return Err(MessageError::Term(term));
     }
@@ -209,7 +212,8 @@ pub fn check_message(message: &Message) -> Result<(), MessageError> {
     if message.context.len() > CONTEXT_BYTES_MAX {
         return Err(MessageError::Context(message.context.len()));
     }
-    // A member in term 0 would reject a vote with a priority. Its response would have no term, and the crate panics.
+    // A member in term 0 would reject a vote with a priority. The response would have no term,
+    // which makes the crate panic.
     if message.priority != 0 || message.deprecated_priority != 0 {
         return Err(MessageError::Priority(message.priority));
     }
@@ -229,10 +233,10 @@ pub fn check_message(message: &Message) -> Result<(), MessageError> {
     }
 }
 
-/// Checks the entries of an append: their indexes and terms must be continuous, and not 0.
+/// Checks the entries of an append: their indexes and terms must be continuous and nonzero.
 ///
-/// In the crate, term 0 means that there is no entry. An entry with term 0, or one that follows it, would match any
-/// position after the end of the log, and would move the commit index there.
+/// In the crate, term 0 means that there is no entry. An entry with term 0, or one that follows it,
+/// would match any position past the end of the log and move the commit index there.
 fn check_entries(message: &Message) -> Result<(), MessageError> {
     let (mut index, mut term) = (message.index, message.log_term);
     if (index == 0) != (term == 0) {
@@ -259,7 +263,7 @@ fn check_entries(message: &Message) -> Result<(), MessageError> {
     Ok(())
 }
 
-/// Checks a read request or its response: its only entry has the context of the read.
+/// Checks a read request or response, whose single entry holds the read's context.
 fn check_read(message: &Message) -> Result<(), MessageError> {
     let [entry] = message.get_entries() else {
         return Err(MessageError::Entries(message.entries.len()));
@@ -312,13 +316,14 @@ fn check_snapshot(message: &Message) -> Result<(), MessageError> {
     Ok(())
 }
 
-/// Whether a snapshot of the leader was accepted but is not applied yet.
+/// Returns whether a snapshot from the leader has been accepted but not yet applied.
 pub fn is_installing<T: Storage>(log: &RaftLog<T>) -> bool {
     log.applied + 1 < log.first_index()
 }
 
-/// Decides what to do with a message that has passed [`check_message`], given the current state of this member.
-/// `is_writing` tells whether a Ready with entries, a vote or a snapshot is still being written to disk.
+/// Decides what to do with a message that has passed [`check_message`], given this member's current
+/// state. `is_writing` indicates whether a Ready with entries, a vote or a snapshot is still being
+/// written to disk.
 pub fn check_state<T: Storage>(raft: &Raft<T>, message: &Message, is_writing: bool) -> Verdict {
     match try_check_state(raft, message, is_writing) {
         Ok(verdict) => verdict,
@@ -355,8 +360,8 @@ fn try_check_state<T: Storage>(
     let is_follower = raft.state == StateRole::Follower;
     let is_persisted = log.persisted == log.last_index() && !is_writing;
     if !is_same_term && message.term != 0 && raft.promotable() && raft.prs().is_singleton() {
-        // The only voter would step down, and win its next election before its entries are on disk, which fails an
-        // assertion.
+        // A sole voter would step down and win its next election before its entries are on disk,
+        // which fails an assertion.
         require(is_persisted, DropReason::NotPersisted)?;
     }
     let is_from_leader = is_same_term && is_follower && message.from == raft.leader_id;
@@ -372,42 +377,45 @@ fn try_check_state<T: Storage>(
             let metadata = message.get_snapshot().get_metadata();
             let is_consistent = !contradicts(log, metadata.index, metadata.term);
             require(is_consistent, DropReason::Committed)?;
-            // The crate accepts every snapshot after it has requested one. It would write an old one to disk, and
-            // treat it as if it had been persisted already.
+            // Once it has requested a snapshot, the crate accepts any snapshot. It would write a
+            // stale one to disk and treat it as already persisted.
             let is_requested = raft.pending_request_snapshot != 0;
             require(!is_requested || metadata.index > log.applied, DropReason::NothingNew)?;
         }
         T::MsgRequestVoteResponse | T::MsgRequestPreVoteResponse if !is_follower && !is_leader => {
-            // Members request votes only once their entries are on disk. An earlier response would make this member
-            // the leader before that, and an assertion fails then or at the next Ready.
+            // Members request votes only once their entries are on disk. A premature response would
+            // make this member the leader too early, failing an assertion either then or at the
+            // next Ready.
             require(is_persisted, DropReason::NotPersisted)?;
             require(!is_installing(log), DropReason::Installing)?;
-            // Without a vote this member has no progress of its own, which the crate unwraps.
+            // A non-voter has no progress entry for itself, which the crate unwraps.
             require(raft.promotable(), DropReason::NoVote)?;
         }
         T::MsgRequestPreVote if raft.term == 0 => {
-            // A rejection would have no term, and the crate panics.
+            // A rejection would have no term, which makes the crate panic.
             let is_granted = log.is_up_to_date(message.index, message.log_term);
             require(is_granted, DropReason::NoTerm)?;
         }
         T::MsgTimeoutNow => {
             require(is_from_leader, DropReason::NotFromLeader)?;
             require(is_persisted, DropReason::NotPersisted)?;
-            // The election would read entries that no longer exist, and the crate panics.
+            // The election would read entries that no longer exist, which makes the crate panic.
             require(!is_installing(log), DropReason::Installing)?;
         }
         T::MsgReadIndexResp => require(is_from_leader, DropReason::NotFromLeader)?,
-        // A follower would forward this message and the next with the sender's id, the second with a term, and the
-        // crate panics.
+        // A follower would forward this message and `MsgTransferLeader` with the sender's ID, the
+        // latter with a term, which makes the crate panic.
         T::MsgReadIndex => {
             require(is_leader, DropReason::NotLeader)?;
             require(raft.pending_read_count() < READS_MAX, DropReason::TooManyReads)?;
         }
         T::MsgTransferLeader => require(is_leader && is_same_term, DropReason::NotLeader)?,
         T::MsgAppendResponse if is_leader && is_same_term => {
-            // To commit, the leader unwraps its own progress, which it does not have after it was removed.
+            // To commit, the leader unwraps its own progress entry, which no longer exists once it
+            // is removed.
             require(raft.prs().get(raft.id).is_some(), DropReason::NoVote)?;
-            // The crate would store wrong progress, and count it once the log is that long.
+            // The crate would record incorrect progress and count it once the log reaches that
+            // length.
             let last = log.last_index();
             let is_in_log = message.index <= last && message.request_snapshot <= last;
             require(is_in_log, DropReason::BeyondLog)?;
@@ -419,8 +427,9 @@ fn try_check_state<T: Storage>(
 
 /// Checks the entries of an append against the log.
 ///
-/// The crate panics at an entry that conflicts with a committed one. It accepts an entry that replaces one which is
-/// still being written, but then gets the persisted index wrong when the write completes.
+/// The crate panics on an entry that conflicts with a committed one. It accepts an entry that
+/// replaces one still being written, but then computes the wrong persisted index when the write
+/// completes.
 fn check_append<T: Storage>(log: &RaftLog<T>, message: &Message) -> Result<(), DropReason> {
     if contradicts(log, message.index, message.log_term) {
         return Err(DropReason::Committed);
@@ -438,7 +447,8 @@ fn check_append<T: Storage>(log: &RaftLog<T>, message: &Message) -> Result<(), D
     Ok(())
 }
 
-/// Whether an entry with another term is committed at this index. `false` for entries that are no longer in the log.
+/// Returns whether an entry with a different term is committed at this index. Returns `false` for
+/// entries that are no longer in the log.
 fn contradicts<T: Storage>(log: &RaftLog<T>, index: u64, term: u64) -> bool {
     let committed = log.first_index() - 1..=log.committed;
     committed.contains(&index) && !log.match_term(index, term)

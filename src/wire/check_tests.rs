@@ -1,4 +1,5 @@
-//! Tests of `check_message`, with one row for each rule. `tests/components/wire_check` tests `check_state`.
+//! Tests of `check_message`, with one row for each rule. `tests/components/wire_check` tests
+//! `check_state`.
 
 use raft::eraftpb::{ConfState, Entry};
 

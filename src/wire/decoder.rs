@@ -14,34 +14,35 @@ use super::{
     peer_frame::{self, PeerFrame},
 };
 
-/// Shorter payloads are copied to a buffer of their own. Longer ones keep the buffer of the read.
+/// Shorter payloads are copied to a separate buffer. Longer ones keep the read buffer.
 const COPY_BYTES_MAX: usize = 64 * 1024;
 
 /// Decodes the frames of one direction of a stream.
 pub struct Decoder {
     payload_max: usize,
     chunks: VecDeque<Bytes>,
-    /// The start of a frame that is spread over several chunks.
+    /// The start of a frame that spans several chunks.
     partial: BytesMut,
     failed: Option<WireError>,
 }
 
 impl Decoder {
-    /// Creates a decoder for frames with payloads of up to `payload_max` bytes; see [`peer_frame::payload_max`].
+    /// Creates a decoder for frames with payloads of up to `payload_max` bytes; see
+    /// [`peer_frame::payload_max`].
     pub fn new(payload_max: usize) -> Decoder {
         Decoder { payload_max, chunks: VecDeque::new(), partial: BytesMut::new(), failed: None }
     }
 
-    /// Adds the bytes of a read. The caller must then call [`Decoder::next`] until it returns `None`, so that the
-    /// decoder never stores more than an incomplete frame.
+    /// Adds received bytes. The caller must then call [`Decoder::next`] until it returns `None`, so
+    /// that the decoder never buffers more than one incomplete frame.
     pub fn feed(&mut self, bytes: Bytes) {
         if self.failed.is_none() && !bytes.is_empty() {
             self.chunks.push_back(bytes);
         }
     }
 
-    /// Returns the next complete frame, `None` if more bytes are needed. After an error, all further calls return it
-    /// too.
+    /// Returns the next complete frame, or `None` if more bytes are needed. After an error, every
+    /// later call returns the same error.
     #[expect(
         clippy::should_implement_trait,
         reason = "`None` is not the end, unlike in an iterator"
@@ -84,7 +85,7 @@ impl Decoder {
                     return Ok(Some((header, payload)));
                 }
             }
-            // Complete the header first. It has the length of the payload.
+            // Complete the header first, since it contains the payload length.
             let header = match self.partial.first_chunk::<HEADER_LEN>() {
                 Some(header) => Some(decode_header(header, self.payload_max)?),
                 None => None,

@@ -19,8 +19,8 @@ pub struct CheckedForward {
 }
 
 impl CheckedForward {
-    /// Removes the proposals that cannot be decoded, and those whose data does not have the same id and kind as the
-    /// message, or is not from the member `from`.
+    /// Removes proposals that cannot be decoded, whose encoded ID or kind does not match the
+    /// message, or that do not originate from the member `from`.
     pub fn of(from: MemberId, mut forward: Forward) -> CheckedForward {
         let received = forward.proposals.len();
         forward.proposals.retain(|proposal| is_valid(proposal, from));
@@ -28,7 +28,7 @@ impl CheckedForward {
         CheckedForward { from, forward, invalid_count }
     }
 
-    /// Returns the member that has forwarded the proposals.
+    /// Returns the member that forwarded the proposals.
     pub fn from(&self) -> MemberId {
         self.from
     }

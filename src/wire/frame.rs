@@ -15,7 +15,7 @@ pub const HEADER_LEN: usize = 16;
 pub struct Header {
     /// The kind of the payload.
     pub kind: u8,
-    /// The version of the payload's encoding, from 1.
+    /// The version of the payload encoding, starting at 1.
     pub version: u8,
     /// The length of the payload.
     pub len: usize,
@@ -23,7 +23,7 @@ pub struct Header {
 }
 
 impl Header {
-    /// Decodes a header. Fails if it is damaged, or if the payload is longer than `payload_max`.
+    /// Decodes a header. Fails if it is corrupt or the payload is longer than `payload_max`.
     pub fn decode(header: &[u8; HEADER_LEN], payload_max: usize) -> Result<Header, WireError> {
         let word = |at: usize| {
             u32::from_le_bytes([header[at], header[at + 1], header[at + 2], header[at + 3]])
@@ -50,8 +50,8 @@ impl Header {
     }
 }
 
-/// Begins a frame at the end of `out`. The caller then appends the payload, and calls [`finish`] with the returned
-/// position.
+/// Begins a frame at the end of `out`. The caller then appends the payload, and calls [`finish`]
+/// with the returned position.
 #[must_use]
 pub fn begin(out: &mut Vec<u8>) -> usize {
     let start = out.len();
@@ -59,7 +59,7 @@ pub fn begin(out: &mut Vec<u8>) -> usize {
     start
 }
 
-/// Writes the header of the frame that begins at `start` and reaches to the end of `out`.
+/// Writes the header of the frame that extends from `start` to the end of `out`.
 pub fn finish(out: &mut [u8], start: usize, kind: u8, version: u8) {
     let (header, payload) = out[start..].split_at_mut(HEADER_LEN);
     let len = u32::try_from(payload.len()).expect("batches are smaller than 4 GiB");

@@ -12,8 +12,8 @@ pub const STREAM_PATH: &str = "/raft/stream";
 
 /// The cluster id, in lower-case hex.
 pub const CLUSTER_ID: &str = "X-Callboard-Cluster-ID";
-/// The same header in a response that refuses a connection. It proves that the refusal comes from a member of the
-/// cluster.
+/// The same header in a response that rejects a connection. It proves that the rejection comes from
+/// a cluster member.
 pub const PROOF: &str = "x-callboard-cluster-id";
 /// The id of the connecting member, in lower-case hex.
 pub const FROM: &str = "X-Callboard-From";
@@ -21,33 +21,33 @@ pub const FROM: &str = "X-Callboard-From";
 pub const TO: &str = "X-Callboard-To";
 /// The protocol version, as a decimal number.
 pub const PROTOCOL_VERSION: &str = "X-Callboard-Protocol";
-/// The program version, for the log of the other member.
+/// The binary's version, for the other member's log.
 pub const SERVER_VERSION: &str = "X-Callboard-Server-Version";
 /// The peer URLs of the connecting member, separated by commas.
 pub const PEER_URLS: &str = "X-Callboard-Peer-URLs";
 
-/// The longest program version and list of URLs. Longer texts are ignored.
+/// The maximum length of the server version and of the URL list. Longer values are ignored.
 const TEXT_MAX: usize = 4096;
 
-/// The message by which a connecting member identifies itself.
+/// The handshake that identifies a connecting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
     /// The cluster.
     pub cluster: ClusterId,
     /// The connecting member.
     pub from: MemberId,
-    /// The member that it wants to connect to. Another process may be listening at its address.
+    /// The intended recipient. A different process may be listening at its address.
     pub to: MemberId,
     /// The protocol version; see [`PROTOCOL`].
     pub protocol: u32,
-    /// The program version.
+    /// The binary's version.
     pub server_version: String,
-    /// The peer URLs of the connecting member. A member that is behind may not know a new member yet, even if the new
-    /// one is already the leader. By these URLs it can respond.
+    /// The connecting member's peer URLs. A lagging member may not know a new member yet, even if
+    /// that member is already the leader. These URLs allow it to respond.
     pub peer_urls: Vec<String>,
 }
 
-/// What a member knows about the one that connects to it.
+/// The membership status of a connecting peer, as known locally.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerStanding {
     /// It is a member, or may be a new one: see [`Hello::peer_urls`].
@@ -58,7 +58,7 @@ pub enum PeerStanding {
     Unknown,
 }
 
-/// Why a connection is refused.
+/// Why a connection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
     /// A header is missing or malformed.
@@ -130,8 +130,8 @@ impl Hello {
         ]
     }
 
-    /// Reads the message from request headers. `header` returns the value of a header. [`SERVER_VERSION`] and
-    /// [`PEER_URLS`] may be missing.
+    /// Reads the message from request headers. `header` returns the value of a header.
+    /// [`SERVER_VERSION`] and [`PEER_URLS`] may be missing.
     pub fn parse<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Result<Hello, HelloError> {
         let hex = |name: &'static str| {
             let digits = |text: &&str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -155,9 +155,9 @@ impl Hello {
         })
     }
 
-    /// Decides whether the member `own` of `cluster` accepts the connection. `standing` is what it knows about the
-    /// connecting member. The protocol version is checked first, as another version may use the other headers
-    /// differently.
+    /// Decides whether the member `own` of `cluster` accepts the connection. `standing` is the
+    /// connecting member's status. The protocol version is checked first, because a different
+    /// version may use the other headers differently.
     pub fn accept(
         &self,
         cluster: ClusterId,

@@ -6,10 +6,10 @@
 use super::pack::{MsgpackError, MsgpackReader, put_array, put_int, put_uint};
 use crate::types::LeaseId;
 
-/// The most requests in one frame.
+/// The maximum number of requests per frame.
 pub const LEASE_REQUESTS_MAX: usize = 4096;
 
-/// A request about a lease.
+/// A lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRequest {
     /// Renew the lease.
@@ -21,7 +21,7 @@ pub enum LeaseRequest {
 /// The state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseState {
-    /// The lease does not exist, or no longer.
+    /// The lease never existed or has ended.
     NotFound,
     /// The lease exists.
     Active {
@@ -35,7 +35,7 @@ pub enum LeaseState {
 /// Requests to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseRequestBatch {
-    /// The number of the batch, which the response repeats.
+    /// The batch number, echoed in the response.
     pub number: u64,
     /// The requests, at most [`LEASE_REQUESTS_MAX`].
     pub requests: Vec<LeaseRequest>,

@@ -12,13 +12,15 @@ use super::pack::{
 
 /// The number of fields of a message.
 const MESSAGE_FIELDS: usize = 15;
-/// The length of the shortest message: one byte for the array, two for an empty context, and one for each other field.
+/// The minimum size of a message: one byte for the array, two for an empty context, and one for
+/// each other field.
 pub(super) const MESSAGE_BYTES_MIN: usize = 2 + MESSAGE_FIELDS;
-/// The length of the shortest entry.
+/// The minimum size of an entry.
 const ENTRY_BYTES_MIN: usize = 8;
-/// The most entries in one message. The crate limits a message to 1 MiB, and counts 12 bytes for an empty entry.
+/// The maximum number of entries per message. The crate limits a message to 1 MiB and counts 12
+/// bytes for an empty entry.
 pub const ENTRIES_MAX: usize = 1 << 17;
-/// The most members in a snapshot.
+/// The maximum number of members in a snapshot.
 pub const MEMBERS_MAX: usize = 1000;
 
 /// Appends a message to `out`.
@@ -71,7 +73,8 @@ fn encode_snapshot(snapshot: &Snapshot, out: &mut Vec<u8>) {
     put_bool(out, state.auto_leave);
 }
 
-/// Decodes a message. Fails if it has more than `entries_left` entries, and subtracts their number.
+/// Decodes a message and subtracts its entry count from `entries_left`. Fails if it has more
+/// entries than that.
 pub fn decode(
     reader: &mut MsgpackReader,
     entries_left: &mut usize,

@@ -34,13 +34,14 @@ pub use peer_frame::{PeerFrame, encode, encode_raft, payload_max};
 /// Proposals that a member forwards to the leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Forward {
-    /// The term in which the sender believes that the receiver leads. A receiver in another term drops the message,
-    /// so that a proposal can only enter the log in a term that its sender knows.
+    /// The term in which the sender believes the receiver is the leader. A receiver in any other
+    /// term drops the message, so a proposal can enter the log only in a term that its sender
+    /// knows.
     pub term: Term,
-    /// The sender's oldest proposal without an outcome. It will not send earlier ones again.
+    /// The sender's oldest pending proposal. It will not resend earlier ones.
     pub oldest: ProposalId,
-    /// The proposals, in ascending order of their ids. A proposal can be sent several times, as messages can be lost.
-    /// The leader recognizes it by its id and proposes it once.
+    /// The proposals, in ascending ID order. Messages can be lost, so a proposal may be sent
+    /// several times. The leader deduplicates by ID.
     pub proposals: Vec<ForwardedProposal>,
 }
 
@@ -51,7 +52,7 @@ pub struct ForwardedProposal {
     pub id: ProposalId,
     /// Whether the proposal changes the membership.
     pub members: bool,
-    /// An encoded [`crate::command::Proposal`] of the sender.
+    /// The sender's encoded [`crate::command::Proposal`].
     pub data: Bytes,
 }
 
@@ -64,7 +65,7 @@ pub struct ForwardRejected {
     pub ids: Vec<ProposalId>,
 }
 
-/// A hash of a member's whole state. The leader compares those of all members.
+/// A hash of a member's full state. The leader compares the hashes of all members.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateHash {
     /// The index of the last entry that is part of the state.

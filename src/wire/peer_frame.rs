@@ -21,32 +21,33 @@ use crate::{
     types::{Index, Term},
 };
 
-/// The length at which a frame gets no further messages.
+/// The size at which no more messages are added to a frame.
 pub const BATCH_BYTES: usize = 1 << 20;
-/// The most messages in one frame.
+/// The maximum number of messages per frame.
 pub const MESSAGES_MAX: usize = 4096;
-/// The most proposals, or ids of proposals, in one frame.
+/// The maximum number of proposals, or proposal IDs, per frame.
 pub const PROPOSALS_MAX: usize = 1 << 16;
-/// The current version of all kinds.
+/// The current version of all frame kinds.
 const VERSION: u8 = 1;
 
 /// A message between members.
 #[derive(Clone, Debug, PartialEq)]
 pub enum PeerFrame {
-    /// Raft messages, in the order in which they were created. The receiver must check them with [`super::check`].
+    /// Raft messages, in the order in which they were created. The receiver must check them with
+    /// [`super::check`].
     Raft(Vec<Message>),
     /// Proposals for the leader.
     Forward(Forward),
     /// Proposals that the leader has rejected.
     Refusal(ForwardRejected),
-    /// Asks for a [`Pong`](PeerFrame::Pong) on the same stream.
+    /// Requests a [`Pong`](PeerFrame::Pong) on the same stream.
     Ping {
-        /// A number that the response repeats.
+        /// Echoed in the response.
         nonce: u64,
     },
     /// The response to a [`Ping`](PeerFrame::Ping).
     Pong {
-        /// The number of the ping.
+        /// The nonce from the ping.
         nonce: u64,
     },
     /// The hash of the sender's state, for the leader.
@@ -57,15 +58,16 @@ pub enum PeerFrame {
     LeaseResponses(LeaseResponseBatch),
 }
 
-/// Returns the length of the longest payload that a member sends if its entries and proposals have at most
-/// `entry_bytes_max` bytes.
+/// Returns the maximum payload size that a member sends, given that its entries and proposals are
+/// at most `entry_bytes_max` bytes.
 pub fn payload_max(entry_bytes_max: usize) -> usize {
-    // A frame can have just under `BATCH_BYTES` before its last message is added. The crate fills a message with up
-    // to 1 MiB, or with one larger entry. It counts 12 bytes for the fields of an entry, which take up to 30 here.
+    // A frame can have just under `BATCH_BYTES` before its last message is added. The crate fills a
+    // message with up to 1 MiB, or with one larger entry. It counts 12 bytes for the fields of an
+    // entry, which take up to 30 here.
     BATCH_BYTES + entry_bytes_max + 3 * (1 << 20)
 }
 
-/// Appends a message to `out`. A long batch becomes several frames.
+/// Appends a message to `out`. A large batch is split into several frames.
 pub fn encode(frame: &PeerFrame, out: &mut Vec<u8>) {
     match frame {
         PeerFrame::Raft(messages) => encode_raft(messages, out),
@@ -83,7 +85,8 @@ pub fn encode(frame: &PeerFrame, out: &mut Vec<u8>) {
     }
 }
 
-/// Appends Raft messages to `out`. A long batch becomes several frames, an empty one becomes none.
+/// Appends Raft messages to `out`. A large batch is split into several frames, and an empty one
+/// produces none.
 pub fn encode_raft(messages: &[Message], out: &mut Vec<u8>) {
     let entry_count = |message: &Message| message.entries.len();
     if messages.is_empty() {
@@ -127,8 +130,8 @@ fn put_frame(out: &mut Vec<u8>, kind: u8, payload: impl FnOnce(&mut Vec<u8>)) {
     frame::finish(out, start, kind, VERSION);
 }
 
-/// Appends one or several frames, each with `head` and an array of items. Without items it is one frame with an empty
-/// array. `entry_count` returns the number of log entries in an item.
+/// Appends one or more frames, each with `head` and an array of items. With no items, it appends
+/// one frame with an empty array. `entry_count` returns the number of log entries in an item.
 fn put_batches<T>(
     out: &mut Vec<u8>,
     kind: u8,
@@ -163,7 +166,7 @@ fn put_batches<T>(
     }
 }
 
-/// Whether frames of this kind and version can be decoded.
+/// Returns whether frames of this kind and version can be decoded.
 pub(super) fn is_known(kind: u8, version: u8) -> bool {
     (1..=8).contains(&kind) && version == VERSION
 }

@@ -18,21 +18,21 @@ pub const REPORT_PATH: &str = "/raft/bootstrap";
 pub enum PeerReport {
     /// The process has no data either, and is waiting for reports itself.
     Empty {
-        /// The cluster that it would found. `None` with `initial-cluster-state=existing`.
+        /// The cluster that it would bootstrap. `None` with `initial-cluster-state=existing`.
         cluster: Option<ClusterId>,
     },
     /// The process is a member with data.
     Running(ClusterView),
 }
 
-/// A cluster as one of its members knows it, which may be out of date.
+/// One member's view of the cluster, which may be stale.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
     /// The ID of the cluster.
     pub cluster: ClusterId,
     /// The reporting member. `None` for release 0.1.0, which serves only the members.
     pub reporter: Option<MemberId>,
-    /// The index of the entry after which `members` are as listed. `None` for release 0.1.0.
+    /// The log index as of which `members` is valid. `None` for release 0.1.0.
     pub applied: Option<Index>,
     /// Whether a quorum confirmed that `members` was current after the request had arrived.
     pub is_linearizable: bool,

@@ -1,8 +1,8 @@
-//! The body of a request that uploads a snapshot to another member: chunks of the file, each with its offset and a
-//! checksum, and at the end the Raft message that the file belongs to.
+//! The request body of a snapshot upload: chunks of the file, each with an offset and a checksum,
+//! followed by the corresponding Raft message.
 //!
-//! The body consists of frames ([`super::frame`]) with kinds of their own. The decoder stores at most one incomplete
-//! frame and the last read.
+//! The body consists of frames ([`super::frame`]) with dedicated kinds. The decoder buffers at most
+//! one incomplete frame plus the last read.
 
 use bytes::{Buf, Bytes, BytesMut};
 use raft::eraftpb::Message;
@@ -14,28 +14,29 @@ use super::{
     pack::{MsgpackError, MsgpackReader},
 };
 
-/// The start of the request path. `<term>-<index>` follows, each with 16 digits of lower-case hex.
+/// The request path prefix. It is followed by `<term>-<index>`, each as 16 lowercase hex digits.
 pub const PATH: &str = "/raft/snapshot/";
 /// Request header with the length of the file, as a decimal number.
 pub const LEN: &str = "x-callboard-snapshot-len";
-/// Request header with the CRC-32C of the first [`HEAD_BYTES`] of the file, as a decimal number. It identifies the
-/// file.
+/// Request header with the CRC-32C of the first [`HEAD_BYTES`] of the file, as a decimal number. It
+/// identifies the file.
 pub const HEAD_CRC: &str = "x-callboard-snapshot-head-crc";
-/// Decimal number. In a request: the offset at which the body starts. In a response: the number of bytes that the
-/// receiver has.
+/// Header with a decimal number: in a request, the offset at which the body starts; in a response,
+/// the number of bytes that the receiver has.
 pub const OFFSET: &str = "x-callboard-snapshot-offset";
 /// The length of the part of the file that [`HEAD_CRC`] covers.
 pub const HEAD_BYTES: usize = 4096;
 
-/// The most bytes of the file in one frame.
+/// The maximum bytes of file data per frame.
 pub const CHUNK_BYTES_MAX: usize = 1 << 20;
-/// The kind of a frame with a chunk: its offset in 8 bytes (little-endian), and the bytes.
+/// The kind of a chunk frame, which holds an 8-byte little-endian offset followed by the data.
 const CHUNK: u8 = 32;
 /// The kind of the last frame, with the message.
 const END: u8 = 33;
 const VERSION: u8 = 1;
 const OFFSET_LEN: usize = 8;
-/// The longest last frame. Its message has no entries and a limited number of members, so it is always shorter.
+/// The size limit of the final frame. Its message has no entries and a bounded number of members,
+/// so it always fits.
 const END_BYTES_MAX: usize = 64 << 10;
 
 /// A frame of the body.
@@ -78,7 +79,8 @@ pub struct ChunkDecoder {
 }
 
 impl ChunkDecoder {
-    /// Adds the bytes of a read. The caller must then call [`ChunkDecoder::next`] until it returns `None`.
+    /// Adds received bytes. The caller must then call [`ChunkDecoder::next`] until it returns
+    /// `None`.
     pub fn feed(&mut self, bytes: &[u8]) {
         self.buffer.extend_from_slice(bytes);
     }
@@ -88,8 +90,8 @@ impl ChunkDecoder {
         self.buffer.len()
     }
 
-    /// Returns the next complete frame, `None` if more bytes are needed. After an error the decoder must not be used
-    /// again.
+    /// Returns the next complete frame, or `None` if more bytes are needed. The decoder must not be
+    /// used after an error.
     #[expect(
         clippy::should_implement_trait,
         reason = "`None` is not the end, unlike in an iterator"

@@ -29,7 +29,8 @@ struct HashRound {
 }
 
 impl CorruptionChecker {
-    /// Creates a checker that compares every `interval` ticks (0: never), and waits `timeout` ticks for each hash.
+    /// Creates a checker that compares every `interval` ticks (0: never), and waits `timeout` ticks
+    /// for each hash.
     pub fn new(interval: u64, timeout: u64) -> CorruptionChecker {
         CorruptionChecker { interval, timeout, now: 0, next: None, rounds: BTreeMap::new() }
     }
@@ -126,8 +127,8 @@ mod tests {
             (3, 0, vec![(1, 7), (2, 8), (3, 9)], vec![1, 2, 3]),
             (2, 0, vec![(1, 7), (2, 8)], vec![1, 2]),
             (3, 1, vec![(1, 7), (2, 7), (3, 7), (4, 8)], vec![4]),
-            (3, 1, vec![(1, 7), (4, 7)], vec![]), // learners are no quorum
-            (3, 0, vec![(1, 7), (2, 7), (9, 8)], vec![]), // no member
+            (3, 1, vec![(1, 7), (4, 7)], vec![]), // learners do not count
+            (3, 0, vec![(1, 7), (2, 7), (9, 8)], vec![]), // not a member
         ] {
             let mut checker = CorruptionChecker::new(10, 5);
             for &(member, hash) in &hashes {

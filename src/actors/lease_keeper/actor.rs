@@ -92,7 +92,7 @@ impl LeaseKeeper {
             }
             LeaseKeeperEffect::Respond(id, response) => {
                 if let Some(caller) = self.callers.remove(id) {
-                    _ = caller.send(response); // the caller may have gone
+                    _ = caller.send(response); // the receiver may be dropped
                 }
             }
         }

@@ -226,7 +226,7 @@ impl LeaseKeeperEngine {
                 Requester::Client(id) => {
                     vec![LeaseKeeperEffect::Respond(id, Err(LeaseRequestError::TooMany))]
                 }
-                Requester::Peer { .. } => Vec::new(), // its client sends the request again
+                Requester::Peer { .. } => Vec::new(), // its client retries
             };
         }
         self.waiting_requests += requests.len();
@@ -344,7 +344,7 @@ impl LeaseKeeperEngine {
         LeaseResponseBatch { number, states }: LeaseResponseBatch,
     ) -> Vec<LeaseKeeperEffect> {
         if self.forwarded.get(&number).is_none_or(|(leader, _)| *leader != from) {
-            return Vec::new(); // it was given up already, or another member made it up
+            return Vec::new(); // already dropped, or an unknown batch number
         }
         let requesters = self.forwarded.remove(&number).map_or(Vec::new(), |batch| batch.1);
         respond(requesters, Some(states))

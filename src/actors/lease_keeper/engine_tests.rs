@@ -1,4 +1,5 @@
-//! Tests of LeaseKeeper's engine: batches of leaders and followers, each step of a leader's response, and its limits.
+//! Tests for LeaseKeeper's engine: batching on leaders and followers, each step on the leader, and
+//! limits.
 
 use super::*;
 

@@ -29,7 +29,8 @@ thread_local! {
     static BATCH: RefCell<Option<WakeBatch>> = const { RefCell::new(None) };
 }
 
-/// Lets this thread receive batches. Must be called inside a local task set. Later calls have no effect.
+/// Lets this thread receive batches. Must be called inside a local task set. Later calls have no
+/// effect.
 pub fn start() {
     OWN.with_borrow_mut(|own| {
         if own.is_none() {
@@ -95,7 +96,7 @@ mod tests {
         let (callers, responses): (Vec<_>, Vec<_>) =
             (0..100).map(|_| ReplySender::channel()).unzip();
         let waiting = actix::spawn(futures_util::future::join_all(responses));
-        tokio::task::yield_now().await; // they wait now
+        tokio::task::yield_now().await; // the tasks are now waiting
         let actor = std::thread::spawn(move || {
             super::batch_wakes(|| {
                 for (number, caller) in callers.into_iter().enumerate() {

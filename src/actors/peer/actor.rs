@@ -360,7 +360,7 @@ mod tests {
     #[actix_rt::test]
     async fn written_bytes_are_flushed() {
         let (near, mut far) = tokio::io::duplex(64);
-        let mut io = BufWriter::new(near); // holds back everything until it is flushed
+        let mut io = BufWriter::new(near); // buffers everything until it is flushed
         let mut out =
             SendBuffer { bytes: b"frame".to_vec(), needs_flush: true, ..SendBuffer::default() };
         let written = out.write_to(&mut io).await.unwrap();

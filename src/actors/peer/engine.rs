@@ -167,7 +167,7 @@ impl PeerSession {
             }
             (PeerInput::Pong { nonce }, Connection::Up { ping_at, .. }) => {
                 let Some((_, sent)) = self.ping.take_if(|ping| ping.0 == nonce) else {
-                    return Vec::new(); // an old one, or made up
+                    return Vec::new(); // stale or unknown nonce
                 };
                 self.connection = Connection::Up { heard: now, ping_at };
                 // Reset only here, so that a peer that accepts streams and then drops them still
@@ -207,7 +207,7 @@ impl PeerSession {
         let mut effects = Vec::new();
         if matches!(before, Connection::Up { .. }) {
             effects.push(PeerEffect::Active(false));
-            self.is_loss_reported = false; // this break is a new one
+            self.is_loss_reported = false; // this is a new disconnect
         }
         effects.extend(self.report_loss());
         let delay = self.retry_delay(&failure);

@@ -26,8 +26,8 @@ use crate::{
     wire::{Hello, hello::PROTOCOL},
 };
 
-/// Uploads a snapshot to a member at its peer URLs. The message carries the metadata. The upload is cancelled when the
-/// other end of the channel is dropped.
+/// Uploads a snapshot to a member at its peer URLs. The message carries the metadata. The upload is
+/// cancelled when the other end of the channel is dropped.
 pub type SendSnapshot = Box<dyn Fn(MemberId, Vec<String>, Message, oneshot::Receiver<()>) + Send>;
 
 /// The dependencies of the peer tasks.

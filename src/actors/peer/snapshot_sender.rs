@@ -83,7 +83,8 @@ pub struct SnapshotSenderDeps {
     pub dialer: Arc<Dialer>,
     /// Returns the handshake headers for a peer.
     pub hello: Box<dyn Fn(MemberId) -> Hello + Send + Sync>,
-    /// Called once for each [`SnapshotSender::send`] with the peer, and whether it has the snapshot.
+    /// Called once for each [`SnapshotSender::send`] with the peer, and whether it has the
+    /// snapshot.
     pub sent: Box<dyn Fn(MemberId, UploadOutcome) + Send + Sync>,
     /// Called with the peer after each chunk.
     pub progress: Box<dyn Fn(MemberId, SnapshotProgress) + Send + Sync>,
@@ -192,7 +193,8 @@ impl SnapshotSender {
         })
     }
 
-    /// Uploads a snapshot as [`Self::send`] does, and cancels it when the other end of `cancelled` is dropped.
+    /// Uploads a snapshot as [`Self::send`] does, and cancels it when the other end of `cancelled`
+    /// is dropped.
     pub async fn send_while(
         &self,
         to: MemberId,

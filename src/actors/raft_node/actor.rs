@@ -199,7 +199,7 @@ impl Actor for RaftNode {
     }
 
     fn stopped(&mut self, _ctx: &mut Self::Context) {
-        _ = self.stopping.take().map(|reply| reply.send(())); // the caller may have gone
+        _ = self.stopping.take().map(|reply| reply.send(())); // the receiver may be dropped
     }
 }
 

@@ -1,4 +1,4 @@
-//! A proposal whose caller waits at Store, and that is never applied.
+//! Tests a proposal that is never applied while its caller waits in Store.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -40,10 +40,10 @@ use crate::{
 const OWN: MemberId = MemberId(1);
 /// Ticks after which a proposal is abandoned.
 const PROPOSAL_TICKS: u64 = 5;
-/// What does not happen within this time never does.
+/// The timeout for an expected event.
 const WAIT_MAX: Duration = Duration::from_secs(10);
 
-/// Starts the only member of a cluster. The test plays its WAL writer.
+/// Starts a single-member cluster. The test acts as its WAL writer.
 fn start() -> (Addr<RaftNode>, WalWriterInbox, Arc<PublishedState>) {
     let member = Member { id: OWN, ..Member::default() };
     let state = State::new(vec![member]);
@@ -101,7 +101,7 @@ fn start() -> (Addr<RaftNode>, WalWriterInbox, Arc<PublishedState>) {
     (raft_node, inbox, published)
 }
 
-/// Lets the actors work until `look` finds something.
+/// Runs the actors until `look` returns a value.
 async fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     let found = timeout(WAIT_MAX, async {
         loop {
@@ -121,7 +121,7 @@ async fn a_caller_who_waits_at_the_store_learns_that_its_proposal_is_abandoned()
     let command =
         Command::PublishMember { id: OWN, name: "one".to_owned(), client_urls: Vec::new() };
     let response = mailbox.send(Propose(command)).unwrap();
-    // Everything before the proposal reaches the disk and is applied, which takes its caller to Store.
+    // Everything before the proposal is persisted and applied, which moves its caller to Store.
     let batch = wait_for("the batch with the proposal", || {
         let batch = wal.append.try_recv().ok()?;
         batch.entries.iter().any(|entry| !entry.data.is_empty()).then_some(batch.number)
@@ -130,7 +130,7 @@ async fn a_caller_who_waits_at_the_store_learns_that_its_proposal_is_abandoned()
     raft_node.do_send(Persisted { number: before });
     wait_for("the caller", || (published.raft.pending.load(Ordering::Relaxed) == 1).then_some(()))
         .await;
-    // The proposal never does.
+    // The proposal itself is never persisted.
     for _ in 0..PROPOSAL_TICKS {
         raft_node.do_send(Tick);
     }

@@ -26,7 +26,8 @@ pub enum RaftInput {
         id: ProposalId,
         /// An encoded [`crate::command::Proposal`] with this id and this member.
         data: Bytes,
-        /// Whether its command is [`crate::command::Command::Members`], which needs a configuration-change entry.
+        /// Whether its command is [`crate::command::Command::Members`], which needs a
+        /// configuration-change entry.
         members: bool,
     },
     /// Obtain a read index.
@@ -112,8 +113,8 @@ pub enum RaftEffect {
         /// The proposals.
         refusal: ForwardRejected,
     },
-    /// Replace the state with that of a received snapshot, before the next [`RaftEffect::Append`] is written and before
-    /// anything else is applied. [`RaftInput::Applied`] follows.
+    /// Replace the state with that of a received snapshot, before the next [`RaftEffect::Append`]
+    /// is written and before anything else is applied. [`RaftInput::Applied`] follows.
     Install(SnapshotMetadata),
     /// Write one batch to the WAL. [`RaftInput::Persisted`] follows.
     Append {
@@ -137,8 +138,8 @@ pub enum RaftEffect {
     ReadReady(Vec<ReadId>, Index),
     /// Tell the callers that no read index could be obtained.
     ReadFailed(Vec<ReadId>, ReadError),
-    /// Take a snapshot at or after this index, which a peer needs. [`RaftInput::SnapshotTaken`] follows. Repeated until
-    /// then.
+    /// Take a snapshot at or after this index, which a peer needs. [`RaftInput::SnapshotTaken`]
+    /// follows. Repeated until then.
     TakeSnapshot(Index),
     /// Verify the snapshot at this index, which could not be uploaded intact, and replace it if it
     /// is corrupt.

@@ -57,7 +57,8 @@ pub trait RaftOutput {
     /// Returns the time for new proposals.
     fn wall_clock(&self) -> UnixNanos;
 
-    /// Calls [`RaftDriver::end_turn`] once the mailbox is empty, so that a burst of messages shares one batch.
+    /// Calls [`RaftDriver::end_turn`] once the mailbox is empty, so that a burst of messages shares
+    /// one batch.
     fn schedule_end_turn(&mut self);
 
     /// Sends a batch to WalWriter. [`RaftInput::Persisted`] follows.
@@ -212,7 +213,7 @@ impl RaftDriver {
         if self.stopping.is_some() && self.engine.is_settled() {
             self.engine.flush();
             self.carry_out(output);
-            _ = self.stopping.take().map(|reply| reply.send(())); // the caller may have gone
+            _ = self.stopping.take().map(|reply| reply.send(())); // the receiver may be dropped
         }
     }
 
@@ -278,19 +279,19 @@ impl RaftDriver {
             RaftEffect::Refuse(id, error) => {
                 status.failed.fetch_add(1, Ordering::Relaxed);
                 match self.proposing.remove(id) {
-                    Some(caller) => _ = caller.send(Err(error)), // the caller may have gone
+                    Some(caller) => _ = caller.send(Err(error)), // the receiver may be dropped
                     None => output.fail_proposal(id, error),
                 }
             }
             RaftEffect::ReadReady(ids, index) => {
                 for caller in ids.into_iter().filter_map(|id| self.reading.remove(id)) {
-                    _ = caller.send(Ok(index)); // the caller may have gone
+                    _ = caller.send(Ok(index)); // the receiver may be dropped
                 }
             }
             RaftEffect::ReadFailed(ids, error) => {
                 status.reads_failed.fetch_add(ids.len() as u64, Ordering::Relaxed);
                 for caller in ids.into_iter().filter_map(|id| self.reading.remove(id)) {
-                    _ = caller.send(Err(error)); // the caller may have gone
+                    _ = caller.send(Err(error)); // the receiver may be dropped
                 }
             }
             RaftEffect::TakeSnapshot(index) => output.request_snapshot(index),
@@ -365,7 +366,7 @@ impl RaftDriver {
                 self.handle(input, output);
             }
             Err(error) => {
-                _ = caller.map(|caller| caller.send(Err(error))); // the caller may have gone
+                _ = caller.map(|caller| caller.send(Err(error))); // the receiver may be dropped
             }
         }
         id
@@ -413,7 +414,7 @@ impl RaftDriver {
         output: &mut impl RaftOutput,
     ) {
         if !self.is_accepting {
-            _ = caller.send(Err(ReadError::Stopping)); // the caller may have gone
+            _ = caller.send(Err(ReadError::Stopping)); // the receiver may be dropped
             return;
         }
         let id = ReadId(self.next_read);
@@ -500,13 +501,13 @@ impl RaftDriver {
         output: &mut impl RaftOutput,
     ) {
         if self.engine.has_snapshot_to_install() {
-            return; // the one before is not installed yet; if this one is needed, the leader sends it again
+            return; // the previous one is not installed yet; the leader resends this one if needed
         }
         let membership = Arc::clone(state.membership());
         self.received_state = Some(state);
         self.handle(RaftInput::Snapshot { message, membership }, output);
         if !self.engine.has_snapshot_to_install() {
-            self.received_state = None; // installed already, or refused
+            self.received_state = None; // already installed, or rejected
         }
     }
 

@@ -181,7 +181,8 @@ impl RaftEngine {
     pub fn handle(&mut self, input: RaftInput) {
         match input {
             RaftInput::Propose { id, data, members } => {
-                // The leader checks again, but one that cannot decode the command would not respond.
+                // The leader checks again, but one that cannot decode the command would not
+                // respond.
                 if let Some(version) = self.missing_version(&data) {
                     self.effects.push(RaftEffect::Refuse(id, ProposeError::Unsupported(version)));
                 } else if !self.proposals.add(id, data, members, self.now, self.pending_bytes_max) {
@@ -224,7 +225,7 @@ impl RaftEngine {
         self.end_read_rounds();
         while may_append && self.node.has_ready() {
             if self.take_ready() {
-                break; // whether there is room for another batch, the caller knows
+                break; // only the caller knows whether there is room for another batch
             }
         }
         if may_append && mem::take(&mut self.hard_state_due) {
@@ -556,7 +557,8 @@ impl RaftEngine {
     }
 }
 
-/// Mixes the bits of a number: the finaliser of SplitMix64 (Steele, Lea, Flood: "Fast splittable pseudorandom number generators").
+/// Mixes the bits of a number with the SplitMix64 finalizer (Steele, Lea, Flood: "Fast splittable
+/// pseudorandom number generators").
 fn mix(mut x: u64) -> u64 {
     x = x.wrapping_add(0x9e37_79b9_7f4a_7c15);
     x = (x ^ (x >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

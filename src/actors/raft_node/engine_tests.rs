@@ -55,7 +55,7 @@ fn start(boot: RaftStartState) -> RaftEngine {
     RaftEngine::new(boot, &slog::Logger::root(slog::Discard, slog::o!())).unwrap()
 }
 
-/// Ends turns until there are no more effects, with a disk and a Store that finish at once.
+/// Ends turns until there are no more effects, with a disk and a Store that complete immediately.
 fn settle(engine: &mut RaftEngine) -> Vec<RaftEffect> {
     let mut all = Vec::new();
     loop {
@@ -144,7 +144,7 @@ fn turns_go_on_while_the_disk_is_busy() {
         }
     }
     assert_eq!(numbers.len(), 3, "three batches are under way");
-    engine.handle(RaftInput::Persisted { number: numbers[2] }); // implies all before
+    engine.handle(RaftInput::Persisted { number: numbers[2] }); // implies all earlier ones
     assert_eq!(applied_data(&engine.end_turn(true)), [[1], [2], [3]]);
 }
 
@@ -314,7 +314,7 @@ fn sent(effects: &[RaftEffect]) -> Vec<Message> {
     sent.flatten().collect()
 }
 
-/// If a crash lost the vote, this member would lead in the same term again.
+/// If a crash lost the vote, this member would become the leader of the same term again.
 #[test]
 fn an_only_voter_sends_nothing_before_its_vote_is_on_disk() {
     let mut membership = Membership::clone(&members(&[7]));
@@ -330,8 +330,8 @@ fn an_only_voter_sends_nothing_before_its_vote_is_on_disk() {
     assert!(appends.iter().any(|m| m.get_msg_type() == MessageType::MsgAppend), "{appends:?}");
 }
 
-/// When the crate joined messages, it added entry 5 to an empty message with a later index. The follower then acknowledged
-/// entry 6, which did not exist.
+/// When the crate merged messages, it added entry 5 to an empty message with a later index. The
+/// follower then acknowledged entry 6, which did not exist.
 #[test]
 fn entries_follow_the_index_of_their_message() {
     let mut engine = start(RaftStartState { membership: members(&[7, 8]), ..boot() });
@@ -356,8 +356,8 @@ fn entries_follow_the_index_of_their_message() {
     }
 }
 
-/// The crate resets `recent_active` once in an election timeout. A leader that checks it only then would never promote a
-/// learner, and would find no member to transfer its leadership to.
+/// The crate resets `recent_active` once per election timeout. A leader that checked it only at
+/// that point would never promote a learner or find a target for a leadership transfer.
 #[test]
 fn recent_activity_is_checked_with_every_tick() {
     let mut membership = Membership::clone(&members(&[7]));
@@ -381,7 +381,7 @@ fn recent_activity_is_checked_with_every_tick() {
     assert!((3..=7).contains(&promoted), "{promoted} promotions in six election timeouts");
 }
 
-/// Grants the votes of member 8 until the engine's member leads.
+/// Grants member 8's votes until the engine becomes the leader.
 fn elect(engine: &mut RaftEngine) {
     while !engine.leads() {
         engine.handle(RaftInput::Tick);
@@ -429,7 +429,7 @@ fn a_slow_peer_gets_entries_after_a_restart() {
     }
 }
 
-/// Otherwise a member that restarts without a quorum would not show the last writes.
+/// Otherwise a member that restarts without a quorum would not serve the latest writes.
 #[test]
 fn a_commit_index_is_written_after_some_quiet() {
     let mut engine = start(RaftStartState { membership: members(&[7, 8]), ..boot() });
@@ -467,13 +467,14 @@ fn a_commit_index_is_written_after_some_quiet() {
         engine.handle(RaftInput::Tick);
         settle(&mut engine);
     }
-    // A stop writes it at once.
+    // Shutdown writes it immediately.
     engine.flush();
     let effects = engine.end_turn(true);
     assert!(matches!(effects[..], [RaftEffect::Append { must_sync: false, .. }]), "{effects:?}");
 }
 
-/// Returns the leader of members 7 and 8, which has proposed to remove `removed` and knows that 8 has the entry.
+/// Returns the leader of members 7 and 8, which has proposed to remove `removed` and knows that 8
+/// has the entry.
 fn removing(removed: u64) -> RaftEngine {
     let mut engine = start(RaftStartState { membership: members(&[7, 8]), ..boot() });
     elect(&mut engine);
@@ -497,7 +498,7 @@ fn removing(removed: u64) -> RaftEngine {
     engine
 }
 
-/// If the remaining member forgot the removal, it could never lead again.
+/// If the remaining member forgot the removal, it could never become the leader again.
 #[test]
 fn a_removal_is_announced_after_its_commit_is_on_disk() {
     let mut engine = removing(8);
@@ -520,8 +521,8 @@ fn a_removal_is_announced_after_its_commit_is_on_disk() {
     assert_eq!((commits, is_announced(&effects)), (Some(last.0), true));
 }
 
-/// Otherwise the others could need its vote for ever: with one of four members down, three can remove a member, and two
-/// cannot elect a leader.
+/// Otherwise the others could need its vote forever: with one of four members down, three can
+/// remove a member, but two cannot elect a leader.
 #[test]
 fn a_leader_that_removes_itself_announces_it_before_it_stops() {
     let mut engine = removing(7);
@@ -548,7 +549,8 @@ fn a_follower_repeats_an_acknowledgement_only_if_the_leader_asks_for_it() {
         let response = message(MessageType::MsgRequestPreVoteResponse, 1, 0);
         follower.handle(RaftInput::Step(Message { from, ..response }));
     }
-    // The term of the leader, the last index before the entries, their number, and the commit index.
+    // The term of the leader, the last index before the entries, their number, and the commit
+    // index.
     for (term, after, count, commit, expected) in [
         (1, 0, 3, 0, Some(3)),
         (1, 3, 0, 1, None),    // only the commit index is new

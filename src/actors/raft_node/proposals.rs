@@ -101,8 +101,8 @@ impl Proposals {
         }
     }
 
-    /// Returns the waiting proposals, up to about `max` bytes, as a message to the leader of `term`. `None` if there are
-    /// none.
+    /// Returns the waiting proposals, up to about `max` bytes, as a message to the leader of
+    /// `term`. `None` if there are none.
     pub fn forward(&mut self, term: Term, now: u64, max: usize) -> Option<Forward> {
         self.suspend_resends(term);
         let oldest = self.oldest();
@@ -139,8 +139,8 @@ impl Proposals {
         }
     }
 
-    /// Stops resending the proposals that [`Pending::may_be_sent_in`] excludes. [`Self::committed`] requeues those that
-    /// were not in the log.
+    /// Stops resending the proposals that [`Pending::may_be_sent_in`] excludes. [`Self::committed`]
+    /// requeues those that were not in the log.
     fn suspend_resends(&mut self, term: Term) {
         let pending = &self.pending;
         self.waiting.retain(|id, ()| pending.get(id).is_none_or(|it| it.may_be_sent_in(term)));

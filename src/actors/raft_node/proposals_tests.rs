@@ -46,7 +46,7 @@ fn a_proposal_is_forwarded_again_after_a_timeout() {
     );
 }
 
-/// The proposal may be in the log of the new leader, and be committed with that.
+/// The proposal may be in the new leader's log and be committed with it.
 #[test]
 fn a_proposal_of_an_earlier_term_waits_until_its_outcome_is_known() {
     let mut proposals = with([1]);
@@ -72,7 +72,7 @@ fn a_proposal_that_a_later_term_did_not_commit_is_sent_again() {
     let mut proposals = with([1, 2, 3]);
     proposals.forward(Term(3), 10, 1 << 20);
     proposals.committed(Term(3), Some(ProposalId(1)));
-    proposals.committed(Term(4), Some(ProposalId(2))); // of term 3, committed by the later leader
+    proposals.committed(Term(4), Some(ProposalId(2))); // from term 3, committed by the new leader
     assert_eq!(ids(proposals.forward(Term(4), 11, 1 << 20)), [3]);
     proposals.committed(Term(4), Some(ProposalId(3)));
     assert!(proposals.is_empty());

@@ -31,14 +31,14 @@ use crate::{
     types::{Index, MemberId},
 };
 
-/// After a failure, no snapshot is taken without a request for so long.
+/// How long automatic snapshots are suspended after a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
-/// What the driver uses.
+/// The driver's dependencies.
 pub struct SnapshotterDeps {
     /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// The folder of the snapshots.
+    /// The snapshot directory.
     pub dir: SnapshotDir,
     /// The number of snapshots to keep; 0 keeps all.
     pub keep: usize,
@@ -48,22 +48,23 @@ pub struct SnapshotterDeps {
     pub published: Arc<PublishedState>,
     /// The size of the log.
     pub wal: Arc<WalStatus>,
-    /// Tells WalWriter of each snapshot.
+    /// Notifies WalWriter of each snapshot.
     pub wal_writer: WakingSender<Control>,
-    /// Tells RaftNode which snapshot can be sent to peers: the newest at the start, then each new one.
+    /// Tells RaftNode which snapshot can be sent to peers: the newest at startup, then each new
+    /// one.
     pub taken: Box<dyn Fn(SnapshotMetadata) + Send>,
-    /// Measures snapshots.
+    /// Snapshot metrics.
     pub metrics: Arc<Metrics>,
 }
 
-/// Snapshotter without its thread; see the head of the module.
+/// The thread-independent part of Snapshotter; see the module documentation.
 pub struct SnapshotterDriver {
     deps: SnapshotterDeps,
-    /// Returns the time since some start.
+    /// Returns the time since an arbitrary epoch.
     clock: Box<dyn Fn() -> Duration + Send>,
     /// Called with the length of each saved record.
     on_record: Box<dyn FnMut(usize) + Send>,
-    /// The index of the newest snapshot that counts: taken here, or received and installed.
+    /// The index of the newest snapshot that was either taken locally or received and installed.
     last: Index,
     failed_at: Option<Duration>,
 }
@@ -150,7 +151,7 @@ impl SnapshotterDriver {
     fn is_due(&self) -> bool {
         let SnapshotterDeps { wal, published, policy, .. } = &self.deps;
         if wal.snapshot_index.load(Ordering::Acquire) != self.last.0 {
-            return false; // WalWriter has not noted the last one yet, and still counts the log from before
+            return false; // WalWriter has not seen the last snapshot, so its log size is stale
         }
         let state = published.state.load();
         policy.is_due(Growth {
@@ -160,8 +161,8 @@ impl SnapshotterDriver {
         })
     }
 
-    /// Goes on from a peer's snapshot once it is installed, as from one of its own. Until RaftNode had it written to
-    /// the log nothing may be removed, for it may never be used.
+    /// Adopts a peer's snapshot once it is installed, as if it had been taken locally. Nothing may
+    /// be removed until RaftNode has recorded it in the log, because it may never be used.
     fn adopt_installed(&mut self) {
         let installed = Index(self.deps.wal.snapshot_index.load(Ordering::Acquire));
         if installed <= self.last {
@@ -181,9 +182,10 @@ impl SnapshotterDriver {
         }
     }
 
-    /// Tells RaftNode of the newest snapshot. Returns false if there is none at or after `index`.
+    /// Offers the newest snapshot to RaftNode. Returns false if there is none at or after `index`.
     fn offer_newest(&self, index: Index) -> bool {
-        // A peer's snapshot that is not installed does not count: the entries after it are not here.
+        // Ignore a peer's snapshot that is not installed: this member lacks the entries that follow
+        // it.
         let applied = self.deps.published.state.load().applied_index;
         let names = self.deps.dir.list().unwrap_or_default();
         let newest = names.into_iter().find(|name| name.index <= applied);
@@ -200,11 +202,11 @@ impl SnapshotterDriver {
         }
     }
 
-    /// Removes old snapshots, and lets WalWriter remove the log that none of the rest needs.
+    /// Removes old snapshots and lets WalWriter remove the log that the remaining ones do not need.
     fn release_old(&self, mark: SnapshotMark) {
         let keep = if self.deps.keep == 0 { usize::MAX } else { self.deps.keep };
-        // WalWriter must learn of the snapshot even if an old one could not be removed, or no other would ever be due.
-        // It removes nothing then.
+        // WalWriter must be notified even if an old snapshot could not be removed, or no further
+        // snapshot would ever be due. In that case it removes nothing.
         let release = match self.deps.dir.retain(keep) {
             Ok(oldest) => oldest.map_or(mark.index, |name| name.index.min(mark.index)),
             Err(error) => {
@@ -212,7 +214,7 @@ impl SnapshotterDriver {
                 Index(0)
             }
         };
-        // Fails only when the member is stopping: then the next start finds the snapshot by itself.
+        // Fails only during shutdown, in which case the next startup finds the snapshot anyway.
         _ = self.deps.wal_writer.send(Control::Snapshotted { mark, release });
     }
 

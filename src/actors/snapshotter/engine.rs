@@ -7,9 +7,10 @@
 /// The conditions under which a snapshot is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {
-    /// The log since the last snapshot must have at least this share of the state's size.
+    /// The minimum size of the log since the last snapshot, as a percentage of the state's size.
     pub ratio_percent: u64,
-    /// The log since then must have at least so many bytes, or `entries` entries.
+    /// The log since the last snapshot must also have at least this many bytes, or `entries`
+    /// entries.
     pub bytes_min: u64,
     /// `--snapshot-count`.
     pub entries: u64,
@@ -18,11 +19,11 @@ pub struct Policy {
 /// The growth of the log since the last snapshot.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Growth {
-    /// Bytes of the log since then.
+    /// Bytes of log since the last snapshot.
     pub log_bytes: u64,
-    /// Entries applied since then.
+    /// Entries applied since the last snapshot.
     pub entries: u64,
-    /// Bytes of the state, which a snapshot would write.
+    /// The size of the state that a snapshot would write, in bytes.
     pub state_bytes: u64,
 }
 
@@ -46,11 +47,11 @@ mod tests {
         for (log_bytes, entries, state_bytes, expected) in [
             (0, 0, 0, false),
             (999, 10, 100, false),   // fewer bytes than the minimum
-            (1000, 10, 100, true),   // minimum and share reached
-            (1000, 10, 4000, false), // share not reached
-            (2000, 10, 4000, true),  // share reached
+            (1000, 10, 100, true),   // minimum and ratio reached
+            (1000, 10, 4000, false), // ratio not reached
+            (2000, 10, 4000, true),  // ratio reached
             (500, 100, 100, true),   // many small entries
-            (500, 100, 2000, false), // many small entries beside a large state
+            (500, 100, 2000, false), // many small entries, but a large state
             (5000, 0, 100, false),   // nothing new is applied
         ] {
             let growth = Growth { log_bytes, entries, state_bytes };

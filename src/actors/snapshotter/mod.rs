@@ -25,12 +25,13 @@ use crate::{
 /// A command to Snapshotter.
 #[derive(Debug)]
 pub enum SnapshotterCommand {
-    /// Take a snapshot if one is due. Sent with every tick; may be dropped when the mailbox is full.
+    /// Take a snapshot if one is due. Sent with every tick; may be dropped when the mailbox is
+    /// full.
     CheckDue,
     /// Take a snapshot now.
     Take,
-    /// Take a snapshot for a peer, unless there is one at or after this index. RaftNode learns of it. May be dropped when
-    /// the mailbox is full: RaftNode sends it again.
+    /// Take a snapshot for a peer, unless there is one at or after this index, and notify RaftNode.
+    /// May be dropped when the mailbox is full, because RaftNode resends it.
     TakeForPeer(Index),
     /// Verify the snapshot at this index, and take a new one if it is corrupt. May be dropped when
     /// the mailbox is full: the next failed upload sends it again.

@@ -24,31 +24,31 @@ use crate::{
     types::{ClusterId, Index, Term},
 };
 
-/// An upload without any progress for so long is abandoned, and its file removed.
+/// An upload with no progress for this long is abandoned and its file is removed.
 pub const ABANDONED: Duration = Duration::from_secs(300);
 
 /// An upload without progress for this long yields to that of an older snapshot. Its sender may be
 /// a former leader, and the current leader may have no newer snapshot.
 const STALLED: Duration = Duration::from_secs(3);
 
-/// Identifies a file. The files of two members differ in the head, though they hold the same state, and a broken upload
-/// can only go on with the same file.
+/// Identifies a snapshot file. Files from different members have different headers even for the
+/// same state, and an interrupted upload can resume only with the same file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFileId {
     /// The snapshot.
     pub name: SnapshotName,
     /// The file's length in bytes.
     pub len: u64,
-    /// The CRC-32C of the file's first bytes, which name the member that wrote it.
+    /// The CRC-32C of the file's first bytes, which identify the member that wrote it.
     pub head_crc: u32,
 }
 
 /// How much of a file was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadProgress {
-    /// The state in it is applied already, so nothing needs to be sent.
+    /// The snapshot's state is already applied, so nothing needs to be sent.
     Have,
-    /// The number of its first bytes that are here.
+    /// The number of bytes received so far.
     Bytes(u64),
 }
 
@@ -65,12 +65,12 @@ pub enum UploadError {
     /// Another body has replaced this one, or the upload was abandoned.
     #[error("the transfer was taken over or given up")]
     Superseded,
-    /// These are not the next bytes of the file.
+    /// The chunk is not at the expected offset.
     #[error("bytes from {found} on were sent, those from {expected} on come next")]
     Offset {
         /// The offset of the next byte.
         expected: u64,
-        /// The offset of the bytes that came.
+        /// The offset of the received chunk.
         found: u64,
     },
     /// The file is complete but invalid. It was removed.
@@ -79,10 +79,10 @@ pub enum UploadError {
     /// The disk failed. The file was removed.
     #[error(transparent)]
     Disk(DiskError),
-    /// There are too many requests at once.
+    /// There are too many concurrent requests.
     #[error("the receiver of snapshots is busy")]
     Full,
-    /// The member is stopping.
+    /// The member is shutting down.
     #[error("the member is stopping")]
     Stopping,
 }
@@ -115,9 +115,9 @@ struct Partial {
 }
 
 enum File {
-    /// It is being written.
+    /// The file is being written.
     Growing(SnapshotReceiver),
-    /// It was received before, and is complete. RaftNode did not need it then.
+    /// The file is complete from an earlier upload, when RaftNode did not need it.
     Whole,
 }
 
@@ -130,7 +130,7 @@ impl Partial {
     }
 }
 
-/// The receiving end of snapshot uploads, of which one is in progress at a time.
+/// The receiving end of snapshot uploads. Only one upload is in progress at a time.
 pub struct SnapshotUpload {
     dir: SnapshotDir,
     cluster: ClusterId,
@@ -160,8 +160,8 @@ impl SnapshotUpload {
         Ok(UploadProgress::Bytes(same.map_or(0, Partial::bytes)))
     }
 
-    /// Begins a body whose first bytes are those at `offset`. It continues an upload of the same file, and replaces that of
-    /// an older snapshot. Returns `None` if the snapshot is applied already.
+    /// Starts a request body at `offset`. It resumes an upload of the same file, or replaces an
+    /// upload of an older snapshot. Returns `None` if the snapshot is already applied.
     pub fn begin(
         &mut self,
         id: SnapshotFileId,
@@ -187,7 +187,8 @@ impl SnapshotUpload {
         let file = match before {
             _ if self.dir.has(id.name).map_err(UploadError::Disk)? => File::Whole,
             Some(Partial { file: file @ File::Growing(_), .. }) => file,
-            // Replaces the temporary file that an upload of another file may have left under the same name.
+            // Replaces the temporary file that an upload of another file may have left under the
+            // same name.
             _ => File::Growing(SnapshotReceiver::create(&self.dir, id.name)?),
         };
         self.last_body += 1;
@@ -224,8 +225,8 @@ impl SnapshotUpload {
         Ok(written?)
     }
 
-    /// Completes the upload with the leader's message, which was checked alone: makes the file durable, and returns the
-    /// state in it. Returns `None` if that is applied already.
+    /// Completes the upload with the leader's message, which has passed the stateless checks. Makes
+    /// the file durable and returns its state, or `None` if that state is already applied.
     pub fn end(
         &mut self,
         body: UploadId,
@@ -257,7 +258,8 @@ impl SnapshotUpload {
         Ok(Some(state))
     }
 
-    /// Loads a file that was received before. If it is no longer valid it is set aside, and the next upload sends it anew.
+    /// Loads a previously received file. If it is no longer valid, it is moved aside and the next
+    /// upload sends it again.
     fn load_again(&self, name: SnapshotName, message: &Message) -> Result<State, UploadError> {
         let load = || {
             let mut reader = self.dir.open(name)?;
@@ -286,7 +288,7 @@ impl SnapshotUpload {
         partial.ok_or(UploadError::Superseded)
     }
 
-    /// Checks that the head of the file agrees with the message.
+    /// Checks that the file header matches the message.
     fn check_meta(&self, meta: &SnapshotMeta, message: &Message) -> Result<(), UploadError> {
         if meta.cluster_id != self.cluster {
             return Err(UploadError::Wrong(format!("a snapshot of cluster {:x}", meta.cluster_id)));

@@ -19,7 +19,7 @@ const CLUSTER: ClusterId = ClusterId(7);
 const NONE: Index = Index(0);
 const NOW: Duration = Duration::ZERO;
 
-/// Returns a state after so many writes.
+/// Returns the state after `index` writes.
 fn state(index: u64) -> State {
     let member = |id| Member { id: MemberId(id), ..Member::default() };
     let mut state = State::new(vec![member(1), member(2)]);
@@ -81,7 +81,7 @@ fn a_broken_upload_continues() {
     let first = begin(&mut uploads, id, 0);
     write(&mut uploads, first, &bytes, 0, 400_000);
     assert_eq!(uploads.progress(id, NONE).unwrap(), UploadProgress::Bytes(400_000));
-    // Another file of the same snapshot begins anew.
+    // A different file for the same snapshot restarts the upload.
     let other = SnapshotFileId { head_crc: 2, ..id };
     assert_eq!(uploads.progress(other, NONE).unwrap(), UploadProgress::Bytes(0));
     let again = uploads.begin(id, 0, NONE, NOW);
@@ -100,7 +100,7 @@ fn a_broken_upload_continues() {
     assert_eq!(codec::digest(&state), codec::digest(&expected));
     assert_eq!(names(&sim), [id.name.file_name()]);
 
-    // RaftNode did not need it, and the leader sends it again: the file is already here.
+    // RaftNode did not need it. When the leader resends it, the file is already present.
     assert_eq!(uploads.progress(id, NONE).unwrap(), UploadProgress::Bytes(id.len));
     let third = begin(&mut uploads, id, id.len);
     let state = uploads.end(third, &message, NONE).unwrap().unwrap();

@@ -21,7 +21,7 @@ use crate::{
     types::Index,
 };
 
-/// Requests that wait for the thread, at most. Each handler has one.
+/// The maximum number of queued requests. Each handler has one.
 const CAPACITY: usize = 16;
 /// How often the thread checks for an abandoned upload.
 const CHECK_INTERVAL: Duration = Duration::from_secs(ABANDONED.as_secs() / 10);
@@ -35,13 +35,13 @@ enum Request {
     Stop,
 }
 
-/// What the thread uses.
+/// The thread's dependencies.
 pub struct SnapshotReceiverDeps {
     /// Receives the files.
     pub uploads: SnapshotUpload,
     /// Returns the last applied index.
     pub applied: Box<dyn Fn() -> Index + Send>,
-    /// Gives RaftNode the leader's message and the state of a snapshot whose file is durable.
+    /// Passes the leader's message and the snapshot's state to RaftNode once the file is durable.
     pub arrived: Box<dyn Fn(Message, State) + Send>,
 }
 
@@ -71,7 +71,8 @@ fn run(deps: SnapshotReceiverDeps, inbox: &Receiver<Request>) {
             Err(RecvTimeoutError::Timeout) => None,
         };
         let now = started.elapsed();
-        // The caller may have gone with its connection. The peer connects again and asks for the progress.
+        // The caller may have been dropped with its connection. The peer then reconnects and
+        // queries the progress.
         match request {
             Some(Request::Progress(id, reply)) => {
                 _ = reply.send(uploads.progress(id, applied()));
@@ -124,12 +125,13 @@ impl SnapshotReceiverHandle {
         self.send(|reply| Request::Chunk(body, offset, bytes, reply)).await
     }
 
-    /// Completes an upload and gives the state to RaftNode; see [`SnapshotUpload::end`].
+    /// Completes an upload and passes the state to RaftNode; see [`SnapshotUpload::end`].
     pub async fn end(&self, body: UploadId, message: Box<Message>) -> Result<(), UploadError> {
         self.send(|reply| Request::End(body, message, reply)).await
     }
 
-    /// Tells the thread to stop after the requests that wait. Returns false if there is no room: try again.
+    /// Tells the thread to stop after the queued requests. Returns false if the queue is full; the
+    /// caller should retry.
     pub fn stop(&self) -> bool {
         !matches!(self.0.try_send(Request::Stop), Err(crossbeam_channel::TrySendError::Full(_)))
     }

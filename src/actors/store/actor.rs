@@ -21,11 +21,11 @@ use crate::{
     types::Index,
 };
 
-/// Tells the Store the way to RaftNode, whose address is known only after both actors have started.
+/// Connects the Store to RaftNode, whose address is known only after both actors have started.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct ConnectRaftNode {
-    /// Learns which entries are applied.
+    /// Is notified of applied entries.
     pub applied: Recipient<AppliedUpTo>,
     /// Commits the Store's own commands.
     pub propose: Recipient<ProposeInternal>,
@@ -66,7 +66,7 @@ pub struct Store {
 }
 
 impl Store {
-    /// Creates an actor, which is not started yet.
+    /// Creates the actor without starting it.
     pub fn new(driver: StoreDriver) -> Self {
         Store { driver, raft_node: None }
     }
@@ -102,7 +102,7 @@ impl Handler<ApplyBatch> for Store {
     }
 }
 
-/// RaftNode has abandoned a proposal. The Store has its caller.
+/// RaftNode has abandoned a proposal whose caller the Store holds.
 #[derive(Message)]
 #[rtype(result = "()")]
 pub struct FailWaiting {
@@ -172,7 +172,7 @@ impl Handler<Envelope<LocalLeaseRequest>> for Store {
 
     fn handle(&mut self, request: Envelope<LocalLeaseRequest>, _ctx: &mut Self::Context) {
         let (request, caller) = request.take();
-        _ = caller.send(self.driver.handle_lease_requests(request)); // the caller may have gone
+        _ = caller.send(self.driver.handle_lease_requests(request)); // the receiver may be dropped
     }
 }
 
@@ -181,11 +181,11 @@ impl Handler<Envelope<ListLeaseExpiries>> for Store {
 
     fn handle(&mut self, request: Envelope<ListLeaseExpiries>, _ctx: &mut Self::Context) {
         let (ListLeaseExpiries, caller) = request.take();
-        _ = caller.send(self.driver.lease_expiries()); // the caller may have gone
+        _ = caller.send(self.driver.lease_expiries()); // the receiver may be dropped
     }
 }
 
-/// A tenth of a second has passed. It comes from outside, because a flood of messages would starve the actor's own
+/// 100 ms have elapsed. Sent externally, because a flood of messages would starve the actor's own
 /// timer.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]

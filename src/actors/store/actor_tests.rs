@@ -1,4 +1,4 @@
-//! Callers whose proposals wait at Store to be applied.
+//! Tests of callers that wait in Store for their proposals to be applied.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -53,7 +53,7 @@ async fn an_abandoned_proposal_is_answered_and_forgotten() {
 
     for ((id, error), response) in ids.zip(REASONS).zip(&mut responses) {
         store.send(FailWaiting { id, error }).await.unwrap();
-        // Store is done with the message: the response is there, or it never comes.
+        // Store has handled the message, so the response has either arrived or never will.
         assert_eq!(response.close(), Some(Err(error)));
     }
     store.send(ApplyBatch { entries: Vec::new(), waiting: AscendingMap::default() }).await.unwrap();

@@ -9,20 +9,20 @@ use crate::{clock::unix_seconds, metrics::Metrics, storage::mvcc::State, types::
 
 /// Measures how long batches take, and logs slow ones.
 pub struct ApplyTimer {
-    /// Where the measurements go.
+    /// The metrics to update.
     pub metrics: Arc<Metrics>,
     /// `--warning-apply-duration`.
     pub warn_after: Duration,
 }
 
 impl ApplyTimer {
-    /// Starts to measure.
+    /// Starts a measurement.
     #[allow(clippy::disallowed_methods, reason = "measures work; no decision depends on it")]
     pub(super) fn start() -> Instant {
         Instant::now()
     }
 
-    /// Records a batch of so many entries.
+    /// Records the duration and entry count of a batch.
     pub(super) fn batch_applied(&self, started: Instant, entries: usize) {
         let took = ApplyTimer::start().saturating_duration_since(started);
         self.metrics.apply_seconds.observe(took.as_secs_f64());
@@ -58,7 +58,7 @@ impl ApplyTimer {
         }
     }
 
-    /// Counts the learners of `before` that vote in `after`.
+    /// Counts the learners in `before` that are voters in `after`.
     pub(super) fn count_promotions(&self, before: &State, after: &State) {
         let votes = |id: &MemberId| after.membership().voters().any(|voter| voter == *id);
         let promoted = before.membership().learners().filter(votes).count();

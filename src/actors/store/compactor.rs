@@ -11,11 +11,11 @@ use crate::types::Revision;
 /// How much history is kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retention {
-    /// Everything within the limit on bytes.
+    /// Everything that fits within the size limit.
     Off,
-    /// So many revisions.
+    /// This many revisions.
     Revisions(u64),
-    /// The revisions of so many seconds.
+    /// The revisions within a window of this many seconds.
     Seconds(u64),
 }
 
@@ -31,29 +31,31 @@ pub struct Compactor {
     proposed: Option<(Revision, u64)>,
 }
 
-/// The extent of history.
+/// The size of the history.
 #[derive(Clone, Copy, Debug)]
 pub struct HistorySize {
     /// The current revision.
     pub revision: Revision,
     /// The last compacted revision.
     pub compacted: Revision,
-    /// Bytes that only history needs.
+    /// Bytes used only by history.
     pub bytes: u64,
 }
 
 /// A compaction is proposed again after this time, in case the proposal was lost.
 const RETRY_TICKS: u64 = 5 * TICKS_PER_SECOND;
-/// Samples of the current revision in a retention period of [`Retention::Seconds`].
+/// How many times the current revision is sampled per [`Retention::Seconds`] period.
 const SAMPLES: u64 = 20;
 
 impl Compactor {
-    /// Creates a compactor that keeps `retention`, and at most about `bytes_max` bytes (0: no limit).
+    /// Creates a compactor that keeps `retention`, and at most about `bytes_max` bytes (0: no
+    /// limit).
     pub fn new(retention: Retention, bytes_max: u64) -> Self {
         Compactor { retention, bytes_max, now: 0, samples: VecDeque::new(), proposed: None }
     }
 
-    /// Handles a tick. Returns the revision to compact to, if that is due and this member leads.
+    /// Handles a tick. Returns the revision to compact to, if compaction is due and this member is
+    /// the leader.
     pub fn tick(&mut self, size: HistorySize, leads: bool) -> Option<Revision> {
         self.now += 1;
         let by_mode = self.by_mode(size);
@@ -71,7 +73,7 @@ impl Compactor {
         match self.retention {
             Retention::Off => None,
             Retention::Revisions(keep) => {
-                // In steps of a tenth, to avoid a log entry for each revision.
+                // Compact in steps of 10%, to avoid a log entry per revision.
                 let target = size.revision.0.checked_sub(keep)?;
                 (target >= size.compacted.0 + (keep / 10).max(1)).then_some(Revision(target))
             }
@@ -96,7 +98,8 @@ impl Compactor {
         }
     }
 
-    /// Returns the revision that leaves three quarters of the limit, assuming that all revisions have the same size.
+    /// Returns the revision that reduces history to 75% of the limit, assuming all revisions have
+    /// the same size.
     fn by_bytes(&self, size: HistorySize) -> Option<Revision> {
         if self.bytes_max == 0 || size.bytes <= self.bytes_max {
             return None;
@@ -137,7 +140,7 @@ mod tests {
         let mut compacted = 0;
         let ticks = 60 * TICKS_PER_SECOND;
         for tick in 1..=ticks {
-            let revision = 1 + tick; // one revision a tick
+            let revision = 1 + tick; // one revision per tick
             if let Some(to) = compactor.tick(size(revision, compacted, 0), true) {
                 assert!(
                     to.0 <= revision - 10 * TICKS_PER_SECOND,

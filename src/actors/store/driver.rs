@@ -35,12 +35,12 @@ use crate::{
     wire::{LeaseRequest, LeaseState},
 };
 
-/// The way from the Store to RaftNode. No method may block.
+/// The Store's interface to RaftNode. No method may block.
 pub trait StoreOutput {
     /// Tells RaftNode that all entries up to `index` are applied and published.
     fn applied(&mut self, index: Index);
 
-    /// Commits a command of the Store's own. Its outcome does not matter.
+    /// Proposes an internal command, ignoring the outcome.
     fn propose(&mut self, command: Command);
 
     /// Hashes the state in the background, for the comparison between members.
@@ -62,7 +62,7 @@ pub struct StoreDriverConfig {
 
 type Subscriber<E, S> = (ReplySender<Result<SubscriptionId, E>>, S);
 
-/// The Store without its mailbox; see the head of the module.
+/// The mailbox-independent part of the Store; see the module documentation.
 pub struct StoreDriver {
     engine: StoreEngine,
     published: Arc<PublishedState>,
@@ -79,7 +79,7 @@ pub struct StoreDriver {
 }
 
 impl StoreDriver {
-    /// Creates a driver of `engine`.
+    /// Creates a driver for `engine`.
     pub fn new(engine: StoreEngine, config: StoreDriverConfig) -> StoreDriver {
         let StoreDriverConfig { published, stats, timer } = config;
         StoreDriver {
@@ -101,7 +101,8 @@ impl StoreDriver {
         &self.engine
     }
 
-    /// Applies committed entries. `callers` are those whose proposals are in this batch or a later one.
+    /// Applies committed entries. `callers` are those whose proposals are in this batch or a later
+    /// one.
     pub fn apply(
         &mut self,
         entries: Vec<Committed>,
@@ -114,10 +115,10 @@ impl StoreDriver {
         self.timer.batch_applied(started, count);
     }
 
-    /// Tells the caller of a proposal that it failed.
+    /// Reports a failed proposal to its caller.
     pub fn fail_proposal(&mut self, id: ProposalId, error: ProposeError) {
         if let Some(caller) = self.proposing.remove(id) {
-            _ = caller.send(Err(error)); // the caller may have gone
+            _ = caller.send(Err(error)); // the receiver may be dropped
         }
     }
 
@@ -163,7 +164,7 @@ impl StoreDriver {
         self.count_watchers();
     }
 
-    /// Tells the watches of a channel that they have got all events up to now.
+    /// Notifies a channel's watches that they have received all events so far.
     pub fn report_progress(&self, channel: &WatchChannel) {
         channel.mark(self.engine.state().revision);
     }
@@ -186,7 +187,7 @@ impl StoreDriver {
         self.engine.lease_expiries()
     }
 
-    /// Handles a tenth of a second that has passed.
+    /// Handles a 100 ms tick.
     pub fn tick(&mut self, output: &mut impl StoreOutput) {
         let leads = self.published.is_leader();
         let term = self.published.raft.term();
@@ -204,7 +205,7 @@ impl StoreDriver {
             StoreEffect::Publish => self.publish(),
             StoreEffect::Respond(id, applied) => {
                 if let Some(caller) = self.proposing.remove(id) {
-                    _ = caller.send(Ok(applied)); // the caller may have gone
+                    _ = caller.send(Ok(applied)); // the receiver may be dropped
                 }
             }
             StoreEffect::Applied(index) => {
@@ -219,7 +220,7 @@ impl StoreDriver {
                     self.sinks.insert(id, sink);
                 }
                 if caller.send(result.map(|()| id)).is_err() {
-                    self.cancel(id); // the caller has gone
+                    self.cancel(id); // the receiver was dropped
                 }
             }
             StoreEffect::RangeSubscribed(id, result) => {
@@ -230,12 +231,12 @@ impl StoreDriver {
                     self.range_subscribers.insert(id, subscriber);
                 }
                 if caller.send(result.map(|()| id)).is_err() {
-                    self.cancel(id); // the caller has gone
+                    self.cancel(id); // the receiver was dropped
                 }
             }
             StoreEffect::EndSubscriptions(ids) => {
                 for id in ids {
-                    self.sinks.remove(&id); // the owner goes on from history, or learns that it is gone
+                    self.sinks.remove(&id); // the owner resumes from history, if available
                     if let Some(RangeSubscriber { tag, channel }) =
                         self.range_subscribers.remove(id)
                     {
@@ -287,12 +288,13 @@ impl StoreDriver {
         match self.sinks.get(&id) {
             Some(EventSink::Once(_)) => {
                 if let Some(EventSink::Once(sender)) = self.sinks.remove(&id) {
-                    _ = sender.send(Arc::clone(event)); // the watcher may have gone
+                    _ = sender.send(Arc::clone(event)); // the watcher may be dropped
                 }
             }
             Some(EventSink::Stream(sender)) => match sender.try_send(Arc::clone(event)) {
                 Ok(()) => {}
-                // A slow watcher's subscription ends, and its owner goes on from history. Or the owner has gone.
+                // Either the watcher is slow, in which case its subscription ends and its owner
+                // resumes from history, or the owner was dropped.
                 Err(TrySendError::Full(_) | TrySendError::Closed(_)) => self.cancel(id),
             },
             None => {}

@@ -45,7 +45,7 @@ pub struct Committed {
     pub index: Index,
     /// Its term.
     pub term: Term,
-    /// An encoded [`Proposal`]. Empty for an entry without effect.
+    /// An encoded [`Proposal`]. Empty for a no-op entry.
     pub data: Bytes,
 }
 
@@ -78,40 +78,40 @@ pub enum StoreInput {
     },
     /// End a subscription of either kind.
     Cancel(SubscriptionId),
-    /// A tenth of a second has passed.
+    /// 100 ms have elapsed.
     Tick {
-        /// Whether this member leads.
+        /// Whether this member is the leader.
         leads: bool,
         /// The current term.
         term: Term,
     },
 }
 
-/// What the driver must do, in the order of the list.
+/// An action for the driver to execute. Effects must be executed in order.
 #[derive(Debug)]
 pub enum StoreEffect {
-    /// Publish the changed state, before any caller or watcher learns of it.
+    /// Publish the new state, before any caller or watcher is notified.
     Publish,
-    /// Answer a caller of this member.
+    /// Respond to a local caller.
     Respond(ProposalId, Applied),
     /// Tell RaftNode that all entries up to this one are applied.
     Applied(Index),
-    /// Answer a [`StoreInput::Subscribe`].
+    /// Respond to a [`StoreInput::Subscribe`].
     Subscribed(SubscriptionId, Result<(), SubscribeError>),
-    /// End subscriptions as if they were slow: history has a gap after what they saw, or this member's data must not be
-    /// shown.
+    /// End subscriptions as if they were slow, because history has a gap after their last event or
+    /// this member's data must not be served.
     EndSubscriptions(Vec<SubscriptionId>),
     /// Send an event to subscribers of v2 paths.
     NotifyPaths(Arc<SharedEvent>, Vec<SubscriptionId>),
-    /// Answer a [`StoreInput::SubscribeRange`].
+    /// Respond to a [`StoreInput::SubscribeRange`].
     RangeSubscribed(SubscriptionId, Result<(), SubscribeRangeError>),
-    /// Send a revision to subscribers of ranges.
+    /// Send a revision to range subscribers.
     NotifyRanges(Arc<SharedRecord>, Vec<SubscriptionId>),
-    /// Commit a command. Its outcome does not matter.
+    /// Propose a command, ignoring the outcome.
     Propose(Command),
     /// Hash the state, for the comparison between members.
     HashState(State),
-    /// Remember the token of a user.
+    /// Store a user's token.
     Login {
         /// The user.
         user: String,
@@ -135,22 +135,22 @@ pub enum StatEvent {
     Write(V2Op, bool),
     /// The number of keys and directories that expired.
     Expired(usize),
-    /// An event of v3 leases.
+    /// A v3 lease event.
     Lease(LeaseEvent),
 }
 
-/// An event of v3 leases that `/metrics` counts.
+/// A v3 lease event that `/metrics` counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseEvent {
     /// A lease was granted, with this TTL in seconds.
     Granted(u64),
     /// A lease has ended for any reason.
     Revoked,
-    /// So many leases expired by this member's clock.
+    /// This many leases expired according to this member's clock.
     Expired(usize),
 }
 
-/// The keyspace with its watchers and leases; see the head of the module.
+/// The keyspace with its watchers and leases; see the module documentation.
 #[derive(Debug)]
 pub struct StoreEngine {
     member: MemberId,
@@ -162,16 +162,17 @@ pub struct StoreEngine {
     compactor: Compactor,
 }
 
-/// Compacted revisions that each tick frees, beside those that each batch frees. This takes about half a millisecond.
+/// The number of compacted revisions freed per tick, in addition to those freed per batch. This
+/// takes about half a millisecond.
 const FREE_PER_TICK: usize = 500;
 
-/// Revisions that a new subscription to a range gets from history. A subscriber that is farther behind must read history
-/// itself.
+/// The maximum number of revisions replayed to a new range subscription. A subscriber that is
+/// further behind must read history itself.
 const REPLAY_MAX: u64 = 256;
 
 impl StoreEngine {
-    /// Creates an engine with this state. `now` determines how much time each v2 lease has left, at most its TTL. v3 leases
-    /// get their time when a member begins to lead.
+    /// Creates an engine with this state. `now` determines each v2 lease's remaining time, capped
+    /// at its TTL. v3 lease timers start when a member becomes the leader.
     pub fn new(member: MemberId, state: State, compactor: Compactor, now: UnixNanos) -> Self {
         let lessor = lessor_of(&state, |lease| {
             let left_nanos = lease.expires.0.saturating_sub(now.0);
@@ -183,7 +184,7 @@ impl StoreEngine {
         StoreEngine { member, state, hub, ranges, lessor, v3_lessor, compactor }
     }
 
-    /// Sets the ticks between two checkpoints of a v3 lease.
+    /// Sets the checkpoint interval of v3 leases, in ticks.
     #[must_use]
     pub fn with_checkpoints(mut self, ticks: u64) -> Self {
         self.v3_lessor = v3_lessor_of(&self.state, V3Lessor::with_checkpoints(ticks));
@@ -272,8 +273,9 @@ impl StoreEngine {
         effects
     }
 
-    /// Replaces the state. Watchers go on without a gap: the new state's history has what they missed, or they end. Known
-    /// leases keep their remaining time. The others get their whole TTL, because none may expire early.
+    /// Replaces the state. Watchers never see a gap: they either get the missed events from the new
+    /// state's history or are ended. Known leases keep their remaining time. Others get their full
+    /// TTL, because no lease may expire early.
     fn install(&mut self, state: State) -> Vec<StoreEffect> {
         let before = mem::replace(&mut self.state, state);
         assert!(
@@ -319,7 +321,8 @@ impl StoreEngine {
         StoreEffect::EndSubscriptions(ids)
     }
 
-    /// Returns whether this member's data was found to differ from the others'. Then it is not shown to watchers.
+    /// Returns whether this member's data has diverged from the other members'. If so, it is not
+    /// served to watchers.
     fn is_corrupt(&self) -> bool {
         let alarms = self.state.alarms();
         !alarms.is_empty() && alarms.contains(&(self.member, AlarmKind::Corrupt))
@@ -390,8 +393,8 @@ impl StoreEngine {
         let size = HistorySize {
             revision: self.state.revision,
             compacted: self.state.compacted,
-            // Compacted revisions count as history until they are freed. The limit on bytes must not see them, or it would
-            // compact more and more.
+            // Compacted revisions count as history until they are freed. The size limit must ignore
+            // them, or it would keep compacting further.
             bytes: if self.state.has_revisions_to_free() { 0 } else { self.state.history_bytes() },
         };
         if let Some(revision) = self.compactor.tick(size, leads) {

@@ -1,4 +1,4 @@
-//! Tests of the Store's engine: compaction by size, and a member with other data than the others.
+//! Tests of the Store's engine: compaction by size, and a member whose data has diverged.
 
 use super::*;
 use crate::{

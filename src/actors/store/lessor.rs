@@ -9,26 +9,26 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::TICKS_PER_SECOND;
 use crate::types::LeaseId;
 
-/// The end of a lease is proposed again after so many ticks, in case the proposal was lost.
+/// A revocation is proposed again after this many ticks, in case the proposal was lost.
 const RETRY_TICKS: u64 = 2 * TICKS_PER_SECOND;
-/// Leases in one proposal, at most.
+/// The maximum number of leases per proposal.
 const ENDS_MAX: usize = 512;
 
-/// Counts the time of v2 leases.
+/// Tracks the expiry of v2 leases.
 #[derive(Debug, Default)]
 pub struct Lessor {
     now: u64,
     /// The tick at which each lease expires.
     ends: BTreeMap<LeaseId, u64>,
-    /// The same, by tick.
+    /// The same leases, ordered by expiry tick.
     queue: BTreeSet<(u64, LeaseId)>,
 }
 
 impl Lessor {
-    /// Adds a lease that expires after `ttl_ticks`, or gives it this time anew.
+    /// Adds a lease that expires after `ttl_ticks`, or resets its timer.
     pub fn granted(&mut self, id: LeaseId, ttl_ticks: u64) {
-        // Two more: a tick may have been sent before the grant, and the next may follow at once. After that, ticks are at
-        // least a whole interval apart.
+        // Add two ticks: one may have been sent before the grant, and the next may follow
+        // immediately. After that, ticks are at least a full interval apart.
         self.set(id, self.now.saturating_add(ttl_ticks).saturating_add(2));
     }
 
@@ -44,7 +44,8 @@ impl Lessor {
         }
     }
 
-    /// Handles a tick. On the leader, returns the leases to end, in the order of their expiry. On other members they stay due.
+    /// Handles a tick. On the leader, returns the leases to revoke, in expiry order. On other
+    /// members they remain due.
     pub fn tick(&mut self, leads: bool) -> Vec<LeaseId> {
         self.now += 1;
         if !leads {

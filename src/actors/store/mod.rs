@@ -29,20 +29,20 @@ use crate::{
     wire::LeaseRequest,
 };
 
-/// Ticks of the Store's clock in a second.
+/// The Store's tick rate.
 pub const TICKS_PER_SECOND: u64 = 10;
 
-/// Identifies a subscription. Never used twice.
+/// Identifies a subscription. Never reused.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SubscriptionId(pub u64);
 
-/// Subscribes to events of v2 paths. Events after `after` that already happened come first, from history. The subscription
-/// fails if history begins after `after`.
+/// Subscribes to events on v2 paths. Past events after `after` are first replayed from history. The
+/// subscription fails if history starts after `after`.
 #[derive(Debug)]
 pub struct Subscribe {
     /// Selects the events.
     pub pattern: WatchPattern,
-    /// Only events of later revisions are sent. May lie in the future.
+    /// Only events with a later revision are sent. May be a future revision.
     pub after: Revision,
     /// Receives the events.
     pub sink: EventSink,
@@ -52,9 +52,10 @@ impl ActorRequest for Subscribe {
     type Response = Result<SubscriptionId, SubscribeError>;
 }
 
-/// Renews v3 leases, or asks for their remaining time, as the leader of a term; see [`engine::StoreEngine::handle_lease_requests`].
+/// Renews v3 leases, or queries their remaining TTL, as the leader of a term; see
+/// [`engine::StoreEngine::handle_lease_requests`].
 ///
-/// Sent by LeaseKeeper. The response is `None` if this member does not lead in that term.
+/// Sent by LeaseKeeper. The response is `None` if this member is not the leader of that term.
 #[derive(Debug)]
 pub struct LocalLeaseRequest {
     /// The term.
@@ -67,7 +68,7 @@ impl ActorRequest for LocalLeaseRequest {
     type Response = Option<Vec<engine::LocalLeaseResponse>>;
 }
 
-/// Asks for all v3 leases, each with the tick at which it expires. Only the leader's clock is right.
+/// Requests all v3 leases with their expiry ticks. Only the leader's clock is authoritative.
 #[derive(Debug)]
 pub struct ListLeaseExpiries;
 
@@ -78,14 +79,15 @@ impl ActorRequest for ListLeaseExpiries {
 /// Receives the events of a subscription.
 #[derive(Debug)]
 pub enum EventSink {
-    /// Gets one event. Then the subscription ends.
+    /// Receives one event, after which the subscription ends.
     Once(oneshot::Sender<Arc<SharedEvent>>),
-    /// Gets all events. When the channel is full, the subscription ends and the sender is dropped. The receiver then takes
-    /// what is in the channel, catches up from history, and subscribes again after the last revision that it saw.
+    /// Receives all events. When the channel is full, the subscription ends and the sender is
+    /// dropped. The receiver then drains the channel, catches up from history, and resubscribes
+    /// after the last revision it saw.
     Stream(mpsc::Sender<Arc<SharedEvent>>),
 }
 
-/// Why there is no subscription.
+/// Why subscribing failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeError {
     /// History begins after the compacted revision.
@@ -94,7 +96,7 @@ pub enum SubscribeError {
         /// The last compacted revision.
         compacted: Revision,
     },
-    /// This member's data differs from the others', so it is not shown.
+    /// This member's data has diverged from the other members' and is not served.
     #[error("corrupt cluster")]
     Corrupt,
 }
@@ -107,8 +109,8 @@ impl actix::Message for Cancel {
     type Result = ();
 }
 
-/// Asks RaftNode to propose a command of Store's own timers: an expiry or a compaction. There are at most a few in each
-/// tick, so they need no permit.
+/// Asks RaftNode to propose a command from Store's timers: an expiry or a compaction. There are at
+/// most a few per tick, so they need no permit.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct ProposeInternal(pub crate::command::Command);

@@ -18,15 +18,17 @@ use crate::{
 /// The watchers of one key or range.
 #[derive(Debug, Default)]
 struct Watchers {
-    /// The revision after which each gets events.
+    /// The revision after which each watcher receives events.
     after: BTreeMap<SubscriptionId, Revision>,
     /// The highest of these revisions.
     all_after: Revision,
-    /// The ids of all watchers. Filled by the first notification, because copying thousands is faster than iterating.
+    /// The ids of all watchers. Filled by the first notification, because copying thousands is
+    /// faster than iterating.
     all: Vec<SubscriptionId>,
 }
 
-/// A revision that changes more keys visits the tree once for all of them, and not for each key.
+/// If a revision changes more keys than this, the tree is traversed once for all of them instead of
+/// once per key.
 const LOOKUPS_MAX: usize = 256;
 
 /// The watchers of keys and ranges.
@@ -40,7 +42,7 @@ pub struct RangeHub {
 
 type Subtree = Option<Box<Node>>;
 
-/// The end of a range: the first key after it, or none.
+/// The exclusive end of a range, which may be unbounded.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum RangeEnd {
     Before(Bytes),
@@ -61,9 +63,9 @@ struct Node {
     start: Bytes,
     end: RangeEnd,
     watchers: Watchers,
-    /// The farthest end of this node and all below it.
+    /// The greatest end in this node's subtree.
     farthest: RangeEnd,
-    /// At least that of each node below.
+    /// At least the weight of every descendant.
     weight: u64,
     /// The revision of the last notification. Each revision notifies its watchers once.
     notified: Revision,
@@ -100,7 +102,7 @@ impl RangeHub {
         self.watched.insert(id, keys);
     }
 
-    /// Removes a watcher, if it is there.
+    /// Removes a watcher, if present.
     pub fn remove(&mut self, id: SubscriptionId) {
         let Some(keys) = self.watched.remove(&id) else { return };
         if keys.is_one() {
@@ -136,7 +138,7 @@ impl RangeHub {
         self.watched.is_empty()
     }
 
-    /// Returns the watchers of `record`, each once, however many of its keys changed.
+    /// Returns the watchers of `record`, each only once regardless of how many of its keys changed.
     pub fn notify(&mut self, record: &RevisionRecord) -> Vec<SubscriptionId> {
         let mut found = Vec::new();
         if self.watched.is_empty() {
@@ -196,7 +198,7 @@ impl Watchers {
     }
 }
 
-/// Collects the watchers of every range with one of `keys`, which must be sorted.
+/// Collects the watchers of every range that contains one of `keys`, which must be sorted.
 fn visit(link: &mut Subtree, keys: &[&[u8]], revision: Revision, found: &mut Vec<SubscriptionId>) {
     let Some(node) = link else { return };
     let (Some(&first), Some(&last)) = (keys.first(), keys.last()) else { return };
@@ -205,7 +207,7 @@ fn visit(link: &mut Subtree, keys: &[&[u8]], revision: Revision, found: &mut Vec
     }
     visit(&mut node.left, keys, revision, found);
     if last < node.start.as_ref() {
-        return; // all ranges to the right begin even later
+        return; // all ranges to the right start even later
     }
     let from = keys.partition_point(|&key| key < node.start.as_ref());
     if node.notified < revision && node.end.is_past(keys[from]) {
@@ -231,7 +233,7 @@ impl Node {
         (self.start.as_ref(), &self.end) < (start, end)
     }
 
-    /// Updates the farthest end. Must be called when a node below has changed.
+    /// Recomputes the subtree's greatest end. Must be called after a descendant changes.
     fn update_farthest(&mut self) {
         let below = [&self.left, &self.right].into_iter().flatten().map(|node| &node.farthest);
         let farthest = below.fold(&self.end, |farthest, end| farthest.max(end));
@@ -285,7 +287,7 @@ fn remove(link: &mut Subtree, start: &[u8], end: &RangeEnd) {
     node.update_farthest();
 }
 
-/// Joins two trees. All ranges of the first must be before those of the second.
+/// Merges two trees. All ranges in the first must precede those in the second.
 fn joined(left: Subtree, right: Subtree) -> Subtree {
     match (left, right) {
         (None, link) | (link, None) => link,
@@ -303,7 +305,7 @@ fn joined(left: Subtree, right: Subtree) -> Subtree {
     }
 }
 
-/// Returns a pseudorandom number for a count: the finaliser of SplitMix64.
+/// Maps a counter to a pseudorandom number with the SplitMix64 finalizer.
 fn pseudorandom(number: u64) -> u64 {
     let mut mixed = number.wrapping_mul(0x9e37_79b9_7f4a_7c15);
     mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

@@ -1,4 +1,4 @@
-//! Compares the search tree of ranges with a list, for random ranges.
+//! Compares the interval tree against a plain list, using random ranges.
 
 use proptest::prelude::*;
 use smallvec::SmallVec;

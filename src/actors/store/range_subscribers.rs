@@ -19,13 +19,13 @@ use crate::storage::mvcc::watch::SharedRecord;
 /// A subscription to a range of keys.
 #[derive(Debug)]
 pub struct RangeSubscriber {
-    /// The owner's number for it.
+    /// The owner's tag for the subscription.
     pub tag: u64,
     /// The channel to its owner.
     pub channel: Arc<WatchChannel>,
 }
 
-/// The subscribers of ranges, with their channels.
+/// The range subscribers and their channels.
 #[derive(Debug, Default)]
 pub struct RangeSubscribers {
     subscribers: BTreeMap<SubscriptionId, RangeSubscriber>,
@@ -60,8 +60,8 @@ impl RangeSubscribers {
         self.subscribers.values().map(|subscriber| &subscriber.channel)
     }
 
-    /// Sends a revision to subscribers. Returns those that were removed because their channels were full: their owners learn
-    /// of it, and go on from history.
+    /// Sends a revision to subscribers. Returns those that were removed because their channel was
+    /// full; their owners are notified and resume from history.
     pub fn notify(
         &mut self,
         ids: Vec<SubscriptionId>,
@@ -81,7 +81,8 @@ impl RangeSubscribers {
         ended
     }
 
-    /// Returns these subscribers. Their ids are mostly adjacent, so each is searched for after the last one.
+    /// Looks up these subscribers. Their IDs are mostly adjacent, so each search starts after the
+    /// previous match.
     fn find(
         &self,
         ids: &[SubscriptionId],

@@ -18,29 +18,30 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::TICKS_PER_SECOND;
 use crate::types::{LeaseId, Term};
 
-/// The end of a lease is proposed again after so many ticks, in case the proposal was lost.
+/// A revocation is proposed again after this many ticks, in case the proposal was lost.
 const RETRY_TICKS: u64 = 2 * TICKS_PER_SECOND;
-/// Leases that end with one proposal, at most.
+/// The maximum number of leases revoked per proposal.
 const ENDS_MAX: usize = 512;
-/// The time between two checkpoints of a lease, as in etcd. Leases with less time left have none.
+/// The checkpoint interval of a lease, as in etcd. Leases with less time left are not checkpointed.
 const CHECKPOINT_TICKS: u64 = 300 * TICKS_PER_SECOND;
-/// Checkpoints in one proposal, at most.
+/// The maximum number of checkpoints per proposal.
 const CHECKPOINTS_MAX: usize = 1000;
-/// Leases that one tick checks, at most. This takes some milliseconds.
+/// The maximum number of leases checked per tick. This takes a few milliseconds.
 const CHECKS_MAX: usize = 20_000;
 
-/// Counts the time of v3 leases.
+/// Tracks the expiry of v3 leases.
 #[derive(Debug)]
 pub struct V3Lessor {
     now: u64,
-    /// The time between two checkpoints of a lease.
+    /// The checkpoint interval of a lease.
     checkpoint_ticks: u64,
-    /// Whether this member leads in `term`.
+    /// Whether this member is the leader of `term`.
     leads: bool,
-    /// The last term in which this member led.
+    /// The last term in which this member was the leader.
     term: Term,
     leases: BTreeMap<LeaseId, Lease>,
-    /// Each lease once, with the tick at which it is checked next. That is never after its expiry or checkpoint.
+    /// One entry per lease, with the tick of its next check, which is never later than its expiry
+    /// or checkpoint.
     queue: BTreeSet<(u64, LeaseId)>,
 }
 
@@ -48,17 +49,18 @@ pub struct V3Lessor {
 struct Lease {
     /// In seconds.
     ttl: u64,
-    /// The tick at which it expires or, if its end is proposed, at which that is proposed again.
+    /// The tick at which it expires or, if its revocation has been proposed, at which that is
+    /// retried.
     end: u64,
-    /// The tick of its next checkpoint. `None` if it expires before.
+    /// The tick of its next checkpoint. `None` if it expires first.
     checkpoint: Option<u64>,
     /// Its tick in the queue.
     queued: u64,
-    /// Its end is proposed. It can no longer be renewed.
+    /// Its revocation has been proposed, so it can no longer be renewed.
     is_ending: bool,
-    /// A checkpoint of it is proposed.
+    /// A checkpoint has been proposed for it.
     is_checkpoint_pending: bool,
-    /// The last checkpoint in the log has less than its whole TTL.
+    /// The last checkpoint in the log is less than its full TTL.
     has_reduced_ttl: bool,
 }
 
@@ -73,19 +75,19 @@ impl Lease {
 pub struct DueLeases {
     /// The leader's term.
     pub term: Term,
-    /// Expired leases, in the order of their expiry.
+    /// Expired leases, in expiry order.
     pub ended: Vec<LeaseId>,
-    /// Leases with a due checkpoint, and the seconds that they have left.
+    /// Leases that are due for a checkpoint, with their remaining seconds.
     pub checkpoints: Vec<(LeaseId, u64)>,
 }
 
 /// A renewed lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
-    /// The seconds that it has left now: its whole TTL.
+    /// The remaining seconds, now equal to the full TTL.
     pub ttl: u64,
-    /// Whether the renewal counts only after a checkpoint with the whole TTL is applied: the log says, or is about to say,
-    /// that the lease has less time left.
+    /// Whether the renewal takes effect only once a checkpoint with the full TTL is applied,
+    /// because the log records, or is about to record, a shorter remaining TTL.
     pub needs_checkpoint: bool,
 }
 
@@ -96,7 +98,7 @@ impl Default for V3Lessor {
 }
 
 impl V3Lessor {
-    /// Creates an empty clock with this interval between two checkpoints of a lease.
+    /// Creates an empty clock with the given checkpoint interval.
     pub fn with_checkpoints(checkpoint_ticks: u64) -> V3Lessor {
         V3Lessor {
             now: 0,
@@ -108,32 +110,33 @@ impl V3Lessor {
         }
     }
 
-    /// Returns the ticks between two checkpoints of a lease.
+    /// Returns the checkpoint interval, in ticks.
     pub fn checkpoint_ticks(&self) -> u64 {
         self.checkpoint_ticks
     }
 
-    /// Adds a lease with its whole TTL, in seconds.
+    /// Adds a lease with its full TTL, in seconds.
     pub fn granted(&mut self, id: LeaseId, ttl: u64) {
         self.set(id, ttl, ttl);
     }
 
-    /// Removes a lease. Returns false if there is none.
+    /// Removes a lease. Returns false if it does not exist.
     pub fn revoked(&mut self, id: LeaseId) -> bool {
         let Some(lease) = self.leases.remove(&id) else { return false };
         self.queue.remove(&(lease.queued, id));
         true
     }
 
-    /// Handles an applied checkpoint of this leader, which has `left` seconds.
+    /// Handles an applied checkpoint from this leader that records `left` seconds.
     pub fn checkpointed(&mut self, id: LeaseId, left: u64) {
         if let Some(lease) = self.leases.get_mut(&id) {
             (lease.is_checkpoint_pending, lease.has_reduced_ttl) = (false, left < lease.ttl);
         }
     }
 
-    /// Begins to lead in `term` with these leases: id, TTL, and remaining seconds. Changes nothing if this member already led
-    /// in this term, because its proposals may still be applied.
+    /// Becomes the leader of `term` with these leases (ID, TTL, remaining seconds). Does nothing if
+    /// this member has already been the leader of this term, because its proposals may still be
+    /// applied.
     pub fn lead(&mut self, term: Term, leases: impl Iterator<Item = (LeaseId, u64, u64)>) {
         self.leads = true;
         if self.term == term {
@@ -146,12 +149,12 @@ impl V3Lessor {
         }
     }
 
-    /// Stops leading.
+    /// Steps down as the leader.
     pub fn follow(&mut self) {
         self.leads = false;
     }
 
-    /// Handles a tick. On a member that does not lead, nothing is due.
+    /// Handles a tick. Nothing is due unless this member is the leader.
     pub fn tick(&mut self) -> DueLeases {
         self.now += 1;
         if !self.leads {
@@ -187,13 +190,13 @@ impl V3Lessor {
         due
     }
 
-    /// Renews a lease. Returns `None` if there is none, or its end is proposed.
+    /// Renews a lease. Returns `None` if it does not exist or its revocation has been proposed.
     pub fn renew(&mut self, id: LeaseId) -> Option<Renewed> {
         let lease = self.leases.get_mut(&id).filter(|lease| !lease.is_ending)?;
         lease.end = end_after(self.now, lease.ttl);
         lease.checkpoint = next_checkpoint(self.now, self.checkpoint_ticks, lease.end);
         if lease.due() < lease.queued {
-            self.queue.remove(&(lease.queued, id)); // it has a checkpoint now, and had too little time left before
+            self.queue.remove(&(lease.queued, id)); // it now needs a checkpoint
             lease.queued = lease.due();
             self.queue.insert((lease.queued, id));
         }
@@ -203,8 +206,8 @@ impl V3Lessor {
         })
     }
 
-    /// Returns the TTL of a lease and its remaining whole seconds, which are always fewer: clients rely on that. `None` if there
-    /// is no such lease.
+    /// Returns a lease's TTL and its remaining whole seconds, or `None` if there is no such lease.
+    /// The remaining time is always less than the TTL, which clients rely on.
     pub fn left(&self, id: LeaseId) -> Option<(u64, u64)> {
         let lease = self.leases.get(&id)?;
         if lease.is_ending {
@@ -238,18 +241,18 @@ impl V3Lessor {
     }
 }
 
-/// Returns the tick at which a lease expires that has so many seconds left.
+/// Returns the expiry tick of a lease with `left` seconds remaining.
 fn end_after(now: u64, left: u64) -> u64 {
     left.saturating_mul(TICKS_PER_SECOND).saturating_add(now + GRACE_TICKS)
 }
 
-/// Returns the tick of a lease's next checkpoint, or `None` if it expires before.
+/// Returns the tick of a lease's next checkpoint, or `None` if it expires first.
 fn next_checkpoint(now: u64, checkpoint_ticks: u64, end: u64) -> Option<u64> {
     Some(now + checkpoint_ticks).filter(|at| at + GRACE_TICKS < end)
 }
 
-/// Additional ticks for each lease: a tick may have been sent before the grant, and the next may follow at once. After that,
-/// ticks are at least a whole interval apart.
+/// Extra ticks for each lease: one may have been sent before the grant, and the next may follow
+/// immediately. After that, ticks are at least a full interval apart.
 const GRACE_TICKS: u64 = 2;
 
 #[cfg(test)]

@@ -25,15 +25,15 @@ use crate::{
     types::Revision,
 };
 
-/// Subscribes to every revision after `after` that changes one of `keys`. Revisions that already happened come first, if
-/// there are not too many.
+/// Subscribes to every revision after `after` that changes one of `keys`. Past revisions are
+/// replayed first, unless there are too many.
 #[derive(Debug)]
 pub struct SubscribeRange {
     /// The keys.
     pub keys: KeyRange,
-    /// Only later revisions are sent. May lie in the future.
+    /// Only later revisions are sent. May be a future revision.
     pub after: Revision,
-    /// The subscriber's number for the watch.
+    /// The subscriber's tag for the watch.
     pub tag: u64,
     /// The channel to the subscriber.
     pub channel: Arc<WatchChannel>,
@@ -43,18 +43,19 @@ impl ActorRequest for SubscribeRange {
     type Response = Result<SubscriptionId, SubscribeRangeError>;
 }
 
-/// Why there is no subscription.
+/// Why subscribing failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeRangeError {
-    /// There are too many revisions since then. The subscriber must read them from history first.
+    /// There are too many revisions to replay. The subscriber must read them from history first.
     #[error("too far behind")]
     Behind,
-    /// This member's data differs from the others', so it is not shown.
+    /// This member's data has diverged from the other members' and is not served.
     #[error("corrupt cluster")]
     Corrupt,
 }
 
-/// Asks for a [`WatchMessage::Progress`]. There is at most one of them for each channel, so this needs no permit.
+/// Requests a [`WatchMessage::Progress`]. There is at most one request per channel, so it needs no
+/// permit.
 #[derive(Debug)]
 pub struct RequestProgress(pub Arc<WatchChannel>);
 
@@ -74,14 +75,16 @@ pub enum WatchMessage {
     },
     /// All revisions up to this one have been sent.
     Progress(Revision),
-    /// Something else has changed: [`WatchReceiver::take_missed`], or users and roles. Comes before all waiting messages.
+    /// [`WatchReceiver::take_missed`] has something to report, or users or roles have changed.
+    /// Delivered before all queued messages.
     Recheck,
 }
 
-/// The tags of watches that get the same revision. Later messages to the same watches share the list.
+/// The tags of watches that get the same revision. Later messages to the same watches share the
+/// list.
 pub type WatchTags = Arc<[u64]>;
 
-/// What found no room in the channel.
+/// What was dropped because the channel was full.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct ChannelOverflow {
     /// The tags of watches that ended.
@@ -100,14 +103,15 @@ pub struct WatchChannel {
     next_id: AtomicU64,
 }
 
-/// Allocates subscription ids. Those of one channel are adjacent, so that [`super::range_subscribers`] can group them.
+/// Allocates subscription IDs. A channel's IDs are adjacent, so that [`super::range_subscribers`]
+/// can group them.
 #[derive(Debug, Default)]
 pub struct SubscriptionIdAllocator {
     single: u64,
     blocks: u64,
 }
 
-/// Ids in the block of a channel.
+/// The number of IDs in a channel's block.
 const BLOCK_IDS: u64 = 1 << 20;
 
 impl SubscriptionIdAllocator {
@@ -138,7 +142,7 @@ struct ChannelState {
     missed: ChannelOverflow,
     /// The receiver was dropped.
     closed: bool,
-    /// The receiver waits.
+    /// The receiver is waiting.
     asleep: bool,
     /// Wakes the receiver.
     waker: Option<Waker>,
@@ -159,7 +163,8 @@ impl ChannelState {
 pub struct WatchReceiver(Arc<WatchChannel>);
 
 impl WatchChannel {
-    /// Creates a channel for `capacity` messages. `pending` counts the waiting revisions of all watches.
+    /// Creates a channel for `capacity` messages. `pending` counts the queued revisions of all
+    /// watches.
     pub fn new(capacity: usize, pending: IntGauge) -> (Arc<WatchChannel>, WatchReceiver) {
         let (capacity, state) = (capacity.max(1), Mutex::default());
         let channel =
@@ -171,7 +176,7 @@ impl WatchChannel {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Sends a revision to these watches. Returns false if there is no room.
+    /// Sends a revision to these watches. Returns false if the channel is full.
     pub fn send(&self, tags: &WatchTags, record: &Arc<SharedRecord>) -> bool {
         let mut state = self.lock();
         if state.closed || state.messages.len() >= self.capacity {
@@ -184,7 +189,8 @@ impl WatchChannel {
         true
     }
 
-    /// Ends a watch. The receiver learns of it at once, and must still handle the waiting messages.
+    /// Ends a watch. The receiver is notified immediately, but must still handle the queued
+    /// messages.
     pub fn end(&self, tag: u64) {
         let mut state = self.lock();
         if !state.closed {
@@ -258,7 +264,8 @@ impl WatchReceiver {
         self.0.lock().messages.len() < self.0.capacity
     }
 
-    /// Returns what found no room since the last call. Must be called after each [`WatchMessage::Recheck`].
+    /// Returns what was dropped since the last call. Must be called after each
+    /// [`WatchMessage::Recheck`].
     pub fn take_missed(&self) -> ChannelOverflow {
         std::mem::take(&mut self.0.lock().missed)
     }
@@ -361,7 +368,7 @@ pub(super) mod tests {
             seen
         });
         let while_waiting = async |act: &dyn Fn()| {
-            tokio::task::yield_now().await; // the receiver waits now
+            tokio::task::yield_now().await; // the receiver is now waiting
             act();
         };
         while_waiting(&|| _ = channel.send(&[3].into(), &record(2))).await;

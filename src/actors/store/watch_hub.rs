@@ -32,7 +32,8 @@ pub struct WatchHub {
 }
 
 impl WatchHub {
-    /// Adds a watcher of events after `after`. With `once` it is removed with its first event.
+    /// Adds a watcher of events after `after`. If `once` is set, it is removed after its first
+    /// event.
     pub fn add(&mut self, id: SubscriptionId, pattern: WatchPattern, after: Revision, once: bool) {
         let WatchPattern { path, recursive } = pattern;
         self.paths.insert(id, path.clone());
@@ -40,7 +41,7 @@ impl WatchHub {
         self.by_path.entry(path).or_default().insert(id, watcher);
     }
 
-    /// Removes a watcher, if it is there.
+    /// Removes a watcher, if present.
     pub fn remove(&mut self, id: SubscriptionId) {
         let Some(path) = self.paths.remove(&id) else { return };
         let Some(watchers) = self.by_path.get_mut(&path) else { return };
@@ -66,7 +67,8 @@ impl WatchHub {
         self.paths.is_empty()
     }
 
-    /// Returns the events of `record` that have watchers, each with these. Removes watchers of one event.
+    /// Returns the watched events of `record`, each with its watchers. Removes one-shot watchers
+    /// that fired.
     pub fn notify(&mut self, record: &RevisionRecord) -> Vec<(EventSelector, Vec<SubscriptionId>)> {
         if record.refresh || self.by_path.is_empty() {
             return Vec::new();
@@ -100,7 +102,8 @@ impl WatchHub {
     }
 }
 
-/// Returns the lengths of the path's ancestors and of itself, beginning with 0 for the root.
+/// Returns the lengths of the path's ancestors and of the path itself, starting with 0 for the
+/// root.
 fn ends_of_ancestors(path: &[u8]) -> impl Iterator<Item = usize> + '_ {
     let inner = (1..path.len()).filter(|&at| path[at] == b'/');
     let own = (path.len() > 1).then_some(path.len());
@@ -135,7 +138,7 @@ mod tests {
         types::UnixNanos,
     };
 
-    /// If removing one watcher took a search through all others, this would take minutes.
+    /// This would take minutes if removing a watcher required a linear search.
     #[test]
     fn many_watchers_of_one_path_come_and_go() {
         const MANY: u64 = 50_000;

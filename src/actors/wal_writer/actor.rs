@@ -28,7 +28,7 @@ pub struct WalWriterInbox {
 
 /// Creates the channels of a WAL writer that holds at most `capacity` batches.
 pub fn channels(capacity: usize) -> (WakingSender<Append>, WakingSender<Control>, WalWriterInbox) {
-    const CONTROL_CAPACITY: usize = 16; // Snapshotter sends one now and then
+    const CONTROL_CAPACITY: usize = 16; // Snapshotter sends one occasionally
     let waker = Arc::new(ThreadWaker::default());
     let (append_sender, append) = thread_waker::channel(&waker, capacity);
     let (control_sender, control) = thread_waker::channel(&waker, CONTROL_CAPACITY);
@@ -59,7 +59,7 @@ fn run(driver: &mut WalWriterDriver, waker: &ThreadWaker) -> Result<(), WalError
     Ok(())
 }
 
-/// Waits for a message. Returns false if there was none in all the time.
+/// Waits for a message. Returns false on timeout.
 #[allow(clippy::disallowed_methods, reason = "the thread keeps the time; the driver sees no clock")]
 fn wait_for_message(driver: &WalWriterDriver, waker: &ThreadWaker, timeout: Duration) -> bool {
     if !driver.is_idle() {

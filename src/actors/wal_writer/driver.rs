@@ -16,16 +16,16 @@ use super::{
 };
 use crate::{metrics::Metrics, storage::wal::WalError, types::Index};
 
-/// The time without messages after which the newest batches are marked as synced.
+/// The idle time after which the newest batches are marked as synced.
 const IDLE_AFTER: Duration = Duration::from_secs(1);
-/// The time without messages after which space for later batches is prepared.
+/// The idle time after which space for later batches is prefilled.
 const PREFILL_AFTER: Duration = Duration::from_millis(20);
-/// The time after which a write to a full disk is tried again.
+/// The retry interval for writes to a full disk.
 const FULL_RETRY: Duration = Duration::from_millis(200);
-/// Batches in one group, at most.
+/// The maximum number of batches per group.
 const GROUP_BATCHES_MAX: usize = 256;
 
-/// Receives the reports of the driver.
+/// The callbacks through which the driver reports.
 pub struct WalWriterCallbacks {
     /// Called after each group with the number of the last batch that is on disk.
     pub persisted: Box<dyn Fn(u64) + Send>,
@@ -37,7 +37,7 @@ pub struct WalWriterCallbacks {
     pub metrics: Arc<Metrics>,
 }
 
-/// WalWriter without its thread; see the head of the module.
+/// The thread-independent part of WalWriter; see the module documentation.
 pub struct WalWriterDriver {
     engine: WalWriterEngine,
     batches: Receiver<Append>,
@@ -48,7 +48,7 @@ pub struct WalWriterDriver {
 }
 
 impl WalWriterDriver {
-    /// Creates a driver that reads from these channels, and reports the size of the log as it is.
+    /// Creates a driver that reads from these channels, and reports the current size of the log.
     pub fn new(
         engine: WalWriterEngine,
         batches: Receiver<Append>,
@@ -65,8 +65,8 @@ impl WalWriterDriver {
         &self.engine
     }
 
-    /// Writes the waiting batches as one group and handles one command. Returns false after a stop command or when the
-    /// senders are dropped; everything is written then.
+    /// Writes the queued batches as one group and handles one command. Returns false after a stop
+    /// command or when the senders are dropped, by which point everything has been written.
     pub fn handle_messages(&mut self) -> Result<bool, WalError> {
         match self.batches.try_recv() {
             Ok(first) => self.write_group(first)?,
@@ -92,12 +92,12 @@ impl WalWriterDriver {
         self.engine.retain_from((first != 0 && !self.engine.is_waiting()).then_some(Index(first)))
     }
 
-    /// Returns whether no message waits.
+    /// Returns whether no message is queued.
     pub fn is_idle(&self) -> bool {
         self.batches.is_empty() && self.commands.is_empty()
     }
 
-    /// Returns the time without messages after which [`Self::do_idle_work`] must be called.
+    /// Returns the idle time after which [`Self::do_idle_work`] must be called.
     pub fn idle_work_delay(&self) -> Duration {
         if self.engine.is_waiting() {
             FULL_RETRY
@@ -108,7 +108,8 @@ impl WalWriterDriver {
         }
     }
 
-    /// Tries again to write to a full disk, prepares space for later batches, or marks the log as synced.
+    /// Retries a write to a full disk, prefills space for later batches, or marks the log as
+    /// synced.
     pub fn do_idle_work(&mut self) -> Result<(), WalError> {
         self.update_retention()?;
         if self.engine.is_waiting() {
@@ -125,14 +126,15 @@ impl WalWriterDriver {
         Ok(())
     }
 
-    /// Writes `first` with the batches that wait behind it.
+    /// Writes `first` and the batches queued behind it.
     fn write_group(&mut self, first: Append) -> Result<(), WalError> {
         let waiting = self.batches.try_iter().take(GROUP_BATCHES_MAX - 1);
         for batch in std::iter::once(first).chain(waiting) {
             self.engine.add(batch);
         }
         self.write()?;
-        // Under constant load no pause comes for this. RaftNode has the report already, and is busy with it.
+        // Under constant load there is no idle time for this. RaftNode has already been notified
+        // and is busy handling that.
         if self.engine.wal().is_fill_due() {
             self.engine.prefill_segment()?;
         }

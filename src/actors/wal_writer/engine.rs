@@ -18,16 +18,16 @@ pub struct Written {
     pub entries: usize,
     /// Whether the log was synced.
     pub synced: bool,
-    /// Whether the disk has no room for the rest of the group. It must be written again later.
+    /// Whether the disk was too full for the rest of the group, which must be retried later.
     pub no_space: bool,
 }
 
-/// The log with the batches that are not written yet.
+/// The log and the batches that have yet to be written.
 pub struct WalWriterEngine {
     wal: Wal,
     waiting: VecDeque<Append>,
     snapshot: Index,
-    /// No kept snapshot needs the entries up to this one.
+    /// No retained snapshot needs the entries up to this index.
     releasable: Index,
     /// Followers need the entries from this one on.
     retained_from: Option<Index>,
@@ -45,8 +45,8 @@ impl WalWriterEngine {
         self.waiting.push_back(append);
     }
 
-    /// Writes all waiting batches as one group, with one sync. The process must stop after an error, because the contents of
-    /// the disk are unknown after a failed sync.
+    /// Writes all queued batches as one group with one sync. The process must stop after an error,
+    /// because the contents of the disk are unknown after a failed sync.
     pub fn write(&mut self) -> Result<Written, WalError> {
         let mut written = Written { persisted: None, entries: 0, synced: false, no_space: false };
         let mut must_sync = false;
@@ -86,12 +86,12 @@ impl WalWriterEngine {
         self.wal.has_unfilled_space()
     }
 
-    /// Fills a part of the segment's unused space, which makes later syncs cheaper.
+    /// Prefills part of the segment's unused space, which makes later syncs cheaper.
     pub fn prefill_segment(&mut self) -> Result<(), WalError> {
         self.wal.fill()
     }
 
-    /// Marks the log as synced, so that later damage is not taken for a torn tail.
+    /// Marks the log as synced, so that later corruption is not mistaken for a torn tail.
     pub fn mark_synced(&mut self) -> Result<(), WalError> {
         match self.wal.mark_synced() {
             Err(WalError::NoSpace(_)) => Ok(()), // it is only a precaution
@@ -99,11 +99,12 @@ impl WalWriterEngine {
         }
     }
 
-    /// Marks a durable snapshot in the log, and removes the segments that only snapshots before `release` need.
+    /// Marks a durable snapshot in the log, and removes the segments that only snapshots before
+    /// `release` need.
     pub fn snapshotted(&mut self, mark: SnapshotMark, release: Index) -> Result<(), WalError> {
         if mark.index > self.wal.last_index() {
-            // The state came from a peer, and the batch that installs it is not written yet. Until then the current log is
-            // needed. That batch has a mark of its own.
+            // The state came from a peer, and the batch that installs it has not been written yet.
+            // The current log is needed until then. That batch carries its own mark.
             return Ok(());
         }
         if mark.index < self.snapshot {
@@ -112,7 +113,7 @@ impl WalWriterEngine {
         self.snapshot = mark.index;
         let batch = WalBatch { snapshot_mark: Some(mark), ..WalBatch::default() };
         match self.wal.append(&batch) {
-            Err(WalError::NoSpace(_)) => {} // recovery does not need the mark, and removing segments makes room
+            Err(WalError::NoSpace(_)) => {} // recovery needs no mark; removing segments frees space
             result => result?,
         }
         self.releasable = release;
@@ -132,12 +133,12 @@ impl WalWriterEngine {
         self.wal.release(self.releasable.min(Index(unneeded)))
     }
 
-    /// Returns whether batches wait because the disk was full.
+    /// Returns whether batches are pending because the disk was full.
     pub fn is_waiting(&self) -> bool {
         !self.waiting.is_empty()
     }
 
-    /// Returns the index of the newest snapshot, taken here or installed.
+    /// Returns the index of the newest snapshot, whether taken locally or installed.
     pub fn snapshot(&self) -> Index {
         self.snapshot
     }

@@ -93,7 +93,7 @@ fn a_failed_sync_is_final() {
     let disk = SimDisk::new();
     let mut engine = engine_on(&disk);
     engine.add(append(1, 10, true));
-    disk.fail_at(disk.steps() + 1, InjectedFault::Eio); // the write works, its sync does not
+    disk.fail_at(disk.steps() + 1, InjectedFault::Eio); // the write succeeds, the sync fails
     assert!(engine.write().is_err());
     engine.add(append(2, 10, true));
     assert!(engine.write().is_err(), "nothing is written after that");
@@ -119,7 +119,7 @@ fn a_snapshot_of_a_state_that_is_not_installed_yet_is_not_marked() {
     engine.add(append(1, 10, true));
     engine.write().unwrap();
     let mark = |installed| SnapshotMark { index: Index(9), term: Term(1), installed };
-    engine.snapshotted(mark(false), Index(9)).unwrap(); // of a state from a peer
+    engine.snapshotted(mark(false), Index(9)).unwrap(); // a snapshot from a peer
     let mut batch = append(10, 10, true);
     batch.installed = Some(mark(true));
     engine.add(batch);

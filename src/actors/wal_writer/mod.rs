@@ -18,7 +18,8 @@ use crate::{
     types::Index,
 };
 
-/// A batch from RaftNode. [`WalWriterCallbacks::persisted`](driver::WalWriterCallbacks) reports when it is on disk.
+/// A batch from RaftNode. [`WalWriterCallbacks::persisted`](driver::WalWriterCallbacks) reports
+/// when it is on disk.
 #[derive(Debug)]
 pub struct Append {
     /// Identifies the batch in the report. Ascending.
@@ -31,39 +32,41 @@ pub struct Append {
     pub hard_state: Option<HardState>,
     /// Whether the batch must survive a crash.
     pub must_sync: bool,
-    /// Its permit to wait.
+    /// Its mailbox permit.
     pub permit: MailboxPermit,
 }
 
 /// A command to the thread.
 #[derive(Debug)]
 pub enum Control {
-    /// A snapshot is durable. Mark it in the log, and remove the segments that no kept snapshot needs.
+    /// A snapshot is durable. Mark it in the log and remove the segments that no retained snapshot
+    /// needs.
     Snapshotted {
         /// The newest snapshot.
         mark: SnapshotMark,
-        /// The oldest snapshot that is kept.
+        /// The oldest retained snapshot.
         release: Index,
     },
-    /// Write and sync the rest, and stop the thread. RaftNode must have stopped before.
+    /// Write and sync the remaining batches, then stop the thread. RaftNode must already have
+    /// stopped.
     Stop,
 }
 
-/// The current values of the log, which other threads may read at any time.
+/// The current status of the log, readable from any thread.
 #[derive(Debug, Default)]
 pub struct WalStatus {
-    /// About how many bytes of log there are after the newest snapshot.
+    /// The approximate bytes of log after the newest snapshot.
     pub bytes_since_snapshot: AtomicU64,
     /// The index of the newest snapshot.
     pub snapshot_index: AtomicU64,
     /// The first entry that RaftNode retains for followers, or 0. Segments with this entry or later
     /// ones are released only if the disk is full.
     pub retained_from: AtomicU64,
-    /// Whether the disk is full. RaftNode refuses proposals then.
+    /// Whether the disk is full, in which case RaftNode rejects proposals.
     pub no_space: AtomicBool,
-    /// Bytes appended since the start.
+    /// Bytes appended since startup.
     pub bytes_appended: AtomicU64,
-    /// Syncs since the start.
+    /// Syncs since startup.
     pub syncs: AtomicU64,
     /// Segments on disk.
     pub segments: AtomicU64,

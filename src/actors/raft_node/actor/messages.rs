@@ -99,7 +99,7 @@ impl Handler<ReadLog> for RaftNode {
         let ReadLog { from, to, response } = request;
         let entries = self.driver.read_log(from, to, READ_BYTES_MAX);
         let entries = entries.map(|entries| entries.into_iter().map(to_wal).collect());
-        _ = response.try_send(entries); // BackupWriter no longer waits if this member is stopping
+        _ = response.try_send(entries); // BackupWriter stops waiting during shutdown
     }
 }
 
@@ -152,7 +152,8 @@ impl Handler<PeerMessageReceived> for RaftNode {
     }
 }
 
-/// A peer could not be reached, or messages to it were dropped. Sent at most once for each such event.
+/// A peer could not be reached, or messages to it were dropped. Sent at most once for each such
+/// event.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
 pub struct Unreachable(pub MemberId);

@@ -99,7 +99,7 @@ impl RaftEngine {
                 must_sync,
             });
         } else if self.unpersisted.len() == 1 {
-            self.persisted(number); // nothing is before it
+            self.persisted(number); // no earlier batch is pending
         }
         written
     }

@@ -1,4 +1,5 @@
-//! Tests of elections in small clusters of engines, mainly with members whose disk was restored from an older copy.
+//! Tests of elections in small clusters of engines, mainly with members whose disk was restored
+//! from an older copy.
 
 use raft::eraftpb::{ConfState, SnapshotMetadata};
 
@@ -45,7 +46,8 @@ fn a_member_with_an_older_disk_catches_up() {
     }
 }
 
-/// The member with all entries leads. Without it no member leads, and an error says why.
+/// The member with all entries becomes the leader. Without it there is no leader, and an error
+/// explains why.
 #[test]
 fn two_older_disks_of_three_lose_nothing() {
     for stays in [true, false] {
@@ -61,7 +63,7 @@ fn two_older_disks_of_three_lose_nothing() {
         }
         cluster.run(30);
         while cluster.ticks_without_leader(keeper) > 1 {
-            cluster.run(1); // otherwise it may lead before it stops, and send them all entries
+            cluster.run(1); // otherwise it may be elected and send them all entries before stopping
         }
         for (&n, disk) in others.iter().zip(disks) {
             cluster.put_back(n, disk);
@@ -71,7 +73,7 @@ fn two_older_disks_of_three_lose_nothing() {
             cluster.check_whole(before, "the third is there");
             assert_eq!(cluster.lacking, 0);
         } else {
-            cluster.run(2); // they have asked it for its term and commit index
+            cluster.run(2); // they have probed its term and commit index
             cluster.stop(keeper);
             cluster.run(200);
             assert!(cluster.leaders().is_empty());
@@ -83,7 +85,7 @@ fn two_older_disks_of_three_lose_nothing() {
     }
 }
 
-/// A copy of a time without peers goes on alone, and can no longer follow the others.
+/// A copy made before the member had peers continues alone and can no longer follow the others.
 #[test]
 fn a_leader_that_contradicts_committed_entries_is_reported_once() {
     let mut engine = start(boot());
@@ -100,7 +102,7 @@ fn a_leader_that_contradicts_committed_entries_is_reported_once() {
     assert_eq!(reported, [RaftEffect::Contradicts { leader: MemberId(8), committed: Index(2) }]);
 }
 
-/// It may have voted before in the term that the others have at its start.
+/// The member may already have voted in the term that the others are in when it starts.
 #[test]
 fn a_member_does_not_vote_in_terms_before_its_start() {
     let entries = vec![Entry { index: 2, term: 2, ..Entry::default() }];
@@ -128,7 +130,8 @@ fn a_member_does_not_vote_in_terms_before_its_start() {
     assert_eq!(request_vote(&mut engine, 9, 4), Some(true));
 }
 
-/// The request is that of release 0.1.0, which accepts any snapshot. A snapshot without the lost entries would not help.
+/// The request matches that of release 0.1.0, which accepts any snapshot. A snapshot without the
+/// lost entries would not help.
 #[test]
 fn a_member_that_lost_entries_gets_them_and_no_snapshot() {
     let mut engine = start(RaftStartState { membership: members(&[7, 8, 9]), ..boot() });

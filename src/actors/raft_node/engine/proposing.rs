@@ -31,7 +31,7 @@ impl RaftEngine {
             return;
         }
         if !self.leads() || self.node.raft.lead_transferee.is_some() {
-            return; // they wait until the transfer of the leadership has ended
+            return; // they wait until the leadership transfer ends
         }
         let (mut ids, mut entries, mut later) = (Vec::new(), Vec::new(), Vec::new());
         for (id, pending) in self.proposals.take_waiting(self.term()) {

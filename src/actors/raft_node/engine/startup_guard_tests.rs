@@ -10,8 +10,8 @@ fn is_campaign_of(message: &Message, n: usize) -> bool {
     is_request && message.from == n as u64 + 1 && message.index > 0
 }
 
-/// The leader commits an entry that one follower has and no follower knows to be committed, and is
-/// rolled back and stopped. Returns the former leader, that follower, and the stale one.
+/// The leader commits an entry that one follower has and no follower knows to be committed. It is
+/// then rolled back and stopped. Returns the former leader, that follower and the stale follower.
 fn lose_unannounced_commit(cluster: &mut Cluster) -> [usize; 3] {
     cluster.put(5);
     let leader = cluster.leaders()[0];
@@ -25,7 +25,7 @@ fn lose_unannounced_commit(cluster: &mut Cluster) -> [usize; 3] {
     [leader, keeper, stale]
 }
 
-/// A follower ignores pre-votes while it believes in its leader, so the time until the restart
+/// A follower ignores pre-votes while it believes its leader is alive, so the timing of the restart
 /// matters.
 #[test]
 fn rolled_back_leader_does_not_elect_a_shorter_log() {
@@ -115,8 +115,8 @@ fn response_to_an_earlier_process_is_ignored() {
     assert!(heartbeat(&mut engine, 2).is_empty());
 }
 
-/// All voters of the copy have been removed since. The member reports that it is past the limit of
-/// the guard, and still follows a leader that it does not know.
+/// All voters known to the copy have since been removed. The member reports that the guard has
+/// timed out, and still follows a leader that it does not know.
 #[test]
 fn member_whose_voters_are_gone_reports_them_and_recovers() {
     let (mut engine, _) = restarted();

@@ -7,7 +7,7 @@ use super::*;
 /// The contents of a member's disk.
 #[derive(Clone)]
 pub struct Disk {
-    /// The entry before the log, of a snapshot.
+    /// The snapshot entry that precedes the log.
     before: (Index, Term),
     entries: Vec<Entry>,
     hard_state: HardState,

@@ -1,10 +1,10 @@
-//! Tests of commands that not all members support.
+//! Tests of commands that only some members support.
 
 use super::*;
 
 const REQUIRED: Version = Version(0, 3, 0);
 
-/// Proposes a command of version 0.3.0, and returns the effects.
+/// Proposes a command that requires version 0.3.0, and returns the effects.
 fn propose_new_command(engine: &mut RaftEngine, id: u64) -> Vec<RaftEffect> {
     let data = rmp_serde::to_vec(&(id, 7, 0, "Scrub@0.3.0")).unwrap().into();
     engine.handle(RaftInput::Propose { id: ProposalId(id), data, members: false });

@@ -1,4 +1,5 @@
-//! Tests of installing a peer's snapshot: it contains everything that is replicated, and TTLs continue.
+//! Tests of installing a peer's snapshot: it contains everything that is replicated, and TTLs
+//! continue.
 
 use super::*;
 use crate::{
@@ -64,7 +65,7 @@ fn put(key: &'static str, lease: LeaseId) -> V3Put {
     V3Put { key: key.into(), lease, ..V3Put::default() }
 }
 
-/// Returns commands that write something of each kind that a snapshot has a record or a field for.
+/// Returns commands that populate every kind of record and field in a snapshot.
 fn changes() -> Vec<Command> {
     let add = |id| MemberChange::Add {
         id,
@@ -113,7 +114,8 @@ fn changes() -> Vec<Command> {
     changes
 }
 
-/// Returns the state of a peer that has applied [`changes`], and the same state encoded and decoded as a snapshot.
+/// Returns the state of a peer that has applied [`changes`], and the same state encoded and decoded
+/// as a snapshot.
 fn peer_state_and_snapshot() -> (State, State) {
     let mut peer = engine();
     for change in changes() {
@@ -124,7 +126,8 @@ fn peer_state_and_snapshot() -> (State, State) {
     (peer.state().clone(), loader.finish().unwrap())
 }
 
-/// Runs ticks as the leader and applies the proposals. Returns the holders of the leases that expired, each with its tick.
+/// Runs ticks as the leader and applies the proposals. Returns the holders of the leases that
+/// expired, each with its tick.
 fn expire_leases(engine: &mut StoreEngine, ticks: u64) -> Vec<(u64, String)> {
     let mut expired = Vec::new();
     for tick in 1..=ticks {
@@ -196,7 +199,8 @@ fn leases_of_a_snapshot_expire_on_time() {
     assert_eq!(engine.state().leases().count(), 0);
 }
 
-/// v2 leases that this member counted before the snapshot keep their remaining time. v3 leases get it from the leader.
+/// v2 leases that this member was tracking before the snapshot keep their remaining time. v3 leases
+/// get theirs from the leader.
 #[test]
 fn known_leases_do_not_restart_with_a_snapshot() {
     let (_, snapshot) = peer_state_and_snapshot();

@@ -18,16 +18,18 @@ use crate::{
 pub struct LocalLeaseResponse {
     /// The state of the lease.
     pub state: LeaseState,
-    /// Whether the renewal counts only after a [`V3Op::LeaseCheckpoint`] with the whole TTL is applied in this term: the log
-    /// says, or is about to say, that the lease has less time left.
+    /// Whether the renewal takes effect only once a [`V3Op::LeaseCheckpoint`] with the full TTL is
+    /// applied in this term, because the log records, or is about to record, a shorter remaining
+    /// TTL.
     pub needs_checkpoint: bool,
 }
 
 impl StoreEngine {
     /// Responds to lease requests as the leader of `term`.
     ///
-    /// The caller has made sure that this member led in `term` when the requests came, and that all entries which were
-    /// committed by then are applied. Returns `None` if no entry of that term is applied here.
+    /// The caller must have verified that this member was the leader of `term` when the requests
+    /// arrived, and that all entries committed by then are applied. Returns `None` if no entry of
+    /// that term has been applied.
     pub fn handle_lease_requests(
         &mut self,
         term: Term,
@@ -45,7 +47,7 @@ impl StoreEngine {
         match request {
             LeaseRequest::TimeToLive(id) => {
                 let left = self.v3_lessor.left(id).or_else(|| {
-                    // v2 leases have another clock.
+                    // v2 leases use a separate clock.
                     let granted = self.state.lease(id)?.ttl;
                     Some((granted, (self.lessor.left(id)? / TICKS_PER_SECOND).min(granted)))
                 });
@@ -64,12 +66,12 @@ impl StoreEngine {
         }
     }
 
-    /// Returns all v3 leases, each with the tick at which it expires. Only the leader's clock is right.
+    /// Returns all v3 leases with their expiry ticks. Only the leader's clock is authoritative.
     pub fn lease_expiries(&self) -> Vec<(u64, LeaseId)> {
         self.v3_lessor.expiries().collect()
     }
 
-    /// Handles a tick for v3 leases. `leads` is the term in which this member leads.
+    /// Handles a tick for v3 leases. `leads` is the term in which this member is the leader.
     pub(super) fn tick_leases(&mut self, leads: Option<Term>, effects: &mut Vec<StoreEffect>) {
         match leads {
             Some(term) => self.lead_leases(term),
@@ -88,15 +90,15 @@ impl StoreEngine {
         }
     }
 
-    /// Starts the leader's clock once all entries of earlier terms are applied: then the last leader's checkpoints are known,
-    /// and a later one has no effect.
+    /// Starts the leader's clock once all entries of earlier terms are applied. At that point the
+    /// previous leader's checkpoints are known, and any later one has no effect.
     fn lead_leases(&mut self, term: Term) {
         if self.state.applied_term == term {
             self.v3_lessor.lead(term, v3_leases(&self.state));
         }
     }
 
-    /// Tells the clocks which leases an entry granted or revoked.
+    /// Updates the clocks with the leases that an entry granted or revoked.
     pub(super) fn update_clocks(
         &mut self,
         changes: &[LeaseChange],
@@ -124,7 +126,8 @@ impl StoreEngine {
         }
     }
 
-    /// Handles the leader's own commands about v3 leases: checkpoints, and the end of expired ones.
+    /// Handles the leader's internal v3 lease commands: checkpoints and revocations of expired
+    /// leases.
     pub(super) fn handle_leader_command(
         &mut self,
         proposal: &Proposal,
@@ -154,7 +157,8 @@ impl StoreEngine {
     }
 }
 
-/// Adds the v3 leases of `state` to an empty clock. They get their time anew when this member begins to lead.
+/// Adds the v3 leases of `state` to an empty clock. Their timers are reset when this member becomes
+/// the leader.
 pub(super) fn v3_lessor_of(state: &State, mut lessor: V3Lessor) -> V3Lessor {
     for (id, ttl, _) in v3_leases(state) {
         lessor.granted(id, ttl);
@@ -162,13 +166,13 @@ pub(super) fn v3_lessor_of(state: &State, mut lessor: V3Lessor) -> V3Lessor {
     lessor
 }
 
-/// Returns the v3 leases with their TTL and the remaining seconds that the log knows.
+/// Returns the v3 leases with their TTL and the remaining seconds recorded in the log.
 fn v3_leases(state: &State) -> impl Iterator<Item = (LeaseId, u64, u64)> {
     let v3 = state.leases().filter(|lease| lease.is_v3());
     v3.map(|lease| (lease.id, lease.ttl, lease.remaining.unwrap_or(lease.ttl)))
 }
 
-/// Returns a clock for the v2 leases of `state`, each with so many ticks left.
+/// Returns a clock for the v2 leases of `state`, with the remaining time given by `ticks_left`.
 pub(super) fn lessor_of(state: &State, ticks_left: impl Fn(&LeaseRecord) -> u64) -> Lessor {
     let mut lessor = Lessor::default();
     for lease in state.leases().filter(|lease| !lease.is_v3()) {

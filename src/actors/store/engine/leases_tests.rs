@@ -1,4 +1,5 @@
-//! Tests of v3 leases in the Store's engine: what the leader proposes, and its effect in other terms.
+//! Tests of v3 leases in the Store's engine: what the leader proposes, and its effect in other
+//! terms.
 
 use super::*;
 use crate::{
@@ -13,7 +14,7 @@ use crate::{
 const ID: LeaseId = LeaseId(7);
 const LIVES: LeaseState = LeaseState::Active { granted: 1000, left: 1000 };
 
-/// A member that applies the log and leads in the terms that the test chooses.
+/// A member that applies the log and is the leader in the terms that the test chooses.
 struct Member(StoreEngine);
 
 fn propose(op: V3Op) -> Command {
@@ -46,7 +47,7 @@ impl Member {
         self.0.handle(StoreInput::Apply(vec![Committed { index, term: Term(term), data }]))
     }
 
-    /// Returns the next proposal within so many ticks, and the ticks until then.
+    /// Returns the next proposal within the given number of ticks, and the ticks elapsed.
     fn next_proposal(&mut self, term: u64, ticks: u64) -> Option<(u64, Command)> {
         (1..=ticks).find_map(|tick| {
             let effects = self.0.handle(StoreInput::Tick { leads: true, term: Term(term) });
