@@ -1,8 +1,9 @@
-//! The commands that Raft entries carry. Each travels in a [`Proposal`], together with the proposing member's
-//! id and clock reading.
+//! The commands carried by Raft entries. Each is wrapped in a [`Proposal`], together with the
+//! proposing member's ID and timestamp.
 //!
-//! The state machine reads no clock and makes no ids: the proposer decides everything of that kind, so that all
-//! members compute the same state from the same bytes. Encoded as MessagePack (see docs/on-disk-format.md).
+//! The state machine never reads a clock or generates IDs. The proposer supplies all such values,
+//! so that every member computes the same state from the same bytes. Commands are encoded as
+//! MessagePack (see docs/on-disk-format.md).
 
 mod hashes;
 mod key_range;
@@ -26,8 +27,8 @@ pub use v3::{
 };
 pub use versions::{UnsupportedCommand, required_version};
 
-/// Identifies a proposal among those of the same proposer. The outcome is returned to the caller that waits for
-/// this id.
+/// Identifies a proposal among those of the same proposer. The outcome is returned to the caller
+/// waiting on this ID.
 #[derive(
     Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize,
 )]
@@ -35,24 +36,24 @@ pub use versions::{UnsupportedCommand, required_version};
 pub struct ProposalId(pub u64);
 
 impl ProposalId {
-    /// Low bits of an id, which count the proposals since the member's start. The bits above identify the
-    /// start.
+    /// The number of low ID bits that count proposals since startup. The remaining bits identify
+    /// the boot.
     const COUNT_BITS: u32 = 44;
 
-    /// Returns the first id after a start of the member. `boot` distinguishes this start from the member's
-    /// earlier ones; its low 20 bits are used.
+    /// Returns the first ID after startup. `boot` distinguishes this boot from the member's earlier
+    /// ones; only its low 20 bits are used.
     pub fn first_of(boot: u64) -> ProposalId {
         ProposalId((boot << Self::COUNT_BITS) | 1)
     }
 
-    /// Returns the number that distinguishes the proposer's starts.
+    /// Returns the number that identifies the proposer's boot.
     pub fn boot(self) -> u64 {
         self.0 >> Self::COUNT_BITS
     }
 }
 
-/// Reads the proposal id and the proposer from the first bytes of an encoded [`Proposal`]. `None` if the bytes
-/// are no proposal, for example an empty entry.
+/// Reads the proposal ID and the proposer from the first bytes of an encoded [`Proposal`]. Returns
+/// `None` if the bytes are not a proposal, as in an empty entry.
 pub fn proposer(encoded: &[u8]) -> Option<(ProposalId, MemberId)> {
     proposer_and_rest(encoded).map(|(proposer, _)| proposer)
 }
@@ -77,22 +78,23 @@ fn unsigned(bytes: &[u8]) -> Option<(u64, &[u8])> {
     Some((number.iter().fold(0, |sum, &byte| (sum << 8) | u64::from(byte)), rest))
 }
 
-/// A command, with what every member needs to apply it in the same way.
+/// A command, with the context that every member needs to apply it deterministically.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Proposal {
     /// Unique among all proposals of the member.
     pub id: ProposalId,
-    /// The member that proposed the command. Only on this member a caller waits for the outcome.
+    /// The member that proposed the command, and the only one on which a caller waits for the
+    /// outcome.
     pub member: MemberId,
-    /// The proposer's wall clock. Expiration times are counted from it.
+    /// The proposer's wall-clock time. Expiration times are relative to it.
     pub time: UnixNanos,
     /// The change to make.
     pub command: Command,
 }
 
 impl Proposal {
-    /// Decodes an entry's bytes. Nearly all entries of most logs are plain v3 puts or v2 sets: their values share memory
-    /// with `encoded`. Other commands are copied.
+    /// Decodes an entry's bytes. Plain v3 puts and v2 sets, which make up nearly all of a typical
+    /// log, share their values' memory with `encoded`. Other commands are copied.
     pub fn decode(encoded: &Bytes) -> Result<Proposal, rmp_serde::decode::Error> {
         Proposal::decode_plain(encoded).map_or_else(|| rmp_serde::from_slice(encoded), Ok)
     }
@@ -110,7 +112,8 @@ impl Proposal {
         Proposal::decode(encoded).map(Some).map_err(unsupported)
     }
 
-    /// Decodes a v3 put or v2 set without a caller, without serde. `None` for everything else.
+    /// Decodes a v3 put or v2 set that has no caller, bypassing serde. Returns `None` for anything
+    /// else.
     fn decode_plain(encoded: &Bytes) -> Option<Proposal> {
         let mut reader = FastMsgpackReader::new(encoded);
         reader.literal(&[0x94])?;
@@ -143,20 +146,21 @@ impl Proposal {
     }
 }
 
-/// A change of the replicated state.
+/// A change to the replicated state.
 ///
 /// Existing commands never gain operations or fields. A new kind of change is a new variant whose
 /// serialized name has the version that adds it: see [`required_version`].
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum Command {
-    /// A write of the v2 API.
+    /// A v2 API write.
     V2(V2Command),
-    /// Removes v2 leases that have expired by the leader's clock. Leases that no longer exist are skipped.
+    /// Removes v2 leases that have expired by the leader's clock. Leases that no longer exist are
+    /// skipped.
     Expire {
         /// In the order in which they expired.
         leases: Vec<LeaseId>,
     },
-    /// Discards history up to and including this revision. The revision itself stays readable.
+    /// Discards history up to and including this revision. The revision itself remains readable.
     Compact {
         /// At most the current revision.
         revision: Revision,
@@ -170,8 +174,8 @@ pub enum Command {
         /// Its `--advertise-client-urls`.
         client_urls: Vec<String>,
     },
-    /// Changes the members of the cluster. Travels in a configuration-change entry: the encoded proposal is
-    /// that entry's context, and its data is computed by [`crate::storage::mvcc::Membership`].
+    /// Changes the cluster membership. Carried in a configuration-change entry, whose context is
+    /// the encoded proposal and whose data is computed by [`crate::storage::mvcc::Membership`].
     Members(MemberChange),
     /// Changes nothing. The members compare their states after this entry.
     Checkpoint,
@@ -184,32 +188,33 @@ pub enum Command {
         /// True to raise the alarm, false to clear it.
         raised: bool,
     },
-    /// A write of the v3 API.
+    /// A v3 API write.
     V3(V3Command),
 }
 
-/// One change of the membership. At most one is in progress at a time.
+/// A membership change. At most one is in progress at a time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum MemberChange {
-    /// Adds a member. The proposer derives its id from the URLs, the cluster's name and the time.
+    /// Adds a member. The proposer derives its ID from the URLs, the cluster name and the time.
     Add {
-        /// An id that no member has ever had.
+        /// An ID that no member has ever had.
         id: MemberId,
         /// The member's peer URLs, sorted.
         peer_urls: Vec<String>,
-        /// The member has no vote until it is promoted.
+        /// True to add a learner, which cannot vote until it is promoted.
         learner: bool,
-        /// The most learners allowed, counting this one: the proposer's `--max-learners`. Checked when the
-        /// entry is applied, because two members may propose a learner at the same time. `None`: no limit.
+        /// The maximum number of learners, including this one: the proposer's `--max-learners`, or
+        /// `None` for no limit. Checked when the entry is applied, because two members may propose
+        /// learners concurrently.
         #[serde(default, skip_serializing_if = "Option::is_none")]
         learners_max: Option<u64>,
     },
-    /// Gives a learner its vote.
+    /// Promotes a learner to a voting member.
     Promote {
         /// The learner.
         id: MemberId,
     },
-    /// Removes a member. Its id can never be used again.
+    /// Removes a member. Its ID can never be reused.
     Remove {
         /// The member.
         id: MemberId,
@@ -224,7 +229,7 @@ pub enum MemberChange {
 }
 
 impl MemberChange {
-    /// Sets the most learners allowed, if the change adds one.
+    /// Sets the maximum number of learners, if the change adds one.
     #[must_use]
     pub fn with_learners_max(self, max: u64) -> MemberChange {
         match self {
@@ -236,7 +241,7 @@ impl MemberChange {
     }
 }
 
-/// The alarms of etcd.
+/// etcd's alarm types.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum AlarmKind {
     /// The keyspace has reached its quota.
@@ -245,37 +250,39 @@ pub enum AlarmKind {
     Corrupt,
 }
 
-/// A write of the v2 API.
+/// A v2 API write.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct V2Command {
-    /// The normalised path: `/` or `/a/b`, without a trailing slash and without empty, `.` or `..` segments.
+    /// The normalized path: `/` or `/a/b`, with no trailing slash and no empty, `.` or `..`
+    /// segments.
     #[serde(with = "serde_bytes")]
     pub path: Vec<u8>,
     /// The operation on this path.
     pub op: V2Op,
-    /// The user that made the request. `None`: the request is not authorized again when it is applied.
+    /// The user that made the request. If `None`, permissions are not rechecked when the entry is
+    /// applied.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub caller: Option<V2AuthInfo>,
 }
 
-/// The user of a v2 request. Permissions are checked again when the entry is applied, because users, roles and
-/// keys may have changed since the request was accepted.
+/// The user of a v2 request. Permissions are checked again when the entry is applied, because
+/// users, roles and keys may have changed since the request was accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum V2AuthInfo {
-    /// The request had no credentials, or authentication is off.
+    /// The request had no credentials, or authentication is disabled.
     Guest,
     /// An authenticated user.
     User(AuthInfo),
 }
 
-/// The writes of etcd's v2 store, one for each method of its `Store` interface.
+/// The write operations of etcd's v2 store, one for each method of its `Store` interface.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum V2Op {
     /// Creates or replaces a file, or creates a directory.
     Set(V2Write),
     /// Creates a node. Fails if the path exists.
     Create(V2Write),
-    /// Creates a child that is named after the revision, with 20 digits (`POST`).
+    /// Creates a child whose name is the revision, padded to 20 digits (`POST`).
     CreateInOrder(V2Write),
     /// Changes a node. Fails if the path does not exist (`prevExist=true`).
     Update(V2Write),
@@ -298,7 +305,8 @@ pub enum V2Op {
 }
 
 impl V2Op {
-    /// Returns whether the write may use more space. True for all writes except deletions and TTL refreshes.
+    /// Returns whether the write may consume additional space. True for all writes except deletions
+    /// and TTL refreshes.
     pub fn takes_space(&self) -> bool {
         match self {
             V2Op::Create(_) | V2Op::CreateInOrder(_) => true,
@@ -317,19 +325,19 @@ pub struct V2Write {
     pub dir: bool,
     /// The value; empty for a directory.
     pub value: Bytes,
-    /// Seconds from the proposal's time. `None` makes the node permanent.
+    /// The TTL in seconds, relative to the proposal's time. `None` makes the node permanent.
     pub ttl: Option<u64>,
-    /// Keep the value, change only the TTL, and notify no watcher.
+    /// Change only the TTL, keeping the value and not notifying watchers.
     pub refresh: bool,
 }
 
 /// The conditions of compare-and-swap and compare-and-delete.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct V2Compare {
-    /// Empty: not compared. v2 cannot compare with an empty value.
+    /// The expected value, or empty to skip this check. v2 cannot compare with an empty value.
     #[serde(with = "serde_bytes")]
     pub prev_value: Vec<u8>,
-    /// 0: not compared.
+    /// The expected index, or 0 to skip this check.
     pub prev_index: u64,
 }
 

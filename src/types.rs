@@ -1,4 +1,5 @@
-//! Newtypes for numbers that must not be confused: terms, log indexes, revisions, ids and times.
+//! Newtypes for numbers that must not be confused: terms, log indexes, revisions, IDs and
+//! timestamps.
 
 use std::fmt;
 
@@ -30,24 +31,25 @@ number!(
     Index(u64)
 );
 number!(
-    /// A revision of the keyspace. As in etcd's v3 store, an empty store has revision 1, and each change adds 1. The v2
-    /// API shows it as `X-Etcd-Index`.
+    /// A revision of the keyspace. As in etcd's v3 store, an empty store is at revision 1, and each
+    /// change increments it. The v2 API exposes it as `X-Etcd-Index`.
     Revision(u64)
 );
 number!(
-    /// The id of a member, which never changes. Shown in lower-case hex without padding.
+    /// A member ID, which never changes. Displayed in lowercase hexadecimal without padding.
     MemberId(u64)
 );
 number!(
-    /// The id of a cluster. Shown in lower-case hex without padding.
+    /// A cluster ID. Displayed in lowercase hexadecimal without padding.
     ClusterId(u64)
 );
 number!(
-    /// The id of a lease; 0 means none.
+    /// A lease ID; 0 means none.
     LeaseId(i64)
 );
 number!(
-    /// A time in nanoseconds since the Unix epoch. Log entries have the time of the member that proposed them.
+    /// A timestamp in nanoseconds since the Unix epoch. Log entries are stamped by the member that
+    /// proposed them.
     UnixNanos(u64)
 );
 
@@ -79,7 +81,7 @@ impl fmt::LowerHex for ClusterId {
     }
 }
 
-/// A version of Callboard: major, minor and patch. The default precedes all releases.
+/// A Callboard version: major, minor and patch. The default value sorts before all releases.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub u16, pub u16, pub u16);
 

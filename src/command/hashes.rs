@@ -1,4 +1,4 @@
-//! Hashes of credentials. The log never contains a password or a token.
+//! Credential hashes. The log never contains a password or a token.
 
 use std::fmt;
 
@@ -15,8 +15,8 @@ impl fmt::Debug for PasswordHash {
     }
 }
 
-/// The SHA-256 of a token. Recognizes the token, but does not reveal it to a reader of the log. `Debug` does
-/// not print it.
+/// The SHA-256 hash of a token. It identifies the token without revealing it to anyone who reads
+/// the log. `Debug` does not print it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct TokenHash(pub [u8; 32]);

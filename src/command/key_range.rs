@@ -5,20 +5,21 @@ use std::ops::Bound::{self, Excluded, Included, Unbounded};
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// A range of keys as in the v3 API: a single key, or all from one key (inclusive) to another (exclusive).
+/// A key range as defined by the v3 API: either a single key or a half-open interval.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 pub struct KeyRange {
     /// The single key, or the first key of the range.
     pub key: Bytes,
-    /// Empty: `key` alone. A single zero byte: all keys from `key` on. Otherwise the first key after the range.
+    /// The exclusive end of the range. Empty selects only `key`; a single zero byte selects all
+    /// keys greater than or equal to `key`.
     pub range_end: Bytes,
 }
 
 /// The bounds of a range of keys.
 pub type KeyBounds<'a> = (Bound<&'a [u8]>, Bound<&'a [u8]>);
 
-/// Returns the first key after all keys with this prefix. A single zero byte, which means the end of the
-/// keyspace, if there is none.
+/// Returns the first key after all keys with this prefix. If there is none, returns a single zero
+/// byte, which denotes the end of the keyspace.
 pub fn prefix_range_end(prefix: &[u8]) -> Vec<u8> {
     let Some(last) = prefix.iter().rposition(|&byte| byte < u8::MAX) else { return vec![0] };
     let mut end = prefix[..=last].to_vec();
@@ -43,7 +44,7 @@ impl KeyRange {
         self.range_end.is_empty()
     }
 
-    /// Returns whether the range has no end.
+    /// Returns whether the range has no upper bound.
     pub fn is_open(&self) -> bool {
         self.range_end.as_ref() == b"\0"
     }

@@ -1,10 +1,11 @@
-//! A fast reader for the few shapes of MessagePack that a member decodes by the hundred thousand when it
-//! starts.
+//! A fast reader for the few MessagePack layouts that a member decodes hundreds of thousands of
+//! times at startup.
 //!
-//! Serde reads every shape, but takes several times as long. Each method returns `None` when the input has
-//! another shape, and the caller decodes from the start with serde. Only `literal` keeps the reader's position then.
+//! Serde handles any layout but is several times slower. Each method returns `None` on unexpected
+//! input, and the caller then decodes from the beginning with serde. Only `literal` preserves the
+//! reader's position on failure.
 
-/// Reads MessagePack values from a slice, one after the other.
+/// Reads MessagePack values sequentially from a slice.
 #[derive(Clone, Copy)]
 pub(crate) struct FastMsgpackReader<'a>(&'a [u8]);
 
@@ -14,7 +15,7 @@ impl<'a> FastMsgpackReader<'a> {
         FastMsgpackReader(bytes)
     }
 
-    /// Returns whether all input was read.
+    /// Returns whether all input has been consumed.
     pub(crate) fn is_at_end(self) -> bool {
         self.0.is_empty()
     }
@@ -26,13 +27,13 @@ impl<'a> FastMsgpackReader<'a> {
         Some(())
     }
 
-    /// Skips a nil. Returns false, and skips nothing, if the next value is another one.
+    /// Skips a nil. Returns false without advancing if the next value is not nil.
     #[inline]
     pub(crate) fn nil(&mut self) -> bool {
         self.literal(&[0xc0]).is_some()
     }
 
-    /// Reads the header of an array with fewer than 16 elements and returns their number.
+    /// Reads the header of an array with fewer than 16 elements and returns its length.
     #[inline]
     pub(crate) fn array(&mut self) -> Option<usize> {
         let (&marker, rest) = self.0.split_first()?;
@@ -48,7 +49,7 @@ impl<'a> FastMsgpackReader<'a> {
         matches!(marker, 0xc2 | 0xc3).then_some(marker == 0xc3)
     }
 
-    /// Reads an integer that is not negative.
+    /// Reads a non-negative integer.
     #[inline]
     pub(crate) fn unsigned(&mut self) -> Option<u64> {
         let (&marker, rest) = self.0.split_first()?;

@@ -1,5 +1,6 @@
-//! Changes of users and roles through etcd's v2 API. They apply to the same users and roles as v3's, but one v2
-//! request may change several things and follows v2's rules. So each request is one command of its own.
+//! Changes to users and roles through etcd's v2 API. v2 and v3 share the same users and roles, but
+//! a v2 request follows v2's rules and may make several changes, so each request is a single
+//! dedicated command.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,10 +9,10 @@ use super::{KeyRange, PasswordHash};
 /// A change through `/v2/auth`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum V2AuthChange {
-    /// Turns authentication on. Requires the user `root`, to which the role `root` is given, and creates the
-    /// role `guest` for v2 requests without credentials.
+    /// Enables authentication. Requires the `root` user and grants it the `root` role. Also creates
+    /// the `guest` role for v2 requests without credentials.
     Enable,
-    /// Turns authentication off.
+    /// Disables authentication.
     Disable,
     /// Creates or changes a user.
     PutUser(V2UserPut),
@@ -22,7 +23,7 @@ pub enum V2AuthChange {
     },
     /// Creates or changes a role.
     PutRole(V2RolePut),
-    /// Deletes a role and takes it from all users.
+    /// Deletes a role and revokes it from all users.
     DeleteRole {
         /// The role's name.
         name: String,
@@ -34,13 +35,13 @@ pub enum V2AuthChange {
 pub struct V2UserPut {
     /// The user's name.
     pub name: String,
-    /// The hash of the new password. `None` keeps the present one.
+    /// The hash of the new password. `None` keeps the current password.
     pub password_hash: Option<PasswordHash>,
-    /// The roles of a user that is created. They need not exist.
+    /// The roles of a new user. They do not have to exist.
     pub roles: Vec<String>,
-    /// Roles to give to an existing user.
+    /// Roles to grant to an existing user.
     pub grant: Vec<String>,
-    /// Roles to take from an existing user.
+    /// Roles to revoke from an existing user.
     pub revoke: Vec<String>,
 }
 
@@ -49,11 +50,11 @@ pub struct V2UserPut {
 pub struct V2RolePut {
     /// The role's name.
     pub name: String,
-    /// The permissions of a role that is created.
+    /// The permissions of a new role.
     pub permissions: V2Permissions,
-    /// Permissions to add to an existing role.
+    /// Permissions to grant to an existing role.
     pub grant: V2Permissions,
-    /// Permissions to take from an existing role.
+    /// Permissions to revoke from an existing role.
     pub revoke: V2Permissions,
 }
 

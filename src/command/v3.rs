@@ -1,5 +1,5 @@
-//! The commands of the v3 API. They have the fields of etcd's messages, but are types of their own: reading the
-//! log needs no Protobuf parser.
+//! The v3 API commands. They mirror etcd's messages but are separate types, so that reading the log
+//! does not require a Protobuf parser.
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -7,17 +7,18 @@ use serde::{Deserialize, Serialize};
 use super::{KeyRange, PasswordHash, TokenHash, V2AuthChange};
 use crate::types::{LeaseId, Revision, Term};
 
-/// A write of the v3 API, with the user that made it.
+/// A v3 API write, with the user that requested it.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct V3Command {
-    /// The user. `None` while authentication is off, and for commands that the member proposes by itself.
+    /// The user. `None` while authentication is disabled, and for commands that the member proposes
+    /// internally.
     pub caller: Option<AuthInfo>,
     /// The change to make.
     pub op: V3Op,
 }
 
-/// An authenticated user, as etcd's `AuthInfo`. Permissions are checked again when the entry is applied,
-/// because they may have changed since the request was accepted.
+/// An authenticated user, equivalent to etcd's `AuthInfo`. Permissions are checked again when the
+/// entry is applied, because they may have changed since the request was accepted.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthInfo {
     /// The user's name.
@@ -33,18 +34,18 @@ pub enum V3Op {
     Put(V3Put),
     /// Deletes keys.
     DeleteRange(V3DeleteRange),
-    /// Several operations at once, with conditions.
+    /// Executes several operations atomically, subject to conditions.
     Txn(V3Txn),
     /// Discards history up to and including a revision.
     Compact {
-        /// As the client sent it: may be negative or in the future.
+        /// The revision as sent by the client. It may be negative or in the future.
         revision: i64,
     },
     /// Creates a lease.
     LeaseGrant {
-        /// Chosen by the client. The proposer chooses it if the client sent 0.
+        /// Chosen by the client, or by the proposer if the client sent 0.
         id: LeaseId,
-        /// Seconds, already limited to the allowed range.
+        /// The TTL in seconds, already clamped to the allowed range.
         ttl: u64,
     },
     /// Revokes a lease and deletes its keys.
@@ -52,27 +53,28 @@ pub enum V3Op {
         /// The lease.
         id: LeaseId,
     },
-    /// Removes v3 leases that have expired by the leader's clock. Ignored when applied in a later term: the new
-    /// leader has extended all leases to their full TTL.
+    /// Removes v3 leases that have expired by the leader's clock. Ignored when applied in a later
+    /// term, because the new leader has reset all leases to their full TTL.
     LeaseExpire {
         /// In the order in which they expired.
         leases: Vec<LeaseId>,
         /// The term of the leader that proposed this.
         term: Term,
     },
-    /// Records the remaining time of leases by the leader's clock, so that a new leader does not extend them to
-    /// their full TTL. Ignored when applied in a later term: a lease may have been renewed since.
+    /// Records the remaining TTL of leases by the leader's clock, so that a new leader does not
+    /// reset them to their full TTL. Ignored when applied in a later term, because a lease may have
+    /// been renewed since.
     LeaseCheckpoint {
         /// Each lease with its remaining seconds.
         leases: Vec<(LeaseId, u64)>,
         /// The term of the leader that proposed this.
         term: Term,
     },
-    /// Changes users, roles, or whether authentication is on.
+    /// Changes users or roles, or enables or disables authentication.
     Auth(AuthChange),
-    /// Deletes the key of a client that waited for a lock or an election, unless the key was replaced since.
-    /// The member proposes this when the request ends, so it does not depend on the client's current
-    /// permissions.
+    /// Deletes the key of a client that was waiting for a lock or an election, unless the key has
+    /// since been replaced. The member proposes this when the request ends, so it does not depend
+    /// on the client's current permissions.
     #[serde(rename = "Leave")]
     ReleaseContender {
         /// The waiting client's key.
@@ -85,17 +87,17 @@ pub enum V3Op {
 /// `etcdserverpb.PutRequest`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct V3Put {
-    /// Not empty.
+    /// The key; never empty.
     pub key: Bytes,
     /// The value.
     pub value: Bytes,
-    /// 0: no lease.
+    /// The lease, or 0 for none.
     pub lease: LeaseId,
     /// Return the previous key and value.
     pub prev_kv: bool,
-    /// Keep the present value.
+    /// Keep the current value.
     pub ignore_value: bool,
-    /// Keep the present lease.
+    /// Keep the current lease.
     pub ignore_lease: bool,
 }
 
@@ -113,9 +115,9 @@ pub struct V3DeleteRange {
 pub struct V3Range {
     /// The keys to read.
     pub keys: KeyRange,
-    /// The most keys to return; 0 or less: no limit.
+    /// The maximum number of keys to return, or 0 or less for no limit.
     pub limit: i64,
-    /// The revision to read at; 0 or less: the latest.
+    /// The revision to read at, or 0 or less for the latest.
     pub revision: i64,
     /// The sort order.
     pub sort_order: SortOrder,
@@ -125,13 +127,13 @@ pub struct V3Range {
     pub keys_only: bool,
     /// Return only the number of keys.
     pub count_only: bool,
-    /// Skip keys that were last modified before this revision; 0: no limit.
+    /// Skip keys last modified before this revision. 0 disables the filter.
     pub min_mod_revision: i64,
-    /// Skip keys that were last modified after this revision; 0: no limit.
+    /// Skip keys last modified after this revision. 0 disables the filter.
     pub max_mod_revision: i64,
-    /// Skip keys that were created before this revision; 0: no limit.
+    /// Skip keys created before this revision. 0 disables the filter.
     pub min_create_revision: i64,
-    /// Skip keys that were created after this revision; 0: no limit.
+    /// Skip keys created after this revision. 0 disables the filter.
     pub max_create_revision: i64,
 }
 
@@ -226,12 +228,12 @@ pub enum CompareTarget {
     Lease(i64),
 }
 
-/// A change of users and roles. The member that received the request has hashed the passwords.
+/// A change to users or roles. Passwords are hashed by the member that received the request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AuthChange {
-    /// Turns authentication on.
+    /// Enables authentication.
     Enable,
-    /// Turns authentication off.
+    /// Disables authentication.
     Disable,
     /// Creates a user.
     UserAdd {
@@ -252,14 +254,14 @@ pub enum AuthChange {
         /// The hash of the new password.
         password_hash: PasswordHash,
     },
-    /// Gives a role to a user.
+    /// Grants a role to a user.
     UserGrantRole {
         /// The user's name.
         user: String,
         /// The role's name.
         role: String,
     },
-    /// Takes a role from a user.
+    /// Revokes a role from a user.
     UserRevokeRole {
         /// The user's name.
         user: String,
@@ -271,7 +273,7 @@ pub enum AuthChange {
         /// The role's name.
         name: String,
     },
-    /// Deletes a role and takes it from all users.
+    /// Deletes a role and revokes it from all users.
     RoleDelete {
         /// The role's name.
         name: String,
@@ -283,15 +285,15 @@ pub enum AuthChange {
         /// The permission.
         permission: Permission,
     },
-    /// Takes a permission from a role.
+    /// Revokes a permission from a role.
     RoleRevokePermission {
         /// The role's name.
         name: String,
-        /// The keys, exactly as in the permission that was granted.
+        /// The key range, which must exactly match that of the granted permission.
         keys: KeyRange,
     },
-    /// Issues a token to a user whose password was verified. All members then accept the token, of which the
-    /// log holds only the hash.
+    /// Issues a token to a user whose password was verified. All members then accept the token. The
+    /// log contains only its hash.
     Login {
         /// The user's name.
         user: String,
@@ -304,13 +306,13 @@ pub enum AuthChange {
     V2(V2AuthChange),
 }
 
-/// What a role may do with a range of keys.
+/// A role's access to a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
     /// The keys.
     pub keys: KeyRange,
-    /// Allows reading them.
+    /// Grants read access.
     pub read: bool,
-    /// Allows changing them.
+    /// Grants write access.
     pub write: bool,
 }

@@ -1,5 +1,4 @@
-//! Relates commands to the version that introduced them, so that members of different versions can
-//! form one cluster.
+//! Maps commands to the version that introduced them, so that a cluster can run mixed versions.
 //!
 //! A command added after 0.2.0 is a new variant of [`super::Command`] whose serialized name ends
 //! with that version, such as `#[serde(rename = "Rejoin@0.3.0")]`. Any member can read the version
@@ -9,7 +8,8 @@
 use super::{proposer_and_rest, unsigned};
 use crate::types::{Index, Version};
 
-/// Returns the version that is needed to apply an encoded proposal. `None` if every version can.
+/// Returns the minimum version required to apply an encoded proposal, or `None` if any version can
+/// apply it.
 pub fn required_version(encoded: &[u8]) -> Option<Version> {
     const MAP_OF_ONE: u8 = 0x81;
     let (_, rest) = proposer_and_rest(encoded)?;
@@ -83,7 +83,7 @@ mod tests {
         assert!(error.to_string().contains("install callboard 9.1.0 or later"), "{error}");
     }
 
-    /// Serde lists the known names when it meets an unknown one.
+    /// Serde lists the known names when it encounters an unknown one.
     #[test]
     fn commands_added_after_the_first_release_name_their_version() {
         const FIRST_RELEASE: [&str; 8] =

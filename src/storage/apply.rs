@@ -1,4 +1,4 @@
-//! Applies an entry of the log to the state.
+//! Applies a log entry to the state.
 
 use std::sync::Arc;
 
@@ -19,31 +19,33 @@ use crate::{
 pub enum Applied {
     /// A v2 write: the new revision, or the error.
     V2(Result<Arc<RevisionRecord>, V2StoreError>),
-    /// A v2 write without effect, because the caller lacks a permission.
+    /// A v2 write that was denied because the caller lacks a permission.
     V2Denied,
-    /// Leases have expired. Contains the number of those that still existed.
+    /// Leases have expired. Contains the number that still existed.
     Expired(usize),
     /// History was compacted up to this revision.
     Compacted(Result<Revision, CompactError>),
-    /// A member has published its name and client URLs. Also the result of an entry without a command.
+    /// A member has published its name and client URLs. Also the result of an entry without a
+    /// command.
     Published,
-    /// The result of a change of the members.
+    /// The result of a membership change.
     Members(Result<(), MemberError>),
     /// An alarm was raised or cleared.
     Alarm {
-        /// True if the response must list the alarm: it is raised, or it was raised and is now cleared.
+        /// True if the response must list the alarm: it is active, or it was active and has just
+        /// been cleared.
         is_reported: bool,
     },
-    /// The members must compute a hash of the state as it is now.
+    /// The members must compute a hash of the current state.
     Checkpoint,
     /// A v3 write: the outcome, or the error.
     V3(V3Applied),
 }
 
-/// A change of a lease. The leader's lease timers need it.
+/// A change to a lease, used to update the leader's lease timers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseChange {
-    /// The lease was granted or renewed and runs for this many seconds from now on.
+    /// The lease was granted or renewed, and expires in this many seconds.
     Granted(LeaseId, u64),
     /// The lease no longer exists.
     Revoked(LeaseId),
@@ -61,8 +63,8 @@ pub struct ApplyOutcome {
 }
 
 impl State {
-    /// Applies the entry at `index`. `proposal` is `None` for entries without a command, like the first one of
-    /// a new leader.
+    /// Applies the entry at `index`. `proposal` is `None` for entries without a command, such as a
+    /// new leader's first entry.
     pub fn apply(&mut self, index: Index, term: Term, proposal: Option<&Proposal>) -> ApplyOutcome {
         assert!(index == self.applied_index.next(), "entry {index} after {}", self.applied_index);
         self.applied_index = index;

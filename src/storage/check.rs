@@ -1,5 +1,5 @@
-//! Verifies a data directory that no process has open: every byte of every snapshot, and every log record that
-//! a start would read. Changes nothing.
+//! Verifies a data directory that is not in use: every byte of every snapshot, and every log record
+//! that would be read at startup. The check is read-only.
 
 use std::{
     io::{self, Write},
@@ -16,19 +16,19 @@ use super::{
     wal::{WalMeta, WalOptions},
 };
 
-/// Why a data directory failed the check.
+/// The reason that a data directory failed the check.
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// The directory cannot be opened.
     #[error(transparent)]
     DataDir(#[from] DataDirError),
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A member could not start with this directory.
+    /// A member would fail to start from this directory.
     #[error("a member would not start from it: {0}")]
     Recovery(#[from] RecoveryError),
-    /// A member could start, but not from the newest snapshot.
+    /// A member would start, but not from the newest snapshot.
     #[error("{0} of the snapshots are damaged")]
     Snapshots(usize),
     /// The report could not be written.
@@ -36,8 +36,8 @@ pub enum CheckError {
     Report(#[from] io::Error),
 }
 
-/// Verifies the directory and writes a report to `out`. Returns an error if a member could not start with it,
-/// or not from its newest snapshot.
+/// Verifies the directory and writes a report to `out`. Returns an error if a member would fail to
+/// start from it, or could not use the newest snapshot.
 pub fn check_data_dir(
     disk: &Arc<dyn Disk>,
     root: &Path,

@@ -1,26 +1,26 @@
-//! The frame around every record and chunk on disk: length, kind, version and checksums.
+//! On-disk framing of records and chunks: length, kind, version and checksums.
 //!
-//! A frame is a header of [`HEADER_LEN`] bytes and the payload. The header's checksum also covers the file's
-//! identity and the frame's offset. So bytes that belong elsewhere are never taken for a frame: stale or
-//! misdirected sectors, or those of an earlier use of the file.
+//! A frame is a header of [`HEADER_LEN`] bytes followed by the payload. The header checksum also
+//! covers the file's identity and the frame's offset, so stale or misdirected sectors, and data
+//! left from an earlier use of the file, are never mistaken for a frame.
 //!
-//! This module reports bad frames, but does not judge them. The reader of the whole file decides whether one is
-//! the torn end of a crash or damage.
+//! This module reports bad frames but does not classify them. The file's reader decides whether a
+//! bad frame is a torn tail or corruption.
 
 use crc32c::{crc32c, crc32c_append};
 
 /// Length of a frame's header in bytes.
 pub const HEADER_LEN: usize = 16;
-/// The longest payload in bytes. Far above the limit of a proposal.
+/// The maximum payload length in bytes. Far above the size limit of a proposal.
 pub const PAYLOAD_MAX: usize = 1 << 30;
 
-/// Why bytes are not a valid frame.
+/// The reason that bytes are not a valid frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FrameError {
     /// The header is all zeros: nothing was written here, or it was lost.
     #[error("no frame")]
     End,
-    /// The bytes end before the frame does.
+    /// The frame is truncated.
     #[error("frame of {needed} bytes is cut short")]
     Cut {
         /// Length in bytes of the whole frame, or of the header if that is incomplete.
@@ -31,7 +31,7 @@ pub enum FrameError {
     Header {
         /// The checksum in the header.
         stored: u32,
-        /// The checksum of the header's bytes, the file's identity and the offset.
+        /// The checksum computed from the header, the file's identity and the offset.
         computed: u32,
     },
     /// The payload does not match its checksum.
@@ -44,12 +44,12 @@ pub enum FrameError {
     },
 }
 
-/// The identity of a file, mixed into the checksum of each frame's header.
+/// The identity of a file, mixed into every frame's header checksum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Salt(u32);
 
 impl Salt {
-    /// Returns the salt of a file from the numbers that identify it.
+    /// Derives a file's salt from the numbers that identify the file.
     pub fn new(parts: &[u64]) -> Salt {
         Salt(parts.iter().fold(0, |crc, part| crc32c_append(crc, &part.to_le_bytes())))
     }
@@ -62,18 +62,18 @@ impl Salt {
     }
 }
 
-/// The header of a frame, with a correct checksum.
+/// A frame header whose checksum has been verified.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
     /// The kind of the payload. Never 0.
     pub kind: u8,
-    /// The version of the payload's encoding, from 1.
+    /// The version of the payload encoding, starting at 1.
     pub version: u8,
     len: u32,
     payload_crc: u32,
 }
 
-/// A complete frame, with correct checksums.
+/// A complete frame whose checksums have been verified.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
     /// The kind of the payload.
@@ -87,7 +87,7 @@ pub struct Frame<'a> {
 }
 
 impl Header {
-    /// Decodes the header at the start of `bytes`. `offset` is their position in the file.
+    /// Decodes the header at the start of `bytes`, which were read at `offset` in the file.
     pub fn decode(bytes: &[u8], salt: Salt, offset: u64) -> Result<Header, FrameError> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
             return Err(FrameError::Cut { needed: HEADER_LEN });
@@ -112,7 +112,7 @@ impl Header {
     }
 }
 
-/// Decodes the frame at the start of `bytes`. `offset` is their position in the file.
+/// Decodes the frame at the start of `bytes`, which were read at `offset` in the file.
 pub fn decode(bytes: &[u8], salt: Salt, offset: u64) -> Result<Frame<'_>, FrameError> {
     let header = Header::decode(bytes, salt, offset)?;
     let len = header.frame_len();
@@ -127,8 +127,8 @@ pub fn decode(bytes: &[u8], salt: Salt, offset: u64) -> Result<Frame<'_>, FrameE
     Ok(Frame { kind: header.kind, version: header.version, payload, len })
 }
 
-/// Appends space for a header to `out`. The caller then appends the payload and passes the returned position to
-/// [`finish`].
+/// Appends space for a header to `out`. The caller then appends the payload and passes the returned
+/// position to [`finish`].
 #[must_use]
 pub fn begin(out: &mut Vec<u8>) -> usize {
     let start = out.len();
@@ -136,7 +136,8 @@ pub fn begin(out: &mut Vec<u8>) -> usize {
     start
 }
 
-/// Completes the frame that [`begin`] has started at `start`. `offset` is the frame's position in the file.
+/// Completes the frame that [`begin`] started at `start`. `offset` is the frame's position in the
+/// file.
 pub fn finish(out: &mut [u8], start: usize, kind: u8, version: u8, salt: Salt, offset: u64) {
     let payload_start = start + HEADER_LEN;
     let len = out.len() - payload_start;

@@ -1,7 +1,8 @@
 //! A durable record of the peers that have ever connected to this member, with their versions.
 //!
-//! A peer is recorded before any of its messages is handled. So if a member has voted or
-//! acknowledged entries, the receiver can later tell a process without data that the ID is taken.
+//! A peer is recorded before any of its messages are handled. If a member has voted or acknowledged
+//! entries, the receiver can therefore later report to a process with no data that the ID is
+//! already in use.
 //!
 //! The directory has one file for each peer, named by its ID in hexadecimal. The file's existence
 //! is the record; its content is the version that the peer last advertised.
@@ -14,10 +15,10 @@ use super::data_dir::DataDir;
 use super::disk::{Disk, DiskError};
 use crate::types::{MemberId, Version};
 
-/// The longest version text that is read.
+/// The maximum length of a version string that is read.
 const VERSION_BYTES_MAX: usize = 32;
 
-/// The peers that have connected to this member. All methods but [`KnownPeers::versions`] block.
+/// The peers that have connected to this member. All methods except [`KnownPeers::versions`] block.
 pub struct KnownPeers {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -25,7 +26,7 @@ pub struct KnownPeers {
 }
 
 impl KnownPeers {
-    /// Reads the record in a data directory.
+    /// Loads the known peers from a data directory.
     pub fn open(disk: &Arc<dyn Disk>, data_dir: &DataDir) -> Result<KnownPeers, DiskError> {
         let (dir, mut versions) = (data_dir.peers(), BTreeMap::new());
         if disk.exists(&dir)? {
@@ -90,7 +91,8 @@ mod tests {
         assert_eq!(sim.contents(Path::new("/data/member/peers/a5f")).unwrap(), b"0.2.10\n");
     }
 
-    /// The first process stops at any step, and the second records the peer again.
+    /// The first process is interrupted at each possible step, and the second records the peer
+    /// again.
     #[test]
     fn recorded_peer_survives_power_failure() {
         let (id, old, new) = (MemberId(7), Version(0, 10, 0), Version(1, 0, 0));

@@ -1,9 +1,10 @@
-//! Writes the first files of a member, either of a new cluster or restored from a snapshot.
+//! Writes a member's initial files, either for a new cluster or when restoring from a snapshot.
 //!
-//! A member's log begins with a snapshot, so that the initial members are on disk and do not depend on settings
-//! that may have changed by the next start. The snapshot is written first, then the log: a crash between the
-//! two leaves a directory that is initialized again. Once the log exists, a marker file beside the snapshots
-//! records this. If the log is missing later, it was lost, or its disk is not mounted.
+//! A member's log begins with a snapshot, so that the initial membership is on disk and does not
+//! depend on configuration that may change before the next startup. The snapshot is written before
+//! the log; after a crash between the two, the directory is initialized again. Once the log exists,
+//! a marker file next to the snapshots records that fact. If the log is later missing, it was lost
+//! or its disk is not mounted.
 
 use std::{
     path::{Path, PathBuf},
@@ -23,10 +24,10 @@ use super::{
 };
 use crate::types::{ClusterId, MemberId, UnixNanos};
 
-/// Why a member's first files were not written.
+/// An error from writing a member's initial files.
 #[derive(Debug, thiserror::Error)]
 pub enum MemberInitError {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The data directory cannot be used.
@@ -35,10 +36,10 @@ pub enum MemberInitError {
     /// The snapshot cannot be written.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The snapshot to restore from is damaged or cannot be read.
+    /// The snapshot to restore from is corrupt or unreadable.
     #[error(transparent)]
     Source(#[from] StateFileError),
-    /// The database to restore from is damaged or cannot be read.
+    /// The database to restore from is corrupt or unreadable.
     #[error(transparent)]
     Database(EtcdDbError),
     /// The data directory to restore from cannot be read.
@@ -47,13 +48,13 @@ pub enum MemberInitError {
     /// The file to restore from is neither a snapshot nor a database.
     #[error("{0}; if this is one of Callboard's snapshot files, restore its original name")]
     Foreign(EtcdDbError),
-    /// The restored revision cannot be raised that far.
+    /// The restored revision cannot be raised by the requested amount.
     #[error(transparent)]
     Revision(#[from] RaiseRevisionError),
     /// The log cannot be created.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// There are snapshots of a member, but no log.
+    /// The member has snapshots but no log.
     #[error(
         "{} holds snapshots, but {} holds no log: what was written after the newest snapshot would be \
          lost; check that wal-dir is right and mounted, or restore the snapshot with `callboard restore` \
@@ -61,17 +62,17 @@ pub enum MemberInitError {
         .snapshots.display(), .wal.display()
     )]
     LogMissing {
-        /// The snapshot folder.
+        /// The snapshot directory.
         snapshots: PathBuf,
-        /// The folder in which the log was expected.
+        /// The directory in which the log was expected.
         wal: PathBuf,
     },
-    /// The directory to restore into holds data of a member.
+    /// The target directory already contains member data.
     #[error("{} holds a member's data already; restore into an empty directory", .0.display())]
     NotEmpty(PathBuf),
 }
 
-/// Writes the first files of a new member into an opened data directory that has no log.
+/// Writes a new member's initial files to an open data directory that has no log.
 pub fn init_member(
     disk: &Arc<dyn Disk>,
     data_dir: &DataDir,
@@ -80,7 +81,7 @@ pub fn init_member(
     options: WalOptions,
 ) -> Result<(), MemberInitError> {
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
-    // A start that was interrupted may have left the snapshot of `state` itself.
+    // An interrupted startup may have left the snapshot of `state` itself.
     let has_newer = snapshots.list()?.iter().any(|name| name.index > state.applied_index);
     if has_newer || data_dir.has_log_marker(&**disk)? {
         return Err(MemberInitError::LogMissing {
@@ -95,23 +96,23 @@ pub fn init_member(
     Ok(())
 }
 
-/// The new cluster that is restored from a snapshot, and the member whose files are written.
+/// The new cluster created by a restore, and the member whose files are written.
 #[derive(Clone, Debug)]
 pub struct RestoredCluster {
-    /// The cluster's id.
+    /// The cluster ID.
     pub id: ClusterId,
     /// All members. Each restores the same snapshot.
     pub members: Vec<Member>,
-    /// The id of the member.
+    /// The ID of the local member.
     pub own_id: MemberId,
 }
 
-/// Writes the files of a member of a new cluster, whose state is `loaded`. The directory must not hold a member's
-/// data.
+/// Writes the files for a member of a new cluster whose state is `loaded`. The directory must not
+/// contain member data.
 ///
-/// As with etcd, the result is always a new cluster, not a member of the old one. Since the snapshot was made,
-/// its member has voted and acknowledged entries; a copy that does not know of them could undo decisions of the
-/// majority.
+/// As with etcd, the result is always a new cluster, never a member of the old one. The original
+/// member has voted and acknowledged entries since the snapshot was taken, and a copy that is
+/// unaware of them could undo decisions made by a quorum.
 pub fn restore(
     disk: &Arc<dyn Disk>,
     loaded: ImportedDatabase,
@@ -134,15 +135,16 @@ pub fn restore(
         voters: meta.conf_state.voters.clone(),
         learners: Vec::new(),
     };
-    // The snapshot first: a directory with snapshots but no log is refused at the start, so an interrupted
-    // restore is noticed.
+    // Write the snapshot first. Startup fails on a directory with snapshots but no log, so an
+    // interrupted restore is detected.
     state_file::save(disk, data_dir.snap(), &meta, &state)?;
     Wal::create(Arc::clone(disk), data_dir.wal(), wal_meta, WalOptions::default())?;
     data_dir.create_log_marker(&**disk)?;
     Ok(state)
 }
 
-/// Returns whether the file to restore from has a checksum of all of it. A copy of etcd's own database has none.
+/// Returns whether the restore source has a checksum that covers all of it. A copy of etcd's own
+/// database file does not.
 pub fn has_checksum(disk: &dyn Disk, source: &Path) -> Result<bool, MemberInitError> {
     let name = source.file_name().and_then(|name| name.to_str());
     // Each file in a data directory has its own checksums.
@@ -152,9 +154,9 @@ pub fn has_checksum(disk: &dyn Disk, source: &Path) -> Result<bool, MemberInitEr
     Database::has_checksum(disk, source).map_err(|error| MemberInitError::Database(error.into()))
 }
 
-/// Reads the file to restore from and verifies all its checksums. A file with the name of a Callboard snapshot
-/// is read as one. Every other file must be a database as clients download it, written by Callboard or by etcd. A
-/// directory must be the data directory of an etcd member with a v2 store.
+/// Reads the restore source and verifies all its checksums. A file named like a Callboard snapshot
+/// is read as one. Any other file must be a database in the format that clients download, written
+/// by Callboard or etcd. A directory must be the data directory of an etcd member with a v2 store.
 pub fn load(
     disk: &dyn Disk,
     source: &Path,

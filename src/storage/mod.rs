@@ -1,15 +1,16 @@
-//! The replicated state in memory, and everything on disk.
+//! The in-memory replicated state and all on-disk storage.
 //!
-//! - `mvcc` is the keyspace with its history, users, leases and members. `v2_tree` and `v3` are the operations
-//!   of the two APIs on it, and `tree` is the persistent map that it is made of.
-//! - `disk` opens all files. `frame`, `wal`, `snapshot` and `data_dir` are the files of a member, `recovery`
-//!   reads them at the start.
-//! - `bolt` and `etcd_db` read and write etcd's database files, `etcd_v2` reads the log and snapshots of its v2 store.
+//! - `mvcc` is the keyspace with its history, users, leases and members. `v2_tree` and `v3`
+//!   implement the two APIs on top of it, and `tree` is the underlying persistent map.
+//! - `disk` performs all file access. `frame`, `wal`, `snapshot` and `data_dir` implement a
+//!   member's files, and `recovery` reads them at startup.
+//! - `bolt` and `etcd_db` read and write etcd's database files. `etcd_v2` reads the log and
+//!   snapshots of etcd's v2 store.
 //!
-//! Two guarantees: data that `sync` has reported as written survives a power failure, and data that cannot be
-//! read back exactly as it was written is an error, never a guess. Nothing here uses actors, the async runtime,
-//! sockets or the clock, and only `disk` calls the operating system and starts threads. The formats are in
-//! `docs/on-disk-format.md`.
+//! There are two guarantees: data survives a power failure once `sync` has succeeded, and data that
+//! cannot be read back exactly as written always produces an error. No code here uses actors, the
+//! async runtime, sockets or the clock, and only `disk` calls the operating system or spawns
+//! threads. The formats are described in `docs/on-disk-format.md`.
 
 pub mod apply;
 pub mod backup;

@@ -1,9 +1,10 @@
-//! Restores a member's state when it starts: loads the newest valid snapshot, then replays the log after it.
+//! Recovers a member's state at startup: loads the newest valid snapshot, then replays the log
+//! after it.
 //!
-//! Committed entries are applied while the log is read, so a long log needs little memory. Entries that may not
-//! be committed are left to Raft. A second thread reads, verifies and decodes while this one
-//! applies. No data is skipped silently: a damaged snapshot is set aside only if an older one and the log after
-//! it are intact.
+//! Committed entries are applied as the log is read, so a long log needs little memory. Entries
+//! that may be uncommitted are left to Raft. A second thread reads, verifies and decodes while the
+//! calling thread applies. Data is never skipped silently: a corrupt snapshot is set aside only if
+//! an older snapshot and the log after it are intact.
 
 use std::{
     collections::VecDeque,
@@ -26,26 +27,26 @@ use crate::{
     types::{ClusterId, Index, Term},
 };
 
-/// Why a member cannot start with its data.
+/// The reason that a member cannot start from its data.
 #[derive(Debug, thiserror::Error)]
 pub enum RecoveryError {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// A snapshot cannot be read.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The log failed.
+    /// A WAL operation failed.
     #[error(transparent)]
     Wal(#[from] WalError),
-    /// The log begins after a snapshot that is damaged, and no older snapshot is usable.
+    /// The log starts after a corrupt snapshot, and no older snapshot is usable.
     #[error(
         "{invalid}: no valid snapshot is left, and the log does not go back far enough: {error}"
     )]
     NoValidSnapshot {
-        /// The damaged snapshots, with the reasons.
+        /// The corrupt snapshots and their errors.
         invalid: String,
-        /// The error of the log.
+        /// The WAL error.
         error: WalError,
     },
     /// The newest snapshot and the log belong to different clusters.
@@ -55,19 +56,19 @@ pub enum RecoveryError {
         .wal_dir.display(), .snapshot_dir.display()
     )]
     OtherCluster {
-        /// The log's directory.
+        /// The WAL directory.
         wal_dir: PathBuf,
-        /// The log's cluster.
+        /// The cluster ID in the log.
         log: ClusterId,
-        /// The snapshots' directory.
+        /// The snapshot directory.
         snapshot_dir: PathBuf,
-        /// The snapshots' cluster.
+        /// The cluster ID in the snapshots.
         snapshots: ClusterId,
     },
-    /// The snapshot is undamaged, but this version cannot read its state.
+    /// The snapshot is intact, but this version cannot read its state.
     #[error(transparent)]
     State(#[from] StateFileError),
-    /// The entry is undamaged, but this version cannot read its command.
+    /// The entry is intact, but this version cannot read its command.
     #[error(transparent)]
     Entry(#[from] UnsupportedCommand),
 }
@@ -81,12 +82,12 @@ pub enum Stage {
     Log(u64, u64),
 }
 
-/// The last applied entries that are still in the log. Sent to peers that lag behind.
+/// The most recently applied entries that are still in the log, to be sent to lagging peers.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub struct RecentEntries {
     /// Index and term of the entry before the first of `entries`.
     pub after: (Index, Term),
-    /// Consecutive entries. The last one is the last that was applied. Empty if the log has none.
+    /// Consecutive entries, ending with the last applied one. Empty if the log has none.
     pub entries: Vec<Entry>,
 }
 
@@ -102,16 +103,16 @@ impl RecentEntries {
     }
 }
 
-/// The most bytes of applied entries that are kept for peers that lag behind.
+/// The maximum size in bytes of the applied entries kept for lagging peers.
 const RECENT_BYTES: usize = 64 << 20;
 
 /// The data that a member starts with.
 pub struct Recovered {
     /// The state after the last entry that is known to be committed.
     pub state: State,
-    /// Entries after `state`, which may not be committed.
+    /// Entries after `state`, which may be uncommitted.
     pub entries: Vec<Entry>,
-    /// The last applied entries, for peers that lag behind. Empty if the member has no peers.
+    /// The most recently applied entries, for lagging peers. Empty if the member has no peers.
     pub recent: RecentEntries,
     /// Term, vote and commit index.
     pub hard_state: HardState,
@@ -119,15 +120,16 @@ pub struct Recovered {
     pub meta: WalMeta,
     /// The snapshot that was loaded.
     pub snapshot: Option<SnapshotMeta>,
-    /// Newer snapshots that are damaged.
+    /// Newer snapshots that are corrupt.
     pub invalid: Vec<InvalidSnapshot>,
-    /// Facts about the log, like its length and a torn end.
+    /// Details of the log, such as its length and any torn tail.
     pub report: RecoveryReport,
     /// Number of entries that were applied from the log.
     pub replayed: u64,
 }
 
-/// Reads snapshot and log, and changes nothing. `initial_state` returns the state before the first entry.
+/// Reads the snapshot and the log without modifying them. `initial_state` returns the state before
+/// the first entry.
 pub fn read(
     disk: &Arc<dyn Disk>,
     wal_dir: &Path,
@@ -140,8 +142,8 @@ pub fn read(
         .map(|(recovered, ..)| recovered)
 }
 
-/// Reads snapshot and log, then opens the log for appending: cuts off its torn end, and renames damaged
-/// snapshots.
+/// Reads the snapshot and the log, then opens the log for appending. Truncates any torn tail and
+/// renames corrupt snapshots.
 pub fn recover(
     disk: &Arc<dyn Disk>,
     wal_dir: &Path,
@@ -155,9 +157,9 @@ pub fn recover(
         read_and_open(disk, wal_dir, snapshots, options, initial_state, on_progress)?;
     let (mut wal, _) = replay.finish()?;
     if let Some(meta) = recovered.snapshot.as_ref().filter(|_| in_replaced_log) {
-        // The crash came after the snapshot of a peer was renamed to its final name, and before its mark was
-        // written to the log. Without the mark, the next start could not distinguish entries after the snapshot
-        // from those of the log before it.
+        // The crash occurred after a peer's snapshot was renamed to its final name but before its
+        // mark was written to the log. Without the mark, the next startup could not distinguish
+        // entries that follow the snapshot from those of the superseded log.
         let mark = SnapshotMark { index: meta.index, term: meta.term, installed: true };
         wal.append(&WalBatch { snapshot_mark: Some(mark), ..WalBatch::default() })?;
         wal.sync()?;
@@ -186,7 +188,7 @@ fn read_and_open(
     };
     let state = match newest {
         Some(state) => state,
-        // The head of the log names the initial members.
+        // The log header lists the initial members.
         None => initial_state(open(&State::new(Vec::new()))?.meta()),
     };
     let mut replay = open(&state)?;
@@ -241,8 +243,8 @@ fn read_and_open(
 /// A state, with the metadata of its file.
 type LoadedSnapshot = (State, SnapshotMeta);
 
-/// Loads the newest valid snapshot, and lists newer ones that are damaged. Each file is read only once: whether
-/// it is valid is known when it is loaded.
+/// Loads the newest valid snapshot, and lists newer ones that are corrupt. Each file is read only
+/// once, because loading also verifies it.
 fn load_newest(
     snapshots: &SnapshotDir,
     mut on_progress: impl FnMut(u64, u64),
@@ -255,7 +257,7 @@ fn load_newest(
         });
         match loaded {
             Ok(loaded) => return Ok((Some(loaded), damaged)),
-            // A disk error must not lead to an older snapshot.
+            // A disk error must not cause a fallback to an older snapshot.
             Err(StateFileError::Snapshot(SnapshotError::Disk(error))) => return Err(error.into()),
             Err(StateFileError::Snapshot(error)) => damaged.push(InvalidSnapshot { name, error }),
             Err(error) => return Err(error.into()),
@@ -264,7 +266,7 @@ fn load_newest(
     Ok((None, damaged))
 }
 
-/// Names the damaged snapshots as the reason if the log needs one of them.
+/// Reports the corrupt snapshots as the cause if the log needs one of them.
 fn explain_missing_snapshot(error: WalError, invalid: &[InvalidSnapshot]) -> RecoveryError {
     match error {
         WalError::StartsTooLate { .. } | WalError::NeedsSnapshot { .. } if !invalid.is_empty() => {
@@ -276,7 +278,7 @@ fn explain_missing_snapshot(error: WalError, invalid: &[InvalidSnapshot]) -> Rec
     }
 }
 
-/// A record of the log, with the decoded proposal if it is an entry that may be applied.
+/// A log record, with the decoded proposal if it is an entry that may be applied.
 struct ReplayedRecord {
     record: Record,
     proposal: DecodedProposal,
@@ -298,7 +300,7 @@ impl ReplayedRecord {
     }
 }
 
-/// Applies committed entries, and keeps those after them.
+/// Applies committed entries and buffers the rest.
 struct Applier {
     state: State,
     /// Index and term of the snapshot.
@@ -306,7 +308,7 @@ struct Applier {
     base_term: Term,
     pending: VecDeque<(Entry, DecodedProposal)>,
     recent: RecentLog,
-    /// True while the records being read are of the log that an installed snapshot has replaced.
+    /// True while reading records that an installed snapshot has superseded.
     in_replaced_log: bool,
 }
 
@@ -322,8 +324,8 @@ impl Applier {
     ) -> Result<(), RecoveryError> {
         match record {
             Record::Entry(entry) => {
-                // Entries up to the snapshot are in the state. An entry that replaces an earlier one discards
-                // all after it.
+                // Entries covered by the snapshot are already in the state. An entry that replaces
+                // an earlier one truncates the log after it.
                 let applied = self.state.applied_index;
                 let keep_len = entry.index.0.saturating_sub(applied.0 + 1) as usize;
                 self.pending.truncate(keep_len);
@@ -361,7 +363,7 @@ impl Applier {
         Ok(())
     }
 
-    /// Keeps an applied entry for peers. Keeps none if the member has no peers.
+    /// Retains an applied entry for lagging peers. Does nothing if the member has no peers.
     fn keep_recent(&mut self, entry: Entry) {
         if self.state.members().len() > 1 {
             self.recent.push(entry);
@@ -371,7 +373,7 @@ impl Applier {
     }
 }
 
-/// The last applied entries that were read so far, up to [`RECENT_BYTES`].
+/// The most recently applied entries read so far, limited to [`RECENT_BYTES`].
 #[derive(Default)]
 struct RecentLog {
     entries: VecDeque<Entry>,
@@ -379,8 +381,8 @@ struct RecentLog {
 }
 
 impl RecentLog {
-    /// Adds an entry. If it replaces an earlier one, all after that are dropped; if it leaves a gap, all before
-    /// it.
+    /// Adds an entry. If it replaces an earlier one, all later entries are dropped. If it leaves a
+    /// gap, all earlier entries are dropped.
     fn push(&mut self, entry: Entry) {
         while let Some(last) = self.entries.back().filter(|last| last.index >= entry.index) {
             self.bytes -= memory_bytes(last);
@@ -403,7 +405,8 @@ impl RecentLog {
         self.bytes = 0;
     }
 
-    /// Returns the entries that lead up to the last applied one. `base` is the index and term of the snapshot.
+    /// Returns the entries that lead up to the last applied one. `base` is the index and term of
+    /// the snapshot.
     fn finish(mut self, applied: Index, term: Term, base: (Index, Term)) -> RecentEntries {
         let is_last_applied = |last: &Entry| (last.index, last.term) == (applied, term);
         let Some(first) =
@@ -422,7 +425,7 @@ impl RecentLog {
     }
 }
 
-/// Bytes that the entry uses in memory.
+/// Returns the entry's memory usage in bytes.
 fn memory_bytes(entry: &Entry) -> usize {
     entry.data.len() + entry.context.len() + size_of::<Entry>()
 }

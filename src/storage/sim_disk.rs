@@ -1,13 +1,14 @@
-//! A simulated disk in memory, which can fail like a real one at any chosen step.
+//! An in-memory simulated disk that can fail like a real one at any chosen step.
 //!
-//! Durable data and data that is only written are kept apart. Each file has a durable image and the ordered
-//! writes since its last sync; each directory has its durable entries and the changes since its last sync.
-//! [`SimDisk::crash`] decides which of the unsynced changes survive, in sectors of 512 bytes. All randomness
-//! comes from seeds that the caller gives. Part of the program instead of the tests, because the cluster
-//! simulation runs members on it.
+//! Durable and unsynced data are tracked separately. Each file has a durable image and an ordered
+//! list of writes since its last sync; each directory has its durable entries and the changes since
+//! its last sync. [`SimDisk::crash`] decides which unsynced changes survive, in 512-byte sectors.
+//! All randomness comes from caller-supplied seeds. This module is not test-only, because the
+//! cluster simulation runs members on it.
 //!
-//! Every change (create, rename, remove, write, allocate, set length, sync…) is a step, counted from 0.
-//! [`SimDisk::stop_at`] makes all steps from one on fail, [`SimDisk::fail_at`] a single one.
+//! Every mutation (create, rename, remove, write, allocate, set length, sync and so on) is a step,
+//! numbered from 0. [`SimDisk::stop_at`] fails a step and all later ones; [`SimDisk::fail_at`]
+//! fails a single step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -24,12 +25,12 @@ use super::disk::{DIR_MODE, Disk, DiskError, DiskFile, DiskLock, LockError, Oper
 /// An error that a [`SimDisk`] returns for one step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum InjectedFault {
-    /// An I/O error. If the step is a sync, the unsynced data is dropped, as kernels do: it can still be read,
-    /// but no later sync writes it, and a power failure loses it.
+    /// An I/O error. If the step is a sync, the unsynced data is dropped, as in real kernels: it
+    /// remains readable, but no later sync writes it, and a power failure loses it.
     Eio,
     /// The disk is full.
     NoSpace,
-    /// A write writes this many bytes, then fails.
+    /// A write fails after this many bytes.
     ShortWrite(usize),
 }
 
@@ -40,11 +41,11 @@ pub struct SimDisk(Arc<Mutex<State>>);
 #[derive(Clone, Default)]
 struct State {
     files: BTreeMap<u64, SimFileData>,
-    /// The present paths.
+    /// The current paths.
     entries: BTreeMap<PathBuf, Node>,
     /// The paths after a power failure.
     durable: BTreeMap<PathBuf, Node>,
-    /// Changes of `entries` since the last sync of the directory.
+    /// Changes to `entries` since the directory was last synced.
     pending: Vec<(u64, EntryChange)>,
     locks: BTreeSet<PathBuf>,
     next_file: u64,
@@ -53,7 +54,7 @@ struct State {
     faults: BTreeMap<u64, InjectedFault>,
     /// Nothing can be created and no file can grow. Space that is already allocated can be written.
     full: bool,
-    /// Number of crashes so far. Files that were opened before the last one fail.
+    /// Number of crashes so far. Operations on files opened before the last crash fail.
     crashes: u64,
 }
 
@@ -80,7 +81,7 @@ impl SimDisk {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns an independent copy, on which a test can try another continuation.
+    /// Returns an independent copy, so that a test can explore a different sequence of events.
     #[must_use]
     pub fn fork(&self) -> SimDisk {
         SimDisk(Arc::new(Mutex::new(self.state().clone())))
@@ -96,17 +97,17 @@ impl SimDisk {
         self.state().stop_at = Some(step);
     }
 
-    /// Makes this step fail. Later steps work again.
+    /// Makes only this step fail.
     pub fn fail_at(&self, step: u64, fault: InjectedFault) {
         self.state().faults.insert(step, fault);
     }
 
-    /// Simulates a full disk, or ends it. Nothing can be created on a full disk, and no file can grow.
+    /// Sets whether the disk is full. On a full disk, nothing can be created and no file can grow.
     pub fn set_full(&self, full: bool) {
         self.state().full = full;
     }
 
-    /// Cancels all planned faults, and frees space on a full disk.
+    /// Cancels all scheduled faults and clears the disk-full condition.
     pub fn heal(&self) {
         let mut state = self.state();
         state.full = false;
@@ -114,14 +115,14 @@ impl SimDisk {
         state.stop_at = None;
     }
 
-    /// Returns a file's present bytes. `None` if there is no such file.
+    /// Returns a file's current contents, or `None` if it does not exist.
     pub fn contents(&self, path: &Path) -> Option<Vec<u8>> {
         let state = self.state();
         let id = state.entries.get(path)?.file()?;
         Some(state.files.get(&id)?.current.clone())
     }
 
-    /// Changes a synced file, to simulate bit rot and stale or misdirected sectors.
+    /// Modifies a synced file to simulate bit rot and stale or misdirected sectors.
     pub fn damage(&self, path: &Path, change: impl FnOnce(&mut [u8])) {
         let mut state = self.state();
         let id = state.entries.get(path).and_then(|node| node.file());
@@ -162,7 +163,7 @@ fn eio() -> io::Error {
 }
 
 impl State {
-    /// Counts a step. Returns its number and the fault that is planned for it.
+    /// Counts a step. Returns its number and any fault scheduled for it.
     fn step(&mut self) -> Result<(u64, Option<InjectedFault>), io::Error> {
         let step = self.steps;
         if self.stop_at.is_some_and(|stop| step >= stop) {
@@ -175,7 +176,7 @@ impl State {
         }
     }
 
-    /// Counts a step that has no partial failure.
+    /// Counts a step that cannot fail partially.
     fn plain_step(&mut self) -> Result<u64, io::Error> {
         let (step, fault) = self.step()?;
         if fault.is_some() { Err(eio()) } else { Ok(step) }
@@ -340,7 +341,7 @@ impl Disk for SimDisk {
 }
 
 impl SimFile {
-    /// Runs `apply` on the file as one step. `len` is the least length of the file afterwards.
+    /// Runs `apply` on the file as one step. `len` is the file's minimum length afterwards.
     fn change(
         &self,
         operation: Operation,

@@ -1,5 +1,5 @@
-//! Writes and reads a whole [`State`] as a snapshot file: the records of `mvcc::codec` in the container format
-//! of `snapshot`.
+//! Writes and reads a whole [`State`] as a snapshot file: the records of `mvcc::codec` in the
+//! container format of `snapshot`.
 
 use std::{path::Path, sync::Arc};
 
@@ -13,16 +13,16 @@ use super::{
 };
 use crate::types::{ClusterId, MemberId};
 
-/// The version of the records in a snapshot. This program writes and reads no other.
+/// The version of the snapshot record encoding. This binary reads and writes only this version.
 pub const STATE_VERSION: u32 = 1;
 
-/// Why a snapshot file could not be loaded.
+/// The reason that a snapshot file could not be loaded.
 #[derive(Debug, thiserror::Error)]
 pub enum StateFileError {
-    /// The file cannot be read, or a checksum is wrong.
+    /// The file is unreadable or has a checksum mismatch.
     #[error(transparent)]
     Snapshot(#[from] SnapshotError),
-    /// The checksums are right, but the records do not make a valid state.
+    /// The checksums match, but the records do not form a valid state.
     #[error("snapshot {name}: {error}")]
     State {
         /// The file's name.
@@ -30,7 +30,7 @@ pub enum StateFileError {
         /// The error in the records.
         error: CodecError,
     },
-    /// A newer version of the program wrote the file.
+    /// The file was written by a newer version of Callboard.
     #[error(
         "snapshot {name} has records of version {found}, this program reads version {STATE_VERSION}"
     )]
@@ -59,7 +59,7 @@ pub fn meta_of(state: &State, cluster_id: ClusterId, member_id: MemberId) -> Sna
     }
 }
 
-/// Writes `state` durably as a snapshot file into `dir`. Returns the file's size in bytes.
+/// Durably writes `state` to a snapshot file in `dir`. Returns the file size in bytes.
 pub fn save(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -69,7 +69,7 @@ pub fn save(
     save_with(disk, dir, meta, state, &mut |_| ())
 }
 
-/// Like [`save`], and calls `on_record` with the length of each record.
+/// Like [`save`], but also calls `on_record` with the length of each record.
 pub fn save_with(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -85,10 +85,10 @@ pub fn save_with(
     writer.finish()
 }
 
-/// Reads the rest of `reader` as a state. Calls `on_progress` now and then with the bytes read and the file's
-/// size.
+/// Loads a state from the rest of `reader`. Periodically calls `on_progress` with the bytes read
+/// and the file size.
 ///
-/// A wrong checksum takes precedence over all other errors in the file.
+/// A checksum mismatch takes precedence over all other errors in the file.
 pub fn load(
     reader: &mut SnapshotReader,
     mut on_progress: impl FnMut(u64, u64),

@@ -1,4 +1,4 @@
-//! A state with short helper functions, for the tests of `storage`.
+//! A state with convenience methods for the `storage` tests.
 
 use bytes::Bytes;
 
@@ -21,7 +21,7 @@ pub struct TestStore {
     pub state: State,
 }
 
-/// Parses a range: `a` is a single key, `a..c` a range, `a..` everything from `a` on.
+/// Parses a range: `a` is a single key, `a..c` is a range, and `a..` is open-ended.
 pub fn keys(text: &str) -> KeyRange {
     let own = |text: &str| Bytes::copy_from_slice(text.as_bytes());
     match text.split_once("..") {
@@ -37,7 +37,7 @@ pub fn put(key: &str, value: &str) -> V3Put {
     V3Put { key, value, ..V3Put::default() }
 }
 
-/// Returns a put on a lease.
+/// Returns a put with a lease.
 pub fn put_on(key: &str, lease: i64) -> V3Put {
     V3Put { lease: LeaseId(lease), ..put(key, "v") }
 }
@@ -89,12 +89,12 @@ impl TestStore {
         applied.revision
     }
 
-    /// Writes a key on a lease.
+    /// Writes a key with a lease.
     pub fn put_on(&mut self, key: &str, lease: i64) -> Result<V3Outcome, V3Error> {
         self.v3(V3Op::Put(put_on(key, lease))).result
     }
 
-    /// Deletes keys. Returns their number.
+    /// Deletes keys and returns how many were deleted.
     pub fn delete(&mut self, text: &str) -> u64 {
         let delete = V3DeleteRange { keys: keys(text), prev_kv: false };
         match self.v3(V3Op::DeleteRange(delete)).result {

@@ -1,5 +1,5 @@
-//! Reads ahead on a second thread, so that reading and verifying run in parallel with the use of the data. All
-//! reads happen on that thread, in the same order as without it.
+//! Reads ahead on a second thread, so that reading and verification run in parallel with the
+//! consumer. All reads happen on that thread, in the same order as without read-ahead.
 
 use std::{
     sync::{Mutex, PoisonError},
@@ -8,10 +8,11 @@ use std::{
 
 use crossbeam_channel::bounded;
 
-/// The most items that are read ahead.
+/// The maximum number of items to read ahead.
 pub const READ_AHEAD_MAX: usize = 8;
 
-/// Calls `take` with every item that `read` returns, until `read` returns `None` or one of the two fails.
+/// Calls `take` with every item that `read` returns, until `read` returns `None` or either function
+/// fails.
 pub fn read_ahead<T: Send, E: Send>(
     read: impl FnMut() -> Result<Option<T>, E> + Send,
     mut take: impl FnMut(T) -> Result<(), E>,
@@ -32,7 +33,7 @@ pub fn read_ahead<T: Send, E: Send>(
             }
         });
         if started.is_err() {
-            // No thread available: read and take in turn.
+            // No thread is available, so alternate between `read` and `take`.
             return std::iter::from_fn(next).try_for_each(|item| take(item?));
         }
         receiver.iter().try_for_each(|item| take(item?))

@@ -1,4 +1,4 @@
-//! [`RealDisk`]: the files of the operating system.
+//! [`RealDisk`]: file access through the operating system.
 
 use std::fs::{self, File, OpenOptions};
 use std::io;
@@ -10,13 +10,14 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, fadvise, falloc
 
 use super::{DIR_MODE, Disk, DiskError, DiskFile, DiskLock, FILE_MODE, LockError, Operation};
 
-/// The operating system's disk.
+/// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
 struct RealFile {
     file: File,
-    /// Bypasses the page cache. `None` if the file system does not support it.
+    /// A handle that bypasses the page cache. `None` if the file system does not support direct
+    /// I/O.
     direct: Option<File>,
     path: PathBuf,
 }
@@ -120,7 +121,7 @@ impl Disk for RealDisk {
             .read(true)
             .write(true)
             .create(true)
-            .truncate(false) // holds the other process's id until we have the lock
+            .truncate(false) // keep the holder's PID until the lock is acquired
             .mode(FILE_MODE)
             .open(path)
             .map_err(failed)?;
@@ -176,8 +177,8 @@ impl DiskFile for RealFile {
     fn write_at(&mut self, bytes: &[u8], offset: u64) -> Result<(), DiskError> {
         if let Some(direct) = &self.direct {
             match direct.write_all_at(bytes, offset) {
-                // The sectors are larger, or the file system accepts only whole pages: write through the page
-                // cache.
+                // The device has larger sectors, or the file system accepts only whole pages. Fall
+                // back to buffered I/O.
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.direct = None,
                 result => return result.map_err(self.failed(Operation::Write)),
             }
@@ -192,8 +193,8 @@ impl DiskFile for RealFile {
     fn allocate(&mut self, len: u64) -> Result<(), DiskError> {
         use rustix::io::Errno;
         let result = match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
-            // The file system has no preallocation. Setting the length is enough; a full disk then fails the
-            // write.
+            // The file system does not support preallocation. Setting the length is sufficient; a
+            // full disk then causes the write to fail.
             Err(Errno::OPNOTSUPP | Errno::NOSYS) if self.len()? < len => self.file.set_len(len),
             Ok(()) | Err(Errno::OPNOTSUPP | Errno::NOSYS) => Ok(()),
             Err(errno) => Err(errno.into()),

@@ -1,7 +1,7 @@
-//! The members of the cluster, and the rules for changing them.
+//! Cluster membership and the rules for changing it.
 //!
-//! RaftNode uses these rules to decide whether a committed change takes effect, and the state uses them to
-//! update its list of members. Both apply the same entries, so both reach the same result.
+//! `RaftNode` uses these rules to decide whether a committed change takes effect, and the state
+//! uses them to update its member list. Both apply the same entries, so they reach the same result.
 
 use std::collections::BTreeSet;
 
@@ -12,32 +12,32 @@ use crate::{command::MemberChange, types::MemberId};
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The member's id.
+    /// The member ID.
     pub id: MemberId,
     /// The member's name. Empty until the member has started for the first time.
     pub name: String,
-    /// The URLs for other members, sorted.
+    /// The peer URLs, sorted.
     pub peer_urls: Vec<String>,
-    /// The URLs for clients. Empty until the member has started for the first time.
+    /// The client URLs. Empty until the member has started for the first time.
     pub client_urls: Vec<String>,
-    /// The member has no vote.
+    /// True for a non-voting member.
     pub learner: bool,
 }
 
-/// The members of a cluster, and the ids of removed members, which can never be used again.
+/// The members of a cluster, and the IDs of removed members, which can never be reused.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Membership {
     members: Vec<Member>,
     removed: BTreeSet<MemberId>,
 }
 
-/// Why a change of the members is invalid. The texts are etcd's.
+/// The reason that a membership change is invalid. The messages match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MemberError {
-    /// The id belongs to a member that was removed.
+    /// The ID belongs to a removed member.
     #[error("membership: ID removed")]
     IdRemoved,
-    /// The id belongs to a member.
+    /// The ID belongs to an existing member.
     #[error("membership: ID exists")]
     IdExists,
     /// There is no such member.
@@ -49,7 +49,7 @@ pub enum MemberError {
     /// Only a learner can be promoted.
     #[error("membership: can only promote a learner member")]
     NotLearner,
-    /// The cluster has the allowed number of learners already.
+    /// The cluster already has the maximum number of learners.
     #[error("membership: too many learner members in cluster")]
     TooManyLearners,
     /// The cluster would have no voter.
@@ -58,38 +58,38 @@ pub enum MemberError {
 }
 
 impl Membership {
-    /// Returns a membership without removed ids.
+    /// Returns a membership with no removed IDs.
     pub fn new(members: Vec<Member>) -> Membership {
         Membership::restore(members, BTreeSet::new())
     }
 
-    /// Returns a membership from its saved parts.
+    /// Rebuilds a membership from its saved parts.
     pub fn restore(mut members: Vec<Member>, removed: BTreeSet<MemberId>) -> Membership {
         members.sort_by_key(|member| member.id);
         Membership { members, removed }
     }
 
-    /// Returns the members, ordered by id.
+    /// Returns the members, ordered by ID.
     pub fn members(&self) -> &[Member] {
         &self.members
     }
 
-    /// Returns the member with this id.
+    /// Returns the member with this ID.
     pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// Returns the ids of removed members.
+    /// Returns the IDs of removed members.
     pub fn removed(&self) -> &BTreeSet<MemberId> {
         &self.removed
     }
 
-    /// Returns the ids of the members with a vote, in order.
+    /// Returns the IDs of the voting members, in order.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> {
         self.members.iter().filter(|member| !member.learner).map(|member| member.id)
     }
 
-    /// Returns the ids of the members without a vote, in order.
+    /// Returns the IDs of the learners, in order.
     pub fn learners(&self) -> impl Iterator<Item = MemberId> {
         self.members.iter().filter(|member| member.learner).map(|member| member.id)
     }
@@ -107,7 +107,7 @@ impl Membership {
         }
     }
 
-    /// Checks whether a change is valid now.
+    /// Checks whether a change is valid for the current membership.
     pub fn check(&self, change: &MemberChange) -> Result<(), MemberError> {
         let (MemberChange::Add { id, .. }
         | MemberChange::Promote { id }
@@ -193,8 +193,8 @@ mod tests {
         MemberChange::Add { id, peer_urls, learner, learners_max: None }
     }
 
-    /// The limit is part of the command, so it is also enforced if other learners were added since the
-    /// proposal.
+    /// The limit is part of the command, so it is also enforced if other learners were added since
+    /// the proposal.
     #[test]
     fn the_learner_limit_is_checked_when_the_change_is_applied() {
         let mut membership = Membership::new(vec![member(1, "http://a:1")]);

@@ -1,16 +1,17 @@
-//! Checks whether a change of the members is safe at present, by the rules of etcd's `--strict-reconfig-check`:
-//! the members that have started must be a quorum of the new cluster, and so must the reachable ones.
+//! Checks whether a membership change is currently safe, using the rules of etcd's
+//! `--strict-reconfig-check`: the started members must form a quorum of the new cluster, and so
+//! must the reachable members.
 //!
-//! [`Membership::check`] decides whether a change is valid, with the same result on all members. This check
-//! depends on which peers a member can reach.
+//! [`Membership::check`] decides whether a change is valid, with the same result on every member.
+//! The checks here depend on which peers the local member can reach.
 
 use super::membership::{Member, Membership};
 use crate::types::MemberId;
 
-/// Why a change is not safe at present. The texts are etcd's.
+/// The reason that a change is currently unsafe. The messages match etcd's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReconfigError {
-    /// Fewer members than a quorum of the new cluster have started.
+    /// The started members do not form a quorum of the new cluster.
     #[error("etcdserver: re-configuration failed due to not enough started members")]
     NotEnoughStarted,
     /// Too few members are reachable, or they have not been reachable for long enough.
@@ -23,7 +24,7 @@ pub enum ReconfigError {
 pub enum PeerHealth {
     /// The peer is unreachable.
     Unreachable,
-    /// The peer has been reachable for a short time only.
+    /// The peer became reachable only recently.
     RecentlyReachable,
     /// The peer has been reachable for long enough to count as healthy.
     Healthy,
@@ -40,11 +41,12 @@ pub struct ClusterHealth<'a, F> {
 }
 
 impl<F: Fn(MemberId) -> PeerHealth> ClusterHealth<'_, F> {
-    /// Checks whether a member may be added now. The healthy members must be a quorum of the new cluster even
-    /// without the new member.
+    /// Checks whether a member may be added now. The healthy members must form a quorum of the new
+    /// cluster even without the new member.
     pub fn may_add(&self, learner: bool) -> Result<(), ReconfigError> {
         let (voters, started) = self.count(|_| true);
-        // A single member may always add a second one, or no cluster could grow from one.
+        // A single member may always add a second one; otherwise a one-member cluster could never
+        // grow.
         let is_single_member = voters == 1 && started == 1;
         if !learner && !is_single_member && started < quorum(voters + 1) {
             return Err(ReconfigError::NotEnoughStarted);
@@ -56,7 +58,7 @@ impl<F: Fn(MemberId) -> PeerHealth> ClusterHealth<'_, F> {
     /// Checks whether a learner may be promoted now.
     pub fn may_promote(&self) -> Result<(), ReconfigError> {
         let (voters, started) = self.count(|_| true);
-        // A learner that is promoted counts as started.
+        // The promoted learner counts as started.
         if started + 1 < quorum(voters + 1) { Err(ReconfigError::NotEnoughStarted) } else { Ok(()) }
     }
 
@@ -78,7 +80,7 @@ impl<F: Fn(MemberId) -> PeerHealth> ClusterHealth<'_, F> {
         if healthy_left < needed { Err(ReconfigError::Unhealthy) } else { Ok(()) }
     }
 
-    /// Returns the number of voters that `counts` accepts, and how many of them have started.
+    /// Returns the number of voters that match `counts`, and how many of them have started.
     fn count(&self, counts: impl Fn(&Member) -> bool) -> (usize, usize) {
         let voters = self.membership.members().iter().filter(|member| !member.learner);
         voters.filter(|member| counts(member)).fold((0, 0), |(all, started), member| {
@@ -102,9 +104,9 @@ fn quorum(voters: usize) -> usize {
 mod tests {
     use super::*;
 
-    /// Calls `check` for a cluster that is described by one letter for each member, with ids from 1: `S` is
-    /// healthy, `l` was unreachable until recently, `d` is down, `n` has never started, `L` is a learner. The
-    /// first member runs the check.
+    /// Calls `check` on a cluster described by one letter per member, with IDs starting at 1: `S`
+    /// is healthy, `l` was unreachable until recently, `d` is down, `n` has never started, and `L`
+    /// is a learner. The first member runs the check.
     fn check_cluster<R>(
         cluster: &str,
         check: impl Fn(&ClusterHealth<'_, &dyn Fn(MemberId) -> PeerHealth>) -> R,

@@ -1,4 +1,4 @@
-//! The replicated state, and how it is read.
+//! The replicated state and its accessors.
 
 use std::{collections::BTreeSet, ops::Bound, sync::Arc};
 
@@ -25,27 +25,28 @@ pub struct State {
     pub applied_term: Term,
     /// The current revision. 1 if nothing was ever written.
     pub revision: Revision,
-    /// The compacted revision; 0 if there was no compaction. Earlier revisions cannot be read any more, this
-    /// one can.
+    /// The compacted revision, or 0 if there has been no compaction. This revision is still
+    /// readable; earlier ones are not.
     pub compacted: Revision,
-    /// The record of the compacted revision, for watches that have read history exactly up to there. `None` if
-    /// the data came from etcd, or from a snapshot of an early version.
+    /// The record of the compacted revision, for watches that have read the history exactly up to
+    /// that point. `None` if the data came from etcd or from a snapshot written by an early
+    /// version.
     pub(crate) compacted_record: Option<Arc<RevisionRecord>>,
     pub(crate) keys: Tree<KeyRecord>,
     pub(crate) dirs: Tree<Arc<DirRecord>>,
     pub(crate) leases: Tree<Arc<LeaseRecord>>,
     /// The keys that are attached to v3 leases.
     pub(crate) attached: Tree<Attached>,
-    /// The revisions after `compacted`, and possibly some earlier ones that were not freed yet.
+    /// The revisions after `compacted`, and possibly earlier ones that have not been freed yet.
     pub(crate) history: Tree<Arc<RevisionRecord>>,
     pub(crate) membership: Arc<Membership>,
-    /// The alarms that are raised.
+    /// The active alarms.
     pub(crate) alarms: Arc<BTreeSet<(MemberId, AlarmKind)>>,
     /// Users and roles.
     pub(crate) auth: Arc<AuthState>,
     /// Estimated bytes that a compaction of all history would free.
     pub(crate) history_bytes: u64,
-    /// Bytes of the keys and values of all current versions.
+    /// Total size in bytes of the current keys and values.
     pub(crate) live_bytes: u64,
 }
 
@@ -71,33 +72,34 @@ impl State {
         }
     }
 
-    /// Returns the initial state of a cluster, in which an entry at index 1 seems to have added `members`. That
-    /// entry is in no log, so a member that joins later, without any entries, is always sent a snapshot.
+    /// Returns the initial state of a cluster, as if an entry at index 1 had added `members`. No
+    /// log contains that entry, so a member that joins later with an empty log is always sent a
+    /// snapshot.
     pub fn bootstrap(members: Vec<Member>) -> State {
         State { applied_index: Index(1), applied_term: Term(1), ..State::new(members) }
     }
 
-    /// Returns the members, ordered by id.
+    /// Returns the members, ordered by ID.
     pub fn members(&self) -> &[Member] {
         self.membership.members()
     }
 
-    /// Returns the members and the removed ids.
+    /// Returns the members and the removed IDs.
     pub fn membership(&self) -> &Arc<Membership> {
         &self.membership
     }
 
-    /// Returns the raised alarms, ordered by member.
+    /// Returns the active alarms, ordered by member.
     pub fn alarms(&self) -> &BTreeSet<(MemberId, AlarmKind)> {
         &self.alarms
     }
 
-    /// Returns users, roles, and whether authentication is on.
+    /// Returns the users, the roles, and whether authentication is enabled.
     pub fn auth(&self) -> &Arc<AuthState> {
         &self.auth
     }
 
-    /// Returns whether a member has reached its quota. Nothing can be added then.
+    /// Returns whether any member has reached its quota, in which case no data can be added.
     pub fn is_full(&self) -> bool {
         self.alarms.iter().any(|(_, kind)| *kind == AlarmKind::NoSpace)
     }
@@ -128,7 +130,7 @@ impl State {
         self.leases.get(&id)
     }
 
-    /// Returns all leases, ordered by id.
+    /// Returns all leases, ordered by ID.
     pub fn leases(&self) -> impl Iterator<Item = &Arc<LeaseRecord>> {
         self.leases.iter()
     }
@@ -140,7 +142,7 @@ impl State {
         attached.take_while(move |attached| attached.lease == lease).map(|attached| &attached.key)
     }
 
-    /// Returns the first key, from `from` on, that is attached to a v3 lease.
+    /// Returns the first key at or after `from` that is attached to a v3 lease.
     pub fn key_of_lease_from(&self, lease: LeaseId, from: &[u8]) -> Option<&Bytes> {
         let from = Attached { lease, key: Bytes::copy_from_slice(from) };
         let found = self.attached.range(Bound::Included(&from), Bound::Unbounded).next()?;
@@ -161,8 +163,8 @@ impl State {
         }
     }
 
-    /// Takes a key that is deleted or replaced off its lease. A v2 lease ends with its key, a v3 lease
-    /// continues to exist. Returns the lease that ended.
+    /// Detaches a deleted or replaced key from its lease. A v2 lease ends with its key, whereas a
+    /// v3 lease remains. Returns the lease that ended, if any.
     pub(crate) fn detach(&mut self, record: &KeyRecord) -> Option<LeaseId> {
         let lease = self.leases.get(&record.lease)?;
         if lease.is_v3() {
@@ -174,24 +176,25 @@ impl State {
         Some(record.lease)
     }
 
-    /// Returns the bytes of the keys and values of all current versions.
+    /// Returns the total size in bytes of the current keys and values.
     pub fn live_bytes(&self) -> u64 {
         self.live_bytes
     }
 
-    /// Returns the estimated bytes that only history uses.
+    /// Returns the estimated number of bytes used only by the history.
     pub fn history_bytes(&self) -> u64 {
         self.history_bytes
     }
 
-    /// Returns the number of revisions in history, including compacted ones that were not freed yet.
+    /// Returns the number of revisions in the history, including compacted ones that have not been
+    /// freed yet.
     pub fn history_len(&self) -> usize {
         self.history.len()
     }
 
     /// Returns the estimated size of the state in bytes, which is compared with the quota.
     pub fn size_bytes(&self) -> u64 {
-        /// Bytes of a record and its entries in trees, besides key and value.
+        /// Overhead in bytes of a record and its tree entries, excluding the key and value.
         const KEY_BYTES: u64 = 128;
         const LEASE_BYTES: u64 = 128;
         let records = KEY_BYTES * (self.keys.len() + self.dirs.len()) as u64
@@ -204,13 +207,13 @@ impl State {
         self.compacted.next()
     }
 
-    /// Returns the records of revision `from` and later, oldest first. Compacted revisions are left out.
+    /// Returns the records of revision `from` and later, oldest first. Omits compacted revisions.
     pub fn history_from(&self, from: Revision) -> impl Iterator<Item = &Arc<RevisionRecord>> {
         let from = from.max(self.oldest_revision());
         self.history.range(Bound::Included(&from), Bound::Unbounded)
     }
 
-    /// Returns all events in history, from revision `from` on, that match `pattern`, oldest first.
+    /// Returns the events at revision `from` or later that match `pattern`, oldest first.
     pub fn replay<'a>(
         &'a self,
         pattern: &'a WatchPattern,
@@ -230,8 +233,8 @@ impl State {
         self.compacted_record.as_ref()
     }
 
-    /// Frees up to `max` compacted revisions. Freeing them in small steps keeps the pauses short, regardless of
-    /// the size of a compaction.
+    /// Frees up to `max` compacted revisions. Freeing them incrementally keeps pauses short,
+    /// regardless of the size of the compaction.
     pub fn free_compacted(&mut self, max: usize) {
         let oldest = self.oldest_revision();
         for record in self.history.prune_below(&oldest, max) {
@@ -239,7 +242,7 @@ impl State {
         }
     }
 
-    /// Returns whether [`State::free_compacted`] has something to do.
+    /// Returns whether [`State::free_compacted`] has work to do.
     pub fn has_revisions_to_free(&self) -> bool {
         self.history.first().is_some_and(|record| record.revision < self.oldest_revision())
     }

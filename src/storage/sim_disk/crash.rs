@@ -1,28 +1,30 @@
-//! Decides which unsynced changes on the simulated disk survive when the process or the machine stops.
+//! Decides which unsynced changes on the simulated disk survive a process or machine crash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
 use super::{Node, SimDisk, State};
 
-/// The disk writes each sector of this many bytes completely or not at all.
+/// The sector size in bytes. Sector writes are atomic.
 const SECTOR: u64 = 512;
 
-/// A stop of the process or the machine, with the unsynced changes that survive it.
+/// A process or machine crash, and which unsynced changes survive it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Crash {
-    /// The process is killed. Everything written stays readable, and stays unsynced.
+    /// The process is killed. All written data remains readable but unsynced.
     Process,
     /// The power fails. No unsynced change survives.
     LoseAll,
     /// The power fails after all changes have reached the disk.
     KeepAll,
-    /// The power fails. Each change is lost, kept, or kept in some of its sectors, independent of the order.
+    /// The power fails. Each change is lost, kept, or kept in only some of its sectors, regardless
+    /// of write order.
     Random {
-        /// The seed of the choice.
+        /// The random seed.
         seed: u64,
     },
-    /// The power fails. Changes survive in order up to one of them, of which only the first bytes are kept.
+    /// The power fails. Changes survive in order up to a chosen one, of which only a prefix is
+    /// kept.
     Torn {
         /// The seed that chooses the change and the number of bytes.
         seed: u64,
@@ -35,7 +37,8 @@ pub enum Crash {
 }
 
 impl SimDisk {
-    /// Simulates the stop. All open files and locks become invalid, and the disk is ready for the next start.
+    /// Simulates the crash. All open files and locks become invalid, and the disk is ready for the
+    /// next startup.
     pub fn crash(&self, crash: Crash) {
         let mut state = self.state();
         state.crashes += 1;
@@ -195,7 +198,7 @@ impl FileChange {
     }
 }
 
-/// A xorshift64* generator: small, and the same on all platforms.
+/// A xorshift64* generator, which is small and produces the same output on all platforms.
 struct Random(u64);
 
 impl Random {

@@ -1,4 +1,4 @@
-//! The directory of snapshots: lists, opens and removes them, and finds the newest valid one.
+//! The snapshot directory: lists, opens and removes snapshots, and finds the newest valid one.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -8,21 +8,21 @@ use crate::storage::disk::{Disk, DiskError, DiskFile};
 
 const BROKEN_SUFFIX: &str = ".broken";
 
-/// A damaged snapshot.
+/// A corrupt snapshot.
 #[derive(Debug)]
 pub struct InvalidSnapshot {
     /// The snapshot's name.
     pub name: SnapshotName,
-    /// The damage.
+    /// The error that makes it invalid.
     pub error: SnapshotError,
 }
 
-/// The newest valid snapshot, and newer ones that are damaged.
+/// The newest valid snapshot, and any newer ones that are corrupt.
 #[derive(Debug, Default)]
 pub struct NewestSnapshot {
-    /// The newest snapshot that is valid from its first byte to its last. `None` if there is none.
+    /// The newest snapshot that passes full verification, if any.
     pub snapshot: Option<SnapshotMeta>,
-    /// Newer snapshots that are damaged. [`SnapshotDir::set_aside`] renames them.
+    /// Newer snapshots that are corrupt. [`SnapshotDir::set_aside`] renames them.
     pub invalid: Vec<InvalidSnapshot>,
 }
 
@@ -34,7 +34,7 @@ pub struct SnapshotDir {
 }
 
 impl SnapshotDir {
-    /// Returns the directory at `dir`, which must exist. Changes nothing.
+    /// Returns a handle to `dir`, which must exist. Does not modify the disk.
     pub fn new(disk: Arc<dyn Disk>, dir: &Path) -> SnapshotDir {
         SnapshotDir { disk, dir: dir.to_owned() }
     }
@@ -48,8 +48,9 @@ impl SnapshotDir {
         &self.disk
     }
 
-    /// Prepares the directory when the member starts: removes the files of interrupted writers, and makes the
-    /// existing names durable. An earlier process may have been killed between renaming and syncing.
+    /// Prepares the directory at startup: removes files left by interrupted writers, and makes the
+    /// existing names durable, because an earlier process may have been killed between a rename and
+    /// the sync.
     pub fn prepare(&self) -> Result<(), SnapshotError> {
         for name in self.disk.list(&self.dir)? {
             if name.ends_with(TEMPORARY_SUFFIX) {
@@ -68,8 +69,8 @@ impl SnapshotDir {
         Ok(names)
     }
 
-    /// Finds the newest valid snapshot, and changes nothing. A disk error is returned as an error and never
-    /// leads to an older snapshot.
+    /// Finds the newest valid snapshot without modifying the disk. A disk error is returned to the
+    /// caller and never causes a fallback to an older snapshot.
     pub fn newest_valid(&self) -> Result<NewestSnapshot, DiskError> {
         let mut newest = NewestSnapshot::default();
         for name in self.list()? {
@@ -95,13 +96,14 @@ impl SnapshotDir {
         self.disk.exists(&name.path(&self.dir))
     }
 
-    /// Opens a snapshot's file, to send its bytes unchanged. It stays readable if [`SnapshotDir::retain`]
-    /// removes it meanwhile.
+    /// Opens a snapshot file so that its raw bytes can be sent. The file remains readable even if
+    /// [`SnapshotDir::retain`] removes it.
     pub fn open_file(&self, name: SnapshotName) -> Result<Box<dyn DiskFile>, DiskError> {
         self.disk.open_read_only(&name.path(&self.dir))
     }
 
-    /// Renames a damaged snapshot, so that it is not loaded but can still be examined. Returns the new path.
+    /// Renames a corrupt snapshot so that it is not loaded but can still be inspected. Returns the
+    /// new path.
     pub fn set_aside(&self, name: SnapshotName) -> Result<PathBuf, DiskError> {
         let path = name.path(&self.dir);
         let new_path = self.dir.join(format!("{}{BROKEN_SUFFIX}", name.file_name()));
@@ -110,8 +112,8 @@ impl SnapshotDir {
         Ok(new_path)
     }
 
-    /// Removes the oldest snapshots until `keep` are left (at least one). Returns the oldest of these: the log
-    /// is needed only from there on.
+    /// Removes all but the newest `keep` snapshots, keeping at least one. Returns the oldest
+    /// remaining snapshot; the log before it is no longer needed.
     pub fn retain(&self, keep: usize) -> Result<Option<SnapshotName>, DiskError> {
         let mut names = self.list()?;
         let keep = keep.max(1);

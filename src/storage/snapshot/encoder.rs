@@ -1,4 +1,4 @@
-//! Encodes a snapshot frame by frame, without writing it anywhere.
+//! Encodes a snapshot frame by frame, without performing I/O.
 
 use super::SnapshotMeta;
 use super::footer::{self, SnapshotFooter};
@@ -78,12 +78,12 @@ impl SnapshotEncoder {
         self.buffer.clear();
     }
 
-    /// Returns the number of bytes that were written.
+    /// Returns the number of bytes written.
     pub fn offset(&self) -> u64 {
         self.offset
     }
 
-    /// Returns the number of bytes so far, including those not yet written.
+    /// Returns the number of bytes encoded so far, including those not yet written.
     pub fn len(&self) -> u64 {
         self.offset + self.buffer.len() as u64
     }

@@ -1,14 +1,14 @@
-//! Errors of reading and writing snapshot files.
+//! Snapshot file read and write errors.
 
 use std::path::PathBuf;
 
 use crate::storage::disk::DiskError;
 use crate::storage::frame::FrameError;
 
-/// Why a snapshot cannot be read or written.
+/// An error from reading or writing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The disk failed. The file may be intact.
+    /// A disk operation failed. The file may be intact.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// The file is not a complete snapshot.
@@ -18,15 +18,15 @@ pub enum SnapshotError {
         path: PathBuf,
         /// Offset at which the bad frame starts.
         offset: u64,
-        /// The damage.
+        /// The kind of corruption.
         kind: SnapshotDamage,
     },
 }
 
-/// How a snapshot file is damaged.
+/// How a snapshot file is corrupt.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotDamage {
-    /// A frame is incomplete or has a wrong checksum.
+    /// A frame is truncated or has a checksum mismatch.
     #[error("{0}")]
     Frame(#[from] FrameError),
     /// A frame is intact, but its kind or version is unknown or not expected at this position.
@@ -42,7 +42,7 @@ pub enum SnapshotDamage {
     Malformed {
         /// The frame's kind.
         kind: u8,
-        /// The error of the decoder.
+        /// The decoder's error.
         source: rmp_serde::decode::Error,
     },
     /// The lengths of a chunk's records do not add up to the chunk's length.
@@ -51,10 +51,10 @@ pub enum SnapshotDamage {
     /// The footer's totals do not match the chunks in the file.
     #[error("the footer does not match the chunks")]
     Footer,
-    /// Bytes follow the footer.
+    /// There are trailing bytes after the footer.
     #[error("{0} bytes follow the footer")]
     Trailing(u64),
-    /// The header does not match the file's name.
+    /// The header does not match the file name.
     #[error("the header does not match the file's name")]
     Name,
 }

@@ -1,4 +1,4 @@
-//! Frame kind 3 of a snapshot file: the footer, with totals that prove that the file is complete.
+//! Frame kind 3 of a snapshot file: the footer, whose totals verify that the file is complete.
 
 use crc32c::{crc32c, crc32c_append};
 use serde::{Deserialize, Serialize};

@@ -12,9 +12,9 @@ pub(super) const VERSION: u8 = 1;
 /// The voters and learners after the snapshot's last entry, as Raft's `ConfState`.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ConfState {
-    /// Members with a vote.
+    /// Voting members.
     pub voters: Vec<MemberId>,
-    /// Members without a vote.
+    /// Non-voting members.
     pub learners: Vec<MemberId>,
     /// In a joint configuration: the voters of the outgoing configuration.
     pub voters_outgoing: Vec<MemberId>,
@@ -27,9 +27,9 @@ pub struct ConfState {
 /// Describes the state in a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotMeta {
-    /// The cluster.
+    /// The cluster ID.
     pub cluster_id: ClusterId,
-    /// The member that made the snapshot.
+    /// The member that took the snapshot.
     pub member_id: MemberId,
     /// The term of the last entry in the snapshot.
     pub term: Term,
@@ -39,12 +39,12 @@ pub struct SnapshotMeta {
     pub conf_state: ConfState,
     /// The keyspace's revision after that entry.
     pub revision: Revision,
-    /// The version of the records' encoding.
+    /// The version of the record encoding.
     pub state_version: u32,
 }
 
 impl SnapshotMeta {
-    /// Returns the name of the snapshot's file.
+    /// Returns the snapshot's file name.
     pub fn name(&self) -> SnapshotName {
         SnapshotName { index: self.index, term: self.term }
     }
@@ -55,7 +55,7 @@ impl SnapshotMeta {
     }
 }
 
-/// Returns the salt of the header frame, which is known from the file's name.
+/// Returns the salt of the header frame, which is derived from the file name.
 pub(super) fn name_salt(name: SnapshotName) -> Salt {
     Salt::new(&[name.term.0, name.index.0])
 }

@@ -1,12 +1,13 @@
-//! Snapshot files: the records of a state, in chunks with checksums.
+//! Snapshot files, which store the records of a state in checksummed chunks.
 //!
 //! Guarantees:
-//! - A file gets a snapshot's name only after it is complete and durable.
-//! - A reader never returns a byte whose checksum is wrong.
-//! - No snapshot that may still be needed is removed.
+//! - A file is renamed to its final name only after it is complete and durable.
+//! - A reader never returns data that fails its checksum.
+//! - A snapshot that may still be needed is never removed.
 //!
-//! The records are opaque here; `mvcc::codec` encodes them. Apart from one field, the bytes do not depend on
-//! the member that wrote them, so a file can be sent to another member as it is.
+//! Records are opaque to this module; `mvcc::codec` encodes them. Except for one field, the
+//! contents do not depend on which member wrote them, so a file can be sent to another member
+//! unchanged.
 
 mod dir;
 mod encoder;

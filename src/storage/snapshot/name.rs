@@ -1,4 +1,4 @@
-//! The names of snapshot files.
+//! Snapshot file names.
 
 use std::path::{Path, PathBuf};
 
@@ -7,7 +7,7 @@ use crate::types::{Index, Term};
 const SUFFIX: &str = ".snap";
 pub(super) const TEMPORARY_SUFFIX: &str = ".snap.tmp";
 
-/// The name of a snapshot file. Names are ordered by age; a later snapshot is greater.
+/// The name of a snapshot file. Names sort from oldest to newest.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SnapshotName {
     /// The index of the last entry in the snapshot.
@@ -17,7 +17,7 @@ pub struct SnapshotName {
 }
 
 impl SnapshotName {
-    /// Parses a file name. `None` if it is not that of a snapshot.
+    /// Parses a file name. Returns `None` if it is not a snapshot name.
     pub fn parse(name: &str) -> Option<SnapshotName> {
         let (term, index) = name.strip_suffix(SUFFIX)?.split_once('-')?;
         let parsed = SnapshotName {
@@ -41,8 +41,8 @@ impl SnapshotName {
         dir.join(format!("{:016x}-{:016x}{TEMPORARY_SUFFIX}", self.term.0, self.index.0))
     }
 
-    /// Returns the temporary path of a received snapshot. It differs from a writer's, because a member may
-    /// receive a snapshot while it writes the same one.
+    /// Returns the temporary path of a received snapshot. It differs from the writer's temporary
+    /// path, because a member may receive a snapshot while it is writing the same one.
     pub(super) fn received_path(self, dir: &Path) -> PathBuf {
         dir.join(format!("{:016x}-{:016x}.received{TEMPORARY_SUFFIX}", self.term.0, self.index.0))
     }

@@ -9,7 +9,8 @@ use super::{SnapshotDamage, SnapshotError, SnapshotName};
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::frame::{self, FrameError, HEADER_LEN, Header, Salt};
 
-/// Frame kind 2 of a snapshot file: a chunk of records, each preceded by its length as 4 bytes little-endian.
+/// Frame kind 2 of a snapshot file: a chunk of records, each with a 4-byte little-endian length
+/// prefix.
 pub(super) const CHUNK_KIND: u8 = 2;
 
 /// Reads a snapshot file. Holds one chunk in memory.
@@ -21,7 +22,7 @@ pub struct SnapshotReader {
     salt: Salt,
     offset: u64,
     chunk: Vec<u8>,
-    /// The part of `chunk` that was not returned yet.
+    /// The part of `chunk` that has not been returned yet.
     unread: Range<usize>,
     totals: SnapshotFooter,
     done: bool,
@@ -31,7 +32,7 @@ pub struct SnapshotReader {
 pub(in crate::storage) struct Chunk {
     bytes: Vec<u8>,
     records: Range<usize>,
-    /// Bytes of the file up to the end of this chunk.
+    /// The file offset of the end of this chunk.
     pub(in crate::storage) done: u64,
 }
 
@@ -47,7 +48,7 @@ impl Chunk {
         })
     }
 
-    /// Returns the buffer, to be used for another chunk.
+    /// Returns the buffer so that it can be reused for another chunk.
     pub(in crate::storage) fn into_buffer(self) -> Vec<u8> {
         self.bytes
     }
@@ -65,7 +66,7 @@ impl SnapshotReader {
         SnapshotReader::open_as(disk, path, name)
     }
 
-    /// Opens the file `path`, which holds the snapshot `name`.
+    /// Opens the file at `path` as the snapshot `name`.
     pub(super) fn open_as(
         disk: &dyn Disk,
         path: &Path,
@@ -121,8 +122,8 @@ impl SnapshotReader {
         (self.offset, self.file_len)
     }
 
-    /// Returns the next record. `None` after the last one, when the footer was verified too; until then, the
-    /// state may be incomplete.
+    /// Returns the next record, or `None` after the last record once the footer has been verified.
+    /// Until then, the state may be incomplete.
     #[expect(clippy::should_implement_trait, reason = "returns a borrowed record, and can fail")]
     pub fn next(&mut self) -> Result<Option<&[u8]>, SnapshotError> {
         if self.unread.is_empty() && (self.done || !self.next_chunk()?) {
@@ -135,8 +136,8 @@ impl SnapshotReader {
         Ok(Some(&self.chunk[record]))
     }
 
-    /// Returns the next chunk as a whole, or the rest of a chunk of which some records were returned. `buffer`
-    /// is reused for a later chunk. `None` at the end, as for [`SnapshotReader::next`].
+    /// Returns the next whole chunk, or the remainder of a partially read one. `buffer` is reused
+    /// for a later chunk. Returns `None` at the end, like [`SnapshotReader::next`].
     pub(in crate::storage) fn chunk(
         &mut self,
         buffer: Vec<u8>,
@@ -190,7 +191,7 @@ impl SnapshotReader {
         }
     }
 
-    /// Reads the frame at the offset into `chunk`. `unread` is then its payload.
+    /// Reads the frame at the current offset into `chunk`, and sets `unread` to its payload.
     fn read_frame(&mut self) -> Result<(u8, u8), SnapshotError> {
         let at = self.offset;
         let left = self.file_len - at;

@@ -20,7 +20,7 @@ pub struct SnapshotReceiver {
 }
 
 impl SnapshotReceiver {
-    /// Starts to receive the snapshot `name` into a temporary file.
+    /// Starts receiving the snapshot `name` into a temporary file.
     pub fn create(
         dir: &SnapshotDir,
         name: SnapshotName,
@@ -38,33 +38,33 @@ impl SnapshotReceiver {
         })
     }
 
-    /// Returns the number of bytes received so far. An interrupted transfer continues from there.
+    /// Returns the number of bytes received so far. An interrupted transfer resumes at this offset.
     pub fn len(&self) -> u64 {
         self.len
     }
 
-    /// Returns whether nothing was received yet.
+    /// Returns whether nothing has been received yet.
     pub fn is_empty(&self) -> bool {
         self.len == 0
     }
 
-    /// Appends the next bytes of the file. They may end anywhere.
+    /// Appends the next bytes of the file. They do not have to end at a frame boundary.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.file.write_at(bytes, self.len)?;
         self.len += bytes.len() as u64;
         Ok(())
     }
 
-    /// Makes the received bytes durable and returns a reader, to verify and load them in one pass. The file is
-    /// known to be complete only after the reader has reached its end.
+    /// Makes the received bytes durable and returns a reader that verifies and loads them in one
+    /// pass. The file is known to be complete only after the reader reaches the end.
     pub fn reader(&mut self) -> Result<SnapshotReader, SnapshotError> {
         self.file.sync_data()?;
         SnapshotReader::open_as(&*self.disk, &self.temporary, self.name)
     }
 
-    /// Gives the file its final name, durably. Must be called only after the reader of
-    /// [`SnapshotReceiver::reader`] has reached the end and nothing was written since, because a file with a
-    /// snapshot's name must be complete.
+    /// Durably renames the file to its final name. Call this only after the reader returned by
+    /// [`SnapshotReceiver::reader`] has reached the end, with no writes since, because a file with
+    /// a snapshot name must be complete.
     pub fn commit(mut self) -> Result<(), SnapshotError> {
         let path = self.name.path(&self.dir);
         self.disk.rename(&self.temporary, &path)?;
@@ -76,7 +76,7 @@ impl SnapshotReceiver {
         Ok(())
     }
 
-    /// Verifies the whole file, then gives it its final name, durably.
+    /// Verifies the whole file, then durably renames it to its final name.
     pub fn finish(mut self) -> Result<SnapshotMeta, SnapshotError> {
         let (meta, _) = self.reader()?.verify_rest()?;
         self.commit()?;
@@ -87,7 +87,7 @@ impl SnapshotReceiver {
 impl Drop for SnapshotReceiver {
     fn drop(&mut self) {
         if !self.finished {
-            _ = self.disk.remove(&self.temporary); // the next start removes it otherwise
+            _ = self.disk.remove(&self.temporary); // otherwise removed at the next startup
         }
     }
 }

@@ -7,12 +7,12 @@ use super::encoder::SnapshotEncoder;
 use super::{SnapshotError, SnapshotMeta, SnapshotName};
 use crate::storage::disk::{Disk, DiskError, DiskFile};
 
-/// Syncs the file each time this many bytes were written. So neither the last sync nor the syncs of a WAL on
-/// the same disk wait for a whole snapshot.
+/// The number of bytes written between syncs. Syncing incrementally keeps the final sync, and the
+/// syncs of a WAL on the same disk, from waiting for a whole snapshot.
 const SYNC_BYTES: u64 = 512 << 10;
 
-/// Writes a snapshot file. Holds one chunk in memory, and can move to another thread between any two calls. Its
-/// temporary file is removed if this is dropped before [`SnapshotWriter::finish`].
+/// Writes a snapshot file. Holds one chunk in memory, and can move to another thread between any
+/// two calls. Its temporary file is removed if this is dropped before [`SnapshotWriter::finish`].
 pub struct SnapshotWriter {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
@@ -58,12 +58,13 @@ impl SnapshotWriter {
         self.encoder.len()
     }
 
-    /// Returns whether no record was pushed yet.
+    /// Returns whether no record has been pushed yet.
     pub fn is_empty(&self) -> bool {
         self.encoder.records() == 0
     }
 
-    /// Completes the file, gives it its final name, and makes it durable. Returns its size in bytes.
+    /// Completes the file, renames it to its final name, and makes it durable. Returns its size in
+    /// bytes.
     pub fn finish(mut self) -> Result<u64, SnapshotError> {
         self.encoder.end_chunk();
         self.write_chunk()?;
@@ -99,12 +100,12 @@ impl SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if !self.finished {
-            _ = self.disk.remove(&self.temporary); // the next start removes it otherwise
+            _ = self.disk.remove(&self.temporary); // otherwise removed at the next startup
         }
     }
 }
 
-/// Creates a file under a temporary name. Replaces a file that an interrupted attempt has left.
+/// Creates a file under a temporary name, replacing any file left by an interrupted attempt.
 pub(super) fn create_temporary(
     disk: &dyn Disk,
     path: &Path,

@@ -1,5 +1,6 @@
-//! Applies v3 commands to a state. A command makes at most one revision, or returns an error and changes
-//! nothing. Only the end of several leases makes several revisions.
+//! Applies v3 commands to a state. A command either creates at most one revision, or fails and
+//! changes nothing. The only exception is the expiry of several leases, which can create several
+//! revisions.
 
 use super::{
     V3Applied, V3ApplyOutcome, V3Error, V3Outcome, auth, lease, txn,
@@ -11,7 +12,7 @@ use crate::{
     types::{Revision, Term, UnixNanos},
 };
 
-/// Applies `command`, which was proposed at `time` and is in an entry of `term`.
+/// Applies `command`, which was proposed at `time`, from an entry of `term`.
 pub fn apply(
     state: &mut State,
     term: Term,
@@ -79,8 +80,8 @@ fn execute(
     Ok(outcome)
 }
 
-/// Checks that no alarm forbids the operation. On a full store, operations that free space or need none are
-/// still allowed.
+/// Checks that no alarm blocks the operation. A full store still allows operations that free space
+/// or need none.
 fn check_alarms(state: &State, op: &V3Op) -> Result<(), V3Error> {
     let alarms = state.alarms();
     if alarms.is_empty() {

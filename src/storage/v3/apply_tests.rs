@@ -20,7 +20,7 @@ fn lease_of(store: &TestStore, key: &str) -> i64 {
     store.state.key(key.as_bytes()).map_or(-1, |record| record.lease.0)
 }
 
-/// A put moves a key to the lease that it names, or to none.
+/// A put attaches the key to the lease that it specifies, or detaches it if there is none.
 #[test]
 fn a_key_is_attached_to_its_last_lease() {
     let mut store = TestStore::new();
@@ -47,7 +47,7 @@ fn a_key_is_attached_to_its_last_lease() {
     assert_eq!(keys_of_leases(&store), ["b", ""]);
 }
 
-/// A lease that ends deletes its keys in one revision. Without keys, it makes no revision.
+/// Revoking a lease deletes its keys in one revision. A lease without keys creates no revision.
 #[test]
 fn a_revoked_lease_deletes_its_keys() {
     let mut store = TestStore::new();
@@ -71,7 +71,7 @@ fn a_revoked_lease_deletes_its_keys() {
     assert!(store.state.attached.is_empty());
 }
 
-/// Each expired lease is removed in a revision of its own. An expiry from another term is ignored.
+/// Each expired lease is removed in a separate revision. An expiry from another term is ignored.
 #[test]
 fn leases_expire_in_the_given_order() {
     let mut store = TestStore::new();
@@ -95,7 +95,7 @@ fn leases_expire_in_the_given_order() {
     assert_eq!(store.read("a..", 0), "c=v");
 }
 
-/// A key is either on a v2 TTL or on a v3 lease, depending on the last write.
+/// A key has either a v2 TTL or a v3 lease, depending on the last write.
 #[test]
 fn the_last_write_decides_between_a_v2_ttl_and_a_v3_lease() {
     let mut store = TestStore::new();
@@ -166,7 +166,8 @@ fn compaction_accepts_only_later_existing_revisions() {
     }
 }
 
-/// Puts and deletions return the previous versions on request. Versions are counted from the last deletion on.
+/// Puts and deletions return the previous versions on request. The version counter restarts after a
+/// deletion.
 #[test]
 fn puts_and_deletions_return_previous_versions() {
     let mut store = TestStore::new();
@@ -206,7 +207,7 @@ fn puts_and_deletions_return_previous_versions() {
     assert_eq!((now.version, now.create_revision), (1, Revision(6)));
 }
 
-/// A full store refuses operations that need space. A corrupt one refuses all.
+/// A full store rejects operations that need space. A corrupt store rejects all operations.
 #[test]
 fn alarms_block_operations() {
     let mut store = TestStore::new();
@@ -271,7 +272,7 @@ fn the_corrupt_alarm_allows_logins_but_no_change_of_users() {
     }
 }
 
-/// Even if the client that waited has lost its permissions, or its user was deleted.
+/// This holds even if the waiting client has lost its permissions or its user was deleted.
 #[test]
 fn releasing_a_contender_needs_no_permission() {
     use crate::{command::PasswordHash, storage::mvcc::auth::ROOT};

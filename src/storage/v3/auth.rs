@@ -1,5 +1,5 @@
-//! The permissions that v3 operations need, and changes of users and roles. [`permits`] is checked when a
-//! request is accepted, and again when its entry is applied.
+//! Permission checks for v3 operations, and changes to users and roles. [`permits`] is called when
+//! a request is accepted, and again when its entry is applied.
 
 use std::sync::Arc;
 
@@ -15,8 +15,8 @@ use crate::{
     types::LeaseId,
 };
 
-/// Checks that the caller of a command may execute it. Commands that the member proposes by itself need no
-/// permission, and neither does a login, whose user is not authenticated yet.
+/// Checks that the caller of a command may execute it. Commands that the member proposes internally
+/// need no permission. Neither does a login, whose user is not authenticated yet.
 pub(super) fn authorize(state: &State, command: &V3Command) -> Result<(), V3Error> {
     let auth = state.auth();
     let needs_no_caller = matches!(
@@ -60,7 +60,7 @@ pub fn permits_read(rights: &EffectivePermissions, keys: &KeyRange) -> Result<()
     require(rights.may_read(keys))
 }
 
-/// Checks that `rights` allow everything that a transaction may do: both branches, and those of nested
+/// Checks that `rights` allow every operation in both branches of a transaction, including nested
 /// transactions.
 pub fn permits_txn(
     state: &State,
@@ -78,7 +78,8 @@ pub fn permits_txn(
     })
 }
 
-/// Checks that `rights` allow revoking a lease or attaching a key to it. Both can affect all keys of the lease.
+/// Checks that `rights` allow revoking a lease or attaching a key to it. Both can affect all keys
+/// of the lease.
 pub fn permits_lease(
     state: &State,
     rights: &EffectivePermissions,
@@ -113,8 +114,8 @@ fn require(allowed: bool) -> Result<(), V3Error> {
 
 /// Changes users and roles.
 pub(super) fn change(auth: &mut Arc<AuthState>, change: &AuthChange) -> Result<V3Outcome, V3Error> {
-    // Each member has its own table of tokens. This only decides, equally on all members, whether the login is
-    // valid.
+    // Each member keeps its own token table. This only validates the login, with the same result on
+    // every member.
     if let AuthChange::Login { user, auth_revision, .. } = change {
         return match auth.permissions_of(user, *auth_revision) {
             _ if !auth.enabled() => Err(V3Error::Auth(AuthError::NotEnabled)),

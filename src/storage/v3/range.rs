@@ -45,7 +45,8 @@ pub fn range(state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
     }
     let limit = limit_of(query);
     let matches_filters = |record: &&KeyRecord| passes(query, record);
-    // In key order, the first `limit` keys are the result. One more shows whether there are others.
+    // In key order, the first `limit` keys are the result. Read one extra to detect whether there
+    // are more.
     let walk_limit = limit.saturating_add(1);
     let is_descending =
         query.sort_order == SortOrder::Descend && query.sort_target == SortTarget::Key;

@@ -43,7 +43,7 @@ pub enum OpOutcome {
     Txn(TxnOutcome),
 }
 
-/// Returns whether a transaction may change something: one of its branches has a put or a deletion.
+/// Returns whether a transaction may write, that is, whether any branch has a put or a deletion.
 pub fn writes(txn: &V3Txn) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         V3RequestOp::Range(_) => false,

@@ -42,7 +42,7 @@ impl<'a> V3WriteTxn<'a> {
         self.state
     }
 
-    /// Returns the revision after the changes so far: a new one if there is a change.
+    /// Returns the revision after the changes so far, which is a new one if anything has changed.
     pub(super) fn revision(&self) -> Revision {
         if self.changes.is_empty() { self.state.revision } else { self.state.revision.next() }
     }
@@ -65,7 +65,7 @@ impl<'a> V3WriteTxn<'a> {
             self.detach(before.as_ref());
             if let Some(lease) = self.state.lease(put.lease) {
                 head.expires = v2_expiry(lease, self.time);
-                // A copy, so that it does not keep the whole request in memory.
+                // Copy the key so that it does not keep the whole request in memory.
                 let key = Bytes::copy_from_slice(&put.key);
                 self.state.attached.insert(Attached { lease: put.lease, key });
             }
@@ -109,12 +109,12 @@ impl<'a> V3WriteTxn<'a> {
         self.leases.extend(ended.map(LeaseChange::Revoked));
     }
 
-    /// Makes a revision of all changes since the last one.
+    /// Commits the pending changes as one revision.
     pub(super) fn commit(&mut self) {
         self.commit_as(Action::of(&self.changes));
     }
 
-    /// Makes a revision of all changes since the last one, with this action.
+    /// Commits the pending changes as one revision with this action.
     pub(super) fn commit_as(&mut self, action: Action) {
         if self.changes.is_empty() {
             return;
@@ -133,7 +133,7 @@ impl<'a> V3WriteTxn<'a> {
     }
 }
 
-/// Checks that a put can be executed. If it has two errors, returns the same one as etcd.
+/// Checks that a put can be executed. If several errors apply, returns the same one as etcd.
 pub(super) fn check_put(state: &State, put: &V3Put) -> Result<(), V3Error> {
     let lease = if put.ignore_lease { LeaseId(0) } else { put.lease };
     if lease.0 != 0 && !state.lease(lease).is_some_and(|lease| lease.is_v3()) {

@@ -1,4 +1,4 @@
-//! Record kind 5: the start of a batch. A batch counts only if it is complete.
+//! Record kind 5: the start of a batch. Incomplete batches are discarded on replay.
 
 use serde::{Deserialize, Serialize};
 
@@ -8,8 +8,8 @@ use crate::storage::frame::{self, HEADER_LEN, Salt};
 /// The first record of each batch.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct BatchStart {
-    /// The segment was durable up to this offset when the batch was written. A bad frame below it is therefore
-    /// damage, never the torn end of a crash.
+    /// The offset up to which the segment was durable when the batch was written. A bad frame
+    /// before this offset is therefore corruption, never a torn tail.
     pub(super) synced: u64,
     /// Length in bytes of the frames that follow in this batch.
     pub(super) len: u64,
@@ -19,14 +19,15 @@ impl RecordKind for BatchStart {
     const KIND: u8 = 5;
 }
 
-/// Length of the payload: an array of two integers, each written with all 64 bits.
+/// Payload length: an array of two fixed-width 64-bit integers.
 const PAYLOAD_LEN: usize = 1 + 9 + 9;
 
 impl BatchStart {
-    /// Length of the frame, which is the same for all values.
+    /// Frame length, which does not depend on the field values.
     pub(super) const FRAME_LEN: usize = PAYLOAD_LEN + HEADER_LEN;
 
-    /// Writes the frame over the first bytes of `out`. `base` is the position of `out` in the segment.
+    /// Overwrites the first bytes of `out` with the frame. `base` is the position of `out` in the
+    /// segment.
     pub(super) fn encode_first(self, out: &mut [u8], salt: Salt, base: u64) {
         let mut bytes = Vec::with_capacity(BatchStart::FRAME_LEN);
         let start = frame::begin(&mut bytes);

@@ -9,16 +9,16 @@ use crate::{
     types::{Index, Term},
 };
 
-/// The meaning of an entry's data.
+/// The type of an entry, which determines how its data is interpreted.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(try_from = "u8", into = "u8")]
 pub enum EntryType {
-    /// A command. Empty if a new leader has added the entry.
+    /// A command, or the empty entry that a new leader appends.
     #[default]
     Normal,
-    /// A change of one member.
+    /// A configuration change that affects one member.
     ConfChange,
-    /// A change of several members at once.
+    /// A configuration change that affects several members atomically.
     ConfChangeV2,
 }
 
@@ -29,17 +29,18 @@ pub struct Entry {
     pub term: Term,
     /// The position in the log. The first entry has index 1.
     pub index: Index,
-    /// The meaning of the data.
+    /// How `data` is interpreted.
     pub entry_type: EntryType,
-    /// The encoded proposal, or Raft's form of a configuration change.
+    /// The encoded proposal, or Raft's encoding of a configuration change.
     pub data: Bytes,
     /// The encoded proposal of a configuration change.
     pub context: Bytes,
 }
 
 impl Entry {
-    /// Decodes an entry without serde. Its data and context share memory with `payload`. `None` if the payload
-    /// is not encoded as this program writes it; the caller then uses serde.
+    /// Decodes an entry without serde. Its data and context share memory with `payload`. Returns
+    /// `None` unless the payload uses the exact encoding that Callboard writes; the caller then
+    /// falls back to serde.
     pub(super) fn decode_fast(payload: &Bytes) -> Option<Entry> {
         let mut reader = FastMsgpackReader::new(payload);
         reader.literal(&[0x95])?;
@@ -53,8 +54,9 @@ impl Entry {
         reader.is_at_end().then_some(entry)
     }
 
-    /// Returns the encoded proposal; empty if the entry has none. It is the data of a normal entry, and the
-    /// context of a configuration change, whose data belongs to the `raft` crate.
+    /// Returns the encoded proposal, which is empty if the entry has none. A normal entry stores it
+    /// in `data`. A configuration change stores it in `context`, because the `raft` crate uses
+    /// `data`.
     pub fn proposal(&self) -> &Bytes {
         match self.entry_type {
             EntryType::Normal => &self.data,

@@ -1,4 +1,4 @@
-//! Record kind 3: Raft's durable state apart from the log entries.
+//! Record kind 3: Raft's persistent state other than the log entries.
 
 use serde::{Deserialize, Serialize};
 
@@ -10,7 +10,7 @@ use crate::types::{Index, MemberId, Term};
 pub struct HardState {
     /// The latest term seen.
     pub term: Term,
-    /// The member that got this member's vote in `term`; 0 for none.
+    /// The candidate that this member voted for in `term`, or 0 for none.
     pub vote: MemberId,
     /// The highest index that is known to be committed.
     pub commit: Index,

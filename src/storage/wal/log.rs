@@ -1,4 +1,4 @@
-//! The log as Raft needs it after a restart: the entries after a snapshot, and the hard state.
+//! The log that Raft needs after a restart: the entries after a snapshot, and the hard state.
 
 use super::{Entry, HardState, Record};
 use crate::types::{Index, Term};
@@ -14,17 +14,18 @@ pub struct RecoveredLog {
     pub entries: Vec<Entry>,
     /// The hard state. Its commit index and term are at least those of the snapshot.
     pub hard_state: HardState,
-    /// The term of the log's own entry at `from`, if it has one.
+    /// The term of the log entry at `from`, if the log contains it.
     term_at_from: Option<Term>,
 }
 
 impl RecoveredLog {
-    /// Returns an empty log that continues a snapshot.
+    /// Returns an empty log that follows a snapshot.
     pub(super) fn new(from: Index, from_term: Term, hard_state: HardState) -> RecoveredLog {
         RecoveredLog { from, from_term, entries: Vec::new(), hard_state, term_at_from: None }
     }
 
-    /// Adds the next record of the replay, which has already checked that the entries leave no gap.
+    /// Adds the next replayed record. The replay has already checked that the entries are
+    /// contiguous.
     pub(super) fn apply(&mut self, record: Record) {
         match record {
             Record::Entry(entry) => {
@@ -47,8 +48,8 @@ impl RecoveredLog {
         }
     }
 
-    /// Discards the log if it contradicts the snapshot. This happens after a crash between the installation of
-    /// a snapshot and the writing of its mark: the log is then the one that the snapshot has replaced.
+    /// Discards the log if it conflicts with the snapshot. This happens after a crash between
+    /// installing a snapshot and writing its mark, which leaves the superseded log on disk.
     pub(super) fn reconcile_with_snapshot(&mut self) {
         if self.term_at_from.take().is_some_and(|term| term != self.from_term) {
             self.entries.clear();
@@ -57,8 +58,8 @@ impl RecoveredLog {
     }
 }
 
-/// Raises a hard state to the index and term of a snapshot. A vote in a term that was never written to the log
-/// was never sent, so it is reset.
+/// Advances a hard state to the index and term of a snapshot. The vote is reset, because no vote
+/// can have been sent in a term that was never written to the log.
 pub(super) fn raise_hard_state(hard_state: &mut HardState, from: Index, from_term: Term) {
     hard_state.commit = hard_state.commit.max(from);
     if hard_state.term < from_term {

@@ -1,4 +1,5 @@
-//! Record kind 1: the header of a segment, with the state of the log when the segment was created.
+//! Record kind 1: the segment header, which records the state of the log when the segment was
+//! created.
 
 use serde::{Deserialize, Serialize};
 
@@ -7,12 +8,12 @@ use super::record_kind::RecordKind;
 use crate::storage::frame::Salt;
 use crate::types::{ClusterId, Index, MemberId};
 
-/// The cluster and member to which a WAL belongs. The same in all of its segments.
+/// The cluster and member that a WAL belongs to. Identical in all of its segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalMeta {
-    /// The cluster's id.
+    /// The cluster ID.
     pub cluster_id: ClusterId,
-    /// The member's id.
+    /// The member ID.
     pub member_id: MemberId,
     /// The voters before the first entry of the log.
     pub voters: Vec<MemberId>,
@@ -24,14 +25,14 @@ pub struct WalMeta {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct Metadata {
     pub(super) meta: WalMeta,
-    /// The segment's number, from 0.
+    /// The segment's zero-based sequence number.
     pub(super) sequence: u64,
     /// The index after the last entry of the log when the segment was created.
     pub(super) first_index: Index,
     /// The hard state when the segment was created.
     pub(super) hard_state: HardState,
-    /// Offset at which the previous segment ends. Everything before it was synced before this segment was
-    /// created.
+    /// The end offset of the previous segment. Everything before it was synced before this segment
+    /// was created.
     pub(super) previous_end: u64,
 }
 
@@ -39,7 +40,7 @@ impl RecordKind for Metadata {
     const KIND: u8 = 1;
 }
 
-/// Returns the salt of a segment's first frame, which is known from the file's name.
+/// Returns the salt of a segment's first frame, which is derived from the file name.
 pub(super) fn name_salt(sequence: u64, first_index: Index) -> Salt {
     Salt::new(&[sequence, first_index.0])
 }

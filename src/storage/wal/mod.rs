@@ -1,15 +1,16 @@
 //! The write-ahead log: entries, hard states and snapshot marks in preallocated segments.
 //!
 //! Guarantees:
-//! - After a crash, each batch is either complete or absent, and batches keep their order.
-//! - Data that [`Wal::sync`] has made durable survives every crash. If it is lost anyway, the member refuses to
-//!   start.
-//! - A torn end is distinguished from damage: a torn end is cut off and reported, damage prevents the start.
-//! - After a failed write or sync, the log refuses all further operations.
+//! - Batches are atomic and ordered: after a crash, each is either complete or absent.
+//! - Data that [`Wal::sync`] has made durable survives any crash. If it is lost nevertheless, the
+//!   member fails to start.
+//! - A torn tail is distinguished from corruption. A torn tail is truncated and reported, whereas
+//!   corruption prevents startup.
+//! - After a failed write or sync, the log rejects all further operations.
 //!
-//! [`Wal`] (`writer.rs`) appends, [`WalReplay`] (`reader.rs`) reads and recovers, [`RecoveredLog`] (`log.rs`)
-//! collects the entries and the hard state for a start. Each kind of record is encoded in a file of its own.
-//! The `raft` crate is not used here.
+//! [`Wal`] (`writer.rs`) appends, [`WalReplay`] (`reader.rs`) reads and recovers, and
+//! [`RecoveredLog`] (`log.rs`) collects the entries and the hard state at startup. Each record kind
+//! is encoded in a separate source file. This module does not use the `raft` crate.
 
 mod batch_start;
 mod entry;
@@ -41,13 +42,13 @@ pub use snapshot_mark::SnapshotMark;
 pub use stats::WalStats;
 pub use writer::{Wal, WalBatch};
 
-/// Settings for writing a WAL.
+/// Options for writing a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct WalOptions {
     /// Preallocated size of a segment in bytes. A larger batch gets a larger segment.
     pub segment_bytes: u64,
-    /// Makes [`Wal::sync`] wait for the disk. If false, a crash of the machine loses acknowledged writes
-    /// (etcd's `--unsafe-no-fsync`).
+    /// Whether [`Wal::sync`] waits for the disk. If false, a machine crash loses acknowledged
+    /// writes (etcd's `--unsafe-no-fsync`).
     pub fsync: bool,
 }
 

@@ -9,7 +9,8 @@ use super::{Entry, Record, WalError};
 use crate::storage::disk::Disk;
 use crate::types::{Index, Term};
 
-/// Consecutive entries of one term. The term tells them from overwritten ones with the same index.
+/// Consecutive entries of one term. The term distinguishes them from overwritten entries with the
+/// same indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRange {
     /// The index of the first entry.
@@ -20,10 +21,10 @@ pub struct EntryRange {
     pub term: Term,
 }
 
-/// Where a read ended, so that the next one need not scan the segment from its start.
+/// Where a read ended, so that the next read does not have to rescan the segment.
 #[derive(Clone, Copy, Debug)]
 struct Position {
-    /// The entry after the last that was read.
+    /// The index after the last entry read.
     next: Index,
     sequence: u64,
     /// The offset of the last batch that was read.
@@ -44,8 +45,8 @@ impl WalReader {
         WalReader { disk, dir, position: None }
     }
 
-    /// Returns the first entries of `range`, which must be durable: about `bytes_max` of them, and
-    /// at least one. Blocks.
+    /// Returns the first entries of `range`: about `bytes_max` bytes, and at least one entry. The
+    /// range must be durable. Blocks.
     pub fn read(&mut self, range: EntryRange, bytes_max: usize) -> Result<Vec<Entry>, WalError> {
         let mut names = segment::list(&*self.disk, &self.dir)?;
         let resumed = self.position.take().filter(|position| position.next == range.first);

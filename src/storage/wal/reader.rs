@@ -1,8 +1,8 @@
-//! Reads a WAL from a snapshot on, and prepares it for appending.
+//! Replays a WAL starting at a snapshot, and prepares it for appending.
 //!
-//! Reading changes nothing on disk; `check-data-dir` uses it too. [`WalReplay::finish`] makes the log durable
-//! (some of it may have come from the page cache, if the last process was killed before its sync), clears a
-//! torn end, and returns a [`Wal`] for appending.
+//! Reading does not modify the disk, and `check-data-dir` uses it too. [`WalReplay::finish`] makes
+//! the log durable (part of it may have been read from the page cache if the previous process was
+//! killed before it synced), clears any torn tail, and returns a [`Wal`] for appending.
 
 use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
@@ -25,20 +25,20 @@ use crate::types::{Index, Term};
 /// The progress of a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplayProgress {
-    /// Bytes of the segments that have been read.
+    /// Segment bytes read so far.
     pub bytes_done: u64,
-    /// Bytes of all segments to read, including preallocated space.
+    /// Total size in bytes of the segments to read, including preallocated space.
     pub bytes_total: u64,
 }
 
-/// The incomplete end of a log, after a crash during a write. It was never acknowledged.
+/// The incomplete tail of a log, left by a crash during a write. It was never acknowledged.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TornTail {
-    /// The last segment's file.
+    /// The last segment file.
     pub path: PathBuf,
-    /// Position in the file at which the incomplete batch starts.
+    /// The file position at which the incomplete batch starts.
     pub offset: u64,
-    /// Bytes from there to the end of the last written sector.
+    /// Bytes from that position to the end of the last written sector.
     pub len: u64,
     /// The error of the first bad frame.
     pub error: FrameError,
@@ -47,7 +47,7 @@ pub struct TornTail {
 /// The results of a replay.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct RecoveryReport {
-    /// The torn end, if there is one. [`WalReplay::finish`] clears it.
+    /// The torn tail, if any. [`WalReplay::finish`] clears it.
     pub torn: Option<TornTail>,
     /// The index of the last entry, or of the snapshot if the log ends before it.
     pub last_index: Index,
@@ -71,16 +71,16 @@ pub struct WalReplay {
     reader: SegmentReader,
     done: bool,
     queue: VecDeque<Record>,
-    /// Index and term of the snapshot from which on the log is read.
+    /// Index and term of the snapshot at which the replay starts.
     from: Index,
     from_term: Term,
-    /// The term of the log's own entry at `from`, if it has one.
+    /// The term of the log entry at `from`, if the log contains it.
     term_at_from: Option<Term>,
     /// The index of the newest installed snapshot, at least `from`.
     base: Index,
-    /// Offset up to which the present segment is known to be durable.
+    /// Offset up to which the current segment is known to be durable.
     synced: u64,
-    /// End of the written bytes after a torn end; 0 if there is none.
+    /// End of the written bytes of a torn tail, or 0 if there is none.
     written_end: u64,
     marks: ByteMarks,
     bytes_before: u64,
@@ -88,8 +88,8 @@ pub struct WalReplay {
 }
 
 impl WalReplay {
-    /// Opens the WAL in `dir` to read the entries after a snapshot. `from` and `from_term` are those of its
-    /// last entry; 0 reads from the beginning.
+    /// Opens the WAL in `dir` to read the entries after a snapshot. `from` and `from_term` identify
+    /// the snapshot's last entry; 0 reads from the beginning.
     pub fn open(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -99,12 +99,12 @@ impl WalReplay {
     ) -> Result<WalReplay, WalError> {
         let mut names = segment::list(&*disk, dir)?;
         let Some(first) = names.first() else { return Err(WalError::Empty(dir.to_owned())) };
-        // Segments before a gap are not needed: a power failure can undo the removal of a segment, but not that
-        // of the ones after it.
+        // Segments before a gap are obsolete. A gap appears when a power failure undoes the removal
+        // of one segment but not of later ones.
         let gap = names.windows(2).rposition(|pair| pair[1].sequence != pair[0].sequence + 1);
         let after_gap = gap.map_or(0, |before| before + 1);
-        // Start with the segment that holds the entry at `from`, if there is one: it shows whether log and
-        // snapshot agree.
+        // Start with the segment that contains the entry at `from`, if any. That entry shows
+        // whether the log and the snapshot agree.
         let consecutive = &names[after_gap..];
         let start = (consecutive.iter().rposition(|name| name.first_index <= from))
             .or_else(|| consecutive.iter().rposition(|name| name.first_index == from.next()));
@@ -164,7 +164,7 @@ impl WalReplay {
         })
     }
 
-    /// Opens the WAL in `dir` to read all entries that it still has.
+    /// Opens the WAL in `dir` to read all retained entries.
     pub fn open_all(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -194,8 +194,9 @@ impl WalReplay {
         &self.report
     }
 
-    /// Returns the next record, or `None` at the end. Entries up to the snapshot are returned too, because each
-    /// of them removes all entries after it. [`WalReplay::read_to_end`] takes care of this.
+    /// Returns the next record, or `None` at the end. Entries covered by the snapshot are also
+    /// returned, because each of them truncates the log after it. [`WalReplay::read_to_end`]
+    /// handles this.
     #[expect(
         clippy::should_implement_trait,
         reason = "it can fail, and `finish` is called after it"
@@ -212,7 +213,8 @@ impl WalReplay {
         }
     }
 
-    /// Returns several hundred records at once, or all that are left. Empty at the end.
+    /// Returns the next several hundred records, or all remaining ones. Empty at the end of the
+    /// log.
     pub(in crate::storage) fn next_records(&mut self) -> Result<VecDeque<Record>, WalError> {
         const RECORDS_MIN: usize = 512;
         while !self.done && self.queue.len() < RECORDS_MIN {
@@ -221,7 +223,7 @@ impl WalReplay {
         Ok(std::mem::take(&mut self.queue))
     }
 
-    /// Reads all remaining records into a [`RecoveredLog`]. Calls `on_progress` after each.
+    /// Reads all remaining records into a [`RecoveredLog`], calling `on_progress` after each one.
     pub fn read_to_end(
         &mut self,
         mut on_progress: impl FnMut(ReplayProgress),
@@ -277,7 +279,7 @@ impl WalReplay {
         }
     }
 
-    /// Continues with the next segment, after `limit`, the end of the present one.
+    /// Advances to the next segment. `limit` is the end of the current one.
     fn next_segment(&mut self, limit: u64) -> Result<(), WalError> {
         let path = self.reader.path.clone();
         if self.reader.offset != limit {
@@ -288,8 +290,8 @@ impl WalReplay {
             item => matches!(item, Ok(ScanItem::SegmentEnd { .. })),
         };
         let next = &self.segments[self.current + 1];
-        // Only the second newest segment may lack this record: a crash may have come between the creation of
-        // the newest segment and the writing of the record.
+        // Only the second-newest segment may lack this record, because a crash can occur between
+        // creating the newest segment and writing the record.
         if !has_end_record && self.current + 2 < self.segments.len() {
             let kind = DamageKind::Frame(FrameError::End);
             return Err(WalError::damaged(&path, limit, kind));
@@ -306,7 +308,7 @@ impl WalReplay {
         Ok(())
     }
 
-    /// Checks that a batch's entries leave no gap, and queues its records.
+    /// Checks that a batch's entries are contiguous, and queues its records.
     fn handle_batch(&mut self, len: u64, records: Vec<Record>) -> Result<(), DamageKind> {
         let mut first = None;
         for record in &records {
@@ -340,13 +342,14 @@ impl WalReplay {
         Ok(())
     }
 
-    /// Returns the index up to which an installed snapshot has replaced all entries. None of them can follow in
-    /// the log.
+    /// Returns the index up to which an installed snapshot has superseded all entries. None of them
+    /// can appear later in the log.
     fn replaced_up_to(&self) -> Index {
         if self.base > self.from { self.base } else { Index(0) }
     }
 
-    /// Checks, after the last record, that the snapshot was given on which the log is based.
+    /// Checks that the replay started from the snapshot that the log is based on. Called after the
+    /// last record.
     pub(in crate::storage) fn check_installed_snapshot(&self) -> Result<(), WalError> {
         if self.base > self.from {
             let (dir, index) = (self.dir.clone(), self.base);
@@ -363,8 +366,9 @@ impl WalReplay {
         let path = segment.name.path(&self.dir);
         let mut file = SectorFile::new(self.disk.open(&path)?, segment.name.sequence);
 
-        // Some of this may never have reached the disk: the last process was killed before its sync, or the
-        // sync failed and the kernel then treated the pages as clean. Writing it again makes the pages dirty.
+        // Some of this data may never have reached the disk: either the previous process was killed
+        // before it synced, or the sync failed and the kernel marked the pages clean. Rewriting the
+        // data marks them dirty again.
         let end = self.reader.offset;
         let mut at = sectors::sector_start(self.synced);
         while at < end {
@@ -375,8 +379,8 @@ impl WalReplay {
         // The torn bytes must never be read as part of a later batch.
         file.clear(end, self.written_end)?;
         file.sync_data()?;
-        // Reading has filled the page cache beyond the end of the log. Each write that bypasses the cache would
-        // first have to look there.
+        // The replay has filled the page cache beyond the end of the log. Every direct write would
+        // have to check those pages first.
         file.file().forget_reads();
         segment::remove_leftovers(&*self.disk, &self.dir)?;
         self.disk.sync_dir(&self.dir)?;
@@ -419,9 +423,10 @@ impl WalReplay {
         Ok((wal, self.report))
     }
 
-    /// Writes the end record of the second newest segment, even if it has one. A process that was killed before
-    /// its sync may have left a record that can be read but is lost with the next power failure. There may then
-    /// be another segment, and the missing record would count as damage.
+    /// Writes the end record of the second-newest segment, even if it already has one. A process
+    /// that was killed before it synced may have left a record that is readable but would be lost
+    /// in the next power failure. If another segment exists by then, the missing record would be
+    /// treated as corruption.
     fn write_segment_end(&self) -> Result<(), WalError> {
         let last = &self.segments[self.segments.len() - 1];
         let read = self.segments.iter().map(|segment| segment.name);

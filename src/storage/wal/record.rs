@@ -1,28 +1,28 @@
-//! The common part of all WAL records: a kind, a version, and a MessagePack payload in a frame.
+//! The format shared by all WAL records: a frame with a kind, a version and a MessagePack payload.
 //!
-//! A kind's number and the encoding of a version never change after their release. A changed encoding gets a
-//! new version, and the old one stays readable.
+//! Once released, a kind number and the encoding of a version never change. A new encoding gets a
+//! new version, and the old one remains readable.
 
 use bytes::Bytes;
 
 use super::{Entry, HardState, SnapshotMark, record_kind::RecordKind};
 use crate::storage::frame::{self, Salt};
 
-/// A record that a replay returns, in the order of writing.
+/// A replayed record. Records are returned in the order they were written.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Record {
-    /// An entry. Replaces an earlier entry with the same index, and removes all after that.
+    /// An entry. Replaces any earlier entry with the same index and truncates the log after it.
     Entry(Entry),
     /// The new hard state.
     HardState(HardState),
-    /// A snapshot was made or installed.
+    /// A snapshot was taken or installed.
     SnapshotMark(SnapshotMark),
 }
 
-/// Why a frame's payload is not a valid record.
+/// The reason that a frame's payload is not a valid record.
 #[derive(Debug, thiserror::Error)]
 pub enum RecordError {
-    /// This program does not know the kind, or this version of it.
+    /// This binary does not support the kind, or this version of it.
     #[error("record kind {kind} version {version} is unknown: a newer version wrote it")]
     Unknown {
         /// The frame's kind.
@@ -35,7 +35,7 @@ pub enum RecordError {
     Malformed {
         /// The frame's kind.
         kind: u8,
-        /// The error of the decoder.
+        /// The decoder's error.
         source: rmp_serde::decode::Error,
     },
     /// The kind is not allowed at this position.
@@ -68,7 +68,8 @@ pub(super) fn decode<R: RecordKind>(
     rmp_serde::from_slice(payload).map_err(|source| RecordError::Malformed { kind, source })
 }
 
-/// Decodes a record that is part of a batch. Entries share memory with `window`, which contains the payload.
+/// Decodes a record that is part of a batch. Entries share memory with `window`, which contains the
+/// payload.
 pub(super) fn decode_in_batch(
     kind: u8,
     version: u8,

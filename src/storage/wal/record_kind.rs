@@ -2,10 +2,10 @@
 
 use serde::{Serialize, de::DeserializeOwned};
 
-/// A type that is the payload of one kind of record.
+/// The payload type of one record kind.
 pub(super) trait RecordKind: Serialize + DeserializeOwned {
-    /// The kind's number in the frame. Never reused for another kind.
+    /// The kind number stored in the frame. Never reused for another kind.
     const KIND: u8;
-    /// The version that this program writes.
+    /// The version that this binary writes.
     const VERSION: u8 = 1;
 }

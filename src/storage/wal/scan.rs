@@ -1,11 +1,12 @@
-//! Reads the frames of one segment, and distinguishes a torn end from damage.
+//! Reads the frames of one segment, and distinguishes a torn tail from corruption.
 //!
-//! A frame with a wrong checksum in the last segment is judged by the first rule that applies:
-//! 1. It is damaged if a later batch records that the segment was synced beyond this frame.
-//! 2. It is torn if one of its sectors was never written (see `sectors.rs`), or if the file ends within it.
-//! 3. It is damaged.
+//! A frame with a checksum mismatch in the last segment is classified by the first matching rule:
+//! 1. It is corrupt if a later batch records that the segment was synced beyond this frame.
+//! 2. It is torn if one of its sectors was never written (see `sectors.rs`), or if the file ends
+//!    inside it.
+//! 3. Otherwise it is corrupt.
 //!
-//! All offsets count bytes of the log, without the stamps of the sectors.
+//! All offsets count log bytes and exclude the sector stamps.
 
 use std::path::PathBuf;
 
@@ -20,7 +21,7 @@ use super::{DamageKind, WalError};
 use crate::storage::disk::{DiskError, DiskFile};
 use crate::storage::frame::{self, Frame, FrameError, HEADER_LEN, Header, Salt};
 
-/// The most bytes of the log that are read at once: 1 MiB of the file.
+/// The maximum number of log bytes per read, equal to 1 MiB of the file.
 pub(super) const CHUNK: usize = 2048 * SECTOR_DATA as usize;
 
 /// Reads one segment from start to end.
@@ -29,34 +30,35 @@ pub(super) struct SegmentReader {
     pub(super) path: PathBuf,
     sequence: u64,
     pub(super) salt: Salt,
-    /// Bytes of the log for which the file has space.
+    /// The file's capacity in log bytes.
     pub(super) len: u64,
     /// Offset of the next frame.
     pub(super) offset: u64,
-    /// The bytes that were read last. Entries share this memory and keep it alive.
+    /// The most recently read bytes. Entries share this memory and keep it alive.
     window: Bytes,
     window_at: u64,
     /// For each sector of the window, whether it was written.
     written: Vec<bool>,
-    /// Earlier windows. Their memory is reused when no entry needs it any more.
+    /// Previous windows. Their memory is reused once no entry references it.
     used: Vec<Bytes>,
 }
 
 /// The item at the reader's offset.
 pub(super) enum ScanItem {
-    /// A complete batch. The offset is now that of the next item.
+    /// A complete batch. The offset has advanced to the next item.
     Batch { synced: u64, len: u64, records: Vec<Record> },
-    /// The segment's last record. The offset is now after it.
+    /// The segment's last record. The offset has advanced past it.
     SegmentEnd { next_sequence: u64 },
     /// A bad frame at `at`. The offset is still at the start of its batch.
     Bad { at: u64, error: FrameError },
 }
 
-/// The meaning of a bad frame in the last segment.
+/// The classification of a bad frame in the last segment.
 pub(super) enum TailVerdict {
     /// The log ends here, and nothing was written after it.
     CleanEnd,
-    /// A crash interrupted the last write. The bytes from the reader's offset to `end` must be cleared.
+    /// A crash interrupted the last write. The bytes from the reader's offset to `end` must be
+    /// cleared.
     Torn { end: u64 },
     /// Data that was durable cannot be read.
     Damaged(DamageKind),
@@ -84,7 +86,7 @@ impl SegmentReader {
         })
     }
 
-    /// Returns `len` bytes from `at` on, or fewer if the segment ends before.
+    /// Returns `len` bytes starting at `at`, or fewer if the segment ends first.
     pub(super) fn bytes(&mut self, at: u64, len: usize) -> Result<&[u8], DiskError> {
         let len = (self.len.saturating_sub(at)).min(len as u64) as usize;
         let window_end = self.window_at + self.window.len() as u64;
@@ -101,7 +103,7 @@ impl SegmentReader {
         Ok(&self.window[start..self.window.len().min(start + len)])
     }
 
-    /// Returns a buffer for the next window. Reuses one that no entry needs, because allocating new memory
+    /// Returns a buffer for the next window. Reuses an unreferenced one, because allocating memory
     /// takes as long as reading into it.
     fn free_window(&mut self) -> BytesMut {
         const USED_MAX: usize = 8;
@@ -126,7 +128,7 @@ impl SegmentReader {
         Ok(frame::decode(self.bytes(at, len)?, salt, at))
     }
 
-    /// Reads the item at the offset.
+    /// Reads the item at the current offset.
     pub(super) fn next(&mut self) -> Result<ScanItem, WalError> {
         let start = self.offset;
         let path = self.path.clone();
@@ -151,7 +153,7 @@ impl SegmentReader {
 
         let body_start = start + first_len;
         if batch.len > self.len - body_start {
-            // The file has become shorter since the batch was written.
+            // The file has been truncated since the batch was written.
             let needed = usize::try_from(batch.len).unwrap_or(usize::MAX);
             return Ok(ScanItem::Bad { at: body_start, error: FrameError::Cut { needed } });
         }
@@ -181,7 +183,7 @@ impl SegmentReader {
         Ok(ScanItem::Batch { synced: batch.synced, len, records })
     }
 
-    /// Decides what a bad frame at `at` means in the last segment.
+    /// Classifies a bad frame at `at` in the last segment.
     pub(super) fn classify_bad_frame(
         &mut self,
         at: u64,
@@ -209,7 +211,7 @@ impl SegmentReader {
         Ok(if is_whole { TailVerdict::Damaged(error.into()) } else { TailVerdict::Torn { end } })
     }
 
-    /// Returns whether all sectors were written that hold the `len` bytes from `at` on.
+    /// Returns whether all sectors that contain the `len` bytes starting at `at` were written.
     fn is_written(&mut self, at: u64, len: usize) -> Result<bool, DiskError> {
         self.bytes(at, len)?;
         let sector = |offset: u64| ((offset - self.window_at) / SECTOR_DATA) as usize;
@@ -217,7 +219,8 @@ impl SegmentReader {
         Ok(self.written.get(sectors).is_some_and(|written| written.iter().all(|written| *written)))
     }
 
-    /// Returns the end of the last written sector, or the reader's offset if no later sector was written.
+    /// Returns the end of the last written sector, or the reader's offset if no later sector was
+    /// written.
     fn written_end(&mut self) -> Result<u64, DiskError> {
         let (mut at, mut end) = (self.offset, self.offset);
         while at < self.len {
@@ -237,8 +240,8 @@ impl SegmentReader {
         Ok(end)
     }
 
-    /// Searches between `from` and `end` for a valid batch start that records that `from` was synced. Returns
-    /// its offset and the offset up to which the segment was synced.
+    /// Searches between `from` and `end` for a valid batch start showing that `from` was synced.
+    /// Returns its offset and the offset up to which the segment was synced.
     fn find_later_sync(&mut self, from: u64, end: u64) -> Result<Option<(u64, u64)>, DiskError> {
         let salt = self.salt;
         let mut at = from;

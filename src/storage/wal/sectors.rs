@@ -1,12 +1,12 @@
-//! The sectors of a segment. Each holds 508 bytes of the log, and a stamp of 4 bytes that identifies the
-//! segment for which it was written.
+//! The sector layout of a segment. Each sector contains 508 log bytes and a 4-byte stamp that
+//! identifies the segment it was written for.
 //!
-//! A disk writes whole sectors, and a segment may reuse the file of an earlier one. The stamp tells whether a
-//! sector was written for the present segment. If not, it holds old bytes or zeros and is read as zeros, so a
-//! file need not be cleared before it is reused. The stamp does not protect the data: the frames have
-//! checksums.
+//! Disks write whole sectors, and a segment may reuse the file of an earlier one. The stamp shows
+//! whether a sector was written for the current segment. Any other sector contains stale data or
+//! zeros and is read as zeros, so a file does not have to be cleared before reuse. The stamp does
+//! not protect the data; the frame checksums do.
 //!
-//! All other code counts in bytes of the log, as if there were no stamps. Such a number is an *offset*;
+//! All other code counts log bytes and ignores the stamps. Such a count is an *offset*;
 //! [`file_position`] converts it to a *position* in the file.
 
 use bytes::BytesMut;
@@ -16,14 +16,14 @@ use crate::storage::disk::{DiskError, DiskFile};
 
 /// The smallest unit that a disk writes.
 const SECTOR: u64 = 512;
-/// Bytes of the log in a sector.
+/// Log bytes per sector.
 pub(super) const SECTOR_DATA: u64 = SECTOR - STAMP as u64;
 const STAMP: usize = 4;
-/// Alignment of memory that a disk can read without a copy.
+/// The memory alignment required for zero-copy disk writes.
 const ALIGNMENT: usize = 4096;
-/// A buffer that is larger than this is freed after its use.
+/// Buffers larger than this are freed after use.
 const BUFFER_BYTES_MAX: usize = 4 << 20;
-/// The most bytes that are cleared with one write.
+/// The maximum number of bytes cleared by one write.
 const CLEAR_BYTES_MAX: u64 = 1 << 20;
 
 /// Returns the position in the file of the byte at `offset`.
@@ -31,28 +31,28 @@ pub(super) fn file_position(offset: u64) -> u64 {
     offset / SECTOR_DATA * SECTOR + offset % SECTOR_DATA
 }
 
-/// Returns the offset at which the sector of `offset` begins.
+/// Returns the start offset of the sector that contains `offset`.
 pub(super) fn sector_start(offset: u64) -> u64 {
     offset - offset % SECTOR_DATA
 }
 
-/// Returns the first offset, from `offset` on, at which a sector begins.
+/// Returns the first sector boundary at or after `offset`.
 pub(super) fn next_sector_start(offset: u64) -> u64 {
     offset.div_ceil(SECTOR_DATA) * SECTOR_DATA
 }
 
-/// Returns how many bytes of the log fit into a file of `file_len` bytes.
+/// Returns how many log bytes fit in a file of `file_len` bytes.
 pub(super) fn log_bytes_in(file_len: u64) -> u64 {
     file_len / SECTOR * SECTOR_DATA
 }
 
-/// Returns the length of a file with space for `len` bytes of the log.
+/// Returns the file length required for `len` log bytes.
 pub(super) fn file_len_for(len: u64) -> u64 {
     len.div_ceil(SECTOR_DATA) * SECTOR
 }
 
-/// Returns the stamp of a sector of the segment `sequence`: the lower 16 bits of `sequence`, and a checksum of
-/// `sequence` and the sector's number. Never 0.
+/// Returns the stamp for a sector of segment `sequence`: the low 16 bits of `sequence`, and a
+/// checksum of `sequence` and the sector number. Never 0.
 fn stamp(sequence: u64, sector: u64) -> u32 {
     let mut bytes = [0; 16];
     bytes[..8].copy_from_slice(&sequence.to_le_bytes());
@@ -61,18 +61,18 @@ fn stamp(sequence: u64, sector: u64) -> u32 {
     (crc32c(&bytes) | 1 << 31) & 0xffff_0000 | low_bits
 }
 
-/// Returns whether the sector with the stamp `found` was written for the segment `sequence`. It was not if the
-/// stamp is 0 or that of an earlier segment. A stamp that belongs to no segment is damaged. The sector then
-/// counts as written, and the checksums of its frames decide.
+/// Returns whether the sector with stamp `found` was written for segment `sequence`. False if the
+/// stamp is 0 or belongs to an earlier segment. A stamp that matches no segment is corrupt; the
+/// sector is then treated as written, and its frame checksums determine whether it is valid.
 fn is_written(found: u32, sequence: u64, sector: u64) -> bool {
     let distance = u64::from((sequence as u16).wrapping_sub(found as u16));
     let earlier = sequence.checked_sub(distance).filter(|_| distance > 0);
     found != 0 && earlier.is_none_or(|earlier| found != stamp(earlier, sector))
 }
 
-/// Reads the sectors that hold `len` bytes from `start` on, which must be the start of a sector. Replaces
-/// `bytes` with the log's bytes, as far as the file reaches, and `written` with one flag per sector that tells
-/// whether it was written.
+/// Reads the sectors that contain `len` bytes starting at `start`, which must be a sector boundary.
+/// Replaces `bytes` with the log bytes, stopping at the end of the file, and `written` with one
+/// flag per sector that indicates whether it was written.
 pub(super) fn read(
     file: &dyn DiskFile,
     sequence: u64,
@@ -104,7 +104,7 @@ pub(super) fn read(
     Ok(())
 }
 
-/// A reusable buffer whose memory a disk can read without a copy.
+/// A reusable buffer that is aligned for zero-copy disk writes.
 #[derive(Default)]
 struct AlignedBuffer(Vec<u8>);
 
@@ -113,14 +113,14 @@ impl AlignedBuffer {
     fn bytes(&mut self, len: usize) -> &mut [u8] {
         let needed = len + ALIGNMENT;
         if self.0.len() < needed || self.0.len() > BUFFER_BYTES_MAX.max(needed) {
-            self.0 = vec![0; needed]; // one large write must not occupy its memory for ever
+            self.0 = vec![0; needed]; // release the memory of an earlier large write
         }
         let skipped = self.0.as_ptr().align_offset(ALIGNMENT).min(ALIGNMENT);
         &mut self.0[skipped..skipped + len]
     }
 }
 
-/// A segment's file, written in whole sectors.
+/// A segment file that is written in whole sectors.
 pub(super) struct SectorFile {
     file: Box<dyn DiskFile>,
     sequence: u64,
@@ -128,13 +128,13 @@ pub(super) struct SectorFile {
 }
 
 impl SectorFile {
-    /// Returns the file of the segment `sequence`.
+    /// Wraps the file of segment `sequence`.
     pub(super) fn new(file: Box<dyn DiskFile>, sequence: u64) -> SectorFile {
         SectorFile { file, sequence, buffer: AlignedBuffer::default() }
     }
 
-    /// Writes `bytes` from the offset `start` on, which must be the start of a sector. The rest of the last
-    /// sector becomes zero.
+    /// Writes `bytes` at offset `start`, which must be a sector boundary. Pads the last sector with
+    /// zeros.
     pub(super) fn write_at(&mut self, bytes: &[u8], start: u64) -> Result<(), DiskError> {
         let buffer = self.buffer.bytes(file_len_for(bytes.len() as u64) as usize);
         let sectors =
@@ -148,7 +148,7 @@ impl SectorFile {
         self.file.write_at(buffer, file_position(start))
     }
 
-    /// Marks the sectors between two offsets as never written. Both must be starts of sectors.
+    /// Marks the sectors between two offsets as never written. Both must be sector boundaries.
     pub(super) fn clear(&mut self, start: u64, end: u64) -> Result<(), DiskError> {
         let (mut at, end) = (file_position(start), file_position(end));
         while at < end {
@@ -160,9 +160,9 @@ impl SectorFile {
         Ok(())
     }
 
-    /// Writes zeros to the next part of the file, from `start` on, that was only allocated. Later writes there
-    /// need no change of the file system's metadata. Returns the offset after the part, or `None` if there is
-    /// none left.
+    /// Zero-fills the next allocated but unwritten range at or after `start`, so that later writes
+    /// to it need no file system metadata update. Returns the end offset of the range, or `None` if
+    /// no such range remains.
     pub(super) fn fill(&mut self, start: u64) -> Result<Option<u64>, DiskError> {
         const FILL_BYTES_MAX: u64 = 128 << 10; // an append may have to wait for a write of this size
         let unwritten = self.file.unwritten_from(file_position(start))?;
@@ -175,7 +175,7 @@ impl SectorFile {
         Ok(Some(end))
     }
 
-    /// Makes everything written durable.
+    /// Makes all written data durable.
     pub(super) fn sync_data(&mut self) -> Result<(), DiskError> {
         self.file.sync_data()
     }

@@ -1,4 +1,4 @@
-//! Segment files: their names, their header, and the creation of new ones.
+//! Segment files: naming, headers and creation.
 
 use std::path::{Path, PathBuf};
 
@@ -11,9 +11,10 @@ use crate::storage::disk::{Disk, DiskError};
 use crate::storage::frame::Salt;
 use crate::types::Index;
 
-/// Name of a segment file while it is created. An existing file of this name is removed.
+/// The name of a segment file while it is being created. An existing file with this name is
+/// removed.
 const TEMPORARY: &str = "next.wal.tmp";
-/// Suffix of a segment that is no longer needed and waits to be reused.
+/// The suffix of an obsolete segment that is kept for reuse.
 const SPARE: &str = ".spare";
 
 /// The name of a segment file.
@@ -24,7 +25,7 @@ pub(super) struct SegmentName {
 }
 
 impl SegmentName {
-    /// Parses a file name. `None` if it is not that of a segment.
+    /// Parses a file name. Returns `None` if it is not a segment name.
     pub(super) fn parse(name: &str) -> Option<SegmentName> {
         let (sequence, first_index) = name.strip_suffix(".wal")?.split_once('-')?;
         let parsed = SegmentName {
@@ -42,7 +43,7 @@ impl SegmentName {
         dir.join(self.file_name())
     }
 
-    /// Returns the path of the file while it waits to be reused.
+    /// Returns the file's path while it is kept for reuse.
     pub(super) fn spare_path(self, dir: &Path) -> PathBuf {
         dir.join(self.file_name() + SPARE)
     }
@@ -56,8 +57,8 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, Disk
     Ok(names)
 }
 
-/// Removes files that are not part of the log: a segment whose creation was interrupted, and those waiting to
-/// be reused, since an earlier process may have begun to overwrite them.
+/// Removes files that are not part of the log: a partially created segment, and spare segments,
+/// which an earlier process may have started to overwrite.
 pub(super) fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
     let names = disk.list(dir)?;
     let leftovers = names.iter().filter(|name| *name == TEMPORARY || name.ends_with(SPARE));
@@ -71,7 +72,7 @@ pub(super) struct Segment {
     pub(super) salt: Salt,
     /// Offset of the first batch.
     pub(super) header_end: u64,
-    /// Bytes of the log for which the file has space.
+    /// The file's capacity in log bytes.
     pub(super) len: u64,
 }
 
@@ -101,7 +102,7 @@ impl Segment {
         Ok(Segment { name, metadata, salt, header_end, len: reader.len })
     }
 
-    /// Returns a reader at the first batch.
+    /// Returns a reader positioned at the first batch.
     pub(super) fn reader(&self, disk: &dyn Disk, dir: &Path) -> Result<SegmentReader, DiskError> {
         let path = self.name.path(dir);
         let (file, sequence) = (disk.open_read_only(&path)?, self.name.sequence);
@@ -121,10 +122,10 @@ pub(super) struct NewSegment {
     pub(super) end: u64,
 }
 
-/// Creates a durable segment with space for `len` bytes of batches. Reuses the file of `spare` if there is one:
-/// overwriting existing blocks changes no metadata of the file system.
+/// Creates a durable segment with space for `len` bytes of batches. Reuses the file of `spare`, if
+/// given, because overwriting existing blocks needs no file system metadata update.
 ///
-/// After [`WalError::NoSpace`], nothing has changed.
+/// If this returns [`WalError::NoSpace`], nothing has changed.
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
@@ -160,7 +161,8 @@ pub(super) fn create(
             return error.into();
         }
         if spare.is_some() {
-            // Partly overwritten, and its space is needed. If this fails, the next start removes it.
+            // The file is partially overwritten and its space is needed. If removal fails, the file
+            // is removed at the next startup.
             _ = disk.remove(&temporary);
         }
         WalError::NoSpace(error)
@@ -173,7 +175,7 @@ pub(super) fn create(
     Ok(NewSegment { file, name, file_len, end })
 }
 
-/// Opens the file of the segment `sequence` for appending.
+/// Opens the file of segment `sequence` for appending.
 pub(super) fn open(disk: &dyn Disk, path: &Path, sequence: u64) -> Result<SectorFile, DiskError> {
     let mut file = disk.open(path)?;
     file.avoid_cache();

@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::record_kind::RecordKind;
 
-/// The last record of every segment except the newest. It is written after the next segment is durable. So if
-/// the newest segment on disk has this record, a segment was lost.
+/// The last record of every segment except the newest. It is written only after the next segment is
+/// durable, so finding it in the newest segment on disk means that a segment was lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct SegmentEnd {
     pub(super) next_sequence: u64,

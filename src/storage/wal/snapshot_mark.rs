@@ -1,4 +1,4 @@
-//! Record kind 4: a note that a snapshot exists.
+//! Record kind 4: a marker that a snapshot exists.
 
 use serde::{Deserialize, Serialize};
 
@@ -12,8 +12,9 @@ pub struct SnapshotMark {
     pub index: Index,
     /// The term of that entry.
     pub term: Term,
-    /// True if the snapshot came from another member and replaces the whole log: the next entry then has
-    /// `index` + 1. A snapshot that this member has made (false) leaves the log unchanged.
+    /// True if the snapshot came from another member and replaces the whole log, in which case the
+    /// next entry has `index` + 1. False for a locally taken snapshot, which leaves the log
+    /// unchanged.
     pub installed: bool,
 }
 

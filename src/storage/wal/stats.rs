@@ -1,10 +1,10 @@
-//! Statistics of a WAL, for metrics and for deciding when the next snapshot is due.
+//! WAL statistics, used for metrics and to decide when the next snapshot is due.
 
 use std::collections::VecDeque;
 
 use crate::types::Index;
 
-/// Counters since the WAL was opened, and its present size.
+/// Counters since the WAL was opened, and its current size.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalStats {
     /// Bytes written, in whole sectors.
@@ -19,20 +19,20 @@ pub struct WalStats {
     pub segments: u64,
     /// Bytes that the segments use on disk.
     pub segment_bytes: u64,
-    /// Segments that are no longer needed and will be reused.
+    /// Obsolete segments kept for reuse.
     pub spares: u64,
     /// The last entry's index.
     pub last_index: Index,
 }
 
-/// Least number of bytes between two marks.
+/// The minimum number of bytes between two marks.
 const MARK_BYTES: u64 = 64 << 10;
 
 /// Estimates how many bytes of log follow an index.
 #[derive(Debug, Default)]
 pub(super) struct ByteMarks {
     total: u64,
-    /// Indices with the number of bytes before their entry. Both values rise.
+    /// Pairs of an index and the number of bytes before its entry. Both increase monotonically.
     marks: VecDeque<(Index, u64)>,
 }
 
@@ -50,7 +50,8 @@ impl ByteMarks {
         self.total += len;
     }
 
-    /// Returns the bytes appended after `index`. At most [`MARK_BYTES`] and one batch too many, never too few.
+    /// Returns the number of bytes appended after `index`. Never underestimates, and overestimates
+    /// by at most [`MARK_BYTES`] plus one batch.
     pub(super) fn since(&self, index: Index) -> u64 {
         let position = self.marks.partition_point(|(first, _)| *first <= index.next());
         let before = position.checked_sub(1).and_then(|at| self.marks.get(at));

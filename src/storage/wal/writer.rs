@@ -1,7 +1,7 @@
 //! Appends to a WAL.
 //!
-//! [`Wal::append`] encodes into a buffer, [`Wal::write`] writes the buffer as one batch, and [`Wal::sync`]
-//! makes it durable. Several appends followed by one sync are a group commit.
+//! [`Wal::append`] encodes into a buffer, [`Wal::write`] writes the buffer as one batch, and
+//! [`Wal::sync`] makes it durable. Several appends followed by one sync form a group commit.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,26 +18,27 @@ use crate::storage::disk::{Disk, DiskError};
 use crate::storage::frame::Salt;
 use crate::types::Index;
 
-/// Records that are appended together. After a crash, either all of them are in the log or none.
+/// Records that are appended atomically: after a crash, the log contains all of them or none.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct WalBatch<'a> {
-    /// A durable snapshot. Written before the entries, because entries after an installed snapshot may be in
-    /// the same batch.
+    /// The mark of a durable snapshot. Written before the entries, because the same batch may
+    /// contain entries that follow an installed snapshot.
     pub snapshot_mark: Option<SnapshotMark>,
-    /// Consecutive entries. The first index is at most one above the log's last.
+    /// Consecutive entries. The first index must not exceed the log's last index plus one.
     pub entries: &'a [Entry],
     /// The hard state after these entries.
     pub hard_state: Option<HardState>,
 }
 
-/// The most bytes of a record with its frame, apart from an entry's data.
+/// The maximum size in bytes of a framed record, excluding an entry's data.
 const RECORD_LEN_MAX: usize = 96;
-/// A buffer above this size is written at once, and its memory is freed.
+/// A buffer larger than this is written immediately and then freed.
 const BUFFER_MAX: usize = 4 << 20;
 
-/// A segment is filled with zeros only after this many bytes of it are used.
+/// A segment is zero-filled only after this many of its bytes have been used.
 const USED_MIN: u64 = 1 << 20;
-/// Between batches that are larger than this nothing is filled: it would cost more than it saves their syncs.
+/// Zero-filling is skipped between batches larger than this, because it would cost more time than
+/// it saves on their syncs.
 const SMALL_BATCH_BYTES: u64 = 32 << 10;
 
 /// A WAL that is open for appending. Owned by a single thread.
@@ -48,25 +49,25 @@ pub struct Wal {
     meta: WalMeta,
     /// All segments on disk, oldest first. The last one is open.
     segments: Vec<SegmentName>,
-    /// Segments that are no longer needed and will be reused.
+    /// Obsolete segments kept for reuse.
     spares: Vec<SegmentName>,
     file: SectorFile,
     salt: Salt,
-    /// Bytes of the log for which the open segment has space.
+    /// The open segment's capacity in log bytes.
     size: u64,
     /// Offset of the next batch.
     end: u64,
     /// Offset up to which the open segment is durable.
     synced: u64,
-    /// Offset up to which allocated space was filled with zeros. `None` if all of it is.
+    /// Offset up to which allocated space has been zero-filled. `None` once all of it has been.
     filled: Option<u64>,
-    /// Bytes of the last written batch.
+    /// Size in bytes of the last batch written.
     last_batch_bytes: u64,
-    /// True while no later batch records that the last one is durable.
+    /// True until a later batch records that the last one is durable.
     needs_sync_mark: bool,
     last_index: Index,
     hard_state: HardState,
-    /// The next batch, not written yet. Either empty, or begins with space for the batch start.
+    /// The next batch to write. Unless empty, it begins with space reserved for the batch start.
     buffer: Vec<u8>,
     poisoned: bool,
     marks: ByteMarks,
@@ -80,7 +81,7 @@ pub(super) struct RecoveredWal {
     pub(super) options: WalOptions,
     pub(super) meta: WalMeta,
     pub(super) segments: Vec<SegmentName>,
-    /// Bytes that all segments use on disk.
+    /// Total size of all segments on disk, in bytes.
     pub(super) segment_bytes: u64,
     pub(super) file: SectorFile,
     pub(super) salt: Salt,
@@ -92,12 +93,12 @@ pub(super) struct RecoveredWal {
 }
 
 impl Wal {
-    /// Returns whether `dir` holds a WAL. False if the creation of one was interrupted.
+    /// Returns whether `dir` contains a WAL. False if its creation was interrupted.
     pub fn exists(disk: &dyn Disk, dir: &Path) -> Result<bool, DiskError> {
         Ok(disk.exists(dir)? && !segment::list(disk, dir)?.is_empty())
     }
 
-    /// Creates an empty WAL in `dir`, which must exist and hold no WAL.
+    /// Creates an empty WAL in `dir`, which must exist and must not contain a WAL.
     pub fn create(
         disk: Arc<dyn Disk>,
         dir: &Path,
@@ -173,8 +174,8 @@ impl Wal {
         }
     }
 
-    /// Encodes a batch into the buffer. It is written by the next [`Wal::write`], and durable after the next
-    /// [`Wal::sync`].
+    /// Encodes a batch into the buffer. It is written by the next [`Wal::write`], and durable after
+    /// the next [`Wal::sync`].
     pub fn append(&mut self, batch: &WalBatch<'_>) -> Result<(), WalError> {
         self.check_poison()?;
         if batch.entries.is_empty() && batch.hard_state.is_none() && batch.snapshot_mark.is_none() {
@@ -204,7 +205,8 @@ impl Wal {
         if self.buffer.len() > BUFFER_MAX { self.write() } else { Ok(()) }
     }
 
-    /// Returns the log's last index after a batch. Panics if the batch does not continue the log.
+    /// Returns the log's last index after a batch. Panics if the batch is not contiguous with the
+    /// log.
     fn last_after(&self, batch: &WalBatch<'_>) -> Index {
         let mut last = self.last_index;
         if let Some(mark) = &batch.snapshot_mark {
@@ -227,23 +229,23 @@ impl Wal {
         last
     }
 
-    /// Writes all appended records as one batch. They then survive the end of the process, but not a power
-    /// failure. After an error, the WAL refuses all further operations.
+    /// Writes all appended records as one batch. They then survive a process crash, but not a power
+    /// failure. After an error, the WAL rejects all further operations.
     pub fn write(&mut self) -> Result<(), WalError> {
         self.check_poison()?;
         if self.buffer.is_empty() { Ok(()) } else { self.write_batch() }
     }
 
-    /// Writes all appended records and makes them durable. After an error, the WAL refuses all further
-    /// operations.
+    /// Writes all appended records and makes them durable. After an error, the WAL rejects all
+    /// further operations.
     pub fn sync(&mut self) -> Result<(), WalError> {
         self.write()?;
         if self.options.fsync && self.end != self.synced { self.sync_segment() } else { Ok(()) }
     }
 
-    /// Records in the log that everything before is durable, so that damage there can never be mistaken for a
-    /// torn end. Syncs. Does nothing if nothing was appended since the last time. Meant for idle moments and
-    /// for a clean stop.
+    /// Records in the log that all preceding data is durable, so that corruption in it cannot be
+    /// mistaken for a torn tail, and syncs. Does nothing if nothing was appended since the last
+    /// call. Intended for idle periods and graceful shutdown.
     pub fn mark_synced(&mut self) -> Result<(), WalError> {
         self.sync()?;
         if !self.needs_sync_mark || !self.options.fsync {
@@ -254,21 +256,21 @@ impl Wal {
         self.sync()
     }
 
-    /// Returns whether [`Wal::fill`] has something to do.
+    /// Returns whether [`Wal::fill`] has work to do.
     pub fn has_unfilled_space(&self) -> bool {
         self.options.fsync && self.end >= USED_MIN && self.filled.is_some()
     }
 
-    /// Returns whether [`Wal::fill`] is worth its time even under load: batches are small, and another one like the last
-    /// would reach space that was only allocated.
+    /// Returns whether [`Wal::fill`] is worthwhile even under load: batches are small, and another
+    /// one the size of the last would reach allocated but unwritten space.
     pub fn is_fill_due(&self) -> bool {
         self.has_unfilled_space()
             && self.last_batch_bytes <= SMALL_BATCH_BYTES
             && self.filled.is_some_and(|filled| filled < self.end + self.last_batch_bytes)
     }
 
-    /// Writes zeros to a part of the open segment that was only allocated, which makes later syncs faster.
-    /// Takes less than a millisecond.
+    /// Zero-fills an allocated but unwritten range of the open segment, which speeds up later
+    /// syncs. Takes less than a millisecond.
     pub fn fill(&mut self) -> Result<(), WalError> {
         self.check_poison()?;
         let Some(filled) = self.filled else { return Ok(()) };
@@ -283,8 +285,8 @@ impl Wal {
         Ok(())
     }
 
-    /// Makes sure that `len` bytes of batches, including their frames, fit into the open segment. Starts a new
-    /// segment if necessary, so a full disk is detected before anything is appended.
+    /// Ensures that `len` bytes of batches, including their frames, fit in the open segment. Starts
+    /// a new segment if necessary, so that a full disk is detected before anything is appended.
     pub fn reserve(&mut self, len: u64) -> Result<(), WalError> {
         self.check_poison()?;
         // Up to a sector is lost to alignment, and another is reserved for the end record.
@@ -301,8 +303,8 @@ impl Wal {
         }
     }
 
-    /// Removes segments from the log whose entries all have an index up to `up_to`. A snapshot at `up_to` or
-    /// later must be durable, as well as every older one that may be needed.
+    /// Removes the segments that contain no entry above index `up_to`. A snapshot at `up_to` or
+    /// later must be durable, as must any older snapshot that may be needed.
     pub fn release(&mut self, up_to: Index) -> Result<(), WalError> {
         self.check_poison()?;
         let mut released = false;
@@ -323,11 +325,11 @@ impl Wal {
             released = true;
         }
         if released {
-            // The spares of the last time were not needed since, so there are too many.
+            // Spares left over from the previous release were never used, so they are surplus.
             for unused in std::mem::replace(&mut self.spares, spares) {
                 self.disk.remove(&unused.spare_path(&self.dir))?;
             }
-            // Before a spare is reused: a power failure must not restore its old name.
+            // Sync before a spare is reused, so that a power failure cannot restore its old name.
             self.disk.sync_dir(&self.dir)?;
         }
         self.marks.release(up_to);
@@ -344,7 +346,7 @@ impl Wal {
         self.last_index
     }
 
-    /// Returns the hard state that was appended last.
+    /// Returns the most recently appended hard state.
     pub fn hard_state(&self) -> HardState {
         self.hard_state
     }
@@ -354,7 +356,7 @@ impl Wal {
         self.buffer.is_empty() && self.end == self.synced
     }
 
-    /// Returns about how many bytes of log follow `index`. Never too few.
+    /// Estimates how many bytes of log follow `index`. Never underestimates.
     pub fn bytes_since(&self, index: Index) -> u64 {
         self.marks.since(index)
     }
@@ -397,7 +399,7 @@ impl Wal {
         self.needs_sync_mark = len > 0;
         self.buffer.clear();
         if self.buffer.capacity() > BUFFER_MAX {
-            self.buffer = Vec::new(); // one large batch must not occupy its memory for ever
+            self.buffer = Vec::new(); // release the memory of a large batch
         }
         Ok(())
     }
@@ -414,8 +416,9 @@ impl Wal {
 
     /// Writes the buffer, then continues in a new segment with space for `len` bytes.
     ///
-    /// The order matters. The old segment is durable before the next one exists, so a bad frame in it is always
-    /// damage. The next segment is durable before the old one refers to it, so its loss is noticed.
+    /// The order matters. The old segment is durable before the next one exists, so a bad frame in
+    /// it is always corruption. The next segment is durable before the old one refers to it, so its
+    /// loss is detected.
     fn cut(&mut self, len: u64) -> Result<(), WalError> {
         self.write()?;
         self.sync_segment()?;
