@@ -34,7 +34,7 @@ const FORMAT_TEMPORARY: &str = "format.tmp";
 const LOCK_FILE: &str = "lock";
 const PEERS_DIR: &str = "peers";
 const LOG_MARKER_FILE: &str = "founded";
-/// The directory for BackupWriter's temporary files.
+/// The directory for `BackupWriter`'s temporary files.
 const BACKUP_DIR: &str = "backup";
 /// An upper bound on the size of a format file.
 const FORMAT_BYTES_MAX: usize = 256;
@@ -42,10 +42,10 @@ const FORMAT_BYTES_MAX: usize = 256;
 /// on a Kubernetes volume with `fsGroup`.
 const GROUP_AND_OTHER_BITS: u32 = 0o077;
 
-/// Why a data directory cannot be used.
+/// The reason that a data directory cannot be used.
 #[derive(Debug, thiserror::Error)]
 pub enum DataDirError {
-    /// The disk failed.
+    /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// Another process holds the lock.
@@ -164,7 +164,7 @@ impl DataDir {
         for dir in [root.join("member"), data_dir.wal.clone(), data_dir.snap.clone()] {
             ensure_dir(disk, &dir)?;
         }
-        // If `wal-dir` is the data directory itself, its lock file is locked already.
+        // If `wal-dir` is the data directory itself, its lock is already held.
         if wal_dir.is_some() && !disk.is_same(&data_dir.wal, root)? {
             let lock = disk.lock(&data_dir.wal.join(LOCK_FILE)).map_err(|error| match error {
                 LockError::Disk(error) => DataDirError::Disk(error),
@@ -234,7 +234,7 @@ impl DataDir {
         self.root.join("member").join(PEERS_DIR)
     }
 
-    /// Returns an empty directory for BackupWriter's temporary files.
+    /// Returns an empty directory for `BackupWriter`'s temporary files.
     pub fn backup_scratch(&self, disk: &dyn Disk) -> Result<PathBuf, DiskError> {
         let path = self.root.join("member").join(BACKUP_DIR);
         disk.create_dir(&path)?;

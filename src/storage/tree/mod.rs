@@ -284,7 +284,7 @@ impl<T: Item> Builder<T> {
             let mut nodes = level.into_iter();
             level = Vec::with_capacity(remaining.div_ceil(INNER_MAX));
             while remaining > 0 {
-                // An inner node needs at least two children, so do not leave a single one over.
+                // An inner node needs at least two children, so avoid a remainder of one.
                 let count = if remaining == INNER_MAX + 1 {
                     INNER_MAX - 1
                 } else {

@@ -325,7 +325,7 @@ impl Wal {
             released = true;
         }
         if released {
-            // Spares left over from the previous release were never used, so they are surplus.
+            // Spares left over from the previous call were never reused, so they are surplus.
             for unused in std::mem::replace(&mut self.spares, spares) {
                 self.disk.remove(&unused.spare_path(&self.dir))?;
             }
