@@ -1,4 +1,5 @@
-//! Shows folders and searches keys, for people who look around. Users get what they may read, and no error for the rest.
+//! Folder listings and key search, for interactive browsing. Keys that the user may not read are
+//! omitted without an error.
 
 use actix_http::StatusCode;
 use bytes::Bytes;
@@ -21,7 +22,8 @@ use crate::{
 };
 
 impl RestRequest {
-    /// Returns what is directly below a folder: `{"revision":…,"keys":…,"entries":[{"folder":…,"keys":…},{"key":…}]}`.
+    /// Lists the direct children of a folder:
+    /// `{"revision":…,"keys":…,"entries":[{"folder":…,"keys":…},{"key":…}]}`.
     pub(super) async fn list_folder(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["folders", "limit", "after", "serializable"])?;
         self.refuse_conditions()?;
@@ -65,7 +67,7 @@ impl RestRequest {
         self.finish(body, &header, page.next_after, "folders")
     }
 
-    /// Returns the keys that contain a text, without values.
+    /// Returns the keys that contain a substring, without values.
     pub(super) async fn search(self) -> Result<ApiResponse, RestError> {
         const NAMES: [&str; 6] =
             ["prefix", "contains", "keys_only", "limit", "after", "serializable"];
@@ -104,7 +106,8 @@ impl RestRequest {
         body
     }
 
-    /// Ends a list, with the URL of the next page if there is one. `query` has the parameters that both pages share.
+    /// Terminates a list, adding the URL of the next page if there is one. `query` holds the
+    /// parameters common to both pages.
     fn finish(
         &self,
         mut body: Vec<u8>,

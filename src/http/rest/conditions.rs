@@ -1,6 +1,5 @@
-//! `If-Match` and `If-None-Match`. The entity tag of a key is the revision of its last change, in quotes. For
-//! a write, the conditions become comparisons of its transaction, so nothing can change between the check and
-//! the write.
+//! `If-Match` and `If-None-Match`. A key's entity tag is its mod revision, in quotes. For a write,
+//! the conditions become comparisons in its transaction, so the check and the write are atomic.
 
 use actix_http::header::{self, HeaderMap, HeaderName};
 
@@ -10,9 +9,9 @@ use crate::http::v3::pb::etcdserverpb::{
     compare::{CompareResult, CompareTarget, TargetUnion},
 };
 
-/// A revision that no key has. Stands for tags that are not revisions.
+/// A revision that matches no key. Represents tags that are not revisions.
 const NEVER: i64 = -1;
-/// The most tags in one header.
+/// Maximum number of tags in one header.
 const TAGS_MAX: usize = 32;
 
 /// The conditions of a request.
@@ -26,7 +25,7 @@ pub struct Conditions {
 enum EntityTags {
     /// `*`: any existing key.
     Any,
-    /// Keys that were last changed at one of these revisions.
+    /// Keys last modified at one of these revisions.
     Revisions(Vec<i64>),
 }
 
@@ -44,7 +43,7 @@ impl Conditions {
     /// Parses the headers.
     pub fn parse(headers: &HeaderMap) -> Result<Conditions, RestError> {
         Ok(Conditions {
-            // Weak tags never match in `If-Match`: the client's copy was modified on the way.
+            // Weak tags never match in `If-Match`: the client's copy was modified in transit.
             if_match: parse_tags(headers, &header::IF_MATCH, false)?,
             if_none_match: parse_tags(headers, &header::IF_NONE_MATCH, true)?,
         })
@@ -55,17 +54,17 @@ impl Conditions {
         *self == Conditions::default()
     }
 
-    /// Whether a key with this revision satisfies `If-Match`. `None` is a key that does not exist.
+    /// Whether a key with this revision satisfies `If-Match`. `None` means the key does not exist.
     pub fn matches(&self, revision: Option<i64>) -> bool {
         self.if_match.as_ref().is_none_or(|tags| tags.matches(revision))
     }
 
-    /// Whether `If-None-Match` has this revision, so that the client's copy is current.
+    /// Whether `If-None-Match` matches this revision, meaning the client's copy is current.
     pub fn is_not_modified(&self, revision: i64) -> bool {
         self.if_none_match.as_ref().is_some_and(|tags| tags.matches(Some(revision)))
     }
 
-    /// Returns the newest revision in `If-Match`, if it has any.
+    /// Returns the newest revision in `If-Match`, if any.
     pub fn newest_match(&self) -> Option<i64> {
         match &self.if_match {
             Some(EntityTags::Revisions(tags)) => tags.iter().copied().max(),
@@ -73,13 +72,13 @@ impl Conditions {
         }
     }
 
-    /// Whether `If-Match` has this revision.
+    /// Whether `If-Match` lists this revision.
     pub fn has_revision(&self, revision: i64) -> bool {
         matches!(&self.if_match, Some(EntityTags::Revisions(tags)) if tags.contains(&revision))
     }
 
-    /// Returns the comparisons for a write. A transaction can compare with only one of the revisions in
-    /// `If-Match`: `expected`.
+    /// Returns the comparisons for a write. A transaction can compare against only one of the
+    /// revisions in `If-Match`, given as `expected`.
     pub fn compares(&self, key: &[u8], expected: Option<i64>) -> Vec<Compare> {
         let compare = |result: CompareResult, revision| Compare {
             result: result.into(),
@@ -144,8 +143,8 @@ struct Tag<'a> {
     text: &'a [u8],
 }
 
-/// Removes the next tag from a list, which may have empty elements. Returns `None` at its end, and an error
-/// if the list is malformed.
+/// Consumes the next tag of a list, which may contain empty elements. Returns `None` at the end of
+/// the list, or an error if it is malformed.
 fn next_tag<'a>(list: &mut &'a [u8]) -> Result<Option<Tag<'a>>, ()> {
     while let [b',' | b' ' | b'\t', rest @ ..] = *list {
         *list = rest;

@@ -1,10 +1,12 @@
-//! Changes of keys: the next one (a long poll), or all of them as server-sent events, which browsers read
-//! with `EventSource`. Both start after a revision that the client gives, or now.
+//! Key change notifications: either the next change (a long poll), or all changes as server-sent
+//! events, which browsers read with `EventSource`. Both start after a client-supplied revision, or
+//! at the current one.
 //!
-//! The id of a server-sent event is a revision, and means that the client has all changes up to it. It comes
-//! when a stream opens, with the last event of each revision, and regularly while nothing changes. So a
-//! client that reconnects with `Last-Event-ID` gets every change at least once, and its id is seldom older
-//! than the history. If it is, the stream starts again with a list of all keys.
+//! The ID of a server-sent event is a revision up to which the client has received all changes. An
+//! ID is sent when a stream opens, with the last event of each revision, and periodically while
+//! idle. A client that reconnects with `Last-Event-ID` therefore receives every change at least
+//! once, and its ID rarely predates the retained history. If it does, the stream restarts with a
+//! list of all keys.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -37,12 +39,13 @@ use crate::http::{
     },
 };
 
-/// The interval of comments and progress requests. A comment keeps proxies from closing the connection and
-/// reveals clients that have left; the response to a progress request brings a newer id.
+/// Interval between SSE comments and progress requests. A comment keeps proxies from closing the
+/// connection and detects disconnected clients; a progress response provides a newer ID.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 impl RestRequest {
-    /// Returns the changes of the next revision that has any: `{"revision":…,"events":[{"type":"put",…}]}`.
+    /// Returns the changes of the next revision that has any:
+    /// `{"revision":…,"events":[{"type":"put",…}]}`.
     pub(super) async fn wait(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "wait", "since"])?;
         self.refuse_conditions()?;
@@ -55,8 +58,8 @@ impl RestRequest {
         Ok(response::json(StatusCode::OK, body))
     }
 
-    /// Streams all changes after a revision. With `list`, all existing keys come first, and then an event
-    /// `synced`.
+    /// Streams all changes after a revision. With `list`, all existing keys are sent first,
+    /// followed by a `synced` event.
     pub(super) async fn events(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "wait", "since", "list", "keys_only"])?;
         self.refuse_conditions()?;
@@ -78,7 +81,7 @@ impl RestRequest {
         if is_compacted && last_event_revision.is_none() {
             return Err(COMPACTED.into());
         }
-        // `EventSource` reconnects by itself, but an error response stops it for good.
+        // `EventSource` reconnects automatically, but an error response stops it permanently.
         let is_reset = is_compacted || self.is_newer_than_store(last_event_revision).await;
         if is_reset {
             (since, list) = (None, true);
@@ -108,14 +111,14 @@ impl RestRequest {
         Ok(response)
     }
 
-    /// Whether the client has seen revisions that do not exist yet. Then the store was replaced by an older
-    /// one.
+    /// Whether the client has seen revisions that do not exist yet, which means the store was
+    /// replaced by an older one.
     async fn is_newer_than_store(&self, last_event_revision: Option<i64>) -> bool {
         let Some(last_event_revision) = last_event_revision else { return false };
         if last_event_revision <= self.api.published.state.load().revision.0 as i64 {
             return false;
         }
-        // This member may only lag behind the others: a linearizable read shows it.
+        // This member may just be lagging; check with a linearizable read.
         let (key, range_end) = self.range();
         let request = RangeRequest {
             key: key.into(),
@@ -127,7 +130,8 @@ impl RestRequest {
         range.message.header.as_ref().is_some_and(|header| last_event_revision > header.revision)
     }
 
-    /// Starts a watch. Returns its responses as `encode` makes them, and a sender for further requests.
+    /// Starts a watch. Returns its responses, encoded by `encode`, and a sender for further
+    /// requests.
     fn watch(
         &self,
         since: Option<i64>,
@@ -149,7 +153,7 @@ impl RestRequest {
             Some((Ok(request), receiver))
         });
         let requests = stream::iter([Ok(create)]).chain(later_requests);
-        // The stream has one watch, and ends with it.
+        // The stream carries a single watch and ends when that watch does.
         let encode = move |response: &WatchResponse, cause: Option<&RpcError>| match cause {
             Some(error) => Err(error.clone()),
             None if response.compact_revision > 0 => Err(COMPACTED),
@@ -160,7 +164,7 @@ impl RestRequest {
     }
 }
 
-/// Returns the next text of a watch. The end of the stream is an error.
+/// Returns the next encoded response of a watch. End of stream is an error.
 async fn next_text(responses: &mut ResponseStream<EncodedMessages>) -> Result<Bytes, RpcError> {
     loop {
         let text = responses.next().await.ok_or(STOPPED)??.bytes;
@@ -189,7 +193,8 @@ impl SseStream {
             text = next_text(responses) => text,
             _ = self.keep_alive.tick() => {
                 let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
-                // If the channel is full, the last request still waits until the watch has read its history.
+                // If the channel is full, the previous request is still pending until the watch has
+                // read its history.
                 _ = self.requests.try_send(WatchRequest { request_union: Some(progress) });
                 return Some(Bytes::from_static(b":\n\n"));
             }
@@ -208,13 +213,13 @@ impl SseStream {
 
 /// Encodes the responses of a watch as server-sent events.
 struct SseEncoder {
-    /// The revision after which the stream starts, if the client gave one.
+    /// The revision after which the stream starts, if the client specified one.
     since: Option<i64>,
     /// Whether the existing keys are being listed.
     list: bool,
-    /// Whether the stream starts again because the client's id cannot be used.
+    /// Whether the stream is restarting because the client's ID is unusable.
     is_reset: bool,
-    /// Whether values are left out.
+    /// Whether values are omitted.
     keys_only: bool,
 }
 
@@ -225,11 +230,11 @@ impl SseEncoder {
         if self.is_reset && response.created {
             text.extend_from_slice(b"event: reset\ndata: {}\n\n");
         } else if self.list && response.created {
-            text.extend_from_slice(b":\n\n"); // so that the head is sent at once
+            text.extend_from_slice(b":\n\n"); // flush the headers immediately
         }
         if !self.list && response.events.is_empty() {
-            // The response to the creation, or a progress response. At the creation, the changes after
-            // `since` are still to come.
+            // A create response or a progress response. On creation, the changes after `since` have
+            // not been sent yet.
             let known_revision =
                 if response.created { self.since.unwrap_or(revision) } else { revision };
             text.extend_from_slice(format!("id: {known_revision}\n\n").as_bytes());
@@ -255,7 +260,7 @@ impl SseEncoder {
     }
 }
 
-/// Encodes the first response with events as the body of a long poll; the others are empty.
+/// Encodes the first response with events as a long poll body; other responses encode as empty.
 fn long_poll_json(response: &WatchResponse) -> Bytes {
     let Some(revision) = response.events.first().map(revision_of) else { return Bytes::new() };
     let mut body = br#"{"revision":"#.to_vec();

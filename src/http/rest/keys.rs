@@ -1,4 +1,4 @@
-//! Reads and writes one key: its value is the body, and the revision of its last change is the entity tag.
+//! Single-key reads and writes. The body is the value, and the entity tag is the mod revision.
 
 use actix_http::{
     StatusCode,
@@ -64,7 +64,7 @@ impl RestRequest {
         let ops = vec![op(Request::RequestRange(existing)), op(Request::RequestPut(put.clone()))];
         let txn = match self.write_if(&put.key, ops).await {
             Err(error) if error == PERMISSION_DENIED && self.conditions.is_empty() => {
-                // A client that may write the key but not read it must not learn whether it existed.
+                // A client with write-only access to the key must not learn whether it existed.
                 let put = self.services.put(&self.caller, put).await?;
                 return Ok(write_response(StatusCode::OK, put.header.as_ref()));
             }
@@ -101,8 +101,8 @@ impl RestRequest {
         Ok(delete_response(txn.header.as_ref(), deleted))
     }
 
-    /// Proposes a transaction with the operations `success` if the key meets the conditions. If it does not,
-    /// the response has `succeeded` unset, and the key without its value.
+    /// Proposes a transaction that runs the `success` operations if the key meets the conditions.
+    /// Otherwise the response has `succeeded` unset and contains the key without its value.
     async fn write_if(
         &self,
         key: &Bytes,
@@ -118,8 +118,8 @@ impl RestRequest {
             let txn = self.services.txn(&self.caller, txn).await?.message;
             let current = if txn.succeeded { None } else { current_revision(&txn) };
             match current {
-                // `If-Match` has this revision, too, so try again with it. This ends, because later revisions
-                // of the key are newer than all of the tags.
+                // `If-Match` also lists this revision, so retry with it. The loop terminates
+                // because later revisions of the key are newer than all of the tags.
                 Some(current)
                     if self.conditions.has_revision(current) && expected != Some(current) =>
                 {

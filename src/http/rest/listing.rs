@@ -1,4 +1,4 @@
-//! Lists the keys with a prefix as JSON, in pages, and deletes them.
+//! Paginated JSON listing and deletion of keys by prefix.
 
 use actix_http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -13,12 +13,12 @@ use crate::http::{
     },
 };
 
-/// A page ends when it has this size, even if the client's limit allows more keys.
+/// A page ends once it reaches this size, even if the client's limit allows more keys.
 const PAGE_BYTES_MAX: usize = 4 << 20;
 
 impl RestRequest {
-    /// Returns the keys in order: `{"revision":…,"keys":[{…}],"next":"/kv?…"}`. If there are more keys,
-    /// `next` is the URL of the next page, as of the same revision.
+    /// Returns the keys in order: `{"revision":…,"keys":[{…}],"next":"/kv?…"}`. If there are more
+    /// keys, `next` is the URL of the next page, at the same revision.
     pub(super) async fn list(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&[
             "prefix",
@@ -69,7 +69,7 @@ impl RestRequest {
         if (range.more || written < range.kvs.len())
             && let Some(last) = range.kvs[..written].last()
         {
-            // It has no characters that JSON escapes, so that shell scripts can extract it with sed.
+            // The URL needs no JSON escaping, so shell scripts can extract it with sed.
             body.extend_from_slice(br#","next":""#);
             body.extend_from_slice(self.next_page(last, revision).as_bytes());
             body.push(b'"');
@@ -93,7 +93,7 @@ impl RestRequest {
         next
     }
 
-    /// Deletes all keys with the prefix, and returns their number.
+    /// Deletes all keys with the prefix and returns the number deleted.
     pub(super) async fn delete_all(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix"])?;
         self.refuse_conditions()?;
@@ -120,8 +120,8 @@ impl RestRequest {
     }
 }
 
-/// Appends the members of a key's JSON object. The key is percent-encoded, as in a path. The lease is a
-/// string, because it may exceed the integers that JavaScript represents exactly.
+/// Appends the members of a key's JSON object. The key is percent-encoded, as in a path. The lease
+/// ID is a string because it may exceed JavaScript's safe integer range.
 pub(super) fn push_key_value(out: &mut Vec<u8>, key_value: &Fields<'_>, with_value: bool) {
     out.extend_from_slice(br#""key":"#);
     json::push_string(out, percent_encoded(key_value.key).as_bytes());

@@ -1,11 +1,11 @@
-//! The plain HTTP API, for `curl` and browsers: `/kv/a/b` is the key `/a/b`, its value is the body, and the
-//! revision of its last change is the `ETag`. `/kv?key=…` reaches keys that do not begin with a slash.
-//! docs/plain-http.md is its manual.
+//! The plain HTTP API, for `curl` and browsers: `/kv/a/b` addresses the key `/a/b`, the body is its
+//! value, and the `ETag` is its mod revision. `/kv?key=…` addresses keys that do not begin with a
+//! slash. See docs/plain-http.md for the reference.
 //!
-//! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`] reads and
-//! writes one key, [`listing`] lists and deletes many, [`browse`] shows folders and searches,
-//! [`events`] sends changes. All of them call the
-//! v3 services, so the same checks apply.
+//! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
+//! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
+//! and searches, and [`events`] delivers changes. All of them call the v3 services, so the same
+//! checks apply.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -43,21 +43,21 @@ pub mod keys;
 pub mod listing;
 pub mod params;
 
-/// The path of this API.
+/// The path prefix of this API.
 const PREFIX: &[u8] = b"/kv";
 
-/// Whether a path belongs to this API. The rest of the path is the key as it is: dots and empty segments are
-/// not normalized.
+/// Whether a path belongs to this API. The rest of the path is the key, verbatim: dots and empty
+/// segments are not normalized.
 pub fn is_key(path: &[u8]) -> bool {
     path.strip_prefix(PREFIX).is_some_and(|key| key.is_empty() || key[0] == b'/')
 }
 
-/// The status and text of an error response.
+/// The status and message of an error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestError {
     status: StatusCode,
     text: Cow<'static, str>,
-    /// Whether the client should repeat the request.
+    /// Whether the client should retry the request.
     is_temporary: bool,
 }
 
@@ -90,7 +90,7 @@ impl From<RpcError> for RestError {
         } else if error == NO_SPACE {
             StatusCode::INSUFFICIENT_STORAGE
         } else if error == USER_EMPTY {
-            StatusCode::UNAUTHORIZED // etcd's gateway calls it a bad request
+            StatusCode::UNAUTHORIZED // etcd's gateway returns 400 here
         } else {
             gateway::error::status(error.code)
         };
@@ -117,7 +117,7 @@ impl From<BodyError> for RestError {
     }
 }
 
-/// A parsed request: what all handlers need.
+/// A parsed request, with the context common to all handlers.
 struct RestRequest {
     api: Arc<ApiContext>,
     services: Services,
@@ -253,7 +253,7 @@ impl RestRequest {
         Ok(self.api.limits.track_response(body.into())?)
     }
 
-    /// Returns the range that the key and the `prefix` parameter select: its start and its end.
+    /// Returns the start and end of the range selected by the key and the `prefix` parameter.
     fn range(&self) -> (Vec<u8>, Vec<u8>) {
         if !self.params.prefix {
             return (self.key.clone(), Vec::new());
@@ -282,7 +282,7 @@ pub async fn authenticate(
             caller.authenticated = Some(identity);
             Ok(())
         }
-        // One text for both, so that it does not reveal which users exist.
+        // Use the same message for both, to avoid revealing which users exist.
         Err(PasswordError::Wrong | PasswordError::NoPassword) => {
             Err(RestError::new(StatusCode::UNAUTHORIZED, PasswordError::Wrong.to_string()))
         }

@@ -1,14 +1,14 @@
-//! The query parameters of the plain HTTP API. Unknown parameters, and those that do not apply to a request,
-//! are errors.
+//! Query parameters of the plain HTTP API. Unknown parameters, and those that do not apply to the
+//! request, are rejected.
 
 use std::borrow::Cow;
 
 use super::RestError;
 use crate::http::path;
 
-/// The number of keys in a page of a listing, unless the client gives another.
+/// Default number of keys per page of a listing.
 const LIMIT_DEFAULT: i64 = 1000;
-/// The greatest number that a client can give.
+/// Maximum number of keys per page that a client can request.
 const LIMIT_MAX: i64 = 10_000;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
@@ -34,7 +34,7 @@ pub const PARAMETER_NAMES: [&str; 13] = [
 pub struct Params {
     /// `key`.
     pub key: Option<Vec<u8>>,
-    /// `prefix`: all keys that begin with it.
+    /// `prefix`: treat the key as a prefix.
     pub prefix: bool,
     /// `limit` of a listing.
     pub limit: i64,
@@ -44,7 +44,7 @@ pub struct Params {
     pub keys_only: bool,
     /// `rev`: read at this revision; 0 is the current one.
     pub rev: i64,
-    /// `serializable`: read what this member has applied, which may be old.
+    /// `serializable`: read this member's applied state, which may be stale.
     pub serializable: bool,
     /// `lease`: the key is deleted when this lease expires; 0 for none.
     pub lease: i64,
@@ -54,9 +54,9 @@ pub struct Params {
     pub since: Option<i64>,
     /// `list`: send the existing keys before the changes.
     pub list: bool,
-    /// `folders`: list what is directly below a folder.
+    /// `folders`: list the direct children of a folder.
     pub folders: bool,
-    /// `contains`: list the keys that contain this text.
+    /// `contains`: list the keys that contain this substring.
     pub contains: Option<Vec<u8>>,
     given_names: Vec<&'static str>,
 }
@@ -83,7 +83,7 @@ impl Default for Params {
 }
 
 impl Params {
-    /// Parses a query that is not decoded yet.
+    /// Parses a raw (percent-encoded) query string.
     pub fn parse(query: &str) -> Result<Params, RestError> {
         let mut params = Params::default();
         for pair in query.as_bytes().split(|&b| b == b'&').filter(|pair| !pair.is_empty()) {
@@ -121,7 +121,7 @@ impl Params {
         Ok(())
     }
 
-    /// Returns an error if other parameters than these and `key` are given.
+    /// Returns an error if any parameter other than `names` and `key` is present.
     pub fn allow_only(&self, names: &[&str]) -> Result<(), RestError> {
         match self.given_names.iter().find(|name| **name != "key" && !names.contains(name)) {
             None => Ok(()),

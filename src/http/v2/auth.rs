@@ -1,7 +1,7 @@
-//! `/v2/auth/…`: users, roles and whether authentication is enabled, with etcd's responses.
+//! `/v2/auth/…`: users, roles and authentication status, with etcd-compatible responses.
 //!
-//! v2 and v3 share the users and roles. A change is checked when it is applied
-//! ([`crate::storage::mvcc::auth`]). A read returns what this member has applied, as with etcd.
+//! Users and roles are shared between v2 and v3. Changes are validated at apply time
+//! ([`crate::storage::mvcc::auth`]). As in etcd, reads return this member's applied state.
 
 mod encode;
 mod errors;
@@ -38,7 +38,7 @@ use crate::{
     },
 };
 
-/// The resource at a path below `/v2/auth/`.
+/// The resource addressed by a path under `/v2/auth/`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 enum AuthResource {
     Enable,
@@ -80,7 +80,7 @@ impl AuthResource {
     }
 }
 
-/// The status and text of an error response.
+/// The status and message of an error response.
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct V2AuthHttpError {
     status: StatusCode,
@@ -105,7 +105,7 @@ impl V2AuthHttpError {
     }
 }
 
-/// Handles a request below `/v2/auth/`.
+/// Handles a request under `/v2/auth/`.
 pub fn handle(api: &Arc<ApiContext>, path: &[u8], request: &mut Request) -> RouteOutcome {
     let resource = match AuthResource::from_path(path) {
         None => return RouteOutcome::Now(response::not_found()),
@@ -121,7 +121,7 @@ pub fn handle(api: &Arc<ApiContext>, path: &[u8], request: &mut Request) -> Rout
     let payload = request.take_payload();
     RouteOutcome::later(async move {
         let is_public = resource == AuthResource::Enable && method == Method::GET;
-        // The body may take long to arrive, so the client is authorized after that.
+        // The body may be slow to arrive, so authorize the client only after reading it.
         let limit = api.settings.max_request_bytes;
         let body = body::read(payload, declared_len, limit).await;
         let authorized = if is_public { Ok(None) } else { credentials.authorize_root(&api).await };
@@ -151,7 +151,8 @@ fn read(api: &ApiContext, resource: &AuthResource) -> Result<ApiResponse, V2Auth
         AuthResource::Users => {
             body.extend_from_slice(br#"{"users":"#);
             push_list(&mut body, auth.users(), |out, (name, user)| {
-                // As in etcd, a missing role is left out here, and an error for a single user.
+                // As in etcd, a missing role is omitted here, but is an error when getting a single
+                // user.
                 push_user(
                     out,
                     auth,
@@ -373,7 +374,7 @@ fn parse_patterns(kv: &KvBody) -> Result<V2Permissions, V2AuthHttpError> {
     let keys = |patterns: &Option<Vec<String>>| {
         let patterns = patterns.iter().flatten();
         let keys = patterns.map(|pattern| keys_of_pattern(pattern));
-        // etcd accepts an empty pattern, and crashes when it is used.
+        // etcd accepts an empty pattern and then crashes when it is used.
         keys.collect::<Option<Vec<_>>>()
             .ok_or_else(|| V2AuthHttpError::bad("auth: Empty key pattern"))
     };
@@ -403,8 +404,8 @@ async fn apply(
     }
 }
 
-/// Returns the response for a change that was not proposed or whose outcome is unknown. For most errors etcd
-/// says no more than "Internal Server Error".
+/// Returns the response for a change that was not proposed or whose outcome is unknown. For most
+/// errors, etcd reports only "Internal Server Error".
 fn proposal_error(error: &V2Error) -> V2AuthHttpError {
     let status = error.row().2;
     if status == StatusCode::SERVICE_UNAVAILABLE {

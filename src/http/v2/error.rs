@@ -1,4 +1,4 @@
-//! The errors of the v2 API, and the table that gives each one etcd's code, text and HTTP status.
+//! v2 API errors and their mapping to etcd's error codes, messages and HTTP statuses.
 
 use actix_http::{
     ConnectionType, StatusCode,
@@ -16,7 +16,7 @@ use crate::{
     storage::v2_tree::{V2Code, V2StoreError},
 };
 
-/// Codes of invalid requests. The store has others, in [`V2Code`].
+/// Error codes for invalid requests. The store's codes are in [`V2Code`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[repr(u16)]
 pub enum RequestCode {
@@ -50,17 +50,17 @@ pub enum V2Error {
     /// The store rejected the request.
     #[error(transparent)]
     Store(#[from] V2StoreError),
-    /// The request was not carried out, or its outcome is unknown.
+    /// The request was not executed, or its outcome is unknown.
     #[error(transparent)]
     Failed(#[from] RequestError),
-    /// The quota is exceeded, so the write was not proposed. etcd's v2 API has no quota; the text is that of
-    /// its v3 API.
+    /// The quota is exceeded, so the write was not proposed. etcd's v2 API has no quota; the
+    /// message comes from its v3 API.
     #[error("etcdserver: mvcc: database space exceeded")]
     OverQuota,
-    /// The client has no permission, or gave no credentials.
+    /// The client lacks permission or sent no credentials.
     #[error("Insufficient credentials")]
     Unauthorized,
-    /// This member's data differs from that of the others, so it serves none of it.
+    /// This member's data has diverged from the other members', so it serves none of it.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
 }
@@ -87,7 +87,7 @@ impl From<MailboxError> for V2Error {
 }
 
 impl V2Error {
-    /// Returns etcd's code, its text and the HTTP status.
+    /// Returns etcd's error code and message, and the HTTP status.
     pub fn row(&self) -> (u16, &'static str, StatusCode) {
         const RAFT: (u16, &str) = (300, "Raft Internal Error");
         let ((code, text), status) = match self {
@@ -136,7 +136,7 @@ impl V2Error {
         (code, text, status)
     }
 
-    /// Builds the JSON response. Its index is the store's, or 0 for other errors.
+    /// Builds the JSON response. The index is the store's for store errors, and 0 otherwise.
     pub fn to_response(&self, api: &ApiContext) -> ApiResponse {
         let (code, text, status) = self.row();
         let words;

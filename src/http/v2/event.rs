@@ -1,5 +1,5 @@
-//! Encodes v2 nodes and events as JSON, byte for byte like etcd: members in its order, and empty ones
-//! omitted, except for a file's value.
+//! Encodes v2 nodes and events as JSON, byte for byte as etcd does: fields appear in the same
+//! order, and empty ones are omitted, except for a file's value.
 
 use std::sync::Arc;
 
@@ -19,7 +19,7 @@ use crate::{
 
 const GET_START: &[u8] = br#"{"action":"get","node":"#;
 
-/// Encodes the response to a GET. `ttl` is counted from `now`.
+/// Encodes the response to a GET. `ttl` is relative to `now`.
 pub fn node_json(node: V2Node, now: UnixNanos) -> EncodedResponse {
     let hint = size_hint(&node);
     if hint > WHOLE_BYTES_MAX && !children_of(&node).is_empty() {
@@ -36,7 +36,7 @@ pub fn node_json(node: V2Node, now: UnixNanos) -> EncodedResponse {
 struct Listing {
     root: V2Node,
     now: UnixNanos,
-    /// For each directory that is begun and not ended, from the root on, the number of begun children. `None` at the start.
+    /// The number of children started in each open directory, from the root down. Initially `None`.
     open_dirs: Option<Vec<usize>>,
 }
 
@@ -104,7 +104,7 @@ pub fn shared_event_json(event: &Arc<SharedEvent>) -> Bytes {
 }
 
 fn size_hint(node: &V2Node) -> usize {
-    /// The names of the members, and the indexes.
+    /// Space for the field names and the indexes.
     const OVERHEAD_BYTES: usize = 80;
     OVERHEAD_BYTES
         + match &node.kind {
@@ -131,7 +131,7 @@ fn push_node(out: &mut Vec<u8>, node: &V2Node, now: UnixNanos) {
     push_node_end(out, node);
 }
 
-/// Appends all that comes before the first child.
+/// Appends everything that precedes the first child.
 fn push_node_start(out: &mut Vec<u8>, node: &V2Node, now: UnixNanos) {
     let start = out.len();
     if !node.key.is_empty() {
@@ -163,10 +163,10 @@ fn push_node_start(out: &mut Vec<u8>, node: &V2Node, now: UnixNanos) {
     if !children_of(node).is_empty() {
         out.extend_from_slice(br#","nodes":["#);
     }
-    out[start] = b'{'; // every member began with a comma, and each node has `key` or `dir`
+    out[start] = b'{'; // each field starts with a comma, and every node has `key` or `dir`
 }
 
-/// Appends all that comes after the last child.
+/// Appends everything that follows the last child.
 fn push_node_end(out: &mut Vec<u8>, node: &V2Node) {
     if !children_of(node).is_empty() {
         out.push(b']');

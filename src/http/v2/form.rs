@@ -1,5 +1,5 @@
-//! Parses query strings and form bodies like Go's `net/url`. Keeps only the parameters of `/v2/keys`, so
-//! other parameters take no memory.
+//! Parses query strings and form bodies like Go's `net/url`. Only `/v2/keys` parameters are
+//! retained, so unknown ones use no memory.
 
 use std::{borrow::Cow, fmt::Write as _};
 
@@ -18,7 +18,7 @@ macro_rules! fields {
         impl Field {
             const COUNT: usize = [$(Field::$name),*].len();
 
-            /// Returns its name in a request.
+            /// Returns the parameter's name as it appears in a request.
             pub fn name(self) -> &'static str {
                 match self { $(Field::$name => $text,)* }
             }
@@ -48,10 +48,10 @@ fields! {
     NoValueOnSuccess = "noValueOnSuccess",
 }
 
-/// Why a query or form is invalid. The texts are Go's.
+/// Why a query or form is invalid. The messages match Go's.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum FormError {
-    /// A `%` that two hex digits do not follow. The text shows at most three bytes.
+    /// A `%` not followed by two hex digits. The message shows at most three bytes.
     #[error("invalid URL escape {}", quoted(.0))]
     Escape(Vec<u8>),
     /// A `;`, which is not a separator.
@@ -76,8 +76,9 @@ impl<'a> Form<'a> {
         self.values[field as usize].take()
     }
 
-    /// Adds the parameters in `text`, except those that have a value already. All of `text` is checked. If it
-    /// has several errors, Go reports the last semicolon, or else the first invalid escape.
+    /// Adds the parameters in `text`, skipping those that are already set. All of `text` is
+    /// validated. If there are several errors, Go reports the last semicolon, or else the first
+    /// invalid escape.
     pub fn add(&mut self, text: &'a [u8]) -> Result<(), FormError> {
         let mut first_error = None;
         let mut rest = Some(text);
@@ -111,7 +112,7 @@ impl<'a> Form<'a> {
 
 const LONGEST_NAME: usize = "noValueOnSuccess".len();
 
-/// Checks that two hex digits follow each `%`.
+/// Checks that each `%` is followed by two hex digits.
 fn check_escapes(text: &[u8]) -> Result<(), FormError> {
     let mut rest = text;
     while let Some(at) = memchr(b'%', rest) {
@@ -125,7 +126,7 @@ fn check_escapes(text: &[u8]) -> Result<(), FormError> {
     Ok(())
 }
 
-/// Decodes checked text: `+` is a space, `%xx` a byte.
+/// Decodes validated text: `+` is a space and `%xx` is a byte.
 fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
     let Some(first) = memchr2(b'%', b'+', text) else {
         return Cow::Borrowed(text);
@@ -148,7 +149,7 @@ fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
     Cow::Owned(out)
 }
 
-/// Quotes like Go's `strconv.Quote`, for the few bytes that an error shows.
+/// Quotes like Go's `strconv.Quote`, for the few bytes shown in an error message.
 fn quoted(bytes: &[u8]) -> String {
     let mut out = String::from("\"");
     for chunk in bytes.utf8_chunks() {

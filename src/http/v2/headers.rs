@@ -1,4 +1,4 @@
-//! The headers with the cluster's id and its indexes, which the responses of the v2 API have.
+//! The cluster ID and index headers of v2 API responses.
 
 use std::cell::RefCell;
 
@@ -7,12 +7,13 @@ use actix_http::header::{HeaderName, HeaderValue};
 use crate::{http::response::ApiResponse, service::ApiContext};
 
 const X_ETCD_CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
-/// The header with the revision of a response.
+/// The header that carries the revision of a response.
 pub const X_ETCD_INDEX: HeaderName = HeaderName::from_static("x-etcd-index");
 const X_RAFT_INDEX: HeaderName = HeaderName::from_static("x-raft-index");
 const X_RAFT_TERM: HeaderName = HeaderName::from_static("x-raft-term");
 
-/// The last number of a header, with its text. Most responses repeat it, and then need no allocation.
+/// Caches a header's most recent number and its formatted value. Most responses repeat it and so
+/// avoid an allocation.
 #[derive(Default)]
 struct LastValue(Option<(u64, HeaderValue)>);
 
@@ -35,7 +36,7 @@ thread_local! {
     static LAST: RefCell<LastValues> = RefCell::default();
 }
 
-/// Sets `X-Etcd-Cluster-Id` to the id in hex.
+/// Sets `X-Etcd-Cluster-Id` to the cluster ID in hex.
 pub fn set_cluster_id(response: &mut ApiResponse, api: &ApiContext) {
     let hex = |id| HeaderValue::try_from(format!("{id:x}")).expect("hex digits are valid");
     let id = api.published.identity.cluster_id.0;

@@ -1,4 +1,4 @@
-//! `/v2/keys/…`: reads from the published state, and writes through the Raft log.
+//! `/v2/keys/…`: reads use the published state, and writes go through the Raft log.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -71,7 +71,7 @@ impl Verb {
     }
 }
 
-/// Handles a request for a key. `key` is the decoded path below `/v2/keys`.
+/// Handles a request for a key. `key` is the decoded path under `/v2/keys`.
 pub fn handle(
     api: &Arc<ApiContext>,
     key: &[u8],
@@ -92,7 +92,7 @@ pub fn handle(
     let credentials = v2_credentials(request);
     let payload = request.take_payload();
     if matches!(verb, Verb::Get | Verb::Head) && matches!(payload, Payload::None) {
-        // The most frequent request: a read without a body.
+        // The most common request: a read without a body.
         let get_request = match Params::parse(query, b"", verb == Verb::Get) {
             Ok(params) => GetRequest::from_params(&params, verb),
             Err(error) => return RouteOutcome::Now(error_response(api, &error)),
@@ -168,8 +168,8 @@ impl KeysRequest {
                 Ok(Bytes::new())
             }
         };
-        // Both the body and the query are parsed before an error is reported, and errors in the body come
-        // first.
+        // Both the body and the query are parsed before an error is reported; errors in the body
+        // take precedence.
         let parsed = match &body {
             Ok(body) => Params::parse(&query, body, verb == Verb::Get),
             Err(error) => Err(error.clone()),
@@ -201,7 +201,7 @@ impl KeysRequest {
     }
 }
 
-/// Reads a form. The body of another content type is read and ignored.
+/// Reads a form body. A body of any other content type is read and discarded.
 async fn form_body(
     api: &ApiContext,
     payload: Payload,
@@ -269,8 +269,8 @@ impl GetRequest {
     }
 }
 
-/// Reads a node for an authorized client. The permission is checked again, because the state may be newer
-/// than at authorization.
+/// Reads a node for an authorized client. The permission is rechecked because the state may have
+/// changed since authorization.
 async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGrant) -> ApiResponse {
     {
         let state = api.published.state.load();
@@ -284,7 +284,8 @@ async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGran
     read_on_blocking_pool(api, key, recursive, grant).await
 }
 
-/// Reads a file, or a directory with few keys and little data. `None` if the read is too long for this thread.
+/// Reads a file or a small directory (few keys, little data). Returns `None` if the read is too
+/// expensive for this thread.
 fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Option<ApiResponse> {
     const KEYS_MAX: usize = 200;
     const BYTES_MAX: usize = 1 << 20;
@@ -298,8 +299,8 @@ fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Opt
     Some(read_response(api, state.revision, node.map(|node| event::node_json(node, wall_clock()))))
 }
 
-/// Reads a large directory on the blocking pool, so that other connections of this thread are not delayed.
-/// The state that it reads is immutable.
+/// Reads a large directory on the blocking pool, to avoid delaying this thread's other connections.
+/// The state being read is immutable.
 async fn read_on_blocking_pool(
     api: Arc<ApiContext>,
     key: Bytes,
@@ -385,7 +386,7 @@ fn delete_op(params: Params<'_>) -> V2Op {
     V2Op::Delete { dir: params.dir, recursive: params.recursive }
 }
 
-/// Returns the value without copying it, if it is a part of the body.
+/// Returns the value, without copying if it is a slice of the body.
 fn shared_value(value: Cow<'_, [u8]>, body: &Bytes) -> Bytes {
     match value {
         Cow::Owned(value) => Bytes::from(value),
@@ -398,8 +399,9 @@ fn shared_value(value: Cow<'_, [u8]>, body: &Bytes) -> Bytes {
 
 /// Authorizes and proposes a write.
 ///
-/// The permission is checked again when the write is applied, because this member may not know the latest
-/// users and roles. If that check fails, the write is authorized and proposed again with them.
+/// The permission is rechecked at apply time, because this member's view of users and roles may be
+/// stale. If that check fails, the write is reauthorized against the latest ones and proposed
+/// again.
 async fn write(
     api: &ApiContext,
     credentials: &Credentials,
@@ -430,7 +432,7 @@ async fn write(
 }
 
 async fn check_depth_and_quota(api: &ApiContext, command: &V2Command) -> Result<(), V2Error> {
-    let more = usize::from(matches!(command.op, V2Op::CreateInOrder(_))); // the component that it generates
+    let more = usize::from(matches!(command.op, V2Op::CreateInOrder(_))); // the generated component
     if is_too_deep(&command.path, more) {
         let cause = format!("a path has at most {COMPONENTS_MAX} components");
         return Err(invalid_request(RequestCode::InvalidField, cause));

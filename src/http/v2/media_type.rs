@@ -1,9 +1,9 @@
-//! Parses the `Content-Type` of a request like Go's `mime.ParseMediaType`. A form is read, any other type is
-//! ignored, and a malformed type is an error.
+//! Parses a request's `Content-Type` like Go's `mime.ParseMediaType`. Forms are read, other types
+//! are ignored, and a malformed type is an error.
 
 use std::collections::BTreeSet;
 
-/// Why a media type is malformed. The texts are Go's.
+/// Why a media type is malformed. The messages match Go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MediaTypeError {
     /// Nothing before the first separator.
@@ -26,7 +26,7 @@ pub enum MediaTypeError {
     Duplicate,
 }
 
-/// Whether a body of this type is a form. Without a type it is not one.
+/// Whether a body of this type is a form. A body without a type is not.
 pub fn is_form(value: &[u8]) -> Result<bool, MediaTypeError> {
     if value == b"application/x-www-form-urlencoded" {
         return Ok(true); // what nearly every client sends
@@ -66,7 +66,7 @@ fn check_parameters(mut rest: &[u8]) -> Result<(), MediaTypeError> {
             return Ok(());
         }
         let Some((name, after)) = parameter(rest) else {
-            // A semicolon at the end is allowed.
+            // A trailing semicolon is allowed.
             let ends = rest.trim_ascii() == b";";
             return if ends { Ok(()) } else { Err(MediaTypeError::Parameter) };
         };

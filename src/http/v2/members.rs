@@ -1,7 +1,7 @@
-//! `/v2/members` and `/v2/machines`: lists and changes the members of the cluster.
+//! `/v2/members` and `/v2/machines`: listing and changing cluster membership.
 //!
-//! Listings show what this member has applied, as with etcd. etcd's v2 API has no learners; here `isLearner`
-//! adds one, and marks it in listings.
+//! As in etcd, listings reflect this member's applied state. etcd's v2 API has no learners; here,
+//! `isLearner` adds a learner and identifies one in listings.
 
 use std::sync::Arc;
 
@@ -30,7 +30,7 @@ use crate::{
     types::MemberId,
 };
 
-/// Handles a request for `/v2/members` and below. `rest` is the path after it.
+/// Handles a request under `/v2/members`. `rest` is the remainder of the path.
 pub fn handle(api: &Arc<ApiContext>, rest: &[u8], request: &mut Request) -> RouteOutcome {
     let rest = rest.strip_prefix(b"/").unwrap_or(rest);
     let method = request.method().clone();
@@ -62,7 +62,7 @@ pub fn handle(api: &Arc<ApiContext>, rest: &[u8], request: &mut Request) -> Rout
     }
     let content_type_check = check_content_type(request.head().headers().get(header::CONTENT_TYPE));
     RouteOutcome::later(async move {
-        // The body may take long to arrive, so the client is authorized after that.
+        // The body may be slow to arrive, so authorize the client only after reading it.
         let body = body::read(payload, declared_len, api.settings.max_request_bytes).await;
         if let Err(error) = credentials.authorize_root(&api).await {
             return unauthorized(error);
@@ -98,8 +98,8 @@ pub fn machines(api: &ApiContext) -> ApiResponse {
     response::text(StatusCode::OK, urls.join(", "))
 }
 
-/// Returns the response to missing or insufficient credentials, in the form that all v2 routes but `/v2/keys`
-/// use.
+/// Returns the response for missing or insufficient credentials, in the format used by all v2
+/// routes except `/v2/keys`.
 pub(in crate::http) fn unauthorized(error: V2AccessError) -> ApiResponse {
     let error = V2Error::from(error);
     response::message(error.row().2, error.to_string().as_bytes())
@@ -174,7 +174,7 @@ fn no_such_member(id: &[u8]) -> ApiResponse {
     response::message(StatusCode::NOT_FOUND, &[b"No such member: ", id].concat())
 }
 
-/// Changes the membership, and makes the response.
+/// Performs a membership change and builds the response.
 async fn change(api: &ApiContext, credentials: &Credentials, change: MemberChange) -> ApiResponse {
     let authorize = async || credentials.authorize_root(api).await.map(drop);
     match membership::change(api, change.clone(), authorize).await {
@@ -194,8 +194,8 @@ async fn change(api: &ApiContext, credentials: &Credentials, change: MemberChang
     }
 }
 
-/// Returns the response to a change that failed. The texts are etcd's, which for most errors says only
-/// "Internal Server Error"; the reason is in the log.
+/// Returns the response for a failed change. The messages match etcd, which reports only "Internal
+/// Server Error" for most errors; the cause is logged.
 fn error_response(change: &MemberChange, error: &MemberChangeError<V2AccessError>) -> ApiResponse {
     let (status, text) = match (error, change) {
         (
@@ -259,7 +259,7 @@ pub fn is_member(body: &[u8]) -> bool {
     parse(body).is_ok()
 }
 
-/// Parses a request. The error texts are etcd's where it has one.
+/// Parses a request. Error messages match etcd's where an equivalent exists.
 fn parse(body: &[u8]) -> Result<MemberChangeRequest, String> {
     let request: MemberRequest = serde_json::from_slice(body).map_err(|error| {
         if error.is_eof() { "unexpected end of JSON input".to_owned() } else { error.to_string() }

@@ -1,4 +1,4 @@
-//! The v2 API: HTTP and JSON as etcd 3.4 serves it with `--enable-v2`.
+//! The v2 HTTP/JSON API, as served by etcd 3.4 with `--enable-v2`.
 
 pub mod auth;
 pub mod error;

@@ -1,4 +1,4 @@
-//! The parameters of a request to `/v2/keys`, checked in etcd's order.
+//! Parameters of a `/v2/keys` request, validated in the same order as in etcd.
 
 use std::borrow::Cow;
 
@@ -40,8 +40,8 @@ pub struct Params<'a> {
 }
 
 impl<'a> Params<'a> {
-    /// Parses the query and, for PUT and POST, the form in the body, which takes precedence. `wait` is an
-    /// error unless `is_get`.
+    /// Parses the query and, for PUT and POST, the form body, which takes precedence. `wait` is an
+    /// error unless `is_get` is set.
     pub fn parse(query: &'a str, body: &'a [u8], is_get: bool) -> Result<Params<'a>, V2Error> {
         if query.is_empty() && body.is_empty() {
             return Ok(Params::default());
@@ -129,7 +129,7 @@ fn flag(form: &Form<'_>, field: Field) -> Result<bool, V2Error> {
     parse_bool(text).ok_or_else(|| invalid_value(RequestCode::InvalidField, field))
 }
 
-/// Parses a flag that may be missing. etcd writes the names of these without quotes.
+/// Parses an optional flag. etcd does not quote the names of these flags in errors.
 fn optional_flag(form: &Form<'_>, field: Field) -> Result<Option<bool>, V2Error> {
     let Some(text) = form.get(field) else { return Ok(None) };
     let value = parse_bool(text).ok_or_else(|| {
@@ -138,7 +138,7 @@ fn optional_flag(form: &Form<'_>, field: Field) -> Result<Option<bool>, V2Error>
     Ok(Some(value))
 }
 
-/// As Go's `strconv.ParseBool`.
+/// Equivalent to Go's `strconv.ParseBool`.
 fn parse_bool(text: &[u8]) -> Option<bool> {
     match text {
         b"1" | b"t" | b"T" | b"TRUE" | b"true" | b"True" => Some(true),
@@ -147,7 +147,7 @@ fn parse_bool(text: &[u8]) -> Option<bool> {
     }
 }
 
-/// As Go's `strconv.ParseUint(…, 10, 64)`: digits and nothing else.
+/// Equivalent to Go's `strconv.ParseUint(…, 10, 64)`: accepts only digits.
 fn parse_u64(text: &[u8]) -> Option<u64> {
     if !text.iter().all(u8::is_ascii_digit) {
         return None;
@@ -191,7 +191,7 @@ mod tests {
             ("refresh=true", 212, "No TTL value set"),
             ("refresh=true&value=x", 211, "A value was provided on a refresh"),
             ("a;b", 210, "invalid semicolon separator in query"),
-            // Order: each beats all that follow it.
+            // Each error takes precedence over those that follow it.
             ("refresh=x&prevExist=x", 209, "invalid value for prevExist"),
             ("prevExist=x&ttl=x", 202, r#"invalid value for "ttl""#),
             ("ttl=x&noValueOnSuccess=x", 209, r#"invalid value for "noValueOnSuccess""#),

@@ -16,8 +16,8 @@ use crate::{
     types::{MemberId, UnixNanos},
 };
 
-/// `/v2/stats/self`. The append counters count messages between members. etcd's rates of the last second are
-/// omitted, as etcd omits them for a member without traffic.
+/// `/v2/stats/self`. The append counters count peer messages. The per-second rates are omitted, as
+/// etcd does for a member without traffic.
 pub fn own_stats(api: &ApiContext) -> ApiResponse {
     let published = &api.published;
     let leader = published.raft.leader();
@@ -59,15 +59,15 @@ pub fn leader(api: &ApiContext) -> ApiResponse {
     response::json(StatusCode::OK, followers_json(id, followers.collect()))
 }
 
-/// Encodes the followers of a leader: id, round trips, failures.
+/// Encodes a leader's followers: ID, round trips and failures.
 fn followers_json(leader: MemberId, mut followers: Vec<(String, RoundTrips, u64)>) -> String {
-    followers.sort_by(|a, b| a.0.cmp(&b.0)); // by text, like the keys of etcd's map
+    followers.sort_by(|a, b| a.0.cmp(&b.0)); // as strings, like etcd's map keys
     let follower = |(id, trips, failures): (String, RoundTrips, u64)| {
         let millis = |time: Duration| time.as_nanos() as f64 / 1e6;
         let count = trips.count.max(1) as f64;
         let average = trips.sum / count;
         let deviation = (trips.sum_of_squares / count - average * average).max(0.0).sqrt();
-        // As in etcd, the minimum is the greatest possible value if nothing was measured.
+        // As in etcd, the minimum is the largest possible value if there are no samples.
         let minimum = if trips.count == 0 { i64::MAX as f64 } else { millis(trips.min) };
         format!(
             concat!(

@@ -1,9 +1,9 @@
-//! `GET /v2/keys/…?wait=true`: responds with the next event (a long poll) or, with `stream=true`, with one
-//! event after the other.
+//! `GET /v2/keys/…?wait=true`: responds with the next event (a long poll) or, with `stream=true`,
+//! with a stream of events.
 //!
-//! A watch first looks for events in the published history and then subscribes at Store. A stream whose
-//! channel is full goes back to history, so it gets every event once and in order. When the client leaves,
-//! its response body is dropped, and that cancels the subscription.
+//! A watch first scans the published history and then subscribes to the Store actor. A stream whose
+//! channel fills up falls back to history, so it receives every event exactly once and in order.
+//! When the client disconnects, the response body is dropped, which cancels the subscription.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -32,9 +32,9 @@ use crate::{
     types::Revision,
 };
 
-/// Records read from history before other tasks run.
+/// Maximum number of history records to read before yielding to other tasks.
 const SCAN_RECORDS_MAX: usize = 2048;
-/// The most events from history that a stream queues at a time.
+/// Maximum number of history events that a stream queues at a time.
 const SCAN_EVENTS_MAX: usize = 64;
 
 /// A request to watch a path.
@@ -42,7 +42,7 @@ const SCAN_EVENTS_MAX: usize = 64;
 pub struct V2WatchRequest {
     /// The path of the key or directory.
     pub key: Bytes,
-    /// Whether to watch everything below the path, too.
+    /// Whether to also watch everything under the path.
     pub recursive: bool,
     /// The first revision to report; 0 for the next one.
     pub wait_index: u64,
@@ -52,7 +52,7 @@ pub struct V2WatchRequest {
     pub grant: ReadGrant,
 }
 
-/// Starts a watch. The response's head is returned at once, and its body delivers the events.
+/// Starts a watch. The response headers are returned immediately; the body delivers the events.
 pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<ApiResponse, V2Error> {
     let permit = api.limits.acquire(RequestClass::Held)?;
     let state = api.published.state.load_full();
@@ -82,7 +82,7 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
             grant: request.grant,
             _permit: permit,
         };
-        watch_stream.catch_up().await?; // errors must be known before the head is sent
+        watch_stream.catch_up().await?; // detect errors before sending the headers
         let events = stream::unfold(watch_stream, async |mut watch_stream| {
             let event = watch_stream.event().await?;
             let V2WatchStream { history, grant, .. } = &watch_stream;
@@ -137,8 +137,9 @@ async fn long_poll(
     }))))
 }
 
-/// Appends matching events of history to `events`, from `next` on. Stops after `SCAN_RECORDS_MAX` records, or
-/// after the record with which there are `events_max` events. Returns the first revision that was not read.
+/// Appends matching history events to `events`, starting at `next`. Stops after `SCAN_RECORDS_MAX`
+/// records, or after the record that brings the total to `events_max`. Returns the first unread
+/// revision.
 fn scan_history(
     state: &State,
     pattern: &WatchPattern,
@@ -169,21 +170,21 @@ fn scan_history(
     Ok(next)
 }
 
-/// Reads the events of a watch from the published history, until there are none left and it can subscribe.
+/// Reads a watch's events from the published history until it has caught up and can subscribe.
 struct HistoryReader {
     api: Arc<ApiContext>,
     pattern: WatchPattern,
-    /// The first revision that was not read from history, or the last one received from Store.
+    /// The first revision not yet read from history, or the last one received from Store.
     next: Revision,
-    /// The last revision received from Store, and how many of its events were sent. If the channel ends
-    /// within this revision, the rest comes from history.
+    /// The last revision received from Store, and how many of its events were sent. If the channel
+    /// closes partway through this revision, the rest is read from history.
     delivered: (Revision, usize),
-    /// Events from history that are not sent yet.
+    /// Unsent events from history.
     queued: VecDeque<Arc<SharedEvent>>,
 }
 
 impl HistoryReader {
-    /// Reads until there are events in `queued`, up to about `events_max`, or no more revisions.
+    /// Reads until `queued` contains events (up to about `events_max`) or no revisions remain.
     async fn read(&mut self, events_max: usize) -> Result<(), V2Error> {
         loop {
             let state = self.api.published.state.load_full();
@@ -194,12 +195,13 @@ impl HistoryReader {
                 return Ok(());
             }
             if self.next == self.delivered.0 && self.next <= state.compacted {
-                // The revision was compacted after its event was sent. It had only this one for v2.
+                // The revision was compacted after its event was sent. That was its only v2 event.
                 (self.next, self.delivered) = (self.next.next(), (Revision(0), 0));
             }
             self.next =
                 scan_history(&state, &self.pattern, self.next, events_max, &mut self.queued)?;
-            // The channel may have ended within this revision: skip the events that were sent.
+            // The channel may have closed partway through this revision: skip the events already
+            // sent.
             let (revision, delivered) = std::mem::take(&mut self.delivered);
             for _ in 0..delivered {
                 if self.queued.front().is_some_and(|event| event.revision() == revision) {
@@ -214,14 +216,14 @@ impl HistoryReader {
         }
     }
 
-    /// Subscribes to the revisions that were not read.
+    /// Subscribes starting at the first unread revision.
     async fn subscribe(&self, sink: EventSink) -> Result<Subscription, V2Error> {
         let HistoryReader { api, pattern, next, .. } = self;
         let after = Revision(next.0 - 1);
         let subscribe = Subscribe { pattern: pattern.clone(), after, sink };
         match Subscription::start(&api.subscribe, subscribe, &api.cancel).await? {
             Ok(subscription) => Ok(subscription),
-            // The history was compacted since it was read.
+            // The history was compacted after it was read.
             Err(SubscribeError::Compacted { .. }) => {
                 Err(history_cleared(&api.published.state.load(), *next))
             }
@@ -235,7 +237,7 @@ struct V2WatchStream {
     history: HistoryReader,
     /// The subscription; `None` while the stream reads history.
     live: Option<Live>,
-    /// Signals changes of users and roles, after which `grant` is checked again.
+    /// Signals changes to users and roles, which trigger a recheck of `grant`.
     auth_changes: tokio::sync::watch::Receiver<u64>,
     grant: ReadGrant,
     _permit: Permit,
@@ -259,8 +261,8 @@ impl V2WatchStream {
         Ok(())
     }
 
-    /// Returns the next event. `None` ends the stream: the member is shutting down, the permission is gone,
-    /// or the history was compacted.
+    /// Returns the next event. `None` ends the stream: the member is shutting down, the permission
+    /// was revoked, or the history was compacted.
     async fn event(&mut self) -> Option<Arc<SharedEvent>> {
         loop {
             if let Some(event) = self.history.queued.pop_front() {
@@ -291,10 +293,11 @@ impl V2WatchStream {
                 let revision = event.revision();
                 let count = if delivered.0 == revision { delivered.1 } else { 0 };
                 *delivered = (revision, count + 1);
-                *next = revision; // read again from history if the channel ends here
+                *next = revision; // resume from history if the channel closes here
                 return Some(event);
             }
-            // The channel was full, and Store has ended it. All that it held is sent; the rest is in history.
+            // Store closed the channel because it was full. It has been drained; the remaining
+            // events are in history.
             if let Some(live) = self.live.take() {
                 live.subscription.ended();
             }

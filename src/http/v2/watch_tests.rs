@@ -1,4 +1,4 @@
-//! A watch of the v2 API reads history in stretches: nothing is missed, or seen twice, between two of them.
+//! Tests that a v2 watch neither misses nor duplicates events between successive history scans.
 
 use super::*;
 use crate::{
@@ -23,7 +23,7 @@ fn state(revisions: u64, rare: u64) -> State {
 #[test]
 fn no_event_is_missed_between_two_scans() {
     const SCAN: u64 = SCAN_RECORDS_MAX as u64;
-    // Rare events are the last that a scan looks at, or the first.
+    // The rare events fall on the last or first record of a scan.
     for (path, rare, events_max) in [
         ("/rare", SCAN, 1),
         ("/rare", SCAN + 1, 1),

@@ -1,5 +1,5 @@
-//! Writes the RPCs to the audit log when they end. The RPC table calls this for every RPC. [`operations`]
-//! describes each request.
+//! Writes RPCs to the audit log on completion. The RPC table calls this module for every RPC.
+//! [`operations`] describes each request.
 
 use std::any::Any;
 
@@ -17,15 +17,15 @@ pub mod operations;
 
 /// A request that the audit log can describe.
 pub trait Auditable {
-    /// Describes the request, without values and secrets.
+    /// Describes the request, omitting values and secrets.
     fn operation(&self) -> AuditedOperation;
 
-    /// Whether the request is one of the frequent ones that only read. Of these only refusals are logged,
-    /// including refusals of a response that is too large.
+    /// Whether this is one of the frequent read-only requests. For these, only rejections are
+    /// logged, including those caused by an oversized response.
     fn only_reads(&self) -> bool;
 }
 
-/// Logs a unary RPC when it ends, or as abandoned if it is dropped before.
+/// Logs a unary RPC on completion, or as abandoned if it is dropped first.
 pub struct RpcAuditGuard<'a> {
     services: &'a Services,
     caller: &'a RequestContext,
@@ -37,11 +37,11 @@ pub struct RpcAuditGuard<'a> {
 enum AuditSubject {
     /// The operation and the user, determined before the call, because the call may change users.
     Ready(AuditedOperation, String),
-    /// The request of a read, which is described only if it is refused.
+    /// A read request, described only if it is rejected.
     Deferred(Box<dyn Auditable>),
 }
 
-/// Logs a stream that is refused after it has started.
+/// Logs a stream that is rejected after it has started.
 pub struct StreamAudit {
     services: Services,
     caller: RequestContext,
@@ -50,7 +50,7 @@ pub struct StreamAudit {
 }
 
 impl StreamAudit {
-    /// Logs the error that ends the stream, if it is a refusal.
+    /// Logs the error that ends the stream, if it is a rejection.
     pub fn failed(&self, error: &RpcError) {
         if error.is_refusal {
             let result = format!("{:?}", error.code);
@@ -60,7 +60,7 @@ impl StreamAudit {
 }
 
 impl Services {
-    /// Starts logging a request. Returns `None` without an audit log.
+    /// Starts auditing a request. Returns `None` if there is no audit log.
     pub(super) fn audit<'a, R: Auditable + Clone + 'static>(
         &'a self,
         caller: &'a RequestContext,
@@ -83,8 +83,8 @@ impl Services {
         Box::new(RpcAuditGuard { services: self, caller, subject, is_finished: false })
     }
 
-    /// Logs the start of a stream: every refusal, and successes if `is_logged` is set for the operation.
-    /// Returns the guard that logs a later refusal.
+    /// Logs the start of a stream: every rejection, and successes if `is_logged` is set for the
+    /// operation. Returns a guard that logs a later rejection.
     pub(super) fn audit_stream<A>(
         &self,
         caller: &RequestContext,
@@ -108,7 +108,7 @@ impl Services {
         }))
     }
 
-    /// Logs `error` if it is a refusal.
+    /// Logs `error` if it is a rejection.
     fn audit_refusal(
         &self,
         caller: &RequestContext,
@@ -122,7 +122,8 @@ impl Services {
         self.log_event(caller, &operation(), &self.api.name_of(caller), &result, None, None);
     }
 
-    /// Logs the refusal of one watch, whose stream goes on. `/kv` logs its requests itself.
+    /// Logs the rejection of a single watch on a stream that stays open. `/kv` logs its own
+    /// requests.
     pub(super) fn audit_refused_watch(
         &self,
         caller: &RequestContext,
@@ -164,7 +165,7 @@ impl RpcAuditGuard<'_> {
         }
     }
 
-    /// Logs that the RPC failed, unless its end is logged already.
+    /// Logs that the RPC failed, unless its outcome has already been logged.
     pub fn failed(&mut self, error: &RpcError) {
         if std::mem::replace(&mut self.is_finished, true) {
             return;

@@ -1,5 +1,5 @@
-//! The Auth service: users, roles, and tokens for passwords. Changes go through the Raft log like any write;
-//! it contains hashes of passwords and tokens, never the secrets.
+//! The Auth service: users, roles and password login. Changes go through the Raft log like any
+//! other write; the log contains only hashes of passwords and tokens, never the secrets.
 
 use super::{
     Services,
@@ -36,7 +36,7 @@ use crate::{
     },
 };
 
-/// How often a login is attempted while users or passwords change at the same time.
+/// Maximum number of login attempts when users or passwords change concurrently.
 const LOGIN_TRIES: usize = 3;
 
 impl Services {
@@ -58,7 +58,8 @@ impl Services {
         Ok(AuthDisableResponse { header: self.change_auth(caller, AuthChange::Disable).await? })
     }
 
-    /// Returns whether authentication is enabled. Needs no permission, because any client can find out.
+    /// Returns whether authentication is enabled. Requires no permission, because any client can
+    /// determine this anyway.
     pub async fn auth_status(
         &self,
         caller: &RequestContext,
@@ -121,7 +122,7 @@ impl Services {
         Ok(AuthUserAddResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Returns the roles of a user. Other users than the caller need the role root.
+    /// Returns a user's roles. Querying a user other than the caller requires the root role.
     pub async fn user_get(
         &self,
         caller: &RequestContext,
@@ -203,7 +204,7 @@ impl Services {
         Ok(AuthRoleAddResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Returns the permissions of a role. Roles that the caller does not have need the role root.
+    /// Returns a role's permissions. Querying a role that the caller lacks requires the root role.
     pub async fn role_get(
         &self,
         caller: &RequestContext,
@@ -274,7 +275,7 @@ impl Services {
         Ok(AuthRoleRevokePermissionResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Proposes a change of users or roles. Returns the header of its response.
+    /// Proposes a change to users or roles. Returns the response header.
     async fn change_auth(
         &self,
         caller: &RequestContext,
@@ -289,7 +290,7 @@ impl Services {
     }
 }
 
-/// Returns the permissions of a role in etcd's form. `root` has one for all keys.
+/// Returns a role's permissions in etcd's format. `root` has one permission covering all keys.
 fn permissions(auth: &AuthState, role: &str) -> Result<Vec<authpb::Permission>, AuthError> {
     let role_state = auth.roles().get(role).ok_or(AuthError::RoleNotFound)?;
     if role == ROOT {

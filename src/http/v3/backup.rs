@@ -1,4 +1,5 @@
-//! `Backup.StoreCopy`: a full copy in the backup, without waiting for the next one. This RPC is Callboard's own.
+//! `Backup.StoreCopy`: takes a full backup on demand instead of waiting for the next one. This RPC
+//! is a Callboard extension.
 
 use super::{
     Services,
@@ -14,7 +15,7 @@ const NO_BACKUP: RpcError =
     RpcError::new(Code::FailedPrecondition, "callboard: no backup is made: backup-to is not set");
 
 impl Services {
-    /// Stores a full copy, and returns when it is stored.
+    /// Takes a full backup and returns once it is stored.
     pub async fn store_copy(
         &self,
         caller: &RequestContext,

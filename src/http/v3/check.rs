@@ -1,4 +1,4 @@
-//! Validates requests without looking at the state: etcd's checks, in its order.
+//! Stateless request validation: the same checks as etcd, in the same order.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -48,8 +48,8 @@ pub fn delete_range(request: &DeleteRangeRequest) -> Result<(), RpcError> {
     if request.key.is_empty() { Err(EMPTY_KEY) } else { Ok(()) }
 }
 
-/// Checks a transaction. Each list of operations may have at most `ops_max`, less those of the transactions
-/// around it.
+/// Checks a transaction. Each operation list is limited to `ops_max` entries, minus those of the
+/// enclosing transactions.
 pub fn txn(request: &TxnRequest, ops_max: usize) -> Result<(), RpcError> {
     operations(request, ops_max)?;
     puts_and_deletes(&request.success)?;
@@ -107,11 +107,11 @@ fn puts_and_deletes(list: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Intervals<'
     Ok((puts, deleted))
 }
 
-/// A set of keys: ranges that do not overlap, and single keys. As in etcd, a range end of one zero byte is
-/// not treated as open here.
+/// A set of keys, stored as disjoint ranges and single keys. As in etcd, a range end of one zero
+/// byte is not treated as unbounded here.
 #[derive(Default)]
 struct Intervals<'a> {
-    /// Range ends, exclusive, by range start, inclusive.
+    /// Maps each range's start (inclusive) to its end (exclusive).
     ranges: BTreeMap<&'a [u8], &'a [u8]>,
     keys: BTreeSet<&'a [u8]>,
 }

@@ -1,5 +1,5 @@
-//! The Cluster service: lists and changes the members. It shares its rules with the v2 API
-//! ([`crate::service::membership`]); the errors are those of etcd's v3.
+//! The Cluster service: listing and changing membership. The rules are shared with the v2 API
+//! ([`crate::service::membership`]); the errors match etcd's v3 API.
 
 use super::{
     Services,
@@ -48,7 +48,7 @@ impl Services {
         })
     }
 
-    /// Removes a member. Its id cannot be used again.
+    /// Removes a member. Its ID cannot be reused.
     pub async fn member_remove(
         &self,
         caller: &RequestContext,
@@ -60,7 +60,7 @@ impl Services {
         Ok(MemberRemoveResponse { header, members })
     }
 
-    /// Changes the peer URLs of a member. As with etcd, they are not checked.
+    /// Updates a member's peer URLs. As in etcd, they are not validated.
     pub async fn member_update(
         &self,
         caller: &RequestContext,
@@ -75,7 +75,7 @@ impl Services {
         Ok(MemberUpdateResponse { header, members })
     }
 
-    /// Lists the members. Without `linearizable`, as this member has applied them.
+    /// Lists the members. Without `linearizable`, uses this member's applied state.
     pub async fn member_list(
         &self,
         caller: &RequestContext,
@@ -89,7 +89,7 @@ impl Services {
         Ok(MemberListResponse { header, members })
     }
 
-    /// Makes a learner a voter.
+    /// Promotes a learner to a voter.
     pub async fn member_promote(
         &self,
         caller: &RequestContext,

@@ -1,7 +1,7 @@
-//! The interface between the RPCs and the formats of their transports.
+//! The interface between the RPCs and the wire formats of their transports.
 //!
-//! Codecs and responses are trait objects: with type parameters, the code around a handler would be compiled for each
-//! RPC and each format.
+//! Codecs and responses are trait objects: with generics, the code around each handler would be
+//! monomorphized for every combination of RPC and format.
 
 use std::any::Any;
 
@@ -12,36 +12,36 @@ use serde::Serialize;
 use super::{error::RpcError, pb::etcdserverpb::response_op::Response};
 use crate::http::chunked::EncodedResponse;
 
-/// The format of one transport.
+/// The wire format of a transport.
 pub trait Codec: Sync {
     /// Returns the error for a request that is not valid Protobuf.
     fn malformed(&self, error: DecodeError) -> RpcError;
     /// Encodes a response, with the framing that the transport needs.
     fn encode(&self, message: &dyn Encode) -> Bytes;
-    /// Prepares the chunks of a long response, which has `len` bytes in Protobuf.
+    /// Prepares chunked encoding of a large response whose Protobuf size is `len` bytes.
     fn encode_long(&self, response: Response, len: usize) -> EncodedResponse;
-    /// Returns the function that frames Protobuf messages, of which several may be sent as one buffer. `None` if
-    /// the format is another.
+    /// Returns the function that frames Protobuf messages, so that several can be sent in one
+    /// buffer. `None` for other formats.
     fn frame_head(&self) -> Option<FrameHead> {
         None
     }
 }
 
-/// Writes the head of a frame with a Protobuf message of this length, which the caller appends.
+/// Writes the frame header for a Protobuf message of this length. The caller appends the message.
 pub type FrameHead = fn(&mut BytesMut, usize);
 
-/// Decodes a request. All transports pass their requests on as Protobuf.
+/// Decodes a request. All transports deliver requests as Protobuf.
 pub fn decode<M: Message + Default>(codec: &dyn Codec, bytes: Bytes) -> Result<M, RpcError> {
     M::decode(bytes).map_err(|error| codec.malformed(error))
 }
 
-/// A message that has a form in each format.
+/// A message that can be encoded in every format.
 pub trait Encode: Any + Send {
-    /// Returns the length of the Protobuf form.
+    /// Returns the length of the Protobuf encoding.
     fn protobuf_len(&self) -> usize;
-    /// Appends the Protobuf form.
+    /// Appends the Protobuf encoding.
     fn write_protobuf(&self, out: &mut BytesMut);
-    /// Appends the JSON form. Fails for a value of an enum that has no name.
+    /// Appends the JSON encoding. Fails on an enum value that has no name.
     fn write_json(&self, out: &mut Vec<u8>) -> serde_json::Result<()>;
 }
 

@@ -1,7 +1,8 @@
-//! The queue that locks and elections share, as in etcd's recipes.
+//! The wait queue shared by locks and elections, as in etcd's recipes.
 //!
-//! Each contender writes a key below the name of the lock or election, attached to its lease. The oldest key
-//! holds the lock, or leads. The others wait until all keys that were created before theirs are deleted.
+//! Each contender writes a key, attached to its lease, under the name of the lock or election. The
+//! owner of the oldest key holds the lock or is the leader. The others wait until all keys created
+//! before theirs are deleted.
 
 use std::time::Duration;
 
@@ -28,11 +29,11 @@ use crate::{
     types::{LeaseId, Revision},
 };
 
-/// The TTL, in seconds, of a lease that is granted to a caller without one.
+/// The TTL, in seconds, of the lease granted to a caller that does not supply one.
 const SESSION_TTL: i64 = 60;
 
-/// Replaces an error's code with `Unknown`, as etcd does: its recipes use a client within the server, which
-/// loses the code. "Too many requests" keeps its code, because clients retry by it.
+/// Replaces an error's code with `Unknown`, as etcd does: its recipes use an in-process client,
+/// which loses the code. "Too many requests" keeps its code, because clients rely on it to retry.
 pub fn without_code(error: impl Into<RpcError>) -> RpcError {
     let error = error.into();
     if error == TOO_MANY_REQUESTS { error } else { RpcError { code: Code::Unknown, ..error } }
@@ -42,12 +43,12 @@ pub fn without_code(error: impl Into<RpcError>) -> RpcError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContenderKey {
     pub key: Bytes,
-    /// The revision that created it.
+    /// The key's create revision.
     pub created: Revision,
 }
 
-/// Returns the key of a contender: `name`, a slash and its lease id in hex. A negative id has a minus sign,
-/// as Go writes it.
+/// Returns a contender's key: `name`, a slash and the lease ID in hex. A negative ID gets a minus
+/// sign, as in Go.
 pub fn contender_key(name: &[u8], LeaseId(id): LeaseId) -> Bytes {
     let sign = if id < 0 { "-" } else { "" };
     [name, format!("/{sign}{:x}", id.unsigned_abs()).as_bytes()].concat().into()
@@ -114,11 +115,12 @@ impl Services {
         Ok((revision, outcome))
     }
 
-    /// Proposes the transaction that enters a contender into the queue. Its first operation writes or reads
-    /// the contender's key; a second one may query the oldest key of all.
+    /// Proposes the transaction that enqueues a contender. Its first operation writes or reads the
+    /// contender's key; an optional second one queries the oldest key in the queue.
     ///
-    /// Returns a guard unless the second operation showed that the contender is the first. The transaction is
-    /// finished even if the caller leaves meanwhile; the guard then deletes the key.
+    /// Returns a guard unless the second operation shows that the contender is first. The
+    /// transaction completes even if the caller disconnects in the meantime; the guard then deletes
+    /// the key.
     pub(super) async fn write_contender(
         &self,
         caller: &RequestContext,
@@ -140,8 +142,8 @@ impl Services {
         task.await.map_err(|_| error::STOPPED)? // the member is shutting down
     }
 
-    /// Authorizes the caller to read all keys below `name`, which waiting for them requires. The result is
-    /// rechecked during the wait.
+    /// Authorizes the caller to read all keys under `name`, which is required to wait on them. The
+    /// authorization is rechecked during the wait.
     pub(super) fn authorize_contender(
         &self,
         caller: &RequestContext,
@@ -152,16 +154,16 @@ impl Services {
         Ok(self.api.stream_authorization(caller, Access::Read(keys)))
     }
 
-    /// Waits until no key below `name` is older than the contender's. Returns the revision at which that was
-    /// the case, or `None` if the contender's own key was deleted. Fails if the caller loses the permission
-    /// to read the keys.
+    /// Waits until no key under `name` is older than the contender's. Returns the revision at which
+    /// that was true, or `None` if the contender's own key was deleted. Fails if the caller loses
+    /// permission to read the keys.
     pub(super) async fn wait_for_turn(
         &self,
         authorization: &StreamAuthorization,
         name: &[u8],
         contender: &ContenderKey,
     ) -> Result<Option<Revision>, RpcError> {
-        // The next older key. Nothing can change for this contender before that one is deleted.
+        // The preceding key in the queue. This contender cannot advance until it is deleted.
         let previous_query = V3Range {
             sort_order: SortOrder::Descend,
             max_create_revision: contender.created.0 as i64 - 1,
@@ -183,7 +185,7 @@ impl Services {
                 Ok(()) = auth_changes.changed() => {} // checked at the start of the loop
             }
         }
-        // The published state may lag: the contender's key or the permission may be gone already.
+        // The published state may be stale: the contender's key or permission may already be gone.
         self.api.read_index().await?;
         authorization.recheck()?;
         let state = self.api.published.state.load();
@@ -204,8 +206,9 @@ pub fn first_key(outcome: Option<&OpOutcome>) -> Option<&KeyRecord> {
     }
 }
 
-/// Deletes the key of a waiting contender when it is dropped, so that those behind it need not wait for its
-/// lease to expire. The member itself deletes it, because the caller may have lost the permission.
+/// Deletes a waiting contender's key on drop, so that its successors need not wait for its lease to
+/// expire. The member deletes the key on its own behalf, because the caller may have lost
+/// permission to do so.
 pub struct ContenderGuard {
     /// None once the wait has ended.
     contender: Option<ContenderKey>,
@@ -226,7 +229,7 @@ impl ContenderGuard {
 impl Drop for ContenderGuard {
     fn drop(&mut self) {
         let Some(contender) = self.contender.take() else { return };
-        // Without a runtime the process is ending, and the key is deleted when its lease expires.
+        // Without a runtime, the process is exiting; the key is deleted when its lease expires.
         let Ok(runtime) = tokio::runtime::Handle::try_current() else { return };
         let services = self.services.clone();
         runtime.spawn(async move { services.release(contender).await });
@@ -234,8 +237,8 @@ impl Drop for ContenderGuard {
 }
 
 impl Services {
-    /// Deletes the key of a contender that no longer waits. After some failed attempts it leaves that to the
-    /// lease.
+    /// Deletes the key of a contender that has stopped waiting. After several failed attempts,
+    /// falls back to lease expiry.
     async fn release(&self, ContenderKey { key, created }: ContenderKey) {
         const DELAYS_MS: [u64; 5] = [0, 100, 500, 2000, 5000];
         for delay in DELAYS_MS {
@@ -251,7 +254,7 @@ impl Services {
         tracing::warn!("the key of a waiter that left stays until its lease expires");
     }
 
-    /// Deletes the key of a contender, unless it was created anew since. Returns the revision.
+    /// Deletes a contender's key, unless it has since been recreated. Returns the revision.
     pub(super) async fn delete_contender(
         &self,
         caller: &RequestContext,

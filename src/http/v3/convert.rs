@@ -137,8 +137,8 @@ pub fn txn_response(header: Option<ResponseHeader>, outcome: TxnOutcome) -> TxnR
     }
 }
 
-/// As in etcd, the headers within a transaction's response have only a revision, and that of an inner
-/// transaction is empty.
+/// As in etcd, the headers inside a transaction response contain only a revision, and the header of
+/// a nested transaction is empty.
 fn response_op(outcome: OpOutcome) -> ResponseOp {
     let header = |revision: Revision| {
         Some(ResponseHeader { revision: revision.0 as i64, ..ResponseHeader::default() })

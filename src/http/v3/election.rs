@@ -1,5 +1,5 @@
-//! The Election service. The leader is the contender with the oldest key below the election's name, and the
-//! value of that key is what the leader proclaims.
+//! The Election service. The leader is the contender with the oldest key under the election's name,
+//! and that key holds the leader's proclaimed value.
 
 use std::collections::VecDeque;
 
@@ -29,18 +29,18 @@ use crate::{
     types::{LeaseId, Revision},
 };
 
-/// The caller is not the leader, or its lease has expired while it campaigned.
+/// The caller is not the leader, or its lease expired during the campaign.
 const NOT_LEADER: RpcError = RpcError::new(Code::Unknown, "election: not leader");
 /// The election has no leader.
 const NO_LEADER_ELECTED: RpcError = RpcError::new(Code::Unknown, "election: no leader");
-/// The request names no leader key.
+/// The request does not specify a leader key.
 const MISSING_LEADER: RpcError = RpcError::new(Code::Unknown, "\"leader\" field must be provided");
-/// The stream of an observer cannot continue.
+/// An observer's stream cannot continue.
 const CLOSED_EARLY: RpcError = RpcError::new(Code::Unknown, "election: observe closed early");
 
 impl Services {
-    /// Waits until the caller is elected. If its lease already has a key in the election, it gets the new
-    /// value.
+    /// Waits until the caller is elected. If its lease already has a key in the election, that key
+    /// is updated with the new value.
     pub async fn campaign(
         &self,
         caller: &RequestContext,
@@ -68,7 +68,8 @@ impl Services {
             guard.disarm();
         }
         turn.ok_or(NOT_LEADER)?;
-        // The revision of its own write: a watch from there on misses nothing.
+        // Use the revision of the caller's own write, so that a watch starting there misses
+        // nothing.
         let header = self.header(revision);
         let leader = LeaderKey { name, key, rev: contender.created.0 as i64, lease: lease.0 };
         Ok(CampaignResponse { header, leader: Some(leader) })
@@ -147,8 +148,8 @@ impl Services {
         })))
     }
 
-    /// Writes the value of a contender's key, or fails with `NOT_LEADER` if the key was deleted since it was
-    /// created.
+    /// Writes the value of a contender's key, or fails with `NOT_LEADER` if the key has been
+    /// deleted since its creation.
     async fn write_as_leader(
         &self,
         caller: &RequestContext,
@@ -215,7 +216,7 @@ impl Observer {
     }
 }
 
-/// Derives the responses of an observer from the revisions of the store.
+/// Derives an observer's responses from the store's revisions.
 struct ObservedElection {
     /// The keys of all contenders.
     keys: KeyRange,
@@ -228,11 +229,11 @@ struct ObservedElection {
 }
 
 impl ObservedElection {
-    /// Reads the revisions that are new in `state`: each value that the leader proclaimed and, if its key was
-    /// deleted, the current leader.
+    /// Processes the new revisions in `state`, reporting each value the leader proclaimed and, if
+    /// its key was deleted, the current leader.
     fn update(&mut self, state: &State) {
         let read_until = self.read_until.replace(state.revision);
-        // If revisions are missing because of a compaction, only the current leader is reported.
+        // If revisions were lost to compaction, report only the current leader.
         let Some(read_until) = read_until.filter(|&revision| revision >= state.compacted) else {
             return self.report_current_leader(state);
         };

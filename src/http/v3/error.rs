@@ -1,5 +1,5 @@
-//! The errors of the v3 API: gRPC's code and etcd's text, which clients compare literally. Most of etcd's
-//! texts are in `rpctypes/error.go` of its sources.
+//! v3 API errors: a gRPC status code and etcd's message, which clients compare verbatim. Most of
+//! the messages come from `rpctypes/error.go` in the etcd source.
 
 use std::borrow::Cow;
 
@@ -19,7 +19,7 @@ use crate::{
 pub enum Code {
     /// The client cancelled the call.
     Cancelled = 1,
-    /// An error without a code of its own.
+    /// An error without a more specific code.
     Unknown = 2,
     /// The request is invalid.
     InvalidArgument = 3,
@@ -27,9 +27,9 @@ pub enum Code {
     DeadlineExceeded = 4,
     /// The object does not exist.
     NotFound = 5,
-    /// The object exists already.
+    /// The object already exists.
     AlreadyExists = 6,
-    /// The user has no permission.
+    /// The user lacks permission.
     PermissionDenied = 7,
     /// A quota or limit is exceeded.
     ResourceExhausted = 8,
@@ -45,7 +45,7 @@ pub enum Code {
     Internal = 13,
     /// Temporarily unavailable: the client may retry.
     Unavailable = 14,
-    /// The data is damaged.
+    /// The data is corrupt.
     DataLoss = 15,
     /// Credentials are missing or invalid.
     Unauthenticated = 16,
@@ -146,11 +146,11 @@ errors! { new:
     UNHEALTHY = Unavailable "etcdserver: unhealthy cluster";
     /// A learner does not serve this RPC.
     NOT_SUPPORTED_FOR_LEARNER = FailedPrecondition "etcdserver: rpc not supported for learner";
-    /// A member with this id exists already.
+    /// A member with this ID already exists.
     MEMBER_EXISTS = FailedPrecondition "etcdserver: member ID already exist";
     /// Another member has one of the peer URLs.
     PEER_URL_EXISTS = FailedPrecondition "etcdserver: Peer URLs already exists";
-    /// Too few members have started for this change of the cluster. etcd has no code for it.
+    /// Too few members have started for this membership change. etcd has no code for this error.
     NOT_ENOUGH_STARTED = Unknown "etcdserver: re-configuration failed due to not enough started members";
     /// The peer URLs are invalid.
     MEMBER_BAD_URLS = InvalidArgument "etcdserver: given member URLs are invalid";
@@ -166,7 +166,7 @@ errors! { new:
     UNKNOWN_ALARM = InvalidArgument "etcdserver: unknown alarm request";
     /// The action is unknown.
     UNKNOWN_METHOD = Unknown "etcdserver: unknown method";
-    /// The text is not a version.
+    /// The string is not a valid version.
     WRONG_DOWNGRADE_VERSION_FORMAT = InvalidArgument "etcdserver: wrong downgrade target version format";
     /// A downgrade to this version is impossible.
     INVALID_DOWNGRADE_TARGET_VERSION = InvalidArgument "etcdserver: invalid downgrade target version";
@@ -174,11 +174,11 @@ errors! { new:
     NO_INFLIGHT_DOWNGRADE = FailedPrecondition "etcdserver: no inflight downgrade job";
     /// The new leader did not take over in time.
     TIMEOUT_LEADER_TRANSFER = Unknown "etcdserver: request timed out, leader transfer took too long";
-    /// The new leader would not be a voter.
+    /// The leadership transfer target is not a voter.
     BAD_LEADER_TRANSFEREE = FailedPrecondition "etcdserver: bad leader transferee";
     /// The token is unknown or has expired.
     INVALID_AUTH_TOKEN = Unauthenticated "etcdserver: invalid auth token";
-    /// The user has no permission for the request.
+    /// The user lacks permission for the request.
     PERMISSION_DENIED = PermissionDenied "etcdserver: permission denied";
     /// The password is longer than bcrypt can process.
     PASSWORD_TOO_LONG = InvalidArgument "etcdserver: password length exceeds 72 bytes";
@@ -187,9 +187,9 @@ errors! { new:
 }
 
 errors! { refusal:
-    /// A mailbox or a request limit is full.
+    /// A mailbox is full or a request limit has been reached.
     TOO_MANY_REQUESTS = ResourceExhausted "etcdserver: too many requests";
-    /// The request needs a token and has none.
+    /// The request requires a token but has none.
     USER_EMPTY = InvalidArgument "etcdserver: user name is empty";
     /// Users or roles have changed since the caller was authenticated.
     AUTH_OLD_REVISION = InvalidArgument "etcdserver: revision of auth store is old";

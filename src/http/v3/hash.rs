@@ -1,5 +1,5 @@
-//! `Maintenance.HashKV` returns the value that etcd computes for the same history, so that both can be
-//! compared. `Maintenance.Hash` returns a hash of the whole replicated state.
+//! `Maintenance.HashKV` returns the same hash that etcd computes for the same history, so the two
+//! can be compared. `Maintenance.Hash` returns a hash of the entire replicated state.
 
 use super::{
     Services,
@@ -16,10 +16,10 @@ use crate::{
     types::Revision,
 };
 
-/// The name of etcd's table, which its hash includes first.
+/// The name of etcd's table, which is the first input to the hash.
 const TABLE: &[u8] = b"key";
 
-/// Returns the hash of all rows up to a revision, and that revision. 0 stands for the current one.
+/// Returns the hash of all rows up to a revision, and that revision. 0 means the current one.
 pub fn hash_kv(state: &State, revision: i64) -> Result<(u32, i64), V3Error> {
     let mut crc = crc32c::crc32c(TABLE);
     let mut bytes = Vec::new();
@@ -70,12 +70,13 @@ impl Services {
         Ok(HashResponse { header: self.header(revision), hash })
     }
 
-    /// Runs `task` with the published state on the blocking pool. At most two run at a time; others wait.
+    /// Runs `task` with the published state on the blocking pool. At most two run concurrently;
+    /// others wait.
     pub(super) async fn run_in_background<T: Send + 'static>(
         &self,
         task: impl FnOnce(&State) -> T + Send + 'static,
     ) -> Result<T, RpcError> {
-        /// More would take too much processor time from clients.
+        /// Higher concurrency would take too much CPU time away from clients.
         static PERMITS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
         let permit = PERMITS.acquire().await.expect("it is never closed");
         let state = self.api.published.state.load_full();

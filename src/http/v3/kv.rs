@@ -1,5 +1,5 @@
-//! The KV service. Reads use the published state, and linearizable ones wait for a read index before. Writes
-//! go through the Raft log.
+//! The KV service. Reads use the published state; linearizable reads first wait for a read index.
+//! Writes go through the Raft log.
 
 use std::sync::Arc;
 
@@ -43,7 +43,7 @@ impl Services {
         if !serializable {
             self.refuse_learner()?;
             self.api.read_index().await?;
-            self.api.authorize_read(caller, &query.keys)?; // rights may have changed meanwhile
+            self.api.authorize_read(caller, &query.keys)?; // permissions may have changed
         }
         let state = self.state()?;
         let (cost, header) = (v3::range_cost(&state, &query), self.header(state.revision));
@@ -51,8 +51,8 @@ impl Services {
         offload::run_read(&self.api.limits, cost, read).await
     }
 
-    /// Runs `read` on the current state, with the part of `keys` that the caller may read. `cost` estimates the number of
-    /// keys that it visits.
+    /// Runs `read` on the current state, restricted to the part of `keys` that the caller may read.
+    /// `cost` estimates the number of keys visited.
     pub async fn read_part<T: Send + 'static>(
         &self,
         caller: &RequestContext,
@@ -65,7 +65,7 @@ impl Services {
         if !serializable {
             self.refuse_learner()?;
             self.api.read_index().await?;
-            readable = self.api.readable_part(caller, keys)?; // rights may have changed meanwhile
+            readable = self.api.readable_part(caller, keys)?; // permissions may have changed
         }
         let state = self.state()?;
         let header = self.header(state.revision).unwrap_or_default();
@@ -107,7 +107,7 @@ impl Services {
         })
     }
 
-    /// Runs a transaction. One that only reads does not go through the log.
+    /// Runs a transaction. Read-only transactions bypass the log.
     pub async fn txn(
         &self,
         caller: &RequestContext,
@@ -129,7 +129,7 @@ impl Services {
         self.api.authorize_txn(caller, &txn)?;
         if !serializable {
             self.api.read_index().await?;
-            self.api.authorize_txn(caller, &txn)?; // rights may have changed meanwhile
+            self.api.authorize_txn(caller, &txn)?; // permissions may have changed
         }
         let state = self.state()?;
         let (cost, header) = (v3::read_txn_cost(&state, &txn), self.header(state.revision));
@@ -148,7 +148,8 @@ impl Services {
         Ok(CompactionResponse { header: self.header(revision) })
     }
 
-    /// Returns the published state. Fails if this member's data was found to differ from that of the others.
+    /// Returns the published state. Fails if this member's data is known to have diverged from the
+    /// other members'.
     pub(super) fn state(&self) -> Result<Arc<State>, RpcError> {
         let state = self.api.published.state.load_full();
         if self.api.is_corrupt(&state) { Err(CORRUPT) } else { Ok(state) }
@@ -160,8 +161,8 @@ impl Services {
     }
 }
 
-/// Whether a read-only transaction may use what this member has applied: if all of its ranges are
-/// serializable.
+/// Whether a read-only transaction may use this member's applied state, which requires all of its
+/// ranges to be serializable.
 fn is_serializable(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|op| match &op.request {
         Some(Request::RequestRange(range)) => range.serializable,

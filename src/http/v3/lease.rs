@@ -1,7 +1,7 @@
 //! The Lease service.
 //!
-//! Granting and revoking are log entries. Only the leader knows the remaining time of a lease, so this member
-//! sends renewals and queries to it, through [`crate::actors::lease_keeper`].
+//! Grants and revocations are log entries. Only the leader knows a lease's remaining TTL, so this
+//! member forwards renewals and queries to it through [`crate::actors::lease_keeper`].
 
 use std::{
     collections::VecDeque,
@@ -37,17 +37,17 @@ use crate::{
     wire::{LeaseRequest, LeaseState},
 };
 
-/// The longest TTL in seconds, as with etcd.
+/// Maximum TTL in seconds, as in etcd.
 const TTL_MAX: i64 = 9_000_000_000;
-/// How often another random id is tried when one is taken, which is very rare.
+/// Maximum number of retries with another random ID after a collision, which is very rare.
 const ID_RETRIES_MAX: usize = 8;
-/// The most keep-alives of one stream that are sent to the leader together.
+/// Maximum number of keep-alives from one stream sent to the leader in a single batch.
 const BATCH_MAX: usize = 256;
 /// The delay before another attempt to reach the leader, as in etcd.
 const RETRY_DELAY: Duration = Duration::from_millis(50);
 
 impl Services {
-    /// Grants a lease. If the request has no id, a free one is chosen.
+    /// Grants a lease. If the request has no ID, an unused one is chosen.
     pub async fn lease_grant(
         &self,
         caller: &RequestContext,
@@ -110,7 +110,7 @@ impl Services {
             self.api.read_index().await?;
             let state = self.api.published.state.load_full();
             response.header = self.header(state.revision);
-            let Some(lease) = state.lease(id) else { return Ok(response) }; // it expired meanwhile
+            let Some(lease) = state.lease(id) else { return Ok(response) }; // it has since expired
             response.keys = state.keys_deleted_with(lease);
             for key in &response.keys {
                 self.api.authorize_read(caller, &KeyRange::one(key.clone()))?;
@@ -120,7 +120,7 @@ impl Services {
         Ok(response)
     }
 
-    /// Lists the leases that were granted through v3, the next to expire first.
+    /// Lists the leases granted through v3, in order of expiry.
     pub async fn lease_leases(
         &self,
         caller: &RequestContext,
@@ -128,7 +128,7 @@ impl Services {
     ) -> Result<LeaseLeasesResponse, RpcError> {
         self.api.authorize_lease_list(caller)?;
         self.api.read_index().await?;
-        self.api.authorize_lease_list(caller)?; // rights may have changed meanwhile
+        self.api.authorize_lease_list(caller)?; // permissions may have changed
         let revision = self.api.published.state.load().revision;
         let mut expiries = self.api.lease_expiries.send(ListLeaseExpiries)?.await?;
         let sorted = run_blocking(move || {
@@ -139,7 +139,7 @@ impl Services {
         Ok(LeaseLeasesResponse { header: self.header(revision), leases })
     }
 
-    /// Renews leases: each message of the stream names one.
+    /// Renews leases, one per stream message.
     pub fn lease_keep_alive(
         &self,
         caller: &RequestContext,
@@ -161,8 +161,8 @@ impl Services {
         })))
     }
 
-    /// Sends lease requests to the leader, and tries again until it responds or the request timeout passes.
-    /// With `retry_when_full` it also tries again after "too many requests".
+    /// Sends lease requests to the leader, retrying until it responds or the request times out.
+    /// With `retry_when_full`, also retries after "too many requests".
     async fn request_from_leader(
         &self,
         lease_requests: Vec<LeaseRequest>,
@@ -173,8 +173,9 @@ impl Services {
         let deadline = started + settings.request_timeout;
         let mut now = started;
         while now < deadline {
-            // A request or its response may be lost without notice, so each attempt has a deadline. One timer
-            // serves for that and for the whole request, because keep-alives are frequent.
+            // A request or its response may be lost silently, so each attempt has a deadline.
+            // Keep-alives are frequent, so a single timer covers both the attempt and the overall
+            // request.
             let attempt_deadline = deadline.min(now + settings.election_timeout);
             match self.request_from_leader_once(lease_requests.clone(), attempt_deadline).await {
                 Err(error)
@@ -204,17 +205,17 @@ impl Services {
         }
     }
 
-    /// Returns the shortest TTL in seconds: long enough to outlast an election.
+    /// Returns the minimum TTL in seconds, which is long enough to outlast an election.
     pub(super) fn ttl_min(&self) -> i64 {
         let election = self.api.settings.election_timeout;
         (election * 3 / 2).as_millis().div_ceil(1000) as i64
     }
 }
 
-/// Returns an id for a lease without one. Ids rise, as etcd's do, so that leases that expire at the same time
-/// are listed in the order they were granted. The ids of v2's leases lie above this range.
+/// Generates an ID for a lease that has none. As in etcd, IDs increase, so leases that expire at
+/// the same time are listed in grant order. v2 lease IDs are above this range.
 fn next_id() -> i64 {
-    /// Starts at a random number, because a member does not know the ids that others choose.
+    /// Starts at a random value, because a member does not know which IDs other members choose.
     static NEXT: LazyLock<AtomicI64> =
         LazyLock::new(|| AtomicI64::new(rand::rng().random_range(1..1 << 61)));
     NEXT.fetch_add(1, Ordering::Relaxed)
@@ -225,7 +226,7 @@ struct KeepAlive {
     services: Services,
     /// The user; `None` without authentication.
     user: Option<AuthenticatedUser>,
-    /// None after the last request, or an error. The remaining responses are still sent.
+    /// `None` after the last request or an error. The remaining responses are still sent.
     requests: Option<RequestStream<LeaseKeepAliveRequest>>,
     responses: VecDeque<Result<LeaseKeepAliveResponse, RpcError>>,
 }
@@ -239,7 +240,7 @@ impl KeepAlive {
         let mut stream_error = None;
         let requests = self.requests.as_mut()?;
         let mut request = Some(requests.next().await);
-        // Requests that have arrived already are sent to the leader together with the first.
+        // Batch any requests that have already arrived with the first one.
         while let Some(received) = request {
             match received {
                 Some(Ok(LeaseKeepAliveRequest { id })) => ids.push(id),
@@ -261,11 +262,12 @@ impl KeepAlive {
         self.responses.pop_front()
     }
 
-    /// Renews the leases at the leader, if the user may.
+    /// Renews the leases on the leader, if the user is authorized.
     async fn renew(&mut self, leases: &[i64]) -> Result<Vec<LeaseState>, RpcError> {
         self.services.api.reauthorize_keep_alive(self.user.as_ref(), leases)?;
         let lease_requests = leases.iter().map(|&id| LeaseRequest::Renew(LeaseId(id))).collect();
-        // The stream has its permit, and sends one batch at a time: an election must not end it.
+        // The stream already holds a permit and sends one batch at a time; an election must not
+        // terminate it.
         self.services.request_from_leader(lease_requests, true).await
     }
 

@@ -1,4 +1,4 @@
-//! The Lock service. The contender with the oldest key below the lock's name holds the lock.
+//! The Lock service. The contender with the oldest key under the lock's name holds the lock.
 
 use bytes::Bytes;
 
@@ -14,11 +14,11 @@ use crate::{
     types::Revision,
 };
 
-/// The caller's lease has expired while it waited.
+/// The caller's lease expired while it was waiting.
 const SESSION_EXPIRED: RpcError = RpcError::new(Code::Unknown, "mutex: session is expired");
 
 impl Services {
-    /// Waits until the caller holds the lock. If its lease holds the lock already, it returns at once.
+    /// Waits until the caller holds the lock. Returns immediately if its lease already holds it.
     pub async fn lock(
         &self,
         caller: &RequestContext,

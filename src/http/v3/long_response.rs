@@ -1,5 +1,5 @@
-//! Encodes the long response of a range, a deletion or a transaction key by key, in Protobuf or JSON. All but its lists of
-//! keys is short, and is encoded beforehand.
+//! Incrementally encodes a large range, delete or transaction response, key by key, as Protobuf or
+//! JSON. Everything except the key lists is small and is encoded up front.
 
 use std::mem;
 
@@ -16,13 +16,13 @@ use crate::http::chunked::StepEncoder;
 
 enum Part {
     Encoded(Vec<u8>),
-    /// A repeated field with this number.
+    /// A repeated field with this field number.
     ProtobufKeys(u32, Vec<KeyValue>),
     /// The elements of an array.
     JsonKeys(Vec<KeyValue>),
 }
 
-/// A response, and how much of it is encoded.
+/// A response and its encoding progress.
 #[derive(Default)]
 pub struct LongResponse {
     parts: Vec<Part>,
@@ -31,14 +31,14 @@ pub struct LongResponse {
 }
 
 impl LongResponse {
-    /// Prepares the Protobuf form, behind `frame_head`.
+    /// Prepares the Protobuf encoding, prefixed with `frame_head`.
     pub fn protobuf(frame_head: Vec<u8>, response: Response) -> LongResponse {
         let mut parts = vec![Part::Encoded(frame_head)];
         push_protobuf(&mut parts, response);
         LongResponse { parts, ..LongResponse::default() }
     }
 
-    /// Prepares the JSON form.
+    /// Prepares the JSON encoding.
     pub fn json(mut response: Response) -> serde_json::Result<LongResponse> {
         let mut lists = Vec::new();
         take_lists(&mut response, &mut lists);
@@ -48,7 +48,8 @@ impl LongResponse {
             Response::ResponseDeleteRange(delete) => serde_json::to_string(delete),
             Response::ResponseTxn(txn) => serde_json::to_string(txn),
         }?;
-        // Each list is now `"kvs":[{}]` or `"prev_kvs":[{}]`. No text of a user looks so: all are in base64.
+        // Each list is now `"kvs":[{}]` or `"prev_kvs":[{}]`. User data cannot match these
+        // patterns, because it is all base64-encoded.
         let (mut parts, mut lists) = (Vec::new(), lists.into_iter());
         for text in text.split_inclusive(r#"kvs":["#) {
             let text = if parts.is_empty() { text } else { &text["{}".len()..] };
@@ -59,7 +60,7 @@ impl LongResponse {
     }
 }
 
-/// Takes the lists that have keys, and leaves one empty key in each.
+/// Takes the non-empty key lists, leaving one empty placeholder key in each.
 fn take_lists(response: &mut Response, lists: &mut Vec<Vec<KeyValue>>) {
     let keys = match response {
         Response::ResponseRange(range) => &mut range.kvs,
@@ -75,7 +76,7 @@ fn take_lists(response: &mut Response, lists: &mut Vec<Vec<KeyValue>>) {
     }
 }
 
-/// Appends the fields of a response. Their numbers are those of `proto/rpc.proto`.
+/// Appends the fields of a response. The field numbers match `proto/rpc.proto`.
 fn push_protobuf(parts: &mut Vec<Part>, response: Response) {
     match response {
         Response::ResponseRange(mut range) => {
@@ -107,7 +108,7 @@ fn push_protobuf(parts: &mut Vec<Part>, response: Response) {
     }
 }
 
-/// Returns the bytes before an inner message of this length.
+/// Returns the bytes that precede an embedded message of this length.
 fn field_head(number: u32, len: usize) -> Part {
     let mut head = Vec::new();
     encoding::encode_key(number, WireType::LengthDelimited, &mut head);

@@ -75,7 +75,7 @@ impl Services {
         let leader = published.raft.leader();
         let no_leader = leader.is_none().then(|| error::NO_LEADER.message.into_owned());
         let alarms = state.alarms().iter().map(|(member, kind)| {
-            // In the text format of etcd's message, which ends with a space.
+            // Matches the text format of etcd's message, including the trailing space.
             format!("memberID:{} alarm:{} ", member.0, alarm_name(*kind))
         });
         let errors = no_leader.into_iter().chain(alarms).collect();
@@ -85,7 +85,7 @@ impl Services {
         Ok(StatusResponse {
             header: self.header(state.revision),
             version: ETCD_VERSION.to_owned(),
-            // There is no fragmentation, so all of the size is in use.
+            // There is no fragmentation, so the entire size is in use.
             db_size: bytes,
             db_size_in_use: bytes,
             leader: leader.map_or(0, |id| id.0),
@@ -111,13 +111,13 @@ impl Services {
         Ok(DefragmentResponse { header: None })
     }
 
-    /// Transfers leadership to another voter, and waits until it leads.
+    /// Transfers leadership to another voter and waits until it is the leader.
     pub async fn move_leader(
         &self,
         caller: &RequestContext,
         request: MoveLeaderRequest,
     ) -> Result<MoveLeaderResponse, RpcError> {
-        /// How often the published leader is checked.
+        /// Interval for polling the published leader.
         const POLL_INTERVAL: Duration = Duration::from_millis(5);
         self.api.authorize_root(caller)?;
         let published = &self.api.published;
@@ -158,8 +158,8 @@ impl Services {
         })
     }
 
-    /// Streams a database that etcd's tools and `callboard restore` can read. It is written on the blocking
-    /// pool, only as fast as the client reads it.
+    /// Streams a database file that etcd's tools and `callboard restore` can read. It is generated
+    /// on the blocking pool, only as fast as the client reads it.
     pub fn snapshot(
         &self,
         caller: &RequestContext,
@@ -173,7 +173,7 @@ impl Services {
         let state = self.api.published.state.load_full();
         let identity = &self.api.published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);
-        // An estimate: the database has about the size of the state in memory.
+        // An estimate: the database is roughly the size of the in-memory state.
         let expected = state.size_bytes();
         let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
         let timer = self.api.metrics.client_snapshot_seconds.start_timer();
@@ -204,19 +204,20 @@ impl Services {
     }
 }
 
-/// The most parts of a snapshot that wait for the client.
+/// Maximum number of snapshot parts queued for the client.
 const QUEUED_PARTS_MAX: usize = 4;
-/// The most bytes of a part.
+/// Maximum size of a part, in bytes.
 const PART_BYTES_MAX: usize = 64 << 10;
 
-/// A part of a snapshot on its way to a client.
+/// A part of a snapshot being sent to a client.
 enum SnapshotPart {
     Data(Bytes),
     /// The checksum, which is the last part.
     Sum([u8; 32]),
 }
 
-/// Writes a snapshot into a channel. Blocks while that is full, and stops when the client has left.
+/// Writes a snapshot to a channel. Blocks while the channel is full, and stops if the client
+/// disconnects.
 fn export(meta: &SnapshotMeta, state: &State, parts: &mpsc::Sender<SnapshotPart>) {
     let sum = etcd_db::export(meta, state, |bytes| {
         let is_closed = bytes.chunks(PART_BYTES_MAX).any(|chunk| {
@@ -225,11 +226,11 @@ fn export(meta: &SnapshotMeta, state: &State, parts: &mpsc::Sender<SnapshotPart>
         if is_closed { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     });
     if let Some(sum) = sum {
-        _ = parts.blocking_send(SnapshotPart::Sum(sum)); // fails if the client has left
+        _ = parts.blocking_send(SnapshotPart::Sum(sum)); // fails if the client disconnected
     }
 }
 
-/// Whether the text is a version like `3.5` or `3.5.0`. A suffix as in semantic versions is allowed.
+/// Whether the text is a version such as `3.5` or `3.5.0`. A semver-style suffix is allowed.
 fn is_version(text: &str) -> bool {
     let numbers = text.split(['-', '+']).next().unwrap_or_default();
     let parts: Vec<&str> = numbers.split('.').collect();

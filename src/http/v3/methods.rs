@@ -1,5 +1,5 @@
-//! The RPCs by name, called with encoded messages. gRPC and the JSON gateway share this table, so both have
-//! all RPCs.
+//! The RPC dispatch table, which calls RPCs by name with encoded messages. gRPC and the JSON
+//! gateway share it, so both expose every RPC.
 
 use std::sync::Arc;
 
@@ -28,15 +28,15 @@ use crate::{
     },
 };
 
-/// A buffer to send: one encoded response, several short ones, or a part of one.
+/// A buffer to send: one encoded response, several small ones, or part of one.
 #[derive(Debug, Default)]
 pub struct EncodedMessages {
     /// Empty if the response cannot be sent, or if `/kv` has nothing to send for it.
     pub bytes: Bytes,
-    /// How many responses begin in it: 0 if it continues the one before.
+    /// The number of responses that start in this buffer; 0 if it continues the previous one.
     pub messages: usize,
-    /// Whether no response follows for now: the stream will wake its task when there is another, and need not
-    /// be polled before.
+    /// Whether no further response is ready. The stream wakes its task when there is one and need
+    /// not be polled until then.
     pub is_last: bool,
 }
 
@@ -55,7 +55,7 @@ macro_rules! unary {
         pub enum Unary { $($name),* }
 
         impl Unary {
-            /// All unary RPCs, each with its gRPC path and its paths at the gateway.
+            /// All unary RPCs, each with its gRPC path and gateway paths.
             pub const ALL: &[(Unary, &str, &[&str])] =
                 &[$((Unary::$name, $grpc, &[$($gateway),*])),*];
 
@@ -64,12 +64,12 @@ macro_rules! unary {
                 match path { $($grpc => Some(Unary::$name),)* _ => None }
             }
 
-            /// Returns the RPC with this path at the gateway.
+            /// Returns the RPC with this gateway path.
             pub fn of_gateway(path: &str) -> Option<Unary> {
                 match path { $($($gateway)|* => Some(Unary::$name),)* _ => None }
             }
 
-            /// Its gRPC path.
+            /// Returns the gRPC path.
             pub fn grpc_path(self) -> &'static str {
                 match self { $(Unary::$name => $grpc),* }
             }
@@ -126,8 +126,8 @@ struct UnaryCall<'a> {
 }
 
 impl Unary {
-    /// Handles an encoded request, and returns the encoded response. Logs a warning if it took longer than
-    /// `slow_request`.
+    /// Handles an encoded request and returns the encoded response. Logs a warning if it takes
+    /// longer than `slow_request`.
     pub async fn call(
         self,
         services: &Services,
@@ -155,13 +155,13 @@ impl Unary {
         codec: &'static dyn Codec,
         request: Bytes,
     ) -> Result<EncodedResponse, RpcError> {
-        // A learner serves its status and serializable ranges, and the login that they may need.
+        // A learner serves only status, serializable ranges, and the login they may require.
         if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
             services.refuse_learner()?;
         }
         if self == Unary::Status {
-            // Clients send one token to all members. One that is cut off from the others must
-            // reject the token early enough for the client to log in there.
+            // Clients send the same token to all members. A partitioned member must reject the
+            // token early enough for the client to log in there.
             _ = Box::pin(timeout(OPERATOR_WAIT, services.api.wait_for_token(caller))).await;
         } else {
             services.api.wait_for_token(caller).await;
@@ -233,7 +233,7 @@ unary! {
     Resign "/v3electionpb.Election/Resign" ["/v3/election/resign"] resign;
 }
 
-/// An RPC with a stream of responses, and with one request or a stream of them.
+/// An RPC with a response stream, and either a single request or a request stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "the names are the interface's")]
 pub enum Streaming {
@@ -245,7 +245,7 @@ pub enum Streaming {
 }
 
 impl Streaming {
-    /// All streaming RPCs, each with its gRPC path and its path at the gateway, if it has one.
+    /// All streaming RPCs, each with its gRPC path and its gateway path, if any.
     pub const ALL: &[(Streaming, &str, Option<&str>)] = &[
         (Streaming::RangeStream, "/etcdserverpb.KV/RangeStream", None),
         (Streaming::Watch, "/etcdserverpb.Watch/Watch", Some("/v3/watch")),
@@ -267,12 +267,12 @@ impl Streaming {
         Self::ALL.iter().find(|(_, grpc, _)| *grpc == path).map(|row| row.0)
     }
 
-    /// Returns the RPC with this path at the gateway.
+    /// Returns the RPC with this gateway path.
     pub fn of_gateway(path: &str) -> Option<Streaming> {
         Self::ALL.iter().find(|(_, _, gateway)| *gateway == Some(path)).map(|row| row.0)
     }
 
-    /// Its gRPC path.
+    /// Returns the gRPC path.
     pub fn grpc_path(self) -> &'static str {
         Self::ALL.iter().find(|row| row.0 == self).map_or("", |row| row.1)
     }
@@ -282,8 +282,8 @@ impl Streaming {
         matches!(self, Streaming::Watch | Streaming::LeaseKeepAlive)
     }
 
-    /// Handles encoded requests, and returns the encoded responses. If the client sends only one request,
-    /// `requests` has one item.
+    /// Handles encoded requests and returns the encoded responses. If the client sends only one
+    /// request, `requests` has one item.
     pub async fn call(
         self,
         services: &Services,
@@ -359,7 +359,7 @@ impl Streaming {
     }
 }
 
-/// Returns the request of an RPC that has only one. It is empty if the client sent none.
+/// Returns the request of a single-request RPC, or an empty request if the client sent none.
 async fn single_request(mut requests: RequestStream<Bytes>) -> Result<Bytes, RpcError> {
     requests.next().await.unwrap_or(Ok(Bytes::new()))
 }
@@ -371,8 +371,8 @@ where
     Box::pin(requests.map(move |request| decode(codec, request?)))
 }
 
-/// Encodes each response when the transport asks for it. Holds the permit until the stream ends. A response
-/// that exceeds `--max-response-bytes` ends the stream with an error.
+/// Encodes each response when the transport polls for it. Holds the permit until the stream ends. A
+/// response that exceeds `--max-response-bytes` ends the stream with an error.
 fn encoded<M>(
     services: &Services,
     codec: &'static dyn Codec,

@@ -1,8 +1,8 @@
-//! The v3 API: what each RPC does, from etcd's request message to its response message.
+//! The v3 API: the implementation of each RPC, from etcd's request message to its response message.
 //!
-//! [`methods`] lists the RPCs and calls them with encoded messages. gRPC ([`crate::http::grpc`]) and the JSON
-//! gateway both go through it; the plain HTTP API calls [`Services`] directly. This module sends messages to
-//! actors and reads the published state, and knows nothing about connections.
+//! [`methods`] lists the RPCs and calls them with encoded messages. gRPC ([`crate::http::grpc`])
+//! and the JSON gateway both go through it; the plain HTTP API calls [`Services`] directly. This
+//! module sends messages to actors and reads the published state; it is unaware of connections.
 
 use std::{pin::Pin, sync::Arc};
 
@@ -44,7 +44,7 @@ mod range_stream;
 mod revision_times;
 mod watch;
 
-/// Whether a transaction passes the checks that need no state.
+/// Whether a transaction passes the stateless checks.
 #[doc(hidden)]
 pub fn is_sound(request: &pb::etcdserverpb::TxnRequest, ops_max: usize) -> bool {
     check::txn(request, ops_max).is_ok() && convert::txn(request.clone()).is_ok()
@@ -84,7 +84,8 @@ impl Services {
         self.header(self.api.published.state.load().revision)
     }
 
-    /// Authorizes and proposes a write. Returns the revision for the header of the response, and the outcome.
+    /// Authorizes and proposes a write. Returns the revision for the response header, and the
+    /// outcome.
     async fn change(
         &self,
         caller: &RequestContext,
@@ -103,7 +104,7 @@ impl Services {
     }
 
     /// Returns an error if this member is a learner. As in etcd, a learner serves only its status,
-    /// serializable ranges and snapshots. Their data may be old.
+    /// serializable ranges and snapshots, all of which may be stale.
     fn refuse_learner(&self) -> Result<(), RpcError> {
         let published = &self.api.published;
         let state = published.state.load();

@@ -1,5 +1,5 @@
-//! Runs long work on the blocking pool: reads of many keys or of old revisions, and the encoding of long
-//! responses. Short work runs at once, because changing threads would cost more.
+//! Offloads expensive work to the blocking pool: reads of many keys or of old revisions, and the
+//! encoding of large responses. Cheap work runs inline, because switching threads would cost more.
 
 use std::{any::Any, mem};
 
@@ -17,12 +17,13 @@ use crate::{
     storage::v3::V3Error,
 };
 
-/// A read of at most this many keys and revisions runs at once.
+/// A read of at most this many keys and revisions runs inline.
 pub const INLINE_WORK_MAX: usize = 400;
-/// A response of at most this many bytes is encoded at once.
+/// A response of at most this many bytes is encoded inline.
 const INLINE_BYTES_MAX: usize = 1 << 18;
 
-/// The outcome of a read, with the permit of a long one. The permit is held until the response is encoded.
+/// The result of a read and, for an expensive read, its permit. The permit is held until the
+/// response is encoded.
 #[derive(Debug)]
 pub struct WithPermit<M> {
     /// The response.
@@ -36,7 +37,7 @@ impl<M> From<M> for WithPermit<M> {
     }
 }
 
-/// What the handler of an RPC returns: a message, or a message with a permit.
+/// The return value of an RPC handler: a message, optionally with a permit.
 pub trait HandlerOutput: Sized {
     /// The type of the response.
     type Message;
@@ -70,7 +71,7 @@ impl<M: Encode> HandlerOutput for WithPermit<M> {
     }
 }
 
-/// Runs `read`: at once, or on the blocking pool if `work` exceeds [`INLINE_WORK_MAX`].
+/// Runs `read` inline, or on the blocking pool if `work` exceeds [`INLINE_WORK_MAX`].
 pub async fn run_read<T: Send + 'static>(
     limits: &Limits,
     work: usize,
@@ -79,7 +80,7 @@ pub async fn run_read<T: Send + 'static>(
     if work <= INLINE_WORK_MAX {
         return Ok(read()?.into());
     }
-    // Boxed, or the future of a short read would have room for it.
+    // Boxed so that it does not enlarge the future of an inline read.
     Box::pin(async move {
         let permit = limits.acquire(RequestClass::Large)?;
         let message = run_blocking(read).await.ok_or(STOPPED)??;
@@ -88,8 +89,8 @@ pub async fn run_read<T: Send + 'static>(
     .await
 }
 
-/// Encodes a response. A read fails if a limit is exceeded. The response to a write is always sent, because
-/// the client must know that it was applied.
+/// Encodes a response. A read fails if a limit is exceeded. The response to a write is always sent,
+/// because the client must know that it was applied.
 pub async fn encode(
     limits: &Limits,
     codec: &'static dyn Codec,
@@ -117,7 +118,7 @@ fn encode_long(codec: &dyn Codec, mut message: Box<dyn Encode>) -> EncodedRespon
     codec.encode(&*message).into()
 }
 
-/// Takes a response of a type that has lists of keys.
+/// Takes the response if its type contains key lists.
 fn take_with_keys(message: &mut dyn Any) -> Option<Response> {
     if let Some(range) = message.downcast_mut() {
         return Some(Response::ResponseRange(mem::take(range)));
@@ -128,8 +129,8 @@ fn take_with_keys(message: &mut dyn Any) -> Option<Response> {
     message.downcast_mut().map(|txn| Response::ResponseTxn(mem::take(txn)))
 }
 
-/// Returns the number of keys in a response. Long ones are recognized by it, because computing their encoded
-/// size takes long.
+/// Returns the number of keys in a response. Used to detect large responses, because computing
+/// their encoded size is expensive.
 fn keys_in(message: &dyn Any) -> usize {
     if let Some(range) = message.downcast_ref::<RangeResponse>() {
         return range.kvs.len();
@@ -216,7 +217,7 @@ mod tests {
         assert_eq!(limits.responses().used(), 0);
     }
 
-    /// A long read does not fail for lack of a permit when its response is encoded.
+    /// An expensive read does not fail for lack of a permit when its response is encoded.
     #[actix::test]
     async fn one_permit_covers_a_read_and_its_encoding() {
         let limits = Limits::new(LimitsConfig { large: 1, ..Default::default() });

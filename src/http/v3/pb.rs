@@ -1,5 +1,5 @@
-//! The messages of the v3 API in their Protobuf and JSON forms. The build generates them from the files in
-//! proto/, except [`KeyValue`] and [`Event`].
+//! The v3 API messages, with their Protobuf and JSON encodings. All except [`KeyValue`] and
+//! [`Event`] are generated at build time from the files in proto/.
 
 #![allow(
     missing_docs,
@@ -17,7 +17,7 @@ pub use key_value::{Fields, KeyValue, KeyValueMessage};
 
 include!(concat!(env!("OUT_DIR"), "/messages.rs"));
 
-/// The `Debug` output of messages with passwords or tokens is only their name.
+/// Implements `Debug` for messages that contain passwords or tokens, printing only the name.
 macro_rules! secret {
     ($($message:ty),*) => {
         $(impl std::fmt::Debug for $message {
@@ -35,5 +35,5 @@ secret!(
     etcdserverpb::AuthUserChangePasswordRequest
 );
 
-/// The proto files, for server reflection: name, encoded descriptor, and the names that it declares.
+/// The proto files, for server reflection: file name, encoded descriptor and declared symbols.
 pub const FILES: &[(&str, &[u8], &[&str])] = include!(concat!(env!("OUT_DIR"), "/reflection.rs"));

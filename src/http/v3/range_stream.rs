@@ -1,5 +1,5 @@
-//! `RangeStream`: a range that is sent in chunks. All chunks are read from one immutable state, so they have
-//! the same revision. Merged, they are the response of a Range.
+//! `RangeStream`: a range response sent in chunks. All chunks are read from one immutable state, so
+//! they have the same revision. Merging them yields the equivalent Range response.
 
 use std::sync::Arc;
 
@@ -29,8 +29,8 @@ const SORT_UNSUPPORTED: RpcError =
 const FILTERS_UNSUPPORTED: RpcError =
     RpcError::new(Code::Unimplemented, "RangeStream does not support revision filters");
 
-/// The size of a chunk, in bytes and in keys. Chunks are quick to build, and a slow client holds only one or
-/// two in memory.
+/// Chunk size limits, in bytes and in keys. Chunks are quick to build, and a slow client keeps only
+/// one or two in memory.
 const CHUNK_BYTES: usize = 1 << 19;
 const CHUNK_KEYS: usize = 1_000;
 
@@ -53,7 +53,7 @@ impl Services {
         self.api.authorize_read(caller, &query.keys)?;
         if !serializable {
             self.api.read_index().await?;
-            self.api.authorize_read(caller, &query.keys)?; // rights may have changed meanwhile
+            self.api.authorize_read(caller, &query.keys)?; // permissions may have changed
         }
         let state = self.state()?;
         let header = self.header(state.revision);
@@ -112,8 +112,8 @@ impl RangeCursor {
         })
     }
 
-    /// Returns the next keys, at least one if any is left, and whether this chunk is the last. Only the last
-    /// chunk has the header, the count and `more`.
+    /// Returns the next keys (at least one, if any remain) and whether this is the last chunk. Only
+    /// the last chunk has the header, the count and `more`.
     fn next_chunk(&mut self, bytes_max: usize, keys_max: usize) -> (RangeResponse, bool) {
         let mut chunk = RangeResponse::default();
         let mut more = false;
@@ -164,7 +164,7 @@ mod tests {
         state.apply(state.applied_index.next(), Term(1), Some(&proposal));
     }
 
-    /// A state with ten keys, of which half were deleted. A key and its value have ten bytes.
+    /// A state with ten keys, half of them deleted. Each key and its value total ten bytes.
     fn state() -> Arc<State> {
         let mut state = State::new(Vec::new());
         for number in 0..10 {
@@ -181,7 +181,7 @@ mod tests {
         V3Range { keys, ..V3Range::default() }
     }
 
-    /// Chunks of any size merge to the response of a range, and none exceeds its limits.
+    /// Chunks of any size merge into the range response, and none exceeds its limits.
     #[test]
     fn merged_chunks_are_the_range() {
         let state = state();

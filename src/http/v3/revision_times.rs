@@ -1,4 +1,4 @@
-//! `History.RevisionTimes`: when revisions were made. This RPC is Callboard's own.
+//! `History.RevisionTimes`: revision timestamps. This RPC is a Callboard extension.
 
 use super::{
     Services,
@@ -7,12 +7,12 @@ use super::{
 };
 use crate::{service::caller::RequestContext, storage::mvcc::State, types::Revision};
 
-/// The most revisions in a request.
+/// Maximum number of revisions in a request.
 const REVISIONS_MAX: usize = 1000;
 const TOO_MANY: RpcError =
     RpcError::new(Code::InvalidArgument, "callboard: at most 1000 revisions in a request");
 
-/// Returns the times of those revisions that the history still has.
+/// Returns the timestamps of the given revisions that are still in the history.
 fn times(state: &State, revisions: &[i64]) -> Vec<RevisionTime> {
     let time = |&revision: &i64| {
         let wanted = Revision(u64::try_from(revision).ok()?);
@@ -23,16 +23,16 @@ fn times(state: &State, revisions: &[i64]) -> Vec<RevisionTime> {
     revisions.iter().filter_map(time).collect()
 }
 
-/// Returns the last revision that was made at `time` or before. `None` if the history begins later.
+/// Returns the last revision created at or before `time`. `None` if the history begins later.
 fn last_until(state: &State, time: i64) -> Option<RevisionTime> {
-    // Members' clocks differ, so times need not ascend.
+    // Members' clocks differ, so timestamps are not necessarily monotonic.
     let records = state.history_from(Revision(0)).map(|record| (record, record.time.0 as i64));
     let (record, time) = records.filter(|(_, made)| *made <= time).last()?;
     Some(RevisionTime { revision: record.revision.0 as i64, time })
 }
 
 impl Services {
-    /// Returns when revisions were made, or the last revision until a time.
+    /// Returns the timestamps of revisions, or the last revision at or before a given time.
     pub async fn revision_times(
         &self,
         caller: &RequestContext,

@@ -1,28 +1,30 @@
-//! The Watch RPC: many watches on one stream.
+//! The Watch RPC, which multiplexes many watches on one stream.
 //!
 //! An event travels from a write to the client in these steps:
 //!
-//! 1. The Store actor applies a log entry and finds the subscriptions whose key ranges it changes. For each
-//!    stream it puts one `WatchMessage::Record` into the stream's [channel]: the revision, and the tags of
-//!    the watches that see it.
-//! 2. [`stream::WatchStream`] takes the message from the channel, and [`stream`]'s `live` module selects each
-//!    watch's events with its [`watcher::EventFilter`]. Watches that always get the same events are grouped,
-//!    so that the next revision is not filtered for each of them again.
-//! 3. The header and the events are encoded as Protobuf once per revision, for all streams. A response to one
-//!    watch is [`changes::Changes`]: these bytes and the watch id.
-//! 4. A [`response_buffer::ResponseBuffer`] collects the responses for all APIs. For gRPC it joins short ones
-//!    into batches, and [`shared_encoding`] reuses a batch that another stream of this thread has just sent.
-//!    For the others it calls the API's encoder: JSON for the gateway, server-sent events for `/kv`.
-//! 5. [`queue::response_stream`] is what the transport polls: it returns what the buffer holds, and lets
-//!    `WatchStream` run when the buffer is empty.
+//! 1. The Store actor applies a log entry and finds the subscriptions whose key ranges it affects.
+//!    For each stream, it sends one `WatchMessage::Record` to the stream's [channel], containing
+//!    the revision and the tags of the matching watches.
+//! 2. [`stream::WatchStream`] receives the message, and [`stream`]'s `live` module selects each
+//!    watch's events with its [`watcher::EventFilter`]. Watches that always receive the same events
+//!    are grouped, so the next revision need not be filtered for each of them.
+//! 3. The header and the events are encoded as Protobuf once per revision, for all streams. The
+//!    response for one watch is a [`changes::Changes`]: these bytes plus the watch ID.
+//! 4. A [`response_buffer::ResponseBuffer`] collects the responses, whatever the API. For gRPC it
+//!    batches small ones, and [`shared_encoding`] reuses a batch that another stream on this thread
+//!    has just sent. For other APIs it calls their encoder: JSON for the gateway, server-sent
+//!    events for `/kv`.
+//! 5. The transport polls [`queue::response_stream`], which returns the buffered responses and runs
+//!    `WatchStream` when the buffer is empty.
 //!
-//! A new watch does not begin at step 1. It first reads the revisions that it missed from the published state,
-//! one bounded [`history::HistoryChunk`] at a time, and then subscribes at Store. A client that does not read
-//! costs one bounded channel: when that is full, Store ends the subscription and the watch reads from history
-//! again. So every watch gets each event once and in order.
+//! A new watch does not begin at step 1. It first reads the revisions it missed from the published
+//! state, one bounded [`history::HistoryChunk`] at a time, and then subscribes to Store. A client
+//! that stops reading costs one bounded channel: when the channel fills up, Store ends the
+//! subscription and the watch falls back to history. Every watch therefore receives each event
+//! exactly once and in order.
 //!
-//! [`external_events`] are the other inputs of a stream: client requests, the progress timer and shutdown.
-//! [`once`] lets locks and elections wait for one change without a stream.
+//! [`external_events`] are a stream's other inputs: client requests, the progress timer and
+//! shutdown. [`once`] lets locks and elections wait for a single change without a stream.
 //!
 //! [channel]: crate::actors::store::watch_channel
 
@@ -54,11 +56,11 @@ use super::{
 use crate::service::{caller::RequestContext, limits::RequestClass};
 
 impl Services {
-    /// Serves a stream of watches. `encode` encodes a response for the client's API; with one that cancels a watch it
-    /// also gets the cause. Its error ends the stream.
+    /// Serves a watch stream. `encode` encodes a response for the client's API and, if the response
+    /// cancels a watch, also receives the cause. An error from `encode` ends the stream.
     ///
-    /// With `frame_head`, events are sent in the Protobuf form that all watches share instead, and an
-    /// item may hold several responses.
+    /// With `frame_head`, events are instead sent in the Protobuf encoding shared by all watches,
+    /// and an item may contain several responses.
     pub fn watch(
         &self,
         caller: &RequestContext,

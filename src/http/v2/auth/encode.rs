@@ -53,7 +53,7 @@ pub fn push_user<'a>(
     out.push(b'}');
 }
 
-/// Encodes a role with its permissions. `root` always has all.
+/// Encodes a role with its permissions. `root` always has full permissions.
 pub fn push_role(out: &mut Vec<u8>, auth: &AuthState, name: &str) {
     let lists = match auth.roles().get(name) {
         _ if name == ROOT => [(); 2].map(|()| Some(vec!["/*".to_owned()])),
@@ -63,7 +63,7 @@ pub fn push_role(out: &mut Vec<u8>, auth: &AuthState, name: &str) {
     push_permissions(out, name, lists);
 }
 
-/// Encodes a role with these patterns for reading and writing.
+/// Encodes a role with the given read and write patterns.
 pub fn push_permissions(out: &mut Vec<u8>, name: &str, lists: [Option<Vec<String>>; 2]) {
     out.extend_from_slice(br#"{"role":"#);
     json::push_string(out, name.as_bytes());

@@ -1,4 +1,4 @@
-//! The table of errors of changes to users and roles, with etcd's status and text.
+//! Maps errors from user and role changes to etcd's status codes and messages.
 
 use actix_http::StatusCode;
 
@@ -7,7 +7,7 @@ use crate::{
     storage::mvcc::auth::{Role, V2AuthError, patterns},
 };
 
-/// Returns the status and text for a change that was rejected.
+/// Returns the status and message for a rejected change.
 pub fn error_row(change: &V2AuthChange, error: V2AuthError) -> (StatusCode, String) {
     let (no_user, no_role) = (V2UserPut::default(), V2RolePut::default());
     let user = if let V2AuthChange::PutUser(user) = change { user } else { &no_user };

@@ -1,6 +1,6 @@
-//! Describes each v3 request for the audit log. A new RPC does not compile without a row here.
+//! Describes each v3 request for the audit log. A new RPC does not compile without an entry here.
 //!
-//! Only the fields that a row names are logged: never a value, a password or a token.
+//! Only the fields named in an entry are logged; values, passwords and tokens never are.
 
 use super::Auditable;
 use crate::{
@@ -26,9 +26,9 @@ use crate::{
     },
 };
 
-/// The depth to which nested transactions are examined. Deeper ones are rejected anyway.
+/// Maximum depth to which nested transactions are examined. Deeper ones are rejected anyway.
 const DEPTH_MAX: usize = 32;
-/// The most writes of a transaction that are listed.
+/// Maximum number of writes listed for a transaction.
 const PARTS_MAX: usize = 1024;
 
 macro_rules! operations {
@@ -158,7 +158,7 @@ impl Auditable for TxnRequest {
     }
 }
 
-/// Whether a branch cannot change anything. One that is nested too deeply counts as writing.
+/// Whether a branch is read-only. A branch that is nested too deeply counts as a write.
 fn branch_only_reads(branch: &[RequestOp], depth: usize) -> bool {
     branch.iter().all(|op| match &op.request {
         Some(Request::RequestRange(_)) | None => true,

@@ -1,4 +1,4 @@
-//! `mvccpb.Event`: a change of a key, in Protobuf and in JSON.
+//! `mvccpb.Event`: a change to a key, with its Protobuf and JSON encodings.
 
 use bytes::{Bytes, BytesMut};
 use prost::{Message, encoding};
@@ -10,16 +10,16 @@ use crate::storage::mvcc::{
     watch::SharedRecord,
 };
 
-/// An event of a watch. Keys and values are shared with the store, not copied.
+/// A watch event. Keys and values are shared with the store, not copied.
 #[derive(Clone, PartialEq, Eq, Hash, Message)]
 pub struct Event {
     /// 0 for a put, 1 for a deletion.
     #[prost(int32, tag = "1")]
     pub r#type: i32,
-    /// The key after the change. A deleted one has only its name and revision.
+    /// The key after the change. For a deletion, only the name and revision are set.
     #[prost(message, optional, tag = "2")]
     pub kv: Option<KeyValue>,
-    /// The key before the change, if the watch asks for it.
+    /// The key before the change, if the watch requested it.
     #[prost(message, optional, tag = "3")]
     pub prev_kv: Option<KeyValue>,
 }
@@ -28,7 +28,7 @@ const PUT: i32 = 0;
 const DELETE: i32 = 1;
 
 impl Event {
-    /// Returns the event of one change of a revision.
+    /// Returns the event for one change in a revision.
     pub fn of_change(record: &RevisionRecord, index: usize, prev_kv: bool) -> Event {
         let change = &record.changes[index];
         let prev = if prev_kv { value_before(record, index) } else { None };
@@ -58,8 +58,8 @@ impl Event {
         encoding::message::encode(TAG, self, out);
     }
 
-    /// Returns all changes of a revision, each encoded as a field of a `WatchResponse`. They are encoded once
-    /// and shared by all watches.
+    /// Returns all changes in a revision, each encoded as a field of a `WatchResponse`. They are
+    /// encoded once and shared by all watches.
     pub fn fields_of(shared: &SharedRecord, prev_kv: bool) -> &[Bytes] {
         shared.v3_events[usize::from(prev_kv)].get_or_init(|| {
             let field = |index| {
@@ -79,7 +79,8 @@ fn value_before(record: &RevisionRecord, index: usize) -> Option<KeyRecord> {
         change.after.as_ref().is_some_and(|after| after.create_revision == record.revision);
     let before = change.before.as_ref().filter(|_| !is_created)?;
     if before.mod_revision == record.revision {
-        // The same transaction wrote this value: the one before the transaction is needed.
+        // This value was written by the same transaction; use the value from before the
+        // transaction.
         return record.change_of(change.key())?.before.clone();
     }
     Some(before.clone())

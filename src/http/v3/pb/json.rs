@@ -1,5 +1,5 @@
-//! Writes the fields whose form in Protobuf's JSON mapping is not serde's own. `build.rs` names these functions in the
-//! generated messages.
+//! Serializers for fields whose Protobuf JSON mapping differs from serde's default. `build.rs`
+//! references these functions in the generated messages.
 
 use std::fmt::Display;
 

@@ -1,5 +1,5 @@
-//! `mvccpb.KeyValue`, backed by the store's records: a version of a key is shared, not copied, until it is
-//! encoded into a response.
+//! `mvccpb.KeyValue`, backed by the store's records: a key version is shared rather than copied
+//! until it is encoded into a response.
 
 use std::hash::{Hash, Hasher};
 

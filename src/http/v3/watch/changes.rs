@@ -1,4 +1,4 @@
-//! Assembles a watch response from a header and events that are already encoded.
+//! Assembles a watch response from a pre-encoded header and events.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 use prost::{Message as _, encoding};
@@ -6,20 +6,20 @@ use smallvec::SmallVec;
 
 use crate::http::v3::pb::etcdserverpb::{ResponseHeader, WatchResponse};
 
-/// A response that has reached this size gets no further revision or initial key.
+/// Once a response reaches this size, no further revisions or initial keys are added to it.
 pub const RESPONSE_BYTES_MAX: usize = 256 << 10;
 
 /// The encoded parts of a response with events for one watch.
 pub struct Changes<'a> {
     /// The header, from [`header_field`].
     pub header: &'a Bytes,
-    /// The watch id of the client.
+    /// The client-visible watch ID.
     pub watch_id: i64,
     /// Events from [`Event::put_field`]: each element holds one or several.
     ///
     /// [`Event::put_field`]: crate::http::v3::pb::Event::put_field
     pub events: SmallVec<[&'a Bytes; 2]>,
-    /// How many watches get responses with these events. Above 1, they are worth encoding together.
+    /// The number of watches receiving these events. Above 1, encoding them together pays off.
     pub watch_count: usize,
 }
 

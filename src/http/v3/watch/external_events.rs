@@ -1,7 +1,8 @@
-//! The inputs of a watch stream that do not come from Store: client requests, the progress timer and
-//! shutdown.
+//! The inputs of a watch stream that do not come from Store: client requests, the progress timer
+//! and shutdown.
 //!
-//! They are rare compared with events, so their sources are polled only after one of them has woken the task.
+//! They are rare compared with events, so their sources are polled only after one of them has woken
+//! the task.
 
 use std::{
     pin::Pin,
@@ -24,7 +25,7 @@ use crate::{
 pub struct ExternalEvents {
     wakes: WakeTracker,
     shutdown: Pin<Box<dyn Future<Output = ()>>>,
-    /// None after the client's half-close. Its watches go on.
+    /// `None` after the client half-closes. Its watches continue.
     requests: Option<RequestStream<WatchRequest>>,
     timer: Interval,
 }
@@ -67,9 +68,9 @@ impl ExternalEvents {
     }
 }
 
-/// Bounds the configured interval to periods that a tokio timer accepts.
+/// Clamps the configured interval to a period that a tokio timer accepts.
 fn timer_period(interval: Duration) -> Duration {
-    /// Practically for ever, and small enough to add to the current time.
+    /// Effectively infinite, yet small enough to add to the current time.
     const MAX: Duration = Duration::from_secs(100 * 365 * 24 * 60 * 60);
     interval.clamp(Duration::from_millis(1), MAX)
 }

@@ -13,11 +13,11 @@ use crate::{
     types::Revision,
 };
 
-/// Revisions read in one step, before other tasks run.
+/// Maximum number of revisions read in one step before yielding to other tasks.
 const RECORDS_MAX: usize = 2048;
 
-/// The events of consecutive revisions that match one watch. Watches of a stream with the same keys and
-/// filter share it if they catch up together.
+/// The events from consecutive revisions that match one watch. Watches on a stream with the same
+/// keys and filter share a chunk if they catch up together.
 pub struct HistoryChunk {
     keys: KeyRange,
     filter: EventFilter,
@@ -32,7 +32,7 @@ pub struct HistoryChunk {
 }
 
 impl HistoryChunk {
-    /// Reads from `watch.next` on, which must not be compacted.
+    /// Reads starting at `watch.next`, which must not be compacted.
     pub fn read(state: &State, watch: &Watch) -> HistoryChunk {
         let (keys, filter, from) = (watch.keys.clone(), watch.filter, watch.next);
         let (mut events, mut offsets) = (BytesMut::new(), Vec::new());
@@ -48,7 +48,7 @@ impl HistoryChunk {
                 offsets.push((record.revision, offset));
             }
             if records_read == 0 {
-                // The records that follow mostly have the same size.
+                // Subsequent records usually have the same size.
                 let remaining = (state.revision.0 - from.0).min(RECORDS_MAX as u64) as usize;
                 events.reserve((events.len() * remaining).min(RESPONSE_BYTES_MAX));
             }
@@ -56,7 +56,8 @@ impl HistoryChunk {
         HistoryChunk { keys, filter, from, next, events: events.freeze(), offsets }
     }
 
-    /// Whether `watch` can continue with this chunk: same keys, same filter, and its next revision is in it.
+    /// Whether `watch` can continue with this chunk: the keys and filter match, and the chunk
+    /// contains its next revision.
     pub fn covers(&self, watch: &Watch) -> bool {
         (self.from..self.next).contains(&watch.next)
             && self.filter == watch.filter
@@ -71,9 +72,9 @@ impl HistoryChunk {
     }
 }
 
-/// Returns the events of the compacted revision itself, which can still be watched, encoded as fields of a
-/// `WatchResponse`. Data imported from etcd has only its puts. Previous values are older than the compaction,
-/// and left out.
+/// Returns the events of the compacted revision itself, which can still be watched, encoded as
+/// fields of a `WatchResponse`. For data imported from etcd, only its puts are available. Previous
+/// values predate the compaction and are omitted.
 pub fn events_of_compacted_revision(
     state: &State,
     keys: &KeyRange,
@@ -115,8 +116,8 @@ mod tests {
         state
     }
 
-    /// A watch that continues in the middle of another's chunk gets the same events as if it had read them
-    /// itself.
+    /// A watch that resumes in the middle of another watch's chunk receives the same events as if
+    /// it had read them itself.
     #[test]
     fn a_watch_in_mid_chunk_gets_the_rest_of_it() {
         let state = state();

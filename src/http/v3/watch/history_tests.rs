@@ -1,4 +1,4 @@
-//! History is read in chunks: nothing is missed, or seen twice, where one ends and the next begins.
+//! Tests that no event is missed or duplicated at the boundaries between history chunks.
 
 use super::*;
 use crate::{
@@ -7,7 +7,7 @@ use crate::{
     types::{Term, UnixNanos},
 };
 
-/// A state with so many revisions after the first, each of which puts a value of this size.
+/// A state with `revisions` revisions after the first, each putting a value of the given size.
 fn state(revisions: usize, value_bytes: usize) -> State {
     let mut state = State::new(Vec::new());
     let value = Bytes::from(vec![b'v'; value_bytes]);
@@ -51,7 +51,7 @@ fn every_revision_is_in_exactly_one_chunk() {
     }
 }
 
-/// Watches share what was read: one that is behind goes on where the chunk that it saw last ends.
+/// Watches share chunks: a lagging watch resumes at the end of the last chunk it saw.
 #[test]
 fn a_chunk_is_for_the_revisions_that_it_has_read() {
     let state = state(2 * RECORDS_MAX, 0);

@@ -15,7 +15,7 @@ use crate::{
     types::Revision,
 };
 
-/// The most keys in one response with initial keys.
+/// Maximum number of initial keys in one response.
 const KEYS_MAX: usize = 1024;
 
 /// The keys that existed when a watch began, sent in bounded responses.
@@ -28,7 +28,7 @@ pub struct InitialKeys {
 enum Source {
     /// The state of that revision, and the last key that was sent.
     State(Arc<State>, Option<Bytes>),
-    /// For an older revision: the keys that are not sent yet.
+    /// For an older revision: the keys not yet sent.
     Keys(std::vec::IntoIter<KeyRecord>),
 }
 
@@ -49,7 +49,8 @@ impl InitialKeys {
         Ok(InitialKeys { source, revision })
     }
 
-    /// Returns the next keys as events, encoded as fields of a `WatchResponse`, and whether they are the last.
+    /// Returns the next keys as events, encoded as fields of a `WatchResponse`, and whether they
+    /// are the last.
     pub fn take(&mut self, keys: &KeyRange) -> (Bytes, bool) {
         match &mut self.source {
             Source::Keys(remaining) => {
@@ -70,7 +71,7 @@ impl InitialKeys {
     }
 }
 
-/// Encodes keys until there are enough for a response. Returns the events, and the last of the keys.
+/// Encodes keys until a response is full. Returns the events and the last key encoded.
 fn take_bounded(keys: &mut impl Iterator<Item = KeyRecord>) -> (Bytes, Option<KeyRecord>) {
     let (mut events, mut last) = (BytesMut::new(), None);
     for record in keys.take(KEYS_MAX) {

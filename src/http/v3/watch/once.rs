@@ -1,5 +1,5 @@
-//! Waits for a change of a few keys, for locks and elections. Only writes to these keys wake the waiting
-//! task.
+//! Waits for a change to a small set of keys, for locks and elections. Only writes to these keys
+//! wake the waiting task.
 
 use std::sync::Arc;
 
@@ -13,8 +13,8 @@ use crate::{
 };
 
 impl Services {
-    /// Waits until one of `keys` may have changed after revision `after`. It can return without a change, so
-    /// the caller has to check.
+    /// Waits until one of `keys` may have changed after revision `after`. May return spuriously, so
+    /// the caller must check.
     pub(in crate::http::v3) async fn await_change(
         &self,
         keys: &[&Bytes],

@@ -1,7 +1,8 @@
-//! A response stream that is filled by a future.
+//! A response stream fed by a future.
 //!
-//! The future pushes responses into a [`ResponseBuffer`] and is polled only when that has nothing to send. Both
-//! are one task: a response needs no wake-up on its way, and dropping the stream drops the future.
+//! The future pushes responses into a [`ResponseBuffer`] and is polled only when the buffer has
+//! nothing to send. Both run in the same task, so delivering a response needs no wakeup, and
+//! dropping the stream drops the future.
 
 use std::{
     cell::RefCell,
@@ -16,7 +17,7 @@ use futures_util::Stream;
 use super::{changes::Changes, response_buffer::ResponseBuffer, responses::cancel_reason};
 use crate::http::v3::{error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse};
 
-/// The future's access to the buffer.
+/// The future's handle to the buffer.
 pub struct ResponseSender(Rc<RefCell<ResponseBuffer>>);
 
 impl ResponseSender {
@@ -39,13 +40,13 @@ impl ResponseSender {
         Ok(())
     }
 
-    /// Pushes a response with encoded events. Afterwards the caller has to call [`Self::wait_for_room`].
+    /// Pushes a response with encoded events. The caller must then call [`Self::wait_for_room`].
     pub fn push_changes(&self, changes: &Changes<'_>) -> Result<(), RpcError> {
         self.0.borrow_mut().push_changes(changes)
     }
 
-    /// Pushes the same events for the watches `ids`, as many as there is room for. Returns their number, at
-    /// least 1.
+    /// Pushes the same events for as many of the watches `ids` as fit. Returns the number pushed,
+    /// which is at least 1.
     pub fn push_shared(&self, changes: &mut Changes<'_>, ids: &[i64]) -> Result<usize, RpcError> {
         self.0.borrow_mut().push_shared(changes, ids)
     }
@@ -60,8 +61,8 @@ impl ResponseSender {
     }
 }
 
-/// Returns the responses that the future of `start` sends. The stream ends with the error that the future
-/// returns, if any.
+/// Returns the responses sent by the future that `start` creates. The stream ends with the future's
+/// error, if any.
 pub fn response_stream<W: Future<Output = Option<RpcError>>>(
     buffer: ResponseBuffer,
     start: impl FnOnce(ResponseSender) -> W,
@@ -92,7 +93,7 @@ impl<W: Future<Output = Option<RpcError>>> Stream for ProducedStream<W> {
         if let Some(producer) = &mut self.producer {
             match producer.as_mut().poll(cx) {
                 Poll::Ready(end) => (self.producer, self.end) = (None, end),
-                Poll::Pending => is_idle = self.buffer.borrow().has_room(), // not for room
+                Poll::Pending => is_idle = self.buffer.borrow().has_room(), // not waiting for room
             }
         }
         let mut buffer = self.buffer.borrow_mut();
@@ -121,7 +122,7 @@ mod tests {
         service::limits::{Limiter, SHORT_BYTES},
     };
 
-    /// Creates a buffer in which every response has the longest length that is short.
+    /// Creates a buffer in which every response has the maximum length that still counts as short.
     fn buffer(frame_head: Option<FrameHead>) -> ResponseBuffer {
         let encode = |response: &WatchResponse, _: Option<&RpcError>| {
             Ok(Bytes::from(vec![response.watch_id as u8; SHORT_BYTES]))
@@ -158,8 +159,9 @@ mod tests {
         assert_eq!(received, 101);
     }
 
-    /// The transport may send the last item without polling for more, and must do so when the producer waits
-    /// for a waker. An item is not the last while the producer only waits for room.
+    /// The transport may send the last item without polling for more, and must do so when the
+    /// producer is waiting on a waker. An item is not the last if the producer is only waiting for
+    /// buffer space.
     #[test]
     fn the_last_item_is_marked_when_the_producer_waits() {
         let mut responses = Box::pin(response_stream(buffer(Some(|_, _| {})), async move |out| {

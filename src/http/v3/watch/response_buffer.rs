@@ -1,5 +1,5 @@
-//! Buffers the responses of a watch stream until the transport takes them: encodes them for any API, and joins
-//! short ones into one item where the API allows that.
+//! Buffers the responses of a watch stream until the transport takes them. Encodes them for any
+//! API, and batches small ones into one item where the API allows it.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -17,38 +17,38 @@ use crate::{
     service::limits::{Limiter, SHORT_BYTES},
 };
 
-/// The most bytes of a batch of short responses: the payload of one HTTP/2 frame.
+/// Maximum size of a batch of small responses: the payload of one HTTP/2 frame.
 const BATCH_BYTES_MAX: usize = 16 * 1024;
-/// A longer response is encoded as a message, where its length is checked.
+/// Larger responses are encoded as messages, which checks their length.
 const JOINED_BYTES_MAX: usize = 16 << 20;
-/// The length of a frame head: gRPC's.
+/// The length of a gRPC frame header.
 const FRAME_HEAD_BYTES: usize = 5;
 
 /// Encodes a response for the client's API. An error ends the stream.
 type EncodeResponse = Box<dyn FnMut(&WatchResponse, Option<&RpcError>) -> Result<Bytes, RpcError>>;
 
-/// The responses of a stream that have not been sent. A long one is not copied, and counts towards
+/// The unsent responses of a stream. A large response is not copied, and counts towards
 /// `--max-response-bytes` until it is sent.
 pub struct ResponseBuffer {
     encode: EncodeResponse,
-    /// Set if responses are Protobuf messages that may be joined.
+    /// Set if responses are Protobuf messages that can be batched.
     frame_head: Option<FrameHead>,
     response_limiter: Arc<Limiter>,
     /// Complete items, in order.
     closed: VecDeque<EncodedMessages>,
     /// The encoded part of the current batch.
     open: BytesMut,
-    /// The rest of the current batch: responses with the same events, which are encoded when the run ends.
+    /// The rest of the current batch: responses with the same events, encoded when the run ends.
     run: Option<ResponseRun>,
-    /// The length of `run` when it is encoded.
+    /// The encoded length of `run`.
     run_bytes: usize,
     /// Responses in the current batch.
     messages: usize,
 }
 
 impl ResponseBuffer {
-    /// Creates an empty buffer. With `frame_head`, events are sent in the Protobuf form that all watches share.
-    /// Without it, each response is encoded with `encode` and is an item of its own.
+    /// Creates an empty buffer. With `frame_head`, events are sent in the Protobuf encoding shared
+    /// by all watches. Without it, each response is encoded with `encode` as a separate item.
     pub fn new(
         encode: EncodeResponse,
         frame_head: Option<FrameHead>,
@@ -96,7 +96,8 @@ impl ResponseBuffer {
         if let [events] = changes.events[..]
             && events.len() > SHORT_BYTES
         {
-            // These events are a chunk of history, which several watches may share: not copied for each.
+            // These events are a history chunk that several watches may share, so avoid copying
+            // them for each.
             let events = self.response_limiter.track_response(events.clone())?;
             let mut head = BytesMut::new();
             put_head(&mut head, len);
@@ -112,8 +113,8 @@ impl ResponseBuffer {
         self.push_alone(alone.freeze())
     }
 
-    /// Adds one response with the same events for each of the watches `ids`, as many as fit into a batch.
-    /// Returns their number, at least 1.
+    /// Adds one response with the same events for as many of the watches `ids` as fit in a batch.
+    /// Returns the number added, which is at least 1.
     pub fn push_shared(
         &mut self,
         changes: &mut Changes<'_>,
@@ -138,7 +139,7 @@ impl ResponseBuffer {
         Ok(pushed)
     }
 
-    /// Whether another response is accepted without growing beyond the limit.
+    /// Whether the buffer can accept another response without exceeding its limit.
     pub fn has_room(&self) -> bool {
         self.closed.is_empty() && self.open.len() + self.run_bytes < BATCH_BYTES_MAX
     }
@@ -158,8 +159,8 @@ impl ResponseBuffer {
         self.closed.pop_front().or_else(|| self.take_open())
     }
 
-    /// Counts one more response of `len` bytes in the current batch; closes that first if it would get too
-    /// long.
+    /// Accounts for another response of `len` bytes in the current batch, closing the batch first
+    /// if it would become too large.
     fn reserve_batch(&mut self, len: usize) {
         if self.open.len() + self.run_bytes + len > BATCH_BYTES_MAX {
             self.close();
@@ -167,7 +168,7 @@ impl ResponseBuffer {
         self.messages += 1;
     }
 
-    /// Adds a short response to the current batch. `len` includes the frame head.
+    /// Adds a small response to the current batch. `len` includes the frame header.
     fn push_short(&mut self, changes: &Changes<'_>, len: usize, put_head: FrameHead) {
         if changes.watch_count == 1 {
             self.reserve_batch(len);
@@ -200,7 +201,7 @@ impl ResponseBuffer {
         }
     }
 
-    /// Adds a response as an item of its own.
+    /// Adds a response as a separate item.
     fn push_alone(&mut self, bytes: Bytes) -> Result<(), RpcError> {
         let bytes = self.response_limiter.track_response(bytes)?;
         self.close();

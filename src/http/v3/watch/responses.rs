@@ -1,4 +1,4 @@
-//! Builds the kinds of `WatchResponse`.
+//! Constructors for the different kinds of `WatchResponse`.
 
 use prost::Message as _;
 
@@ -10,8 +10,8 @@ use crate::http::v3::{
     },
 };
 
-/// The watch id of a response that concerns no watch: its creation was refused, or it reports the progress of
-/// all.
+/// The watch ID of a response not tied to a watch: a rejected create request, or a progress
+/// notification for all watches.
 pub const NO_WATCH: i64 = -1;
 
 type Header = Option<ResponseHeader>;
@@ -21,12 +21,12 @@ pub fn created(header: Header, watch_id: i64) -> WatchResponse {
     WatchResponse { header, watch_id, created: true, ..WatchResponse::default() }
 }
 
-/// Refuses to create a watch.
+/// Rejects a request to create a watch.
 pub fn refused(header: Header) -> WatchResponse {
     WatchResponse { canceled: true, ..created(header, NO_WATCH) }
 }
 
-/// Confirms that a watch has ended at its client's request.
+/// Confirms that a watch was canceled at the client's request.
 pub fn canceled(header: Header, watch_id: i64) -> WatchResponse {
     WatchResponse { header, watch_id, canceled: true, ..WatchResponse::default() }
 }
@@ -46,7 +46,8 @@ pub fn initial_done(header: Header, watch_id: i64) -> WatchResponse {
     WatchResponse { initial_done: true, ..progress(header, watch_id) }
 }
 
-/// Splits a response with events into fragments below `max` bytes. One with a single event may be longer.
+/// Splits a response with events into fragments smaller than `max` bytes. A fragment with a single
+/// event may be larger.
 pub fn fragments(mut response: WatchResponse, max: usize) -> Vec<WatchResponse> {
     let events = std::mem::take(&mut response.events);
     response.fragment = true;
@@ -75,7 +76,8 @@ fn encoded_event_len(event: &Event) -> usize {
     1 + prost::length_delimiter_len(len) + len
 }
 
-/// Returns the text for a watch that an error ends. etcd formats errors of authorization like Go's gRPC library.
+/// Returns the cancel reason for a watch ended by an error. etcd formats authorization errors like
+/// Go's gRPC library.
 pub fn cancel_reason(error: &RpcError) -> String {
     match error.code {
         Code::Unknown | Code::OutOfRange | Code::ResourceExhausted => error.message.to_string(),

@@ -1,7 +1,8 @@
 //! Encodes identical batches of watch responses once and shares the bytes between streams.
 //!
-//! Responses with the same events differ only in the watch id, and clients mostly number their watches alike.
-//! So streams that get the same revision one after the other mostly send the same bytes.
+//! Responses with the same events differ only in the watch ID, and most clients number their
+//! watches the same way. Streams that receive the same revision in succession therefore usually
+//! send the same bytes.
 
 use std::{cell::RefCell, collections::VecDeque};
 
@@ -11,11 +12,11 @@ use smallvec::SmallVec;
 use super::changes::Changes;
 use crate::http::v3::codec::FrameHead;
 
-/// The batches that a thread remembers. A stream sends a few before the next one runs.
+/// Number of batches cached per thread. A stream sends a few before the next stream runs.
 const RECENT_RUNS_MAX: usize = 8;
 
 thread_local! {
-    /// The last batches of this thread's streams, newest first.
+    /// The most recent batches of this thread's streams, newest first.
     static RECENT_RUNS: RefCell<VecDeque<(ResponseRun, Bytes)>> = const { RefCell::new(VecDeque::new()) };
 }
 
@@ -24,19 +25,19 @@ thread_local! {
 pub struct ResponseRun {
     header: Bytes,
     events: SmallVec<[Bytes; 2]>,
-    /// The watch ids, in the order of the responses.
+    /// The watch IDs, in response order.
     ids: SmallVec<[i64; 4]>,
     put_head: FrameHead,
 }
 
-/// Whether both are the same memory, which is faster than comparing bytes. While both are held, neither can
-/// be freed and its address reused.
+/// Whether both refer to the same memory, which is faster to check than comparing bytes. While both
+/// are held, neither can be freed and have its address reused.
 fn is_same_memory(one: &Bytes, other: &Bytes) -> bool {
     one.as_ptr() == other.as_ptr() && one.len() == other.len()
 }
 
 impl ResponseRun {
-    /// Starts a run with one response. `put_head` writes the head before each.
+    /// Starts a run with one response. `put_head` writes the frame header before each response.
     pub fn new(changes: &Changes<'_>, put_head: FrameHead) -> ResponseRun {
         let events = changes.events.iter().copied().cloned().collect();
         let ids = SmallVec::from_slice(&[changes.watch_id]);
@@ -67,7 +68,8 @@ impl ResponseRun {
         self.ids.extend_from_slice(watch_ids);
     }
 
-    /// Encodes the responses, `len` bytes in all, or returns the bytes of an equal run of this thread.
+    /// Encodes the responses (`len` bytes in total), or returns the bytes of an identical run
+    /// cached by this thread.
     pub fn into_bytes(self, len: usize) -> Bytes {
         RECENT_RUNS.with_borrow_mut(|recent| {
             if let Some((_, bytes)) = recent.iter().find(|(run, _)| run.equals(&self)) {

@@ -1,5 +1,5 @@
-//! One watch stream: handles its requests, lets new and overflowed watches catch up from history, and sends
-//! the events that Store delivers to the others.
+//! A single watch stream: handles its requests, catches up new and overflowed watches from history,
+//! and sends events from Store to the other watches.
 //!
 //! It buffers nothing itself: memory is bounded by its channel from Store and by the response sink.
 
@@ -40,11 +40,11 @@ use crate::{
     types::Revision,
 };
 
-/// The most watches on one stream.
+/// Maximum number of watches on one stream.
 const WATCHES_MAX: usize = 100_000;
-/// The most bytes that the keys and range ends of these watches may have together.
+/// Maximum total size of these watches' keys and range ends, in bytes.
 const KEY_BYTES_MAX: usize = 64 << 20;
-/// Bytes that a response may have beyond `--max-request-bytes`, as with etcd.
+/// Number of bytes by which a response may exceed `--max-request-bytes`, as in etcd.
 const OVERHEAD_BYTES: usize = 512 << 10;
 
 const DUPLICATE_ID: RpcError =
@@ -53,32 +53,34 @@ const EMPTY_RANGE: RpcError = RpcError::new(Code::Unknown, "mvcc: watcher range 
 
 /// The state of one Watch RPC.
 ///
-/// A watch has two numbers: `watch_id` is the client's, a tag is its key in `watches` and in messages from
-/// Store. Tags are never reused, so a late message cannot reach a newer watch with the same id.
+/// A watch has two identifiers: `watch_id` is visible to the client, and the tag identifies it in
+/// `watches` and in messages from Store. Tags are never reused, so a late message cannot reach a
+/// newer watch with the same ID.
 pub struct WatchStream {
     services: Services,
     caller: RequestContext,
     sender: ResponseSender,
     channel: Arc<WatchChannel>,
     receiver: WatchReceiver,
-    /// By tag.
+    /// Watches by tag.
     watches: BTreeMap<u64, Watch>,
-    /// Live watches that get identical events, if the last revision went to several.
+    /// Live watches that receive identical events, if the last revision went to more than one.
     group: Option<WatchGroup>,
-    /// Tags by watch id.
+    /// Tags by watch ID.
     tags: BTreeMap<i64, u64>,
     next_tag: u64,
     next_id: i64,
     key_bytes: usize,
     /// The auth revision at which the watches were last authorized.
     auth_revision: u64,
-    /// Tags of the watches that are not subscribed yet. They take turns at reading history.
+    /// Tags of the watches that are not yet subscribed. They read history in round-robin order.
     catching_up: VecDeque<u64>,
-    /// The history that one of them read last, for others with the same keys.
+    /// The most recently read history chunk, for reuse by watches with the same keys.
     chunk: Option<HistoryChunk>,
-    /// Whether other tasks could run since the last step of a watch in `catching_up`.
+    /// Whether the task has yielded since the last step of a watch in `catching_up`.
     has_yielded: bool,
-    /// Whether `poll_next` polls the external events before the channel. Alternates, so that neither starves.
+    /// Whether `poll_next` polls the external events before the channel. Alternates so that neither
+    /// starves.
     external_first: bool,
     progress: ProgressNotifier,
 }
@@ -91,21 +93,22 @@ enum Next {
     CatchUp,
 }
 
-/// State of progress responses, which tell a client that it has all events up to a revision.
+/// State for progress responses, which report that a client has all events up to a revision.
 ///
-/// Store confirms this: it puts a `WatchMessage::Progress` into the channel, behind all events up to its
-/// revision. The confirmation counts only if no watch has subscribed since it was requested.
+/// Store confirms progress by sending a `WatchMessage::Progress` on the channel, after all events
+/// up to its revision. A confirmation is valid only if no watch has subscribed since it was
+/// requested.
 #[derive(Default)]
 struct ProgressNotifier {
     /// The client sent a `WatchProgressRequest`.
     is_requested: bool,
     /// The timer for watches with `progress_notify` has fired.
     is_due: bool,
-    /// A confirmation was requested from Store when `subscriptions` had this value.
+    /// The value of `subscriptions` when a confirmation was requested from Store.
     requested_at: Option<u64>,
-    /// Subscriptions that this stream has made so far.
+    /// Number of subscriptions this stream has made so far.
     subscriptions: u64,
-    /// Watches with `progress_notify`.
+    /// Number of watches with `progress_notify`.
     notify_count: usize,
 }
 
@@ -136,8 +139,8 @@ impl WatchStream {
         }
     }
 
-    /// Serves until an error ends the stream, which it returns. When the client leaves, the future is
-    /// dropped.
+    /// Runs until an error ends the stream, and returns that error. The future is dropped when the
+    /// client disconnects.
     pub async fn run(mut self, requests: RequestStream<WatchRequest>) -> RpcError {
         let _gauge = GaugeGuard::new(&self.services.api.metrics.watch_streams);
         let mut external = ExternalEvents::new(&self.services.api, requests);
@@ -177,7 +180,7 @@ impl WatchStream {
         }
     }
 
-    /// Picks what to handle next. Catching up, external events and Store's messages each get their turn,
+    /// Picks what to handle next. Catch-up, external events and Store messages each get a turn,
     /// however busy the others are.
     fn poll_next(&mut self, external: &mut ExternalEvents, cx: &Context<'_>) -> Poll<Next> {
         if std::mem::take(&mut self.has_yielded) && !self.catching_up.is_empty() {
@@ -215,8 +218,8 @@ impl WatchStream {
         self.api().published.state.load_full()
     }
 
-    /// The size above which a response is split into fragments, for watches that accept them. A single event
-    /// is never split.
+    /// The size above which a response is fragmented, for watches that accept fragments. A single
+    /// event is never split.
     fn response_bytes_max(&self) -> usize {
         self.api().settings.max_request_bytes + OVERHEAD_BYTES
     }
@@ -238,7 +241,7 @@ impl WatchStream {
                 self.progress.is_requested = !self.watches.is_empty();
                 Ok(())
             }
-            None => Ok(()), // a request type of a newer client
+            None => Ok(()), // a request type from a newer client
         }
     }
 
@@ -294,8 +297,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Checks a request to create a watch and allocates its id. Returns the watch id and the connection's
-    /// permit for it, or the reason of the refusal for the client.
+    /// Validates a create request and allocates the watch ID. Returns the ID and the connection's
+    /// permit for the watch, or the rejection reason to send to the client.
     fn check_create(
         &mut self,
         request: &WatchCreateRequest,
@@ -341,7 +344,8 @@ impl WatchStream {
         responses::compacted(self.header(Revision(0)), watch_id, state.compacted.0 as i64)
     }
 
-    /// Lets watches catch up from history whose subscriptions Store has ended because the channel was full.
+    /// Restarts catch-up from history for watches whose subscriptions Store ended because the
+    /// channel was full.
     fn restart_overflowed(&mut self) {
         let overflow = self.receiver.take_missed();
         if overflow.mark {
@@ -357,8 +361,8 @@ impl WatchStream {
         }
     }
 
-    /// Authorizes the watches again if users or roles have changed, and ends those that may not read their
-    /// keys any more.
+    /// Reauthorizes the watches if users or roles have changed, and cancels those that may no
+    /// longer read their keys.
     async fn reauthorize_all(&mut self) -> Result<(), RpcError> {
         let auth_revision = self.services.api.auth_revision();
         if std::mem::replace(&mut self.auth_revision, auth_revision) == auth_revision {
@@ -374,7 +378,7 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Authorizes a watch by the current users and roles. Returns false if it had to be ended.
+    /// Reauthorizes a watch against the current users and roles. Returns false if it was canceled.
     async fn reauthorize(&mut self, tag: u64) -> Result<bool, RpcError> {
         let auth_revision = self.services.api.auth_revision();
         let Some(watch) = self.watches.get_mut(&tag) else { return Ok(false) };
@@ -396,7 +400,7 @@ impl WatchStream {
         Ok(false)
     }
 
-    /// Asks Store to confirm progress, if a client needs that and no confirmation is on its way.
+    /// Requests a progress confirmation from Store, if one is needed and none is in flight.
     fn request_progress(&mut self) {
         let ProgressNotifier { is_requested, is_due, requested_at, subscriptions, .. } =
             &mut self.progress;
@@ -408,15 +412,16 @@ impl WatchStream {
         }
     }
 
-    /// Handles Store's confirmation that the live watches have got all events up to `revision`.
+    /// Handles Store's confirmation that the live watches have received all events up to
+    /// `revision`.
     async fn progress_confirmed(&mut self, revision: Revision) -> Result<(), RpcError> {
         self.restart_overflowed();
         if self.progress.requested_at.take() != Some(self.progress.subscriptions) {
-            return Ok(()); // events for a new watch may still follow: requested again
+            return Ok(()); // a new watch may still have events pending; request again
         }
         if self.progress.is_requested && self.catching_up.is_empty() {
             self.progress.is_requested = false;
-            // As with etcd, the request gets no response if a watch starts at a later revision.
+            // As in etcd, the request gets no response if a watch starts at a later revision.
             let have_begun = self.watches.values().all(|watch| watch.has_begun(revision));
             if !self.watches.is_empty() && have_begun {
                 let response = responses::progress(self.header(revision), responses::NO_WATCH);

@@ -1,4 +1,4 @@
-//! Subscribes v3 watches at the Store actor.
+//! Subscribes v3 watches to the Store actor.
 
 use std::time::Duration;
 
@@ -16,12 +16,13 @@ use crate::{
     service::subscription::Subscription,
 };
 
-/// The delay before another attempt when Store's mailbox is full.
+/// The retry delay when Store's mailbox is full.
 const RETRY_AFTER: Duration = Duration::from_millis(10);
 
 impl Services {
-    /// Subscribes at Store. Returns `None` if the caller has to read from history and try again: Store has
-    /// applied too many revisions since, or its mailbox was full, after a short delay.
+    /// Subscribes to Store. Returns `None` if the caller must read from history and retry: either
+    /// Store has applied too many revisions in the meantime, or its mailbox was full (in which case
+    /// this returns after a short delay).
     pub(super) async fn subscribe(
         &self,
         subscribe: SubscribeRange,

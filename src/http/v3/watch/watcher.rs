@@ -1,4 +1,4 @@
-//! One watch of a stream: its keys and filter, and the next revision that it has to get.
+//! A single watch on a stream: its keys, its filter and the next revision to deliver.
 
 use bytes::{Bytes, BytesMut};
 use prometheus::IntGauge;
@@ -19,15 +19,15 @@ use crate::{
 /// One watch of a stream.
 #[allow(clippy::struct_field_names, reason = "etcd's name")]
 pub struct Watch {
-    /// The id in requests and responses.
+    /// The ID used in requests and responses.
     pub watch_id: i64,
     /// The watched keys.
     pub keys: KeyRange,
-    /// The events that it gets.
+    /// Selects the events to deliver.
     pub filter: EventFilter,
     /// Whether large responses may be split into fragments.
     pub fragment: bool,
-    /// Whether it gets progress responses while no events come.
+    /// Whether the watch receives progress responses while idle.
     pub progress_notify: bool,
     /// Whether nothing was sent since the last tick of the progress timer.
     pub is_idle: bool,
@@ -37,7 +37,7 @@ pub struct Watch {
     pub next: Revision,
     /// The initial keys, until all are sent.
     pub initial: Option<InitialKeys>,
-    /// The subscription at Store; `None` while the watch reads history.
+    /// The Store subscription; `None` while the watch reads history.
     pub subscription: Option<Subscription>,
     /// Counts the watch as slow while it is behind.
     pub slow_gauge: Option<GaugeGuard>,
@@ -47,12 +47,12 @@ pub struct Watch {
     pub auth_revision: u64,
     /// Counts the watch.
     pub _gauge: GaugeGuard,
-    /// One of the connection's watches, if their number is limited.
+    /// Counts towards the connection's watch limit, if there is one.
     pub _permit: Option<Permit>,
 }
 
 impl Watch {
-    /// Creates a watch that reads from `next` on.
+    /// Creates a watch that starts reading at `next`.
     #[cfg(test)]
     pub fn for_test(keys: KeyRange, next: Revision) -> Watch {
         let gauge = IntGauge::new("watchers", "watchers").expect("a name");
@@ -75,21 +75,21 @@ impl Watch {
         }
     }
 
-    /// Whether progress can be reported at `revision`. Not before the start of the watch: the client would
-    /// resume from the earlier revision.
+    /// Whether progress can be reported at `revision`. It cannot before the watch's start revision,
+    /// because the client would then resume from the earlier revision.
     pub fn has_begun(&self, revision: Revision) -> bool {
         self.start <= revision
     }
 }
 
-/// Selects the events that a watch gets.
+/// Selects the events that a watch receives.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct EventFilter {
     /// Add the previous key and value to each event.
     pub prev_kv: bool,
-    /// Leave out puts.
+    /// Omit puts.
     pub no_put: bool,
-    /// Leave out deletions.
+    /// Omit deletions.
     pub no_delete: bool,
 }
 

@@ -1,5 +1,5 @@
-//! Lets watches catch up: each reads the revisions that it missed from the published state, one bounded chunk
-//! per turn, and then subscribes at Store.
+//! Watch catch-up: each watch reads the revisions it missed from the published state, one bounded
+//! chunk per turn, and then subscribes to Store.
 
 use std::sync::Arc;
 
@@ -21,8 +21,8 @@ use crate::{
 };
 
 impl WatchStream {
-    /// Does one step for a watch that is not subscribed: sends some of its initial keys, a chunk of history,
-    /// or subscribes it. Puts it back into `catching_up` unless it has subscribed or ended.
+    /// Advances an unsubscribed watch by one step: sends some of its initial keys, sends a history
+    /// chunk, or subscribes it. Requeues it in `catching_up` unless it has subscribed or ended.
     pub(super) async fn catch_up(&mut self, tag: u64) -> Result<(), RpcError> {
         let state = self.state();
         let Some(watch) = self.watches.get_mut(&tag) else { return Ok(()) };
@@ -67,8 +67,8 @@ impl WatchStream {
         Ok(())
     }
 
-    /// Subscribes a watch that has read all published revisions. If Store has applied too many since, the
-    /// watch reads history again.
+    /// Subscribes a watch that has read all published revisions. If Store has applied too many more
+    /// in the meantime, the watch returns to reading history.
     async fn subscribe(&mut self, tag: u64) -> Result<(), RpcError> {
         let Some(watch) = self.watches.get(&tag) else { return Ok(()) };
         let subscribe = SubscribeRange {

@@ -1,8 +1,8 @@
-//! Sends the events that Store delivers to the live watches of a stream.
+//! Sends events from Store to the live watches of a stream.
 //!
-//! Many watches of one stream mostly get the same events. They form a [`WatchGroup`]: the next revision is
-//! sent to all of them without filtering it for each. Their own `next` revisions are not updated meanwhile;
-//! [`WatchStream::dissolve_group`] does that before they are needed.
+//! The watches on a stream often receive the same events. Such watches form a [`WatchGroup`], and
+//! the next revision is sent to all of them without per-watch filtering. Their individual `next`
+//! revisions are updated lazily, by [`WatchStream::dissolve_group`], before they are needed.
 
 use std::sync::Arc;
 
@@ -24,11 +24,12 @@ use crate::{
     types::Revision,
 };
 
-/// Watches that got identical events up to a revision, and will get identical events of the next one.
+/// Watches that have received identical events up to a revision and will also do so for the next.
 pub(super) struct WatchGroup {
-    /// The very list that Store sends with a revision, as long as its subscriptions stay the same.
+    /// The same list instance that Store sends with each revision while its subscriptions are
+    /// unchanged.
     tags: WatchTags,
-    /// The watch ids of the client, in the order of `tags`.
+    /// The client-visible watch IDs, in the order of `tags`.
     ids: Vec<i64>,
     filter: EventFilter,
     /// The last revision that was sent to all of them.
@@ -36,8 +37,8 @@ pub(super) struct WatchGroup {
 }
 
 impl WatchStream {
-    /// Sends a revision from Store to the watches with these tags. A watch that has read the revision from
-    /// history already is skipped: the message may be older than the watch's last overflow.
+    /// Sends a revision from Store to the watches with these tags. Skips a watch that has already
+    /// read the revision from history, since the message may predate the watch's last overflow.
     pub(super) async fn record(
         &mut self,
         tags: &WatchTags,
@@ -76,8 +77,8 @@ impl WatchStream {
         }
     }
 
-    /// Sends a revision to the group, if `tags` are the group's. Returns false if it has to be sent to some or
-    /// all of them separately.
+    /// Sends a revision to the group if `tags` are the group's. Returns false if it must be sent to
+    /// some or all of the watches individually.
     async fn send_to_group(
         &mut self,
         tags: &WatchTags,
@@ -85,7 +86,7 @@ impl WatchStream {
         header: &Bytes,
     ) -> Result<bool, RpcError> {
         if shared.record.changes.len() != 1 {
-            return Ok(false); // of several changes each watch may see others
+            return Ok(false); // each watch may match a different subset of the changes
         }
         let group = self.group.take_if(|group| Arc::ptr_eq(&group.tags, tags));
         let Some(mut group) = group else { return Ok(false) };
@@ -97,7 +98,7 @@ impl WatchStream {
         while sent < group.ids.len() {
             self.sender.wait_for_room().await;
             if self.services.api.auth_revision() != self.auth_revision {
-                // Users or roles have changed: each watch is authorized again.
+                // Users or roles have changed, so each watch must be reauthorized.
                 self.mark_sent(&tags[..sent], revision);
                 self.mark_sent(&tags[sent..], group.sent_revision);
                 return Ok(false);
@@ -109,8 +110,9 @@ impl WatchStream {
         Ok(true)
     }
 
-    /// Groups these watches. None for a single watch, and if one of them has not got everything up to
-    /// `sent_revision` or could get other events or other responses than the first.
+    /// Groups these watches. Returns `None` for a single watch, or if any of them has not received
+    /// everything up to `sent_revision` or could receive different events or responses than the
+    /// first.
     fn group_of(&self, tags: &WatchTags, sent_revision: Revision) -> Option<WatchGroup> {
         let (first, _) = (self.watches.get(tags.first()?)?, tags.get(1)?);
         let filter = first.filter;
@@ -129,9 +131,9 @@ impl WatchStream {
         Some(WatchGroup { tags: Arc::clone(tags), ids, filter, sent_revision })
     }
 
-    /// Sends events to one watch, in fragments if it accepts them. Does nothing if the watch has ended or may
-    /// not read its keys any more. `watch_count` watches get these events. Afterwards the caller has to wait
-    /// for room.
+    /// Sends events to one watch, in fragments if it accepts them. Does nothing if the watch has
+    /// ended or may no longer read its keys. `watch_count` is the number of watches receiving these
+    /// events. The caller must then wait for buffer space.
     pub(super) async fn send_events<'a>(
         &mut self,
         tag: u64,
