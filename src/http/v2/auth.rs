@@ -49,7 +49,7 @@ enum AuthResource {
 }
 
 impl AuthResource {
-    /// Returns `None` if there is no such route, and an error for a path that etcd rejects as invalid.
+    /// Returns `None` for an unknown route, or an error for a path that etcd rejects as invalid.
     fn from_path(path: &[u8]) -> Option<Result<AuthResource, V2AuthHttpError>> {
         let rest = path.strip_prefix(b"/v2/auth/")?;
         if rest == b"enable" {

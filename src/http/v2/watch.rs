@@ -48,7 +48,8 @@ pub struct V2WatchRequest {
     pub wait_index: u64,
     /// Whether to send every event instead of one.
     pub stream: bool,
-    /// The client's permission to read the path. Checked before each event, and when users or roles change.
+    /// The client's permission to read the path. Checked before each event, and when users or roles
+    /// change.
     pub grant: ReadGrant,
 }
 

@@ -74,8 +74,8 @@ fn operations(request: &TxnRequest, ops_max: usize) -> Result<(), RpcError> {
     })
 }
 
-/// Returns the keys that a list of operations puts, and those that it deletes. Fails if a key is put twice,
-/// or both put and deleted. The two branches of a transaction may use the same keys.
+/// Returns the keys that a list of operations puts and those that it deletes. Fails if a key is put
+/// twice, or both put and deleted. The two branches of a transaction may use the same keys.
 fn puts_and_deletes(list: &[RequestOp]) -> Result<(BTreeSet<&Bytes>, Intervals<'_>), RpcError> {
     let mut deleted = Intervals::default();
     for op in list {

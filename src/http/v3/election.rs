@@ -97,7 +97,7 @@ impl Services {
         let query = first_created(KeyRange::children_of(&request.name));
         self.api.authorize_read(caller, &query.keys).map_err(without_code)?;
         self.api.read_index().await.map_err(without_code)?;
-        self.api.authorize_read(caller, &query.keys).map_err(without_code)?; // rights may have changed meanwhile
+        self.api.authorize_read(caller, &query.keys).map_err(without_code)?; // recheck permissions
         let state = self.api.published.state.load_full();
         let leader = first_match(&state, &query).ok_or(NO_LEADER_ELECTED)?;
         let kv = Some(KeyValue::Stored(leader));

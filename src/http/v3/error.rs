@@ -61,27 +61,27 @@ impl Code {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct RpcError {
-    /// gRPC's code.
+    /// The gRPC status code.
     pub code: Code,
-    /// The text, with etcd's prefix.
+    /// The message, including etcd's prefix.
     pub message: Cow<'static, str>,
-    /// Whether credentials are missing or wrong, a permission is missing, or a limit is exceeded. The audit log has
-    /// such errors even for reads.
+    /// Whether this is a rejection: credentials are missing or wrong, permission is denied, or a
+    /// limit is exceeded. The audit log records these errors even for reads.
     pub is_refusal: bool,
 }
 
 impl RpcError {
-    /// Creates an error with a constant text.
+    /// Creates an error with a static message.
     pub const fn new(code: Code, message: &'static str) -> RpcError {
         RpcError { code, message: Cow::Borrowed(message), is_refusal: code.is_refusal() }
     }
 
-    /// Creates a refusal with a constant text.
+    /// Creates a rejection with a static message.
     const fn refusal(code: Code, message: &'static str) -> RpcError {
         RpcError { code, message: Cow::Borrowed(message), is_refusal: true }
     }
 
-    /// Creates an error with a formatted text.
+    /// Creates an error with a formatted message.
     pub fn with_text(code: Code, message: impl Into<String>) -> RpcError {
         RpcError { code, message: Cow::Owned(message.into()), is_refusal: code.is_refusal() }
     }
@@ -120,13 +120,13 @@ errors! { new:
     NO_SPACE = ResourceExhausted "etcdserver: mvcc: database space exceeded";
     /// The lease does not exist.
     LEASE_NOT_FOUND = NotFound "etcdserver: requested lease not found";
-    /// A lease with this id exists already.
+    /// A lease with this ID already exists.
     LEASE_EXISTS = FailedPrecondition "etcdserver: lease already exists";
     /// The TTL exceeds the maximum.
     LEASE_TTL_TOO_LARGE = OutOfRange "etcdserver: too large lease TTL";
     /// The deadline in `grpc-timeout` has passed.
     DEADLINE_EXCEEDED = DeadlineExceeded "context deadline exceeded";
-    /// This member's data differs from the others'.
+    /// This member's data has diverged from the other members'.
     CORRUPT = DataLoss "etcdserver: corrupt cluster";
     /// The cluster has no leader.
     NO_LEADER = Unavailable "etcdserver: no leader";
@@ -142,7 +142,7 @@ errors! { new:
     TIMEOUT_LEADER_LOST = Unavailable "etcdserver: request timed out, possibly due to previous leader failure";
     /// Like `TIMEOUT`, while this member cannot reach the leader.
     TIMEOUT_CONNECTION_LOST = Unavailable "etcdserver: request timed out, possibly due to connection lost";
-    /// Too few members are connected for this change of the cluster.
+    /// Too few members are connected for this membership change.
     UNHEALTHY = Unavailable "etcdserver: unhealthy cluster";
     /// A learner does not serve this RPC.
     NOT_SUPPORTED_FOR_LEARNER = FailedPrecondition "etcdserver: rpc not supported for learner";

@@ -55,7 +55,8 @@ impl Services {
         Ok(HashKvResponse { header, hash, compact_revision, hash_revision })
     }
 
-    /// Returns a hash of the replicated state. It differs from etcd's, which hashes its database file.
+    /// Returns a hash of the replicated state. It differs from etcd's, which hashes its database
+    /// file.
     pub async fn hash(
         &self,
         caller: &RequestContext,

@@ -87,8 +87,8 @@ impl Services {
         Ok(LeaseRevokeResponse { header: self.header(revision) })
     }
 
-    /// Returns the granted and remaining TTL of a lease and, if requested, its keys. The TTL is -1 if there
-    /// is no such lease.
+    /// Returns a lease's granted and remaining TTL and, if requested, its keys. The TTL is -1 if
+    /// the lease does not exist.
     pub async fn lease_time_to_live(
         &self,
         caller: &RequestContext,
