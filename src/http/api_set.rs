@@ -3,11 +3,11 @@
 /// The APIs that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApiSet {
-    /// All of them.
+    /// All APIs.
     Everything,
     /// Everything but gRPC: `--listen-client-http-urls`.
     Http,
-    /// Only gRPC: `--listen-client-urls`, if there are listeners for HTTP alone.
+    /// gRPC only: `--listen-client-urls`, when HTTP-only listeners are configured.
     Grpc,
     /// Probes and metrics: `--listen-metrics-urls`.
     Probes,
@@ -19,7 +19,7 @@ impl ApiSet {
         matches!(self, ApiSet::Everything | ApiSet::Grpc)
     }
 
-    /// Whether anything but gRPC is served.
+    /// Whether any non-gRPC API is served.
     pub fn has_http(self) -> bool {
         self != ApiSet::Grpc
     }

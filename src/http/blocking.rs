@@ -1,10 +1,10 @@
-//! Runs CPU-heavy work of requests, such as large ranges and long responses to encode, on threads of the blocking pool.
-//! Connections share their threads with actors, which must not wait for it.
+//! Runs CPU-heavy request work, such as large ranges and encoding long responses, on the blocking
+//! pool. Connections share their threads with actors, which must not be blocked.
 
 use tokio::sync::{Semaphore, oneshot};
 
-/// The most jobs at a time, so that actors and other requests keep a share of the CPU. Further jobs wait; a waiting job
-/// is dropped with its request.
+/// Maximum number of concurrent jobs, so that actors and other requests keep a share of the CPU.
+/// Additional jobs are queued; a queued job is dropped with its request.
 const JOBS_MAX: usize = 4;
 static JOB_PERMITS: Semaphore = Semaphore::const_new(JOBS_MAX);
 
@@ -18,12 +18,13 @@ pub async fn run_blocking<R: Send + 'static>(
     result.await.ok()
 }
 
-/// Starts a job. It is boxed because the code of a task is long, and would be compiled for each type of work.
+/// Spawns a job. The job is boxed so that the large task code is not monomorphized for each type of
+/// work.
 async fn run_job(job: Box<dyn FnOnce() + Send>) {
     let Ok(permit) = JOB_PERMITS.acquire().await else { return };
     tokio::task::spawn_blocking(move || {
         job();
-        drop(permit); // held until here: the job runs to its end even if its request is dropped
+        drop(permit); // held until now: the job completes even if its request is dropped
     });
 }
 

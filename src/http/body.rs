@@ -1,4 +1,4 @@
-//! Reads request bodies, with limits for length and time.
+//! Reads request bodies, enforcing size and time limits.
 
 use std::time::Duration;
 
@@ -9,13 +9,13 @@ use futures_util::StreamExt;
 /// How long a client may take to send a body.
 const BODY_SECONDS_MAX: u64 = 30;
 
-/// The reason why a body could not be read.
+/// An error reading a request body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum BodyError {
     /// The body exceeds the limit. The rest was not read.
     #[error("http: POST too large")]
     TooLarge,
-    /// The connection was closed before the end, or the framing is invalid.
+    /// The connection closed before the body was complete, or the framing is invalid.
     #[error("unexpected EOF")]
     Broken,
     /// The body took longer than `BODY_SECONDS_MAX`.
@@ -28,8 +28,8 @@ pub fn declared_len(head: &RequestHead) -> Option<u64> {
     head.headers().get(header::CONTENT_LENGTH)?.to_str().ok()?.trim().parse().ok()
 }
 
-/// Reads a body of at most `limit` bytes. If `declared` exceeds the limit, nothing is read. A body that arrives in one
-/// chunk is not copied.
+/// Reads a body of at most `limit` bytes. If `declared` exceeds the limit, nothing is read. A body
+/// that arrives in one chunk is not copied.
 pub async fn read(
     payload: Payload,
     declared: Option<u64>,
@@ -66,11 +66,11 @@ async fn collect(mut payload: Payload, declared: usize, limit: usize) -> Result<
     }
 }
 
-/// The longest unneeded body that is read.
+/// Maximum size of an unused body that is drained.
 const DISCARD_BYTES_MAX: usize = 256 * 1024;
 
-/// Reads and drops an unneeded body, so that the connection can be reused. A longer one is not read to its end; the
-/// connection is then closed after the response.
+/// Drains an unused body so that the connection can be reused. An oversized body is not fully
+/// drained, and the connection is closed after the response.
 pub async fn discard(mut payload: Payload, declared: Option<u64>) {
     if declared.is_some_and(|len| len > DISCARD_BYTES_MAX as u64) {
         return;

@@ -1,6 +1,6 @@
-//! Encodes long responses in chunks while they are sent, so that a slow client does not make the
-//! member hold a copy of the whole response. This is unrelated to HTTP's chunked transfer encoding:
-//! the length is known in advance.
+//! Encodes large responses incrementally as they are sent, so that a slow client does not force the
+//! member to hold a copy of the entire response. This is unrelated to HTTP chunked transfer
+//! encoding: the length is known in advance.
 
 use std::fmt;
 
@@ -11,26 +11,27 @@ use tokio::runtime::Handle;
 use super::{blocking::run_blocking, response::ApiBody};
 use crate::service::limits::{LimitExceeded, Limits, Permit};
 
-/// A response up to about this length is encoded as a whole.
+/// Responses up to roughly this size are encoded in a single step.
 pub const WHOLE_BYTES_MAX: usize = 1 << 20;
-/// The size of a chunk. One may be longer by a key with its value.
+/// Target chunk size. A chunk may exceed it by one key-value pair.
 const CHUNK_BYTES: usize = 128 * 1024;
 
-/// Encodes a response in small steps. It refers to keys and values of the store, which never change.
+/// Encodes a response incrementally. It references the store's keys and values, which are
+/// immutable.
 pub trait StepEncoder: Send + 'static {
-    /// Appends the next part, with at most one key. Returns false if there is none.
+    /// Appends the next part, containing at most one key. Returns false if nothing is left.
     fn encode_next(&mut self, out: &mut Vec<u8>) -> bool;
 
-    /// Returns to the start of the response.
+    /// Rewinds to the start of the response.
     fn rewind(&mut self);
 }
 
-/// A response that is ready to be sent, as a whole or in chunks.
+/// A response that is ready to send, either whole or in chunks.
 #[derive(Debug)]
 pub enum EncodedResponse {
-    /// All of it. Empty if it cannot be sent.
+    /// The complete response. Empty if it cannot be sent.
     Whole(Bytes),
-    /// A long response, which is encoded while it is sent.
+    /// A large response, encoded as it is sent.
     Chunked(Box<Chunks>),
 }
 
@@ -47,7 +48,8 @@ impl From<Chunks> for EncodedResponse {
 }
 
 impl EncodedResponse {
-    /// Counts a long response until it is sent. Fails beyond the limit, but only for a request that `only_reads`.
+    /// Accounts for a large response until it is sent. Exceeding the limit is an error only if
+    /// `only_reads` is set.
     pub fn track(
         self,
         limits: &Limits,
@@ -56,7 +58,7 @@ impl EncodedResponse {
         Ok(match self {
             EncodedResponse::Whole(bytes) if only_reads => limits.track_response(bytes)?.into(),
             EncodedResponse::Whole(bytes) => limits.track_response_anyway(bytes).into(),
-            // It counts in full, because it keeps its values in memory when they are overwritten.
+            // Charge the full size, because the response keeps overwritten values in memory.
             EncodedResponse::Chunked(mut chunks) => {
                 let (limiter, len) = (limits.responses(), chunks.len);
                 let permit =
@@ -67,7 +69,7 @@ impl EncodedResponse {
         })
     }
 
-    /// Returns it as the body of an HTTP response. Chunks are encoded on the blocking pool.
+    /// Converts the response to an HTTP body. Chunks are encoded on the blocking pool.
     pub fn into_body(self) -> ApiBody {
         match self {
             EncodedResponse::Whole(bytes) => ApiBody::Whole(bytes),
@@ -82,13 +84,13 @@ impl EncodedResponse {
     }
 }
 
-/// The chunks of a response. Each is encoded when it is taken.
+/// The chunks of a response, encoded on demand.
 pub struct Chunks {
-    /// `None` only while it is dropped.
+    /// `None` only during drop.
     encoder: Option<Box<dyn StepEncoder>>,
     len: usize,
     permit: Option<Permit>,
-    /// The length that the metrics of RPCs count: that in Protobuf.
+    /// The Protobuf-encoded length, reported in RPC metrics.
     pub message_len: usize,
 }
 
@@ -98,7 +100,7 @@ impl Chunks {
         Chunks { encoder: Some(Box::new(encoder)), len, permit: None, message_len: len }
     }
 
-    /// Encodes a response once to learn its length. That is work for the blocking pool.
+    /// Encodes a response once to determine its length. Call this on the blocking pool.
     pub fn measure(mut encoder: impl StepEncoder) -> Chunks {
         let (mut part, mut len) = (Vec::new(), 0);
         while encoder.encode_next(&mut part) {

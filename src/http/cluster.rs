@@ -1,6 +1,8 @@
-//! `GET /cluster`: the state of all members, with the problems that `callboard doctor` finds. The dashboard shows it.
+//! `GET /cluster`: the status of all members and the problems that `callboard doctor` detects. Used
+//! by the dashboard.
 //!
-//! The member asks the others for their metrics at their peer URLs, which it can reach if the cluster works at all.
+//! The member fetches the other members' metrics from their peer URLs, which are reachable in any
+//! working cluster.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -34,20 +36,21 @@ use crate::{
     tls::PeerAddress,
 };
 
-/// How long another member may take to answer.
+/// Timeout for another member's response.
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// For how long the members are not asked again.
+/// How long a result is cached before the members are queried again.
 const FRESH: Duration = Duration::from_secs(1);
 
 #[derive(Serialize)]
 struct ResponseJson<'a> {
-    /// The member that answers.
+    /// The responding member.
     member_id: String,
     #[serde(flatten)]
     cluster: ClusterJson<'a, diagnostics::Problem>,
 }
 
-/// Handles `/cluster`. While authentication is on, it needs a user; with `--metrics-auth` the user `root`.
+/// Handles `/cluster`. With authentication enabled it requires an authenticated user; with
+/// `--metrics-auth` it requires `root`.
 pub fn handle(api: &Arc<ApiContext>, request: &Request) -> RouteOutcome {
     if request.method() != Method::GET {
         return RouteOutcome::Now(response::method_not_allowed(Some("GET")));
@@ -98,7 +101,7 @@ async fn respond(api: &ApiContext) -> ApiResponse {
     response::json(StatusCode::OK, body)
 }
 
-/// Asks all members at the same time.
+/// Queries all members concurrently.
 async fn probe_cluster(api: &ApiContext) -> ClusterState {
     let published = api.published.state.load_full();
     let client = HttpClient::new(Arc::clone(&api.peer_dialer), TIMEOUT);
@@ -157,7 +160,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
             let peers = api.published.peers.load();
             let status = peers.get(&member.id);
             if status.is_some_and(|peer| peer.active_since.load(Ordering::Acquire) != 0) {
-                // An earlier version, or one that shows its metrics to nobody.
+                // The member runs an older version or does not expose its metrics.
                 let is_leader = described.leader == Some(member.id.0);
                 described.role = if is_leader { Role::Leader } else { Role::Unknown };
                 described.metrics_error = Some(error.to_string());
@@ -178,7 +181,7 @@ fn program(version: &str) -> String {
     format!("callboard {version}")
 }
 
-/// Reads the metrics of another member at the first peer URL that answers.
+/// Fetches another member's metrics from the first peer URL that responds.
 async fn fetch_metrics(client: &HttpClient, urls: &[String]) -> Result<String, ProbeError> {
     let mut error = ProbeError::NoPeerUrl;
     for url in urls {

@@ -17,24 +17,24 @@ use super::response::ApiResponse;
 
 mod source;
 
-/// A constant, because a name that is given as text is parsed for each request.
+/// A constant, because a header name passed as a string is parsed on every request.
 const SEC_FETCH_SITE: HeaderName = HeaderName::from_static("sec-fetch-site");
 
 /// The allowed origins.
 #[derive(Clone, Debug)]
 pub struct Cors {
     allows_any: bool,
-    /// The origins that are listed by name.
+    /// The explicitly listed origins.
     listed: Vec<Origin>,
 }
 
-/// The reason why a cross-origin request is rejected.
+/// Why a cross-origin request was rejected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CrossOriginError {
     /// The origin is not allowed at all.
     #[error("cross-origin request rejected: the origin is not listed in the cors option")]
     NotListed,
-    /// Only `*` allows the origin, and the browser may have attached credentials by itself.
+    /// The origin matches only `*`, and the browser may have attached credentials automatically.
     #[error(
         "cross-origin request rejected: a client certificate or Basic credentials are accepted \
          only from origins that the cors option lists by name"
@@ -57,7 +57,7 @@ pub struct AllowedOrigin {
 /// The kind of client that sent a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Sender {
-    /// A client that sends no `Origin`. It gets only the three headers that etcd sends.
+    /// A client that sends no `Origin`. It receives only the three headers that etcd sends.
     Program,
     /// A web page.
     Page,
@@ -66,8 +66,8 @@ enum Sender {
 }
 
 impl Cors {
-    /// Creates the policy from the values of `--cors`. The value `none` names no origin, so on its
-    /// own it allows only the server's own pages.
+    /// Creates the policy from the `--cors` values. `none` matches no origin, so by itself it
+    /// allows only same-origin pages.
     pub fn new(origins: &[String]) -> Cors {
         Cors {
             allows_any: origins.iter().any(|origin| origin == "*"),
@@ -85,8 +85,8 @@ impl Cors {
         match request.source() {
             Source::Foreign(Some(origin)) if self.listed.contains(&origin) => Ok(()),
             Source::Foreign(_) if !self.allows_any => Err(CrossOriginError::NotListed),
-            // Ignoring the credentials would not be enough: while authentication is off, the
-            // certificate that the port requires is the only access control.
+            // Ignoring the credentials is not enough: with authentication disabled, the client
+            // certificate required by the port is the only access control.
             Source::Foreign(_) if request.has_ambient_credentials() => {
                 Err(CrossOriginError::AmbientCredentials)
             }
@@ -94,7 +94,7 @@ impl Cors {
         }
     }
 
-    /// Applies [`Cors::check`] to a request that is not gRPC.
+    /// Applies [`Cors::check`] to a non-gRPC request.
     pub fn check_http(&self, request: &Request) -> Result<(), CrossOriginError> {
         if !is_from_browser(request.head()) || opens_dashboard(request.head()) {
             return Ok(());
@@ -107,7 +107,8 @@ impl Cors {
         })
     }
 
-    /// Returns the origin that may read the response. `None` if no foreign origin may.
+    /// Returns the origin that may read the response, or `None` if cross-origin reads are not
+    /// allowed.
     pub fn allowed(&self, request: &RequestHead) -> Option<AllowedOrigin> {
         let origin = request.headers().get(header::ORIGIN);
         let sender = match origin {
@@ -124,7 +125,7 @@ impl Cors {
     }
 }
 
-/// Whether a request has a header by which browsers identify the page that sent it.
+/// Whether a request has a header that browsers use to identify the originating page.
 pub fn is_from_browser(request: &RequestHead) -> bool {
     request.headers().contains_key(header::ORIGIN) || request.headers().contains_key(SEC_FETCH_SITE)
 }
@@ -137,7 +138,8 @@ fn opens_dashboard(request: &RequestHead) -> bool {
         && matches!(request.uri.path(), "/" | "/ui" | "/ui/" | "/ui/index.html")
 }
 
-/// The headers that pages may send: those that an API reads, and those that common libraries add.
+/// The request headers that pages may send: those read by an API and those added by common
+/// libraries.
 const REQUEST_HEADERS: HeaderValue = HeaderValue::from_static(
     "accept, content-type, authorization, if-match, if-none-match, last-event-id, grpc-timeout, \
      grpc-metadata-token, grpc-metadata-hasleader, cache-control, x-requested-with",
@@ -189,7 +191,7 @@ mod tests {
         Cors::new(&list.split(',').map(str::to_owned).collect::<Vec<_>>())
     }
 
-    /// Checks a request whose headers are written as `name: value|name: value`.
+    /// Checks a request whose headers are given as `name: value|name: value`.
     fn check(list: &str, headers: &str, has_certificate: bool) -> Result<(), CrossOriginError> {
         let header = |name: &str| {
             let mut pairs = headers.split('|').filter_map(|line| line.split_once(": "));

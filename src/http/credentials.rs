@@ -1,4 +1,5 @@
-//! Reads the credentials of HTTP requests: tokens, names with passwords, and client certificates.
+//! Extracts credentials from HTTP requests: tokens, usernames and passwords, and client
+//! certificates.
 
 use actix_http::{
     HttpMessage as _, Request, Version,
@@ -12,7 +13,8 @@ use crate::service::{
     v2_access::{Authorization, Credentials},
 };
 
-/// Describes the sender of a request. A header `Grpc-Metadata-NAME` is gRPC's metadata NAME.
+/// Identifies the sender of a request. A `Grpc-Metadata-NAME` header maps to the gRPC metadata key
+/// NAME.
 pub fn caller(request: &Request) -> RequestContext {
     let headers = request.head().headers();
     let metadata = |name: &str| headers.get(name).map(header::HeaderValue::as_bytes);
@@ -28,7 +30,7 @@ pub fn caller(request: &Request) -> RequestContext {
     }
 }
 
-/// Reads the credentials of a request to `/v2`.
+/// Extracts the credentials of a `/v2` request.
 pub fn v2_credentials(request: &Request) -> Credentials {
     let authorization = match request.head().headers().get(header::AUTHORIZATION) {
         None => Authorization::Missing,
@@ -41,9 +43,9 @@ pub fn v2_credentials(request: &Request) -> Credentials {
     Credentials { authorization, remote, certificate: common_name(request) }
 }
 
-/// Returns the common name of the certificate on whose connection a request came.
+/// Returns the common name of the client certificate on the request's connection.
 fn common_name(request: &Request) -> Option<CommonName> {
-    // An HTTP/2 connection is not actix's own: its requests carry the name themselves.
+    // actix does not manage HTTP/2 connections, so each request carries the name itself.
     let name = if request.version() == Version::HTTP_2 {
         request.extensions().get::<CommonName>().cloned()
     } else {
@@ -53,13 +55,13 @@ fn common_name(request: &Request) -> Option<CommonName> {
     name.map(|name| name.of_request_with(|header| headers.contains_key(header)))
 }
 
-/// Returns the user name of a request with `Authorization: Basic`, whether its password is right or not.
+/// Returns the username from `Authorization: Basic` without verifying the password.
 pub fn claimed_user(headers: &HeaderMap) -> Option<String> {
     let value = headers.get(header::AUTHORIZATION)?;
     basic(value.as_bytes()).map(|(user, _)| user)
 }
 
-/// Reads name and password from `Basic …`.
+/// Parses the username and password from `Basic …`.
 pub fn basic(value: &[u8]) -> Option<(String, String)> {
     const SCHEME: &[u8] = b"basic ";
     let (scheme, rest) = value.split_at_checked(SCHEME.len())?;

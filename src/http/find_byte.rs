@@ -1,11 +1,11 @@
-//! Searches text for bytes of a kind.
+//! Byte search helpers.
 
 /// Returns whether `is_wanted` is true for any byte.
 ///
-/// The search does not stop at the first, so the compiler uses vector instructions if the condition is a few comparisons,
-/// joined with `|`. Where such bytes are rare, this is six times as fast as `any`.
+/// The search does not short-circuit, so the compiler can vectorize it if the predicate is a few
+/// comparisons combined with `|`. When matches are rare, this is six times as fast as `any`.
 pub fn has_byte(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> bool {
-    // Not `fold`: without optimisation it is so slow that tests with large values wait for it.
+    // Avoid `fold`: in unoptimized builds it noticeably slows down tests with large values.
     let (mut has_wanted, mut at) = (false, 0);
     while at < text.len() {
         has_wanted |= is_wanted(text[at]);
@@ -14,7 +14,7 @@ pub fn has_byte(text: &[u8], is_wanted: impl Fn(u8) -> bool) -> bool {
     has_wanted
 }
 
-/// Splits text at the first `separator`. Without one there is no second part.
+/// Splits text at the first `separator`. The second part is absent if there is no separator.
 pub fn split_at_byte(text: &[u8], separator: u8) -> (&[u8], Option<&[u8]>) {
     match memchr::memchr(separator, text) {
         Some(at) => (&text[..at], Some(&text[at + 1..])),

@@ -1,17 +1,18 @@
-//! Writes JSON into a buffer, with the same bytes as Go's `encoding/json`, because some etcd clients compare them.
+//! Writes JSON that is byte-for-byte identical to the output of Go's `encoding/json`, because some
+//! etcd clients compare the raw bytes.
 
 use super::find_byte::has_byte;
 use crate::types::UnixNanos;
 
-/// Appends a quoted JSON string. Each byte that is not valid UTF-8 becomes `\ufffd`. `<`, `>`, `&`, U+2028 and U+2029
-/// are escaped, as Go does by default.
+/// Appends a quoted JSON string. Each byte that is not valid UTF-8 becomes `\ufffd`. `<`, `>`, `&`,
+/// U+2028 and U+2029 are escaped, as Go does by default.
 pub fn push_string(out: &mut Vec<u8>, bytes: &[u8]) {
     out.reserve(bytes.len() + 2);
     out.push(b'"');
     if !has_byte(bytes, is_special) {
         out.extend_from_slice(bytes);
     } else if std::str::from_utf8(bytes).is_ok() {
-        push_escaped(out, bytes); // validation alone checks many bytes at a time
+        push_escaped(out, bytes); // standalone validation checks many bytes at a time
     } else {
         for chunk in bytes.utf8_chunks() {
             push_escaped(out, chunk.valid().as_bytes());
@@ -25,7 +26,7 @@ pub fn push_string(out: &mut Vec<u8>, bytes: &[u8]) {
 
 const HEX: &[u8; 16] = b"0123456789abcdef";
 
-/// Whether a byte needs an escape, or is not ASCII.
+/// Whether a byte needs escaping or is non-ASCII.
 #[allow(clippy::needless_bitwise_bool, reason = "`has_byte` is faster without branches")]
 const fn is_special(byte: u8) -> bool {
     (byte < 0x20)
@@ -37,7 +38,8 @@ const fn is_special(byte: u8) -> bool {
         | (byte == b'&')
 }
 
-/// For each byte, whether it may begin a character that needs an escape. 0xE2 is the first byte of U+2028 and U+2029.
+/// For each byte, whether it may start a character that needs escaping. 0xE2 is the first byte of
+/// U+2028 and U+2029.
 static MAY_NEED_ESCAPE: [bool; 256] = {
     let (mut table, mut byte) = ([false; 256], 0);
     while byte < 0x80 {
@@ -67,7 +69,7 @@ fn push_escaped(out: &mut Vec<u8>, text: &[u8]) {
                 Some([0x80, 0xA8]) => (br"\u2028", 3),
                 Some([0x80, 0xA9]) => (br"\u2029", 3),
                 _ => {
-                    at += 3; // another character of three bytes
+                    at += 3; // some other three-byte character
                     continue;
                 }
             },
@@ -110,7 +112,7 @@ pub fn push_hex(out: &mut Vec<u8>, number: u64) {
     }
 }
 
-/// Appends a decimal number that may be negative.
+/// Appends a signed decimal number.
 pub fn push_i64(out: &mut Vec<u8>, number: i64) {
     if number < 0 {
         out.push(b'-');
@@ -118,7 +120,7 @@ pub fn push_i64(out: &mut Vec<u8>, number: i64) {
     push_u64(out, number.unsigned_abs());
 }
 
-/// Appends a time in UTC in Go's `RFC3339Nano` format: nanoseconds without trailing zeros.
+/// Appends a UTC timestamp in Go's `RFC3339Nano` format: nanoseconds without trailing zeros.
 pub fn push_time(out: &mut Vec<u8>, at: UnixNanos) {
     const NANOS: u64 = 1_000_000_000;
     let (seconds, mut nanos) = (at.0 / NANOS, at.0 % NANOS);
@@ -153,8 +155,8 @@ fn push_padded(out: &mut Vec<u8>, number: u64, width: u32) {
     }
 }
 
-/// Returns year, month and day of the day that is `days` after 1970-01-01. It calculates with years that begin in March
-/// and eras of 400 years.
+/// Converts `days` since 1970-01-01 to year, month and day. The algorithm uses years that start in
+/// March and 400-year eras.
 fn civil(days: u64) -> (u64, u64, u64) {
     let shifted = days + 719_468;
     let (era, of_era) = (shifted / 146_097, shifted % 146_097);

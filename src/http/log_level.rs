@@ -1,5 +1,5 @@
-//! `PUT /config/local/log` with `{"Level":"DEBUG"}` changes the member's log level until it restarts, as in etcd 2 to
-//! 3.4. If authentication is enabled, only `root` may use it.
+//! `PUT /config/local/log` with `{"Level":"DEBUG"}` changes the member's log level until it
+//! restarts, as in etcd 2 through 3.4. With authentication enabled, it is restricted to `root`.
 
 use std::sync::Arc;
 
@@ -22,7 +22,7 @@ struct LevelRequest {
     level: String,
 }
 
-/// Handles a request for the route.
+/// Handles a request to change the log level.
 pub fn handle(api: &Arc<ApiContext>, request: &mut Request) -> RouteOutcome {
     const BODY_BYTES_MAX: usize = 1024;
     if request.method() != Method::PUT {
@@ -32,7 +32,7 @@ pub fn handle(api: &Arc<ApiContext>, request: &mut Request) -> RouteOutcome {
     let credentials = v2_credentials(request);
     let payload = request.take_payload();
     RouteOutcome::later(async move {
-        // Authorized after the body has arrived, because users may change while it does.
+        // Authorize after reading the body, because users may change in the meantime.
         let body = body::read(payload, declared, BODY_BYTES_MAX).await;
         if let Err(error) = credentials.authorize_root_or_token(&api).await {
             return unauthorized(error);

@@ -1,9 +1,9 @@
-//! Everything that speaks HTTP. [`server`] accepts connections and picks the handler of each request; [`v2`], [`v3`]
-//! and [`rest`] are the APIs; [`grpc`] and [`gateway`] are the two transports of v3; [`peer`] serves other members.
+//! The HTTP layer. [`server`] accepts connections and routes requests; [`v2`], [`v3`] and [`rest`]
+//! are the APIs; [`grpc`] and [`gateway`] are the two v3 transports; [`peer`] serves other members.
 //!
-//! A handler parses a request, calls [`crate::service`] and encodes the response. The files beside the folders are what
-//! several APIs share, and the small routes: [`probes`], [`scrape`] (`/metrics`), [`log_level`],
-//! [`cluster`] and [`ui`], the dashboard.
+//! A handler parses a request, calls [`crate::service`] and encodes the response. The top-level
+//! files contain code shared by several APIs, and the small routes: [`probes`], [`scrape`]
+//! (`/metrics`), [`log_level`], [`cluster`] and [`ui`] (the dashboard).
 
 pub mod api_set;
 mod blocking;

@@ -1,17 +1,18 @@
-//! Decodes, cleans and escapes paths like Go's `net/http`. Paths are bytes, because a decoded path need not be UTF-8.
+//! Decodes, cleans and escapes paths like Go's `net/http`. Paths are bytes, because a decoded path
+//! need not be UTF-8.
 
 use std::borrow::Cow;
 
 use crate::storage::mvcc::watch::DEPTH_MAX;
 
-/// The most components of a path. Responses for nested directories are built recursively.
+/// Maximum number of path components. Responses for nested directories are built recursively.
 pub const COMPONENTS_MAX: usize = DEPTH_MAX;
 
-/// The error for `%` without two hex digits after it.
+/// The error for a `%` that is not followed by two hex digits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct BadEscape;
 
-/// Decodes `%xx`. A plus sign stays as it is.
+/// Decodes `%xx` escapes. Plus signs are left unchanged.
 pub fn decode(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadEscape> {
     let Some(first) = raw.iter().position(|&b| b == b'%') else { return Ok(Cow::Borrowed(raw)) };
     let mut out = Vec::with_capacity(raw.len());
@@ -30,7 +31,7 @@ pub fn decode(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadEscape> {
     Ok(Cow::Owned(out))
 }
 
-/// Returns the byte that two hex digits stand for.
+/// Decodes two hex digits into a byte.
 pub fn hex_pair([high, low]: [u8; 2]) -> Option<u8> {
     let digit = |b: u8| char::from(b).to_digit(16);
     Some((digit(high)? * 16 + digit(low)?) as u8)
@@ -50,7 +51,7 @@ pub fn is_clean(path: &[u8]) -> bool {
     }
 }
 
-/// Removes empty, `.` and `..` components. A trailing slash stays.
+/// Removes empty, `.` and `..` components. A trailing slash is preserved.
 pub fn clean(path: &[u8]) -> Vec<u8> {
     let mut components: Vec<&[u8]> = Vec::new();
     for part in path.split(|&b| b == b'/') {
@@ -87,14 +88,14 @@ pub fn encode(path: &[u8]) -> String {
     out
 }
 
-/// Whether a path with `more` components after it goes deeper than [`COMPONENTS_MAX`].
+/// Whether a path would exceed [`COMPONENTS_MAX`] with `more` components appended.
 pub fn is_too_deep(path: &[u8], more: usize) -> bool {
     let components = path.split(|&b| b == b'/').skip(1).filter(|part| !part.is_empty()).count();
     components + more > COMPONENTS_MAX
 }
 
-/// Whether the HTTP parser rejects or misreads the byte in a target. It would end the target at a `#`, but clients that
-/// send one mean a character of the path.
+/// Whether the HTTP parser rejects or misinterprets this byte in a request target. The parser would
+/// end the target at `#`, but clients that send one intend it as part of the path.
 #[allow(clippy::needless_bitwise_bool, reason = "`has_byte` is faster without branches")]
 pub fn needs_escape(byte: u8) -> bool {
     (byte >= 0x7f)

@@ -1,5 +1,5 @@
-//! Health checks for load balancers, service managers and monitoring: `/health`, `/livez` and `/readyz`; and
-//! `/version`.
+//! Health checks for load balancers, service managers and monitoring (`/health`, `/livez` and
+//! `/readyz`), and `/version`.
 
 use std::{
     fmt::Write as _,
@@ -14,10 +14,10 @@ use super::{
 };
 use crate::{command::AlarmKind, http::response::RouteOutcome, service::ApiContext};
 
-/// The etcd version that this server is compatible with. Clients choose their protocol by it.
+/// The etcd version that this server is compatible with. Clients use it to select their protocol.
 pub const ETCD_VERSION: &str = "3.6.0";
 
-/// The error with which a corrupt member rejects reads.
+/// The error that a corrupt member returns for reads.
 const CORRUPT: &str = "etcdserver: corrupt cluster";
 
 /// `GET /version`.
@@ -33,9 +33,9 @@ pub fn version_json() -> String {
     )
 }
 
-/// `GET /health`: healthy if no alarm is active (except excluded ones), there is a leader, and a linearizable read
-/// succeeds. With `serializable=true` only alarms are checked. A corrupt member serves no reads, so
-/// it is unhealthy even if its alarm is excluded.
+/// `GET /health`: healthy if no alarm is active (except excluded ones), there is a leader, and a
+/// linearizable read succeeds. With `serializable=true` only alarms are checked. A corrupt member
+/// serves no reads, so it is unhealthy even if its alarm is excluded.
 pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     if api.published.draining.load(Ordering::Acquire) {
         return RouteOutcome::Now(health_response(api, Some("SERVER STOPPING")));
@@ -83,7 +83,7 @@ fn health_response(api: &ApiContext, reason: Option<&str>) -> ApiResponse {
     response::error_text(StatusCode::SERVICE_UNAVAILABLE, body)
 }
 
-/// Returns etcd's name of an alarm.
+/// Returns etcd's name for an alarm.
 pub fn alarm_name(kind: AlarmKind) -> &'static str {
     match kind {
         AlarmKind::NoSpace => "NOSPACE",
@@ -94,8 +94,8 @@ pub fn alarm_name(kind: AlarmKind) -> &'static str {
 /// A single check of `/livez` or `/readyz`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
-    /// No member has the alarm CORRUPT. As in etcd, any such alarm fails this check on all members,
-    /// because all of them reject v3 writes.
+    /// No member has a CORRUPT alarm. As in etcd, any such alarm fails this check on all members,
+    /// because they all reject v3 writes.
     DataCorruption,
     /// The member can read its own state.
     SerializableRead,
@@ -118,7 +118,8 @@ impl Check {
         }
     }
 
-    /// Runs the check. Returns the reason if it fails. `SerializableRead` always succeeds if the server responds.
+    /// Runs the check. Returns the reason if it fails. `SerializableRead` always succeeds if the
+    /// server responds.
     async fn failure(self, api: &ApiContext) -> Option<String> {
         match self {
             Check::SerializableRead => None,
@@ -154,7 +155,8 @@ const READYZ: &[Check] = &[
     Check::NotDraining,
 ];
 
-/// Returns the checks of a path: all of `/livez` or `/readyz`, or a single one, such as `/readyz/non_learner`.
+/// Returns the checks for a path: all checks of `/livez` or `/readyz`, or a single one such as
+/// `/readyz/non_learner`.
 pub fn checks_at(path: &[u8]) -> Option<&'static [Check]> {
     let (all, rest) = if let Some(rest) = path.strip_prefix(b"/livez") {
         (LIVEZ, rest)
@@ -169,7 +171,8 @@ pub fn checks_at(path: &[u8]) -> Option<&'static [Check]> {
     Some(&all[at..=at])
 }
 
-/// Runs checks except those that the query excludes. The response lists them if one fails, or with `verbose`.
+/// Runs the checks not excluded by the query. The response lists them if any fails or if `verbose`
+/// is set.
 pub fn checks(api: &Arc<ApiContext>, checks: &'static [Check], query: &str) -> RouteOutcome {
     let (verbose, excluded) = parse_query(query);
     let api = Arc::clone(api);
@@ -199,7 +202,7 @@ pub fn checks(api: &Arc<ApiContext>, checks: &'static [Check], query: &str) -> R
     })
 }
 
-/// Parses the parameters `verbose` and `exclude`.
+/// Parses the `verbose` and `exclude` parameters.
 fn parse_query(query: &str) -> (bool, Vec<String>) {
     let verbose = form_urlencoded::parse(query.as_bytes()).any(|(name, _)| name == "verbose");
     (verbose, excluded(query))

@@ -1,4 +1,4 @@
-//! Responses of the HTTP APIs, with functions to build them. A body is complete, a long poll or a stream.
+//! HTTP API responses and their constructors. A body is either complete, a long poll or a stream.
 
 use std::{
     convert::Infallible,
@@ -16,29 +16,29 @@ use futures_util::Stream;
 
 use super::json;
 
-/// A response of an HTTP API.
+/// An HTTP API response.
 pub type ApiResponse = Response<ApiBody>;
 
-/// The content type of JSON.
+/// The JSON content type.
 pub const JSON: &str = "application/json";
 
-/// The longest chunk in which a body is passed to the connection.
+/// Maximum size of a body chunk passed to the connection.
 const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The body of a response.
 pub enum ApiBody {
-    /// A complete body. The response has its length.
+    /// A complete body, sent with its length.
     Whole(Bytes),
-    /// A body of this length, which is encoded while it is sent.
+    /// A body of known length, encoded as it is sent.
     Chunked(u64, Pin<Box<dyn Stream<Item = Bytes>>>),
-    /// A long poll: at most one chunk, when an event comes. `None` after that.
+    /// A long poll: yields at most one chunk, when an event occurs. `None` afterwards.
     Once(Option<Pin<Box<dyn Future<Output = Option<Bytes>>>>>),
     /// A stream of chunks.
     Stream(Pin<Box<dyn Stream<Item = Bytes>>>),
 }
 
 impl ApiBody {
-    /// Whether the body waits for no event, so that its length is known.
+    /// Whether the body does not depend on an event, so that its length is known.
     pub fn is_whole(&self) -> bool {
         matches!(self, ApiBody::Whole(_) | ApiBody::Chunked(..))
     }
@@ -61,7 +61,8 @@ impl MessageBody for ApiBody {
     ) -> Poll<Option<Result<Bytes, Infallible>>> {
         let chunk = match &mut *self {
             ApiBody::Whole(bytes) if bytes.is_empty() => None,
-            // The connection copies each chunk into its buffer, which would otherwise grow to the size of the body.
+            // The connection copies each chunk into its buffer, which would otherwise grow to the
+            // size of the body.
             ApiBody::Whole(bytes) => Some(bytes.split_to(bytes.len().min(CHUNK_BYTES))),
             ApiBody::Once(None) => None,
             ApiBody::Once(poll @ Some(_)) => {
@@ -93,7 +94,8 @@ pub fn whole(
 /// The header that tells nginx not to buffer a response.
 const X_ACCEL_BUFFERING: HeaderName = HeaderName::from_static("x-accel-buffering");
 
-/// Builds a response with any body. If it is not complete, proxies are told not to buffer it.
+/// Builds a response with any kind of body. Unless the body is complete, proxy buffering is
+/// disabled.
 pub fn with_body(status: StatusCode, content_type: &'static str, body: ApiBody) -> ApiResponse {
     let is_whole = body.is_whole();
     let mut response = Response::with_body(status, body);
@@ -112,17 +114,17 @@ pub fn empty(status: StatusCode) -> ApiResponse {
     response
 }
 
-/// Builds a response with JSON.
+/// Builds a JSON response.
 pub fn json(status: StatusCode, body: impl Into<Bytes>) -> ApiResponse {
     whole(status, JSON, body)
 }
 
-/// Builds a response with plain text.
+/// Builds a plain-text response.
 pub fn text(status: StatusCode, body: impl Into<Bytes>) -> ApiResponse {
     whole(status, "text/plain; charset=utf-8", body)
 }
 
-/// Builds an error in plain text like Go's `http.Error`, with `X-Content-Type-Options: nosniff`.
+/// Builds a plain-text error like Go's `http.Error`, with `X-Content-Type-Options: nosniff`.
 pub fn error_text(status: StatusCode, body: impl Into<Bytes>) -> ApiResponse {
     let mut response = text(status, body);
     response
@@ -145,7 +147,8 @@ pub fn method_not_allowed(allow: Option<&'static str>) -> ApiResponse {
     response
 }
 
-/// Builds an error of the form `{"message":…}` without a line break, as etcd's routes outside `/v2/keys` send it.
+/// Builds a `{"message":…}` error without a trailing newline, like etcd's routes outside
+/// `/v2/keys`.
 pub fn message(status: StatusCode, text: &[u8]) -> ApiResponse {
     let mut body = br#"{"message":"#.to_vec();
     json::push_string(&mut body, text);
@@ -160,18 +163,18 @@ pub fn set_header(response: &mut ApiResponse, name: &HeaderName, value: Vec<u8>)
     }
 }
 
-/// Adds a header with a number.
+/// Adds a header with a numeric value.
 pub fn set_number(response: &mut ApiResponse, name: &HeaderName, number: u64) {
     set_header(response, name, number.to_string().into_bytes());
 }
 
-/// The result of routing a request. Most reads are answered immediately, without a boxed future.
+/// The result of routing a request. Most reads complete immediately, without a boxed future.
 pub enum RouteOutcome {
     /// The response is ready.
     Now(ApiResponse),
-    /// The response comes after a body is read or an actor has replied.
+    /// The response is ready once a body has been read or an actor has replied.
     Later(Pin<Box<dyn Future<Output = ApiResponse>>>),
-    /// The response comes after an event that may never happen.
+    /// The response depends on an event that may never occur.
     Awaiting(Pin<Box<dyn Future<Output = ApiResponse>>>),
 }
 

@@ -23,15 +23,15 @@ use crate::{
     tls::CertificateMetrics,
 };
 
-/// `GET /metrics`, in Prometheus' text format.
+/// `GET /metrics`, in the Prometheus text format.
 pub fn metrics(api: &ApiContext) -> ApiResponse {
     response::whole(StatusCode::OK, CONTENT_TYPE, text(api))
 }
 
-/// The type of that format.
+/// The content type of the Prometheus text format.
 pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
-/// Returns all metrics in Prometheus' text format.
+/// Renders all metrics in the Prometheus text format.
 pub fn text(api: &ApiContext) -> String {
     let mut page = PrometheusText(api.metrics.text());
     server(&mut page, api);
@@ -144,8 +144,8 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
     }
 }
 
-/// Writes etcd's histogram of apply times. etcd has one for each kind of operation; here entries of all kinds are
-/// applied and measured in batches.
+/// Writes etcd's apply duration histogram. etcd has one per operation type; here, entries of all
+/// types are applied and timed in batches.
 fn apply_durations(page: &mut PrometheusText, api: &ApiContext) {
     let name = "etcd_server_apply_duration_seconds";
     let labels = "version=\"all\",op=\"batch\",success=\"all\"";
@@ -165,7 +165,7 @@ fn apply_durations(page: &mut PrometheusText, api: &ApiContext) {
     }
 }
 
-/// Major and minor of [`ETCD_VERSION`].
+/// The major and minor version of [`ETCD_VERSION`].
 fn cluster_version() -> &'static str {
     ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(version, _)| version)
 }
@@ -309,7 +309,7 @@ fn audit_log(page: &mut PrometheusText, api: &ApiContext) {
 
 fn process(page: &mut PrometheusText) {
     if let Ok(open) = std::fs::read_dir("/proc/self/fd") {
-        let used = open.count().saturating_sub(1) as u64; // without the descriptor of this listing
+        let used = open.count().saturating_sub(1) as u64; // excludes this listing's own descriptor
         page.gauge("os_fd_used", "The number of used file descriptors.", used);
     }
     let limit = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;

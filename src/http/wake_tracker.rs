@@ -1,5 +1,5 @@
-//! Lets a task that is woken often poll rare event sources only when one of them has woken it. Polling a shutdown
-//! signal or an HTTP/2 stream costs as much as handling a small message.
+//! Lets a frequently woken task poll rare event sources only when one of them caused the wakeup.
+//! Polling a shutdown signal or an HTTP/2 stream costs as much as handling a small message.
 
 use std::{
     sync::{
@@ -11,13 +11,14 @@ use std::{
 
 use futures_util::task::AtomicWaker;
 
-/// Tracks whether a group of event sources has woken the task. When [`take_woken`](Self::take_woken) returns a context,
-/// all sources must be polled with it until they are pending.
+/// Tracks whether a group of event sources has woken the task. When
+/// [`take_woken`](Self::take_woken) returns a context, all sources must be polled with it until
+/// they are pending.
 pub struct WakeTracker {
     tracked: Arc<TrackedWaker>,
-    /// The waker that the sources get.
+    /// The waker passed to the sources.
     waker: Waker,
-    /// The task that is woken.
+    /// The task to wake.
     task: Option<Waker>,
 }
 
@@ -50,8 +51,8 @@ impl Default for WakeTracker {
 }
 
 impl WakeTracker {
-    /// Returns the context to poll the sources with, if one of them has woken this task, or if another task was
-    /// registered before. Otherwise returns `None`.
+    /// Returns the context for polling the sources if one of them has woken this task, or if a
+    /// different task was previously registered. Otherwise returns `None`.
     pub fn take_woken(&mut self, cx: &Context<'_>) -> Option<Context<'_>> {
         let is_new = !self.task.as_ref().is_some_and(|task| task.will_wake(cx.waker()));
         if is_new {
@@ -65,13 +66,15 @@ impl WakeTracker {
         Some(Context::from_waker(&self.waker))
     }
 
-    /// Makes the next `take_woken` return a context, because a source was ready or not polled until pending.
+    /// Makes the next `take_woken` return a context, because a source was ready or not polled until
+    /// pending.
     pub fn set_woken(&self) {
         self.tracked.is_woken.store(true, Ordering::Release);
     }
 
-    /// Runs `work`, which may trigger the sources itself, without waking the task. The sources must then still be
-    /// polled. All of them must be on this thread, and the task must call `take_woken` before it waits.
+    /// Runs `work`, which may itself trigger the sources, without waking the task. The sources must
+    /// still be polled afterwards. They must all be on this thread, and the task must call
+    /// `take_woken` before it waits.
     pub fn suppress_wakes<R>(&self, work: impl FnOnce() -> R) -> R {
         self.tracked.is_suppressed.store(true, Ordering::Release);
         let result = work();

@@ -1,4 +1,5 @@
-//! The body of a response to a client: complete, streamed from an endpoint, or the event of a shared watch.
+//! The response body sent to a client: complete, streamed from an endpoint, or a shared watch's
+//! event.
 
 use std::{
     future::Future,
@@ -14,7 +15,7 @@ use super::{
     upstream::{BodyInterrupted, UpstreamBody},
 };
 
-/// Completes when a watch must end without an event, as when the proxy stops.
+/// Completes when a watch must end without an event, for example on proxy shutdown.
 pub type WatchEnd = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The body of a response to a client.
@@ -68,7 +69,7 @@ impl MessageBody for ProxyBody {
             }
             ProxyBody::SharedEvent { event, end } => {
                 if let Poll::Ready(event) = event.poll_event(cx) {
-                    *self = ProxyBody::Complete(Bytes::new()); // the watch is for one event
+                    *self = ProxyBody::Complete(Bytes::new()); // single-event watch
                     return Poll::Ready(Some(event));
                 }
                 end.as_mut().poll(cx).map(|()| None)

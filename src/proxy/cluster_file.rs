@@ -1,5 +1,6 @@
-//! The file `<data-dir>/proxy/cluster` with the members' last known peer URLs, in etcd's format. With it a proxy
-//! finds a cluster whose members have changed since the proxy was configured.
+//! The `<data-dir>/proxy/cluster` file, which stores the members' last known peer URLs in etcd's
+//! format. It lets a proxy find a cluster whose membership has changed since the proxy was
+//! configured.
 
 use std::{
     fs, io,
@@ -22,7 +23,7 @@ struct Content {
 pub struct ClusterFile(PathBuf);
 
 impl ClusterFile {
-    /// Returns the file for a data directory. Creates its folder.
+    /// Returns the cluster file for a data directory, creating its parent directory.
     pub fn in_data_dir(data_dir: &Path) -> io::Result<ClusterFile> {
         let folder = data_dir.join("proxy");
         fs::DirBuilder::new().recursive(true).mode(0o700).create(&folder)?;

@@ -1,9 +1,9 @@
-//! Chooses the endpoints for a client's requests. Endpoints that have failed are not used for a while. Does no I/O,
-//! and the caller passes the time.
+//! Selects endpoints for a client's requests. Failed endpoints are skipped for a while. Performs no
+//! I/O; the caller supplies the time.
 //!
-//! Each client connection has its own order of the endpoints, by rendezvous hashing. So the connections are
-//! distributed over all endpoints, and when an endpoint fails, only its connections move. Each connection stays with
-//! one endpoint, because another member may be slightly behind, and the client would read older data there.
+//! Rendezvous hashing gives each client connection its own endpoint order. This spreads connections
+//! across all endpoints, and when an endpoint fails, only its connections move. Connections are
+//! sticky, because another member may lag slightly and return older data to the client.
 
 use std::{
     hash::{DefaultHasher, Hash, Hasher},
@@ -19,11 +19,11 @@ use crate::{config::Url, tls::Destination};
 /// A member that requests are forwarded to.
 #[derive(Debug)]
 pub struct Endpoint {
-    /// Its URL.
+    /// The endpoint's URL.
     pub url: Url,
-    /// Idle connections to it.
+    /// Idle connections to the endpoint.
     pub pool: Pool,
-    /// After a failure: the time until which it is not used.
+    /// After a failure, the time until which the endpoint is skipped.
     down_until: Mutex<Option<Instant>>,
 }
 
@@ -39,23 +39,23 @@ impl Endpoint {
         text.split_once("://").map_or(text, |(_, authority)| authority)
     }
 
-    /// Returns host and port for connecting.
+    /// Returns the host and port to connect to.
     pub fn destination(&self) -> Destination {
         let (host, port) = self.url.address();
         Destination { is_secure: self.url.scheme().is_tls(), host: host.to_owned(), port }
     }
 
-    /// Whether requests may be sent to it.
+    /// Whether requests may be sent to the endpoint.
     pub fn is_up(&self, now: Instant) -> bool {
         self.down_until().is_none_or(|until| until <= now)
     }
 
-    /// Marks it as up, after a response.
+    /// Marks the endpoint as up after a response.
     pub fn mark_up(&self) {
         *self.down_until() = None;
     }
 
-    /// Marks it as down until this time.
+    /// Marks the endpoint as down until the given time.
     pub fn mark_down(&self, until: Option<Instant>) {
         *self.down_until() = until;
     }
@@ -78,7 +78,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 impl Director {
-    /// Creates an empty list. An endpoint is not used for `failure_wait` after a failure.
+    /// Creates an empty list. An endpoint is skipped for `failure_wait` after a failure.
     pub fn new(failure_wait: Duration) -> Director {
         Director { endpoints: Mutex::default(), failure_wait }
     }
@@ -88,8 +88,8 @@ impl Director {
         locked(&self.endpoints).clone()
     }
 
-    /// Replaces the list, and returns whether it has changed. An endpoint that stays keeps its connections and its
-    /// state.
+    /// Replaces the list and returns whether it changed. Retained endpoints keep their connections
+    /// and state.
     pub fn replace(&self, urls: &[Url]) -> bool {
         let mut endpoints = locked(&self.endpoints);
         let existing = |url: &Url| endpoints.iter().find(|endpoint| endpoint.url == *url).cloned();
@@ -103,8 +103,8 @@ impl Director {
         has_changed
     }
 
-    /// Returns the endpoints that are up, in the order in which to try them. `client` must be the same for all
-    /// requests of a connection.
+    /// Returns the endpoints that are up, in the order in which to try them. `client` must be the
+    /// same for all requests of a connection.
     pub fn candidates(&self, client: u64, now: Instant) -> Vec<Arc<Endpoint>> {
         let mut up: Vec<_> = self.all().into_iter().filter(|e| e.is_up(now)).collect();
         up.sort_by_key(|endpoint| rank(client, &endpoint.url));
@@ -126,8 +126,8 @@ fn rank(client: u64, url: &Url) -> u64 {
     hasher.finish()
 }
 
-/// Returns the argument `client` of [`Director::candidates`] for a client's address, or for anything else that must
-/// stay with one endpoint.
+/// Computes the `client` argument of [`Director::candidates`] from a client's address, or from any
+/// other key that must stick to one endpoint.
 pub fn client_number(key: &impl Hash) -> u64 {
     let mut hasher = DefaultHasher::new();
     key.hash(&mut hasher);

@@ -1,7 +1,7 @@
 //! Forwards a request to the first endpoint that responds.
 //!
-//! No write is executed twice: after a failure, reads always go to the next endpoint, but writes only if the failed
-//! endpoint cannot have received them.
+//! Writes are never executed twice: after a failure, reads are always retried on the next endpoint,
+//! but writes only if the failed endpoint cannot have received them.
 
 use std::sync::Arc;
 
@@ -14,13 +14,13 @@ use super::{
     upstream::{self, UpstreamError, UpstreamRequest, UpstreamResponse},
 };
 
-/// Why there is no response to a request. The texts are etcd's, except for `OutcomeUnknown`.
+/// Why a request got no response. The messages match etcd's, except for `OutcomeUnknown`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ForwardError {
-    /// All endpoints are down, or there is none.
+    /// All endpoints are down, or there are none.
     #[error("httpproxy: zero endpoints currently available")]
     NoEndpoint,
-    /// All endpoints failed. The value is their number.
+    /// All endpoints failed. Holds the number of endpoints.
     #[error("httpproxy: unable to get response from {0} endpoint(s)")]
     AllFailed(usize),
     /// An endpoint may have received a write, but did not respond.
@@ -30,7 +30,7 @@ pub enum ForwardError {
     OutcomeUnknown,
 }
 
-/// Sends a request to one endpoint after the other, until one responds with any status. `client` is that of
+/// Tries each endpoint in turn until one responds, with any status. `client` is passed to
 /// [`Director::candidates`](super::director::Director::candidates).
 pub async fn forward(
     proxy: &Arc<Proxy>,

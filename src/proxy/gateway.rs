@@ -1,8 +1,9 @@
-//! The TCP gateway: forwards each client connection to one of the endpoints, in turn. It does not read the data, and
-//! TLS passes through unchanged.
+//! The TCP gateway: forwards client connections to the endpoints in round-robin order. It does not
+//! inspect the data, and TLS passes through unchanged.
 //!
-//! An endpoint that cannot be reached is down until a retry in the background reaches it. If all are down, clients
-//! still try them. An endpoint whose certificate must be verified first gets no clients before that.
+//! An unreachable endpoint is marked down until a background retry succeeds. If all endpoints are
+//! down, they are still tried. An endpoint that requires certificate verification receives no
+//! clients until it has been verified.
 
 use std::{
     io,
@@ -30,26 +31,26 @@ use crate::{
 
 /// How long an endpoint may take to accept a connection.
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time without data after which the kernel checks whether a connection is still alive.
+/// Idle time before the kernel sends TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(30);
-/// The most client connections. Further ones wait in the listen queue.
+/// Maximum number of client connections. Excess connections wait in the listen queue.
 const CONNECTIONS_MAX: usize = 50_000;
-/// How long the gateway waits after `accept` has failed, most likely because the process has no free file descriptors.
+/// Delay after a failed `accept`, which is most likely due to file descriptor exhaustion.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The options of a gateway.
+/// The gateway configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GatewayConfig {
-    /// Where to listen, as `host:port`.
+    /// The listen address, as `host:port`.
     pub listen_addr: String,
     /// The endpoints, each as `host:port`. Not used with `discovery_srv`.
     pub endpoints: Vec<String>,
-    /// The domain whose SRV records name the endpoints.
+    /// The domain whose SRV records list the endpoints.
     pub discovery_srv: Option<String>,
     /// The suffix of the service name in those records.
     pub discovery_srv_name: String,
-    /// The CA that must have signed the certificates of endpoints found by `discovery_srv`. `None`: they are not
-    /// verified.
+    /// The CA that must have signed the certificates of endpoints found through `discovery_srv`.
+    /// `None` disables verification.
     pub trusted_ca_file: Option<PathBuf>,
     /// Time between retries of endpoints that are down.
     pub retry_delay: Duration,
@@ -66,7 +67,7 @@ pub enum GatewayError {
         /// The cause.
         error: io::Error,
     },
-    /// No usable endpoint was found by DNS.
+    /// DNS discovery found no usable endpoint.
     #[error("setting --discovery-srv: value {domain:?}: {reason}")]
     Discovery {
         /// The domain.
@@ -82,21 +83,21 @@ pub enum GatewayError {
     Signals(io::Error),
 }
 
-/// An endpoint of the gateway, and its state.
+/// A gateway endpoint and its state.
 #[derive(Debug)]
 struct GatewayEndpoint {
     address: String,
     /// Lower numbers are preferred.
     priority: u16,
     up: AtomicBool,
-    /// For endpoints whose certificate must be verified: where to connect for that.
+    /// The destination to connect to for certificate verification, if that is required.
     to_verify: Option<Destination>,
     /// Whether clients may use the endpoint: its certificate was verified, or need not be.
     verified: AtomicBool,
 }
 
 impl GatewayEndpoint {
-    /// Creates an endpoint that is up and need not be verified.
+    /// Creates an endpoint that is up and needs no verification.
     fn new(address: String, priority: u16) -> GatewayEndpoint {
         GatewayEndpoint {
             address,
@@ -122,8 +123,8 @@ impl GatewayEndpoint {
         self.verified.load(Ordering::Relaxed)
     }
 
-    /// Connects to the endpoint, and verifies its certificate if that is still necessary. Marks it as up if both
-    /// succeed.
+    /// Connects to the endpoint, and verifies its certificate if that is still necessary. Marks it
+    /// as up if both succeed.
     async fn check(&self, dialer: Option<&Dialer>) -> io::Result<()> {
         if let (Some(destination), Some(dialer)) = (&self.to_verify, dialer)
             && !self.is_verified()
@@ -146,8 +147,8 @@ impl GatewayEndpoint {
     }
 }
 
-/// Turns off Nagle's algorithm, and turns on keepalive, so that connections end when the other side has disappeared.
-/// Ignores errors, as connections work without both.
+/// Disables Nagle's algorithm, and enables keepalive so that dead connections are closed. Errors
+/// are ignored, because neither option is essential.
 fn set_socket_options(tcp: &TcpStream) {
     _ = tcp.set_nodelay(true);
     _ = rustix::net::sockopt::set_socket_keepalive(tcp, true)
@@ -202,7 +203,7 @@ async fn serve(config: &GatewayConfig) -> Result<(), GatewayError> {
         _ = terminate.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",
     };
-    // Open connections are cut: the gateway cannot see when a request ends.
+    // Open connections are dropped, because the gateway cannot see request boundaries.
     info!(signal, "stopped");
     Ok(())
 }
@@ -235,14 +236,14 @@ async fn accept(listener: TcpListener, endpoints: &Arc<[GatewayEndpoint]>) {
     }
 }
 
-/// Forwards a client's connection to the first endpoint that can be reached, until it ends.
+/// Forwards a client connection to the first reachable endpoint until the connection closes.
 async fn forward(mut client: TcpStream, endpoints: &[GatewayEndpoint], turn: usize) {
     set_socket_options(&client);
     for endpoint in order(endpoints, turn) {
         match endpoint.dial().await {
             Ok(mut upstream) => {
                 endpoint.up.store(true, Ordering::Relaxed);
-                // Each direction can end by itself. An error ends both.
+                // Each direction can close independently. An error closes both.
                 _ = tokio::io::copy_bidirectional(&mut client, &mut upstream).await;
                 return;
             }
@@ -255,8 +256,8 @@ async fn forward(mut client: TcpStream, endpoints: &[GatewayEndpoint], turn: usi
     warn!("a client's connection was closed: no endpoint can be reached");
 }
 
-/// Returns the endpoints in the order in which to try them for connection number `turn`: those that are up first,
-/// then by priority. Equal ones take turns. Unverified endpoints are omitted.
+/// Returns the endpoints in the order to try for connection number `turn`: those that are up first,
+/// then by priority, with ties broken round-robin. Unverified endpoints are omitted.
 fn order(endpoints: &[GatewayEndpoint], turn: usize) -> Vec<&GatewayEndpoint> {
     let rank = |endpoint: &GatewayEndpoint| (!endpoint.is_up(), endpoint.priority);
     let verified = endpoints.iter().filter(|endpoint| endpoint.is_verified());
@@ -290,22 +291,23 @@ async fn retry_down_endpoints(
     }
 }
 
-/// Returns the names of the SRV records for clients, with TLS and without. If `domain` has no dot at its end, the
-/// resolver also tries the domains of its search list.
+/// Returns the TLS and plaintext client SRV record names. If `domain` has no trailing dot, the
+/// resolver also tries its search domains.
 fn srv_names(domain: &str, service: &str) -> [String; 2] {
     let suffix = if service.is_empty() { String::new() } else { format!("-{service}") };
     ["etcd-client-ssl", "etcd-client"].map(|label| format!("_{label}{suffix}._tcp.{domain}"))
 }
 
-/// Creates a dialer that accepts only certificates signed by this CA for `domain`. As in etcd, endpoints that are
-/// found by DNS need a certificate for the domain, not for their own host names.
+/// Creates a dialer that accepts only certificates signed by this CA for `domain`. As in etcd,
+/// endpoints discovered through DNS need a certificate for the domain, not for their own host
+/// names.
 fn dialer_for_ca(ca_file: &Path, domain: &str) -> Result<Arc<Dialer>, TlsError> {
     let ca_file = Some(FileSetting { name: "trusted-ca-file", path: ca_file.to_owned() });
     let settings = TlsConfig { ca_file, ..TlsConfig::default() };
     Dialer::new(settings, Some(domain.trim_end_matches('.').to_owned()))
 }
 
-/// An endpoint that was found by DNS.
+/// An endpoint discovered through DNS.
 struct SrvEndpoint {
     destination: Destination,
     priority: u16,
@@ -321,7 +323,7 @@ impl SrvEndpoint {
     }
 }
 
-/// Finds the endpoints by the SRV records of `domain`, and verifies them if there is a `dialer`.
+/// Discovers endpoints from the SRV records of `domain`, and verifies them if a `dialer` is given.
 async fn discover(
     domain: &str,
     service: &str,
@@ -355,8 +357,8 @@ async fn discover(
     Ok(found.iter().map(SrvEndpoint::endpoint).collect())
 }
 
-/// Verifies the certificates of endpoints, so that forged DNS records cannot redirect clients. Also returns those
-/// that failed: they are checked again later. Omits endpoints without TLS.
+/// Verifies endpoint certificates so that forged DNS records cannot redirect clients. Endpoints
+/// that fail are returned too, and rechecked later. Endpoints without TLS are omitted.
 async fn verify_all(dialer: &Dialer, found: Vec<SrvEndpoint>) -> Vec<GatewayEndpoint> {
     let mut endpoints = Vec::new();
     for found in found {
@@ -438,7 +440,7 @@ mod tests {
         assert_eq!(used(&endpoints).len(), 1);
     }
 
-    /// Returns the joined addresses of the endpoints, given as address, priority and whether they are up.
+    /// Orders endpoints given as (address, priority, is up) and returns their joined addresses.
     fn ordered(endpoints: &[(&str, u16, bool)], turn: usize) -> String {
         let endpoints: Vec<GatewayEndpoint> = endpoints
             .iter()

@@ -1,4 +1,4 @@
-//! Chooses the headers of requests and responses that the proxy forwards: all but those of a single connection.
+//! Selects the request and response headers that the proxy forwards: all except hop-by-hop headers.
 //!
 //! Also converts between the header types of actix (the server) and hyper (the client).
 
@@ -21,14 +21,15 @@ const HOP_BY_HOP: [&str; 10] = [
     "upgrade",
 ];
 
-/// Whether a header applies to a single connection. `connection` has the values of the message's `Connection` header,
-/// which can name further ones.
+/// Whether a header is hop-by-hop. `connection` holds the values of the message's `Connection`
+/// header, which can list additional hop-by-hop headers.
 fn is_hop_by_hop<'a>(name: &str, mut connection: impl Iterator<Item = &'a str>) -> bool {
     HOP_BY_HOP.contains(&name)
         || connection.any(|value| value.split(',').any(|it| it.trim().eq_ignore_ascii_case(name)))
 }
 
-/// Converts the headers of a client's request for an endpoint. Appends `client`, its address, to `X-Forwarded-For`.
+/// Converts a client's request headers for an endpoint. Appends the `client` address to
+/// `X-Forwarded-For`.
 pub fn to_endpoint(headers: &server::HeaderMap, client: Option<IpAddr>) -> HeaderMap {
     /// Headers that the proxy sets itself.
     const REPLACED: [&str; 4] = ["host", "content-length", "expect", "x-forwarded-for"];
@@ -48,7 +49,7 @@ pub fn to_endpoint(headers: &server::HeaderMap, client: Option<IpAddr>) -> Heade
             forwarded.append(name, value);
         }
     }
-    // By this header members know that the certificate of the connection is not the client's.
+    // This header tells members that the connection's certificate is not the client's.
     forwarded.append(hyper_header::VIA, HeaderValue::from_static("1.1 callboard"));
     // Members compare the origin of a web page with the host that the browser addressed.
     if let Some(host) = headers.get(server::HOST)
@@ -66,7 +67,8 @@ pub fn to_endpoint(headers: &server::HeaderMap, client: Option<IpAddr>) -> Heade
     forwarded
 }
 
-/// Converts the headers of an endpoint's response for a client. Omits `Content-Length`, which the body determines.
+/// Converts the headers of an endpoint's response for a client. Omits `Content-Length`, which the
+/// body determines.
 pub fn to_client(
     headers: &HeaderMap,
 ) -> impl Iterator<Item = (server::HeaderName, server::HeaderValue)> {
@@ -82,7 +84,7 @@ pub fn to_client(
     })
 }
 
-/// Returns the number in a header of a response. `None` if it is missing or invalid.
+/// Parses a numeric response header. Returns `None` if it is missing or invalid.
 pub fn number(headers: &HeaderMap, name: &str) -> Option<u64> {
     headers.get(name)?.to_str().ok()?.trim().parse().ok()
 }

@@ -1,4 +1,4 @@
-//! The metrics of the proxy. Those that etcd's proxy has too have the same names.
+//! Proxy metrics. Those that also exist in etcd's proxy have the same names.
 
 use actix_http::{Method, StatusCode};
 use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder};
@@ -23,7 +23,7 @@ pub struct ProxyMetrics {
 }
 
 impl ProxyMetrics {
-    /// Creates all metrics with the value 0.
+    /// Creates all metrics, initialized to 0.
     pub fn new() -> ProxyMetrics {
         let registry = Registry::new();
         let counter = |name, help| valid(IntCounter::new(name, help));
@@ -98,8 +98,8 @@ impl ProxyMetrics {
         self.dropped.with_label_values(&[method_label(method), reason]).inc();
     }
 
-    /// Returns all metrics in Prometheus' text format. `endpoints` is the number of endpoints, `up` that of endpoints
-    /// that are up.
+    /// Renders all metrics in the Prometheus text format. `endpoints` is the total number of
+    /// endpoints, and `up` is how many are up.
     pub fn text(&self, endpoints: usize, up: usize) -> String {
         self.endpoints.set(endpoints as i64);
         self.endpoints_up.set(up as i64);
@@ -127,7 +127,8 @@ fn method_label(method: &Method) -> &str {
     }
 }
 
-/// Unwraps a result that can only fail for invalid or repeated names. All names are constants of this file.
+/// Unwraps a result that can fail only on invalid or duplicate names. All names are constants in
+/// this file.
 fn valid<T>(result: prometheus::Result<T>) -> T {
     result.expect("the metrics' names are valid and unique")
 }

@@ -1,12 +1,14 @@
-//! Proxies for the members of a cluster.
+//! Proxies in front of a cluster's members.
 //!
-//! The HTTP proxy ([`server`]) forwards requests to endpoints that are up, and shares watches between clients. The
-//! gateway ([`gateway`]) only forwards TCP connections. Neither stores anything but a list of addresses.
+//! The HTTP proxy ([`server`]) forwards requests to available endpoints and shares watches between
+//! clients. The gateway ([`gateway`]) only forwards TCP connections. Neither stores anything but a
+//! list of addresses.
 //!
-//! An HTTP request goes through these modules: [`server`] receives it. [`local`] handles requests about the proxy
-//! itself. [`share`] lets clients with equal watches share one. [`forward`] sends all other requests to one endpoint
-//! after the other, in the order of [`director`], over the connections of [`upstream`]. [`headers`] converts headers,
-//! and [`body`] is the body that the client gets. Meanwhile [`refresh`] updates the list of endpoints.
+//! HTTP request lifecycle: [`server`] receives the request. [`local`] handles requests about the
+//! proxy itself. [`share`] coalesces identical watches. [`forward`] tries all other requests
+//! against each endpoint in turn, in the order chosen by [`director`], over connections from
+//! [`upstream`]. [`headers`] converts headers, and [`body`] is the response body sent to the
+//! client. In the background, [`refresh`] updates the endpoint list.
 
 pub mod body;
 pub mod cluster_file;
@@ -33,14 +35,14 @@ use crate::{
     tls::{Dialer, TlsError},
 };
 
-/// Total size of the request bodies of all clients that are in memory at the same time.
+/// Maximum total size of the request bodies held in memory, across all clients.
 const BODY_BYTES_TOTAL_MAX: usize = 256 << 20;
 
 /// The state of an HTTP proxy, shared by all workers.
 pub struct Proxy {
     /// Mode and timeouts.
     pub settings: config::ProxyConfig,
-    /// The largest body of a request (`--max-request-bytes`).
+    /// Maximum request body size (`--max-request-bytes`).
     pub body_bytes_max: usize,
     /// The cross-origin policy. Endpoints apply their own as well.
     pub cors: Cors,
@@ -54,15 +56,15 @@ pub struct Proxy {
     pub peers_tls: Arc<Dialer>,
     /// The metrics.
     pub metrics: metrics::ProxyMetrics,
-    /// Triggered when the proxy stops.
+    /// Triggered on proxy shutdown.
     pub drain: DrainSignal,
     /// Limits the total size of request bodies. One permit is 1 KiB.
     body_permits: Arc<Semaphore>,
 }
 
 impl Proxy {
-    /// Creates a proxy without endpoints. As in etcd, connections to endpoints use the TLS settings of the client
-    /// port, or those for members if the client port has none.
+    /// Creates a proxy without endpoints. As in etcd, connections to endpoints use the client
+    /// port's TLS configuration, falling back to the peer TLS configuration.
     pub fn new(config: &Config) -> Result<Arc<Proxy>, TlsError> {
         let settings = config.proxy;
         let peers_tls = config.peer_tls.dialer()?;

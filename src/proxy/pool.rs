@@ -6,7 +6,7 @@ use bytes::Bytes;
 use callboard_common::http1::Connection;
 use http_body_util::Full;
 
-/// The most idle connections to one endpoint.
+/// Maximum idle connections per endpoint.
 const IDLE_MAX: usize = 64;
 
 /// A connection to an endpoint. It is closed when dropped.
@@ -17,7 +17,7 @@ pub type UpstreamConnection = Connection<Full<Bytes>>;
 pub struct Pool(Mutex<Vec<UpstreamConnection>>);
 
 impl Pool {
-    /// Takes an open connection, `None` if there is none.
+    /// Takes an open connection, or returns `None` if there is none.
     pub fn take(&self) -> Option<UpstreamConnection> {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         while let Some(connection) = idle.pop() {
@@ -28,7 +28,7 @@ impl Pool {
         None
     }
 
-    /// Adds a connection. Closes it if there are enough.
+    /// Returns a connection to the pool, or closes it if the pool is full.
     pub fn put(&self, connection: UpstreamConnection) {
         let mut idle = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         idle.retain(|connection| !connection.is_closed());

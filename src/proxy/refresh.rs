@@ -1,8 +1,8 @@
-//! Updates the list of endpoints, which are the client URLs of all members.
+//! Refreshes the endpoint list, which consists of the client URLs of all members.
 //!
-//! A proxy that is configured with endpoints gets the list from them (`/v2/members`). One that is configured with the
-//! members' peer URLs gets it there (`/members`), and stores the peer URLs of the response in a file
-//! ([`super::cluster_file`]), like etcd's proxy.
+//! A proxy configured with endpoints fetches the list from them (`/v2/members`). A proxy configured
+//! with peer URLs fetches it from those (`/members`) and, like etcd's proxy, saves the returned
+//! peer URLs to a file ([`super::cluster_file`]).
 
 use std::{sync::Arc, time::Duration};
 
@@ -19,28 +19,28 @@ use super::{
 };
 use crate::{config::Url, tls::Dialer};
 
-/// Time between requests while no list was received yet.
+/// Retry interval until the first list has been received.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The largest list of members.
+/// Maximum size of a member list.
 const LIST_BYTES_MAX: usize = 1 << 20;
 /// How long a member may take to send its list.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Where to get the list of members from.
+/// Where to fetch the member list from.
 #[derive(Debug)]
 pub enum MemberSource {
     /// From these endpoints, and later also from those in the list.
     Endpoints(Vec<Url>),
     /// From the peer ports of members.
     Peers {
-        /// The members' peer URLs. Replaced by those of each list.
+        /// The members' peer URLs, replaced on each refresh.
         urls: Vec<Url>,
         /// The file that stores them.
         file: ClusterFile,
     },
 }
 
-/// The URLs of a member in a list. Both forms of the list have these fields.
+/// A member's URLs. Both list formats have these fields.
 #[derive(Debug, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct Member {
@@ -50,7 +50,7 @@ struct Member {
     client_urls: Vec<String>,
 }
 
-/// The two forms of a list: an array at the peer port, and an object at the client port.
+/// The two member list formats: an array on the peer port, and an object on the client port.
 #[derive(Debug, Deserialize)]
 #[serde(untagged)]
 enum MembersResponse {
@@ -58,7 +58,8 @@ enum MembersResponse {
     Named { members: Vec<Member> },
 }
 
-/// Updates the list at the configured interval. Returns after the first update if the interval is zero.
+/// Updates the list at the configured interval. Returns after the first update if the interval is
+/// zero.
 pub async fn run(proxy: Arc<Proxy>, mut source: MemberSource) {
     let interval = proxy.settings.refresh_interval;
     let mut has_endpoints = matches!(source, MemberSource::Endpoints(_));
@@ -92,7 +93,8 @@ pub async fn run(proxy: Arc<Proxy>, mut source: MemberSource) {
     }
 }
 
-/// Gets the client URLs of all members from the current endpoints, or else from the configured ones.
+/// Fetches all members' client URLs from the current endpoints, falling back to the configured
+/// ones.
 async fn from_endpoints(proxy: &Proxy, configured: &[Url]) -> Option<Vec<Url>> {
     let mut endpoints = proxy.director.all();
     for url in configured {
@@ -111,7 +113,7 @@ async fn from_endpoints(proxy: &Proxy, configured: &[Url]) -> Option<Vec<Url>> {
     None
 }
 
-/// Gets the client URLs of all members from the peer port of one. Updates `peers` and the file.
+/// Fetches all members' client URLs from one member's peer port. Updates `peers` and the file.
 async fn from_peers(proxy: &Proxy, peers: &mut Vec<Url>, file: &ClusterFile) -> Option<Vec<Url>> {
     for peer in peers.clone() {
         let endpoint = Endpoint::new(peer);
@@ -135,7 +137,7 @@ async fn from_peers(proxy: &Proxy, peers: &mut Vec<Url>, file: &ClusterFile) -> 
     None
 }
 
-/// Requests a list of members. `None` if there is no valid response in time.
+/// Fetches a member list. Returns `None` if no valid response arrives in time.
 async fn list(
     proxy: &Proxy,
     dialer: &Dialer,
@@ -162,14 +164,15 @@ async fn list(
     members
 }
 
-/// Parses a list of members in either form.
+/// Parses a member list in either format.
 fn members(bytes: &[u8]) -> Option<Vec<Member>> {
     match serde_json::from_slice(bytes).ok()? {
         MembersResponse::Bare(members) | MembersResponse::Named { members } => Some(members),
     }
 }
 
-/// Parses URLs, sorts them and removes duplicates. Omits invalid URLs and Unix sockets, which the proxy cannot use.
+/// Parses URLs, sorts them and removes duplicates. Omits invalid URLs and Unix sockets, which the
+/// proxy cannot use.
 fn supported_urls<'a>(texts: impl Iterator<Item = &'a String>) -> Vec<Url> {
     let parse = |text: &String| match Url::parse(text.trim_end_matches('/')) {
         Ok(url) if !url.scheme().is_unix() => Some(url),

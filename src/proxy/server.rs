@@ -1,6 +1,6 @@
-//! Runs the HTTP proxy: opens the listeners, and handles each request.
+//! Runs the HTTP proxy: opens the listeners and handles requests.
 //!
-//! On SIGTERM and SIGINT it completes the current requests, ends watches, and returns.
+//! On SIGTERM or SIGINT, it completes in-flight requests, ends watches, and returns.
 
 use std::{
     convert::Infallible, future::pending, io, net::TcpListener, rc::Rc, sync::Arc, time::Duration,
@@ -55,7 +55,7 @@ use crate::{
     },
 };
 
-/// The application protocols under TLS.
+/// The ALPN protocols offered over TLS.
 const PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 
 /// How long a client may take to send the head of its first request.
@@ -64,9 +64,9 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a connection may be idle between two requests.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
-/// How long current requests may take after the proxy was told to stop.
+/// How long in-flight requests may continue after shutdown begins.
 const DRAIN_SECONDS_MAX: u64 = 10;
-/// The most client connections. Further ones wait in the listen queue.
+/// Maximum number of client connections. Excess connections wait in the listen queue.
 const CONNECTIONS_MAX: usize = 50_000;
 
 /// Why a proxy failed or could not start.
@@ -248,7 +248,7 @@ async fn respond(proxy: Arc<Proxy>, request: Request) -> ProxyResponse {
     let handling = handle(proxy, request);
     let mut response = match watch_connection {
         None => handling.await,
-        // A client that closes its sending side no longer waits for an event.
+        // A client that half-closes the connection stops waiting for an event.
         Some(connection) => connection
             .until_half_closed(handling)
             .await
@@ -277,7 +277,7 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
         local::handle(&proxy, &method, request.path())
     };
     if let Some(response) = local_response {
-        // The connection can only be used again if the body has been read.
+        // Drain the body so that the connection can be reused.
         body::discard(payload, body::declared_len(request.head())).await;
         return response;
     }
@@ -292,8 +292,8 @@ async fn handle(proxy: Arc<Proxy>, mut request: Request) -> ProxyResponse {
     }
 }
 
-/// Reads the whole request, to be forwarded. The permit accounts for the memory of its body. The error is a response,
-/// with a reason for the metrics.
+/// Reads the entire request for forwarding. The permit accounts for the body's memory. On error,
+/// returns a response and a reason for the metrics.
 async fn read_request(
     proxy: &Arc<Proxy>,
     request: &Request,
@@ -394,8 +394,8 @@ fn with_headers(mut response: ProxyResponse, headers: &hyper::HeaderMap) -> Prox
     response
 }
 
-/// Returns a future that completes when a watch must end without an event: the proxy stops, or the client has closed
-/// its sending side.
+/// Returns a future that completes when a watch must end without an event: on proxy shutdown, or
+/// when the client has half-closed the connection.
 fn watch_end(proxy: &Arc<Proxy>, request: &Request) -> WatchEnd {
     let (proxy, connection) = (Arc::clone(proxy), ConnectionState::of(request));
     Box::pin(async move {

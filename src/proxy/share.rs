@@ -1,22 +1,23 @@
-//! Lets clients with equal watches share one watch at an endpoint.
+//! Coalesces identical client watches into a single upstream watch.
 //!
-//! Only v2 watches for one event (`wait=true`) are shared, if path, parameters and authorization are equal. Each
-//! client gets what it would get without the proxy:
+//! Only single-event v2 watches (`wait=true`) are shared, and only if their path, parameters and
+//! authorization match. Each client receives what it would receive without the proxy:
 //!
-//! - **Each client starts at its own index**: the `X-Etcd-Index` of a response to a request that was sent after the
-//!   client's request arrived. A client that arrives while the watch is already open cannot simply join it, because
-//!   an event from before its request may be on its way. So the proxy opens the watch once more, for all clients that
-//!   have arrived meanwhile. They get the head of that response and start at its index. Then the new connection is
-//!   closed.
-//! - **An event is sent to the clients that start before it.** It is the first event after the index of the open
-//!   watch, so these clients have missed none. Clients that start at the event or after it keep waiting. With
-//!   `waitIndex` all clients start at the same index, and all get the event.
-//! - **A watch that breaks is opened again** at any endpoint, from the lowest index of its clients. Endpoints have a
-//!   history, so no event is lost. If that fails, or if the endpoint belongs to another cluster, the clients'
-//!   connections are cut.
+//! - **Each client starts at its own index**: the `X-Etcd-Index` from an upstream request sent
+//!   after the client's request arrived. A client that arrives while the watch is already open
+//!   cannot simply join it, because an event that predates its request may be in flight. The proxy
+//!   therefore opens the watch a second time for all clients that arrived in the meantime. They
+//!   receive that response's head and start at its index, and the new connection is then closed.
+//! - **An event is delivered to the clients that start before it.** It is the first event after the
+//!   open watch's index, so these clients have not missed any. Clients that start at or after the
+//!   event keep waiting. With `waitIndex`, all clients start at the same index and all receive the
+//!   event.
+//! - **A broken watch is reopened** on any endpoint, from the lowest index among its clients.
+//!   Endpoints keep an event history, so no event is lost. If reopening fails, or the endpoint
+//!   belongs to a different cluster, the client connections are aborted.
 //!
-//! Memory is bounded: each client waits for one event, all clients share its bytes, and a slow client does not block
-//! the others.
+//! Memory is bounded: each client waits for one event, all clients share its bytes, and a slow
+//! client does not block the others.
 
 use std::{
     collections::BTreeMap,
@@ -42,11 +43,11 @@ use super::{
     upstream::{BodyInterrupted, UpstreamRequest, UpstreamResponse},
 };
 
-/// The largest event.
+/// Maximum event size.
 const EVENT_BYTES_MAX: usize = 64 << 20;
-/// How long an endpoint may take to send the head of the response to a watch. It sends it at once, before any event.
+/// Timeout for the head of a watch response. Endpoints send it immediately, before any event.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(5);
-/// How often in a row a watch is opened again after it has ended without an event.
+/// Maximum number of consecutive times a watch is reopened after ending without an event.
 const REOPENED_MAX: u32 = 3;
 
 /// Identifies a shared watch: the request target and the `Authorization` header.
@@ -56,8 +57,8 @@ type WatchKey = (String, Vec<u8>);
 #[derive(Default)]
 pub struct SharedWatches(Mutex<BTreeMap<WatchKey, mpsc::UnboundedSender<JoinRequest>>>);
 
-/// The request of a client to join a watch. If the sender is dropped, the client must send its own request to an
-/// endpoint.
+/// A client's request to join a watch. If the sender is dropped, the client must send its own
+/// request to an endpoint.
 type JoinRequest = oneshot::Sender<JoinedWatch>;
 
 /// The watch of a client that has joined a shared watch.
@@ -104,7 +105,8 @@ pub struct WatchTarget {
 }
 
 impl WatchTarget {
-    /// Parses the target of a watch for one event. `None` if it is another request, or if its parameters are ambiguous.
+    /// Parses the target of a single-event watch. Returns `None` for any other request, or if the
+    /// parameters are ambiguous.
     pub fn from_uri(target: &Uri) -> Option<WatchTarget> {
         let (path, query) = (target.path(), target.query()?);
         if !path.starts_with("/v2/keys") || query.contains([';', '%', '+']) {
@@ -127,7 +129,7 @@ impl WatchTarget {
             }
         }
         parameters.sort();
-        // etcd uses the first of repeated parameters. After sorting it is unknown which one that was.
+        // etcd uses the first occurrence of a repeated parameter, and sorting loses that order.
         let names: Vec<&str> =
             parameters.iter().filter_map(|pair| pair.split('=').next()).collect();
         if !wait || names.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -138,7 +140,8 @@ impl WatchTarget {
         Some(WatchTarget { path: path.to_owned(), parameters, wait_index })
     }
 
-    /// Builds the request target for a watch from the clients' `waitIndex`, or else for events after the index `after`.
+    /// Builds the request target for a watch that starts at the clients' `waitIndex` if set, or
+    /// otherwise after index `after`.
     fn to_uri(&self, after: Option<u64>) -> Option<Uri> {
         let mut target = format!("{}?{}", self.path, self.parameters.join("&"));
         let next = after.map(|index| (index + 1).to_string());
@@ -149,8 +152,8 @@ impl WatchTarget {
     }
 }
 
-/// Joins a client to the shared watch for its request, which is created if necessary. `None`: the client must send
-/// its own request to an endpoint.
+/// Adds a client to the shared watch for its request, creating the watch if necessary. On `None`,
+/// the client must send its own request to an endpoint.
 pub async fn join(
     proxy: &Arc<Proxy>,
     target: WatchTarget,
@@ -170,7 +173,7 @@ pub async fn join(
             _ = sender.send(join_request); // cannot fail: the receiver exists
             watches.insert(key.clone(), sender);
             let mut request = request.clone();
-            request.headers.remove("x-forwarded-for"); // the watch is for several clients
+            request.headers.remove("x-forwarded-for"); // the watch serves several clients
             let watch = SharedWatch {
                 proxy: Arc::clone(proxy),
                 client: client_number(&key),
@@ -191,7 +194,7 @@ pub async fn join(
     joined.await.ok()
 }
 
-/// A client that waits for an event after the index `since`.
+/// A client waiting for an event after index `since`.
 struct Waiter {
     since: u64,
     event: oneshot::Sender<Bytes>,
@@ -203,7 +206,7 @@ type EventFuture = Pin<Box<dyn Future<Output = Result<Bytes, BodyInterrupted>> +
 type OpenFuture =
     Pin<Box<dyn Future<Output = (Option<UpstreamResponse>, Vec<JoinRequest>)> + Send>>;
 
-/// A watch at an endpoint, and the clients that share it.
+/// An upstream watch and the clients that share it.
 struct SharedWatch {
     proxy: Arc<Proxy>,
     key: WatchKey,
@@ -218,11 +221,11 @@ struct SharedWatch {
     waiters: Vec<Waiter>,
     /// Notified when a client has disconnected.
     client_left: Arc<Notify>,
-    /// The id of the cluster that all indexes refer to.
+    /// The ID of the cluster that all indexes refer to.
     cluster: Option<Vec<u8>>,
-    /// The open watch gets the first event after this index.
+    /// The open watch receives the first event after this index.
     opened_at: u64,
-    /// How often the watch was opened again since the last event.
+    /// Number of times the watch has been reopened since the last event.
     reopened: u32,
 }
 
@@ -258,7 +261,8 @@ impl SharedWatch {
                             self.opened_at = since;
                             event = Some(Box::pin(response.body.read_all(EVENT_BYTES_MAX)));
                         }
-                        // The response is from a member that is behind, so these clients start before the open watch.
+                        // The response came from a lagging member, so these clients start before
+                        // the open watch.
                         Some((since, _)) if since < self.opened_at => {
                             drop(event.take());
                             event = self.reopen().await;
@@ -277,7 +281,7 @@ impl SharedWatch {
         self.proxy.metrics.shared_watches.dec();
     }
 
-    /// Whether the watch has no clients. If so, removes it from the list, so that no client can join it any more.
+    /// Whether the watch has no clients. If so, unregisters it so that no further clients can join.
     fn is_finished(&mut self, is_busy: bool) -> bool {
         if is_busy || !self.joining.is_empty() {
             return false;
@@ -304,8 +308,8 @@ impl SharedWatch {
         Some(Box::pin(async move { (open(&proxy, &request, client).await, batch) }))
     }
 
-    /// Adds joining clients to the waiters, and returns the index at which they start. If the response is not a
-    /// watch, returns `None`, and the clients send their own requests.
+    /// Adds joining clients to the waiters, and returns the index at which they start. If the
+    /// response is not a watch, returns `None`, and the clients send their own requests.
     fn admit(&mut self, response: &UpstreamResponse, batch: Vec<JoinRequest>) -> Option<u64> {
         let headers = &response.head.headers;
         let index = headers::number(headers, "x-etcd-index");
@@ -335,7 +339,8 @@ impl SharedWatch {
         self.cluster.get_or_insert_with(|| id.to_vec()) == id
     }
 
-    /// Sends an event to the clients that start before it. If the watch has ended without an event, all keep waiting.
+    /// Sends an event to the clients that start before it. If the watch has ended without an event,
+    /// all keep waiting.
     fn deliver(&mut self, event: Result<Bytes, BodyInterrupted>) {
         let Some(event) = event.ok().filter(|event| !event.is_empty()) else {
             self.reopened += 1;
@@ -343,7 +348,7 @@ impl SharedWatch {
         };
         self.reopened = 0;
         let Some(index) = index_of(&event) else {
-            return self.waiters.clear(); // not an event: cuts the clients' connections
+            return self.waiters.clear(); // not an event: aborts the client connections
         };
         let is_for_all = self.target.wait_index.is_some();
         for waiter in std::mem::take(&mut self.waiters) {
@@ -355,7 +360,8 @@ impl SharedWatch {
         }
     }
 
-    /// Opens the watch again, from the lowest index of its clients. If that fails, cuts the clients' connections.
+    /// Reopens the watch from the lowest index among its clients. On failure, aborts the client
+    /// connections.
     async fn reopen(&mut self) -> Option<EventFuture> {
         let after = self.waiters.iter().map(|waiter| waiter.since).min()?;
         let request = self.request_after(Some(after)).filter(|_| self.reopened <= REOPENED_MAX);
@@ -377,8 +383,8 @@ impl SharedWatch {
     }
 }
 
-/// Opens a watch at an endpoint. `None` if there is no response in time: an endpoint that does not respond must not
-/// block all clients of the watch.
+/// Opens a watch on an endpoint. Returns `None` on timeout, because an unresponsive endpoint must
+/// not block all of the watch's clients.
 async fn open(
     proxy: &Arc<Proxy>,
     request: &UpstreamRequest,
@@ -387,7 +393,7 @@ async fn open(
     tokio::time::timeout(HEAD_TIMEOUT, forward(proxy, request, client)).await.ok()?.ok()
 }
 
-/// Waits for the future, or forever if there is none. Can be cancelled without losing the future.
+/// Waits for the future, or forever if there is none. Cancel-safe: the future is not lost.
 async fn wait_if_some<T>(future: &mut Option<Pin<Box<dyn Future<Output = T> + Send>>>) -> T {
     match future {
         Some(future) => future.as_mut().await,

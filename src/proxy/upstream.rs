@@ -1,6 +1,6 @@
-//! Sends a request to one endpoint, over a pool of connections.
+//! Sends a request to one endpoint over pooled connections.
 //!
-//! After a failure the error tells whether the endpoint can have received the request, so that callers never send a
+//! Errors indicate whether the endpoint may have received the request, so that callers never send a
 //! write twice.
 
 use std::{
@@ -29,20 +29,20 @@ use super::director::Endpoint;
 use super::pool::UpstreamConnection;
 use crate::{config, tls::Dialer};
 
-/// Time without data after which the kernel checks whether a connection is still alive.
+/// Idle time before the kernel sends TCP keepalive probes.
 const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// How long the TLS handshake with an endpoint may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// A complete request, which can be sent several times.
+/// A fully buffered request, which can be sent more than once.
 #[derive(Clone, Debug)]
 pub struct UpstreamRequest {
     /// The method.
     pub method: Method,
     /// Path and query.
     pub target: Uri,
-    /// The headers, without those of the client's connection.
+    /// The headers, excluding hop-by-hop headers.
     pub headers: HeaderMap,
     /// The body.
     pub body: Bytes,
@@ -67,10 +67,10 @@ impl UpstreamRequest {
     }
 }
 
-/// Why an endpoint has not responded.
+/// Why an endpoint did not respond.
 #[derive(Debug, thiserror::Error)]
 pub enum UpstreamError {
-    /// The endpoint has not received the request.
+    /// The endpoint did not receive the request.
     #[error("cannot connect: {0}")]
     NotSent(io::Error),
     /// The endpoint may have received the request.
@@ -95,8 +95,8 @@ pub async fn send(
     dialer: &Dialer,
 ) -> Result<UpstreamResponse, UpstreamError> {
     let mut message = request.for_endpoint(endpoint);
-    // The endpoint may have closed an idle connection. Usually that is noticed before anything is sent. The message
-    // is then returned, and sent over the next connection.
+    // The endpoint may have closed an idle connection. This is usually detected before anything is
+    // sent, in which case the message is handed back and retried on the next connection.
     while let Some(connection) = endpoint.pool.take() {
         match exchange(connection, message, endpoint, settings).await {
             Ok(response) => return Ok(response),
@@ -116,7 +116,7 @@ pub async fn send(
     })
 }
 
-/// Waits for `future`, at most for `limit`. Zero means no limit. Returns `None` after a timeout.
+/// Waits up to `limit` for `future`. Zero means no limit. Returns `None` on timeout.
 async fn within<F: Future>(limit: Duration, future: F) -> Option<F::Output> {
     if limit.is_zero() {
         return Some(future.await);
@@ -147,7 +147,8 @@ async fn dial(
     Connection::open_with(&builder, io).await.map_err(io::Error::other)
 }
 
-/// Sends a request and waits for the head of the response. If nothing was sent, the error has the request.
+/// Sends a request and waits for the response head. If nothing was sent, the error contains the
+/// request.
 async fn exchange(
     mut connection: UpstreamConnection,
     request: Request<Full<Bytes>>,
@@ -176,20 +177,21 @@ async fn exchange(
     Ok(UpstreamResponse { head, body })
 }
 
-/// The body of a response is incomplete. The client's connection is cut then, so that the body does not look complete.
+/// A response body was truncated. The client connection is then aborted so that the body does not
+/// appear complete.
 #[derive(Debug, thiserror::Error)]
 #[error("the endpoint's response is incomplete: {0}")]
 pub struct BodyInterrupted(pub String);
 
-/// The body of a response. At its end the connection returns to the pool. If it is dropped before, the connection is
-/// closed, so that the endpoint stops sending.
+/// A response body. Once it is fully read, the connection returns to the pool. If it is dropped
+/// earlier, the connection is closed so that the endpoint stops sending.
 pub struct UpstreamBody {
     incoming: Incoming,
     connection: Option<UpstreamConnection>,
     endpoint: Arc<Endpoint>,
-    /// The longest time between two chunks. Zero: no limit.
+    /// Maximum time between two chunks. Zero means no limit.
     read_timeout: Duration,
-    /// The timeout of the next chunk, while one is awaited.
+    /// The timer for the next chunk, set while waiting for one.
     timeout: Option<Pin<Box<Sleep>>>,
 }
 
@@ -210,7 +212,7 @@ impl UpstreamBody {
         });
     }
 
-    /// Returns the next chunk, `None` at the end.
+    /// Returns the next chunk, or `None` at the end of the body.
     pub fn poll_chunk(
         &mut self,
         cx: &mut Context<'_>,

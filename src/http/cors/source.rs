@@ -1,8 +1,8 @@
-//! Determines from a request's headers whether a web page of another origin sent it.
+//! Determines from a request's headers whether it came from a cross-origin web page.
 //!
-//! A page cannot set `Origin`, `Host` or `Sec-Fetch-Site`. It can set the headers of reverse
-//! proxies only if a preflight response allows them, and none does. Clients other than browsers can
-//! send any header, but they could as well omit them all.
+//! A page cannot set `Origin`, `Host` or `Sec-Fetch-Site`. It can set reverse proxy headers only if
+//! a preflight response allows them, which none does. Non-browser clients can send any header, but
+//! could just as easily omit them all.
 
 use url::{Origin, Url};
 
@@ -20,9 +20,9 @@ pub struct RequestView<'a> {
 /// The sender of a request.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Source {
-    /// A page of this server, the browser's address bar, or a client that is not a browser.
+    /// A same-origin page, the browser's address bar, or a non-browser client.
     Own,
-    /// A page of another origin. The origin is `None` if the browser withheld it.
+    /// A cross-origin page. The origin is `None` if the browser withheld it.
     Foreign(Option<Origin>),
 }
 
@@ -31,24 +31,24 @@ impl<'a> RequestView<'a> {
         let origin = (self.header)("origin");
         let parsed = origin.and_then(|value| parse_origin(str::from_utf8(value).ok()?));
         let is_own = match (self.header)("sec-fetch-site") {
-            // The browser's own verdict holds behind any reverse proxy.
+            // The browser's classification remains valid behind any reverse proxy.
             Some(site) => matches!(site, b"same-origin" | b"none"),
-            // Browsers send that header only to HTTPS and loopback URLs, and some of them not in
+            // Browsers send that header only to HTTPS and loopback URLs, and some omit it from
             // WebSocket handshakes.
             None => origin.is_none() || parsed.as_ref().is_some_and(|it| self.is_addressed_to(it)),
         };
         if is_own { Source::Own } else { Source::Foreign(parsed) }
     }
 
-    /// Whether the request has credentials that a browser may have attached by itself. Cached Basic
-    /// credentials look the same as those that a script has set.
+    /// Whether the request has credentials that a browser may have attached automatically. Cached
+    /// Basic credentials are indistinguishable from those set by a script.
     pub(super) fn has_ambient_credentials(self) -> bool {
         let scheme = self.text("authorization").and_then(|value| value.split(' ').next());
         scheme.is_some_and(|scheme| scheme.eq_ignore_ascii_case("basic"))
             || self.has_own_certificate()
     }
 
-    /// Whether the client certificate belongs to the sender, and not to a reverse proxy.
+    /// Whether the client certificate belongs to the sender rather than to a reverse proxy.
     fn has_own_certificate(self) -> bool {
         self.has_certificate && !is_forwarded(|name| (self.header)(name).is_some())
     }
@@ -75,8 +75,8 @@ impl<'a> RequestView<'a> {
     }
 }
 
-/// Parses an origin, ignoring letter case, a default port and a trailing slash. Returns `None` for
-/// `null` and for any other text without a scheme and a host.
+/// Parses an origin, ignoring case, a default port and a trailing slash. Returns `None` for `null`
+/// and any other value without a scheme and a host.
 pub(super) fn parse_origin(text: &str) -> Option<Origin> {
     Some(Url::parse(text).ok()?.origin()).filter(Origin::is_tuple)
 }

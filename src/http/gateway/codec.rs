@@ -1,5 +1,6 @@
-//! Encodes responses as JSON in Protobuf's mapping: field names as in the `.proto` files, 64-bit integers as strings,
-//! bytes in base64, default values left out. Requests arrive here as Protobuf: [`super::request`] converts them.
+//! Encodes responses using the Protobuf JSON mapping: field names as in the `.proto` files, 64-bit
+//! integers as strings, bytes as base64, and default values omitted. Requests arrive here as
+//! Protobuf, already converted by [`super::request`].
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
@@ -13,14 +14,15 @@ use crate::http::{
     },
 };
 
-/// The error for a response without a JSON form, such as one with an unknown enum number.
+/// The error for a response that has no JSON representation, such as one with an unknown enum
+/// number.
 pub const NO_JSON_FORM: RpcError =
     RpcError::new(Code::Internal, "the response cannot be written as JSON");
 
-/// The JSON codec of RPCs.
+/// The JSON codec for RPCs.
 #[derive(Clone, Copy, Debug)]
 pub enum Json {
-    /// One response, which is the whole body.
+    /// A single response that makes up the entire body.
     Unary,
     /// A stream of responses: each is a line of the form `{"result":…}`.
     Lines,
@@ -31,8 +33,8 @@ impl Codec for Json {
         RpcError::with_text(Code::InvalidArgument, error.to_string())
     }
 
-    /// The result begins with the message's length in Protobuf, for metrics; [`split_len`] removes it. It is
-    /// empty if the message has no JSON form.
+    /// The result is prefixed with the message's Protobuf length, for metrics; [`split_len`] strips
+    /// the prefix. The result is empty if the message has no JSON representation.
     fn encode(&self, message: &dyn Encode) -> Bytes {
         let mut out = Vec::with_capacity(256);
         out.put_u64(message.protobuf_len() as u64);
@@ -56,7 +58,7 @@ impl Codec for Json {
     }
 }
 
-/// Splits an encoded response into its length in Protobuf and its JSON.
+/// Splits an encoded response into its Protobuf length and its JSON.
 pub fn split_len(mut encoded: Bytes) -> Result<(usize, Bytes), RpcError> {
     let len = encoded.try_get_u64().map_err(|_| NO_JSON_FORM)?;
     Ok((len as usize, encoded))

@@ -1,5 +1,6 @@
-//! Encodes errors of the gateway: the HTTP status of each gRPC code, and a body for clients of all versions. Those
-//! for etcd 3.6 read `code` and `message`. Older ones read `error`, and on streams `grpc_code` and `http_code`.
+//! Encodes gateway errors: the HTTP status for each gRPC code, and a body that clients of all
+//! versions understand. etcd 3.6 clients read `code` and `message`. Older clients read `error`,
+//! plus `grpc_code` and `http_code` on streams.
 
 use actix_http::{
     StatusCode,
@@ -13,7 +14,7 @@ use crate::http::{
     v3::error::{Code, RpcError, TOO_MANY_REQUESTS},
 };
 
-/// Returns the HTTP status of a gRPC code.
+/// Maps a gRPC code to an HTTP status.
 pub fn status(code: Code) -> StatusCode {
     match code {
         Code::Cancelled => StatusCode::from_u16(499).unwrap_or(StatusCode::BAD_REQUEST),
@@ -49,12 +50,12 @@ pub fn to_response(error: &RpcError) -> ApiResponse {
     response
 }
 
-/// The response to a path below the gateway's prefixes that names no RPC.
+/// The response for a path under a gateway prefix that matches no RPC.
 pub fn no_such_path() -> ApiResponse {
     to_response(&RpcError::new(Code::NotFound, "Not Found"))
 }
 
-/// The response to another method than POST at the path of an RPC.
+/// The response to a non-POST request for an RPC path.
 pub fn method_not_allowed() -> ApiResponse {
     let mut response = to_response(&RpcError::new(Code::Unimplemented, "Method Not Allowed"));
     *response.status_mut() = StatusCode::METHOD_NOT_ALLOWED;

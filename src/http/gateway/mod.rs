@@ -1,15 +1,15 @@
-//! The JSON gateway: the v3 API as JSON over HTTP POST, for clients without gRPC. Paths, fields and errors are those
-//! of etcd's gateway.
+//! The JSON gateway: the v3 API as JSON over HTTP POST, for clients without gRPC. Paths, fields and
+//! errors match etcd's gateway.
 //!
-//! | module | job |
+//! | module | responsibility |
 //! |-|-|
 //! | [`objects`] | splits a body into JSON objects |
 //! | [`request`], [`reader`], [`schema`] | convert JSON requests to Protobuf |
 //! | [`codec`], [`error`] | encode responses and errors as JSON |
-//! | [`streaming`] | runs RPCs with a stream of responses |
-//! | [`websocket`] | offers all RPCs over web sockets |
+//! | [`streaming`] | runs RPCs with streaming responses |
+//! | [`websocket`] | serves all RPCs over WebSocket |
 //!
-//! The RPCs themselves are in [`crate::http::v3`]; only its table of methods is used here.
+//! The RPCs are implemented in [`crate::http::v3`]; this module uses only its method table.
 
 use std::{sync::Arc, time::Duration};
 
@@ -46,15 +46,15 @@ pub mod websocket;
 
 /// The prefixes of gateway paths. Older clients use the last two.
 const PREFIXES: [&[u8]; 3] = [b"/v3/", b"/v3beta/", b"/v3alpha/"];
-/// How much longer than `--max-request-bytes` a message may be, for the fields around keys and values. As in etcd.
+/// Allowance above `--max-request-bytes` for the fields surrounding keys and values, as in etcd.
 const OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// Whether a path has one of the gateway's prefixes. It may still name no RPC.
+/// Whether a path has a gateway prefix. It does not necessarily match an RPC.
 pub fn is_gateway(path: &[u8]) -> bool {
     PREFIXES.iter().any(|prefix| path.starts_with(prefix))
 }
 
-/// The RPC that a path names.
+/// The RPC that a path maps to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Rpc {
     Unary(Unary),
@@ -79,7 +79,7 @@ impl Rpc {
     }
 }
 
-/// Handles a request for a path of the gateway.
+/// Handles a request for a gateway path.
 pub fn handle(api: &Arc<ApiContext>, path: &[u8], request: &mut Request) -> RouteOutcome {
     let Some(rpc) = Rpc::from_path(path) else { return RouteOutcome::Now(error::no_such_path()) };
     if websocket::is_wanted(request.head()) {
@@ -124,7 +124,7 @@ async fn run(
     result.unwrap_or_else(|error| error::to_response(&error))
 }
 
-/// Runs `work` until the client's deadline.
+/// Runs `work`, subject to the client's deadline.
 async fn with_deadline<T>(
     timeout: Option<Duration>,
     future: impl Future<Output = Result<T, RpcError>>,
@@ -160,7 +160,7 @@ async fn run_unary(
     Ok(response::with_body(StatusCode::OK, response::JSON, response.into_body()))
 }
 
-/// Reads a body with one request message.
+/// Reads a body containing a single request message.
 async fn read_message(
     api: &ApiContext,
     payload: Payload,
@@ -174,7 +174,7 @@ async fn read_message(
     })
 }
 
-/// The longest request message as JSON: its bytes are in base64, which is a third longer.
+/// Maximum size of a JSON request message. Base64 encoding adds a third to the size of its bytes.
 fn message_bytes_max(api: &ApiContext) -> usize {
     let message = api.settings.max_request_bytes.saturating_add(OVERHEAD_BYTES);
     message.saturating_add(message / 3)
@@ -184,7 +184,7 @@ fn require_leader(api: &ApiContext, caller: &RequestContext) -> Result<(), RpcEr
     if caller.has_leader && api.has_no_leader() { Err(NO_LEADER) } else { Ok(()) }
 }
 
-/// Parses the header `Grpc-Timeout`.
+/// Parses the `Grpc-Timeout` header.
 fn timeout(headers: &HeaderMap) -> Result<Option<Duration>, RpcError> {
     let Some(value) = headers.get("grpc-timeout") else { return Ok(None) };
     let timeout = metadata::timeout(value.as_bytes());

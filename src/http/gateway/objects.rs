@@ -1,5 +1,5 @@
-//! Splits a request body into JSON objects, each as soon as it is complete. A streaming client may keep the body open
-//! for as long as it likes. The objects themselves are not parsed here.
+//! Splits a request body into JSON objects, yielding each as soon as it is complete. A streaming
+//! client may keep the body open indefinitely. The objects are not parsed here.
 
 use std::{
     pin::Pin,
@@ -13,7 +13,7 @@ use futures_util::Stream;
 use super::reader::{JsonReader, excerpt, invalid};
 use crate::http::v3::error::{Code, RpcError};
 
-/// The deepest nesting of objects and lists that is accepted.
+/// Maximum nesting depth of objects and arrays.
 const DEPTH_MAX: usize = 128;
 
 const TOO_DEEP: RpcError = RpcError::new(Code::InvalidArgument, "exceeded max depth");
@@ -22,7 +22,7 @@ const INCOMPLETE: RpcError = RpcError::new(Code::InvalidArgument, "unexpected EO
 /// May precede the first object.
 const BYTE_ORDER_MARK: &[u8] = "\u{feff}".as_bytes();
 
-/// The error for text that does not begin with an object.
+/// The error for input that does not start with an object.
 fn not_an_object(text: &[u8]) -> RpcError {
     match JsonReader::new(text).value() {
         Ok(_) => invalid(format!("proto: syntax error: unexpected token {}", excerpt(&text[..1]))),
@@ -77,10 +77,10 @@ impl Stream for Objects {
     }
 }
 
-/// Finds the ends of JSON objects.
+/// Finds the boundaries of JSON objects.
 struct JsonSplitter {
     buffer: BytesMut,
-    /// How much of `buffer` was searched.
+    /// Number of bytes of `buffer` already scanned.
     searched: usize,
     depth: usize,
     in_string: bool,
@@ -94,7 +94,7 @@ impl JsonSplitter {
         JsonSplitter { buffer, searched: 0, depth: 0, in_string: false, escaped: false, bytes_max }
     }
 
-    /// Returns the next object. `None` if more bytes are needed.
+    /// Returns the next object, or `None` if more input is needed.
     fn next(&mut self) -> Result<Option<Bytes>, RpcError> {
         if self.depth == 0 {
             let is_blank =
@@ -139,7 +139,8 @@ impl JsonSplitter {
 mod tests {
     use super::*;
 
-    /// Returns the objects in a body that arrives in chunks of `len` bytes, and the length of the rest or an error.
+    /// Feeds a body in chunks of `len` bytes. Returns the objects, and either the remaining length
+    /// or an error.
     fn split(body: &[u8], len: usize) -> (Vec<Bytes>, Result<usize, RpcError>) {
         let mut splitter = JsonSplitter::new(400);
         let mut objects = Vec::new();

@@ -1,14 +1,14 @@
-//! Reads JSON value by value from the bytes of a request. Errors have the texts of Go's `encoding/json`, which etcd's
-//! gateway uses.
+//! A pull parser for JSON requests. Error messages match Go's `encoding/json`, which etcd's gateway
+//! uses.
 
 use std::borrow::Cow;
 
 use crate::http::v3::error::{Code, RpcError};
 
-/// How deep objects and lists may be nested.
+/// Maximum nesting depth of objects and arrays.
 const DEPTH_MAX: usize = 128;
 
-/// A reading position in JSON text.
+/// A cursor over JSON text.
 #[derive(Debug)]
 pub struct JsonReader<'a> {
     text: &'a [u8],
@@ -16,7 +16,7 @@ pub struct JsonReader<'a> {
     depth: usize,
 }
 
-/// A value, or the beginning of a list or an object.
+/// A scalar value, or the start of an array or object.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Value<'a> {
     /// `null`
@@ -25,7 +25,7 @@ pub enum Value<'a> {
     Bool(bool),
     /// A number, as written.
     Number(&'a str),
-    /// A string without quotes and escapes. It may be invalid UTF-8.
+    /// An unquoted, unescaped string. It may be invalid UTF-8.
     String(Cow<'a, [u8]>),
     /// `[`: continue with [`JsonReader::has_item`].
     List,
@@ -39,12 +39,13 @@ pub fn invalid(text: String) -> RpcError {
 }
 
 impl<'a> JsonReader<'a> {
-    /// Begins at the start of a text.
+    /// Creates a reader positioned at the start of the text.
     pub fn new(text: &'a [u8]) -> JsonReader<'a> {
         JsonReader { text, position: 0, depth: 0 }
     }
 
-    /// Skips white space and returns the next byte without consuming it. `None` at the end.
+    /// Skips whitespace and returns the next byte without consuming it, or `None` at the end of
+    /// input.
     pub fn peek(&mut self) -> Option<u8> {
         let rest = &self.text[self.position..];
         let blank = rest.iter().take_while(|byte| b" \t\r\n".contains(byte)).count();
@@ -71,7 +72,8 @@ impl<'a> JsonReader<'a> {
         }
     }
 
-    /// Reads the next key of an object. Its value must be read next. `None` at the end of the object.
+    /// Reads the next key of an object, or returns `None` at its end. The caller must read the
+    /// value next.
     pub fn next_key(&mut self, is_first: &mut bool) -> Result<Option<Cow<'a, [u8]>>, RpcError> {
         if !self.has_next(b'}', is_first, "after object key:value pair")? {
             return Ok(None);
@@ -87,12 +89,13 @@ impl<'a> JsonReader<'a> {
         Ok(Some(key))
     }
 
-    /// Whether a list has another item, which must be read next. `is_first` is true before the first call.
+    /// Whether an array has another element, which the caller must read next. `is_first` must be
+    /// true before the first call.
     pub fn has_item(&mut self, is_first: &mut bool) -> Result<bool, RpcError> {
         self.has_next(b']', is_first, "after array element")
     }
 
-    /// Reads a value and drops it.
+    /// Reads and discards a value.
     pub fn skip(&mut self) -> Result<(), RpcError> {
         let mut is_first = true;
         match self.value()? {
@@ -206,7 +209,7 @@ impl<'a> JsonReader<'a> {
         }
     }
 
-    /// The error for an unexpected next byte, or for the end of the text.
+    /// The error for an unexpected byte or an unexpected end of input.
     fn unexpected(&self, context: &str) -> RpcError {
         let Some(&byte) = self.text.get(self.position) else {
             return invalid("unexpected EOF".to_owned());
@@ -226,7 +229,7 @@ impl<'a> JsonReader<'a> {
     }
 }
 
-/// Returns a part of a request for an error text, shortened to 64 bytes.
+/// Returns an excerpt of a request for an error message, truncated to 64 bytes.
 pub fn excerpt(part: &[u8]) -> String {
     const BYTES_MAX: usize = 64;
     if part.len() <= BYTES_MAX {

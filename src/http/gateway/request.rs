@@ -1,9 +1,9 @@
-//! Converts request messages from JSON to Protobuf. It accepts what etcd's gateway accepts (protojson) and what older
-//! versions of it accepted. Errors have protojson's texts and name the field.
+//! Converts request messages from JSON to Protobuf. Accepts the same input as current (protojson)
+//! and older versions of etcd's gateway. Error messages match protojson's and name the field.
 //!
-//! Field names may be in snake or camel case, numbers quoted or not, and enums given by name or number. Bytes may be
-//! in either base64 alphabet, with or without padding and line breaks. Unknown fields, `null` fields and anything
-//! after the message are ignored.
+//! Field names may be in snake case or camel case, numbers quoted or unquoted, and enums given by
+//! name or number. Bytes may use either base64 alphabet, with or without padding and line breaks.
+//! Unknown fields, `null` fields and trailing data are ignored.
 
 use bytes::Bytes;
 use prost::encoding::{WireType, encode_key, encode_varint};
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::http::v3::error::RpcError;
 
-/// Converts the request of the RPC with this gRPC path. An empty text is an empty request.
+/// Converts a request for the RPC at this gRPC path. Empty input is treated as an empty request.
 pub fn to_protobuf(path: &str, json: &[u8]) -> Result<Bytes, RpcError> {
     let json = json.strip_prefix(b"\xef\xbb\xbf").unwrap_or(json); // a byte order mark
     let mut request = RequestReader { json, reader: JsonReader::new(json), out: Vec::new() };
@@ -77,7 +77,7 @@ impl RequestReader<'_> {
         Ok(())
     }
 
-    /// Reads a list. Numbers are packed: they share one key, as in Protobuf.
+    /// Reads an array. Numbers use Protobuf's packed encoding and share one key.
     fn list(&mut self, field: &Field, value: &Value<'_>, begin: usize) -> Result<(), RpcError> {
         if *value != Value::List {
             return Err(self.unexpected(begin));
@@ -101,7 +101,7 @@ impl RequestReader<'_> {
         Ok(())
     }
 
-    /// Reads the value of a field that is not repeated. Default values are omitted, except in a `oneof`.
+    /// Reads the value of a non-repeated field. Default values are omitted, except in a `oneof`.
     fn field(&mut self, field: &Field, value: Value<'_>, begin: usize) -> Result<(), RpcError> {
         if let Kind::Message(_) = field.kind {
             return self.delimited(field, value, begin);
@@ -121,7 +121,7 @@ impl RequestReader<'_> {
         Ok(())
     }
 
-    /// Reads a value that Protobuf encodes with its length.
+    /// Reads a value that is length-delimited in Protobuf.
     fn delimited(&mut self, field: &Field, value: Value<'_>, begin: usize) -> Result<(), RpcError> {
         let begin_of_value = self.out.len();
         match (field.kind, value) {
@@ -206,7 +206,7 @@ impl RequestReader<'_> {
         invalid(format!("proto: ({}): {text}", self.line_and_column(at)))
     }
 
-    /// The error for a value where an object or a list is expected.
+    /// The error for a value found where an object or array is expected.
     fn unexpected(&self, begin: usize) -> RpcError {
         let token = excerpt(&self.json[begin..self.reader.position()]);
         let place = self.line_and_column(begin);
@@ -268,7 +268,7 @@ mod tests {
                 convert(PUT, &json).unwrap_or_else(|error| panic!("{json}: {error}"));
             assert_eq!(put.key[..], *b"\xfb\xff", "{json}");
         }
-        // Lines with a break after each, as Python's `base64.encodebytes` writes them.
+        // Every line ends with a newline, as in the output of Python's `base64.encodebytes`.
         for len in 0..200 {
             let bytes: Vec<u8> = (0..len).map(|n| n as u8 ^ 0xa5).collect();
             let lines: Vec<String> =

@@ -1,4 +1,4 @@
-//! Parses the JSON forms of bytes and integers as leniently as etcd's gateway does.
+//! Parses the JSON representations of bytes and integers as leniently as etcd's gateway does.
 
 use base64::{
     Engine as _, alphabet,
@@ -13,7 +13,8 @@ const LENIENT: GeneralPurposeConfig = GeneralPurposeConfig::new()
 const STANDARD: GeneralPurpose = GeneralPurpose::new(&alphabet::STANDARD, LENIENT);
 const URL_SAFE: GeneralPurpose = GeneralPurpose::new(&alphabet::URL_SAFE, LENIENT);
 
-/// Decodes base64 and appends the bytes to `out`. An error is the offset of the first invalid byte.
+/// Decodes base64 and appends the result to `out`. On error, returns the offset of the first
+/// invalid byte.
 pub fn decode_base64(text: &[u8], out: &mut Vec<u8>) -> Result<(), usize> {
     let begin = out.len();
     if STANDARD.decode_vec(text, out).is_ok() {
@@ -45,7 +46,8 @@ pub fn quoted_number(text: &[u8]) -> Option<i128> {
     }
 }
 
-/// Converts a JSON number to an integer. `None` if it has a fraction: `1e3` and `1.0` have none.
+/// Converts a JSON number to an integer, or returns `None` if it has a fractional part. `1e3` and
+/// `1.0` count as integers.
 pub fn whole_number(text: &str) -> Option<i128> {
     let (mantissa, exponent) = match text.split_once(['e', 'E']) {
         Some((mantissa, exponent)) => (mantissa, exponent.parse::<i32>().ok()?),

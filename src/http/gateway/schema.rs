@@ -1,11 +1,11 @@
-//! Describes the fields of request messages in JSON. The tables are generated from the files in `proto/`.
+//! The JSON schema of request messages. The tables are generated from the files in `proto/`.
 
 include!(concat!(env!("OUT_DIR"), "/gateway.rs"));
 
 /// A message type.
 #[derive(Debug)]
 pub struct Message {
-    /// Its fields, in the order of the `.proto` file.
+    /// The fields, in `.proto` declaration order.
     pub fields: &'static [Field],
 }
 
@@ -18,11 +18,11 @@ pub struct Field {
     pub json_name: &'static str,
     /// The field number.
     pub number: u32,
-    /// The type of its values.
+    /// The value type.
     pub kind: Kind,
-    /// Whether it is a list.
+    /// Whether the field is repeated.
     pub is_repeated: bool,
-    /// The index of the `oneof` that it belongs to.
+    /// The index of the enclosing `oneof`.
     pub oneof: Option<i32>,
 }
 
@@ -37,14 +37,14 @@ pub enum Kind {
     Uint64,
     String,
     Bytes,
-    /// The names and numbers of its values.
+    /// The names and numbers of the enum's values.
     Enum(&'static [(&'static str, i32)]),
-    /// An index in [`MESSAGES`].
+    /// An index into [`MESSAGES`].
     Message(usize),
 }
 
 impl Kind {
-    /// Returns the type's name in protojson's error texts.
+    /// Returns the type name used in protojson error messages.
     pub fn name(self) -> &'static str {
         match self {
             Kind::Bool => "bool",
@@ -79,7 +79,7 @@ mod tests {
             assert!(request_of(path).is_some(), "{path}");
         }
         assert!(request_of("/etcdserverpb.KV/Nope").is_none());
-        // The reader marks fields that it has read in a 64-bit number.
+        // The reader tracks the fields it has seen in a 64-bit mask.
         assert!(MESSAGES.iter().all(|message| message.fields.len() <= 64));
     }
 }

@@ -1,9 +1,9 @@
-//! Runs RPCs with a stream of responses. Each response is a line of JSON in its own chunk. If the RPC also takes a
-//! stream of requests, the body is read at the same time.
+//! Runs RPCs with streaming responses. Each response is sent as one line of JSON in a separate
+//! chunk. If the RPC also streams requests, the body is read concurrently.
 //!
-//! The stream ends when the service ends it, its deadline passes or the member shuts down. Clients may also request
-//! that it ends when the cluster has no leader. When the client disconnects, the body is dropped, and with it
-//! everything that the service holds for the call.
+//! The stream ends when the service closes it, its deadline expires or the member shuts down.
+//! Clients can also opt to end it when the cluster has no leader. When the client disconnects, the
+//! body is dropped, which releases everything the service holds for the call.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -34,19 +34,19 @@ use crate::{
     service::{ApiContext, caller::RequestContext, rpc_metrics::CallMetricsGuard},
 };
 
-/// How long the response head waits for the first line. An error within this time sets the HTTP status; a later one
-/// is the last line of the body.
+/// How long the response head is delayed while waiting for the first line. An error within this
+/// time sets the HTTP status; a later error is sent as the last line of the body.
 const FIRST_WAIT: Duration = Duration::from_millis(200);
 
 /// A call without its messages.
 pub struct StreamingCall {
-    /// The RPC that is called.
+    /// The RPC being called.
     pub rpc: Streaming,
     /// The caller's token, address and certificate.
     pub caller: RequestContext,
-    /// The deadline that the client has set.
+    /// The deadline set by the client.
     pub deadline: Option<Instant>,
-    /// Counts the call in the metrics.
+    /// Records the call in the metrics.
     pub metrics: CallMetricsGuard,
 }
 
@@ -78,11 +78,11 @@ pub async fn handle(
     Ok(response::with_body(StatusCode::OK, "application/json", body))
 }
 
-/// The length of a response in Protobuf, and its line of JSON.
+/// A response's Protobuf length and its JSON line.
 type Line = (usize, Bytes);
 
-/// Starts the RPC. Returns its stream, and the first line if it came within `FIRST_WAIT`: an empty one if the stream
-/// ended without a response.
+/// Starts the RPC. Returns its stream, and the first line if it arrived within `FIRST_WAIT`. The
+/// line is empty if the stream ended without a response.
 async fn start(
     api: &Arc<ApiContext>,
     StreamingCall { rpc, caller, .. }: &StreamingCall,
@@ -115,7 +115,8 @@ async fn start(
 
 /// The lines of a response body.
 struct JsonLines {
-    /// The first line, if it came within `FIRST_WAIT`. Empty if the stream ended without a response.
+    /// The first line, if it arrived within `FIRST_WAIT`. Empty if the stream ended without a
+    /// response.
     first: Option<Line>,
     /// `None` after the last line.
     responses: Option<ResponseStream<EncodedMessages>>,
@@ -150,7 +151,7 @@ impl JsonLines {
     async fn next_response(&mut self) -> Option<Result<Line, RpcError>> {
         let responses = self.responses.as_mut()?;
         tokio::select! {
-            biased; // a stream that always has a response must end too
+            biased; // an always-ready stream must still be cancellable
             end = &mut self.cancelled => Some(Err(end)),
             response = responses.next() => response.map(to_line),
         }

@@ -1,8 +1,9 @@
-//! Offers the gateway's RPCs over `WebSocket`s (RFC 6455). Browsers need that for streams, because they can neither send
-//! nor read an HTTP body in parts.
+//! Serves the gateway's RPCs over `WebSocket` (RFC 6455). Browsers need this for streaming RPCs,
+//! because they can neither send nor read an HTTP body incrementally.
 //!
-//! Each message of the client is one request, and each response is one message. A browser cannot set headers, so the
-//! handshake may carry a token in the subprotocols `Bearer, TOKEN`, as in etcd.
+//! Each client message is one request, and each response is one message. Browsers cannot set
+//! headers, so the handshake may carry a token in the subprotocol list as `Bearer, TOKEN`, as in
+//! etcd.
 
 use std::{
     cell::RefCell,
@@ -34,13 +35,13 @@ use crate::{
     service::{ApiContext, auth::bare_token},
 };
 
-/// Whether the request asks for an upgrade to WebSocket.
+/// Whether the request is a WebSocket upgrade.
 pub fn is_wanted(request: &RequestHead) -> bool {
     let upgrade = request.headers().get(header::UPGRADE);
     upgrade.is_some_and(|protocol| protocol.as_bytes().eq_ignore_ascii_case(b"websocket"))
 }
 
-/// Handles a request for a WebSocket.
+/// Handles a WebSocket upgrade request.
 pub(super) fn handle(api: &Arc<ApiContext>, rpc: Rpc, request: &mut Request) -> RouteOutcome {
     let mut upgrade_response = match ws::handshake(request.head()) {
         Ok(upgrade_response) => upgrade_response,
@@ -92,34 +93,34 @@ pub(super) fn handle(api: &Arc<ApiContext>, rpc: Rpc, request: &mut Request) -> 
     }
 }
 
-/// Returns the token in the subprotocols.
+/// Extracts the token from the subprotocol list.
 fn token(headers: &HeaderMap) -> Option<String> {
     let protocols = headers.get(header::SEC_WEBSOCKET_PROTOCOL)?.to_str().ok()?;
     let (scheme, token) = protocols.split_once(',')?;
     scheme.trim().eq_ignore_ascii_case("bearer").then(|| bare_token(token.as_bytes()))
 }
 
-/// Reads the client's frames. Messages go to the RPC when it asks for them; control frames are kept for
-/// [`WebSocketSession`], which responds to them.
+/// Reads the client's frames. Messages are passed to the RPC on demand; control frames are queued
+/// for [`WebSocketSession`], which responds to them.
 struct WebSocketReader {
     payload: Payload,
     codec: Codec,
     bytes_max: usize,
     buffer: BytesMut,
-    /// The beginning of a message that is split into several frames.
+    /// The part of a fragmented message received so far.
     partial: BytesMut,
     /// Whether the RPC takes only one request.
     is_unary_request: bool,
-    /// Whether the RPC has all its requests.
+    /// Whether the RPC has received all its requests.
     is_complete: bool,
     /// Control frames to send: pongs and the close frame.
     control: Vec<Message>,
-    /// Whether the client has closed the WebSocket, or sent something invalid.
+    /// Whether the client has closed the WebSocket or sent invalid data.
     is_closed: bool,
 }
 
 impl WebSocketReader {
-    /// Returns the client's next message. `None` at the end.
+    /// Returns the client's next message, or `None` at the end of the stream.
     fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Bytes>> {
         loop {
             if self.is_closed {
@@ -129,7 +130,8 @@ impl WebSocketReader {
                 Ok(Some(Frame::Text(message) | Frame::Binary(message))) => Some(message),
                 Ok(Some(Frame::Continuation(item))) => self.join_fragments(item),
                 Ok(Some(Frame::Ping(bytes))) => {
-                    // Only the last ping is answered, so that a client that does not read cannot fill the memory.
+                    // Respond only to the latest ping, so that a client that never reads cannot
+                    // exhaust memory.
                     self.control.clear();
                     self.control.push(Message::Pong(bytes));
                     None
@@ -176,7 +178,7 @@ impl WebSocketReader {
     }
 }
 
-/// The client's messages, in the form of a request body.
+/// The client's messages, exposed as a request body.
 struct Messages(Rc<RefCell<WebSocketReader>>);
 
 impl Stream for Messages {
@@ -198,9 +200,9 @@ struct WebSocketSession {
     reader: Rc<RefCell<WebSocketReader>>,
     pending: Option<Pin<Box<dyn Future<Output = ApiResponse>>>>,
     body: Option<ApiBody>,
-    /// The beginning of an incomplete line.
+    /// The buffered start of an incomplete line.
     line: BytesMut,
-    /// Whether the first fragment of a long response was sent.
+    /// Whether the first fragment of a large response has been sent.
     is_fragmented: bool,
     is_closed: bool,
 }
@@ -215,7 +217,7 @@ impl WebSocketSession {
         let lines = self.poll_lines(cx);
         let mut reader = self.reader.borrow_mut();
         if reader.is_complete {
-            // The RPC reads no more, but pings and the close frame must still be noticed.
+            // The RPC has stopped reading, but pings and the close frame must still be processed.
             while let Poll::Ready(Some(_)) = reader.poll_message(cx) {}
         }
         let mut messages = mem::take(&mut reader.control);
@@ -242,7 +244,8 @@ impl WebSocketSession {
         }
     }
 
-    /// Returns the next lines of the response, at least one, or a fragment of a long one. `None` at its end.
+    /// Returns one or more response lines, or a fragment of a long line. Returns `None` at the end
+    /// of the response.
     fn poll_lines(&mut self, cx: &mut Context<'_>) -> Poll<Option<Vec<Message>>> {
         loop {
             if let Some(pending) = &mut self.pending {

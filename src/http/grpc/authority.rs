@@ -1,12 +1,14 @@
 //! Rewrites `:authority` values that h2 rejects.
 //!
-//! etcd's own clients of version 3.4 send a whole URL there. Clients at a Unix socket send its path, plain or
-//! escaped, or the file's name. Go's server accepts them all; h2 accepts only `host:port` and resets other
-//! calls before they reach a handler. No RPC uses the value, so it is overwritten in the bytes read.
+//! etcd 3.4 clients send a full URL in this header. Clients on a Unix socket send the socket's
+//! path, plain or escaped, or its file name. Go's server accepts all of these; h2 accepts only
+//! `host:port` and resets other calls before they reach a handler. No RPC uses the value, so it is
+//! overwritten in the read buffer.
 //!
-//! Pure: parses the header block of a frame (RFC 7541) without a copy of its dynamic table. The new value has as
-//! many bytes as the old one and decodes to no more characters. So the decoder's table may hold more entries
-//! than the client assumes, but every index that the client uses still means the same.
+//! The code is pure: it parses a frame's header block (RFC 7541) without tracking the dynamic
+//! table. The new value has the same encoded length as the old one and is no longer when decoded.
+//! The decoder's table may therefore hold more entries than the client assumes, but every index
+//! that the client uses still refers to the same entry.
 
 use http::uri::Authority;
 
@@ -16,8 +18,8 @@ const PRIORITY: u8 = 0x20;
 /// The index of `:authority` in the static table.
 const AUTHORITY: usize = 1;
 
-/// Rewrites the authority in the frame at the start of `bytes`, if it is a complete HEADERS frame. The first
-/// frame of a call normally arrives whole; one that does not is left as it is.
+/// Rewrites the authority if `bytes` starts with a complete HEADERS frame. The first frame of a
+/// call normally arrives in one read; a partial frame is left unchanged.
 pub fn rewrite_authority(bytes: &mut [u8]) {
     let Some((&mut [a, b, c, kind, flags, ..], rest)) = bytes.split_first_chunk_mut::<9>() else {
         return;
@@ -67,7 +69,7 @@ fn rewrite_block(block: &mut [u8]) -> Option<()> {
     }
 }
 
-/// Reads an integer with a prefix of `prefix_bits` bits (RFC 7541, 5.1) and moves `at` behind it.
+/// Reads an integer with a `prefix_bits`-bit prefix (RFC 7541, 5.1) and advances `at` past it.
 fn read_integer(bytes: &[u8], at: &mut usize, prefix_bits: u32) -> Option<usize> {
     let mask = (1 << prefix_bits) - 1;
     let prefix = usize::from(*bytes.get(*at)? & mask);
@@ -100,8 +102,8 @@ fn is_authority(text: &[u8]) -> bool {
     text.iter().all(is_name) || Authority::try_from(text).is_ok()
 }
 
-/// The Huffman code of characters that occur in authorities, as `(bits, first code, characters)`: the codes of
-/// one length are consecutive. Characters that are not listed never occur in a host name.
+/// The Huffman codes of characters that occur in authorities, as `(bits, first code, characters)`.
+/// Codes of the same length are consecutive. Unlisted characters never occur in a host name.
 const CODES: [(u32, u32, &[u8]); 5] = [
     (5, 0x0, b"012aceiost"),
     (6, 0x14, b" %-./3456789=A_bdfghlmnpru"),
@@ -172,7 +174,8 @@ mod tests {
             (&[], true, false),
         ] {
             for first_byte in [0x41, 0x01, 0x11] {
-                // After a method, a scheme and a literal path, as Go's clients order them.
+                // Preceded by a method, a scheme and a literal path, in the order that Go clients
+                // use.
                 let fields = [
                     &[0x83, 0x86, 0x44, 0x02, b'/', b'a'][..],
                     &literal(first_byte, is_huffman, value),
@@ -194,7 +197,7 @@ mod tests {
         }
     }
 
-    /// Encodes a text as clients do.
+    /// Huffman-encodes a string as clients do.
     fn huffman(text: &[u8]) -> Vec<u8> {
         let mut bits = Vec::new();
         for byte in text {

@@ -1,6 +1,6 @@
-//! Answers requests over HTTP/2 that are not gRPC with the handlers of the HTTP/1.1 APIs.
+//! Passes non-gRPC HTTP/2 requests to the HTTP/1.1 API handlers.
 //!
-//! Bodies are streamed in both directions, with the flow control of HTTP/2. Headers that only make sense for an
+//! Bodies are streamed in both directions under HTTP/2 flow control. Headers specific to an
 //! HTTP/1.1 connection are dropped.
 
 use std::{
@@ -40,11 +40,11 @@ use crate::{
     service::auth::certificate::ClientInfo,
 };
 
-/// Headers that describe a connection, not a request or a response.
+/// Hop-by-hop headers, which describe a connection rather than a request or response.
 const HOP_BY_HOP: [&str; 6] =
     ["connection", "keep-alive", "proxy-connection", "te", "transfer-encoding", "upgrade"];
 
-/// Handles a request that is not gRPC. `_open` counts it as open until the response is sent.
+/// Handles a non-gRPC request. `_open` counts it as in flight until the response is sent.
 pub async fn handle(
     _open: OpenCall,
     context: Rc<GrpcContext>,
@@ -112,7 +112,7 @@ fn to_http1_request(head: &Parts, body: RecvStream, from: ClientInfo) -> Option<
     Some(request)
 }
 
-/// A request body. Bytes are returned to the client's flow control when the handler reads them.
+/// A request body. Flow control capacity is released as the handler reads it.
 struct Body(RecvStream);
 
 impl Stream for Body {

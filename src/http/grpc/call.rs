@@ -1,5 +1,5 @@
-//! Handles one gRPC request: finds the RPC that it calls, and runs it if it is unary, from the request message
-//! to the trailers. Streaming RPCs go on in [`streaming`].
+//! Handles one gRPC request: resolves the method and, for a unary RPC, runs it from the request
+//! message through to the trailers. Streaming RPCs are handed to [`streaming`].
 
 use std::{
     future::poll_fn,
@@ -32,7 +32,8 @@ use crate::{
     service::{auth::certificate::ClientInfo, limits::SHORT_BYTES},
 };
 
-/// Starts a gRPC call, in a task of its own unless it is invalid. `open` counts it as open until it has ended.
+/// Starts a gRPC call, spawning a dedicated task unless the call is invalid. `open` counts it as in
+/// flight until it ends.
 pub fn start(
     open: OpenCall,
     context: &Rc<GrpcContext>,
@@ -44,7 +45,7 @@ pub fn start(
     let (head, body) = request.into_parts();
     let stalled_timeout = context.api.settings.stalled_timeout;
     let mut responder = GrpcResponder::new(respond, stalled_timeout, client_version.is_before_3_6);
-    // Errors of sending are ignored here and below: they mean that the client is gone.
+    // Send errors are ignored here and below: they mean that the client has gone away.
     let admitted = check_origin(&context.cors, &head, from);
     let metadata = match admitted.and_then(|()| Metadata::read(&head, from)) {
         Ok(metadata) => metadata,
@@ -63,8 +64,8 @@ pub fn start(
     let mut incoming = GrpcRequestStream::new(context, method, body, metadata.encoding);
     let context = Rc::clone(context);
     match method {
-        // The arguments are borrowed, because the future of a call has room for what it owns and again for what it
-        // passes on.
+        // Borrow the arguments: otherwise the call's future reserves space for them twice, once as
+        // owned values and once for passing them on.
         Method::Unary(_) | Method::HealthCheck => actix::spawn(async move {
             let _open = open;
             let ended = run_unary(&context, method, &metadata, &mut incoming, &mut responder).await;
@@ -151,7 +152,7 @@ fn poll_deadline(deadline: &mut Option<Pin<Box<Sleep>>>, cx: &mut Context<'_>) -
     deadline.as_mut().map_or(Poll::Pending, |sleep| sleep.as_mut().poll(cx))
 }
 
-/// The error for a path that names no method, with grpc-go's texts.
+/// The error for an unknown method, with the same messages as grpc-go.
 fn unknown_method(path: &str) -> RpcError {
     let text = match split_path(path) {
         None => format!("malformed method name: {path:?}"),

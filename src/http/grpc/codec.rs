@@ -1,5 +1,5 @@
-//! Encodes and decodes Protobuf messages. Responses are encoded right behind their gRPC frame header, so that no
-//! byte is copied again.
+//! Encodes and decodes Protobuf messages. Responses are encoded directly after their gRPC frame
+//! header to avoid an extra copy.
 
 use bytes::{BufMut as _, Bytes, BytesMut};
 
@@ -14,10 +14,11 @@ use crate::http::{
     },
 };
 
-/// The longest message that is sent: Go's clients accept no longer one.
+/// Maximum size of an outgoing message. Go clients reject anything larger.
 pub const SENT_BYTES_MAX: usize = i32::MAX as usize;
 
-/// The Protobuf codec of RPCs. The variants differ in grpc-go's text for a malformed request.
+/// The Protobuf codec for RPCs. The variants differ in which grpc-go error message they use for a
+/// malformed request.
 #[derive(Clone, Copy, Debug)]
 pub enum Proto {
     /// For an RPC that takes one request.

@@ -1,8 +1,8 @@
-//! Decodes gRPC's length-prefixed messages: a byte that says whether the message is compressed, its length in
-//! four bytes, and the message.
+//! Decodes gRPC length-prefixed messages: a one-byte compression flag, a four-byte length, and the
+//! message.
 //!
-//! Memory is allocated only for bytes that have arrived, whatever length a frame announces. A message that
-//! arrives in one chunk is not copied.
+//! Memory is allocated only for bytes actually received, regardless of the declared length. A
+//! message that arrives in one chunk is not copied.
 
 use bytes::{Buf, Bytes, BytesMut};
 
@@ -12,24 +12,24 @@ pub const HEAD_BYTES: usize = 5;
 /// A message as received.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
-    /// Whether it is compressed, with the call's `grpc-encoding`.
+    /// Whether the message is compressed with the call's `grpc-encoding`.
     pub compressed: bool,
     /// The message without its frame header.
     pub bytes: Bytes,
 }
 
-/// An invalid frame. The texts are grpc-go's.
+/// An invalid frame. The messages match grpc-go's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum GrpcFrameError {
     /// The message exceeds the limit.
     #[error("grpc: received message larger than max ({announced} vs. {limit})")]
     TooLarge {
-        /// The length in the frame's header.
+        /// The length declared in the frame header.
         announced: u32,
-        /// The longest message allowed.
+        /// The maximum message size.
         limit: usize,
     },
-    /// The first byte, which marks compression, is neither 0 nor 1.
+    /// The compression flag (the first byte) is neither 0 nor 1.
     #[error("grpc: received unexpected payload format {0}")]
     Format(u8),
 }
@@ -38,9 +38,9 @@ pub enum GrpcFrameError {
 #[derive(Debug)]
 pub struct GrpcFrameDecoder {
     limit: usize,
-    /// The unread rest of the last chunk.
+    /// The unread remainder of the last chunk.
     chunk: Bytes,
-    /// The bytes of an incomplete frame, with its header.
+    /// The bytes of an incomplete frame, including its header.
     partial: BytesMut,
 }
 
@@ -50,12 +50,12 @@ impl GrpcFrameDecoder {
         GrpcFrameDecoder { limit, chunk: Bytes::new(), partial: BytesMut::new() }
     }
 
-    /// The longest message allowed, in bytes.
+    /// The maximum message size, in bytes.
     pub fn limit(&self) -> usize {
         self.limit
     }
 
-    /// Adds the next chunk. `take` must have returned `None` before.
+    /// Adds the next chunk. Call only after `take` has returned `None`.
     pub fn push(&mut self, chunk: Bytes) {
         debug_assert!(self.chunk.is_empty(), "the previous chunk is not decoded yet");
         self.chunk = chunk;
@@ -88,7 +88,7 @@ impl GrpcFrameDecoder {
         Ok(Some(Message { compressed, bytes }))
     }
 
-    /// Whether the input ends at the end of a message.
+    /// Whether the input so far ends on a message boundary.
     pub fn is_between_messages(&self) -> bool {
         self.partial.is_empty() && self.chunk.is_empty()
     }

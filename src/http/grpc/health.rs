@@ -1,8 +1,8 @@
-//! gRPC's health service (`grpc.health.v1`), for load balancers and liveness probes.
+//! The gRPC health service (`grpc.health.v1`), for load balancers and liveness probes.
 //!
-//! As in etcd, the only known service name is the empty one, which stands for the whole member. It reports
-//! `SERVING` until the member shuts down, even without a leader: a restart would not help then. `/health` and
-//! `/readyz` report such problems.
+//! As in etcd, the only known service name is the empty string, which denotes the member as a
+//! whole. It reports `SERVING` until the member shuts down, even without a leader, because a
+//! restart would not help in that case. `/health` and `/readyz` report such problems.
 
 use std::{
     sync::{Arc, atomic::Ordering},
@@ -46,7 +46,7 @@ pub fn check(api: &ApiContext, request: Bytes) -> Result<Bytes, RpcError> {
     if request.service.is_empty() { Ok(response(status(api))) } else { Err(UNKNOWN) }
 }
 
-/// `Watch`: the current status, then every change of it.
+/// `Watch`: the current status, followed by every change.
 pub fn watch(
     api: &Arc<ApiContext>,
     request: Bytes,

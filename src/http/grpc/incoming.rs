@@ -1,7 +1,7 @@
 //! Reads the request messages of a call.
 //!
-//! Received bytes are returned to the client's flow control as soon as they are read. A handler that does not
-//! poll for messages holds the client back.
+//! Flow control capacity is released as soon as bytes are read. A handler that does not poll for
+//! messages applies backpressure to the client.
 
 use std::{
     future::poll_fn,
@@ -55,7 +55,7 @@ impl GrpcRequestStream {
         }
     }
 
-    /// Polls for the next message, decompressed. `None` when the client has sent its last one.
+    /// Polls for the next decompressed message. Returns `None` after the client's last message.
     pub fn poll_message(&mut self, cx: &mut Context<'_>) -> Poll<Option<Result<Bytes, RpcError>>> {
         loop {
             if self.has_ended {
@@ -85,7 +85,8 @@ impl GrpcRequestStream {
         }
     }
 
-    /// Polls for the request message of an RPC that takes exactly one. A missing message is an error.
+    /// Polls for the request message of an RPC that takes exactly one. A missing message is an
+    /// error.
     pub fn poll_single(&mut self, cx: &mut Context<'_>) -> Poll<Result<Bytes, RpcError>> {
         const NONE: RpcError = RpcError::new(
             Code::Internal,
@@ -99,8 +100,8 @@ impl GrpcRequestStream {
         self.has_ended || self.body.is_end_stream()
     }
 
-    /// Waits until the client has ended its request, and discards what it still sends. h2 resets a stream that is
-    /// dropped before, and closes the connection after many resets.
+    /// Waits for the client to end its request, discarding any remaining data. h2 resets a stream
+    /// that is dropped earlier, and closes the connection after too many resets.
     pub async fn finish(&mut self) {
         const BYTES_MAX: usize = 64 << 10;
         const TIME_MAX: Duration = Duration::from_secs(5);
@@ -139,7 +140,8 @@ impl GrpcRequestStream {
     }
 }
 
-/// Decompresses a message. Stops with an error after `limit` bytes, so a small message cannot fill the memory.
+/// Decompresses a message. Fails if the output exceeds `limit` bytes, so that a small message
+/// cannot exhaust memory.
 fn gunzip(bytes: &[u8], limit: usize) -> Result<Bytes, RpcError> {
     let mut decompressed = Vec::new();
     let mut decoder = MultiGzDecoder::new(bytes).take(limit as u64 + 1);

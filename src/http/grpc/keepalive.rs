@@ -1,4 +1,4 @@
-//! Pings on HTTP/2 connections: disconnects clients that ping too often, and pings clients that are silent.
+//! HTTP/2 keepalive: disconnects clients that ping too often, and pings idle clients.
 
 use std::{
     cell::Cell,
@@ -22,28 +22,30 @@ use super::{
 };
 use crate::service::Http2Config;
 
-/// The bytes before a client's first frame.
+/// Length of the connection preface, which precedes the client's first frame.
 const PREFACE_BYTES: usize = 24;
-/// GOAWAY with `ENHANCE_YOUR_CALM` and the reason that makes Go's clients ping less.
+/// A GOAWAY frame with `ENHANCE_YOUR_CALM` and the debug data that makes Go clients ping less
+/// often.
 const TOO_MANY_PINGS: &[u8] = b"\0\0\x16\x07\0\0\0\0\0\x7f\xff\xff\xff\0\0\0\x0btoo_many_pings";
 
 /// Activity of a connection, shared by its byte stream, its open calls and [`Keepalive`].
 #[derive(Debug, Default)]
 pub struct ConnectionActivity {
-    /// How many reads returned data.
+    /// Number of reads that returned data.
     pub reads: Cell<u64>,
-    /// How many calls are open.
+    /// Number of calls in flight.
     pub calls: Cell<usize>,
-    /// Whether h2 has built its side of the connection. See [`MonitoredStream::is_write_vectored`].
+    /// Whether h2 has finished setting up the connection. See
+    /// [`MonitoredStream::is_write_vectored`].
     pub is_h2_ready: Cell<bool>,
 }
 
-/// Counts a call as open until it is dropped.
+/// A guard that counts a call as in flight until dropped.
 #[derive(Debug)]
 pub struct OpenCall(Rc<ConnectionActivity>);
 
 impl OpenCall {
-    /// Registers an open call.
+    /// Registers an in-flight call.
     pub fn new(activity: &Rc<ConnectionActivity>) -> OpenCall {
         activity.calls.set(activity.calls.get() + 1);
         OpenCall(Rc::clone(activity))
@@ -56,7 +58,8 @@ impl Drop for OpenCall {
     }
 }
 
-/// The byte stream of a connection. It enforces [`PingPolicy`] and rewrites authorities that h2 rejects.
+/// The byte stream of a connection. It enforces [`PingPolicy`] and rewrites authorities that h2
+/// rejects.
 #[derive(Debug)]
 pub struct MonitoredStream<S> {
     io: S,
@@ -65,12 +68,12 @@ pub struct MonitoredStream<S> {
     opened: Instant,
     read_scanner: FrameScanner,
     write_scanner: FrameScanner,
-    /// Set when the connection is to be closed: the rest of the GOAWAY frame to send first.
+    /// Set when the connection must be closed: the unsent part of the GOAWAY frame.
     goaway: Option<&'static [u8]>,
 }
 
 impl<S> MonitoredStream<S> {
-    /// Wraps a connection from which nothing was read yet.
+    /// Wraps a connection that has not been read from yet.
     pub fn new(
         io: S,
         activity: Rc<ConnectionActivity>,
@@ -87,7 +90,7 @@ impl<S> MonitoredStream<S> {
         }
     }
 
-    /// Scans written bytes for frames: the first `written` bytes of `pieces`.
+    /// Scans the first `written` bytes of `pieces` for frames.
     fn scan_written<'a>(&mut self, pieces: impl Iterator<Item = &'a [u8]>, mut written: usize) {
         for piece in pieces {
             let scanned = written.min(piece.len());
@@ -180,10 +183,10 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
         Poll::Ready(Ok(written))
     }
 
-    /// h2 asks once while it builds the connection, and again before each write. If vectored writes are
-    /// supported at the first call, h2 copies only chunks below 256 bytes into its buffer and writes longer
-    /// ones separately. Otherwise it copies chunks below 1024 bytes, which covers most keys with their
-    /// values, and several of them leave in one write. So the answer is "no" until the connection is built.
+    /// h2 calls this once during connection setup and again before each write. If the first call
+    /// returns true, h2 copies only chunks under 256 bytes into its buffer and writes larger ones
+    /// separately. Otherwise it copies chunks under 1024 bytes, which covers most key-value pairs,
+    /// so that several go out in one write. This therefore returns false until setup is complete.
     fn is_write_vectored(&self) -> bool {
         self.activity.is_h2_ready.get() && self.io.is_write_vectored()
     }
@@ -197,8 +200,8 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for MonitoredStream<S> {
     }
 }
 
-/// Pings a client that was silent for `--grpc-keepalive-interval`. The connection ends if the client does not
-/// respond within `--grpc-keepalive-timeout`.
+/// Pings a client that has been idle for `--grpc-keepalive-interval`. The connection is closed if
+/// the client does not respond within `--grpc-keepalive-timeout`.
 pub struct Keepalive {
     pings: Option<PingPong>,
     activity: Rc<ConnectionActivity>,
@@ -210,7 +213,8 @@ pub struct Keepalive {
 }
 
 impl Keepalive {
-    /// Watches a new connection. An interval of 0 disables pings; a timeout of 0 waits for ever.
+    /// Monitors a new connection. An interval of 0 disables pings; a timeout of 0 waits
+    /// indefinitely.
     pub fn new(
         pings: Option<PingPong>,
         activity: Rc<ConnectionActivity>,
@@ -230,7 +234,7 @@ impl Keepalive {
         }
     }
 
-    /// Ready when the client did not respond to a ping in time.
+    /// Ready when a ping has timed out.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
         let (Some(timer), Some(pings)) = (&mut self.timer, &mut self.pings) else {
             return Poll::Pending;

@@ -16,7 +16,7 @@ use crate::{
     },
 };
 
-/// A constant, because a name that is given as text is parsed for each request.
+/// A constant, because a header name passed as a string is parsed on every request.
 const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-version");
 
 /// The parsed headers of a call.
@@ -24,23 +24,23 @@ const CLIENT_API_VERSION: HeaderName = HeaderName::from_static("client-api-versi
 pub struct Metadata {
     /// The caller's token, address and certificate.
     pub caller: RequestContext,
-    /// The deadline in `grpc-timeout`, counted from the request's arrival.
+    /// The `grpc-timeout` value, measured from the request's arrival.
     pub timeout: Option<Duration>,
     /// How request messages are compressed.
     pub encoding: Encoding,
 }
 
-/// How messages are compressed if their frames are marked as compressed.
+/// The compression used for messages whose compression flag is set.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Encoding {
     /// Not compressed.
     Identity,
-    /// gzip (RFC 1952). Responses are never compressed, which gRPC allows: compression would delay all other
-    /// calls on the connection's thread.
+    /// gzip (RFC 1952). Responses are never compressed, which gRPC allows: compression would delay
+    /// all other calls on the connection's thread.
     Gzip,
 }
 
-/// The supported encodings, as `grpc-accept-encoding` lists them.
+/// The supported encodings, as advertised in `grpc-accept-encoding`.
 pub const ENCODINGS: &str = "identity,gzip";
 
 /// The response to a gRPC request with invalid headers.
@@ -50,7 +50,8 @@ pub struct InvalidCall {
     pub status: StatusCode,
     /// The gRPC status of the response.
     pub error: RpcError,
-    /// Whether the encoding is not supported. The response then lists [`ENCODINGS`].
+    /// Whether the error is an unsupported encoding, in which case the response lists
+    /// [`ENCODINGS`].
     pub is_encoding: bool,
 }
 
@@ -60,7 +61,7 @@ impl InvalidCall {
     }
 }
 
-/// Whether the content type is gRPC's, with a supported or an unsupported subtype.
+/// Whether the content type is gRPC, regardless of whether the subtype is supported.
 pub fn is_grpc(headers: &HeaderMap) -> bool {
     let value = headers.get(header::CONTENT_TYPE);
     value.is_some_and(|value| value.as_bytes().starts_with(b"application/grpc"))
@@ -69,15 +70,15 @@ pub fn is_grpc(headers: &HeaderMap) -> bool {
 /// The etcd version that a client was built for, with its counters.
 #[derive(Debug)]
 pub struct ClientVersion {
-    /// Counts the requests of clients of this version.
+    /// Counts requests from clients of this version.
     pub metrics: Arc<ClientMetrics>,
-    /// Whether it is a version before 3.6.
+    /// Whether the version is older than 3.6.
     pub is_before_3_6: bool,
 }
 
 impl ClientVersion {
-    /// Returns the version that a request reports. Nearly always, all requests of a connection report the same one, so
-    /// `last` keeps it for the next request.
+    /// Returns the version that a request reports. Requests on one connection almost always report
+    /// the same version, so it is cached in `last`.
     pub fn of<'a>(
         headers: &HeaderMap,
         last: &'a mut Option<ClientVersion>,
@@ -120,7 +121,7 @@ pub fn check_origin(cors: &Cors, head: &Parts, from: &ClientInfo) -> Result<(), 
 }
 
 impl Metadata {
-    /// Parses the head of a gRPC request. `from` is the client of the connection.
+    /// Parses the head of a gRPC request. `from` identifies the connection's client.
     pub fn read(head: &Parts, from: &ClientInfo) -> Result<Metadata, InvalidCall> {
         let headers = CallHeaders::read(&head.headers);
         let content_type = text(headers.content_type);
@@ -174,7 +175,8 @@ impl Metadata {
     }
 }
 
-/// The headers that a call is read from. They are found in one pass, because a lookup hashes the name.
+/// The headers relevant to a call. They are collected in one pass, because each lookup would hash
+/// the name.
 #[derive(Default)]
 struct CallHeaders<'a> {
     authorization: Option<&'a HeaderValue>,
@@ -186,7 +188,7 @@ struct CallHeaders<'a> {
 }
 
 impl<'a> CallHeaders<'a> {
-    /// Finds the headers. The first counts if one comes several times.
+    /// Collects the headers. If a header is repeated, the first value wins.
     fn read(headers: &'a HeaderMap) -> CallHeaders<'a> {
         let mut found = CallHeaders::default();
         for (name, value) in headers {
@@ -205,12 +207,13 @@ impl<'a> CallHeaders<'a> {
     }
 }
 
-/// Returns a header's value, or an empty text if it is missing or not ASCII.
+/// Returns a header's value, or an empty string if it is missing or not ASCII.
 fn text(value: Option<&HeaderValue>) -> &str {
     value.and_then(|value| value.to_str().ok()).unwrap_or_default()
 }
 
-/// Whether messages are Protobuf: `application/grpc` or `application/grpc+proto`, with any parameters.
+/// Whether messages are Protobuf: `application/grpc` or `application/grpc+proto`, with any
+/// parameters.
 fn is_protobuf(content_type: &str) -> bool {
     let media_type = content_type.split(';').next().unwrap_or_default().trim_end();
     matches!(media_type, "application/grpc" | "application/grpc+proto")

@@ -1,4 +1,4 @@
-//! The table of gRPC methods: the RPCs of the v3 API, and gRPC's own health and reflection services.
+//! The gRPC method table: the v3 API and the standard gRPC health and reflection services.
 
 use crate::{
     http::v3::methods::{Streaming, Unary},
@@ -8,9 +8,9 @@ use crate::{
 /// A method that a client can call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Method {
-    /// An RPC of the v3 API with one response.
+    /// A unary RPC of the v3 API.
     Unary(Unary),
-    /// An RPC of the v3 API with a stream of responses.
+    /// An RPC of the v3 API with streaming responses.
     Streaming(Streaming),
     /// `Check` of gRPC's health service.
     HealthCheck,
@@ -20,7 +20,7 @@ pub enum Method {
     Reflection,
 }
 
-/// The methods of gRPC's own services.
+/// The methods of the standard gRPC services.
 const GRPC_SERVICES: [(&str, Method); 4] = [
     ("/grpc.health.v1.Health/Check", Method::HealthCheck),
     ("/grpc.health.v1.Health/Watch", Method::HealthWatch),
@@ -29,7 +29,7 @@ const GRPC_SERVICES: [(&str, Method); 4] = [
 ];
 
 impl Method {
-    /// Returns the method that a request's path names.
+    /// Looks up a method by request path.
     pub fn from_path(path: &str) -> Option<Method> {
         if let Some(rpc) = Unary::of_grpc(path) {
             return Some(Method::Unary(rpc));
@@ -38,7 +38,8 @@ impl Method {
         Streaming::of_grpc(path).map(Method::Streaming).or_else(grpc_service)
     }
 
-    /// Lists all methods with their paths, in the order of [`Method::index`]. The reflection method is listed twice.
+    /// Lists all methods with their paths, in the order of [`Method::index`]. The reflection method
+    /// is listed twice.
     pub fn all() -> impl Iterator<Item = (Method, &'static str)> {
         let unary = Unary::ALL.iter().map(|(rpc, path, _)| (Method::Unary(*rpc), *path));
         let streaming =
@@ -70,7 +71,7 @@ impl Method {
         }
     }
 
-    /// Returns the value of the metric label `grpc_type`.
+    /// Returns the value of the `grpc_type` metric label.
     pub fn kind(self) -> &'static str {
         match self {
             Method::Unary(_) | Method::HealthCheck => "unary",
@@ -86,12 +87,12 @@ impl Method {
     }
 }
 
-/// Splits a path into service and method. Returns `None` if it has not this form.
+/// Splits a path into service and method. Returns `None` if the path is malformed.
 pub fn split_path(path: &str) -> Option<(&str, &str)> {
     path.strip_prefix('/')?.rsplit_once('/')
 }
 
-/// Whether a service of this name exists.
+/// Whether a service with this name exists.
 pub fn is_service(name: &str) -> bool {
     Method::all().any(|(_, path)| split_path(path).is_some_and(|(service, _)| service == name))
 }

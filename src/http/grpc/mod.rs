@@ -1,17 +1,19 @@
-//! The gRPC server: the v3 API over HTTP/2, on the listeners that also serve HTTP/1.1.
+//! The gRPC server: the v3 API over HTTP/2, on the same listeners that serve HTTP/1.1.
 //!
-//! | module | job |
+//! | module | responsibility |
 //! |-|-|
-//! | [`server`] | runs a connection and starts a task for each request |
-//! | [`call`], [`streaming`] | run a unary or a streaming RPC; [`response_batch`] joins small responses |
+//! | [`server`] | runs a connection and spawns a task per request |
+//! | [`call`], [`streaming`] | run unary and streaming RPCs |
+//! | [`response_batch`] | batches small responses |
 //! | [`metadata`], [`incoming`], [`framing`] | parse headers and request messages |
 //! | [`responder`], [`codec`] | encode and send responses |
-//! | [`write_buffer`], [`zero_copy`] | join the frames of many calls into few writes |
-//! | [`keepalive`], [`pings`], [`authority`] | handle pings, and `:authority` values that h2 rejects |
-//! | [`health`], [`reflection`] | gRPC's own services |
-//! | [`bridge`] | passes requests that are not gRPC to the HTTP/1.1 handlers |
+//! | [`write_buffer`], [`zero_copy`] | coalesce frames from many calls into few writes |
+//! | [`keepalive`], [`pings`] | handle pings |
+//! | [`authority`] | rewrites `:authority` values that h2 rejects |
+//! | [`health`], [`reflection`] | implement the standard gRPC services |
+//! | [`bridge`] | passes non-gRPC requests to the HTTP/1.1 handlers |
 //!
-//! The RPCs themselves are in [`crate::http::v3`]; only its table of methods is used here.
+//! The RPCs are implemented in [`crate::http::v3`]; this module uses only its method table.
 
 use std::{pin::Pin, sync::Arc, time::Duration};
 
@@ -40,26 +42,26 @@ pub mod streaming;
 pub mod write_buffer;
 pub mod zero_copy;
 
-/// How much longer than `--max-request-bytes` a message may be, for the fields around keys and values. As in etcd.
+/// Allowance above `--max-request-bytes` for the fields surrounding keys and values, as in etcd.
 const OVERHEAD_BYTES: usize = 512 * 1024;
 
-/// Handles a request in the form that the HTTP/1.1 routes take.
+/// Handles a request in the form expected by the HTTP/1.1 routes.
 pub type HttpHandler = Box<dyn Fn(Request) -> Pin<Box<dyn Future<Output = ApiResponse>>>>;
 
-/// The state that all connections of a listener share on one thread.
+/// State shared by all of a listener's connections on one thread.
 pub struct GrpcContext {
     api: Arc<ApiContext>,
     services: Services,
-    /// Handles requests that are not gRPC.
+    /// Handles non-gRPC requests.
     http: HttpHandler,
     apis: ApiSet,
     cors: Cors,
-    /// The longest request message that is accepted.
+    /// Maximum size of a request message.
     message_bytes_max: usize,
 }
 
 impl GrpcContext {
-    /// Creates the context of a listener. `http` handles its requests that are not gRPC.
+    /// Creates a listener's context. `http` handles non-gRPC requests.
     pub fn new(api: Arc<ApiContext>, http: HttpHandler, apis: ApiSet) -> GrpcContext {
         let message_bytes_max = api.settings.max_request_bytes.saturating_add(OVERHEAD_BYTES);
         let services = Services::new(Arc::clone(&api));
@@ -82,13 +84,14 @@ impl GrpcContext {
         self.api.audit.as_ref()
     }
 
-    /// How long a client may read nothing of a long response before it is disconnected. Zero: for ever.
+    /// How long a client may stall reading a large response before it is disconnected. Zero
+    /// disables the timeout.
     pub fn stalled_timeout(&self) -> Duration {
         self.api.settings.stalled_timeout
     }
 
-    /// The longest request body for the HTTP/1.1 handlers. JSON holds the bytes of a message in base64, which is a
-    /// third longer.
+    /// Maximum request body size for the HTTP/1.1 handlers. JSON encodes message bytes as base64,
+    /// which adds a third.
     pub fn body_bytes_max(&self) -> usize {
         self.message_bytes_max.saturating_add(self.message_bytes_max / 3)
     }

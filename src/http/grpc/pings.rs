@@ -1,20 +1,21 @@
-//! Decides whether a client pings too often, and finds pings in the bytes of a connection. Pure: the caller
-//! passes the time.
+//! Detects pings in a connection's byte stream and decides whether the client pings too often. The
+//! code is pure: the caller supplies the time.
 //!
-//! The rule is grpc-go's, which clients expect: a ping that comes too soon after the previous one is a strike.
-//! The third strike ends the connection. Any data sent to the client resets the count.
+//! The policy matches grpc-go, which clients expect: a ping that follows the previous one too soon
+//! is a strike, and the third strike closes the connection. Sending any data to the client resets
+//! the count.
 
 use std::time::Duration;
 
-/// How many strikes are tolerated.
+/// Number of strikes tolerated.
 const STRIKES_MAX: u32 = 2;
-/// The shortest time between pings while no call is open.
+/// Minimum ping interval while no calls are in flight.
 const IDLE_INTERVAL_MIN: Duration = Duration::from_hours(2);
 
 /// Counts the strikes of one connection.
 #[derive(Debug)]
 pub struct PingPolicy {
-    /// The shortest time between pings while calls are open (`--grpc-keepalive-min-time`).
+    /// Minimum ping interval while calls are in flight (`--grpc-keepalive-min-time`).
     interval_min: Duration,
     last: Option<Duration>,
     strikes: u32,
@@ -22,7 +23,7 @@ pub struct PingPolicy {
 }
 
 impl PingPolicy {
-    /// Starts without strikes. `interval_min` is `--grpc-keepalive-min-time`.
+    /// Creates a policy with no strikes. `interval_min` is `--grpc-keepalive-min-time`.
     pub fn new(interval_min: Duration) -> PingPolicy {
         PingPolicy { interval_min, last: None, strikes: 0, has_sent_data: false }
     }
@@ -32,7 +33,8 @@ impl PingPolicy {
         self.has_sent_data = true;
     }
 
-    /// Records a ping at `at`, the time since the connection was opened. Returns whether the connection must end.
+    /// Records a ping at `at`, measured from when the connection was opened. Returns whether the
+    /// connection must be closed.
     pub fn is_excessive(&mut self, at: Duration, has_calls: bool) -> bool {
         let last = self.last.replace(at);
         if std::mem::take(&mut self.has_sent_data) {
@@ -61,7 +63,7 @@ pub enum FrameKind {
 /// The length of a frame's header.
 pub const HEAD_BYTES: usize = 9;
 
-/// Finds frame headers in the bytes of one direction of a connection.
+/// Finds frame headers in one direction of a connection's byte stream.
 #[derive(Debug)]
 pub struct FrameScanner {
     head: [u8; HEAD_BYTES],
@@ -76,12 +78,13 @@ impl FrameScanner {
         FrameScanner { head: [0; HEAD_BYTES], head_len: 0, skip }
     }
 
-    /// Whether the bytes so far end at the end of a frame.
+    /// Whether the bytes scanned so far end on a frame boundary.
     pub fn is_between_frames(&self) -> bool {
         self.head_len == 0 && self.skip == 0
     }
 
-    /// Scans the next bytes. Calls `on_frame` for each header that ends in them, with the offset of that end.
+    /// Scans the next bytes. Calls `on_frame` for each header that ends within them, passing its
+    /// end offset.
     pub fn scan(&mut self, mut bytes: &[u8], mut on_frame: impl FnMut(FrameKind, usize)) {
         let all = bytes.len();
         while !bytes.is_empty() {

@@ -1,5 +1,5 @@
-//! gRPC's server reflection, with which tools such as grpcurl learn the server's methods and messages. `v1` and
-//! `v1alpha` have the same messages.
+//! gRPC server reflection, which lets tools such as grpcurl discover the server's methods and
+//! messages. `v1` and `v1alpha` use the same messages.
 
 use bytes::Bytes;
 use futures_util::StreamExt as _;
@@ -23,7 +23,7 @@ use crate::http::v3::{
     },
 };
 
-/// Responds to each request of the stream.
+/// Responds to each request on the stream.
 pub fn handle(requests: RequestStream<Bytes>) -> ResponseStream<EncodedMessages> {
     Box::pin(requests.map(|request| {
         let request: ServerReflectionRequest = decode(&Proto::Streamed, request?)?;
@@ -58,7 +58,8 @@ fn response(request: ServerReflectionRequest) -> ServerReflectionResponse {
 
 type File = (&'static str, &'static [u8], &'static [&'static str]);
 
-/// Returns the first file descriptor for which `fits` is true. Clients request its imports separately.
+/// Returns the first file descriptor for which `matches` is true. Clients request its imports
+/// separately.
 fn file(matches: impl Fn(&File) -> bool, name: &str) -> MessageResponse {
     match FILES.iter().find(|file| matches(file)) {
         Some(file) => MessageResponse::FileDescriptorResponse(FileDescriptorResponse {

@@ -1,5 +1,5 @@
-//! Sends the response of one gRPC call: headers, messages, and trailers with the status. A response without
-//! messages has its status in the headers.
+//! Sends the response to one gRPC call: headers, messages, and trailers with the status. A response
+//! without messages carries its status in the headers.
 
 use std::{
     future::{Future as _, poll_fn},
@@ -33,13 +33,13 @@ const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 const ACCEPT_ENCODING: HeaderName = HeaderName::from_static("grpc-accept-encoding");
 const CONTENT_TYPE: HeaderValue = HeaderValue::from_static("application/grpc");
 
-/// Messages up to this length are given to h2 in one call. Longer ones are sent in chunks, as the client's flow
+/// Messages up to this size are passed to h2 in one call. Larger ones are sent in chunks as flow
 /// control allows.
 const SHORT_SEND_BYTES: usize = 16 * 1024;
-/// The length of a chunk.
+/// Chunk size for large messages.
 const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The client reset the call, or its connection is lost. No response can be sent.
+/// The client reset the call or the connection was lost, so no response can be sent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ClientGone;
 
@@ -49,7 +49,8 @@ impl From<h2::Error> for ClientGone {
     }
 }
 
-/// Sends the response of one call and counts its outcome in the metrics. Dropped early, it counts as cancelled.
+/// Sends the response to one call and records the outcome in the metrics. If dropped early, the
+/// call is recorded as cancelled.
 pub struct GrpcResponder {
     respond: SendResponse<TrackedBytes>,
     stream: Option<SendStream<TrackedBytes>>,
@@ -60,8 +61,8 @@ pub struct GrpcResponder {
 }
 
 impl GrpcResponder {
-    /// Prepares a response. A client that reads nothing of a long message for `patience` is disconnected; zero
-    /// disables the limit. The client's version affects one error code.
+    /// Prepares a response. A client that stalls on a large message for `stalled_timeout` is
+    /// disconnected; zero disables the timeout. The client's version affects one error code.
     pub fn new(
         respond: SendResponse<TrackedBytes>,
         stalled_timeout: Duration,
@@ -76,14 +77,15 @@ impl GrpcResponder {
         }
     }
 
-    /// Returns the status code of an error. When a learner rejects a request, clients built for etcd 3.5 or
-    /// older try another member only if they get the code of that version.
+    /// Returns the status code for an error. When a learner rejects a request, clients built for
+    /// etcd 3.5 or older retry on another member only if they receive the code that their version
+    /// uses.
     fn code_for(&self, error: &RpcError) -> Code {
         let has_old_code = self.is_client_before_3_6 && *error == NOT_SUPPORTED_FOR_LEARNER;
         if has_old_code { Code::Unavailable } else { error.code }
     }
 
-    /// Starts to count the call in the metrics of `method`.
+    /// Starts recording the call in the metrics for `method`.
     pub fn count(&mut self, grpc_metrics: &Arc<GrpcMetrics>, method: Method) {
         self.metrics = Some(CallMetricsGuard::begin(grpc_metrics, method.index()));
     }
@@ -103,8 +105,8 @@ impl GrpcResponder {
         reset.map(|_| ClientGone)
     }
 
-    /// Sends `messages` framed messages, after the headers if those were not sent. While flow control blocks,
-    /// it polls `interrupted`; when that is ready, the rest is not sent.
+    /// Sends `messages` framed messages, preceded by the headers if not yet sent. While blocked on
+    /// flow control it polls `interrupted`, and abandons the rest once that is ready.
     pub async fn send<E: From<ClientGone>>(
         &mut self,
         frames: Bytes,
@@ -116,7 +118,8 @@ impl GrpcResponder {
         send_all(self.stream()?, frames, stalled_timeout, interrupted).await
     }
 
-    /// Sends `messages` framed messages if they are short and flow control allows it now. Returns whether it did.
+    /// Sends `messages` framed messages if they are small and flow control permits it immediately.
+    /// Returns whether they were sent.
     pub fn try_send(&mut self, frames: &Bytes, messages: usize) -> Result<bool, ClientGone> {
         let sent = try_send_short(self.stream()?, frames)?;
         if sent {
@@ -125,8 +128,8 @@ impl GrpcResponder {
         Ok(sent)
     }
 
-    /// Sends the only message of a response, which must have at most `SHORT_BYTES`: h2 holds it until flow control allows
-    /// it.
+    /// Sends the only message of a response, which must not exceed `SHORT_BYTES`: h2 buffers it
+    /// until flow control permits sending.
     pub fn send_short(&mut self, frame: Bytes) -> Result<(), ClientGone> {
         self.count_sent(&frame, 1);
         Ok(self.stream()?.send_data(frame.into(), false)?)
@@ -159,7 +162,7 @@ impl GrpcResponder {
         self.send_error_with(head(StatusCode::OK), error)
     }
 
-    /// Rejects a request whose headers are not those of a valid gRPC call.
+    /// Rejects a request whose headers are invalid for a gRPC call.
     pub fn reject_call(&mut self, invalid: &InvalidCall) -> Result<(), ClientGone> {
         let mut head = head(invalid.status);
         if invalid.is_encoding {
@@ -168,7 +171,7 @@ impl GrpcResponder {
         self.send_error_with(head, &invalid.error)
     }
 
-    /// Ends the call with an error, in `head` if no headers were sent.
+    /// Ends the call with an error, which is sent in `head` if no headers have been sent yet.
     fn send_error_with(
         &mut self,
         mut head: Response<()>,
@@ -187,9 +190,9 @@ impl GrpcResponder {
     }
 }
 
-/// Sends bytes as the client's flow control allows, and polls `interrupted` while it does not. If more than
-/// `SHORT_BYTES` are to be sent and the client reads nothing for `patience`, the stream is reset: they occupy
-/// memory that other requests need.
+/// Sends bytes as flow control allows, polling `interrupted` while blocked. If there are more than
+/// `SHORT_BYTES` to send and the client stalls for `stalled_timeout`, the stream is reset to free
+/// memory for other requests.
 pub async fn send_all<E: From<ClientGone>>(
     stream: &mut SendStream<TrackedBytes>,
     mut bytes: Bytes,
@@ -235,7 +238,8 @@ pub async fn send_all<E: From<ClientGone>>(
     Ok(())
 }
 
-/// Sends bytes if they are short and flow control allows it now. Returns whether it did.
+/// Sends bytes if they are short and flow control permits it immediately. Returns whether they were
+/// sent.
 fn try_send_short(
     stream: &mut SendStream<TrackedBytes>,
     bytes: &Bytes,
@@ -265,7 +269,8 @@ fn put_status(headers: &mut HeaderMap, code: Code, message: &str) {
     }
 }
 
-/// Percent-encodes a text for `grpc-message`: everything but visible ASCII and spaces, and `%` itself.
+/// Percent-encodes a string for `grpc-message`. Escapes `%` and everything other than visible ASCII
+/// and spaces.
 fn percent_encoded(text: &str) -> Vec<u8> {
     const HEX: &[u8; 16] = b"0123456789ABCDEF";
     let mut out = Vec::with_capacity(text.len());

@@ -1,5 +1,5 @@
-//! Joins small responses of a stream that are ready at the same time, because each write to h2 costs about the
-//! same for one message as for many.
+//! Batches small stream responses that are ready at the same time, because a write to h2 costs
+//! about the same for one message as for many.
 
 use std::task::{Context, Poll};
 
@@ -11,7 +11,7 @@ use crate::{
     service::limits::SHORT_BYTES,
 };
 
-/// A batch of this length gets no more messages: it fills an HTTP/2 frame.
+/// A batch is closed once it reaches this size, which fills an HTTP/2 frame.
 const BATCH_BYTES: usize = 16 * 1024;
 
 /// Responses that are sent together.
@@ -19,9 +19,9 @@ const BATCH_BYTES: usize = 16 * 1024;
 pub struct ResponseBatch {
     /// The encoded messages with their gRPC frame headers.
     pub bytes: Bytes,
-    /// How many messages the bytes contain.
+    /// Number of messages in the batch.
     pub messages: usize,
-    /// Whether no more responses are ready. The stream wakes the task when there are.
+    /// Whether no further responses are ready. The stream wakes the task when more arrive.
     pub is_last: bool,
     /// Set if the stream ends after this batch.
     pub end: Option<Result<(), RpcError>>,
@@ -30,7 +30,7 @@ pub struct ResponseBatch {
 /// Takes responses from a stream and returns them in batches.
 pub struct ResponseBatcher {
     responses: ResponseStream<EncodedMessages>,
-    /// A long response that was read while a batch of short ones was joined.
+    /// A large response that was read while building a batch of small ones.
     next: Option<EncodedMessages>,
 }
 
@@ -40,8 +40,8 @@ impl ResponseBatcher {
         ResponseBatcher { responses, next: None }
     }
 
-    /// Polls for the next batch. Only short responses are copied: a long one is counted by the limiter for as
-    /// long as its bytes exist, and a copy would use memory that is not counted.
+    /// Polls for the next batch. Only small responses are copied: the limiter accounts for a large
+    /// one as long as its bytes exist, and a copy would escape that accounting.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ResponseBatch> {
         let mut batch =
             ResponseBatch { bytes: Bytes::new(), messages: 0, is_last: false, end: None };

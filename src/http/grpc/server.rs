@@ -1,7 +1,7 @@
-//! Runs an HTTP/2 connection: sets its limits and starts a task for each request.
+//! Runs an HTTP/2 connection: configures its limits and spawns a task per request.
 //!
-//! All tasks of a connection run on its thread. The task of the connection itself is woken after theirs, and
-//! writes everything that they sent in one turn together.
+//! All of a connection's tasks run on the same thread. The connection task is woken after the
+//! request tasks, and writes everything they sent in one turn as a single batch.
 
 use std::{
     future::poll_fn,
@@ -25,21 +25,22 @@ use crate::service::{auth::certificate::ClientInfo, limits::Limiter};
 
 /// How long the client may take to send the connection preface and its settings.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Flow control windows of a stream and of the connection. That much unread data is held in memory.
+/// Stream and connection flow control windows. They bound the unread data held in memory.
 const STREAM_WINDOW_BYTES: u32 = 128 * 1024;
 const CONNECTION_WINDOW_BYTES: u32 = 512 * 1024;
-/// How much unsent data h2 holds for each stream. It is small because a write may notify a thousand watch
-/// streams at the same time.
+/// Maximum unsent data that h2 buffers per stream. Kept small because one write may notify a
+/// thousand watch streams simultaneously.
 const SEND_BUFFER_BYTES: usize = 32 * 1024;
-/// The longest list of headers. Tokens are the longest of them.
+/// Maximum header list size. Tokens are the largest headers.
 const HEAD_BYTES: u32 = 64 * 1024;
-/// The most streams of a connection, whatever `--max-concurrent-streams` allows: each uses memory.
+/// Hard cap on streams per connection, regardless of `--max-concurrent-streams`, because each
+/// stream uses memory.
 const STREAMS_MAX: u32 = 1 << 15;
 
-/// How much memory unread DATA frames may use besides their bytes, 256 bytes for each. Enough for a client that
-/// sends thousands of small requests at once.
+/// Memory budget for the overhead of unread DATA frames, at 256 bytes per frame. Sufficient for a
+/// client that sends thousands of small requests concurrently.
 const FRAME_OVERHEAD_BYTES: usize = 4 * 1024 * 1024;
-/// How many streams may be reset by the client before the server has accepted them.
+/// Maximum number of streams that the client may reset before the server has accepted them.
 const PENDING_RESETS_MAX: usize = 100;
 
 /// Runs a connection until it is closed.
@@ -64,7 +65,7 @@ where
     accept_requests(connection, write_buffer, from, context, activity).await;
 }
 
-/// Returns the limit for streams of a connection. As in grpc-go, a setting of 0 means no limit of its own.
+/// Returns the per-connection stream limit. As in grpc-go, 0 means that no limit is configured.
 fn streams_max(setting: u32) -> u32 {
     if setting == 0 { STREAMS_MAX } else { setting.min(STREAMS_MAX) }
 }
@@ -83,7 +84,7 @@ fn builder(context: &GrpcContext) -> Builder {
     builder
 }
 
-/// Accepts requests until the client disconnects. When the member shuts down, it accepts no more and returns
+/// Accepts requests until the client disconnects. On shutdown, stops accepting requests and returns
 /// after the last response.
 async fn accept_requests<S>(
     mut connection: Connection<MonitoredStream<WriteBuffer<S>>, TrackedBytes>,
@@ -111,10 +112,11 @@ async fn accept_requests<S>(
         loop {
             let accepted = connection.poll_accept(cx);
             if !matches!(accepted, Poll::Ready(Some(Ok(_)))) {
-                // The turn is over: send what was written. The next read or write reports an error too.
+                // End of the turn: flush the buffered writes. Any error also surfaces on the next
+                // read or write.
                 _ = write_buffer.poll_send(cx);
             }
-            // h2 has already sent the reason of an error to the client.
+            // On error, h2 has already sent the reason to the client.
             let Some(Ok((request, respond))) = ready!(accepted) else { return Poll::Ready(()) };
             let (open_call, headers) = (OpenCall::new(&activity), request.headers());
             if context.apis.has_grpc() && (metadata::is_grpc(headers) || !context.apis.has_http()) {

@@ -1,5 +1,6 @@
-//! Runs an RPC with a stream of responses. It ends when the service ends it, the client disconnects, its deadline
-//! passes or the member shuts down. Clients may also request that it ends when the cluster has no leader.
+//! Runs an RPC with streaming responses. The stream ends when the service closes it, the client
+//! disconnects, its deadline expires or the member shuts down. Clients can also opt to end it when
+//! the cluster has no leader.
 
 use std::{
     future::poll_fn,
@@ -33,7 +34,7 @@ use crate::{
     service::ApiContext,
 };
 
-/// Why a stream is cancelled, or the error that its service ended it with.
+/// Why a stream was cancelled, or the error returned by its service.
 enum StreamEnd {
     Gone,
     Error(RpcError),
@@ -157,10 +158,12 @@ fn poll_cancelled(
     cancel.poll(cx).map(StreamEnd::Error)
 }
 
-/// The events that cancel a stream. They are rare, so each is polled only after it has woken the task.
+/// The events that cancel a stream. They are rare, so each is polled only after it has woken the
+/// task.
 struct CancelConditions {
     wakes: WakeTracker,
-    /// Tracks resets by the client. h2 uses the same waker for flow control, so sending wakes it as well.
+    /// Tracks resets by the client. h2 uses the same waker for flow control, so sending wakes it as
+    /// well.
     reset_wakes: WakeTracker,
     drained: Pin<Box<dyn Future<Output = ()>>>,
     deadline: Option<Pin<Box<Sleep>>>,

@@ -1,5 +1,6 @@
-//! Joins the frames that a connection writes in one turn of its task. h2 writes one frame of at most 16 KiB at a
-//! time, and a system call for each would cost more than copying it. Short writes are passed on at once.
+//! Coalesces the frames that a connection writes in one turn of its task. h2 writes one frame of at
+//! most 16 KiB at a time, and a system call per frame would cost more than copying it. Small writes
+//! are passed through immediately.
 
 use std::{
     cell::RefCell,
@@ -15,21 +16,23 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 use super::zero_copy::LastChunk;
 
-/// Writes shorter than this are passed on. h2 makes longer ones only when its buffer is full, so more may follow.
+/// Writes below this size are passed through. h2 issues larger writes only when its buffer is full,
+/// so more may follow.
 const BUFFERED_WRITE_BYTES: usize = 8 * 1024;
-/// The frame length that most clients accept.
+/// The maximum frame size of most clients.
 const FRAME_BYTES: usize = 16 * 1024;
-/// The most bytes that are buffered.
+/// Maximum number of buffered bytes.
 const BUFFER_BYTES_MAX: usize = 256 * 1024;
-/// The size of a buffer for copies of full frames, because more usually follow.
+/// Size of the copy buffer allocated for a full frame, since more frames usually follow.
 const COPY_BUFFER_BYTES: usize = 64 * 1024;
-/// How much room a buffer for copies has beside a shorter frame, for the headers of frames that are not copied.
+/// Extra capacity in the copy buffer of a smaller frame, for the headers of frames that are not
+/// copied.
 const HEADER_BYTES: usize = 256;
-/// The most slices that are passed to one system call.
+/// Maximum number of slices per system call.
 const SLICES_MAX: usize = 64;
 
-/// A connection with a write buffer. Clones share both: h2 writes to one, and the task of the connection sends the
-/// buffer through another ([`WriteBuffer::poll_send`]) at the end of each turn.
+/// A connection with a write buffer. Clones share both: h2 writes to one clone, and the connection
+/// task flushes the buffer through another ([`WriteBuffer::poll_send`]) at the end of each turn.
 #[derive(Debug)]
 pub struct WriteBuffer<S>(Rc<RefCell<Inner<S>>>);
 
@@ -45,9 +48,9 @@ struct Inner<S> {
     chunks: VecDeque<Bytes>,
     /// Copied bytes, which follow `chunks`.
     copies: BytesMut,
-    /// The length of both.
+    /// Combined length of the chunks and the copied bytes.
     len: usize,
-    /// Whether sending has begun and is not complete. Nothing is added until then.
+    /// Whether a flush is in progress. Nothing is appended until it completes.
     is_sending: bool,
 }
 
@@ -70,7 +73,7 @@ impl<S: AsyncWrite + Unpin> Inner<S> {
             }
             self.remove_sent(written);
         }
-        // Most connections are idle, so they keep no buffers.
+        // Release the buffers, because most connections are idle.
         (self.chunks, self.copies) = (VecDeque::new(), BytesMut::new());
         self.is_sending = false;
         Pin::new(&mut self.io).poll_flush(cx)
@@ -187,7 +190,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for WriteBuffer<S> {
         self.0.borrow().io.is_write_vectored()
     }
 
-    /// Buffered bytes stay until [`WriteBuffer::poll_send`] is called at the end of the turn.
+    /// Data remains buffered until [`WriteBuffer::poll_send`] is called at the end of the turn.
     fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         let mut inner = self.0.borrow_mut();
         if inner.len == 0 { Pin::new(&mut inner.io).poll_flush(cx) } else { Poll::Ready(Ok(())) }
@@ -206,7 +209,8 @@ mod tests {
 
     use super::{super::zero_copy::TrackedBytes, *};
 
-    /// Records the length of each write and all bytes. It accepts at most the given number of bytes at a time.
+    /// Records the length of each write and the bytes written. Accepts at most the given number of
+    /// bytes per write.
     #[derive(Debug)]
     struct Writes(Vec<usize>, Vec<u8>, usize);
 

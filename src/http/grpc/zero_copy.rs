@@ -1,8 +1,10 @@
-//! Lets [`WriteBuffer`](super::write_buffer::WriteBuffer) keep the bytes that h2 writes without copying them.
+//! Lets [`WriteBuffer`](super::write_buffer::WriteBuffer) retain the bytes that h2 writes without
+//! copying them.
 //!
-//! h2 passes them to the writer as a plain slice, which is valid during the call only. But they come from a
-//! [`TrackedBytes`], whose `chunk` h2 calls just before it writes. `chunk` stores a reference-counted handle of the
-//! bytes for this thread, and the writer takes it from there ([`LastChunk`]).
+//! h2 passes them to the writer as a plain slice that is valid only during the call. However, they
+//! originate from a [`TrackedBytes`], whose `chunk` method h2 calls just before writing. `chunk`
+//! stores a reference-counted handle to the bytes in a thread-local, from which the writer
+//! retrieves it ([`LastChunk`]).
 
 use std::cell::Cell;
 
@@ -42,17 +44,19 @@ impl Buf for TrackedBytes {
     }
 }
 
-/// The bytes that h2 read last on this thread.
+/// The bytes that h2 most recently read on this thread.
 #[derive(Debug)]
 pub struct LastChunk(Bytes);
 
 impl LastChunk {
-    /// Takes the bytes that h2 read last on this thread. A second call returns an empty buffer.
+    /// Takes the bytes that h2 most recently read on this thread. A second call returns an empty
+    /// buffer.
     pub fn take() -> LastChunk {
         LastChunk(LAST_CHUNK.take())
     }
 
-    /// Returns a handle of `slice` without copying it, if it is part of these bytes and at least `KEPT_BYTES_MIN` long.
+    /// Returns a zero-copy handle to `slice` if it lies within these bytes and is at least
+    /// `KEPT_BYTES_MIN` long.
     pub fn keep(&self, slice: &[u8]) -> Option<Bytes> {
         let (own_range, slice_range) = (self.0.as_ptr_range(), slice.as_ptr_range());
         let is_inside = own_range.start <= slice_range.start && slice_range.end <= own_range.end;

@@ -1,5 +1,5 @@
-//! Serves the peer port while this member has no data and is waiting for its peers. The founders of
-//! a new cluster learn from each other here that none of them has started.
+//! Serves the peer port while this member has no data and is waiting for its peers. The founding
+//! members of a new cluster use it to confirm that none of them has started yet.
 
 use std::{convert::Infallible, io, rc::Rc, sync::Arc, time::Duration};
 
@@ -17,11 +17,11 @@ use crate::{
     wire::report::{PeerReport, REPORT_PATH},
 };
 
-/// The time for the TLS handshake and the one request of a connection.
+/// Timeout for a connection's TLS handshake and its single request.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of concurrent connections. Further ones are closed.
+/// Maximum number of concurrent connections. Excess connections are closed.
 const CONNECTIONS_MAX: usize = 256;
-/// The delay after a failed accept, which most likely lacks a file descriptor.
+/// Delay after a failed accept, which is most likely due to file descriptor exhaustion.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 struct Responder {
@@ -87,7 +87,7 @@ async fn respond(socket: impl Socket, security: &Security, responder: &Responder
         })
     };
     let mut builder = http1::Builder::new();
-    // After an error the peer asks again.
+    // The peer retries on error.
     _ = builder
         .keep_alive(false)
         .serve_connection(TokioIo::new(stream), service_fn(&handler))

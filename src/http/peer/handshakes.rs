@@ -1,6 +1,6 @@
-//! Limits open TLS handshakes at the peer port. Anyone can begin a handshake, so there are few permits. When all are in
-//! use, a new handshake evicts the oldest. So a member, which completes its handshake quickly, gets in even if others
-//! hold many connections open.
+//! Limits pending TLS handshakes on the peer port. Anyone can start a handshake, so permits are
+//! scarce. When all are in use, a new handshake evicts the oldest. A member completes its handshake
+//! quickly, so it can connect even while others hold many connections open.
 
 use std::{
     cell::{Cell, RefCell},
@@ -10,18 +10,18 @@ use std::{
 
 use tokio::sync::Notify;
 
-/// The most handshakes at a time.
+/// Maximum number of concurrent handshakes.
 pub const HANDSHAKES_MAX: usize = 128;
 
-/// The open handshakes of one listener.
+/// The pending handshakes of one listener.
 #[derive(Debug, Default)]
 pub struct PendingHandshakes {
     next_number: Cell<u64>,
-    /// Handshakes by number, oldest first. Notified when evicted.
+    /// Handshakes by sequence number, oldest first. Each is notified on eviction.
     open: RefCell<BTreeMap<u64, Rc<Notify>>>,
 }
 
-/// Registers an open handshake until it is dropped.
+/// A guard that keeps a handshake registered until dropped.
 #[derive(Debug)]
 pub struct HandshakePermit {
     handshakes: Rc<PendingHandshakes>,

@@ -1,11 +1,12 @@
-//! The HTTP server of the peer port: the streams of other members, snapshot uploads, and the few pages that etcd has
-//! there.
+//! The HTTP server on the peer port: streams from other members, snapshot uploads, and the few
+//! endpoints that etcd serves there.
 //!
-//! It uses hyper instead of the client port's server, because a stream takes over the bare socket after its HTTP
-//! handshake, so that nothing of HTTP remains between the socket and the frames.
+//! It uses hyper rather than the client port's server, because a stream takes over the raw socket
+//! after its HTTP handshake, leaving no HTTP layer between the socket and the frames.
 //!
-//! [`server`] accepts connections and routes requests. [`stream`] decodes and checks the frames of a stream and sends
-//! them to RaftNode. [`snapshot`] receives uploads, and [`pages`] answers everything else.
+//! [`server`] accepts connections and routes requests. [`stream`] decodes and validates a stream's
+//! frames and sends them to RaftNode. [`snapshot`] receives uploads, and [`pages`] handles
+//! everything else.
 
 pub mod bootstrap;
 pub mod handshakes;
@@ -37,10 +38,10 @@ use crate::{
     wire::PeerStanding,
 };
 
-/// A response of the peer port.
+/// A response on the peer port.
 pub type PeerResponse = Response<Full<Bytes>>;
 
-/// Everything that the handlers of the peer port use.
+/// State shared by the peer port's handlers.
 pub struct PeerApiContext {
     /// The identity of this member, and its view of the others.
     pub published: Arc<PublishedState>,
@@ -48,51 +49,52 @@ pub struct PeerApiContext {
     pub inbox: Recipient<PeerMessageReceived>,
     /// Receives the peers' lease requests and responses.
     pub leases: Recipient<lease_keeper::PeerLeaseMessageReceived>,
-    /// Limits the messages in both mailboxes.
+    /// Limits the number of messages in both mailboxes.
     pub mailbox_limiter: Arc<MailboxLimiter>,
-    /// The longest payload of a frame; see [`crate::wire::payload_max`].
+    /// Maximum frame payload size; see [`crate::wire::payload_max`].
     pub payload_max: usize,
-    /// How long a stream may be silent before it is closed.
+    /// How long a stream may be idle before it is closed.
     pub idle_timeout: Duration,
     /// Handles `/raft/snapshot`.
     pub snapshot: snapshot::UploadContext,
     /// The peers that have connected.
     pub registry: registry::PeerRegistry,
-    /// Called with the id and peer URLs of a peer that is not a known member yet. It may be the leader.
+    /// Called with the ID and peer URLs of a peer that is not yet a known member. That peer may be
+    /// the leader.
     pub contact: Box<dyn Fn(MemberId, Vec<String>) + Send + Sync>,
     /// Whether a peer's certificate must match its address.
     pub source_check: SourceCheck,
     /// Closes all streams at shutdown.
     pub drain: DrainSignal,
-    /// The stream of each peer. A new one replaces the old one.
+    /// Each peer's stream. A new stream replaces the previous one.
     pub streams: Streams,
     /// Logs rejected connections.
     pub refusals: Refusals,
-    /// Returns the metrics. Not set during the start, and if the peer port must not show them.
+    /// Renders the metrics. Unset during startup, or if the peer port must not expose them.
     pub metrics_page: OnceLock<MetricsPage>,
 }
 
-/// Returns the text of `/metrics`.
+/// Renders the body of `/metrics`.
 pub type MetricsPage = Box<dyn Fn() -> String + Send + Sync>;
 
 impl PeerApiContext {
-    /// Whether `id` is a member in the state of this member.
+    /// Whether `id` is a member according to the local state.
     pub fn knows(&self, id: MemberId) -> bool {
         self.published.state.load().membership().member(id).is_some()
     }
 
-    /// Returns the standing of a peer: member, removed or unknown.
+    /// Classifies a peer as a member, removed or unknown.
     pub fn standing(&self, id: MemberId) -> PeerStanding {
         standing(&self.published, id)
     }
 }
 
-/// Returns the standing of a peer: member, removed or unknown. An unknown peer counts as a member while this member may
-/// be behind: without a leader, or if that peer is the leader.
+/// Classifies a peer as a member, removed or unknown. An unknown peer is treated as a member while
+/// this member may be lagging: when there is no leader, or when that peer is the leader.
 pub fn standing(published: &PublishedState, id: MemberId) -> PeerStanding {
     let state = published.state.load();
     let membership = state.membership();
-    // The state may lack a member that was added recently.
+    // The local state may not include a recently added member yet.
     let leader = published.raft.leader();
     let may_be_behind = leader.is_none_or(|leader| leader == id);
     if membership.removed().contains(&id) {
@@ -109,7 +111,7 @@ pub fn standing(published: &PublishedState, id: MemberId) -> PeerStanding {
 pub struct Streams(Mutex<BTreeMap<MemberId, Arc<Notify>>>);
 
 impl Streams {
-    /// Ends the peer's current stream, and returns the signal that ends the new one.
+    /// Closes the peer's current stream and returns the signal that closes the new one.
     async fn replace(&self, from: MemberId) -> Arc<Notify> {
         let end = Arc::new(Notify::new());
         if let Some(before) = self.0.lock().await.insert(from, Arc::clone(&end)) {
@@ -127,7 +129,7 @@ impl Streams {
     }
 }
 
-/// A response in plain text.
+/// Builds a plain-text response.
 pub fn text(status: StatusCode, body: impl Into<Bytes>) -> PeerResponse {
     whole(status, "text/plain; charset=utf-8", body)
 }

@@ -1,5 +1,5 @@
-//! The pages that etcd serves on its peer port. Joining members and clients that use DNS discovery read `/members`
-//! there, which has ids as numbers. `/metrics` is Callboard's own.
+//! The endpoints that etcd serves on its peer port. Joining members and clients that use DNS
+//! discovery read `/members`, which encodes IDs as numbers. `/metrics` is specific to Callboard.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -12,7 +12,7 @@ use crate::{
     storage::mvcc::Member,
 };
 
-/// Handles requests that are neither for a stream nor for a snapshot.
+/// Handles all requests other than streams and snapshots.
 pub fn handle<B>(api: &PeerApiContext, request: &Request<B>) -> PeerResponse {
     let handler: fn(&PeerApiContext) -> PeerResponse = match request.uri().path() {
         "/version" => |_| whole(StatusCode::OK, "application/json", version_json()),
@@ -83,7 +83,7 @@ fn push_strings(out: &mut Vec<u8>, strings: &[String]) {
     out.push(b']');
 }
 
-/// The same page as on the client port: other members read it for `/cluster`.
+/// Serves the same metrics as the client port. Other members fetch them for `/cluster`.
 fn metrics(api: &PeerApiContext) -> PeerResponse {
     let page = api.metrics_page.get().map(|page| page()).unwrap_or_default();
     whole(StatusCode::OK, scrape::CONTENT_TYPE, page)

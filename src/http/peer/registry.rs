@@ -25,7 +25,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The peers that have connected to this member.
 pub struct PeerRegistry {
-    /// The record on disk. It is locked only on the blocking pool.
+    /// The on-disk record. Locked only on the blocking pool.
     pub known: Arc<Mutex<KnownPeers>>,
     /// Makes reports linearizable.
     pub read_index: Mailbox<ReadIndex>,
@@ -34,7 +34,7 @@ pub struct PeerRegistry {
 }
 
 impl PeerRegistry {
-    /// Records a connecting peer. After an error, none of its messages may be handled.
+    /// Records a connecting peer. If this fails, its messages must not be processed.
     pub(super) async fn record(
         &self,
         hello: &Hello,
@@ -43,7 +43,8 @@ impl PeerRegistry {
         let (id, version) = (hello.from, Version::parse(&hello.server_version).unwrap_or_default());
         (self.advertised)(id, version);
         let recorded = self.with_known(move |known| known.record(id, version)).await;
-        // The state is evidence too, so a full disk does not cut a member off from its cluster.
+        // The state also serves as evidence, so a full disk does not isolate a member from its
+        // cluster.
         if published.state.load().membership().has_published(id) { Ok(()) } else { recorded }
     }
 

@@ -1,4 +1,5 @@
-//! Accepts connections at the peer port and routes their requests. Everything runs on the thread that calls [`serve`].
+//! Accepts connections on the peer port and routes their requests. Everything runs on the thread
+//! that calls [`serve`].
 
 use std::{
     convert::Infallible,
@@ -43,9 +44,9 @@ use crate::{
     },
 };
 
-/// How long a connection may take to send the head of a request, also after an earlier response.
+/// Timeout for receiving a request head, including subsequent requests on a connection.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(10);
-/// The most connections of a listener, and of one address. Further ones are closed.
+/// Maximum connections per listener and per address. Excess connections are closed.
 const CONNECTIONS_MAX: usize = 1024;
 const PER_ADDRESS_MAX: usize = 512;
 /// Limits the connections of one listener, during and after their handshakes.
@@ -55,7 +56,7 @@ struct PeerConnectionLimits {
     connections: Arc<ConnectionLimiter>,
 }
 
-/// The longest head of a request.
+/// Maximum size of a request head.
 const HEAD_BYTES_MAX: usize = 64 * 1024;
 
 /// Serves a TCP listener until the member shuts down. Must be called inside a `LocalSet`.
@@ -95,7 +96,8 @@ fn accept_until_drained<L: Listener + 'static>(
 }
 
 async fn accept_all<L: Listener>(listener: &L, security: &Security, api: &Arc<PeerApiContext>) {
-    /// How long to wait after an error. Most likely no file descriptors are left until a connection ends.
+    /// Delay after an accept error, which most likely means that file descriptors are exhausted
+    /// until a connection closes.
     const RETRY_DELAY: Duration = Duration::from_millis(100);
     let limits = PeerConnectionLimits {
         handshakes: Rc::default(),
@@ -104,7 +106,8 @@ async fn accept_all<L: Listener>(listener: &L, security: &Security, api: &Arc<Pe
     loop {
         match listener.next().await {
             Ok(socket) => {
-                // Registered before the next connection is accepted, so that they are evicted in order.
+                // Register before accepting the next connection, so that handshakes are evicted in
+                // order.
                 let handshake_permit = limits.handshakes.begin();
                 let (api, security, limits) = (Arc::clone(api), security.clone(), limits.clone());
                 actix::spawn(async move {
@@ -123,7 +126,7 @@ async fn accept_all<L: Listener>(listener: &L, security: &Security, api: &Arc<Pe
     }
 }
 
-/// Runs a connection from its handshake to its end.
+/// Runs a connection from handshake to close.
 async fn serve_connection<S: Socket>(
     socket: S,
     security: &Security,
@@ -170,7 +173,7 @@ async fn connection(
                 api.refusals.peer(address, &AcceptError::UnexpectedTls.to_string());
             }
             Ok(Ok(Some(_))) => {}
-            _ => return, // closed or silent
+            _ => return, // closed or timed out
         }
     }
     let time_left = HEAD_TIMEOUT.saturating_sub(started.elapsed()).max(HEAD_TIMEOUT / 10);
@@ -226,7 +229,8 @@ async fn route(
             Err((status, reason)) => {
                 api.refusals.peer(address, &reason);
                 let mut response = text(status, reason + "\n");
-                // Shows that the refusal comes from this cluster: a removed member stops because of it.
+                // Proves that the rejection comes from this cluster, since it causes a removed
+                // member to stop.
                 let cluster = format!("{:x}", api.published.identity.cluster_id);
                 if let Ok(cluster) = HeaderValue::from_str(&cluster) {
                     response.headers_mut().insert(PROOF, cluster);
@@ -239,8 +243,8 @@ async fn route(
     }
 }
 
-/// Whether the headers about the body's length are ambiguous. A proxy in between could then see its end elsewhere and
-/// mistake the rest for another request (request smuggling).
+/// Whether the headers specify the body length ambiguously. An intermediate proxy could then
+/// disagree on where the body ends and treat the rest as another request (request smuggling).
 fn is_ambiguous(headers: &HeaderMap) -> bool {
     let mut encodings = headers.get_all(header::TRANSFER_ENCODING).iter();
     let Some(first) = encodings.next() else { return false };
@@ -248,7 +252,7 @@ fn is_ambiguous(headers: &HeaderMap) -> bool {
     !chunked || encodings.next().is_some() || headers.contains_key(header::CONTENT_LENGTH)
 }
 
-/// Checks a request for a stream. An error is the status and text of the response.
+/// Validates a stream request. On error, returns the status and body of the response.
 async fn accepted(
     api: &PeerApiContext,
     headers: &HeaderMap,

@@ -1,5 +1,5 @@
-//! Receives snapshots from peers at `/raft/snapshot/<term>-<index>`: GET returns how much of the file is here, POST
-//! sends the rest. docs/peer-protocol.md describes the protocol.
+//! Receives snapshots from peers at `/raft/snapshot/<term>-<index>`. GET returns how much of the
+//! file has been received, and POST uploads the rest. See docs/peer-protocol.md for the protocol.
 
 use std::{fmt::Display, sync::Arc, time::Duration};
 
@@ -27,20 +27,21 @@ use crate::{
     },
 };
 
-/// How long a body may be silent. After that the upload is abandoned; the peer resumes it with another request.
+/// Idle timeout for the body. When it expires, the upload is aborted and the peer resumes it with a
+/// new request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// Everything that the handlers use.
+/// State shared by the snapshot handlers.
 pub struct UploadContext {
     /// The identity of this member, and the applied state.
     pub published: Arc<PublishedState>,
     /// Writes received files.
     pub receiver: SnapshotReceiverHandle,
-    /// Returns the standing of the peer that sends.
+    /// Classifies the sending peer.
     pub standing: Box<dyn Fn(&Hello) -> PeerStanding + Send + Sync>,
 }
 
-/// Whether the path belongs to this module.
+/// Whether this module handles the path.
 pub fn is_here(path: &str) -> bool {
     path.starts_with(PATH)
 }
@@ -132,7 +133,7 @@ where
     }
 }
 
-/// The reason why an upload ended early.
+/// Why an upload ended early.
 enum UploadStopped {
     Refused(UploadError),
     /// The body is malformed or incomplete. The chunks before the error are kept.
@@ -207,7 +208,7 @@ fn error_response(error: &UploadError) -> PeerResponse {
     error_and_close(status, &error.to_string())
 }
 
-/// Returns an error and closes the connection: the rest of the body is not read.
+/// Responds with an error and closes the connection without reading the rest of the body.
 fn error_and_close(status: StatusCode, reason: &str) -> PeerResponse {
     with_connection_close(text(status, format!("{reason}\n")))
 }

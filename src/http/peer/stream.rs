@@ -1,5 +1,6 @@
-//! Receives the stream of a peer. Frames are decoded, their messages checked, and then sent to RaftNode or
-//! LeaseKeeper. Any invalid frame ends the stream, because the bytes after it cannot be trusted.
+//! Receives a peer's stream. Decodes frames, validates their messages and sends them to RaftNode or
+//! LeaseKeeper. Any invalid frame closes the stream, because the bytes that follow cannot be
+//! trusted.
 
 use std::{
     io::ErrorKind,
@@ -30,16 +31,17 @@ use crate::{
     wire::{self, CheckedForward, Decoder, PeerFrame, PeerStanding, check},
 };
 
-/// The size of a read.
+/// Number of bytes per read.
 const READ_BYTES: usize = 64 * 1024;
-/// How long a forwarded message waits for a permit of RaftNode's mailbox. If it is dropped, its sender repeats it.
+/// How long a forwarded message waits for a permit for RaftNode's mailbox. If the message is
+/// dropped, its sender retries.
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
-/// How often the limiter is asked: it does not notify when a permit becomes free.
+/// How often the limiter is polled. It does not signal when a permit becomes available.
 const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
 /// How long a peer may take to read a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Reads a peer's stream until it ends. `already` are bytes that came with the HTTP request.
+/// Reads a peer's stream until it ends. `already` holds bytes that arrived with the HTTP request.
 pub(super) async fn read(
     api: &PeerApiContext,
     (from, address): (MemberId, Option<SocketAddr>),
@@ -74,7 +76,7 @@ struct PeerStreamReader<'a> {
     api: &'a PeerApiContext,
     from: MemberId,
     address: Option<SocketAddr>,
-    /// Messages of frames that arrived together. RaftNode gets them as one message.
+    /// Messages from frames that arrived together, delivered to RaftNode as one batch.
     raft: Vec<Message>,
     /// Encoded frames to send back.
     responses: Vec<u8>,
@@ -85,7 +87,8 @@ impl PeerStreamReader<'_> {
         self.api.published.peers.load().get(&self.from).cloned()
     }
 
-    /// Reads until the stream ends. Returns why: `Ok` for an ordinary reason, `Err` for a failure.
+    /// Reads until the stream ends, and returns the reason: `Ok` for a normal close, `Err` for a
+    /// failure.
     async fn run(
         &mut self,
         mut io: MaybeTlsStream,
@@ -104,7 +107,7 @@ impl PeerStreamReader<'_> {
             if !self.responses.is_empty() {
                 let writing = async {
                     io.write_all(&self.responses).await?;
-                    io.flush().await // TLS may have buffered the end
+                    io.flush().await // TLS may still hold buffered data
                 };
                 timeout(RESPONSE_TIMEOUT, writing)
                     .await
@@ -135,7 +138,7 @@ impl PeerStreamReader<'_> {
                         status.received_bytes.fetch_add(count as u64, Ordering::Relaxed);
                     }
                 }
-                // A TLS connection without a close message: the peer's process has ended.
+                // TLS closed without `close_notify`: the peer's process has exited.
                 Err(error) if error.kind() == ErrorKind::UnexpectedEof => {
                     return Ok("the peer has disconnected");
                 }
@@ -164,7 +167,8 @@ impl PeerStreamReader<'_> {
                     let checked = CheckedForward::of(self.from, forward);
                     let (peer, left_out) = (self.from.0, checked.left_out());
                     if left_out > 0 {
-                        // The peer may run a later version. The rest of its stream is still valid.
+                        // The peer may be running a newer version. The rest of its stream is still
+                        // valid.
                         let reason =
                             format!("{left_out} proposals of member {peer:x} cannot be read");
                         self.api.refusals.peer(self.address, &reason);
@@ -207,7 +211,8 @@ impl PeerStreamReader<'_> {
         Ok(())
     }
 
-    /// Sends the collected messages to RaftNode. If its mailbox is full they are dropped: Raft repeats them.
+    /// Sends the batched messages to RaftNode. They are dropped if its mailbox is full; Raft
+    /// retransmits them.
     fn send_raft_messages(&mut self) {
         if self.raft.is_empty() {
             return;
@@ -224,7 +229,8 @@ impl PeerStreamReader<'_> {
         }
     }
 
-    /// Sends a message to LeaseKeeper. It is dropped if no permit becomes free; the peer repeats its request.
+    /// Sends a message to LeaseKeeper. It is dropped if no permit becomes available; the peer
+    /// retries its request.
     async fn send_to_lease_keeper(&self, message: PeerLeaseMessage) {
         if let Some(permit) = self.acquire_permit(message.bytes()).await {
             self.api.leases.do_send(lease_keeper::PeerLeaseMessageReceived {

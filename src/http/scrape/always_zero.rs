@@ -1,5 +1,5 @@
-//! Metrics of etcd for work that this server never does. They are always 0, for dashboards that expect them, and the
-//! help texts say why.
+//! etcd metrics for work that this server never does. They are exported as 0 for dashboards that
+//! expect them, and their help texts explain why.
 
 use super::PrometheusText;
 

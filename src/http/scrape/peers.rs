@@ -1,4 +1,4 @@
-//! The metrics of connections between members.
+//! Metrics for connections between members.
 
 use std::sync::atomic::Ordering;
 
@@ -7,7 +7,7 @@ use crate::published::{
     PeerPortMetrics, PeerStatus, PublishedState, ROUND_TRIP_BOUNDS, SnapshotProgress,
 };
 
-/// Writes the metrics of each peer. Without peers it writes nothing, like etcd.
+/// Writes per-peer metrics. Like etcd, writes nothing if there are no peers.
 pub fn write(page: &mut PrometheusText, published: &PublishedState) {
     type Read = fn(&PeerStatus) -> u64;
     type ReadProgress = fn(SnapshotProgress) -> u64;

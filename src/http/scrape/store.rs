@@ -1,4 +1,4 @@
-//! The metrics of the keyspace and of v2 operations.
+//! Metrics for the keyspace and v2 operations.
 
 use std::sync::atomic::Ordering;
 
@@ -31,7 +31,7 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "Approximate bytes that only history uses. Compaction frees them.",
         state.history_bytes(),
     );
-    // Short reads end before they could be counted.
+    // Short reads finish before they could be counted.
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",
         "Reads of many keys that are in progress.",

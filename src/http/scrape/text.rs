@@ -1,8 +1,8 @@
-//! Writes Prometheus' text exposition format.
+//! Writes the Prometheus text exposition format.
 
 use std::fmt::Write as _;
 
-/// A text in Prometheus' exposition format.
+/// A document in the Prometheus exposition format.
 pub struct PrometheusText(pub String);
 
 impl PrometheusText {
@@ -20,7 +20,7 @@ impl PrometheusText {
         self.line(format_args!("{name} {value}"));
     }
 
-    /// Writes a sample with one label. The value is not escaped, so it must not need it.
+    /// Writes a sample with one label. The label value must not require escaping.
     pub fn labelled(&mut self, name: &str, label: &str, value: &str, number: u64) {
         self.line(format_args!("{name}{{{label}=\"{value}\"}} {number}"));
     }

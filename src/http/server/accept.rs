@@ -1,5 +1,5 @@
-//! Accepts a connection at any listener: plain text as it is, TLS after a handshake with a time limit. Client and
-//! peer listeners share this code, so that none checks less than another.
+//! Accepts a connection on any listener: plaintext immediately, TLS after a handshake with a
+//! timeout. Client and peer listeners share this code so that they apply the same checks.
 
 use std::{
     io,
@@ -23,7 +23,7 @@ use crate::tls::{
 
 /// How long a TLS handshake may take.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long DNS may take to resolve a peer's address. Members wait three seconds for a connection in all.
+/// Timeout for the DNS lookup of a peer's address. Members allow three seconds in total to connect.
 const DNS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The first byte of a TLS handshake.
 pub const TLS_HANDSHAKE: u8 = 0x16;
@@ -34,16 +34,17 @@ pub type Tls = Arc<ReloadingConfig<ServerConfig>>;
 /// Which protocols a listener accepts.
 #[derive(Clone, Debug)]
 pub enum Security {
-    /// Plain text.
+    /// Plaintext.
     Plain,
     /// TLS.
     Tls(Tls),
-    /// Both, told apart by the first byte. Clients in plain text show no certificate.
+    /// Both, distinguished by the first byte. Plaintext clients present no certificate.
     PlainOrTls(Tls),
 }
 
 impl Security {
-    /// Chooses by the schemes of the listener's URLs. Returns `None` if `tls` is set without certificates.
+    /// Selects the protocols from the schemes of the listener's URLs. Returns `None` if `tls` is
+    /// set without certificates.
     pub fn of(plain: bool, tls: bool, certificates: Option<&Tls>) -> Option<Security> {
         Some(match (tls, certificates.map(Arc::clone)) {
             (false, _) => Security::Plain,
@@ -53,7 +54,7 @@ impl Security {
         })
     }
 
-    /// Whether plain text is accepted.
+    /// Whether plaintext is accepted.
     pub fn is_plain(&self) -> bool {
         !matches!(self, Security::Tls(_))
     }
@@ -64,34 +65,34 @@ impl Security {
     }
 }
 
-/// Whether a certificate must match the address that the connection comes from.
+/// Whether a certificate must match the connection's source address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceCheck {
-    /// The address does not matter.
+    /// The address is not checked.
     Any,
     /// The certificate must be valid for the address, if it names any.
     OfCertificate,
 }
 
-/// The reason why a connection is rejected.
+/// Why a connection was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
-    /// Closed or silent before the first byte, like a port check.
+    /// The connection closed or timed out before the first byte, as with a port probe.
     #[error("nothing came")]
     Silent,
     /// The TLS handshake failed.
     #[error("no TLS handshake: {}", handshake_failure(.0))]
     Handshake(io::Error),
-    /// Plain text at a listener that accepts only TLS.
+    /// Plaintext on a TLS-only listener.
     #[error("a plain HTTP request to an https port")]
     PlainText,
-    /// TLS at a listener that accepts only plain text.
+    /// TLS on a plaintext-only listener.
     #[error("a TLS handshake at an http port")]
     UnexpectedTls,
     /// The TLS handshake exceeded `HANDSHAKE_TIMEOUT`.
     #[error("no TLS handshake within {HANDSHAKE_TIMEOUT:?}")]
     Slow,
-    /// The certificate is trusted, but not for the address of the connection.
+    /// The certificate is trusted but not valid for the connection's source address.
     #[error("the certificate is not for {0}, from where the connection comes")]
     Origin(IpAddr),
     /// The host names of the address could not be resolved within `DNS_TIMEOUT`.
@@ -107,10 +108,11 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Sized + 'static {
     /// Disables Nagle's algorithm, for TCP.
     fn set_nodelay(&self) {}
 
-    /// Waits for the first byte without consuming it. `None` if the client has closed the connection.
+    /// Waits for the first byte without consuming it. `None` if the client has closed the
+    /// connection.
     fn first_byte(&self) -> impl Future<Output = io::Result<Option<u8>>>;
 
-    /// Converts a connection that stays in plain text.
+    /// Converts a plaintext connection.
     fn into_plain(self) -> MaybeTlsStream;
 
     /// Converts a connection after its TLS handshake.
@@ -120,12 +122,12 @@ pub trait Socket: AsyncRead + AsyncWrite + Unpin + Sized + 'static {
 impl Socket for TcpStream {
     fn remote(&self) -> Option<SocketAddr> {
         let address = self.peer_addr().ok()?;
-        // A listener for IPv6 reports IPv4 addresses in their mapped form.
+        // An IPv6 listener reports IPv4 addresses in mapped form.
         Some(SocketAddr::new(address.ip().to_canonical(), address.port()))
     }
 
     fn set_nodelay(&self) {
-        _ = TcpStream::set_nodelay(self, true); // a connection without it works too
+        _ = TcpStream::set_nodelay(self, true); // best effort
     }
 
     async fn first_byte(&self) -> io::Result<Option<u8>> {
@@ -186,7 +188,8 @@ pub async fn accept<S: Socket>(
         Ok(Ok(None) | Err(_)) | Err(_) => return Err(AcceptError::Silent),
     }
     let remote = socket.remote();
-    // Boxed: the handshake's state would otherwise occupy memory for as long as the connection is open.
+    // Boxed: the handshake's state would otherwise occupy memory for as long as the connection is
+    // open.
     let handshake = Box::pin(TlsAcceptor::from(tls.current()).accept(socket).into_fallible());
     let stream = match timeout_at(deadline, handshake).await {
         Ok(Ok(stream)) => stream,
@@ -211,12 +214,13 @@ pub async fn accept<S: Socket>(
     Ok(S::into_secure(stream))
 }
 
-/// Whether the first byte is one of plain HTTP: a letter of the method, or an empty line before it.
+/// Whether the first byte indicates plaintext HTTP: a letter of the method, or a leading empty
+/// line.
 fn is_text(first: u8) -> bool {
     first.is_ascii_graphic() || matches!(first, b'\r' | b'\n')
 }
 
-/// Responds to a plain HTTP request with the same text as Go's server.
+/// Responds to a plaintext HTTP request with the same message as Go's server.
 async fn respond_tls_required<S: Socket>(mut socket: S) {
     const RESPONSE: &[u8] =
         b"HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
@@ -225,8 +229,8 @@ async fn respond_tls_required<S: Socket>(mut socket: S) {
     }
 }
 
-/// Closes a connection after its last message was sent. It reads for a moment first: closing a socket with
-/// unread bytes resets the connection, and the client would lose the message.
+/// Closes a connection after its last message has been sent. Drains input briefly first, because
+/// closing a socket with unread data resets the connection and the client would lose the message.
 async fn close<S: Socket>(mut socket: S) {
     const TIMEOUT: Duration = Duration::from_millis(500);
     const READ_MAX: u64 = 64 * 1024;

@@ -1,10 +1,11 @@
 //! Records HTTP requests and failed TLS handshakes in the audit log.
 //!
-//! All requests pass one of two places: the table of RPCs ([`crate::http::v3::methods`]) for gRPC and the gateway,
-//! and [`crate::http::server::route`] for other HTTP paths, which are recorded by method and status. So a new
-//! handler cannot be forgotten.
+//! Every request passes through one of two points: the RPC table ([`crate::http::v3::methods`]) for
+//! gRPC and the gateway, or [`crate::http::server::route`] for other HTTP paths, which are recorded
+//! by method and status. New handlers are therefore audited automatically.
 //!
-//! A request whose client disconnects before the response is recorded as `abandoned`: it may have been applied.
+//! If the client disconnects before the response, the request is recorded as `abandoned`: it may
+//! have been applied.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -22,19 +23,21 @@ use crate::{
 
 const KV_REVISION: HeaderName = HeaderName::from_static("callboard-revision");
 
-/// Records an HTTP request when it is answered or dropped.
+/// Records an HTTP request when it completes or is dropped.
 pub struct HttpAuditGuard {
     api: Arc<ApiContext>,
     operation: AuditedOperation,
     /// The request's token, certificate and address.
     caller: RequestContext,
-    /// The user's name. `None` if only a refusal is recorded, and the name is then determined at that time.
+    /// The username. `None` if the request is recorded only when denied, in which case the name is
+    /// resolved at that point.
     user: Option<String>,
     is_recorded: bool,
 }
 
 impl HttpAuditGuard {
-    /// Starts to record a request. Returns `None` without an audit log, and for RPCs of the gateway. `path` is decoded.
+    /// Starts recording a request. Returns `None` if the audit log is disabled, and for gateway
+    /// RPCs. `path` must be decoded.
     pub fn new(
         api: &Arc<ApiContext>,
         path: &[u8],
@@ -70,7 +73,8 @@ impl HttpAuditGuard {
         Some(guard)
     }
 
-    /// Returns the user that the request names, or else the owner of its token or certificate.
+    /// Returns the user named in the request, falling back to the owner of its token or
+    /// certificate.
     fn user_name(&self) -> String {
         let by_credentials = || self.api.name_of(&self.caller);
         self.user.clone().unwrap_or_else(by_credentials)
@@ -106,7 +110,7 @@ impl Drop for HttpAuditGuard {
     }
 }
 
-/// Whether authentication, authorization or a rate limit refused the request.
+/// Whether the request was rejected by authentication, authorization or a rate limit.
 fn is_refusal(status: StatusCode) -> bool {
     matches!(
         status,
@@ -138,7 +142,7 @@ pub fn handshake_refused(log: &AuditLog, remote: Option<SocketAddr>, error: &std
     let result = match tls_error {
         Some(rustls::Error::NoCertificatesPresented) => "no certificate",
         Some(rustls::Error::InvalidCertificate(_)) => "bad certificate",
-        _ => return, // not about the client's identity
+        _ => return, // unrelated to the client's identity
     };
     let operation = AuditedOperation::of("handshake");
     let (time, api) = (wall_clock(), "tls");

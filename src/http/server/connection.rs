@@ -1,5 +1,5 @@
-//! State that the two halves of an HTTP/1 connection share: the stream, which reads requests, and the service, which
-//! handles them. Both run in one task.
+//! State shared by the two halves of an HTTP/1 connection: the stream, which reads requests, and
+//! the service, which handles them. Both run in the same task.
 
 use std::{
     cell::Cell,
@@ -14,11 +14,11 @@ use std::{
 use actix_http::{ConnectionType, Request, ResponseHead};
 use tokio::time::sleep;
 
-/// How long a request waits for an event after its client has closed its sending side. Most such clients are gone;
-/// the others get the events that exist already.
+/// How long a request waits for an event after the client has half-closed the connection. Most such
+/// clients are gone; the rest receive the events that already exist.
 const GRACE: Duration = Duration::from_millis(500);
 
-/// The response to a client that closed its sending side before the event that it waited for.
+/// The response to a client that half-closed the connection before its event occurred.
 pub const NO_EVENT: &str = "nothing happened before the client closed its side of the connection";
 
 /// Ends a response of unknown length by closing the connection: HTTP/1.0 has no chunked encoding.
@@ -30,15 +30,15 @@ pub fn end_with_connection(head: &mut ResponseHead) {
 /// The state of one connection.
 #[derive(Default)]
 pub struct ConnectionState {
-    /// How many responses have begun.
+    /// Number of responses started.
     answered: Cell<u64>,
-    /// Whether the rest of the last request's body can be dropped.
+    /// Whether the rest of the last request's body can be discarded.
     is_body_unwanted: Cell<bool>,
     /// Whether the last request's body is incomplete.
     is_in_body: Cell<bool>,
-    /// Whether the client has closed its sending side, or disconnected.
+    /// Whether the client has half-closed the connection or disconnected.
     is_half_closed: Cell<bool>,
-    /// The task of the stream, if it waits for a response.
+    /// The stream's waker, if it is waiting for a response.
     reader: Cell<Option<Waker>>,
 }
 
@@ -50,12 +50,13 @@ impl fmt::Debug for ConnectionState {
 }
 
 impl ConnectionState {
-    /// Returns the state of the connection that a request came over. `None` for HTTP/2.
+    /// Returns the state of the request's connection, or `None` for HTTP/2.
     pub fn of(request: &Request) -> Option<Rc<ConnectionState>> {
         request.conn_data::<Rc<ConnectionState>>().cloned()
     }
 
-    /// Counts a response. `is_body_unwanted`: the rest of the request's body can be dropped.
+    /// Counts a response. `is_body_unwanted` means that the rest of the request body can be
+    /// discarded.
     pub fn count_response(&self, is_body_unwanted: bool) {
         self.answered.set(self.answered.get() + 1);
         self.is_body_unwanted.set(is_body_unwanted);
@@ -64,12 +65,12 @@ impl ConnectionState {
         }
     }
 
-    /// How many responses have begun.
+    /// Returns the number of responses started.
     pub fn answered(&self) -> u64 {
         self.answered.get()
     }
 
-    /// Whether the rest of the last answered request's body can be dropped.
+    /// Whether the rest of the body can be discarded for the last request that received a response.
     pub fn is_body_unwanted(&self) -> bool {
         self.is_body_unwanted.get()
     }
@@ -84,7 +85,7 @@ impl ConnectionState {
         self.is_in_body.get()
     }
 
-    /// Wakes the calling task at the next response.
+    /// Wakes the calling task on the next response.
     pub fn wake_at_response(&self, cx: &Context<'_>) {
         self.reader.set(Some(cx.waker().clone()));
     }
@@ -94,22 +95,23 @@ impl ConnectionState {
         self.reader.take();
     }
 
-    /// Records that the client sends nothing more.
+    /// Records that the client has finished sending.
     pub fn half_close(&self) {
         self.is_half_closed.set(true);
     }
 
-    /// Waits for `event`. Returns `None` if it has not come within `GRACE` after the client closed its
-    /// sending side.
+    /// Waits for `event`. Returns `None` if it does not occur within `GRACE` after the client
+    /// half-closes the connection.
     pub async fn until_half_closed<T>(self: Rc<Self>, event: impl Future<Output = T>) -> Option<T> {
         let mut event = pin!(event);
         poll_fn(self.unless_half_closed(|cx| event.as_mut().poll(cx))).await
     }
 
-    /// Wraps a poll function for an event that may never come. It returns `None` if the event has not come
-    /// within `GRACE` after the client closed its sending side.
+    /// Wraps a poll function for an event that may never occur. It returns `None` if the event does
+    /// not occur within `GRACE` after the client half-closes the connection.
     ///
-    /// No wake-up is needed for that: the stream notices the close in the same task, just before this is polled.
+    /// The half-close needs no wakeup: the stream detects it in the same task, just before this is
+    /// polled.
     pub fn unless_half_closed<T>(
         self: Rc<Self>,
         mut event: impl FnMut(&mut Context<'_>) -> Poll<T>,

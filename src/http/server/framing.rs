@@ -1,25 +1,27 @@
-//! Follows the HTTP/1 requests in a connection's bytes, and rewrites request heads that the parser of actix-http
-//! rejects or misreads, but etcd accepts:
+//! Tracks HTTP/1 request boundaries in a connection's byte stream, and rewrites request heads that
+//! etcd accepts but the actix-http parser rejects or misinterprets:
 //!
 //! - Targets with unescaped bytes: `curl http://…/v2/keys/ä`.
-//! - Offers to upgrade to a protocol that is not served (`Upgrade: h2c`, or a proxy's `Connection: upgrade`).
-//!   They are removed, because the parser would close the connection.
+//! - Upgrade offers for unsupported protocols (`Upgrade: h2c`, or a proxy's `Connection: upgrade`).
+//!   These are removed, because the parser would close the connection.
 //! - Folded header lines, a repeated `Content-Length`, and HTTP/1.0 POST requests without a body.
-//! - `CONNECT`, for which the parser expects an endless body.
+//! - `CONNECT`, for which the parser expects an unbounded body.
 //!
-//! The parser encodes a response according to the request that it read last. So a request waits here until all
-//! earlier ones have their responses, unless it is of the same [`Kind`] and has no body.
+//! The parser encodes a response according to the request it read most recently. A request is
+//! therefore held here until all earlier ones have received responses, unless it is of the same
+//! [`Kind`] and has no body.
 //!
-//! If a head is ambiguous or invalid, the state becomes `Lost`: the rest of the connection passes unchanged and
-//! only the parser judges it. So a wrong guess never changes the bytes of a body.
+//! If a head is ambiguous or invalid, the state becomes `Lost`: the rest of the connection is
+//! passed through unchanged and validated only by the parser. A wrong guess therefore never
+//! modifies a body.
 
 use crate::http::server::head::{
     Head, Kind, Length, is_method, parse_number, unfold, without_return,
 };
 
-/// The longest head. It is held back until it is complete; the parser has the same limit.
+/// Maximum size of a head, which is buffered until complete. The parser has the same limit.
 const HEAD_BYTES_MAX: usize = 128 * 1024;
-/// The longest line between chunks of a body.
+/// Maximum length of a line between body chunks.
 const LINE_BYTES_MAX: usize = 4096;
 
 /// The part of a request that the next byte belongs to.
@@ -29,49 +31,50 @@ enum ParserState {
     Head,
     /// A body with this many bytes left.
     Body(u64),
-    /// The line with a chunk's length.
+    /// A chunk size line.
     ChunkSize,
     /// A chunk with this many bytes left, including the line break after it.
     Chunk(u64),
     /// A line after the last chunk.
     Trailer,
-    /// Nothing: the last request of the connection is complete.
+    /// The connection's last request is complete; nothing follows.
     End,
-    /// Unknown. The bytes are no longer followed.
+    /// Unknown. Request boundaries are no longer tracked.
     Lost,
 }
 
 /// What to do with the next bytes.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// Pass this many to the parser unchanged.
+    /// Pass this many bytes to the parser unchanged.
     Pass(usize),
-    /// Pass the new bytes to the parser instead of this many.
+    /// Replace this many bytes with the given ones.
     Replace(usize, Vec<u8>),
-    /// Drop this many.
+    /// Discard this many bytes.
     Skip(usize),
     /// Call again when more bytes have arrived.
     Incomplete,
-    /// Call again when earlier requests have their responses.
+    /// Call again once earlier requests have received responses.
     Wait,
 }
 
-/// Follows the requests of one connection. See the module's documentation.
+/// Tracks the requests on one connection. See the module documentation.
 #[derive(Debug)]
 pub struct RequestRewriter {
     state: ParserState,
-    /// How much of an incomplete head was searched for its end.
+    /// Number of bytes of an incomplete head already scanned for its end.
     searched: usize,
-    /// How many request heads were passed to the parser.
+    /// Number of request heads passed to the parser.
     begun: u64,
-    /// The kind of the last of them.
+    /// The kind of the most recent request passed to the parser.
     kind: Kind,
-    /// The longest body that a handler reads.
+    /// Maximum body size that any handler reads.
     body_bytes_max: u64,
 }
 
 impl RequestRewriter {
-    /// Begins with the first byte of a connection. `body_bytes_max` is the longest body that a handler reads.
+    /// Creates a rewriter for a new connection. `body_bytes_max` is the maximum body size that any
+    /// handler reads.
     pub fn new(body_bytes_max: usize) -> RequestRewriter {
         let body_bytes_max = body_bytes_max as u64;
         RequestRewriter {
@@ -83,13 +86,14 @@ impl RequestRewriter {
         }
     }
 
-    /// Returns how many complete requests were passed to the parser. Each gets a response, even if the client
-    /// sends nothing more. `None` if the state is `Lost`.
+    /// Returns the number of complete requests passed to the parser, or `None` if the state is
+    /// `Lost`. Each receives a response even if the client sends nothing more.
     pub fn complete(&self) -> Option<u64> {
         (self.state != ParserState::Lost).then(|| self.begun - u64::from(self.is_in_body()))
     }
 
-    /// Whether the last request has its response (`answered` counts it) before its body is complete.
+    /// Whether the last request received its response (as counted by `answered`) before its body
+    /// was complete.
     pub fn is_answered_early(&self, answered: u64) -> bool {
         self.is_in_body() && answered >= self.begun
     }
@@ -105,18 +109,18 @@ impl RequestRewriter {
         )
     }
 
-    /// Returns how many bytes are left of the body or chunk.
+    /// Returns the number of bytes remaining in the body or chunk.
     pub fn body_bytes_left(&self) -> u64 {
         if let ParserState::Body(left) | ParserState::Chunk(left) = self.state { left } else { 0 }
     }
 
-    /// Tells that the input has ended. The next call of `next` then searches an incomplete head from its start.
+    /// Signals the end of input. The next call to `next` rescans an incomplete head from the start.
     pub fn end(&mut self) {
         self.searched = 0;
     }
 
-    /// Decides about the next bytes and moves on, except for `Incomplete` and `Wait`: these bytes must be passed
-    /// again. `answered` is the number of responses so far.
+    /// Decides how to handle the next bytes and advances past them. After `Incomplete` or `Wait`,
+    /// the same bytes must be passed again. `answered` is the number of responses so far.
     pub fn next(&mut self, bytes: &[u8], answered: u64) -> Step {
         match self.state {
             ParserState::Head => self.head(bytes, answered),
@@ -217,12 +221,13 @@ impl RequestRewriter {
         self.begun += 1;
         self.kind = head.kind;
         self.state = match head.length {
-            _ if is_websocket => ParserState::Lost, // what follows are frames
+            _ if is_websocket => ParserState::Lost, // WebSocket frames follow
             Length::Absent | Length::Bytes(0) => self.state_after_request(),
             Length::Bytes(bytes) => ParserState::Body(bytes),
             Length::Chunked => ParserState::ChunkSize,
         };
-        // The client waits for "100 Continue". It must get an error instead, so the parser must not see `Expect`.
+        // The client is waiting for "100 Continue" but must get an error instead, so hide `Expect`
+        // from the parser.
         let is_refused = matches!(head.length, Length::Bytes(len) if len > self.body_bytes_max);
         let drops_expect = head.is_expecting && (!has_body || is_refused);
         if head.needs_rewrite || drops_expect || len != head.len {
@@ -258,8 +263,8 @@ fn chunk_size(line: &[u8]) -> ParserState {
 mod tests {
     use super::*;
 
-    /// Returns what the parser gets for `input` in chunks of `size` bytes, with an immediate response to each
-    /// request, and the number of complete requests.
+    /// Feeds `input` in chunks of `size` bytes, responding to each request immediately. Returns
+    /// what the parser receives and the number of complete requests.
     fn parser_input(input: &[u8], size: usize) -> (Vec<u8>, Option<u64>) {
         let mut rewriter = RequestRewriter::new(100);
         let (mut held, mut out) = (Vec::new(), Vec::new());

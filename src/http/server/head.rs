@@ -1,4 +1,5 @@
-//! Parses the head of an HTTP/1 request as far as framing needs it, and rewrites it for the parser of actix-http.
+//! Parses as much of an HTTP/1 request head as framing requires, and rewrites it for the actix-http
+//! parser.
 
 use crate::http::{
     find_byte::has_byte,
@@ -6,13 +7,13 @@ use crate::http::{
     path::{needs_escape, push_escaped},
 };
 
-/// The longest method that is recognized.
+/// Maximum length of a recognized method.
 const METHOD_BYTES_MAX: usize = 32;
 
 /// The length of a body, according to the head.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Length {
-    /// No header says it: there is no body.
+    /// No length header is present, so there is no body.
     Absent,
     /// `Content-Length`
     Bytes(u64),
@@ -35,7 +36,7 @@ pub struct Kind {
 #[allow(clippy::struct_excessive_bools, reason = "independent properties of a head")]
 #[derive(Debug)]
 pub struct Head {
-    /// Its length in bytes, with the empty line.
+    /// Length in bytes, including the empty line.
     pub len: usize,
     /// The properties that affect the response.
     pub kind: Kind,
@@ -43,7 +44,7 @@ pub struct Head {
     pub length: Length,
     /// Whether a header line continues on the next line.
     pub is_folded: bool,
-    /// Whether the client requests a WebSocket at a path that has one.
+    /// Whether the client requests a WebSocket on a path that supports it.
     pub is_websocket: bool,
     /// `Expect: 100-continue`
     pub is_expecting: bool,
@@ -129,7 +130,8 @@ impl Head {
         Some(Ok(Head { len, kind, length, is_folded, is_websocket, is_expecting, needs_rewrite }))
     }
 
-    /// Returns the head in a form that the parser accepts, without `Expect` if `drops_expect` is set.
+    /// Returns the head in a form that the parser accepts, without `Expect` if `drops_expect` is
+    /// set.
     pub fn rewrite(&self, bytes: &[u8], drops_expect: bool) -> Vec<u8> {
         let mut out = Vec::with_capacity(bytes.len() + 64);
         let mut lines = bytes.split(|&b| b == b'\n').map(without_return);
@@ -206,7 +208,7 @@ pub fn without_return(line: &[u8]) -> &[u8] {
     line.strip_suffix(b"\r").unwrap_or(line)
 }
 
-/// Parses a number that consists of digits only, without a sign.
+/// Parses an unsigned number consisting only of digits.
 pub fn parse_number(text: &[u8], radix: u32) -> Option<u64> {
     let text = std::str::from_utf8(text).ok().filter(|text| !text.starts_with('+'))?;
     u64::from_str_radix(text, radix).ok()

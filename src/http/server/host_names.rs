@@ -1,12 +1,13 @@
-//! Enforces `--host-whitelist`, the host names under which clients may call this server. Other requests get status
-//! 421, as in etcd. This protects against DNS rebinding (CVE-2018-5702), where a web page calls the server under a
-//! name of the attacker.
+//! Enforces `--host-whitelist`, the host names that clients may use to address this server. Other
+//! requests get status 421, as in etcd. This protects against DNS rebinding (CVE-2018-5702), in
+//! which a web page reaches the server through an attacker-controlled name.
 
 use actix_http::{RequestHead, StatusCode, header};
 
 use crate::http::response::{self, ApiResponse};
 
-/// Whether the request's host name is allowed. Requests without one (HTTP/1.0) are allowed only by `*`.
+/// Whether the request's host name is allowed. Requests without one (HTTP/1.0) are allowed only by
+/// `*`.
 pub fn is_allowed(whitelist: &[String], head: &RequestHead) -> bool {
     if whitelist.iter().any(|name| name == "*") {
         return true;

@@ -1,7 +1,7 @@
-//! Serves connections on the calling thread, where the actors run too.
+//! Serves connections on the calling thread, which also runs the actors.
 //!
-//! A request then reaches RaftNode and Store without waking another thread, which is the largest cost on a small
-//! machine. On a large one the worker pool has more throughput.
+//! Requests then reach RaftNode and Store without a cross-thread wakeup, which is the dominant cost
+//! on small machines. On large machines, the worker pool has higher throughput.
 
 use std::{rc::Rc, sync::Arc, time::Duration};
 
@@ -14,14 +14,15 @@ use crate::{
     service::ApiContext,
 };
 
-/// Serves the connections of several listeners on one thread, with a common limit.
+/// Serves connections from several listeners on one thread, with a shared limit.
 pub struct LocalWorker {
     permits: Arc<Semaphore>,
     connections_max: u32,
 }
 
 impl LocalWorker {
-    /// Creates a worker for at most `connections_max` connections at a time. Further ones wait in the listen queue.
+    /// Creates a worker for at most `connections_max` concurrent connections. Excess connections
+    /// wait in the listen queue.
     pub fn new(connections_max: usize) -> LocalWorker {
         let connections_max = connections_max.clamp(1, 1 << 20) as u32;
         LocalWorker { permits: Arc::new(Semaphore::new(connections_max as usize)), connections_max }
@@ -47,7 +48,7 @@ impl LocalWorker {
         });
     }
 
-    /// Waits until all connections have ended, for at most `timeout`.
+    /// Waits up to `timeout` for all connections to close.
     pub async fn wait_until_closed(&self, timeout: Duration) {
         let all = self.permits.acquire_many(self.connections_max);
         if tokio::time::timeout(timeout, all).await.is_err() {
@@ -61,7 +62,8 @@ where
     L: Listener,
     S: Service<L::Stream> + 'static,
 {
-    /// How long to wait after an error. Most likely no file descriptors are left until a connection ends.
+    /// Delay after an accept error, which most likely means that file descriptors are exhausted
+    /// until a connection closes.
     const RETRY_DELAY: Duration = Duration::from_millis(100);
     loop {
         let Ok(permit) = Arc::clone(&permits).acquire_owned().await else { return };

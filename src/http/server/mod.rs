@@ -1,10 +1,11 @@
-//! The actor `HttpServer`: it owns the client listeners and their worker threads.
+//! The `HttpServer` actor, which owns the client listeners and their worker threads.
 //!
-//! The node sends it [`Start`] and [`Drain`]. Its workers send proposals, reads and watch subscriptions to the other
-//! actors.
+//! The node sends it [`Start`] and [`Drain`]. Its workers send proposals, reads and watch
+//! subscriptions to the other actors.
 //!
-//! Limits: 30 seconds and 128 KiB for the head of a request, a timeout for idle connections, and a number of
-//! connections for each listener and client address, above which new ones are closed.
+//! Limits: 30 seconds and 128 KiB for a request head, an idle connection timeout, and a maximum
+//! number of connections per listener and per client address, above which new connections are
+//! closed.
 
 use std::{
     convert::Infallible,
@@ -70,20 +71,20 @@ const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long closing a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The settings of the server.
+/// The server configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpServerConfig {
-    /// The number of worker threads. With 0, the thread of the actor serves the connections.
+    /// Number of worker threads. If 0, connections are served on the actor's thread.
     pub workers: usize,
-    /// The most connections of a listener. Further ones are closed.
+    /// Maximum connections per listener. Excess connections are closed.
     pub connections_max: usize,
-    /// The most connections of a listener from one address. `None`: no limit of its own.
+    /// Maximum connections per listener from one address. `None` means no per-address limit.
     pub connections_per_address: Option<usize>,
     /// The length of a listener's accept queue.
     pub backlog: i32,
     /// How long a connection may be idle between two requests.
     pub idle_timeout: Duration,
-    /// How long open requests may continue after [`Drain`].
+    /// How long in-flight requests may continue after [`Drain`].
     pub drain_timeout: Duration,
 }
 
@@ -114,7 +115,7 @@ enum ConnectionWorkers {
 }
 
 impl HttpServer {
-    /// Creates the actor. It serves nothing before [`Start`].
+    /// Creates the actor. It does not serve until it receives [`Start`].
     pub fn new(api: Arc<ApiContext>, settings: HttpServerConfig) -> HttpServer {
         HttpServer { api, settings, running: None }
     }
@@ -124,19 +125,19 @@ impl Actor for HttpServer {
     type Context = Context<Self>;
 }
 
-/// Serves these listeners. The node sends it once, when the member is ready. The response comes when
-/// connections are accepted.
+/// Starts serving these listeners. The node sends this once, when the member is ready. The reply is
+/// sent once connections are being accepted.
 #[derive(Debug, Message)]
 #[rtype(result = "io::Result<()>")]
 pub struct Start {
     /// The listeners of `--listen-client-urls`.
     pub clients: Vec<BoundListener>,
-    /// The listeners of `--listen-client-http-urls`. If there are any, they serve all HTTP APIs, and
-    /// `clients` serves only gRPC.
+    /// The listeners of `--listen-client-http-urls`. If there are any, they serve all HTTP APIs,
+    /// and `clients` serves only gRPC.
     pub http: Vec<BoundListener>,
     /// The listeners of `--listen-metrics-urls`, which serve only metrics and health checks.
     pub probes: Vec<BoundListener>,
-    /// The listeners on Unix sockets, each with the setting that names it.
+    /// The Unix socket listeners, each with the option that configured it.
     pub local: Vec<(ListenerKind, BoundUnixListener)>,
 }
 
@@ -145,13 +146,13 @@ pub struct Start {
 pub struct BoundUnixListener {
     /// The socket.
     pub socket: UnixListener,
-    /// The path of its file.
+    /// The path of the socket file.
     pub path: PathBuf,
-    /// Plain text, TLS or both.
+    /// Plaintext, TLS or both.
     pub security: Security,
 }
 
-/// The setting that names a listener, which determines its APIs.
+/// The option that configured a listener, which determines the APIs it serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ListenerKind {
     /// `--listen-client-urls`
@@ -167,19 +168,20 @@ pub enum ListenerKind {
 pub struct BoundListener {
     /// The socket.
     pub socket: TcpListener,
-    /// Plain text, TLS or both.
+    /// Plaintext, TLS or both.
     pub security: Security,
 }
 
 impl BoundListener {
-    /// Creates a listener for plain text.
+    /// Creates a plaintext listener.
     pub fn plain(socket: TcpListener) -> BoundListener {
         BoundListener { socket, security: Security::Plain }
     }
 }
 
-/// Shuts the server down: no connection is accepted, open requests are answered, and long polls end with an empty
-/// body. The response comes when all connections are closed, or after `drain_timeout`.
+/// Shuts the server down gracefully: stops accepting connections, completes in-flight requests, and
+/// ends long polls with an empty body. The reply is sent when all connections are closed, or after
+/// `drain_timeout`.
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Drain;
@@ -285,7 +287,7 @@ impl Handler<Start> for HttpServer {
     }
 }
 
-/// Raises the limit for open files as far as allowed, and returns it.
+/// Raises the open file limit as far as permitted, and returns it.
 pub fn files_max() -> u64 {
     use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
     let Rlimit { maximum, .. } = getrlimit(Resource::Nofile);
@@ -293,16 +295,16 @@ pub fn files_max() -> u64 {
     getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX)
 }
 
-/// Reduces `connections_max` so that enough files are left for the member itself. If it cannot open the next WAL
-/// segment, the member fails, so clients must not be able to use up all files.
+/// Lowers `connections_max` to reserve file descriptors for the member itself. The member fails if
+/// it cannot open the next WAL segment, so clients must not be able to exhaust them.
 pub fn fit_connections(connections_max: usize, files_max: u64) -> usize {
-    // For storage, for peer connections, and for connections that are about to be closed.
+    // Reserved for storage, peer connections, and connections that are about to be closed.
     const OWN_FILES: u64 = 256 + 1024 + PROBES_MAX as u64;
     let for_clients = files_max.saturating_sub(OWN_FILES.min(files_max / 2)).max(1);
     connections_max.min(usize::try_from(for_clients).unwrap_or(usize::MAX))
 }
 
-/// The properties of a listener that its connections share.
+/// Listener configuration shared by its connections.
 #[derive(Clone)]
 pub(super) struct ListenerConfig {
     apis: ApiSet,
@@ -396,7 +398,8 @@ where
     }
 }
 
-/// Logs a rejected connection, and records it in the audit log if its certificate was the reason.
+/// Logs a rejected connection, and records it in the audit log if it was rejected because of its
+/// certificate.
 fn log_rejection(error: &AcceptError, peer: Option<SocketAddr>, grpc: &GrpcContext) {
     if let (Some(log), AcceptError::Handshake(error)) = (grpc.audit(), error) {
         audit::handshake_refused(log, peer, error);
@@ -424,7 +427,7 @@ where
     if matches!(&detected, Ok(Ok((_, io))) if io.first_byte() == Some(TLS_HANDSHAKE)) {
         log_rejection(&AcceptError::UnexpectedTls, peer, &grpc); // the parser then responds with status 400
     }
-    // Connection errors are ignored: they only concern the client.
+    // Connection errors are ignored: they affect only the client.
     match detected {
         Ok(Ok((Protocol::Http2, io))) => {
             let is_user = grpc.has_client_cert_auth();

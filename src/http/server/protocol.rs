@@ -1,5 +1,6 @@
-//! Detects the protocol of a connection by its first bytes: HTTP/2 begins with its preface, everything else is passed
-//! to the HTTP/1.1 parser. The bytes that were read are replayed to the code that serves the connection.
+//! Detects a connection's protocol from its first bytes: HTTP/2 starts with its preface, and
+//! everything else goes to the HTTP/1.1 parser. The bytes consumed are replayed to the code that
+//! serves the connection.
 
 use std::{
     io,
@@ -38,13 +39,14 @@ impl<S> PeekedStream<S> {
         &self.io
     }
 
-    /// Returns the first byte to replay. `None` if all were read.
+    /// Returns the first byte to replay, or `None` if all have been consumed.
     pub fn first_byte(&self) -> Option<u8> {
         self.peeked.first().copied()
     }
 }
 
-/// Reads until the protocol is known. Fails if the client closes the connection without sending anything.
+/// Reads until the protocol is known. Fails if the client closes the connection without sending
+/// anything.
 pub async fn read<S: AsyncRead + Unpin>(mut io: S) -> io::Result<(Protocol, PeekedStream<S>)> {
     let mut peeked = BytesMut::with_capacity(FIRST_BYTES);
     loop {

@@ -1,5 +1,5 @@
-//! Logs rejected connections at a limited rate, so that operators find the reason, but a flood of them does not fill
-//! the log.
+//! Rate-limited logging of rejected connections, so that operators can find the cause without a
+//! connection flood filling the log.
 
 use std::{
     net::{IpAddr, SocketAddr},
@@ -10,11 +10,11 @@ use std::{
 use tokio::time::{Instant, sleep_until};
 use tracing::warn;
 
-/// The most log lines in each [`WINDOW`]. The same address and reason are logged once.
+/// Maximum log lines per [`WINDOW`]. Each combination of address and reason is logged once.
 const LINES_MAX: usize = 5;
 const WINDOW: Duration = Duration::from_secs(10);
 
-/// Logs rejected connections, and the number of those above the limit.
+/// Logs rejected connections, and the number suppressed by the rate limit.
 #[derive(Clone, Debug, Default)]
 pub struct Refusals(Arc<Mutex<Window>>);
 
@@ -23,16 +23,17 @@ pub struct Refusals(Arc<Mutex<Window>>);
 struct Window {
     end: Option<Instant>,
     logged: Vec<(Option<IpAddr>, String)>,
-    /// How many rejections were not logged and not reported in a total yet.
+    /// Number of suppressed rejections not yet reported in a total.
     unlogged: u64,
 }
 
 /// What to do about a rejection.
 #[derive(Debug, PartialEq)]
 enum Action {
-    /// Log it, with the number of earlier ones that were not logged.
+    /// Log it, along with the number of earlier rejections that were suppressed.
     Log { unlogged: u64 },
-    /// Only count it. For the first one, `report_at` is the time to log the total: the end of the window.
+    /// Only count it. For the first suppressed rejection, `report_at` is when to log the total: the
+    /// end of the window.
     Count { report_at: Option<Instant> },
 }
 
@@ -59,22 +60,23 @@ impl Refusals {
         &CLIENTS
     }
 
-    /// Logs a rejected client. The address is `None` for a Unix socket. Must be called in a tokio runtime, like
-    /// [`peer`](Self::peer).
+    /// Logs a rejected client. The address is `None` for a Unix socket. Must be called in a tokio
+    /// runtime, like [`peer`](Self::peer).
     pub fn client(&self, address: Option<SocketAddr>, reason: &str) {
         if let Some(unlogged) = self.count(address, reason) {
             warn!(address = address_text(address), reason, unlogged, "a client was refused");
         }
     }
 
-    /// Logs a rejected connection at the peer port.
+    /// Logs a rejected connection on the peer port.
     pub fn peer(&self, address: Option<SocketAddr>, reason: &str) {
         if let Some(unlogged) = self.count(address, reason) {
             warn!(address = address_text(address), reason, unlogged, "a peer was refused");
         }
     }
 
-    /// Counts a rejection. If it must be logged, returns how many earlier ones were not.
+    /// Counts a rejection. If it should be logged, returns the number of earlier ones that were
+    /// suppressed.
     fn count(&self, address: Option<SocketAddr>, reason: &str) -> Option<u64> {
         let from = address.map(|address| address.ip());
         let next = self.window().record(Instant::now(), from, reason);

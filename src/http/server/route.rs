@@ -1,5 +1,6 @@
-//! Finds the handler for a request by method and path. The checks have etcd's order: an undecodable path is an error,
-//! OPTIONS is answered for any path, and an unclean path is redirected, unless it is a key of the `/kv` API.
+//! Routes requests by method and path. Checks run in the same order as in etcd: an undecodable path
+//! is an error, OPTIONS is handled for any path, and a non-canonical path is redirected unless it
+//! is a key in the `/kv` API.
 
 use std::{
     borrow::Cow,
@@ -28,7 +29,7 @@ use crate::{
     service::{ApiContext, Dashboard},
 };
 
-/// Handles a request. Returns the response or a future of it.
+/// Handles a request. Returns the response, or a future that resolves to it.
 pub fn route(
     api: &Arc<ApiContext>,
     cors: &Cors,
@@ -43,13 +44,13 @@ pub fn route(
         }
     };
     match (outcome, request.take_payload()) {
-        // A WebSocket request has no end: the connection is closed after the response.
+        // A WebSocket request is unbounded, so the connection is closed after the response.
         (outcome, _) if is_endless => outcome,
         // With HTTP/2, an unread body does not affect other requests.
         (RouteOutcome::Now(response), payload)
             if !matches!(payload, Payload::None) && request.version() < Version::HTTP_2 =>
         {
-            // The handler did not read the body. It must be read before the connection can be reused.
+            // The handler did not read the body. Drain it so that the connection can be reused.
             let declared = body::declared_len(request.head());
             RouteOutcome::later(async move {
                 body::discard(payload, declared).await;
@@ -63,7 +64,8 @@ pub fn route(
     }
 }
 
-/// Whether the request waits for an event, such as a change of a key, and not only for its own processing.
+/// Whether the request waits for an event, such as a key change, rather than just for its own
+/// processing.
 pub fn awaits_event(head: &RequestHead) -> bool {
     const RPCS: [&str; 4] = ["/watch", "/lock/lock", "/election/campaign", "/election/observe"];
     let path = head.uri.path();
@@ -135,7 +137,7 @@ fn find_handler(api: &Arc<ApiContext>, apis: ApiSet, request: &mut Request) -> R
     }
 }
 
-/// The resource that a path names.
+/// The resource that a path maps to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Route {
     /// `/metrics`
@@ -144,7 +146,7 @@ pub enum Route {
     Version,
     /// `/health`
     Health,
-    /// `/livez`, `/readyz` and their single checks.
+    /// `/livez`, `/readyz` and their individual checks.
     Checks,
     /// `/config/local/log`
     LogLevel,
@@ -177,7 +179,7 @@ pub enum Route {
 }
 
 impl Route {
-    /// All routes, each with an example of its paths.
+    /// All routes, each with an example path.
     pub const ALL: [(Route, &str); 18] = [
         (Route::Metrics, "/metrics"),
         (Route::Version, "/version"),
@@ -199,7 +201,7 @@ impl Route {
         (Route::V2StatsStore, "/v2/stats/store"),
     ];
 
-    /// Returns the route of a decoded, clean path.
+    /// Returns the route for a decoded, canonical path.
     pub fn of(path: &[u8]) -> Option<Route> {
         Some(match path {
             b"/metrics" => Route::Metrics,
@@ -271,7 +273,7 @@ impl Route {
 const KEYS: &[u8] = b"/v2/keys";
 const MEMBERS: &[u8] = b"/v2/members";
 
-/// Returns the rest of `path` if it is `of` or below it.
+/// Returns the remainder of `path` if it equals `of` or lies under it.
 fn strip_route<'a>(path: &'a [u8], of: &[u8]) -> Option<&'a [u8]> {
     path.strip_prefix(of).filter(|rest| rest.is_empty() || rest[0] == b'/')
 }
@@ -353,7 +355,7 @@ fn dispatch(
     })
 }
 
-/// Whether the port is a number, if the target has the form `http://host:port/path`.
+/// Whether the port is numeric, for a target of the form `http://host:port/path`.
 fn has_port(uri: &Uri) -> bool {
     let Some(authority) = uri.authority() else { return true };
     let host_end = authority.as_str().rfind(']').map_or(0, |end| end + 1);
@@ -374,7 +376,8 @@ fn shutting_down() -> ApiResponse {
     response
 }
 
-/// Redirects to the clean path with the same query. Like Go's server, it adds an HTML link to the response to GET.
+/// Redirects to the canonical path, preserving the query. Like Go's server, includes an HTML link
+/// in responses to GET.
 fn redirect(path: &[u8], query: Option<&str>, method: &Method) -> ApiResponse {
     let mut location = path::encode(&path::clean(path));
     if let Some(query) = query.filter(|query| !query.is_empty()) {

@@ -1,6 +1,6 @@
-//! The actix service that handles each HTTP request. It is called directly, without actix-web's router and middleware.
-//! It enforces the cross-origin policy, and adapts responses to HTTP/1.0 and to clients that have
-//! closed their sending side.
+//! The actix service that handles each HTTP request. It is called directly, bypassing actix-web's
+//! router and middleware. It enforces the cross-origin policy, and adapts responses for HTTP/1.0
+//! clients and half-closed connections.
 
 use std::{
     convert::Infallible,
@@ -113,7 +113,7 @@ impl Delivery {
         connection.count_response(is_whole);
         if is_whole {
             if connection.is_in_body() {
-                // The body was longer than its handler accepts, or too slow.
+                // The body exceeded its handler's size limit or timed out.
                 response.head_mut().set_connection_type(ConnectionType::Close);
             }
             return response;
@@ -139,8 +139,8 @@ impl Delivery {
     }
 }
 
-/// Ends a request that waits for an event if its client has closed its sending side and no event comes. This frees
-/// what the request holds, as if the client had disconnected.
+/// Ends a request that is waiting for an event if the client has half-closed the connection and no
+/// event arrives. This releases the request's resources as if the client had disconnected.
 fn until_half_closed(
     connection: Rc<ConnectionState>,
     pending: Pin<Box<dyn Future<Output = ApiResponse>>>,
@@ -152,7 +152,7 @@ fn until_half_closed(
     })
 }
 
-/// The future of a response. Must not be polled after it is ready.
+/// A future that resolves to a response. Must not be polled after completion.
 pub enum ApiFuture {
     /// The response is ready.
     Now(Option<ApiResponse>),

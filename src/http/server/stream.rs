@@ -1,8 +1,10 @@
-//! The byte stream between a client and the HTTP/1 parser. It passes one request after the other, rewritten by
-//! [`RequestRewriter`] where necessary, and limits how long a client may read nothing of a response.
+//! The byte stream between a client and the HTTP/1 parser. It passes requests through one at a
+//! time, rewritten by [`RequestRewriter`] where necessary, and times out clients that stop reading
+//! a response.
 //!
-//! Some clients close their sending side right after a request (`nc`, socat, some proxies) and still expect the
-//! response. The parser would drop open requests if it saw that, so it sees the end only after the last response.
+//! Some clients (`nc`, socat, some proxies) half-close the connection right after a request and
+//! still expect the response. The parser would drop in-flight requests on EOF, so EOF is withheld
+//! until after the last response.
 
 use std::{
     io,
@@ -24,46 +26,47 @@ use crate::http::server::{
     framing::{RequestRewriter, Step},
 };
 
-/// How much is read ahead while a request waits for earlier responses.
+/// Maximum read-ahead while a request waits for earlier responses.
 const AHEAD_BYTES_MAX: usize = 64 * 1024;
 /// The size of a read that does not go directly to the parser.
 const READ_BYTES: usize = 4096;
-/// How long the rest of an unneeded body may take.
+/// Timeout for draining an unused body.
 const UNWANTED_BODY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a connection with unread bytes stays open after its end. Closing it resets the connection, and the client
-/// may not have read its response yet.
+/// How long a finished connection with unread data lingers. Closing it causes a reset, and the
+/// client may not have read its response yet.
 const RESET_DELAY: Duration = Duration::from_millis(500);
 
-/// The byte stream of an HTTP/1 connection. See the module's documentation.
+/// The byte stream of an HTTP/1 connection. See the module documentation.
 #[derive(Debug)]
 pub struct ClientStream<S> {
     io: S,
     rewriter: RequestRewriter,
     state: Rc<ConnectionState>,
-    /// Bytes from the client that are not passed to the parser yet.
+    /// Bytes from the client not yet passed to the parser.
     pending: BytesMut,
-    /// Bytes for the parser that it has not read yet.
+    /// Bytes ready for the parser but not yet read by it.
     ready: Bytes,
-    /// Whether reading has ended, because the client sends nothing more or the rest is ignored.
+    /// Whether reading has ended, because the client has finished sending or the remaining input is
+    /// ignored.
     has_ended: bool,
-    /// The longest body that a handler reads.
+    /// Maximum body size that any handler reads.
     body_bytes_max: u64,
-    /// How many bytes of a body came after the response to its request.
+    /// Number of body bytes received after the response to their request.
     unwanted_bytes: u64,
-    /// Limits the time for the rest of such a body.
+    /// Timeout for the rest of such a body.
     unwanted_timer: Option<Pin<Box<Sleep>>>,
     /// Delays the close of a connection with unread bytes.
     reset_delay: Option<Pin<Box<Sleep>>>,
-    /// Whether the rest of the client's bytes is ignored.
+    /// Whether the client's remaining input is ignored.
     is_rest_ignored: bool,
-    /// How long the client may read nothing of a response. Zero: for ever.
+    /// How long the client may stall reading a response. Zero disables the timeout.
     stalled_timeout: Duration,
-    /// Runs while the client reads nothing.
+    /// Runs while the client is not reading.
     stall_timer: Option<Pin<Box<Sleep>>>,
 }
 
 impl<S> ClientStream<S> {
-    /// Wraps a new connection. `body_bytes_max` is the longest body that a handler reads.
+    /// Wraps a new connection. `body_bytes_max` is the maximum body size that any handler reads.
     pub fn new(io: S, stalled_timeout: Duration, body_bytes_max: usize) -> ClientStream<S> {
         ClientStream {
             io,
@@ -82,12 +85,12 @@ impl<S> ClientStream<S> {
         }
     }
 
-    /// Returns the state that the service of this connection shares.
+    /// Returns the state shared with this connection's service.
     pub fn state(&self) -> &Rc<ConnectionState> {
         &self.state
     }
 
-    /// Passes on the result of a write, or an error if it has been pending for `stalled_timeout`.
+    /// Returns the result of a write, or an error if it has been pending for `stalled_timeout`.
     fn check_stalled(
         &mut self,
         written: Poll<io::Result<usize>>,
@@ -123,21 +126,22 @@ impl<S> ClientStream<S> {
             Step::Incomplete | Step::Wait => {}
         }
         if self.pending.is_empty() {
-            self.pending = BytesMut::new(); // idle connections use no memory for it
+            self.pending = BytesMut::new(); // idle connections hold no buffer
         }
     }
 
-    /// Whether the next bytes belong to a body whose request has its response already.
+    /// Whether the next bytes belong to the body of a request that has already received its
+    /// response.
     fn is_unwanted(&self) -> bool {
         self.rewriter.is_answered_early(self.state.answered()) && self.state.is_body_unwanted()
     }
 
-    /// Whether all complete requests have their responses.
+    /// Whether all complete requests have received responses.
     fn is_answered(&self) -> bool {
         self.rewriter.complete().is_none_or(|complete| self.state.answered() >= complete)
     }
 
-    /// Ignores everything else that the client sends.
+    /// Ignores all further input from the client.
     fn ignore_rest(&mut self) -> Poll<io::Result<bool>> {
         (self.has_ended, self.is_rest_ignored) = (true, true);
         Poll::Ready(Ok(false))
@@ -145,7 +149,7 @@ impl<S> ClientStream<S> {
 }
 
 impl<S: AsyncRead + Unpin> ClientStream<S> {
-    /// Reads from the client. Returns `false` when nothing more comes.
+    /// Reads from the client. Returns `false` at the end of input.
     fn poll_client(
         &mut self,
         cx: &mut Context<'_>,
@@ -185,7 +189,8 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
                 }
                 Poll::Ready(Ok(true))
             }
-            // Many clients end TLS without a close message. An incomplete request is noticed by its length.
+            // Many clients close TLS without `close_notify`. A truncated request is detected by its
+            // length.
             Err(error) if error.kind() != io::ErrorKind::UnexpectedEof => {
                 self.state.half_close();
                 Poll::Ready(Err(error))
@@ -205,7 +210,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
         if self.ready.is_empty() && self.pending.is_empty() {
-            // The usual case: everything that arrives is passed on unchanged, without a copy.
+            // Fast path: pass everything through unchanged, without copying.
             let before = buf.filled().len();
             ready!(self.poll_client(cx, buf))?;
             let mut at = before;
@@ -248,7 +253,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
                 }
             }
             if self.has_ended && !must_wait && self.is_answered() {
-                return Poll::Ready(Ok(())); // no bytes: the parser sees the end
+                return Poll::Ready(Ok(())); // no bytes: the parser sees EOF
             }
             if must_wait || self.has_ended {
                 self.state.wake_at_response(cx);
@@ -311,7 +316,7 @@ mod tests {
 
     const PUT: &[u8] = b"PUT / HTTP/1.1\r\nContent-Length: 1\r\n\r\n1";
 
-    /// A client that ends TLS without a close message, as many do.
+    /// A client that closes TLS without `close_notify`, as many do.
     struct Abrupt<S>(S);
 
     impl<S: AsyncRead + Unpin> AsyncRead for Abrupt<S> {

@@ -1,4 +1,5 @@
-//! Listeners on Unix sockets. Access is controlled by the file's mode; the protocols are those of TCP listeners.
+//! Unix socket listeners. Access is controlled by the file mode; the protocols are the same as on
+//! TCP listeners.
 
 use std::{
     fs, io,
@@ -26,7 +27,7 @@ use crate::http::{
     },
 };
 
-/// The file's mode: the user and group of the process may connect.
+/// The socket file's mode: the process's user and group may connect.
 const MODE: u32 = 0o660;
 
 /// The file of a listening socket. It is deleted on drop, unless another process has replaced it.
@@ -38,12 +39,14 @@ pub struct SocketFile {
 }
 
 impl SocketFile {
-    /// Listens at `path`. A socket file without a listener is replaced. Any other file is an error and stays.
+    /// Listens on `path`. A stale socket file is replaced. Any other file is left in place and
+    /// causes an error.
     pub fn listen(path: &Path) -> io::Result<(UnixListener, SocketFile)> {
         if let Some(reason) = obstacle(path)? {
             return Err(io::Error::new(io::ErrorKind::AddrInUse, reason));
         }
-        // Created under another name, so that nobody can connect before the mode is set; then renamed atomically.
+        // Bind under a temporary name so that nobody can connect before the mode is set, then
+        // rename atomically.
         let temporary = path.with_added_extension("new");
         match fs::symlink_metadata(&temporary) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
@@ -67,7 +70,7 @@ impl SocketFile {
 impl Drop for SocketFile {
     fn drop(&mut self) {
         if file_identity(&self.path).is_ok_and(|found| found == self.file_id) {
-            _ = fs::remove_file(&self.path); // if it fails, the next start replaces the file
+            _ = fs::remove_file(&self.path); // on failure, the next startup replaces the file
         }
     }
 }
@@ -76,7 +79,7 @@ fn file_identity(path: &Path) -> io::Result<(u64, u64)> {
     fs::symlink_metadata(path).map(|file| (file.dev(), file.ino()))
 }
 
-/// Returns why the file at `path` must not be replaced. `None` if it may be.
+/// Returns why the file at `path` must not be replaced, or `None` if it may be.
 fn obstacle(path: &Path) -> io::Result<Option<&'static str>> {
     let found = match fs::symlink_metadata(path) {
         Ok(found) => found,
@@ -86,8 +89,8 @@ fn obstacle(path: &Path) -> io::Result<Option<&'static str>> {
     if !found.file_type().is_socket() {
         return Ok(Some("there is a file, and it is no socket"));
     }
-    // CONNREFUSED means that the listener is gone and left its file behind. The socket does not block, because a
-    // listener with a full queue must not delay the start.
+    // CONNREFUSED means that the socket file is stale. Connect in non-blocking mode, because a
+    // listener with a full backlog must not delay startup.
     let (flags, address) =
         (SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, SocketAddrUnix::new(path)?);
     let client = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
@@ -123,7 +126,7 @@ impl Listener for tokio::net::UnixListener {
 
 /// An accepted connection from a TCP or Unix listener.
 pub(super) trait Connection: Socket {
-    /// The address that the connection is counted for. Connections of Unix sockets count as local.
+    /// The address that the connection counts against. Unix socket connections count as local.
     fn address(&self) -> Option<IpAddr> {
         Some(self.remote().map_or(Ipv4Addr::LOCALHOST.into(), |remote| remote.ip()))
     }
@@ -151,7 +154,7 @@ mod tests {
         let path = dir.path().join("a.sock");
         let mode = || fs::symlink_metadata(&path).unwrap().permissions().mode() & 0o777;
 
-        drop(UnixListener::bind(&path).unwrap()); // the file stays
+        drop(UnixListener::bind(&path).unwrap()); // leaves a stale socket file
         let (listener, file) = SocketFile::listen(&path).unwrap();
         assert_eq!(mode(), MODE);
         StdUnixStream::connect(&path).unwrap();
@@ -173,7 +176,7 @@ mod tests {
         assert!(refused.to_string().contains("a.sock.new"), "{refused}");
         assert_eq!(fs::read(&temporary).unwrap(), b"of somebody");
         fs::remove_file(&temporary).unwrap();
-        drop(UnixListener::bind(&temporary).unwrap()); // of a start that was cut short
+        drop(UnixListener::bind(&temporary).unwrap()); // left by an interrupted startup
         SocketFile::listen(&path).unwrap();
     }
 
