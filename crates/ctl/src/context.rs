@@ -1,4 +1,4 @@
-//! What every command uses: the settings, the client, the output.
+//! State shared by all commands: options, client and output.
 
 use std::{
     cell::{Cell, OnceCell},
@@ -22,19 +22,19 @@ use crate::{
     settings::{self, DEFAULT_ENDPOINT, GlobalArgs, Program},
 };
 
-/// What every command uses.
+/// State shared by all commands.
 pub struct Context {
-    /// The options that all commands have.
+    /// The global options.
     pub global: GlobalArgs,
-    /// The name of the program.
+    /// The name the binary was invoked as.
     pub program: Program,
     /// The output.
     pub output: Output,
-    /// The variables of the process.
+    /// The process environment.
     pub environment: HashMap<OsString, OsString>,
-    /// Access to files of a member that is not running.
+    /// Access to the files of a stopped member.
     pub local_data: &'static dyn LocalData,
-    /// Print no notes and no progress: the command uses the whole terminal.
+    /// Suppresses notes and progress while the command runs full-screen.
     pub is_quiet: Cell<bool>,
     client: OnceCell<Client>,
 }
@@ -62,7 +62,7 @@ impl Context {
         }
     }
 
-    /// Returns a variable of the process, if it is UTF-8.
+    /// Returns an environment variable if it is valid UTF-8.
     pub fn variable(&self, name: &str) -> Option<&str> {
         self.environment.get(OsStr::new(name))?.to_str()
     }
@@ -88,21 +88,23 @@ impl Context {
         self.output.print(report)
     }
 
-    /// Prints a message about the progress of a command to standard error. etcdctl has no such messages.
+    /// Prints a message about the progress of a command to standard error. etcdctl has no such
+    /// messages.
     pub fn note(&self, message: impl fmt::Display) {
         if self.program == Program::Callboard && !self.is_quiet.get() {
             _ = writeln!(io::stderr(), "callboard: {message}");
         }
     }
 
-    /// Prints an error after which the command goes on.
+    /// Prints a non-fatal error.
     pub fn note_error(&self, error: &CommandError) {
         let message = error.explanation.as_ref().unwrap_or(&error.message);
         self.note(message.replace('\n', "\n  "));
     }
 
-    /// Returns a command line for the same cluster: `command` with the options that say where the cluster is, unless it
-    /// has them itself. Those of variables are left out, as they stay.
+    /// Returns `command` with the connection options needed to reach the same cluster, unless it
+    /// already has them. Options set through environment variables are omitted because they still
+    /// apply.
     pub fn command_line(&self, command: &str) -> String {
         let global = &self.global;
         let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
@@ -113,7 +115,7 @@ impl Context {
             ("cacert", path(&global.cacert)),
             ("cert", path(&global.cert)),
             ("key", path(&global.key)),
-            // The password is asked for.
+            // The command prompts for the password.
             (
                 "user",
                 global
@@ -138,17 +140,17 @@ impl Context {
         format!("{line} {command}")
     }
 
-    /// Whether a person can answer questions.
+    /// Whether the user can answer prompts.
     pub fn is_interactive(&self) -> bool {
         io::stdin().is_terminal() && io::stderr().is_terminal() && self.output.is_for_person
     }
 
-    /// Asks a question that is answered by yes or no. Without a person the answer is yes: scripts go on.
+    /// Prompts for confirmation. Assumes yes when not interactive, so that scripts proceed.
     pub fn confirm(&self, question: &str) -> Result<bool, CommandError> {
         if self.is_interactive() { self.ask(question) } else { Ok(true) }
     }
 
-    /// Asks a question that is answered by yes or no.
+    /// Asks a yes/no question.
     pub fn ask(&self, question: &str) -> Result<bool, CommandError> {
         let failed = |error: io::Error| CommandError::io("the terminal", &error);
         let mut stderr = io::stderr();
@@ -158,7 +160,7 @@ impl Context {
         Ok(matches!(answer.trim().to_lowercase().as_str(), "y" | "yes"))
     }
 
-    /// Returns the endpoints of the user, or those that the DNS records of a domain name.
+    /// Returns the configured endpoints, or those discovered through a domain's DNS records.
     pub async fn endpoints(&self) -> Result<Vec<String>, CommandError> {
         let Some(domain) = &self.global.discovery_srv else {
             let endpoints = self.global.endpoints.iter().map(|endpoint| endpoint.trim().to_owned());

@@ -1,4 +1,4 @@
-//! Errors of commands, with exit statuses as etcdctl has them.
+//! Command errors and etcdctl-compatible exit statuses.
 
 use std::{fmt, io};
 
@@ -13,7 +13,7 @@ pub enum ExitStatus {
     Error = 1,
     /// No endpoint could be reached.
     BadConnection = 2,
-    /// A value of the user is invalid: a number, a lease id, a transaction.
+    /// The user supplied an invalid value, such as a number, lease ID or transaction.
     InvalidInput = 3,
     /// The option is not supported by this command.
     BadFeature = 4,
@@ -23,7 +23,7 @@ pub enum ExitStatus {
     Io = 6,
     /// The arguments are incomplete or contradict each other.
     BadArguments = 128,
-    /// The reader of the output has closed it.
+    /// The output pipe was closed by its reader.
     ClosedOutput = 141,
 }
 
@@ -32,18 +32,19 @@ pub enum ExitStatus {
 pub struct CommandError {
     /// The exit status of the process.
     pub status: ExitStatus,
-    /// The message, as etcdctl prints it after `Error: `. Empty: nothing is printed.
+    /// The message that etcdctl prints after `Error: `. If empty, nothing is printed.
     pub message: String,
-    /// The message for a person, with the endpoint, the cause and what to do. Not printed under the name `etcdctl`.
+    /// A human-readable message with the endpoint, cause and remedy. Not printed when invoked as
+    /// `etcdctl`.
     pub explanation: Option<String>,
-    /// The exit status of a program that the command ran. The process has the same one.
+    /// The exit status of a subprocess, which this process passes on.
     pub program_status: Option<u8>,
     /// The kind of error that a server reported, if that is the cause.
     pub server_error: Option<ServerErrorKind>,
 }
 
 impl CommandError {
-    /// Creates an error with one message for people and scripts.
+    /// Creates an error with the same message for interactive use and scripts.
     pub fn new(status: ExitStatus, message: impl Into<String>) -> CommandError {
         CommandError {
             status,
@@ -59,7 +60,7 @@ impl CommandError {
         CommandError::new(ExitStatus::Error, message)
     }
 
-    /// Creates an error for a watch that the server has ended for this reason.
+    /// Creates an error for a watch that the server canceled for `reason`.
     pub fn watch_ended(reason: String) -> CommandError {
         CommandError {
             server_error: ServerErrorKind::parse(&reason),
@@ -87,7 +88,7 @@ impl CommandError {
         self.program_status.unwrap_or(self.status as u8)
     }
 
-    /// Adds a line for a person: what to do about the error.
+    /// Adds a hint on how to resolve the error.
     #[must_use]
     pub fn with_hint(mut self, hint: impl fmt::Display) -> CommandError {
         let explanation = self.explanation.as_ref().unwrap_or(&self.message);

@@ -1,10 +1,10 @@
-//! The client commands of `callboard`, and etcd's tools `etcdctl` and `etcdutl`.
+//! The `callboard` client commands, and the etcd tools `etcdctl` and `etcdutl`.
 //!
-//! `commands` has one module for each command. A command gets its arguments and a `Context`: it
-//! sends requests with `Context::call` and prints a `Report`, which has all output formats.
+//! `commands` has one module per command. A command receives its arguments and a `Context`, sends
+//! requests with `Context::call`, and prints a `Report`, which implements the output formats.
 //!
-//! Imports point one way: `settings` ← `rpc` ← `error` ← `output` ← `input`, `system` ← `context`
-//! ← `keys`, `documents`, `cluster`, `v2` ← `commands`.
+//! Imports go in one direction: `settings` ← `rpc` ← `error` ← `output` ← `input`, `system` ←
+//! `context` ← `keys`, `documents`, `cluster`, `v2` ← `commands`.
 
 pub mod cluster;
 pub mod commands;
@@ -54,7 +54,7 @@ pub struct CommandLine {
     pub global: GlobalArgs,
 }
 
-/// Runs the command that `args` name, without the name of the program. Returns the exit status.
+/// Runs the command given by `args`, which excludes the binary name. Returns the exit status.
 pub fn run(
     program: Program,
     args: Vec<OsString>,
@@ -64,7 +64,7 @@ pub fn run(
     run_with(program, args, environment.into_iter().collect(), local_data)
 }
 
-/// Does the work of [`run`]. It has no type parameters, so that no other package has to compile all commands again.
+/// The implementation of [`run`]. Not generic, so that other crates do not recompile all commands.
 fn run_with(
     program: Program,
     args: Vec<OsString>,
@@ -118,7 +118,7 @@ fn run_with(
     match result {
         Ok(()) => 0,
         Err(mut error) => {
-            // Not for files and arguments, which have their own statuses.
+            // File and argument errors are excluded; they have separate exit statuses.
             let is_about_cluster = match error.status {
                 ExitStatus::Error => error.explanation.is_some(),
                 status => status == ExitStatus::BadConnection,
@@ -132,7 +132,7 @@ fn run_with(
     }
 }
 
-/// A command of one of the programs.
+/// A command of any of the supported tools.
 enum AnyCommand {
     Client(Command),
     Etcdutl(UtilityCommand),
@@ -158,7 +158,7 @@ fn parse<L: Parser>(
         let value = variables.iter().find_map(|name| environment.get(OsStr::new(name)));
         value.filter(|value| !value.is_empty()).cloned()
     };
-    // Of an option that is given twice, the last value counts, as in Go.
+    // If an option is repeated, the last value wins, as in Go.
     let plain = L::command().name(name).args_override_self(true);
     let plain = settings::with_defaults(plain, variable);
     let args: Vec<OsString> = std::iter::once(name.into()).chain(args).collect();
@@ -173,8 +173,8 @@ fn parse<L: Parser>(
     Ok((L::from_arg_matches_mut(&mut matches)?, given))
 }
 
-/// Prints help or an error as Go's flag parser does, and returns the exit status. The command for a group of commands,
-/// like `member`, prints its help.
+/// Prints help or an error as Go's flag parser does, and returns the exit status. A command group
+/// such as `member` prints its help.
 fn print_usage_as_etcdctl(error: &clap::Error) -> u8 {
     if matches!(
         error.kind(),

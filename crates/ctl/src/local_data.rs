@@ -1,4 +1,4 @@
-//! Work with files of a member without a server. The package of the server implements it, as it has the storage code.
+//! Offline access to a member's files. Implemented by the server crate, which has the storage code.
 
 use std::{
     error::Error,
@@ -8,7 +8,7 @@ use std::{
 
 use crate::error::CommandError;
 
-/// Reads and writes data of members that are not running.
+/// Reads and writes the data of stopped members.
 pub trait LocalData: Sync {
     /// Describes a snapshot file.
     fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, LocalDataError>;
@@ -16,7 +16,8 @@ pub trait LocalData: Sync {
     /// Creates a data directory from a snapshot. Returns a description for the user.
     fn restore(&self, request: &RestoreRequest) -> Result<String, LocalDataError>;
 
-    /// Returns the hash of the keyspace in a snapshot file up to a revision; 0 stands for the last one.
+    /// Returns the keyspace hash of a snapshot file up to a revision, or up to the latest if it is
+    /// 0.
     fn hash_kv(&self, file: &Path, revision: i64) -> Result<KeyspaceHash, LocalDataError>;
 
     /// Calls `print` with each committed entry of a stopped member's log, as one line of JSON.
@@ -105,14 +106,14 @@ pub struct SnapshotStatus {
     pub total_size: u64,
 }
 
-/// The hash of a keyspace, as `endpoint hashkv` has it for a running member.
+/// A keyspace hash, equivalent to what `endpoint hashkv` reports for a running member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyspaceHash {
     /// The hash.
     pub hash: u32,
     /// The revision up to which the keys were hashed.
     pub revision: i64,
-    /// The revision before which the history was removed; -1 if it is whole.
+    /// The compaction revision, or -1 if the history has never been compacted.
     pub compact_revision: i64,
 }
 
@@ -129,13 +130,13 @@ pub struct RestoreRequest {
     pub name: String,
     /// All members, as `name=url,name=url`.
     pub initial_cluster: String,
-    /// The token from which the ids are made.
+    /// The token from which IDs are derived.
     pub initial_cluster_token: String,
     /// The peer URLs of the member.
     pub initial_advertise_peer_urls: Vec<String>,
     /// Accept a snapshot without a checksum, like a copy of `member/snap/db`.
     pub skip_hash_check: bool,
-    /// How much to raise the revision. Everything up to the raised revision is then compacted. `None`: revision and
-    /// history are those of the snapshot.
+    /// The amount to bump the revision by. Everything up to the new revision is then compacted.
+    /// `None` keeps the snapshot's revision and history.
     pub bump_revision: Option<NonZeroU64>,
 }

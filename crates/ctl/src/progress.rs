@@ -1,4 +1,4 @@
-//! Progress on standard error, for people. It appears when a command takes longer than a second.
+//! Progress indicator on standard error, shown once a command has run for more than a second.
 
 use std::{
     io::{self, IsTerminal as _},
@@ -10,22 +10,22 @@ use tokio::task::JoinHandle;
 
 use crate::{context::Context, settings::Program};
 
-/// How long a command may take without showing its progress.
+/// The delay before progress is shown.
 const DELAY: Duration = Duration::from_secs(1);
 
-/// A line that shows how far a command is. It disappears when this is dropped.
+/// A progress line, cleared on drop.
 pub struct Progress {
     bar: ProgressBar,
     delay: Option<JoinHandle<()>>,
 }
 
 impl Progress {
-    /// Shows that the command waits for something.
+    /// Shows that the command is waiting.
     pub fn waiting(context: &Context, message: impl Into<String>) -> Progress {
         Progress::start(context, ProgressBar::no_length(), "{spinner} {msg} ({elapsed})", message)
     }
 
-    /// Shows how many of `total` things are done.
+    /// Shows how many of `total` items are done.
     pub fn counting(context: &Context, total: u64, message: impl Into<String>) -> Progress {
         let template = "{msg} {wide_bar} {human_pos}/{human_len}, {eta} left";
         Progress::start(context, ProgressBar::new(total), template, message)
@@ -55,17 +55,17 @@ impl Progress {
         Progress { bar, delay }
     }
 
-    /// Counts things that were done.
+    /// Adds to the number of completed items.
     pub fn add(&self, count: u64) {
         self.bar.inc(count);
     }
 
-    /// Sets how many things are done.
+    /// Sets the number of completed items.
     pub fn set(&self, count: u64) {
         self.bar.set_position(count);
     }
 
-    /// Sets how many things there are.
+    /// Sets the total number of items.
     pub fn set_total(&self, total: u64) {
         self.bar.set_length(total);
     }

@@ -1,5 +1,5 @@
-//! The clusters that a user has saved under names: `contexts.toml` in the user's configuration folder, and
-//! `passwords.toml` beside it, which only its owner can read.
+//! Named cluster configurations, stored in `contexts.toml` in the user's configuration directory.
+//! Passwords are stored next to it in `passwords.toml`, which only its owner can read.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -19,18 +19,18 @@ use crate::{
     system::atomic_file,
 };
 
-/// The saved contexts, and which of them is used if none is named.
+/// The saved contexts and the default context.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SavedContexts {
     /// The context that commands use.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub current: Option<String>,
-    /// The contexts by their names.
+    /// The contexts by name.
     pub contexts: BTreeMap<String, SavedContext>,
 }
 
-/// The settings of a cluster. They have the names of the options.
+/// A cluster's configuration. Fields are named after the options.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default, rename_all = "kebab-case")]
 pub struct SavedContext {
@@ -56,14 +56,15 @@ pub struct SavedContext {
     pub command_timeout: Option<String>,
 }
 
-/// Where the files are.
+/// The location of the context files.
 #[derive(Clone, Debug)]
 pub struct ContextFiles {
     folder: PathBuf,
 }
 
 impl ContextFiles {
-    /// Finds the folder: `callboard` in `$XDG_CONFIG_HOME`, or else in `~/.config`. `None` if the user has no home.
+    /// Locates the `callboard` directory in `$XDG_CONFIG_HOME`, falling back to `~/.config`.
+    /// Returns `None` if the user has no home directory.
     pub fn find(environment: &HashMap<OsString, OsString>) -> Option<ContextFiles> {
         let folder = |name: &str| {
             let path = environment.get(OsStr::new(name)).map(PathBuf::from);
@@ -93,7 +94,7 @@ impl ContextFiles {
         self.write_toml(&self.contexts_path(), 0o644, contexts)
     }
 
-    /// Reads the passwords by the names of their contexts.
+    /// Reads the passwords, keyed by context name.
     pub fn load_passwords(&self) -> Result<BTreeMap<String, String>, CommandError> {
         read_toml(&self.passwords_path())
     }
@@ -115,7 +116,7 @@ impl ContextFiles {
                 .map_err(|error| CommandError::io(path.display(), &error));
         }
         if path.exists() {
-            // A new file gets the permissions of the old one, which someone may have changed.
+            // The new file inherits the old file's permissions, which may have been changed.
             fs::set_permissions(&path, Permissions::from_mode(0o600))
                 .map_err(|error| CommandError::io(path.display(), &error))?;
         }
@@ -151,7 +152,7 @@ fn read_toml<T: Default + DeserializeOwned>(path: &Path) -> Result<T, CommandErr
 }
 
 impl SavedContexts {
-    /// Returns the context `name`. The error names those that exist.
+    /// Returns the context `name`. The error lists the existing contexts.
     pub fn get(&self, name: &str) -> Result<&SavedContext, CommandError> {
         self.contexts.get(name).ok_or_else(|| {
             let error = CommandError::input(format!("there is no context {name:?}"));
@@ -165,7 +166,7 @@ impl SavedContexts {
 }
 
 impl SavedContext {
-    /// Returns the settings of a command, to save them.
+    /// Builds a context from a command's options.
     pub fn from_settings(global: &GlobalArgs) -> Result<SavedContext, CommandError> {
         let absolute = |path: &Option<PathBuf>| {
             let absolute = path.as_ref().map(std::path::absolute).transpose();
@@ -187,8 +188,8 @@ impl SavedContext {
         })
     }
 
-    /// Sets the options that the user has not given. Returns whether the password of the context may be used, too: a
-    /// user of the context is only sent to its own endpoints.
+    /// Fills in the options that the user has not set. Returns whether the context's password may
+    /// also be used: a context's credentials are sent only to its own endpoints.
     pub fn complete(&self, global: &mut GlobalArgs) -> Result<bool, CommandError> {
         let given = global.given.clone();
         let has_own_endpoints = if given.contains("endpoints") {
@@ -208,7 +209,7 @@ impl SavedContext {
         if !given.contains("cacert") {
             global.cacert.clone_from(&self.cacert);
         }
-        // A key belongs to its certificate.
+        // The key and certificate must be used as a pair.
         if !given.contains("cert") && !given.contains("key") {
             global.cert.clone_from(&self.cert);
             global.key.clone_from(&self.key);
@@ -233,13 +234,13 @@ impl SavedContext {
     }
 }
 
-/// Completes the settings of a command with those of the context that it names, or else of the current one.
+/// Fills in a command's options from the specified context, or otherwise from the current one.
 pub fn complete(
     global: &mut GlobalArgs,
     environment: &HashMap<OsString, OsString>,
 ) -> Result<(), CommandError> {
     let named = global.context.take();
-    // An empty name: no context.
+    // An empty name disables contexts.
     if named.as_deref() == Some("") {
         return Ok(());
     }

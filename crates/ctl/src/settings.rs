@@ -1,4 +1,4 @@
-//! The options that all commands have, from flags, variables and the saved context.
+//! Global options, taken from flags, environment variables and the saved context.
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
@@ -7,17 +7,17 @@ use clap::{
     Arg, ArgAction, ArgMatches, Args, Command, ValueEnum, builder::ValueParser, parser::ValueSource,
 };
 
-/// The endpoint that is used if the user names none.
+/// The default endpoint.
 pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
-/// The name under which the program was started.
+/// The name the binary was invoked as.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Program {
-    /// `callboard`: help, questions and messages for people.
+    /// `callboard`: human-friendly help, prompts and messages.
     Callboard,
     /// `etcdctl`: prints exactly what etcd's tool prints.
     Etcdctl,
-    /// `etcdutl`: the same for etcd's tool for files.
+    /// `etcdutl`: likewise, for etcd's offline tool.
     Etcdutl,
 }
 
@@ -120,13 +120,13 @@ impl GlobalArgs {
     }
 }
 
-/// Why the value of an option is refused.
+/// Why an option value is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidValue {
-    /// It is no duration.
+    /// Not a duration.
     #[error("a duration has a unit: 500ms, 5s, 1m30s")]
     Duration,
-    /// It is no boolean.
+    /// Not a boolean.
     #[error("allowed: true, false")]
     Boolean,
 }
@@ -142,8 +142,8 @@ fn parse_bool(text: &str) -> Result<bool, InvalidValue> {
     go_values::parse_bool(text).ok_or(InvalidValue::Boolean)
 }
 
-/// Lets the options of `command` take all values that etcdctl's take: the boolean ones as in `--prefix=true`, and the
-/// others also if the value begins with `-`.
+/// Makes the options of `command` accept the same values as etcdctl's: booleans accept forms like
+/// `--prefix=true`, and other options accept values that start with `-`.
 pub fn accept_values_of_etcdctl(command: Command) -> Command {
     let subcommands: Vec<String> =
         command.get_subcommands().map(|command| command.get_name().to_owned()).collect();
@@ -173,7 +173,7 @@ pub fn accept_values_of_etcdctl(command: Command) -> Command {
         .fold(command, |command, name| command.mut_subcommand(name, accept_values_of_etcdctl))
 }
 
-/// Takes the defaults of the global options from `value_of`, which gets their names.
+/// Sets the defaults of the global options by calling `value_of` with each option name.
 pub fn with_defaults(
     command: Command,
     mut value_of: impl FnMut(&str) -> Option<OsString>,
@@ -187,12 +187,12 @@ pub fn with_defaults(
     })
 }
 
-/// The names of the global options that the user has set, by flags or variables.
+/// The names of the global options set through flags or environment variables.
 #[derive(Clone, Debug, Default)]
 pub struct GivenOptions(Vec<String>);
 
 impl GivenOptions {
-    /// Finds them in the `matches` of a command.
+    /// Collects the options set in a command's `matches`.
     pub fn new(
         command: &Command,
         matches: &ArgMatches,
@@ -212,8 +212,8 @@ impl GivenOptions {
     }
 }
 
-/// Returns the variables that set an option, the preferred one first: `CALLBOARD_DIAL_TIMEOUT`,
-/// `ETCDCTL_DIAL_TIMEOUT`.
+/// Returns the environment variables for an option in order of precedence, such as
+/// `CALLBOARD_DIAL_TIMEOUT`, `ETCDCTL_DIAL_TIMEOUT`.
 pub fn variables(option: &str) -> [String; 2] {
     let name = option.to_uppercase().replace('-', "_");
     [format!("CALLBOARD_{name}"), format!("ETCDCTL_{name}")]

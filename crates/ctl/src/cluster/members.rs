@@ -1,4 +1,4 @@
-//! The members of a cluster: how arguments name them, and where clients reach them.
+//! Resolves member arguments to member IDs and finds the members' client endpoints.
 
 use crate::{
     context::Context,
@@ -11,8 +11,8 @@ use crate::{
     settings::Program,
 };
 
-/// Returns the id of the member that an argument names: a hexadecimal number or, under the name `callboard`, the
-/// member's name. `message` makes etcdctl's error out of the text of Go's `strconv.ParseUint`.
+/// Resolves an argument to a member ID. Accepts a hexadecimal ID or, when invoked as `callboard`, a
+/// member name. `message` builds etcdctl's error from the error text of Go's `strconv.ParseUint`.
 pub async fn find_id(
     context: &Context,
     argument: &str,
@@ -26,7 +26,7 @@ pub async fn find_id(
     let members = context.call(request).await?.members;
     match find(&members, argument) {
         Some(member) => Ok(member.id),
-        // The server says that there is no such member.
+        // Let the server report that the member does not exist.
         None => id.map_err(|_| {
             let error = CommandError::arguments(format!("there is no member {argument:?}"));
             error.with_hint(format!("members: {}", names(&members)))
@@ -41,7 +41,7 @@ pub fn find<'a>(members: &'a [Member], argument: &str) -> Option<&'a Member> {
     with_id.or_else(|| members.iter().find(|member| member.name == argument.trim()))
 }
 
-/// Returns the setting `initial-cluster` for a new member, which has no name in the list yet.
+/// Returns the `initial-cluster` value for a new member, whose name is not yet in the member list.
 pub fn initial_cluster(members: &[Member], new_id: u64, new_name: &str) -> String {
     let parts = members.iter().flat_map(|member| {
         let name = if member.id == new_id { new_name } else { &member.name };
@@ -59,7 +59,7 @@ pub fn names(members: &[Member]) -> String {
     names.collect::<Vec<_>>().join(", ")
 }
 
-/// Parses the id of a member. The error has the text of Go's `strconv.ParseUint`.
+/// Parses a member ID. The error text matches Go's `strconv.ParseUint`.
 fn parse_id(argument: &str) -> Result<u64, String> {
     let digits = argument.trim();
     let failed =
@@ -70,15 +70,15 @@ fn parse_id(argument: &str) -> Result<u64, String> {
     u64::from_str_radix(digits, 16).map_err(|_| failed("value out of range"))
 }
 
-/// Returns the endpoints of a command: those of the user or, with `--cluster`, those of all members.
+/// Returns the configured endpoints or, with `--cluster`, the endpoints of all members.
 pub async fn endpoints(context: &Context, is_cluster: bool) -> Result<Vec<String>, CommandError> {
     let endpoints = context.endpoints().await?;
     if !is_cluster {
         return Ok(endpoints);
     }
-    // This needs no user, so nobody is asked for a password.
+    // This needs no authentication, so do not prompt for a password.
     let client = Client::new(&context.global, endpoints, None)?;
-    // A person wants the list most when there is no majority.
+    // The list is needed most when quorum is lost.
     let request = MemberListRequest { linearizable: context.program != Program::Callboard };
     let response = client.call(request, context.global.command_timeout()).await;
     let response = response.map_err(|error| {

@@ -1,4 +1,4 @@
-//! Reads `/version` and `/metrics` of members, at their addresses for clients.
+//! Fetches `/version` and `/metrics` from the members' client URLs.
 
 use std::{
     fmt::Display,
@@ -29,16 +29,16 @@ use crate::{
     settings::GlobalArgs,
 };
 
-/// A client for the parts of a member that are not gRPC. It keeps its connections open.
+/// A client for a member's non-gRPC routes. Connections are kept open.
 pub struct MetricsClient {
     http: HttpClient,
     dialer: Arc<Dialer>,
     is_secure_by_default: bool,
-    /// The header for members whose metrics need a user.
+    /// The authorization header for members whose metrics require authentication.
     authorization: Option<String>,
 }
 
-/// The response to `/version`. Members of etcd have no `callboard`.
+/// The `/version` response. etcd members omit the `callboard` field.
 #[derive(Deserialize)]
 struct Version {
     etcdserver: String,
@@ -62,7 +62,7 @@ struct V2Member {
 }
 
 impl MetricsClient {
-    /// Creates a client with the settings of a command and the user of `client`.
+    /// Creates a client from the command's options and the credentials of `client`.
     pub fn new(settings: &GlobalArgs, client: &Client) -> Result<MetricsClient, RpcError> {
         let dialer = dialer(settings)?;
         let authorization = client.credentials().map(|user| {
@@ -77,12 +77,12 @@ impl MetricsClient {
         })
     }
 
-    /// Returns where an endpoint leads to. `None` if it is invalid.
+    /// Returns an endpoint's address, or `None` if the endpoint is invalid.
     pub fn address_of(&self, endpoint: &str) -> Option<PeerAddress> {
         address_of(endpoint, self.is_secure_by_default)
     }
 
-    /// Reads all metrics of a member. The error says why there are none.
+    /// Fetches all of a member's metrics. The error explains why they are unavailable.
     pub async fn metrics(
         &self,
         address: &PeerAddress,
@@ -91,7 +91,7 @@ impl MetricsClient {
         parse(&self.metrics_page(address, limit).await?)
     }
 
-    /// Reads the page with a member's metrics.
+    /// Fetches a member's metrics page.
     pub(super) async fn metrics_page(
         &self,
         address: &PeerAddress,
@@ -109,7 +109,7 @@ impl MetricsClient {
         }
     }
 
-    /// Reads the program and its version, and the member's clock.
+    /// Fetches the member's product name, version and clock.
     pub(super) async fn version(
         &self,
         address: &PeerAddress,
@@ -126,7 +126,8 @@ impl MetricsClient {
         Some((text, clock))
     }
 
-    /// Reads the list of members over the v2 API, which needs no user. It does not say which are learners.
+    /// Fetches the member list through the v2 API, which needs no authentication but does not
+    /// identify learners.
     pub(super) async fn members(
         &self,
         address: &PeerAddress,
@@ -150,7 +151,7 @@ impl MetricsClient {
         addresses.map(|address| address.ip()).next()
     }
 
-    /// Returns the certificates that a server shows, the one for itself first. `None` without TLS.
+    /// Returns the certificate chain that a server presents, leaf first, or `None` without TLS.
     pub(super) async fn certificates(
         &self,
         address: &PeerAddress,
@@ -182,7 +183,7 @@ impl MetricsClient {
     }
 }
 
-/// Parses the page with a member's metrics.
+/// Parses a member's metrics page.
 pub(super) fn parse(page: &[u8]) -> Result<Metrics, ProbeError> {
     let metrics = Metrics::parse(&String::from_utf8_lossy(page));
     if metrics.is_empty() { Err(ProbeError::NoMetricsOnClientPort) } else { Ok(metrics) }

@@ -36,7 +36,7 @@ use crate::{
     },
 };
 
-/// How long a member may take to answer, unless the user gives another time.
+/// The default timeout for a member's response.
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 enum Event {
@@ -46,16 +46,17 @@ enum Event {
 
 type Events<'a> = FuturesUnordered<Pin<Box<dyn Future<Output = Event> + 'a>>>;
 
-/// What to ask for.
+/// What to query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scope {
     /// Everything.
     All,
-    /// No leases and users: on a large cluster, a list of all leases costs something.
+    /// Skips leases and users, because listing all leases is expensive on a large cluster.
     Members,
 }
 
-/// Returns the state of the cluster. Fails only if the settings are invalid or the user's password is wrong.
+/// Returns the state of the cluster. Fails only if the settings are invalid or the user's password
+/// is wrong.
 pub async fn probe_cluster(
     context: &Context,
     metrics: &MetricsClient,
@@ -107,7 +108,7 @@ pub async fn probe_cluster(
         }
     }
     for report in &mut reports {
-        // Not earlier: it takes a moment, in which this process could not measure response times.
+        // Parsing is deferred until now because it takes time and would skew latency measurements.
         report.metrics = mem::replace(&mut report.metrics_page, Ok(Bytes::new()))
             .and_then(|page| metrics_client::parse(&page));
     }
@@ -121,7 +122,8 @@ pub async fn probe_cluster(
     Ok(state)
 }
 
-/// Reads the metrics of the members that `state` knows, and takes their roles from them. Waits at most `limit`.
+/// Fetches the metrics of the members in `state` and derives their roles from them. Waits at most
+/// `limit`.
 pub async fn read_metrics(
     state: &ClusterState,
     metrics: &MetricsClient,
@@ -147,7 +149,7 @@ pub async fn read_metrics(
                 new.add_metrics(metrics);
             }
             Err(error) => {
-                // A member that never had metrics for this user may still run.
+                // A member that has never served metrics to this user may still be running.
                 new.role = if member.metrics.is_empty() { *role } else { Role::Down };
                 new.metrics_error = Some(error.to_string());
             }
@@ -166,7 +168,7 @@ struct ClusterProbe<'a> {
 }
 
 impl ClusterProbe<'_> {
-    /// Asks for the list of members. No leader and no user are needed for it, as long as there is a way without.
+    /// Requests the member list, avoiding the need for a leader or authentication where possible.
     async fn list_members(&self, endpoint: String, address: PeerAddress) -> Event {
         let request = MemberListRequest { linearizable: false };
         let response = self.anonymous.call_endpoint(&endpoint, request, self.time_left()).await;
@@ -182,7 +184,7 @@ impl ClusterProbe<'_> {
     async fn probe_endpoint(&self, endpoint: String, address: PeerAddress) -> Event {
         let limit = self.time_left();
         let http = async {
-            // The second request uses the connection of the first.
+            // The second request reuses the connection of the first.
             let version = self.metrics.version(&address, limit).await;
             let page = self.metrics.metrics_page(&address, self.time_left()).await;
             (version, page.map(|page| (page, Instant::now())))
@@ -206,7 +208,7 @@ impl ClusterProbe<'_> {
         }))
     }
 
-    /// Asks for the status of a member, and then for what needs a leader.
+    /// Requests a member's status, then the information that requires a leader.
     async fn probe_status(&self, endpoint: String, address: PeerAddress) -> EndpointReport {
         let status = self.call(&endpoint, StatusRequest {}).await;
         let can_read = status.as_ref().is_ok_and(|status| status.leader != 0 && !status.is_learner);
@@ -220,7 +222,7 @@ impl ClusterProbe<'_> {
             let key = Bytes::from_static(b"health");
             let request = RangeRequest { key, count_only: true, ..RangeRequest::default() };
             match self.call(endpoint, request).await {
-                // A refusal is an answer, too.
+                // A rejection still counts as a response.
                 Err(RpcError::Rejected { code, .. }) if code != Code::Unavailable => {
                     Ok(started.elapsed())
                 }

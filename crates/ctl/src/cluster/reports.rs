@@ -28,19 +28,19 @@ pub(super) struct EndpointReport {
     pub address: PeerAddress,
     pub ip: Option<IpAddr>,
     pub status: Result<StatusResponse, RpcError>,
-    /// How long a read took that a majority of the members confirmed.
+    /// The latency of a quorum read.
     pub read: Option<Result<Duration, ProbeError>>,
     pub leases: Option<usize>,
     pub is_auth_enabled: Option<bool>,
-    /// The program with its version, and its clock.
+    /// The product name and version, and the clock offset.
     pub version: Option<(String, Option<ClockOffset>)>,
-    /// The page with the metrics, or why there is none.
+    /// The metrics page, or the reason it is unavailable.
     pub metrics_page: Result<Bytes, ProbeError>,
     /// When the page was read.
     pub metrics_time: Option<Instant>,
     /// The metrics from that page.
     pub metrics: Result<Metrics, ProbeError>,
-    /// The certificate that the server showed, with its chain.
+    /// The certificate chain that the server presented.
     pub certificates: Vec<Vec<u8>>,
 }
 
@@ -66,7 +66,7 @@ impl EndpointReport {
         }
     }
 
-    /// Returns the ids of the cluster and the member, as far as the endpoint told them.
+    /// Returns the cluster ID and member ID, if the endpoint reported them.
     fn ids(&self) -> (Option<u64>, Option<u64>) {
         if let Ok(status) = &self.status {
             let header = status.header.unwrap_or_default();
@@ -77,20 +77,20 @@ impl EndpointReport {
         (None, id.and_then(|id| u64::from_str_radix(id, 16).ok()))
     }
 
-    /// Returns why no server answered.
+    /// Returns the reason no server responded.
     fn error(&self) -> Option<String> {
         match &self.status {
             Err(RpcError::Rejected { .. }) | Ok(_) => None,
             Err(error) if self.metrics.is_err() && self.version.is_none() => {
                 Some(cause(error).to_string())
             }
-            // Without a leader nobody can log in.
+            // Authentication is impossible without a leader.
             Err(_) => None,
         }
     }
 }
 
-/// Returns why there is no response, for a table.
+/// Returns the cause of a failed request, for display in a table.
 pub(super) fn cause(error: &RpcError) -> ProbeError {
     match error {
         RpcError::Timeout { .. } => ProbeError::Deadline,
@@ -98,7 +98,7 @@ pub(super) fn cause(error: &RpcError) -> ProbeError {
     }
 }
 
-/// Returns the state of the cluster. Without a list of the members, these are the servers that answered.
+/// Builds the cluster state. Without a member list, it consists of the servers that responded.
 pub(super) fn combine(
     list: Option<&MemberListResponse>,
     reports: &[EndpointReport],
@@ -136,7 +136,7 @@ pub(super) fn combine(
             (None, Some(_)) if member.is_none() => Some(EndpointState::NOT_A_MEMBER.to_owned()),
             (None, _) => None,
         };
-        // The endpoint can be in the lists of several members, though it leads only to one.
+        // Several members may list the endpoint, although it reaches only one of them.
         let mut is_listed = false;
         for (index, other) in state.members.iter_mut().enumerate() {
             let mut endpoints = other.endpoints.iter_mut();
@@ -214,7 +214,7 @@ fn add_report(member: &mut MemberState, report: &EndpointReport) {
     member.clock = report.version.as_ref().and_then(|(_, clock)| *clock);
 }
 
-/// Takes over what the member says about itmember.
+/// Records the status that the member reports about itself.
 fn add_status(member: &mut MemberState, status: &StatusResponse) {
     let id = status.header.unwrap_or_default().member_id;
     member.role = match status {
@@ -231,7 +231,7 @@ fn add_status(member: &mut MemberState, status: &StatusResponse) {
     member.applied_index = Some(status.raft_applied_index);
 }
 
-/// Parses an alarm in the text form of etcd's message, as the status of a member has it.
+/// Parses an alarm in etcd's text format, as it appears in a member's status.
 fn parse_alarm(error: &str) -> Option<Alarm> {
     let rest = error.trim().strip_prefix("memberID:")?;
     let (member, kind) = rest.split_once(" alarm:")?;

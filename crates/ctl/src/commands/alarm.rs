@@ -1,4 +1,4 @@
-//! `callboard alarm`: alarms, with which members refuse writes or report damage.
+//! `callboard alarm`: manages the alarms that members raise to reject writes or report corruption.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! `callboard apply`: makes the store like a file.
+//! `callboard apply`: syncs the store to match a file.
 
 use std::{
     ffi::OsString,

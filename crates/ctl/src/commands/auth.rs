@@ -1,4 +1,4 @@
-//! `callboard auth`: says whether users need a password.
+//! `callboard auth`: controls whether authentication is required.
 
 use std::fmt::Write as _;
 

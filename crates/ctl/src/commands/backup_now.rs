@@ -1,4 +1,4 @@
-//! `callboard backup now`: has the leader store a full copy in the backup.
+//! `callboard backup now`: asks the leader to take a full backup.
 
 use crate::{
     cluster::members,

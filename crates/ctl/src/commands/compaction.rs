@@ -1,4 +1,4 @@
-//! `callboard compaction`: deletes history.
+//! `callboard compaction`: compacts the revision history.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! `callboard context`: saves the settings of clusters under names.
+//! `callboard context`: manages named cluster configurations.
 
 use std::fmt::Write as _;
 

@@ -1,4 +1,4 @@
-//! `callboard defrag`: gives free space in the members' files back to the disk.
+//! `callboard defrag`: releases free space in the members' files to the file system.
 
 use std::{io::Write as _, path::PathBuf, time::Duration};
 

@@ -1,4 +1,5 @@
-//! `callboard doctor`: finds what is wrong in a cluster or will be, and the commands that solve it.
+//! `callboard doctor`: diagnoses current and impending cluster problems and suggests commands to
+//! fix them.
 
 use std::{fmt::Write as _, time::Duration};
 

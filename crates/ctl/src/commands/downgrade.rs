@@ -1,4 +1,4 @@
-//! `callboard downgrade`: prepares etcd members for an older version.
+//! `callboard downgrade`: prepares etcd members for a downgrade.
 
 use crate::{
     context::Context,

@@ -1,4 +1,4 @@
-//! `callboard edit`: changes a value in the user's editor.
+//! `callboard edit`: edits a value in the user's editor.
 
 use std::{
     ffi::OsString,
@@ -149,7 +149,8 @@ impl KeyEdit<'_> {
         }
     }
 
-    /// Stores a value if the key is still the one that was edited. Returns `false` if the user wants to edit again.
+    /// Stores a value if the key is still the one that was edited. Returns `false` if the user
+    /// wants to edit again.
     async fn store(&mut self, value: Bytes) -> Result<bool, CommandError> {
         loop {
             let mut transaction = Transaction::default();

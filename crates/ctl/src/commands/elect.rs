@@ -1,4 +1,4 @@
-//! `callboard elect`: takes part in an election, or watches it.
+//! `callboard elect`: campaigns in or observes an election.
 
 use std::{ffi::OsString, pin::pin};
 

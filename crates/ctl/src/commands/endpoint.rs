@@ -1,4 +1,4 @@
-//! `callboard endpoint`: the health and the state of single members.
+//! `callboard endpoint`: reports the health and status of individual members.
 
 use std::{
     fmt::Write as _,
@@ -117,8 +117,8 @@ async fn call_each<R: Rpc>(
     }
 }
 
-/// Sends a request to one endpoint. A script waits for a server that is starting, as with etcdctl; a person wants to
-/// know at once that nothing listens there.
+/// Sends a request to one endpoint. A script waits for a server that is starting, as with etcdctl;
+/// a person wants to know at once that nothing listens there.
 async fn call<R: Rpc>(
     context: &Context,
     client: &Client,

@@ -1,4 +1,4 @@
-//! The commands of `etcdutl`, which work with files and need no server.
+//! The `etcdutl` commands, which operate on files and need no server.
 
 use std::path::PathBuf;
 

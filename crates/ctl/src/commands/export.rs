@@ -1,4 +1,4 @@
-//! `callboard export`: writes the keys of a folder to a file.
+//! `callboard export`: writes the keys in a folder to a file.
 
 use std::{
     ffi::OsString,

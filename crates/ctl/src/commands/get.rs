@@ -122,7 +122,8 @@ impl GetArgs {
             "VERSION" => SortTarget::Version,
             _ => return Err(refused(format!("bad sort target {}", self.sort_by))),
         };
-        // Ranges are in this order anyway. To sort them, the server would read all keys before it applies the limit.
+        // Ranges are in this order anyway. To sort them, the server would read all keys before it
+        // applies the limit.
         let is_sorted = sort_target == SortTarget::Key && sort_order == SortOrder::Ascend;
         Ok(RangeRequest {
             key,

@@ -1,4 +1,4 @@
-//! `callboard history`: lists the last changes of a key or a folder.
+//! `callboard history`: lists recent changes to a key or folder.
 
 use std::{collections::HashMap, ffi::OsString, fmt::Write as _};
 

@@ -1,4 +1,4 @@
-//! `callboard import`: stores the keys of a file.
+//! `callboard import`: loads keys from a file into the store.
 
 use std::{
     ffi::OsString,

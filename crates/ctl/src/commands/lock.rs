@@ -1,4 +1,4 @@
-//! `callboard lock`: holds a lock until it is interrupted, or while a program runs.
+//! `callboard lock`: holds a lock until interrupted, or while a program runs.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -133,8 +133,8 @@ async fn run_program(
     }
 }
 
-/// Returns the error of the command, which ends with the status of the program. A person knows it from the program's own
-/// message, or has sent the signal.
+/// Returns the error of the command, which ends with the status of the program. A person knows it
+/// from the program's own message, or has sent the signal.
 fn program_failed(error: &ProgramError, program: Program) -> CommandError {
     let mut message = error.to_string();
     let is_known = matches!(error, ProgramError::Exited(_) | ProgramError::Interrupted);

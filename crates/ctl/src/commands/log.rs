@@ -1,4 +1,4 @@
-//! `callboard log`: prints the log of a member that is not running.
+//! `callboard log`: prints the log of a stopped member.
 
 use std::path::PathBuf;
 

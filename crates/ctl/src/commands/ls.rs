@@ -213,7 +213,8 @@ impl Printer<'_> {
         print_name(self.name(row), row.entry.keys.is_some(), text);
     }
 
-    /// Prints names in as many columns as the terminal has space for, the first ones below each other.
+    /// Prints names in as many columns as the terminal has space for, the first ones below each
+    /// other.
     fn print_columns(&self, text: &mut Text) {
         let widths: Vec<usize> =
             self.columns.iter().map(|row| Span::raw(shown(self.name(row))).width() + 2).collect();

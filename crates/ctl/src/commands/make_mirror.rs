@@ -1,4 +1,4 @@
-//! `callboard make-mirror`: copies keys to another cluster, and then every change of them.
+//! `callboard make-mirror`: copies keys to another cluster, then replicates every change to them.
 
 use std::{cell::Cell, ffi::OsString, io::Write as _, path::PathBuf, time::Duration};
 
@@ -176,7 +176,8 @@ async fn may_overwrite(
     ))
 }
 
-/// Waits until a person interrupts the command. Under the name `etcdctl` the signal ends the process.
+/// Waits until a person interrupts the command. Under the name `etcdctl` the signal ends the
+/// process.
 async fn interruption(context: &Context) {
     if context.program != Program::Callboard || tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;
@@ -290,7 +291,8 @@ impl Mirror<'_> {
         if transaction.success.is_empty() { Ok(()) } else { self.commit(transaction).await }
     }
 
-    /// Sends a transaction until the destination has it. To repeat it does no harm, as nobody else writes there.
+    /// Sends a transaction until the destination has it. To repeat it does no harm, as nobody else
+    /// writes there.
     async fn commit(&self, transaction: TxnRequest) -> Result<(), CommandError> {
         let timeout = self.context.global.command_timeout();
         let mut is_noted = false;

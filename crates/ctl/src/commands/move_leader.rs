@@ -1,4 +1,4 @@
-//! `callboard move-leader`: lets another member lead.
+//! `callboard move-leader`: transfers leadership to another member.
 
 use crate::{
     cluster::members,

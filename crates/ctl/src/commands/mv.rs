@@ -350,7 +350,8 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Returns the present values of keys that were changed by others. A copy keeps to its revision.
+    /// Returns the present values of keys that were changed by others. A copy keeps to its
+    /// revision.
     async fn read_again(
         &self,
         items: Vec<TransferItem>,
@@ -409,7 +410,8 @@ impl<'a> Transfer<'a> {
 
     fn writes(&self, item: &TransferItem) -> Vec<Write> {
         let mut writes = Vec::new();
-        // A move stores also what is there already: it must still be there when the old key is deleted.
+        // A move stores also what is there already: it must still be there when the old key is
+        // deleted.
         if self.is_move || !self.is_finished(item) {
             let revision = item.present.as_ref().map_or(0, |present| present.mod_revision);
             writes.push(Write {

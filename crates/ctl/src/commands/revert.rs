@@ -1,4 +1,4 @@
-//! `callboard revert`: gives a key or a folder the values of an earlier revision.
+//! `callboard revert`: restores a key or folder to its values at an earlier revision.
 
 use std::ffi::OsString;
 

@@ -1,4 +1,4 @@
-//! `callboard role`: roles, which allow users to read and write keys.
+//! `callboard role`: manages roles, which grant users read and write access to keys.
 
 use std::{ffi::OsString, fmt::Write as _};
 

@@ -1,4 +1,4 @@
-//! `callboard snapshot`: saves a copy of all data, describes it, and makes a data directory of it.
+//! `callboard snapshot`: saves a snapshot, shows its status or restores it to a data directory.
 
 use std::{
     fs::{self, File, OpenOptions},

@@ -1,4 +1,4 @@
-//! `callboard status`: shows the cluster on one screen.
+//! `callboard status`: shows a one-screen cluster overview.
 
 use std::fmt::Write as _;
 

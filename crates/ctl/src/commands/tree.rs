@@ -1,4 +1,4 @@
-//! `callboard tree`: shows a folder with all that is in it.
+//! `callboard tree`: lists a folder recursively.
 
 use std::{ffi::OsString, fmt::Write as _};
 

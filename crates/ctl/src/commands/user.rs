@@ -1,4 +1,4 @@
-//! `callboard user`: users, their passwords and their roles.
+//! `callboard user`: manages users, their passwords and their roles.
 
 use std::fmt::Write as _;
 

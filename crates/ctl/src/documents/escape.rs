@@ -1,11 +1,12 @@
-//! Strings in YAML and JSON. Characters without a visible form are escaped, so that a reader of a difference sees them.
+//! String escaping for YAML and JSON. Invisible characters are escaped so that they show up in
+//! diffs.
 
 use std::fmt::Write as _;
 
-/// Texts that some readers of YAML take for a boolean or for nothing.
+/// Strings that some YAML parsers interpret as a boolean or null.
 const RESERVED: [&str; 10] = ["~", "null", "true", "false", "yes", "no", "on", "off", "y", "n"];
 
-/// Quotes a string for JSON, and also for YAML.
+/// Quotes a string for JSON. The result is also valid YAML.
 pub fn quoted(text: &str) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
@@ -28,12 +29,13 @@ pub fn quoted(text: &str) -> String {
     quoted
 }
 
-/// Returns a string for YAML, as it is if it needs no quotes.
+/// Formats a string for YAML, quoting it only if necessary.
 pub fn yaml_string(text: &str) -> String {
     if is_plain_in_yaml(text) { text.to_owned() } else { quoted(text) }
 }
 
-/// Returns several lines as a block of YAML, with `indent` before each line. `None` if the text has no form as block.
+/// Formats multiline text as a YAML block scalar, with `indent` before each line. Returns `None` if
+/// the text cannot be represented that way.
 pub fn yaml_block(text: &str, indent: &str) -> Option<String> {
     let is_shown = |c: char| c == '\n' || c == '\t' || !is_invisible(c);
     let content = text.trim_end_matches('\n');
@@ -61,8 +63,8 @@ pub fn yaml_block(text: &str, indent: &str) -> Option<String> {
     Some(block)
 }
 
-/// Whether YAML readers take the text, without quotes, for itself. Numbers and booleans are plain if they have the form
-/// in which programs write them: nobody loses the zero of `1.10`.
+/// Whether YAML parsers read the text back unchanged without quotes. Numbers and booleans qualify
+/// only in canonical form, so that `1.10` does not lose its trailing zero.
 fn is_plain_in_yaml(text: &str) -> bool {
     let Some(first) = text.chars().next() else {
         return false;
@@ -110,7 +112,7 @@ fn is_canonical_number(text: &str) -> bool {
             && text.parse::<f64>().is_ok_and(|number| number.to_string() == text)
 }
 
-/// Whether a character has no visible form, ends a line for some programs, or reorders a line.
+/// Whether a character is invisible, is treated as a line break by some programs, or reorders text.
 fn is_invisible(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}')

@@ -1,17 +1,20 @@
-//! Names of files for keys. Most keys have their own name; `%` marks what a file system or a program would misread.
+//! Maps keys to file names. Most keys map unchanged; `%` escapes anything that a file system or
+//! another program would misinterpret.
 //!
 //! | in a file name | meaning |
 //! |---|---|
-//! | `%2E` | the byte with this number: control characters, `%`, a dot at the start, bytes that are not UTF-8 |
-//! | `%` at the end | nothing: the name is empty, or the key is also a folder |
-//! | `%+` at the end | the name goes on in this folder, as it is too long for one file |
+//! | `%2E` | a hex-encoded byte: control characters, `%`, a leading dot, invalid UTF-8 |
+//! | trailing `%` | nothing: the name is empty, or the key is also a folder |
+//! | trailing `%+` | the name is too long for one file and continues inside this directory |
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::PathBuf};
 
-/// File systems allow names of 255 bytes. A new file gets a few more until it is complete.
+/// File systems limit names to 255 bytes. The temporary name of an incomplete file needs a few
+/// extra bytes.
 const NAME_BYTES_MAX: usize = 200;
 
-/// Returns the path of the file for a key. Its last name differs if there is a folder with the name of the key.
+/// Returns the file path for a key. The last component differs if a folder has the same name as the
+/// key.
 pub fn file_of_key(key: &[u8], is_also_folder: bool) -> PathBuf {
     let mut path = PathBuf::new();
     for name in key.split(|&byte| byte == b'/') {
@@ -51,8 +54,8 @@ fn escaped(byte: u8) -> String {
     format!("%{byte:02X}")
 }
 
-/// Adds a file name to the key of its folder. Returns `None` for names that are no keys: those that begin with a dot,
-/// like `.git`, and those with an invalid escape.
+/// Appends a file name to its directory's key. Returns `None` for names that do not map to keys:
+/// dotfiles such as `.git`, and names with an invalid escape.
 pub fn add_name(key: &mut Vec<u8>, name: &OsStr, is_folder: bool) -> Option<()> {
     let name = name.as_bytes();
     if name.starts_with(b".") {

@@ -1,4 +1,4 @@
-//! A folder with a file for each key. The content of a file is the value, byte for byte.
+//! Stores keys as a directory with one file per key. Each file holds the value, byte for byte.
 
 use std::{
     collections::BTreeSet,
@@ -17,20 +17,20 @@ use super::{
     reader::Document,
 };
 
-/// Writes files for keys. They come into the target when all are complete.
+/// Writes one file per key. The files are moved into the target once all are complete.
 pub struct FilesWriter {
     target: PathBuf,
     is_new: bool,
-    /// The new files: beside a new target, or hidden in the old one.
+    /// The staging directory: next to a new target, or hidden inside an existing one.
     staging: TempDir,
-    /// Keys that are the beginning of the last key, and whether there is also a folder with their name.
+    /// Keys that are prefixes of the last key, each with whether a folder of the same name exists.
     beginnings: Vec<(Vec<u8>, bool)>,
 }
 
 impl FilesWriter {
     /// Prepares to write to `target`, which may exist.
     pub fn create(target: &Path) -> io::Result<FilesWriter> {
-        // Without a final slash, after which a new folder has no parent.
+        // Strip the trailing slash; with it, a new directory would have no parent.
         let target: PathBuf = target.components().collect();
         let (target, is_new) = match fs::canonicalize(&target) {
             Ok(target) => (target, false),
@@ -45,7 +45,7 @@ impl FilesWriter {
         Ok(FilesWriter { target, is_new, staging, beginnings: Vec::new() })
     }
 
-    /// Adds a key, without the path of the folder. Keys must be in order.
+    /// Adds a key relative to the folder. Keys must be added in order.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let staging = self.staging.path();
         self.beginnings.retain(|(beginning, _)| key.starts_with(beginning));
@@ -65,7 +65,7 @@ impl FilesWriter {
         Ok(())
     }
 
-    /// Returns the files and folders in the target that belong to none of the new keys.
+    /// Returns the files and directories in the target that match none of the new keys.
     pub fn outdated(&self) -> io::Result<Vec<PathBuf>> {
         let mut outdated = Vec::new();
         if !self.is_new {
@@ -74,7 +74,7 @@ impl FilesWriter {
         Ok(outdated)
     }
 
-    /// Puts the files into the target.
+    /// Moves the files into the target.
     pub fn commit(self) -> io::Result<()> {
         if self.is_new {
             return fs::rename(self.staging.keep(), &self.target);
@@ -83,7 +83,7 @@ impl FilesWriter {
     }
 }
 
-/// Returns the names in a folder with their types, without hidden ones. Links have their own type.
+/// Lists a directory's non-hidden entries with their types. Symlinks are not followed.
 fn list(folder: &Path) -> io::Result<Vec<(OsString, FileType)>> {
     let mut names = Vec::new();
     for entry in fs::read_dir(folder)? {
@@ -96,7 +96,7 @@ fn list(folder: &Path) -> io::Result<Vec<(OsString, FileType)>> {
     Ok(names)
 }
 
-/// Returns the other name of a file: that for keys which are also folders, or the plain one.
+/// Converts between a file's plain name and the name used when its key is also a folder.
 fn other_name(name: &OsStr) -> OsString {
     match name.as_bytes().strip_suffix(b"%") {
         Some(plain) if !plain.is_empty() => OsStr::from_bytes(plain).to_owned(),
@@ -119,7 +119,8 @@ fn find_outdated(new: &Path, old: &Path, outdated: &mut Vec<PathBuf>) -> io::Res
     Ok(())
 }
 
-/// Moves new files and folders to their places. A link is replaced and never followed: nothing outside `old` changes.
+/// Moves new files and directories into place. Symlinks are replaced, never followed, so nothing
+/// outside `old` is modified.
 fn place(new: &Path, old: &Path) -> io::Result<()> {
     let (folders, files): (Vec<_>, Vec<_>) =
         list(new)?.into_iter().partition(|(_, kind)| kind.is_dir());
@@ -130,7 +131,7 @@ fn place(new: &Path, old: &Path) -> io::Result<()> {
                 place(&from, &to)?;
                 continue;
             }
-            // The value of a key that is also a folder now.
+            // The value of a key that is now also a folder.
             Ok(metadata) if metadata.is_file() => fs::rename(&to, old.join(other_name(&name)))?,
             Ok(_) => {
                 let message = format!("{} is not a folder", to.display());
@@ -168,12 +169,12 @@ pub enum FilesError {
     /// A file or directory cannot be read.
     #[error("{}: {}", .0.display(), .1)]
     Io(PathBuf, io::Error),
-    /// Two file names stand for this key.
+    /// Two file names map to this key.
     #[error("there are two files for the key {}: one ends with %", .0.escape_ascii())]
     DuplicateKey(Bytes),
 }
 
-/// Reads the files of a folder. Adds those that are no keys to `ignored`, except hidden ones.
+/// Reads the files in a directory. Non-hidden files that do not map to keys are added to `ignored`.
 pub fn read(folder: &Path, ignored: &mut Vec<PathBuf>) -> Result<Document, FilesError> {
     let mut document = Document::default();
     read_folder(folder, &[], &mut document, ignored)?;
@@ -197,7 +198,8 @@ fn read_folder(
         let entry = entry.map_err(|error| failed(folder, error))?;
         let path = entry.path();
         let kind = entry.file_type().map_err(|error| failed(&path, error))?;
-        // Links to files are files: volumes of Kubernetes have them. Links to folders may form a circle.
+        // Follow symlinks to files, which Kubernetes volumes use. Symlinks to directories could
+        // form a cycle.
         let is_file = kind.is_file() || kind.is_symlink() && path.is_file();
         let mut key = parent.to_vec();
         let is_key = add_name(&mut key, &entry.file_name(), kind.is_dir()).is_some();

@@ -1,8 +1,9 @@
-//! The keys of a folder as a document: YAML, JSON, or a folder of files.
+//! Represents the keys in a folder as a document: YAML, JSON or a directory of files.
 //!
-//! In YAML and JSON, folders are nested maps. A name may contain slashes: `db/host: x` is `db: {host: x}`, and a map
-//! under `db/` has the keys of the folder `db`, which is of use if `db` has a value, too. Values that are not UTF-8 are
-//! `!!binary` in YAML and `{"$base64": "…"}` in JSON; such names begin with `$base64:`.
+//! In YAML and JSON, folders are nested maps. Names may contain slashes: `db/host: x` is equivalent
+//! to `db: {host: x}`, and a map under `db/` holds the keys in the folder `db`, which is useful
+//! when `db` also has a value. Non-UTF-8 values are written as `!!binary` in YAML and as
+//! `{"$base64": "…"}` in JSON; non-UTF-8 names are prefixed with `$base64:`.
 
 mod escape;
 mod file_names;
@@ -21,9 +22,9 @@ use clap::ValueEnum;
 use self::reader::Document;
 use crate::{context::Context, error::CommandError, system::atomic_file::is_device};
 
-/// A map with only this name is a value in base64.
+/// A map with this as its only name represents a base64-encoded value.
 const BASE64_VALUE: &str = "$base64";
-/// A name in base64 begins with this.
+/// The prefix of a base64-encoded name.
 const BASE64_NAME: &str = "$base64:";
 
 /// The form of a document.
@@ -38,7 +39,8 @@ pub enum DocumentFormat {
 }
 
 impl DocumentFormat {
-    /// Returns the format for `path`: the one that the user names, or else that of its ending. A folder has files.
+    /// Returns the format for `path`: the explicit one if given, otherwise the one implied by the
+    /// extension. A directory uses the files format.
     pub fn for_path(
         path: &Path,
         named: Option<DocumentFormat>,
@@ -63,7 +65,8 @@ impl DocumentFormat {
     }
 }
 
-/// Reads a document, `-` from standard input. JSON is also YAML, so standard input needs no format.
+/// Reads a document; `-` means standard input. JSON is valid YAML, so standard input needs no
+/// explicit format.
 pub fn load(
     context: &Context,
     path: &Path,

@@ -1,4 +1,4 @@
-//! Reads YAML and JSON documents. Numbers and booleans keep the text that the user wrote.
+//! Parses YAML and JSON documents. Numbers and booleans keep their original spelling.
 
 use std::{borrow::Cow, collections::HashMap, fmt::Display, rc::Rc};
 
@@ -11,24 +11,25 @@ use serde_saphyr::granit_parser::{
 use super::{BASE64_NAME, BASE64_VALUE};
 use crate::error::CommandError;
 
-/// The most keys that aliases, which repeat a part of the document, may add.
+/// The maximum number of keys that alias expansion may add.
 const ALIASED_KEYS_MAX: usize = 1_000_000;
-/// The longest name. The parser reads so far ahead to find a colon after it.
+/// The maximum name length. The parser looks this far ahead for the colon.
 const NAME_CHARS_MAX: usize = 100_000;
-/// How deep maps may be, those in aliases included.
+/// The maximum nesting depth of maps, including those in aliases.
 const DEPTH_MAX: usize = 300;
 
 /// The keys of a document.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Document {
-    /// The keys, without the path of the folder, and their values. They are in the order of the keys.
+    /// Key-value pairs sorted by key. Keys are relative to the folder.
     pub entries: Vec<(Bytes, Bytes)>,
-    /// The folders at the top of the document, each with a slash at its end.
+    /// The document's top-level folders, each with a trailing slash.
     pub folders: Vec<Bytes>,
 }
 
 impl Document {
-    /// Returns the full keys of the entries in a folder, whose path ends with a slash or is empty.
+    /// Returns the entries with their full keys under `folder`, which is empty or ends with a
+    /// slash.
     pub fn in_folder(self, folder: &Bytes) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
         if folder.is_empty() {
             return match self.entries.first() {
@@ -48,7 +49,7 @@ enum Node {
     Value(Bytes),
     Folder {
         entries: Vec<Entry>,
-        /// How many maps are below each other.
+        /// The nesting depth of the maps.
         depth: usize,
     },
 }
@@ -93,7 +94,7 @@ pub fn read(bytes: &[u8]) -> Result<Document, DocumentError> {
                 collector.nodes_max = reader.nodes + ALIASED_KEYS_MAX;
                 collector.add_top(&folder)?;
             }
-            // A document without any text, or with comments only.
+            // The document is empty or contains only comments.
             Event::Scalar(text, ScalarStyle::Plain, _, None) if is_null(&text) => {}
             Event::Scalar(..) | Event::SequenceStart(..) | Event::Alias(_) => {
                 return Err(at(&span, "the document is not a map of names and values"));
@@ -103,7 +104,7 @@ pub fn read(bytes: &[u8]) -> Result<Document, DocumentError> {
     }
 }
 
-/// Returns the text of a file. Some editors and shells write UTF-16.
+/// Decodes a file as text. Some editors and shells write UTF-16.
 fn decode(bytes: &[u8]) -> Result<Cow<'_, str>, DocumentError> {
     let utf16 = |unit: fn([u8; 2]) -> u16| {
         let units: Vec<u16> = bytes[2..].as_chunks().0.iter().map(|bytes| unit(*bytes)).collect();
@@ -129,7 +130,7 @@ fn at_line(line: usize, message: impl Display) -> DocumentError {
 
 struct Reader<'a> {
     parser: Parser<'a, StrInput<'a>>,
-    /// Parts of the document that can be repeated.
+    /// Anchored nodes that aliases can refer to.
     anchors: HashMap<usize, Rc<Node>>,
     /// The number of nodes in the document.
     nodes: usize,
@@ -141,7 +142,7 @@ impl<'a> Reader<'a> {
         event.map_err(|error| at_line(error.marker().line(), error.info()))
     }
 
-    /// Reads a map after its start.
+    /// Reads a map whose start event has been consumed.
     fn folder(
         &mut self,
         start: &Span,
@@ -176,7 +177,7 @@ impl<'a> Reader<'a> {
                 _ => entries.push(Entry { name, line: span.start.line(), node }),
             }
         }
-        // The entries under `<<` are for names that the map itself does not have.
+        // Entries merged with `<<` apply only to names that the map does not define itself.
         for entry in merged {
             if entries.iter().all(|other| other.name != entry.name) {
                 entries.push(entry);
@@ -196,7 +197,7 @@ impl<'a> Reader<'a> {
         Ok(self.anchored(anchor, node))
     }
 
-    /// Reads what is under `name`.
+    /// Reads the node under `name`.
     fn node(&mut self, name: &[u8]) -> Result<Rc<Node>, DocumentError> {
         let (event, span) = self.next()?;
         let shown = name.escape_ascii();
@@ -255,12 +256,12 @@ fn value(text: Cow<'_, str>, style: ScalarStyle, tag: Option<&Tag>) -> Result<By
     Ok(text.into_owned().into())
 }
 
-/// Returns the type that the document gives to a scalar, without `!!`.
+/// Returns a scalar's explicit type tag, without `!!`.
 fn type_name(tag: Option<&Tag>) -> Option<Cow<'_, str>> {
     tag?.suffix_in_namespace("tag:yaml.org,2002:")
 }
 
-/// Whether unquoted text stands for no value. The parser returns `~` where there is no text.
+/// Whether unquoted text means null. The parser returns `~` for an empty scalar.
 fn is_null(text: &str) -> bool {
     ["", "~", "null", "Null", "NULL"].contains(&text)
 }
@@ -271,13 +272,13 @@ fn from_base64(text: &[u8]) -> Result<Bytes, String> {
     bytes.map(Bytes::from).map_err(|error| format!("invalid base64: {error}"))
 }
 
-/// Makes keys of nodes.
+/// Flattens nodes into keys.
 #[derive(Default)]
 struct Collector {
-    /// Keys, values and lines.
+    /// Keys, values and line numbers.
     entries: Vec<(Bytes, Bytes, usize)>,
     folders: Vec<Bytes>,
-    /// The number of nodes so far. Those that are repeated by aliases count each time.
+    /// The number of nodes visited so far, counting each alias expansion.
     nodes: usize,
     nodes_max: usize,
 }
@@ -327,7 +328,7 @@ impl Collector {
     }
 }
 
-/// Returns the path of an entry. That of a folder ends with a slash.
+/// Returns an entry's path. Folder paths end with a slash.
 fn path(folder: &[u8], name: &[u8], is_folder: bool) -> Vec<u8> {
     let slash: &[u8] = if is_folder && !name.ends_with(b"/") { b"/" } else { b"" };
     [folder, name, slash].concat()

@@ -1,4 +1,4 @@
-//! Writes keys as a YAML or JSON document while they are read: no document is in memory as a whole.
+//! Streams keys into a YAML or JSON document, without holding the whole document in memory.
 
 use std::io::{self, Write};
 
@@ -6,12 +6,12 @@ use base64::{Engine as _, prelude::BASE64_STANDARD, prelude::BASE64_URL_SAFE_NO_
 
 use super::{BASE64_NAME, BASE64_VALUE, escape};
 
-/// Deeper folders are written as names with slashes, since readers limit how deep maps may be.
+/// Deeper folders are flattened into names with slashes, because parsers limit nesting depth.
 const DEPTH_MAX: usize = 50;
-/// Longer names need the mark `?` in YAML.
+/// Longer names need YAML's explicit key indicator `?`.
 const YAML_NAME_MAX: usize = 1000;
 
-/// The language of a document.
+/// The syntax of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
     /// YAML.
@@ -24,11 +24,11 @@ pub enum Syntax {
 pub struct DocumentWriter<W> {
     out: W,
     syntax: Syntax,
-    /// The lengths of the open folders' paths, with the slash at the end.
+    /// The path lengths of the open folders, including the trailing slash.
     folders: Vec<usize>,
     /// The last key.
     last: Vec<u8>,
-    /// Keys with values that are the beginning of the last key.
+    /// Keys that have values and are prefixes of the last key.
     beginnings: Vec<Vec<u8>>,
     is_empty: bool,
 }
@@ -40,7 +40,7 @@ impl<W: Write> DocumentWriter<W> {
         DocumentWriter { out, syntax, folders, last, beginnings, is_empty: true }
     }
 
-    /// Adds a key, without the path of the folder. Keys must be in order.
+    /// Adds a key relative to the folder. Keys must be added in order.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         if self.is_empty && self.syntax == Syntax::Json {
             write!(self.out, "{{")?;
@@ -78,7 +78,7 @@ impl<W: Write> DocumentWriter<W> {
         Ok(())
     }
 
-    /// Ends the document. Returns where it was written to.
+    /// Finishes the document and returns the underlying writer.
     pub fn finish(mut self) -> io::Result<W> {
         while self.folders.pop().is_some() {
             self.close_folder()?;
@@ -145,7 +145,7 @@ impl<W: Write> DocumentWriter<W> {
     }
 }
 
-/// Returns where the name of the first folder in `key` ends. Slashes at its start belong to the name.
+/// Returns the end of the first folder name in `key`. Leading slashes are part of the name.
 fn end_of_folder(key: &[u8]) -> Option<usize> {
     let name = key.iter().position(|&byte| byte != b'/')?;
     key[name..].iter().position(|&byte| byte == b'/').map(|end| name + end)
@@ -233,7 +233,7 @@ $base64:_w:
 
     #[test]
     fn all_keys_and_values_can_be_read_again() {
-        // Short strings of those characters that have a meaning somewhere.
+        // Short strings of characters that are special in some context.
         let parts: [&[u8]; 24] = [
             b"a",
             b"/",

@@ -1,4 +1,4 @@
-//! Parses arguments of several commands: numbers, lease ids, keys.
+//! Parses arguments common to several commands: numbers, lease IDs and keys.
 
 use std::{ffi::OsString, num::IntErrorKind, os::unix::ffi::OsStrExt as _};
 
@@ -7,12 +7,12 @@ use callboard_common::go_values;
 
 use crate::{error::CommandError, output::go_quoted, settings::Program};
 
-/// Returns the arguments if there are `N`. Otherwise `message` is the error.
+/// Returns the arguments if there are exactly `N`; otherwise fails with `message`.
 pub fn exactly<T, const N: usize>(args: Vec<T>, message: &str) -> Result<[T; N], CommandError> {
     args.try_into().map_err(|_| CommandError::arguments(message))
 }
 
-/// Refuses arguments that have no meaning. Under the name `etcdctl` they are ignored.
+/// Rejects extra arguments. They are ignored when invoked as `etcdctl`.
 pub fn reject_extra(program: Program, args: &[String], hint: &str) -> Result<(), CommandError> {
     match args.first() {
         Some(argument) if program == Program::Callboard => {
@@ -50,7 +50,7 @@ pub fn parse_number(text: &str, radix: u32) -> Result<i64, NumberError> {
     })
 }
 
-/// Parses the id of a lease, a hexadecimal number. People may copy it with `0x` or blanks.
+/// Parses a hexadecimal lease ID. Tolerates a `0x` prefix and whitespace from copy and paste.
 pub fn parse_lease_id(text: &str) -> Result<i64, CommandError> {
     let digits = text.trim();
     let digits = digits.strip_prefix("0x").or(digits.strip_prefix("0X")).unwrap_or(digits);
@@ -66,7 +66,7 @@ pub fn to_bytes(argument: &OsString) -> Bytes {
     Bytes::copy_from_slice(argument.as_bytes())
 }
 
-/// Parses the number of an option, in any notation that Go knows.
+/// Parses a numeric option value in any notation that Go accepts.
 pub fn parse_option_number(text: &str) -> Result<i64, NumberError> {
     go_values::parse_i64(text.trim()).ok_or(NumberError::NotANumber)
 }

@@ -1,4 +1,4 @@
-//! The messages of Go's flag parser, which scripts for etcdctl may look for.
+//! Reproduces the error messages of Go's flag parser, which etcdctl scripts may match on.
 
 use std::error::Error as _;
 
@@ -7,7 +7,7 @@ use clap::error::{ContextKind, ErrorKind};
 
 use crate::{input::arguments::parse_number, output::go_quoted, settings::InvalidValue};
 
-/// Returns the message for arguments that clap has refused.
+/// Returns the error message for arguments that clap rejected.
 pub fn message(error: &clap::Error) -> String {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     let argument = context(ContextKind::InvalidArg);
@@ -36,7 +36,7 @@ pub fn message(error: &clap::Error) -> String {
     }
 }
 
-/// Whether `--write-out` has a value that does not exist.
+/// Whether the error is an unknown `--write-out` value.
 pub fn is_unknown_format(error: &clap::Error) -> bool {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
     error.kind() == ErrorKind::InvalidValue

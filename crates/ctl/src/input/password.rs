@@ -1,11 +1,11 @@
-//! Asks for passwords: on the terminal without showing them, and otherwise as lines of standard input.
+//! Reads passwords from the terminal with echo disabled, or otherwise as lines from standard input.
 
 use std::io::{self, BufRead as _, IsTerminal as _, Write as _};
 
 use crate::{error::CommandError, rpc::client::Credentials, settings::Program};
 
-/// Returns the credentials of the options `--user`, which may be `NAME:PASSWORD`, and `--password`. A missing password
-/// is asked for. `None`: there is no user.
+/// Returns the credentials from `--user`, which may be `NAME:PASSWORD`, and `--password`. Prompts
+/// for a missing password. Returns `None` if no user is set.
 pub fn credentials(
     program: Program,
     user: Option<&str>,
@@ -23,13 +23,13 @@ pub fn credentials(
     Ok(Some(Credentials { name: name.to_owned(), password }))
 }
 
-/// Asks for the password of a user that exists.
+/// Prompts for an existing user's password.
 pub fn ask(program: Program, prompt: &str) -> Result<String, CommandError> {
     let failed = |error: io::Error| CommandError::io("cannot read the password", &error);
     if io::stdin().is_terminal() {
         return rpassword::prompt_password(prompt).map_err(failed);
     }
-    // etcdctl writes its question to standard output, where scripts may expect it.
+    // etcdctl writes its prompt to standard output, and scripts may expect it there.
     let mut output: Box<dyn io::Write> = match program {
         Program::Callboard => Box::new(io::stderr()),
         Program::Etcdctl | Program::Etcdutl => Box::new(io::stdout()),
@@ -40,7 +40,7 @@ pub fn ask(program: Program, prompt: &str) -> Result<String, CommandError> {
     password
 }
 
-/// Asks twice for the new password of a user.
+/// Prompts twice for a user's new password.
 pub fn ask_for_new(program: Program, user: &str) -> Result<String, CommandError> {
     let password = ask(program, &format!("Password of {user}: "))?;
     if password.is_empty() {
@@ -53,11 +53,11 @@ pub fn ask_for_new(program: Program, user: &str) -> Result<String, CommandError>
     Ok(password)
 }
 
-/// Reads a new password from standard input, without a question.
+/// Reads a new password from standard input without prompting.
 pub fn read_new(program: Program) -> Result<String, CommandError> {
     let line = read_line()?;
     if program != Program::Callboard {
-        // etcdctl takes the first word, and accepts that there is none.
+        // etcdctl takes the first word and accepts an empty line.
         return Ok(line.split_whitespace().next().unwrap_or_default().to_owned());
     }
     if line.is_empty() {
@@ -67,7 +67,7 @@ pub fn read_new(program: Program) -> Result<String, CommandError> {
     Ok(line)
 }
 
-/// Reads a line. It may come from a file with a byte order mark or the line ends of Windows.
+/// Reads a line, which may come from a file with a byte order mark or Windows line endings.
 fn read_line() -> Result<String, CommandError> {
     let mut line = String::new();
     let read = io::stdin().lock().read_line(&mut line);

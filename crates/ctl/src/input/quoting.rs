@@ -1,11 +1,11 @@
-//! Splits the lines of interactive commands into words, as etcdctl does, and quotes words for the shell.
+//! Splits interactive command lines into words as etcdctl does, and quotes words for the shell.
 
-/// The text has a quoted part that has no end, or an escape that Go does not know.
+/// The text has an unterminated quote or an escape sequence that is invalid in Go.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("invalid syntax")]
 pub struct InvalidQuotes;
 
-/// Splits a line at blanks. A word may be in single quotes, or in double quotes with the escapes of Go.
+/// Splits a line at whitespace. Words may be single-quoted, or double-quoted with Go escapes.
 pub fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, InvalidQuotes> {
     let mut words = Vec::new();
     let mut rest = line;
@@ -23,7 +23,7 @@ pub fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, InvalidQuotes> {
                 words.push(parts.next().unwrap_or_default().to_vec());
                 parts.next().unwrap_or_default()
             }
-            // A quote without a partner has no meaning.
+            // An unmatched quote is not special.
             b'"' | b'\'' => after,
             _ => {
                 let end = rest.iter().position(is_blank).unwrap_or(rest.len());
@@ -35,7 +35,7 @@ pub fn split_words(line: &[u8]) -> Result<Vec<Vec<u8>>, InvalidQuotes> {
     Ok(words)
 }
 
-/// Reads a string in Go's notation from the start of `text`. Returns it, and the text after its quotes.
+/// Parses a Go string literal at the start of `text`. Returns the string and the remaining text.
 pub fn unquote(text: &[u8]) -> Result<(Vec<u8>, &[u8]), InvalidQuotes> {
     if let Some(raw) = text.strip_prefix(b"`") {
         let end = raw.iter().position(|&byte| byte == b'`').ok_or(InvalidQuotes)?;
@@ -66,7 +66,7 @@ fn end_of_quotes(text: &[u8]) -> Option<usize> {
     Some(text.strip_prefix(b"\"")?.iter().position(is_end)? + 1)
 }
 
-/// Adds the bytes of an escape, whose backslash is read already. Returns the text after it.
+/// Decodes an escape sequence whose backslash has been consumed. Returns the remaining text.
 fn unescape<'a>(text: &'a [u8], bytes: &mut Vec<u8>) -> Option<&'a [u8]> {
     let (&kind, rest) = text.split_first()?;
     let number = |digits: &[u8], radix| {

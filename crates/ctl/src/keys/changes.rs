@@ -1,4 +1,4 @@
-//! What a document changes in the store, and how that is written.
+//! Plans and applies the changes that a document makes to the store.
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
@@ -16,7 +16,7 @@ use crate::{
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
-/// The number of transactions that are sent at the same time if their order does not matter.
+/// The number of concurrent transactions when ordering does not matter.
 const PARALLEL_TRANSACTIONS: usize = 8;
 
 /// A key that is to be changed.
@@ -24,16 +24,16 @@ const PARALLEL_TRANSACTIONS: usize = 8;
 pub struct PlannedChange {
     /// The key.
     pub key: Bytes,
-    /// The key as it is in the store.
+    /// The key's current state in the store.
     pub before: Option<KeyValue>,
     /// The new value, or `None` to delete the key.
     pub after: Option<Bytes>,
-    /// The lease for the new value; 0: none.
+    /// The lease for the new value, or 0 for none.
     pub lease: i64,
 }
 
 impl PlannedChange {
-    /// Returns the difference that the change makes.
+    /// Returns the diff for this change.
     pub fn difference(&self) -> KeyDiff<'_> {
         let before = self.before.as_ref().map(|key| &key.value[..]);
         KeyDiff { key: &self.key, before, after: self.after.as_deref() }
@@ -59,7 +59,7 @@ pub fn summary(changes: &[PlannedChange]) -> DiffSummary {
     summary
 }
 
-/// Returns the changes that give `entries`, which are in the order of their keys, their values.
+/// Returns the changes needed to store `entries`, which must be sorted by key.
 pub async fn to_write(
     context: &Context,
     entries: Vec<(Bytes, Bytes)>,
@@ -84,8 +84,8 @@ pub async fn to_write(
     Ok(changes)
 }
 
-/// Returns the changes that delete all other keys than `entries` in a folder. Keys with a lease stay: they belong to
-/// programs that are running, and end with them.
+/// Returns the changes that delete every key in a folder that is not in `entries`. Leased keys are
+/// kept: they belong to running programs and expire when those exit.
 pub async fn to_delete(
     context: &Context,
     folder: &Bytes,
@@ -114,8 +114,8 @@ pub async fn to_delete(
     Ok(changes)
 }
 
-/// Makes the changes in as few transactions as possible. If `is_guarded`, these are made one after the other, and each
-/// fails if one of its keys has changed since it was compared.
+/// Applies the changes in as few transactions as possible. If `is_guarded`, the transactions run
+/// sequentially, and each fails if one of its keys has changed since the comparison.
 pub async fn write(
     context: &Context,
     changes: &[PlannedChange],

@@ -1,4 +1,4 @@
-//! Reads a range key by key, and jumps over parts of it.
+//! A cursor that reads a range one key at a time and can skip parts of it.
 
 use std::collections::VecDeque;
 
@@ -11,7 +11,7 @@ use crate::{
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
-/// A position in a range. All keys are read as of the revision of the first page.
+/// A position in a range. All keys are read at the revision of the first page.
 pub struct Cursor<'a> {
     context: &'a Context,
     /// The request for the whole range.
@@ -23,13 +23,13 @@ pub struct Cursor<'a> {
 }
 
 impl<'a> Cursor<'a> {
-    /// Begins at the first key of a range, which must be in the order of keys.
+    /// Starts at the first key of a range, which must be in key order.
     pub fn new(context: &'a Context, request: RangeRequest) -> Cursor<'a> {
         let pages = Pages::new(context, request.clone());
         Cursor { context, request, pages, page: VecDeque::new(), keys_left: None }
     }
 
-    /// Returns the revision of all keys, or 0 before the first was read.
+    /// Returns the read revision, or 0 before the first read.
     pub fn revision(&self) -> i64 {
         self.request.revision
     }
@@ -51,7 +51,7 @@ impl<'a> Cursor<'a> {
         Ok(self.page.front())
     }
 
-    /// Returns the key at the position, and goes on to the next one.
+    /// Returns the current key and advances the cursor.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, CommandError> {
         self.peek().await?;
         let key = self.page.pop_front();
@@ -69,7 +69,7 @@ impl<'a> Cursor<'a> {
         Ok(self.keys_left.unwrap_or_default())
     }
 
-    /// Jumps over all keys that start with `prefix`. These must be the next ones.
+    /// Skips all keys that start with `prefix`. The cursor must be positioned at them.
     pub async fn skip_prefix(&mut self, prefix: &[u8]) -> Result<(), CommandError> {
         self.peek().await?;
         let skipped = self.page.partition_point(|kv| kv.key.starts_with(prefix));
@@ -82,8 +82,8 @@ impl<'a> Cursor<'a> {
         Ok(())
     }
 
-    /// Returns the first key after all that start with `prefix`, and the number of keys from there to the end of the
-    /// range, without moving.
+    /// Returns the first key past `prefix` and the number of keys from there to the end of the
+    /// range, without moving the cursor.
     pub async fn peek_after(
         &mut self,
         prefix: &[u8],
@@ -103,7 +103,7 @@ impl<'a> Cursor<'a> {
         Ok((response.kvs.into_iter().next().map(|kv| kv.key), response.count as u64))
     }
 
-    /// Goes to the first key that is not before `key`. The loaded keys are before it.
+    /// Seeks to the first key at or after `key`. All loaded keys precede it.
     fn seek(&mut self, key: Bytes) {
         if self.is_in_range(&key) {
             let request = RangeRequest { key, ..self.request.clone() };

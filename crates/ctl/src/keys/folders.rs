@@ -1,4 +1,4 @@
-//! Shows keys as a tree of folders. The key `/app/db/host` is `host` in the folder `/app/db/`.
+//! Presents keys as a folder tree: the key `/app/db/host` is `host` in the folder `/app/db/`.
 
 use bytes::Bytes;
 use strsim::damerau_levenshtein;
@@ -14,25 +14,25 @@ use crate::{
     },
 };
 
-/// The number of entries among which a similar name is searched.
+/// The maximum number of entries to search for a similar name.
 const SIMILAR_ENTRIES_MAX: usize = 1000;
 
-/// What a name stands for.
+/// What a name refers to.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyOrPrefix {
     /// A key.
     Key(KeyValue),
     /// All keys that start with a prefix.
     Folder {
-        /// The prefix. It ends with a slash, or is empty: all keys.
+        /// The prefix: either ends with a slash or is empty, meaning all keys.
         prefix: Bytes,
         /// The number of keys.
         keys: u64,
     },
 }
 
-/// Finds the key or else the folder with a name, at a revision or at the current one (0). The name of a folder may
-/// end with a slash.
+/// Looks up a name as a key and then as a folder, at a revision (0 for the current one). A folder
+/// name may end with a slash.
 pub async fn find(
     context: &Context,
     name: &Bytes,
@@ -57,12 +57,12 @@ pub async fn count(context: &Context, prefix: &Bytes, revision: i64) -> Result<u
 
 /// Returns a request for all keys in a folder.
 pub fn range_of(prefix: &Bytes) -> RangeRequest {
-    // The empty key is not allowed in a request, and no key is before the one with a zero byte.
+    // Requests cannot use an empty key, and a single zero byte is the lowest valid key.
     let key = if prefix.is_empty() { Bytes::from_static(&[0]) } else { prefix.clone() };
     RangeRequest { key, range_end: prefix_end(prefix), ..RangeRequest::default() }
 }
 
-/// Returns the start of all keys in the folder with this name.
+/// Returns the key prefix for the named folder.
 pub fn folder_prefix(name: &Bytes) -> Bytes {
     if name.is_empty() || name.ends_with(b"/") {
         name.clone()
@@ -71,7 +71,7 @@ pub fn folder_prefix(name: &Bytes) -> Bytes {
     }
 }
 
-/// Returns the part of a name after the folder that contains it. Folders keep their final slash.
+/// Returns the last component of a name. Folders keep their trailing slash.
 pub fn last_part(name: &[u8]) -> &[u8] {
     &name[parent(name).len()..]
 }
@@ -79,12 +79,12 @@ pub fn last_part(name: &[u8]) -> &[u8] {
 /// Returns the folder that contains a key or folder.
 fn parent(name: &[u8]) -> &[u8] {
     let end = name.len().saturating_sub(1);
-    // The first slash of all keys is no folder of its own.
+    // A leading slash does not form a separate folder.
     let slash = name[..end].iter().rposition(|&byte| byte == b'/').filter(|&slash| slash > 0);
     &name[..slash.map_or(0, |slash| slash + 1)]
 }
 
-/// Returns the error for a name without keys. It names a similar one.
+/// Returns the error for a name that matches no keys, suggesting a similar name.
 pub async fn missing(context: &Context, name: &Bytes) -> CommandError {
     let kind = if name.ends_with(b"/") { "folder" } else { "key or folder" };
     let error = CommandError::failure(format!("there is no {kind} {}", shown(name)));
@@ -94,7 +94,7 @@ pub async fn missing(context: &Context, name: &Bytes) -> CommandError {
     }
 }
 
-/// Adds to the error of a user who may not read all keys that a folder can be named.
+/// Adds a hint to specify a folder when the user lacks permission to read all keys.
 pub fn explain_denial(error: CommandError, folder: &[u8]) -> CommandError {
     if folder.is_empty() && error.server_error == Some(ServerErrorKind::PermissionDenied) {
         return error.with_hint("or name a folder whose keys you may read");
@@ -102,7 +102,7 @@ pub fn explain_denial(error: CommandError, folder: &[u8]) -> CommandError {
     error
 }
 
-/// Returns a name for messages: on one line, without control characters.
+/// Formats a name for messages: on one line, without control characters.
 pub fn shown(name: &[u8]) -> String {
     if name.is_empty() {
         return "\"\"".to_owned();
@@ -150,18 +150,18 @@ fn comparable(part: &[u8]) -> String {
     String::from_utf8_lossy(part).trim().trim_matches('/').to_lowercase()
 }
 
-/// Returns where the first folder ends that a key has below a folder of `start` bytes.
+/// Returns the end of a key's first subfolder after a prefix of `start` bytes.
 fn child_end(key: &[u8], start: usize) -> Option<usize> {
-    // All keys together are no folder `/`: the first folders are `/app/` or `app/`.
+    // There is no top-level folder `/`: top-level folders look like `/app/` or `app/`.
     let start = if start == 0 && key.starts_with(b"/") { 1 } else { start };
     key[start..].iter().position(|&byte| byte == b'/').map(|slash| start + slash + 1)
 }
 
-/// Reads the entries of a folder in the order of their keys. Folders below `depth` are jumped over.
+/// Walks a folder's entries in key order, skipping folders below `depth`.
 pub struct FolderWalk<'a> {
     cursor: Cursor<'a>,
     depth: usize,
-    /// The folder, and those of its folders that contain the present key.
+    /// The folder and those of its subfolders that contain the current key.
     open: Vec<Bytes>,
 }
 
@@ -174,27 +174,27 @@ pub struct Entry {
     pub name_start: usize,
     /// The number of folders between the listed folder and this entry.
     pub level: usize,
-    /// Whether the folder that contains the entry has no further ones.
+    /// Whether this is the last entry in its parent folder.
     pub is_last: bool,
-    /// The number of keys in a folder; `None`: the entry is a key.
+    /// The number of keys in a folder, or `None` if the entry is a key.
     pub keys: Option<u64>,
 }
 
 impl Entry {
-    /// Returns the name, without the folders that contain it.
+    /// Returns the name without its parent folders.
     pub fn name(&self) -> &[u8] {
         &self.key[self.name_start..]
     }
 }
 
 impl<'a> FolderWalk<'a> {
-    /// Begins with the first entry of a folder. With a `depth` of 1, only its own entries are returned.
+    /// Starts at a folder's first entry. A `depth` of 1 returns only direct children.
     pub fn new(context: &'a Context, folder: Bytes, depth: usize) -> FolderWalk<'a> {
         let request = RangeRequest { keys_only: true, ..range_of(&folder) };
         FolderWalk { cursor: Cursor::new(context, request), depth, open: vec![folder] }
     }
 
-    /// Returns the revision of all entries, or 0 before the first was read.
+    /// Returns the read revision, or 0 before the first read.
     pub fn revision(&self) -> i64 {
         self.cursor.revision()
     }

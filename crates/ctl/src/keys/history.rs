@@ -1,4 +1,4 @@
-//! Earlier values of keys, as far back as the server has not compacted them.
+//! Reads previous values of keys, back to the last compaction.
 
 use std::{cmp::Ordering, collections::VecDeque, time::Duration};
 
@@ -24,11 +24,11 @@ use crate::{
     },
 };
 
-/// How long to wait for the first event of servers that do not tell whether there are any.
+/// How long to wait for the first event from servers that do not report whether any exist.
 const QUIET_TIME: Duration = Duration::from_secs(2);
-/// The number of revisions of which etcd sends events at once.
+/// The number of revisions that etcd sends in one batch of events.
 const ETCD_BATCH_REVISIONS: usize = 1000;
-/// The longest pause between two questions for the progress of a watch.
+/// The maximum interval between watch progress requests.
 const PROGRESS_INTERVAL_MAX: Duration = Duration::from_millis(200);
 
 /// A key or a folder with a history.
@@ -41,7 +41,7 @@ pub struct HistoryTarget {
 }
 
 impl HistoryTarget {
-    /// Finds the key or folder with a name in the first of some revisions that has it.
+    /// Looks up a key or folder in the first of the given revisions that contains it.
     pub async fn find(
         context: &Context,
         name: &Bytes,
@@ -71,12 +71,12 @@ impl HistoryTarget {
     }
 }
 
-/// Whether a request failed because its revision is older than the history.
+/// Whether a request failed because its revision has been compacted.
 pub fn is_compacted(error: &CommandError) -> bool {
     error.server_error == Some(ServerErrorKind::Compacted)
 }
 
-/// Returns an error that tells which revisions there are, if the server does not have the wanted one.
+/// Adds the range of available revisions to the error if the requested one is unavailable.
 pub async fn explain(context: &Context, error: CommandError) -> CommandError {
     if is_compacted(&error) {
         let range = RangeRequest { key: Bytes::from_static(&[0]), ..RangeRequest::default() };
@@ -117,8 +117,8 @@ impl ChangedKey {
     }
 }
 
-/// Finds the keys with different values at two revisions. Only the values of keys that were written between them are
-/// read.
+/// Finds keys whose values differ between two revisions. Values are read only for keys written
+/// between them.
 pub struct RevisionDiff<'a> {
     context: &'a Context,
     before: Cursor<'a>,
@@ -126,7 +126,7 @@ pub struct RevisionDiff<'a> {
 }
 
 impl<'a> RevisionDiff<'a> {
-    /// Compares a key or folder at two revisions. The second one may be 0 for the present.
+    /// Compares a key or folder at two revisions. The second may be 0 for the current revision.
     pub fn new(
         context: &'a Context,
         target: &HistoryTarget,
@@ -140,12 +140,12 @@ impl<'a> RevisionDiff<'a> {
         RevisionDiff { context, before: cursor(before), after: cursor(after) }
     }
 
-    /// Returns the first revision, which is known after the first changes.
+    /// Returns the first revision, which is known once the first changes have been read.
     pub fn first_revision(&self) -> i64 {
         self.before.revision()
     }
 
-    /// Returns the next changes, none at the end.
+    /// Returns the next batch of changes, which is empty at the end.
     pub async fn next(&mut self) -> Result<Vec<ChangedKey>, CommandError> {
         loop {
             let keys = self.next_written().await?;
@@ -186,7 +186,8 @@ impl<'a> RevisionDiff<'a> {
     }
 }
 
-/// Returns the last changes of a key or folder, the newest first. The number is limited unless `limit` is 0.
+/// Returns up to `limit` recent changes to a key or folder, newest first. A `limit` of 0 means
+/// unlimited.
 pub async fn last_changes(
     context: &Context,
     target: &HistoryTarget,
@@ -194,7 +195,7 @@ pub async fn last_changes(
 ) -> Result<Vec<Event>, CommandError> {
     let is_complete = |events: &VecDeque<Event>| limit > 0 && events.len() >= limit;
     let mut events = VecDeque::new();
-    // An existing key names the revision before which its previous value can be read.
+    // An existing key's previous value can be read just before its modification revision.
     let mut next_revision = 0;
     while !target.is_folder && !is_complete(&events) {
         let found = match read_keys(context, [target.name.clone()], next_revision).await {
@@ -213,7 +214,7 @@ pub async fn last_changes(
     if is_complete(&events) {
         return Ok(events.into());
     }
-    // Only a watch tells of deletions, and of keys that do not exist any more.
+    // Only a watch reports deletions and keys that no longer exist.
     let end = events.back().map(revision_of);
     let mut older = VecDeque::new();
     let mut oldest = 1;
@@ -241,8 +242,9 @@ pub fn is_deletion(event: &Event) -> bool {
     event.r#type() == EventType::Delete
 }
 
-/// Calls `add` with all events from a revision on. Ends before the revision `end`, at which there is an event; without
-/// it at the present. Returns the oldest revision if `start` is compacted.
+/// Calls `add` for every event from `start` onward. Stops before `end`, which must have an event,
+/// or at the current revision if there is no `end`. Returns the oldest available revision if
+/// `start` has been compacted.
 async fn read_events(
     context: &Context,
     range: &RangeRequest,
@@ -303,7 +305,7 @@ async fn read_events(
     }
 }
 
-/// Counts the revisions that etcd sends at once, perhaps in several fragments.
+/// Counts the revisions in an etcd batch, which may span several fragments.
 #[derive(Debug, Default)]
 struct RevisionCounter {
     revisions: usize,
@@ -311,7 +313,7 @@ struct RevisionCounter {
 }
 
 impl RevisionCounter {
-    /// Whether a response ends a batch that is the last one of the history.
+    /// Whether a response completes the last batch of the history.
     fn is_last(&mut self, response: &WatchResponse) -> bool {
         for event in &response.events {
             self.revisions += usize::from(revision_of(event) != self.last_revision);
@@ -324,8 +326,8 @@ impl RevisionCounter {
     }
 }
 
-/// Whether the answer to a question for progress means that all events were sent. Older versions of etcd answer at
-/// once, or not at all if there are no events.
+/// Whether a progress response guarantees that all events have been sent. Older etcd versions
+/// respond immediately, or not at all if there are no events.
 fn is_progress_exact(version: &str) -> bool {
     let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().unwrap_or(0));
     let mut next = || numbers.next().unwrap_or(0);

@@ -1,7 +1,8 @@
-//! Leases that a command keeps alive, and the queues by which clients share a lock or elect a leader.
+//! Leases that a command keeps alive, and the wait queues behind locks and leader elections.
 //!
-//! Each client in a queue has a key below the name of the lock or election. The key that was created first has the
-//! lock. It is gone when its client releases it, or when the client's lease expires. Clients of etcd use the same keys.
+//! Each client in a queue owns a key under the lock or election name. The oldest key holds the
+//! lock. It is deleted when its client releases the lock or the client's lease expires. etcd
+//! clients use the same key layout.
 
 use std::{future::Future, time::Duration};
 
@@ -34,33 +35,34 @@ use crate::{
     system::signals::StopSignals,
 };
 
-/// The time to live of a session if the user does not choose one.
+/// The default session TTL.
 pub const DEFAULT_TTL_SECONDS: i64 = 60;
 
 /// How long to wait after a renewal failed.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// How long the end of a session may take. After that, the lease expires by itself.
+/// The timeout for ending a session. After that, the lease is left to expire.
 const END_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Renews a lease each time when a third of its time to live has passed.
+/// Renews a lease every third of its TTL.
 pub struct LeaseRenewer<'a> {
     client: &'a Client,
     lease: i64,
     next: Instant,
-    /// When the lease may have expired.
+    /// The earliest time at which the lease may expire.
     deadline: Instant,
 }
 
 impl LeaseRenewer<'_> {
-    /// Prepares to renew a lease, at once for the first time. The lease is given up if that takes longer than `ttl`.
+    /// Creates a renewer whose first renewal is immediate. The lease is abandoned if that takes
+    /// longer than `ttl`.
     pub fn new(client: &Client, lease: i64, ttl: Duration) -> LeaseRenewer<'_> {
         let now = Instant::now();
         LeaseRenewer { client, lease, next: now, deadline: now + ttl }
     }
 
-    /// Waits until the lease was renewed. Returns `None` if it has expired or was revoked, and an error if no endpoint
-    /// renewed it in time.
+    /// Waits for the next renewal. Returns `None` if the lease has expired or was revoked, and an
+    /// error if no endpoint renewed it in time.
     pub async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, RpcError> {
         sleep_until(self.next).await;
         loop {
@@ -92,7 +94,7 @@ impl LeaseRenewer<'_> {
     }
 }
 
-/// Renews a lease once. The time to live of the response is 0 if there is no such lease.
+/// Renews a lease once. The response has a TTL of 0 if the lease does not exist.
 pub async fn renew(
     client: &Client,
     endpoint: &str,
@@ -106,8 +108,8 @@ pub async fn renew(
     })
 }
 
-/// A lease with the keys of this command. They are deleted when the command ends, or loses its connection for longer
-/// than the lease's time to live.
+/// The lease that owns this command's keys. The keys are deleted when the command exits or is
+/// disconnected for longer than the TTL.
 pub struct LeaseSession<'a> {
     context: &'a Context,
     client: &'a Client,
@@ -115,15 +117,15 @@ pub struct LeaseSession<'a> {
     ttl: Duration,
 }
 
-/// A key that is the first of its queue.
+/// The key at the head of a queue.
 pub struct QueueHead {
     /// The key.
     pub key: Bytes,
-    /// A revision of the store at which the key was the first one.
+    /// A store revision at which the key was at the head.
     pub revision: i64,
 }
 
-/// Returns the error after a signal that arrived while the command waited.
+/// Returns the error for a wait interrupted by a signal.
 pub fn interrupted() -> CommandError {
     let explanation = Some("interrupted while waiting".to_owned());
     CommandError { explanation, ..CommandError::failure("context canceled") }
@@ -151,7 +153,8 @@ impl<'a> LeaseSession<'a> {
         async move { while let Ok(Some(_)) = renewer.next().await {} }
     }
 
-    /// Deletes the lease with its keys. A second signal cuts this short: the lease expires soon by itself.
+    /// Revokes the lease, deleting its keys. A second signal aborts this; the lease then expires
+    /// shortly.
     pub async fn end(&self, signals: &mut StopSignals) {
         tokio::select! {
             _ = self.client.call(LeaseRevokeRequest { id: self.lease }, END_TIMEOUT) => (),
@@ -159,7 +162,8 @@ impl<'a> LeaseSession<'a> {
         }
     }
 
-    /// Adds a key to the queue `name`, and waits until it is the first one. Returns `None` if the lease expired.
+    /// Adds a key to the queue `name` and waits until it reaches the head. Returns `None` if the
+    /// lease expired.
     pub async fn wait_turn(
         &self,
         name: &[u8],
@@ -203,12 +207,12 @@ impl<'a> LeaseSession<'a> {
         self.call(RangeRequest { key, ..RangeRequest::default() }).await
     }
 
-    /// Creates a key. Returns the revision of its creation, and that of the store.
+    /// Creates a key. Returns its create revision and the store revision.
     async fn join(&self, key: &Bytes, value: Bytes) -> Result<(i64, i64), RpcError> {
         let put =
             PutRequest { key: key.clone(), value, lease: self.lease, ..PutRequest::default() };
         let get = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-        // The key exists if the client sent this a second time, because the first response was lost.
+        // The key already exists if this is a retry after a lost response.
         let is_new = Compare {
             key: key.clone(),
             target: CompareTarget::Create.into(),
@@ -236,14 +240,14 @@ impl<'a> LeaseSession<'a> {
         loop {
             let response = watcher.next().await?;
             let mut events = response.events.iter();
-            // A canceled watch has been overtaken by a compaction: the caller looks at the key again.
+            // A canceled watch was overtaken by compaction; the caller rechecks the key.
             if response.canceled || events.any(|event| event.r#type() == EventType::Delete) {
                 return Ok(());
             }
         }
     }
 
-    /// Sends a request that may be sent more than once. It may take as long as the lease lives.
+    /// Sends an idempotent request, which may take as long as the lease stays alive.
     async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
         let limit = self.ttl.max(self.context.global.command_timeout());
         loop {

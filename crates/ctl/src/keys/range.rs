@@ -1,4 +1,4 @@
-//! Ranges of keys, and how they are read in pages: no command needs memory for a whole range.
+//! Key ranges and paginated reads, so that no command has to hold a whole range in memory.
 
 use std::ffi::OsString;
 
@@ -15,14 +15,14 @@ use crate::{
     },
 };
 
-/// The end of a range that has all keys from its first one.
+/// The range end that selects all keys from the start key onward.
 pub const NO_END: Bytes = Bytes::from_static(&[0]);
 
-/// The number of keys in the first page. Their sizes decide on the next one.
+/// The number of keys in the first page. Their sizes determine the size of the next page.
 const FIRST_PAGE_KEYS: i64 = 100;
-/// The number of keys in a page is at most this.
+/// The maximum number of keys per page.
 const PAGE_KEYS_MAX: i64 = 100_000;
-/// The size of a page to aim at.
+/// The target page size.
 const PAGE_BYTES: i64 = 4 << 20;
 
 /// Returns the first key after all keys that start with `prefix`.
@@ -37,8 +37,8 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
     }
 }
 
-/// Returns the first key and the end of the range that the arguments of a command name: a key, a key and an end, or
-/// with the options `--prefix` and `--from-key` the start of a key.
+/// Returns the key and range end for a command's arguments: a key, a key and a range end, or a key
+/// with `--prefix` or `--from-key`.
 pub fn from_arguments(
     keys: &[OsString],
     is_prefix: bool,
@@ -60,16 +60,17 @@ pub fn from_arguments(
         (key, _) if is_prefix => (key.clone(), prefix_end(&key)),
         range => range,
     };
-    // The server refuses an empty key, although ranges from the first key are meant by it.
+    // An empty key means "from the first key" here, but the server rejects it.
     let is_from_start = key.is_empty() && (is_prefix || is_from_key);
     Ok((if is_from_start { Bytes::from_static(&[0]) } else { key }, end))
 }
 
-/// Reads a range in pages, all as of one revision. A range that is not in the order of keys, or of which only the
-/// count is wanted, has one page.
+/// Reads a range in pages, all at the same revision. Count-only requests and ranges not in key
+/// order are read as a single page.
 pub struct Pages<'a> {
     context: &'a Context,
-    /// The request for the next page. Its limit is the number of keys that the caller still wants, 0 for all.
+    /// The request for the next page. Its limit is the number of keys that the caller still wants,
+    /// 0 for all.
     request: RangeRequest,
     page_keys: i64,
     is_finished: bool,
@@ -81,13 +82,14 @@ impl Pages<'_> {
         Pages { context, request, page_keys: FIRST_PAGE_KEYS, is_finished: false }
     }
 
-    /// Whether the page that was returned last has no successor.
+    /// Whether the last page has been returned.
     pub fn is_finished(&self) -> bool {
         self.is_finished
     }
 
-    /// Returns the next page, or `None` after the last one. The first page exists also if it has no keys; its `count`
-    /// is that of the whole range. `more` says whether there are keys after the page, also beyond the limit.
+    /// Returns the next page, or `None` after the last one. The first page is returned even if it
+    /// is empty, and its `count` covers the whole range. `more` indicates whether keys follow the
+    /// page, including keys beyond the limit.
     pub async fn next(&mut self) -> Result<Option<RangeResponse>, CommandError> {
         if self.is_finished {
             return Ok(None);
@@ -113,7 +115,7 @@ impl Pages<'_> {
         Ok(Some(response))
     }
 
-    /// Leaves out all further pages.
+    /// Skips the remaining pages.
     pub fn finish(&mut self) {
         self.is_finished = true;
     }
@@ -126,7 +128,7 @@ fn is_in_key_order(request: &RangeRequest) -> bool {
         && request.sort_order() != SortOrder::Descend
 }
 
-/// Returns how many keys to ask for after a page with `keys` keys in `bytes` bytes.
+/// Returns how many keys to request after a page of `keys` keys totaling `bytes` bytes.
 fn next_page_keys(keys: i64, bytes: i64) -> i64 {
     (PAGE_BYTES * keys / bytes.max(1)).clamp(1, PAGE_KEYS_MAX)
 }

@@ -1,4 +1,5 @@
-//! Revisions by time: `--to "10m ago"` instead of `--to 1234`. Only Callboard keeps the times of revisions.
+//! Resolves times to revisions: `--to "10m ago"` instead of `--to 1234`. Only Callboard records
+//! revision timestamps.
 
 use std::collections::HashMap;
 
@@ -19,7 +20,7 @@ use crate::{
     },
 };
 
-/// The most revisions in a request.
+/// The maximum number of revisions per request.
 const REVISIONS_MAX: usize = 1000;
 
 /// A point in the history of the store, given as a revision or as a time.
@@ -75,7 +76,7 @@ impl RevisionOrTime {
         Ok(RevisionOrTime::Time(time.timestamp()))
     }
 
-    /// Returns the last revision that was made until this moment.
+    /// Returns the latest revision at or before this point.
     pub async fn revision(self, context: &Context) -> Result<i64, CommandError> {
         let time = match self {
             RevisionOrTime::Revision(revision) => return Ok(revision),
@@ -110,7 +111,7 @@ async fn send(
     client.call(request, context.global.command_timeout()).await
 }
 
-/// Returns when revisions were made, as far as the server knows it.
+/// Returns the timestamps of those revisions for which the server has one.
 pub async fn times(context: &Context, revisions: &[i64]) -> HashMap<i64, Timestamp> {
     let mut times = HashMap::new();
     for revisions in revisions.chunks(REVISIONS_MAX) {

@@ -1,4 +1,4 @@
-//! Reads and changes many keys in as few transactions as possible.
+//! Batches reads and writes of many keys into as few transactions as possible.
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -17,12 +17,13 @@ use crate::{
     },
 };
 
-/// The most operations of a transaction, with the default settings of a server.
+/// The maximum number of operations per transaction under the default server configuration.
 pub const OPERATIONS_MAX: usize = 128;
-/// The most bytes of a transaction. Servers accept 1.5 MiB by default, with some fields of their own.
+/// The maximum transaction size. Servers accept 1.5 MiB by default, including some fields they add.
 pub const BYTES_MAX: usize = (3 << 19) - (4 << 10);
 
-/// Reads up to [`OPERATIONS_MAX`] keys at a revision, 0 for the current one. Missing keys are `None`.
+/// Reads up to [`OPERATIONS_MAX`] keys at a revision, 0 for the current one. Missing keys are
+/// `None`.
 pub async fn read_keys(
     context: &Context,
     keys: impl IntoIterator<Item = Bytes>,
@@ -49,9 +50,10 @@ pub struct Write {
     pub key: Bytes,
     /// The new value, or `None` to delete the key.
     pub value: Option<Bytes>,
-    /// The lease for the new value; 0: none.
+    /// The lease for the new value, or 0 for none.
     pub lease: i64,
-    /// Write only if this revision was the last to change the key; 0: if the key does not exist. `None`: always.
+    /// Write only if the key was last modified at this revision; 0 requires that the key does not
+    /// exist. `None` writes unconditionally.
     pub expected_revision: Option<i64>,
 }
 
@@ -70,7 +72,7 @@ pub enum Outcome {
     },
 }
 
-/// Changes that are made together or not at all.
+/// Changes that are applied atomically.
 #[derive(Clone, Debug, Default)]
 pub struct Transaction {
     request: TxnRequest,
@@ -83,8 +85,8 @@ impl Transaction {
         self.request.success.is_empty()
     }
 
-    /// Adds changes of different keys. Returns `false` and adds none if the transaction would become larger than
-    /// servers accept. The first ones are always added.
+    /// Adds changes to distinct keys. Returns `false` and adds nothing if the transaction would
+    /// exceed the server's limits. The first call always succeeds.
     pub fn add(&mut self, writes: &[Write]) -> bool {
         let mut added = TxnRequest::default();
         for write in writes {
@@ -102,7 +104,7 @@ impl Transaction {
         true
     }
 
-    /// Makes the changes.
+    /// Commits the changes.
     pub async fn commit(self, context: &Context) -> Result<Outcome, CommandError> {
         let compare = self.request.compare.clone();
         let response = context.call(self.request).await?;
@@ -133,7 +135,7 @@ impl Write {
                 target_union: Some(TargetUnion::ModRevision(revision)),
                 ..Compare::default()
             });
-            // After a conflict, this tells which keys have changed.
+            // After a conflict, this read shows which keys changed.
             let range =
                 RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
             request.failure.push(operation(Request::RequestRange(range)));

@@ -1,4 +1,4 @@
-//! Waits until keys in any of several ranges change.
+//! Waits for a change in any of several key ranges.
 
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use crate::{
     rpc::api::etcdserverpb::{RangeRequest, WatchCreateRequest},
 };
 
-/// Changes that follow within this time count as one.
+/// The debounce interval: changes this close together count as one.
 const QUIET_TIME: Duration = Duration::from_millis(100);
-/// After this time, changes count even if they go on.
+/// The maximum debounce delay when changes keep arriving.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 
 /// Ranges of keys that are watched.
@@ -23,7 +23,7 @@ pub struct WatchedRanges<'a> {
 }
 
 impl<'a> WatchedRanges<'a> {
-    /// Watches the ranges of `requests` for changes after `revision`; 0: from now on.
+    /// Watches the ranges of `requests` for changes after `revision`, or from now on if it is 0.
     pub async fn new(
         context: &'a Context,
         requests: Vec<RangeRequest>,
@@ -43,7 +43,7 @@ impl<'a> WatchedRanges<'a> {
         Ok(WatchedRanges { watchers })
     }
 
-    /// Waits for a change, and until no other follows. Without ranges it waits for ever.
+    /// Waits for a change and then for changes to settle. Waits forever if there are no ranges.
     pub async fn changed(&mut self) -> Result<(), CommandError> {
         self.next().await?;
         _ = timeout(WAIT_MAX, async {

@@ -1,4 +1,5 @@
-//! A watch that survives its connection: it goes on at another endpoint, without losing or repeating an event.
+//! A watch that resumes on another endpoint after a connection failure, without losing or
+//! duplicating events.
 
 use std::time::Duration;
 
@@ -23,21 +24,22 @@ use crate::{
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(2);
 
-/// The watch id of a response that was asked for with [`Watcher::request_progress`].
+/// The watch ID in responses to [`Watcher::request_progress`].
 const ANY_WATCH: i64 = -1;
 
-/// Watches a range of keys. Tells the user on standard error when the connection breaks, and when the watch goes on.
+/// Watches a key range. Reports disconnection and resumption on standard error.
 pub struct Watcher<'a> {
     context: &'a Context,
     client: &'a Client,
-    /// Its revision is the first one whose events have not arrived; 0 until the watch exists.
+    /// Its revision is the first one whose events have not been received, or 0 until the watch is
+    /// created.
     request: WatchCreateRequest,
     wants_progress: bool,
-    /// Send a request for the progress as soon as there is a connection.
+    /// Send a progress request as soon as there is a connection.
     is_progress_due: bool,
-    /// End the watch at a member that has lost its leader, instead of going on at another one.
+    /// End the watch if the member loses its leader, instead of failing over to another member.
     pub needs_leader: bool,
-    /// Tell the user nothing about a broken connection: another watch does that.
+    /// Do not report connection failures, because another watch does.
     pub is_quiet: bool,
     connection: Option<WatchStream>,
     /// Whether a server has accepted the watch before.
@@ -60,7 +62,7 @@ impl<'a> Watcher<'a> {
         mut request: WatchCreateRequest,
     ) -> Watcher<'a> {
         let wants_progress = request.progress_notify;
-        // So a watch whose keys seldom change can go on at a revision that is not compacted yet.
+        // Lets a watch on rarely changed keys resume at a revision that has not been compacted.
         request.progress_notify = true;
         Watcher {
             context,
@@ -76,8 +78,8 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Waits for the next response: events, the progress if it was asked for, or the end of the watch (`canceled`).
-    /// Fails if no endpoint will accept the watch. Nothing is lost if the returned future is dropped.
+    /// Waits for the next response: events, requested progress, or the end of the watch
+    /// (`canceled`). Fails if no endpoint will accept the watch. Cancel safe.
     pub async fn next(&mut self) -> Result<WatchResponse, RpcError> {
         loop {
             let response = match self.receive().await {
@@ -103,7 +105,8 @@ impl<'a> Watcher<'a> {
         self.request.start_revision
     }
 
-    /// Asks the server for the revision up to which all events were sent. The response arrives at [`next`](Self::next).
+    /// Requests the revision up to which all events have been sent. The response is returned by
+    /// [`next`](Self::next).
     pub fn request_progress(&mut self) {
         self.is_progress_due = true;
         self.send_progress_request();
@@ -117,7 +120,7 @@ impl<'a> Watcher<'a> {
         }
     }
 
-    /// Returns the next response or, with the endpoint, why there is none.
+    /// Returns the next response, or the endpoint and its error.
     async fn receive(&mut self) -> Result<WatchResponse, (String, RpcError)> {
         if self.connection.is_none() {
             let endpoint = self.client.current_endpoint().to_owned();
@@ -139,7 +142,7 @@ impl<'a> Watcher<'a> {
         Err((endpoint, error))
     }
 
-    /// Turns to the next endpoint. Fails if none would act differently.
+    /// Fails over to the next endpoint. Returns an error if another endpoint would not help.
     async fn recover(&mut self, endpoint: &str, error: RpcError) -> Result<(), RpcError> {
         let has_no_leader = error.is(ServerErrorKind::NoLeader);
         if !is_temporary(&error) || (has_no_leader && self.needs_leader) {
@@ -181,7 +184,7 @@ async fn connect(
     Ok(WatchStream { endpoint: endpoint.to_owned(), requests, responses })
 }
 
-/// Whether a response only says up to which revision all events were sent.
+/// Whether a response is only a progress notification.
 pub fn is_progress(response: &WatchResponse) -> bool {
     !response.created && !response.canceled && response.events.is_empty()
 }

@@ -1,4 +1,4 @@
-//! Shows how the values of keys differ: as a unified diff in a pipe, and shorter for a person.
+//! Prints differences between values: a unified diff when piped, a shorter form on a terminal.
 
 use std::{
     borrow::Cow,
@@ -13,9 +13,9 @@ use crate::output::{
     json_format::{is_document, pretty_print},
 };
 
-/// After this time, the difference of two long values is shown with more lines than necessary.
+/// The time limit for diffing long values. After it, the diff is no longer minimal.
 const TIMEOUT: Duration = Duration::from_millis(500);
-/// The number of equal lines before and after changed ones.
+/// The number of context lines around each change.
 const CONTEXT_LINES: usize = 3;
 
 const RED: &str = "\x1b[31m";
@@ -29,9 +29,9 @@ const PLAIN: &str = "\x1b[0m";
 pub struct KeyDiff<'a> {
     /// The key.
     pub key: &'a [u8],
-    /// The first value, or `None` without the key.
+    /// The old value, or `None` if the key did not exist.
     pub before: Option<&'a [u8]>,
-    /// The second value, or `None` without the key.
+    /// The new value, or `None` if the key does not exist.
     pub after: Option<&'a [u8]>,
 }
 
@@ -40,7 +40,7 @@ pub struct KeyDiff<'a> {
 pub struct DiffSummary {
     /// Keys that only the second state has.
     pub new: u64,
-    /// Keys with two values.
+    /// Keys whose value changed.
     pub changed: u64,
     /// Keys that only the first state has.
     pub deleted: u64,
@@ -73,7 +73,7 @@ impl DiffSummary {
         }
     }
 
-    /// Returns the number of all keys that differ.
+    /// Returns the total number of keys that differ.
     pub fn total(&self) -> u64 {
         self.new + self.changed + self.deleted
     }
@@ -96,7 +96,7 @@ impl fmt::Display for DiffSummary {
 
 struct DiffPrinter {
     has_colours: bool,
-    /// For a person: one line above each difference, and no line numbers.
+    /// The terminal format: one header line per diff and no line numbers.
     is_short: bool,
 }
 
@@ -138,7 +138,7 @@ impl DiffPrinter {
     }
 
     fn print_heading(&self, key: &[u8], is_before: bool, is_after: bool, text: &mut Text) {
-        // A name with line ends would look like several lines of the difference.
+        // A name containing newlines would look like several diff lines.
         let is_simple = !text.is_hex && !key.is_empty() && !key.iter().any(u8::is_ascii_control);
         let name = if is_simple { Cow::Borrowed(key) } else { Cow::Owned(quoted(key, text)) };
         if self.is_short {
@@ -158,7 +158,7 @@ impl DiffPrinter {
         text.is_hex = is_hex;
     }
 
-    /// Returns JSON documents of one long line each with a line for each field.
+    /// Pretty-prints JSON documents that consist of a single long line.
     fn pretty_print(&self, before: &str, after: &str) -> Option<(String, String)> {
         let is_long_line = |value: &str| !value.trim_end().contains('\n') && is_document(value);
         if !self.is_short || !is_long_line(before) || !is_long_line(after) {
@@ -170,7 +170,7 @@ impl DiffPrinter {
 
     fn print_lines(&self, before: &str, after: &str, text: &mut Text) {
         let difference = TextDiff::configure().timeout(TIMEOUT).diff_lines(before, after);
-        // The missing line end of a value is of interest only if the other value has one.
+        // A missing trailing newline matters only if the other value has one.
         let is_about_end = before.strip_suffix('\n').unwrap_or(before)
             == after.strip_suffix('\n').unwrap_or(after);
         for (index, hunk) in difference.grouped_ops(CONTEXT_LINES).iter().enumerate() {
@@ -255,7 +255,7 @@ mod tests {
             printed(true, Some(r#"{"a":1,"b":2}"#), Some(r#"{"a":1,"b":3}"#)),
             "changed /app/host\n   {\n     \"a\": 1,\n  -  \"b\": 2\n  +  \"b\": 3\n   }\n"
         );
-        // Other spaces only.
+        // Only the whitespace differs.
         assert!(printed(true, Some("[1,2]"), Some("[1, 2]")).contains("-[1,2]\n"));
     }
 

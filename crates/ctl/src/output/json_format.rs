@@ -1,5 +1,5 @@
-//! Gives long JSON documents lines, and takes them away again. Everything but blanks between the parts stays as it is:
-//! the order of fields, and the digits of numbers.
+//! Pretty-prints and compacts JSON documents. Only whitespace between tokens changes; field order
+//! and the digits of numbers are preserved.
 
 use serde::de::IgnoredAny;
 
@@ -8,7 +8,7 @@ pub fn is_document(text: &str) -> bool {
     text.trim_start().starts_with(['{', '[']) && serde_json::from_str::<IgnoredAny>(text).is_ok()
 }
 
-/// Returns a document with a line for each field and element.
+/// Formats a document with one field or element per line.
 pub fn pretty_print(document: &str) -> String {
     let mut text = String::with_capacity(document.len() * 2);
     let mut depth = 0;
@@ -48,12 +48,12 @@ pub fn pretty_print(document: &str) -> String {
     text
 }
 
-/// Returns a document on one line, without blanks between its parts.
+/// Formats a document on one line, without whitespace between tokens.
 pub fn compact(document: &str) -> String {
     without_blanks(document).map(|(c, _)| c).collect()
 }
 
-/// Returns the characters of a document, each with whether it belongs to a string.
+/// Returns a document's characters, each with whether it is inside a string.
 fn without_blanks(document: &str) -> impl Iterator<Item = (char, bool)> {
     let (mut is_in_string, mut is_escaped) = (false, false);
     document.chars().filter_map(move |c| {

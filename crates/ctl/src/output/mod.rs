@@ -1,4 +1,4 @@
-//! What commands print, in each of etcdctl's formats.
+//! Command output in each of etcdctl's formats.
 
 pub mod diff;
 pub mod json_format;
@@ -18,15 +18,15 @@ use crate::{
     settings::Format,
 };
 
-/// Cells of tables are wrapped only on terminals that have this many columns. Some say that they have none.
+/// The minimum terminal width for wrapping table cells. Some terminals report a width of zero.
 const WRAPPED_WIDTH_MIN: u16 = 40;
 
-/// The result of a command. A format that returns `None` is refused, as etcdctl does.
+/// The result of a command. A format whose method returns `None` is rejected, as in etcdctl.
 pub trait Report {
-    /// Prints lines for people and scripts.
+    /// Prints the `simple` format, for both users and scripts.
     fn simple(&self, text: &mut Text);
 
-    /// Prints to a terminal under the name `callboard`.
+    /// Prints to a terminal when invoked as `callboard`.
     fn terminal(&self, text: &mut Text) {
         match self.table() {
             Some(table) => text.table(&table, |_, _| None),
@@ -34,7 +34,7 @@ pub trait Report {
         }
     }
 
-    /// Prints one field a line.
+    /// Prints one field per line.
     fn fields(&self, _text: &mut Text) -> Option<()> {
         None
     }
@@ -44,7 +44,7 @@ pub trait Report {
         None
     }
 
-    /// Returns the table for a result of which etcdctl has none. It is refused under the name `etcdctl`.
+    /// Returns a table for a result that has none in etcdctl. Rejected when invoked as `etcdctl`.
     fn callboard_table(&self) -> Option<Table> {
         None
     }
@@ -60,14 +60,14 @@ pub trait Report {
     }
 }
 
-/// Serializes a response for [`Report::json`], with the escapes of Go.
+/// Serializes a response for [`Report::json`], with Go's escaping.
 pub fn to_json(response: &impl Serialize) -> Option<String> {
     let mut json = Vec::new();
     response.serialize(&mut Serializer::with_formatter(&mut json, GoEscapes)).ok()?;
     String::from_utf8(json).ok()
 }
 
-/// Escapes characters in JSON that Go escapes and serde does not, and the other way round.
+/// Adjusts serde's JSON escaping to match Go's wherever the two differ.
 struct GoEscapes;
 
 impl Formatter for GoEscapes {
@@ -109,32 +109,32 @@ pub struct Table {
     pub rows: Vec<Vec<String>>,
 }
 
-/// The colour of a text on a terminal.
+/// A terminal text color.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Colour {
     /// Something is wrong.
     Red,
     /// Something needs attention.
     Yellow,
-    /// Something is as it should be.
+    /// Everything is fine.
     Green,
 }
 
-/// Text that is being built. Keys and values are added with [`data`](Text::data).
+/// An output buffer. Keys and values are added with [`data`](Text::data).
 #[derive(Clone, Debug, Default)]
 pub struct Text {
     bytes: Vec<u8>,
     /// Print keys and values in hexadecimal.
     pub is_hex: bool,
-    /// The text goes to a terminal, which must not get control characters from keys and values.
+    /// The output is a terminal, so control characters in keys and values must be escaped.
     pub is_terminal: bool,
     /// Whether to use colours.
     pub has_colours: bool,
 }
 
 impl Text {
-    /// Adds the bytes of a key or value: in hexadecimal if the user wants that, without control characters on a
-    /// terminal, and unchanged in a pipe.
+    /// Adds a key or value: in hexadecimal if requested, with control characters escaped on a
+    /// terminal, and unchanged when piped.
     pub fn data(&mut self, bytes: &[u8]) {
         if self.is_hex {
             for byte in bytes {
@@ -147,13 +147,13 @@ impl Text {
         }
     }
 
-    /// Adds a line that has no data of users.
+    /// Adds a line that contains no user data.
     pub fn line(&mut self, line: &str) {
         self.bytes.extend_from_slice(line.as_bytes());
         self.bytes.push(b'\n');
     }
 
-    /// Adds a key, in a colour if colours are wanted.
+    /// Adds a key, colored if colors are enabled.
     pub fn key(&mut self, key: &[u8]) {
         if self.has_colours {
             self.bytes.extend_from_slice(b"\x1b[36m");
@@ -164,14 +164,14 @@ impl Text {
         }
     }
 
-    /// Returns how many characters a key or value has when it is printed.
+    /// Returns the printed width of a key or value in characters.
     pub fn width(&self, bytes: &[u8]) -> usize {
         let mut text = Text { has_colours: false, bytes: Vec::new(), ..*self };
         text.data(bytes);
         String::from_utf8_lossy(&text.bytes).chars().count()
     }
 
-    /// Returns a key or value on one line: in hexadecimal if the user wants that, or with escapes.
+    /// Formats a key or value on one line: in hexadecimal if requested, otherwise escaped.
     pub fn compact(&self, bytes: &[u8]) -> String {
         if self.is_hex {
             let mut text = String::new();
@@ -211,12 +211,12 @@ impl Text {
         _ = write!(self, "\x1b[0m");
     }
 
-    /// Adds a table for a person. `colour_of` gets the heading of a column and the content of a cell.
+    /// Adds a human-readable table. `colour_of` receives the column heading and the cell content.
     pub fn table(&mut self, table: &Table, colour_of: impl Fn(&str, &str) -> Option<Colour>) {
         self.add_table(table, &colour_of);
     }
 
-    /// Not generic, or it would be compiled for each command.
+    /// Not generic, to avoid monomorphizing it for every command.
     fn add_table(&mut self, table: &Table, colour_of: &dyn Fn(&str, &str) -> Option<Colour>) {
         let mut shown = comfy_table::Table::new();
         shown.load_style(presets::NOTHING);
@@ -251,12 +251,12 @@ impl Text {
         _ = writeln!(self, "{}", shown.trim_fmt());
     }
 
-    /// Adds a line of the format `fields`.
+    /// Adds a line in the `fields` format.
     pub fn field(&mut self, name: &str, value: impl fmt::Display) {
         _ = writeln!(self, "\"{name}\" : {value}");
     }
 
-    /// Adds a line of the format `fields` with a key, a value or a name.
+    /// Adds a line in the `fields` format with a key, value or name.
     pub fn quoted_field(&mut self, name: &str, value: &[u8]) {
         self.field(name, go_quoted(value));
     }
@@ -286,7 +286,7 @@ impl fmt::Write for Text {
     }
 }
 
-/// Shows control characters and invalid UTF-8 as escapes. Keeps line ends and tabs.
+/// Escapes control characters and invalid UTF-8. Keeps newlines and tabs.
 pub fn without_control_characters(bytes: &[u8]) -> String {
     let mut shown = String::with_capacity(bytes.len());
     for chunk in bytes.utf8_chunks() {
@@ -304,7 +304,7 @@ pub fn without_control_characters(bytes: &[u8]) -> String {
     shown
 }
 
-/// Quotes bytes as Go's format `%q` does, in the version with which etcdctl 3.5 was built.
+/// Quotes bytes like `%q` in the Go version that etcdctl 3.5 was built with.
 pub fn go_quoted(bytes: &[u8]) -> String {
     let mut quoted = String::from("\"");
     for chunk in bytes.utf8_chunks() {
@@ -333,7 +333,7 @@ pub fn go_quoted(bytes: &[u8]) -> String {
     quoted
 }
 
-/// Whether a character has a visible form. Format characters, which can reorder a line, have none.
+/// Whether a character is printable. Format characters, which can reorder text, are not.
 fn is_printable(c: char) -> bool {
     c == '"' || c == '\'' || c == '\\' || c.escape_debug().len() == 1
 }
@@ -347,11 +347,12 @@ pub struct Output {
     pub is_hex: bool,
     /// Whether standard output is a terminal.
     pub is_terminal: bool,
-    /// Whether to print for a person: standard output is a terminal, and the program is not called `etcdctl`.
+    /// Whether to print human-friendly output: standard output is a terminal and the binary was not
+    /// invoked as `etcdctl`.
     pub is_for_person: bool,
     /// Whether to use colours.
     pub has_colours: bool,
-    /// Whether the program is called `etcdctl` or `etcdutl`.
+    /// Whether the binary was invoked as `etcdctl` or `etcdutl`.
     pub is_etcdctl: bool,
 }
 
@@ -374,7 +375,7 @@ impl Output {
         }
     }
 
-    /// Refuses to send binary data to a person's terminal.
+    /// Fails if binary data would be written to a user's terminal.
     pub fn check_destination(&self) -> Result<(), CommandError> {
         if self.format == Format::Protobuf && self.is_for_person {
             let message = "protobuf is not for terminals\nwrite it to a file with > FILE";
@@ -383,7 +384,7 @@ impl Output {
         Ok(())
     }
 
-    /// Prints a result in the format that the user wants.
+    /// Prints a result in the selected format.
     pub fn print(&self, report: &dyn Report) -> Result<(), CommandError> {
         let mut text = self.text();
         let is_supported = match self.format {
@@ -410,7 +411,7 @@ impl Output {
         self.write(&text.bytes)
     }
 
-    /// Returns the error for a format that a command does not have.
+    /// Returns the error for a format that the command does not support.
     pub fn unsupported(&self) -> CommandError {
         let name = format!("{:?}", self.format).to_lowercase();
         let message = format!("{name} not supported as output format");

@@ -1,4 +1,4 @@
-//! Parts that the responses to several commands have: the header, and keys with their values.
+//! Output shared by the responses of several commands: the header and key-value pairs.
 
 use std::fmt::Write as _;
 
@@ -10,11 +10,11 @@ use crate::{
     rpc::api::{etcdserverpb::ResponseHeader, mvccpb::KeyValue},
 };
 
-/// The response to a change, which says no more than that the change was made.
+/// A response that only confirms that a change was made.
 pub struct Confirmation<R> {
-    /// The line for people and scripts.
+    /// The line printed in the `simple` format.
     pub message: String,
-    /// The header, for commands that have the format `fields`.
+    /// The header, for commands that support the `fields` format.
     pub header: Option<ResponseHeader>,
     /// The response.
     pub response: R,
@@ -47,7 +47,7 @@ pub fn key_value_lines(text: &mut Text, key_value: &KeyValue) {
     text.data_line(&key_value.value);
 }
 
-/// Adds keys with their values for a person: in two columns if all values are short.
+/// Adds human-readable key-value pairs, in two columns if all values are short.
 pub fn key_value_list(text: &mut Text, key_values: &[KeyValue]) {
     const KEY_WIDTH_MAX: usize = 60;
     let widths: Vec<usize> = key_values.iter().map(|kv| text.width(&kv.key)).collect();
@@ -69,7 +69,7 @@ pub fn key_value_list(text: &mut Text, key_values: &[KeyValue]) {
     }
 }
 
-/// Adds a header in the format `fields`.
+/// Adds a header in the `fields` format.
 pub fn header_fields(text: &mut Text, header: Option<&ResponseHeader>) {
     let header = header.copied().unwrap_or_default();
     text.field("ClusterID", header.cluster_id);
@@ -78,7 +78,7 @@ pub fn header_fields(text: &mut Text, header: Option<&ResponseHeader>) {
     text.field("RaftTerm", header.raft_term);
 }
 
-/// Adds a key with its value in the format `fields`. The names of the fields begin with `prefix`.
+/// Adds a key-value pair in the `fields` format. Field names start with `prefix`.
 pub fn key_value_fields(text: &mut Text, prefix: &str, key_value: &KeyValue) {
     text.quoted_field(&format!("{prefix}Key"), &key_value.key);
     text.field(&format!("{prefix}CreateRevision"), key_value.create_revision);

@@ -1,7 +1,7 @@
-//! The messages of etcd's v3 API, and which response belongs to each request. The build generates them from the files
-//! in proto/.
+//! The etcd v3 API messages and the response type of each request, generated at build time from the
+//! files in proto/.
 //!
-//! `serde` serializes a message as `etcdctl --write-out=json` prints it.
+//! `serde` serializes messages the way `etcdctl --write-out=json` prints them.
 
 #![allow(
     missing_docs,
@@ -17,19 +17,19 @@ use serde::{Serialize as _, Serializer};
 
 include!(concat!(env!("OUT_DIR"), "/messages.rs"));
 
-/// The request of an RPC with one response.
+/// The request of a unary RPC.
 pub trait Rpc: Message + Clone + 'static {
-    /// The path in HTTP/2.
+    /// The HTTP/2 path.
     const PATH: &'static str;
-    /// Whether the RPC changes nothing.
+    /// Whether the RPC is read-only.
     const IS_READ: bool;
     /// The response.
     type Response: Message + Default + 'static;
 }
 
-/// The request of an RPC whose responses are a stream.
+/// The request of an RPC with streaming responses.
 pub trait StreamRpc: Message + 'static {
-    /// The path in HTTP/2.
+    /// The HTTP/2 path.
     const PATH: &'static str;
     /// Whether a member without a leader ends the stream.
     const NEEDS_LEADER: bool;

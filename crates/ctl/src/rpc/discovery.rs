@@ -1,4 +1,4 @@
-//! Finds the endpoints of a cluster by DNS records.
+//! Discovers cluster endpoints through DNS SRV records.
 
 use std::{error::Error, io};
 
@@ -18,7 +18,8 @@ pub enum DiscoveryError {
     NoRecords,
 }
 
-/// Returns the URLs that the DNS records of `domain` name, those with TLS first. `name` is a suffix of the service name.
+/// Returns the URLs in the DNS records of `domain`, TLS URLs first. `name` is a service name
+/// suffix.
 pub async fn client_endpoints(
     domain: &str,
     name: Option<&str>,

@@ -1,5 +1,5 @@
-//! Unary RPCs as bytes. With the types of their messages, all code that sends and repeats a request would be compiled
-//! for each RPC.
+//! Type-erased unary RPCs. With typed messages, the send and retry code would be monomorphized for
+//! every RPC.
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 use tonic::{
@@ -26,7 +26,7 @@ impl EncodedRequest {
     }
 }
 
-/// A response, and the endpoint that has sent it.
+/// A response and the endpoint that sent it.
 pub(crate) struct EncodedResponse {
     pub endpoint: String,
     pub message: Bytes,

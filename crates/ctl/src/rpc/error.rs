@@ -1,4 +1,4 @@
-//! Errors of RPCs, with the messages that etcdctl prints for them.
+//! RPC errors, with the messages that etcdctl prints for them.
 
 use std::time::Duration;
 
@@ -19,7 +19,7 @@ pub enum RpcError {
         /// The server's message, like `etcdserver: requested lease not found`.
         message: String,
     },
-    /// A server refused the name or the password of the user.
+    /// A server rejected the username or password.
     #[error("{message}")]
     Login {
         /// The endpoint that responded.
@@ -41,7 +41,8 @@ pub enum RpcError {
         /// The endpoints that were tried, each with what went wrong.
         attempts: Vec<(String, String)>,
     },
-    /// The connection broke before the response to a change arrived. The change may have been made.
+    /// The connection broke before the response to a write arrived. The write may have been
+    /// applied.
     #[error("{cause}")]
     Interrupted {
         /// The endpoint.
@@ -49,12 +50,12 @@ pub enum RpcError {
         /// Why the connection broke.
         cause: String,
     },
-    /// The settings for connections are invalid.
+    /// The connection options are invalid.
     #[error("{0}")]
     Settings(String),
 }
 
-/// Returns the message of a rejected request as etcdctl prints it: errors that its client does not know show their code.
+/// Formats a rejection as etcdctl does: errors unknown to its client include their code.
 fn go_message(code: Code, message: &str) -> String {
     if message.starts_with("etcdserver: ") {
         return message.to_owned();

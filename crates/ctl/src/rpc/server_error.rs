@@ -4,39 +4,39 @@
 /// A server error that at least one command handles specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerErrorKind {
-    /// The user has the role already.
+    /// The user already has the role.
     AlreadyGranted,
-    /// Access control is off.
+    /// Authentication is disabled.
     AuthNotEnabled,
-    /// The revision is older than the history.
+    /// The revision has been compacted.
     Compacted,
-    /// The alarm CORRUPT is raised.
+    /// The CORRUPT alarm is active.
     Corrupt,
     /// The range of a watch ends before it starts.
     EmptyWatchRange,
-    /// The lease, user or role exists already.
+    /// The lease, user or role already exists.
     Exists,
     /// The revision does not exist yet.
     FutureRevision,
-    /// The learner lacks too much of the log to be promoted.
+    /// The learner is too far behind to be promoted.
     LearnerBehind,
     /// The lease does not exist.
     LeaseNotFound,
-    /// The member knows no leader.
+    /// The member has no leader.
     NoLeader,
     /// The user `root` lacks the role `root`.
     NoRootRole,
     /// The user `root` does not exist.
     NoRootUser,
-    /// The role or permission that is to be revoked is not granted.
+    /// The role or permission to revoke is not granted.
     NotGranted,
-    /// The member that is to be promoted has its vote.
+    /// The member to promote is already a voter.
     NotLearner,
-    /// Access control is on, and the request names no user.
+    /// Authentication is enabled, but the request has no user.
     NoUser,
     /// Users or roles have changed since the login.
     OutdatedToken,
-    /// The user may not do this.
+    /// The user lacks the required permission.
     PermissionDenied,
     /// The request exceeds `--max-request-bytes`.
     RequestTooLarge,
@@ -46,7 +46,7 @@ pub enum ServerErrorKind {
     TooManyRequests,
 }
 
-/// Parts of the messages, whose prefixes differ between versions of etcd. The first match counts.
+/// Substrings of the messages, whose prefixes vary between etcd versions. The first match wins.
 const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("already granted", ServerErrorKind::AlreadyGranted),
     ("authentication is not enabled", ServerErrorKind::AuthNotEnabled),

@@ -1,7 +1,7 @@
-//! Sends requests of one message so that the message and the end of the request are one frame of HTTP/2.
+//! Sends a unary request's message and its end-of-stream flag in a single HTTP/2 frame.
 //!
-//! Otherwise the end follows in a frame of its own. A server that responds before it arrives resets the stream, and
-//! closes the connection after about a thousand of them.
+//! Otherwise the flag follows in a separate frame. A server that responds before that frame arrives
+//! resets the stream, and closes the connection after about a thousand such resets.
 
 use std::{
     error::Error,
@@ -17,7 +17,7 @@ use tower_service::Service;
 
 type BoxError = Box<dyn Error + Send + Sync>;
 
-/// A channel for unary RPCs. It would not send the messages of a stream before its end.
+/// A channel for unary RPCs only: it would buffer a stream's messages until the stream ends.
 #[derive(Clone)]
 pub struct SingleFrameChannel(pub Channel);
 

@@ -1,4 +1,4 @@
-//! Replaces a file at once: readers see the old content or the new one, never a part.
+//! Replaces files atomically: readers see either the old or the new content, never a partial file.
 
 use std::{
     ffi::OsString,
@@ -10,8 +10,8 @@ use std::{
 
 use tempfile::NamedTempFile;
 
-/// A new file that takes the place of another one when it is complete. Until then it is in the same folder under
-/// another name; if it is dropped before, nothing has changed.
+/// A file that replaces another when committed. Until then it has a temporary name in the same
+/// directory; dropping it leaves the original unchanged.
 #[derive(Debug)]
 pub struct AtomicFile {
     target: PathBuf,
@@ -19,8 +19,8 @@ pub struct AtomicFile {
 }
 
 impl AtomicFile {
-    /// Creates the new file for `path`, with `mode` as far as the umask allows it. If `path` exists, its permissions are
-    /// kept instead. If it is a link, the file that it names is replaced.
+    /// Creates the temporary file for `path` with `mode`, subject to the umask. If `path` exists,
+    /// its permissions are kept instead. If it is a symlink, its target is replaced.
     pub fn create(path: &Path, mode: u32) -> io::Result<AtomicFile> {
         let (target, replaced) = match fs::canonicalize(path) {
             Ok(target) => {
@@ -29,7 +29,7 @@ impl AtomicFile {
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 let folder = path.parent().unwrap_or(Path::new(""));
-                // A link to a file that does not exist yet.
+                // A dangling symlink.
                 let target = fs::read_link(path).map(|target| folder.join(target));
                 (target.unwrap_or_else(|_| path.to_owned()), None)
             }
@@ -42,7 +42,7 @@ impl AtomicFile {
             Some(parent) if !parent.as_os_str().is_empty() => parent,
             _ => Path::new("."),
         };
-        // Programs that check the file may want its ending.
+        // Programs that validate the file may depend on its extension.
         let mut prefix = OsString::from(".");
         prefix.push(target.file_stem().unwrap_or_default());
         prefix.push("-");
@@ -54,7 +54,7 @@ impl AtomicFile {
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).suffix(&ending);
         let file = match &replaced {
-            // Nobody else may read the file before it has the permissions of the old one.
+            // Keep the file private until it has the old file's permissions.
             Some(metadata) => {
                 let file =
                     builder.permissions(Permissions::from_mode(0o600)).tempfile_in(folder)?;
@@ -68,12 +68,12 @@ impl AtomicFile {
         Ok(AtomicFile { target, file })
     }
 
-    /// Returns where the file is until it is complete.
+    /// Returns the temporary path.
     pub fn path(&self) -> &Path {
         self.file.path()
     }
 
-    /// Puts the file into its place.
+    /// Moves the file into place.
     pub fn commit(self) -> io::Result<()> {
         self.file.as_file().sync_all()?;
         self.file.persist(&self.target).map_err(|error| error.error)?;
@@ -91,14 +91,14 @@ impl Write for AtomicFile {
     }
 }
 
-/// Gives the file to the owner and the group of the old one, as far as the user may do that.
+/// Copies the old file's owner and group, to the extent permitted.
 fn keep_owner(file: &NamedTempFile, old: &Metadata) {
     if fchown(file, Some(old.uid()), Some(old.gid())).is_err() {
         _ = fchown(file, None, Some(old.gid()));
     }
 }
 
-/// Replaces a file, or creates it with `mode`. Devices and pipes get the content as it is.
+/// Replaces a file, or creates it with `mode`. Devices and pipes are written to directly.
 pub fn write(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
     if is_device(path) {
         return fs::OpenOptions::new().write(true).open(path)?.write_all(content);
@@ -108,7 +108,7 @@ pub fn write(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
     file.commit()
 }
 
-/// Whether `path` is something like `/dev/stdout`, which can be written to and not replaced.
+/// Whether `path` is something like `/dev/stdout`, which can be written to but not replaced.
 pub fn is_device(path: &Path) -> bool {
     fs::metadata(path).is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }

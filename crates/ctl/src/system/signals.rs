@@ -1,10 +1,10 @@
-//! Signals with which a user ends a command that has something to release first.
+//! Handles termination signals for commands that must clean up before exiting.
 
 use std::io;
 
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-/// Receives SIGINT and SIGTERM, which no longer end the process by themselves.
+/// Receives SIGINT and SIGTERM, overriding their default of terminating the process.
 pub struct StopSignals {
     interrupt: Signal,
     terminate: Signal,
@@ -13,7 +13,7 @@ pub struct StopSignals {
 /// A signal that was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StopSignal {
-    /// SIGINT, as from Ctrl-C. A terminal sends it also to the programs that the command runs.
+    /// SIGINT, for example from Ctrl-C. The terminal also sends it to the command's subprocesses.
     Interrupt,
     /// SIGTERM.
     Terminate,

@@ -1,4 +1,4 @@
-//! Runs programs that the user names, for example one for each event of a watch.
+//! Runs user-specified programs, for example once per watch event.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -14,38 +14,38 @@ use tokio::task::JoinHandle;
 
 use crate::output::go_quoted;
 
-/// The longest variable that Linux passes to a program, with its name.
+/// The maximum size of an environment variable on Linux, including its name.
 const VARIABLE_BYTES_MAX: usize = 128 * 1024 - 1;
 
 /// What a program reads from standard input.
 pub enum Input {
     /// Nothing.
     Nothing,
-    /// What the command itself would read.
+    /// The command's own standard input.
     Inherited,
     /// These bytes.
     Bytes(Bytes),
 }
 
-/// Why a program failed, in the words of Go.
+/// Why a program failed, in Go's wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProgramError {
     /// The program was not started.
     #[error("{0}")]
     NotStarted(String),
-    /// The program ended with a status that is not 0.
+    /// The program exited with a nonzero status.
     #[error("exit status {0}")]
     Exited(u8),
-    /// SIGINT ended the program.
+    /// The program was terminated by SIGINT.
     #[error("signal: interrupt")]
     Interrupted,
-    /// Another signal ended the program.
+    /// The program was terminated by another signal.
     #[error("signal: {0}")]
     Killed(String),
 }
 
 impl ProgramError {
-    /// Returns the exit status that `etcdctl lock` has after this error.
+    /// Returns the exit status of `etcdctl lock` for this error.
     pub fn exit_code(&self) -> u8 {
         match self {
             ProgramError::NotStarted(_) => 1,
@@ -62,8 +62,8 @@ pub struct RunningProgram {
 }
 
 impl RunningProgram {
-    /// Starts a program with its arguments and variables. It does not inherit a variable without a value. Its output is
-    /// that of the command.
+    /// Starts a program with the given arguments and environment variables. Variables without a
+    /// value are unset. The program inherits the command's output.
     pub fn start(
         command: &[OsString],
         variables: &[(&str, Option<&OsStr>)],
@@ -84,14 +84,14 @@ impl RunningProgram {
         }
         let mut child = process.spawn().map_err(|error| not_started(name, &error))?;
         if let (Input::Bytes(bytes), Some(mut stdin)) = (input, child.stdin.take()) {
-            // A program may end without reading its input.
+            // A program may exit without reading its input.
             thread::spawn(move || stdin.write_all(&bytes));
         }
         let pid = Pid::from_child(&child);
         Ok(RunningProgram { pid, end: tokio::task::spawn_blocking(move || child.wait()) })
     }
 
-    /// Waits for the end of the program. Nothing is lost if the returned future is dropped.
+    /// Waits for the program to exit. Cancel safe.
     pub async fn wait(&mut self) -> Result<(), ProgramError> {
         let status = (&mut self.end).await.map_err(io::Error::other).and_then(|status| status);
         match status {
@@ -101,7 +101,7 @@ impl RunningProgram {
         }
     }
 
-    /// Asks the program to end.
+    /// Asks the program to terminate.
     pub fn terminate(&self) {
         if !self.end.is_finished() {
             _ = kill_process(self.pid, Signal::TERM);
@@ -145,7 +145,7 @@ fn failed(status: ExitStatus) -> ProgramError {
     ProgramError::Killed(if status.core_dumped() { format!("{name} (core dumped)") } else { name })
 }
 
-/// Returns Go's name of a signal.
+/// Returns Go's name for a signal.
 fn signal_name(signal: i32) -> String {
     let name = match signal {
         1 => "hangup",

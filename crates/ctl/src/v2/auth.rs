@@ -1,4 +1,4 @@
-//! The commands `user`, `role` and `auth`.
+//! The `user`, `role` and `auth` commands.
 
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
@@ -12,7 +12,7 @@ use super::{
     url::{canonical_path, escape_path},
 };
 
-/// A change of a user, or a new one.
+/// A request to create or modify a user.
 #[derive(Default, Serialize)]
 struct UserRequest<'a> {
     user: &'a str,
@@ -34,7 +34,7 @@ struct User {
     roles: Option<Vec<RoleOfUser>>,
 }
 
-/// A role of a user: the name, or the whole role.
+/// A user's role: either its name or the full role.
 #[derive(Deserialize)]
 #[serde(untagged)]
 enum RoleOfUser {
@@ -47,7 +47,7 @@ struct Users {
     users: Option<Vec<User>>,
 }
 
-/// A role with its permissions, or a change of it.
+/// A role with its permissions, or a change to a role.
 #[derive(Default, Deserialize, Serialize)]
 struct Role {
     #[serde(rename = "role")]
@@ -77,7 +77,7 @@ struct Roles {
     roles: Option<Vec<Role>>,
 }
 
-/// Whether roles or permissions are given or taken.
+/// Whether roles or permissions are granted or revoked.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum GrantOrRevoke {
     /// `grant`
@@ -117,7 +117,7 @@ fn path(kind: &str, name: &str) -> String {
     format!("/v2/auth/{kind}{}", escape_path(&canonical_path(name.as_bytes())))
 }
 
-/// Sends a request whose response has no content that matters.
+/// Sends a request and ignores the response body.
 async fn change(
     context: &V2Context,
     client: &Client,
@@ -222,7 +222,7 @@ pub async fn user_get(context: &V2Context, args: &Parsed) -> Result<(), V2Comman
     let User { name: user, roles } =
         response.and_then(|response| read_json(&response, StatusCode::OK)).map_err(failed)?;
     let roles = roles.unwrap_or_default();
-    // etcdctl prints an empty name before the others for each role that the server describes completely.
+    // etcdctl first prints an empty name for each role that the server returns in full.
     let empty = roles.iter().filter(|role| matches!(role, RoleOfUser::Role(_)));
     let empty = empty.map(|_| "");
     let names = roles.iter().map(|role| match role {

@@ -1,5 +1,5 @@
-//! Sends requests of the v2 API to the members of a cluster, with etcdctl's rules: which endpoint is next, when a
-//! request is sent again, and what the errors say.
+//! A v2 API cluster client that follows etcdctl's rules for endpoint selection, retries and error
+//! messages.
 
 use std::{
     cell::{Cell, RefCell},
@@ -17,7 +17,7 @@ use http_body_util::Full;
 
 use crate::output::go_quoted;
 
-/// How many redirects are followed.
+/// The maximum number of redirects to follow.
 const REDIRECTS_MAX: usize = 10;
 
 /// The URL of a member.
@@ -27,7 +27,7 @@ pub struct Endpoint {
     pub url: String,
     /// Where to connect.
     pub address: PeerAddress,
-    /// The path before those of the API. Mostly empty.
+    /// The path prefix before the API paths. Usually empty.
     pub path: String,
 }
 
@@ -38,9 +38,9 @@ pub struct Client {
     endpoints: RefCell<Vec<Endpoint>>,
     /// The index of the endpoint that responded last.
     current: Cell<usize>,
-    /// The user, for the header.
+    /// The authorization header value.
     authorization: Option<HeaderValue>,
-    /// How long to wait for the beginning of a response.
+    /// How long to wait for a response to start.
     endpoint_timeout: Option<Duration>,
     /// Print each request to standard error.
     is_debug: bool,
@@ -53,13 +53,13 @@ pub struct Action {
     pub method: Method,
     /// The path, like `/v2/members`, encoded.
     pub path: String,
-    /// The query, encoded. Empty: none.
+    /// The encoded query, or empty if there is none.
     pub query: String,
     /// The body with its content type.
     pub body: Option<(&'static str, String)>,
     /// The response arrives when something changes.
     pub is_watch: bool,
-    /// Do not send the request to another endpoint if the first one fails: it may have been applied.
+    /// Do not retry on another endpoint, because the failed request may have been applied.
     pub is_one_shot: bool,
 }
 
@@ -67,22 +67,22 @@ pub struct Action {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct EndpointError {
     message: String,
-    /// There was no connection, and not because of TLS.
+    /// The connection failed for a reason other than TLS.
     is_unreachable: bool,
 }
 
 /// Why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ClientError {
-    /// The time for the command is over.
+    /// The command timed out.
     Deadline,
     /// There is no endpoint to try.
     NoEndpoints,
-    /// The endpoint of a request that is sent only once failed.
+    /// A one-shot request failed at its endpoint.
     Endpoint(EndpointError),
     /// All endpoints failed.
     Cluster(Vec<EndpointError>),
-    /// The server refused the request, or its response is invalid.
+    /// The server rejected the request, or its response is invalid.
     Response(String),
 }
 
@@ -116,7 +116,7 @@ impl Action {
 }
 
 impl Client {
-    /// Creates a client. `user` is a name with a password.
+    /// Creates a client. `user` is a username and password.
     pub fn new(
         http: HttpClient,
         endpoints: Vec<Endpoint>,
@@ -141,7 +141,7 @@ impl Client {
         client
     }
 
-    /// Replaces the endpoints. Clients that are started at the same time begin with different ones.
+    /// Replaces the endpoints. Clients started at the same time begin with different endpoints.
     pub fn set_endpoints(&self, mut endpoints: Vec<Endpoint>) {
         let first = std::process::id() as usize % endpoints.len().max(1);
         endpoints.rotate_left(first);
@@ -154,7 +154,7 @@ impl Client {
         self.endpoints.borrow().iter().map(|endpoint| endpoint.url.clone()).collect()
     }
 
-    /// Sends a request to one endpoint after the other until one responds.
+    /// Tries each endpoint in turn until one responds.
     pub async fn send(
         &self,
         action: &Action,
@@ -254,7 +254,7 @@ impl Client {
     }
 }
 
-/// Returns where a redirect leads.
+/// Returns the target of a redirect.
 fn redirected(
     from: &Endpoint,
     response: &Response<Bytes>,
@@ -277,7 +277,7 @@ impl EndpointError {
         EndpointError { message: message.into(), is_unreachable: false }
     }
 
-    /// Describes a failed connection or request in Go's words.
+    /// Describes a failed connection or request in Go's wording.
     pub fn from_http(error: &HttpError, endpoint: &Endpoint) -> EndpointError {
         let (network, address) = match &endpoint.address {
             PeerAddress::Tcp(_) => ("tcp", endpoint.address.host_header()),
@@ -322,7 +322,7 @@ impl EndpointError {
     }
 }
 
-/// Returns the text that Go has for an error of the system.
+/// Returns Go's text for an OS error.
 pub fn go_text(error: &io::Error) -> String {
     let text = error.to_string();
     text.split(" (os error").next().unwrap_or_default().to_lowercase()

@@ -1,10 +1,10 @@
-//! The commands of the v2 API with their flags, and their help.
+//! Definitions of the v2 commands, their flags and their help texts.
 
 use std::{ffi::OsString, fmt::Write as _};
 
 use super::flags::{Flag, HELP, Kind, Order, Parsed, parse};
 
-/// The release of etcdctl that has these commands.
+/// The etcdctl version that these commands match.
 const VERSION: &str = "3.5.1";
 
 /// A command, or a group of commands.
@@ -17,7 +17,7 @@ pub struct Command {
     /// One line for the help.
     help: &'static str,
     flags: &'static [Flag],
-    /// Empty for a command that does something itself.
+    /// Empty for a leaf command.
     subcommands: &'static [Command],
 }
 
@@ -26,7 +26,7 @@ pub struct Command {
 pub struct Invocation {
     /// The command, like `member list`.
     pub command: String,
-    /// The flags that all commands have.
+    /// The global flags.
     pub global: Parsed,
     /// The flags and arguments of the command.
     pub args: Parsed,
@@ -43,7 +43,7 @@ pub struct Usage {
     pub status: u8,
 }
 
-/// Finds the command that `args` name.
+/// Finds the command specified by `args`.
 pub fn find(args: Vec<OsString>) -> Result<Invocation, Usage> {
     let mut global = None;
     let (mut command, mut path, mut args) = (&ETCDCTL, ETCDCTL.name.to_owned(), args);

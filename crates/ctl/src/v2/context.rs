@@ -1,4 +1,5 @@
-//! What each command uses: the settings from flags and variables, the client, the output.
+//! State shared by all v2 commands: options from flags and environment variables, client and
+//! output.
 
 use std::{
     collections::HashMap,
@@ -50,17 +51,17 @@ pub struct V2CommandError {
 }
 
 impl V2CommandError {
-    /// Creates a failure with exit status 1.
+    /// Creates an error with exit status 1.
     pub fn new(message: impl Into<String>) -> V2CommandError {
         V2CommandError { status: 1, message: message.into() }
     }
 
-    /// Creates a failure for missing arguments.
+    /// Creates an error for missing arguments.
     pub fn arguments(message: &str) -> V2CommandError {
         V2CommandError { status: BAD_ARGUMENTS, message: format!("Error:  {message}") }
     }
 
-    /// Creates a failure with the errors of all endpoints.
+    /// Creates an error that includes the errors of all endpoints.
     pub fn with_detail(status: u8, error: &ClientError) -> V2CommandError {
         let detail = error.detail().map(|detail| format!("\n{detail}")).unwrap_or_default();
         V2CommandError { status, message: format!("Error:  {error}{detail}") }
@@ -73,16 +74,16 @@ impl From<CommandError> for V2CommandError {
     }
 }
 
-/// What each command uses.
+/// State shared by all v2 commands.
 pub struct V2Context {
-    /// The flags that all commands have.
+    /// The global flags.
     global: Parsed,
     environment: HashMap<OsString, OsString>,
     output: Output,
 }
 
 impl V2Context {
-    /// Creates the session of a command.
+    /// Creates the context for a command.
     pub fn new(global: Parsed, environment: HashMap<OsString, OsString>) -> V2Context {
         V2Context { global, environment, output: Output::new(Format::Simple, false, true, true) }
     }
@@ -100,7 +101,7 @@ impl V2Context {
         Ok(self.output.write(&text.into_bytes())?)
     }
 
-    /// Returns when a request that is sent now must be done.
+    /// Returns the deadline for a request sent now.
     pub fn deadline(&self) -> Instant {
         Instant::now() + self.total_timeout()
     }
@@ -109,7 +110,7 @@ impl V2Context {
         self.global.duration("total-timeout").unwrap_or(DEFAULT_TOTAL_TIMEOUT)
     }
 
-    /// Creates a client that knows the endpoints of all members, unless the user does not want that.
+    /// Creates a client and syncs its endpoints with the member list, unless syncing is disabled.
     pub async fn client(&self) -> Result<Client, V2CommandError> {
         let client = self.client_without_sync().await?;
         let is_debug = self.global.is_on("debug");
@@ -132,7 +133,8 @@ impl V2Context {
                 Err(error) if error.is_unreachable() => {
                     return Err(V2CommandError::with_detail(BAD_CONNECTION, &error));
                 }
-                // After another error the command can still succeed with the given endpoints.
+                // After any other error, the command may still succeed with the configured
+                // endpoints.
                 _ => {}
             }
             log(format!("got endpoints({}) after sync", client.endpoint_urls().join(",")));
@@ -143,7 +145,7 @@ impl V2Context {
         Ok(client)
     }
 
-    /// Creates a client for the endpoints of the user.
+    /// Creates a client for the configured endpoints.
     pub async fn client_without_sync(&self) -> Result<Client, V2CommandError> {
         let (domain, is_insecure) = self.discovery_domain();
         let endpoints = self.endpoints(domain.as_deref(), is_insecure).await?;
@@ -221,7 +223,8 @@ impl V2Context {
         Ok(HttpClient::new(dialer, self.total_timeout().min(CONNECT_TIMEOUT_MAX)))
     }
 
-    /// Returns the domain for DNS discovery, and whether endpoints without TLS are accepted from it.
+    /// Returns the domain for DNS discovery, and whether endpoints without TLS are accepted from
+    /// it.
     fn discovery_domain(&self) -> (Option<String>, bool) {
         let is_insecure = self.global.is_on("insecure-discovery")
             || self
@@ -230,7 +233,8 @@ impl V2Context {
         (self.setting("discovery-srv"), is_insecure)
     }
 
-    /// Returns a setting from its flag, or else from its variable. Empty ones do not count.
+    /// Returns an option from its flag, falling back to its environment variable. Empty values are
+    /// ignored.
     fn setting(&self, name: &str) -> Option<String> {
         let flag = self.global.text(name).to_string_lossy().into_owned();
         if flag.is_empty() { self.variable(name) } else { Some(flag) }
@@ -238,14 +242,14 @@ impl V2Context {
 
     fn variable(&self, name: &str) -> Option<String> {
         let names = settings::variables(name);
-        // CALLBOARD_CERT_FILE and CALLBOARD_KEY_FILE are settings of the server.
+        // CALLBOARD_CERT_FILE and CALLBOARD_KEY_FILE are server options.
         let names = names.iter().skip(usize::from(name.ends_with("-file")));
         let mut values = names.filter_map(|name| self.environment.get(OsStr::new(name)));
         Some(values.find(|value| !value.is_empty())?.to_string_lossy().into_owned())
     }
 }
 
-/// Splits `NAME:PASSWORD`. Asks for a missing password.
+/// Splits `NAME:PASSWORD`, prompting for the password if it is missing.
 pub fn user_and_password(text: &str, prompt: &str) -> Result<(String, String), V2CommandError> {
     match text.split_once(':') {
         Some((name, password)) => Ok((name.to_owned(), password.to_owned())),

@@ -1,5 +1,5 @@
-//! Parses command lines in Go's notation: a flag has one or two dashes, and its value follows `=` or is the next
-//! argument.
+//! Parses Go-style command lines: a flag has one or two dashes, and its value either follows `=` or
+//! is the next argument.
 
 use std::{
     collections::BTreeMap,
@@ -36,15 +36,15 @@ pub enum Kind {
     Duration,
 }
 
-/// The flag that all commands have.
+/// The help flag, which all commands accept.
 pub const HELP: Flag = Flag { names: &["help", "h"], kind: Kind::Switch, help: "show this help" };
 
-/// Whether flags may stand after arguments.
+/// Whether flags may follow positional arguments.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Order {
-    /// The first argument ends the flags: it is the name of a command.
+    /// Flag parsing stops at the first positional argument, which is a command name.
     FlagsFirst,
-    /// Flags may stand anywhere before `--`.
+    /// Flags may appear anywhere before `--`.
     Any,
 }
 
@@ -53,7 +53,7 @@ pub enum Order {
 pub struct Parsed {
     /// The arguments that are not flags.
     pub arguments: Vec<OsString>,
-    /// How many arguments stand before `--`, if there is one.
+    /// The number of arguments before `--`, if present.
     pub before_separator: Option<usize>,
     values: BTreeMap<&'static str, Vec<OsString>>,
 }
@@ -64,7 +64,7 @@ impl Parsed {
         parse_bool(&self.text(name).to_string_lossy()).unwrap_or(false)
     }
 
-    /// Returns the value of a flag, or an empty text.
+    /// Returns a flag's value, or an empty string.
     pub fn text(&self, name: &str) -> &OsStr {
         self.list(name).last().map_or(OsStr::new(""), OsString::as_os_str)
     }
@@ -149,7 +149,7 @@ pub fn parse(
     Ok(parsed)
 }
 
-/// Splits a flag into its name and its value. `None` if `arg` is no flag.
+/// Splits a flag into its name and value. Returns `None` if `arg` is not a flag.
 fn split(arg: &OsStr) -> Option<(&OsStr, Option<&OsStr>)> {
     let rest = arg.as_bytes().strip_prefix(b"-")?;
     let rest = rest.strip_prefix(b"-").unwrap_or(rest);

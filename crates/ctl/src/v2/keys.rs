@@ -17,7 +17,7 @@ use super::{
 };
 use crate::output::Text;
 
-/// The condition on the existence of a key that is written.
+/// The existence precondition for a write.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum PrevExist {
     Any,
@@ -227,7 +227,7 @@ fn value_condition<'a>(args: &'a Parsed, flag: &str) -> Option<(&'static str, &'
     (!value.is_empty()).then_some(("prevValue", value))
 }
 
-/// Returns the form with the value and the time to live.
+/// Returns the form body with the value and TTL.
 fn body(args: &Parsed, value: Option<&[u8]>) -> (&'static str, String) {
     let ttl = args.number("ttl");
     let ttl = (ttl > 0).then(|| ttl.to_string());

@@ -32,7 +32,7 @@ struct Members {
     members: Option<Vec<Member>>,
 }
 
-/// Replaces the endpoints of a client by those of all members.
+/// Replaces a client's endpoints with those of all members.
 pub async fn sync(client: &Client, deadline: Instant) -> Result<(), ClientError> {
     let members = list(client, Some(deadline)).await?;
     let urls = members.iter().flat_map(|member| &member.client_urls);

@@ -1,4 +1,4 @@
-//! The commands `member` and `cluster-health`.
+//! The `member` and `cluster-health` commands.
 
 use std::time::{Duration, Instant};
 
@@ -18,7 +18,7 @@ use super::{
 };
 use crate::output::go_quoted;
 
-/// The time between two checks of `cluster-health --forever`.
+/// The interval between checks in `cluster-health --forever`.
 const CHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 #[derive(Serialize)]
@@ -244,7 +244,7 @@ async fn check_member(
     Ok(false)
 }
 
-/// Returns the answer of `/health`. The error is the cause.
+/// Returns the result of `/health`, or the cause of the failure.
 async fn health(client: &Client, url: &str) -> Result<bool, String> {
     #[derive(Deserialize)]
     struct Health {

@@ -1,7 +1,7 @@
-//! The commands of `etcdctl` for the v2 API, with `ETCDCTL_API=2`.
+//! The `etcdctl` commands for the v2 API, selected with `ETCDCTL_API=2`.
 //!
-//! `commands` knows the command lines, `context` the settings, `client` the endpoints; the other modules have the
-//! commands.
+//! `commands` defines the command lines, `context` holds the options and `client` manages the
+//! endpoints. The other modules implement the commands.
 
 mod auth;
 pub(crate) mod client;
@@ -29,11 +29,10 @@ use self::{
     context::{V2CommandError, V2Context},
 };
 
-/// The stack of the thread that runs the command. A directory is read and printed with a function that calls itself for
-/// each directory in it.
+/// The stack size of the command's thread. Directories are read and printed recursively.
 const STACK_BYTES: usize = 256 << 20;
 
-/// Runs a command, without the name of the program. Returns the exit status.
+/// Runs the command given by `args`, which excludes the binary name. Returns the exit status.
 pub fn run(args: Vec<OsString>, environment: HashMap<OsString, OsString>) -> u8 {
     let Invocation { command, global, args } = match commands::find(args) {
         Ok(invocation) => invocation,
@@ -75,7 +74,7 @@ fn print_error(message: &str) {
     }
 }
 
-/// Whether a command runs until the user interrupts it. That is no error then.
+/// Whether a command runs until interrupted, in which case interruption is not an error.
 fn is_endless(command: &str, args: &flags::Parsed) -> bool {
     matches!(command, "watch" | "exec-watch") || args.is_on("forever")
 }

@@ -1,4 +1,4 @@
-//! The responses of `/v2/keys`, and how they are printed.
+//! Decodes and prints `/v2/keys` responses.
 
 use std::fmt::Write as _;
 
@@ -12,10 +12,10 @@ use super::{
 };
 use crate::output::Text;
 
-/// How deep a response may be nested. Each directory has two levels.
+/// The maximum nesting depth of a response. Each directory adds two levels.
 const DEPTH_MAX: usize = 10_000;
 
-/// A change of a key, or its current state.
+/// A change to a key, or its current state.
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Response {
@@ -50,12 +50,12 @@ pub struct Node {
     /// When the key expires.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub expiration: Option<String>,
-    /// The number of seconds until then.
+    /// The remaining TTL in seconds.
     #[serde(skip_serializing_if = "is_default")]
     pub ttl: i64,
 }
 
-/// The server's refusal of a request.
+/// An error returned by the server.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct KeysError {
@@ -92,7 +92,7 @@ pub fn read_response(response: &HttpResponse<Bytes>) -> Result<Response, ClientE
     Ok(parsed)
 }
 
-/// Returns how deep arrays and objects are nested.
+/// Returns the maximum nesting depth of arrays and objects.
 fn depth(json: &[u8]) -> usize {
     let (mut depth, mut deepest, mut is_string, mut is_escaped) = (0usize, 0, false, false);
     for byte in json {
@@ -125,7 +125,7 @@ pub fn to_go_json(value: &impl Serialize) -> String {
     escaped
 }
 
-/// Prints a response in the format that the user wants.
+/// Prints a response in the selected format.
 pub fn print(context: &V2Context, response: &Response) -> Result<(), V2CommandError> {
     let format = context.format();
     match format.as_str() {

@@ -1,4 +1,4 @@
-//! Encodes the paths, queries and forms of requests as Go does, so that `--debug` prints the same.
+//! Encodes request paths, queries and forms as Go does, so that `--debug` output is identical.
 
 use std::fmt::Write as _;
 
@@ -25,7 +25,7 @@ pub fn escape_path(path: &[u8]) -> String {
     escape(path, b"-_.~$&+,/:;=@")
 }
 
-/// Encodes the parameters of a query or a form. Go sorts them; the caller has them in this order.
+/// Encodes query or form parameters. Go sorts them, so the caller must pass them in sorted order.
 pub fn encode_form(parameters: &[(&str, &[u8])]) -> String {
     debug_assert!(parameters.is_sorted_by_key(|(name, _)| *name), "{parameters:?}");
     let encoded = parameters.iter().map(|(name, value)| {

@@ -1,4 +1,4 @@
-//! The commands `watch` and `exec-watch`.
+//! The `watch` and `exec-watch` commands.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -19,12 +19,12 @@ use super::{
 };
 use crate::output::go_quoted;
 
-/// Returns one change of a key after the other.
+/// Yields successive changes to a key.
 struct V2Watcher {
     client: Client,
     path: String,
     is_recursive: bool,
-    /// The index of the next change. 0: the next one from now.
+    /// The index of the next change, or 0 to start from now.
     next_index: u64,
 }
 
@@ -55,7 +55,7 @@ impl V2Watcher {
                 ..Action::new(Method::GET, &self.path)
             };
             let response = match self.client.send(&action, None).await {
-                // The server stops, or limits the duration of requests.
+                // The server is shutting down or limits request duration.
                 Ok(response) if response.status().is_success() && response.body().is_empty() => {
                     continue;
                 }
@@ -88,7 +88,7 @@ pub async fn watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandEr
     }
 }
 
-/// Runs `exec-watch`. Commands for several changes run at the same time.
+/// Runs `exec-watch`. Commands for different changes run concurrently.
 pub async fn exec_watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let (key, command) = key_and_command(args)
         .ok_or_else(|| V2CommandError::arguments("key and command to exec required"))?;
@@ -114,7 +114,7 @@ pub async fn exec_watch(context: &V2Context, args: &Parsed) -> Result<(), V2Comm
     }
 }
 
-/// Describes in Go's words why a command does not start.
+/// Describes in Go's wording why a command failed to start.
 fn not_started(command: &OsStr, error: &io::Error) -> String {
     let name = command.to_string_lossy();
     if error.kind() == io::ErrorKind::NotFound && !name.contains('/') {
@@ -123,8 +123,8 @@ fn not_started(command: &OsStr, error: &io::Error) -> String {
     format!("fork/exec {name}: {}", go_text(error))
 }
 
-/// Returns the key and the command. The key is first: `KEY -- COMMAND`. Without `--`, etcdctl wants the key last, while
-/// its help has it first, so a slash decides.
+/// Returns the key and the command. In `KEY -- COMMAND`, the key comes first. Without `--`, etcdctl
+/// expects the key last although its help shows it first, so a slash is used to disambiguate.
 fn key_and_command(args: &Parsed) -> Option<(&OsString, &[OsString])> {
     let arguments = args.arguments.as_slice();
     let has_slash = |argument: &OsString| argument.as_bytes().starts_with(b"/");

@@ -1,4 +1,5 @@
-//! `callboard check datascale`: writes a fixed number of keys, and measures the memory of the server.
+//! `callboard check datascale`: writes a fixed number of keys and measures the server's memory
+//! usage.
 
 use std::{cell::Cell, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Writes keys over many connections at once, and measures the response times.
+//! Writes keys over many concurrent connections and measures latency.
 
 use std::{
     collections::BTreeMap,
@@ -41,7 +41,8 @@ pub struct Results {
 }
 
 impl WriteLoad<'_> {
-    /// Writes random keys until `next` returns that there is nothing more to write. It is called before each write.
+    /// Writes random keys until `next` returns that there is nothing more to write. It is called
+    /// before each write.
     pub async fn run(&self, client: &Client, next: impl AsyncFn() -> bool) -> Results {
         let random = RandomState::new();
         let started = Instant::now();

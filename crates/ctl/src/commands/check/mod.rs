@@ -1,4 +1,4 @@
-//! `callboard check`: measures a cluster by writing many keys.
+//! `callboard check`: benchmarks a cluster by writing many keys.
 
 mod datascale;
 mod load;
@@ -117,7 +117,8 @@ async fn is_empty(context: &Context, prefix: &str) -> Result<bool, CommandError>
     Ok(context.call(request).await?.kvs.is_empty())
 }
 
-/// Deletes all keys with the prefix, in parts that a server can handle without a pause. Returns the last revision.
+/// Deletes all keys with the prefix, in parts that a server can handle without a pause. Returns the
+/// last revision.
 async fn delete_all(client: &Client, prefix: &str) -> Result<i64, RpcError> {
     let first = Bytes::copy_from_slice(prefix.as_bytes());
     let end = prefix_end(&first);

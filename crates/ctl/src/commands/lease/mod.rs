@@ -1,4 +1,4 @@
-//! `callboard lease`: leases, with which keys expire.
+//! `callboard lease`: manages leases, which make keys expire.
 
 mod responses;
 

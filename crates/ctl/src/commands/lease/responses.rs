@@ -1,4 +1,4 @@
-//! What the commands for leases print.
+//! Output of the lease commands.
 
 use std::fmt::Write as _;
 
@@ -12,8 +12,8 @@ use crate::{
     },
 };
 
-/// A response with its header. In JSON, etcdctl prints the parts of the header beside the others; in Protobuf, it
-/// prints the header alone.
+/// A response with its header. In JSON, etcdctl prints the parts of the header beside the others;
+/// in Protobuf, it prints the header alone.
 #[derive(Serialize)]
 pub struct LeaseResponse<D> {
     #[serde(flatten)]

@@ -1,4 +1,4 @@
-//! `callboard member`: the members of the cluster.
+//! `callboard member`: manages cluster membership.
 
 mod replace;
 
@@ -233,7 +233,8 @@ impl Report for MemberList {
     }
 }
 
-/// Returns the document that etcdctl prints with `--hex`: ids as hexadecimal text, and one key in other letters.
+/// Returns the document that etcdctl prints with `--hex`: ids as hexadecimal text, and one key in
+/// other letters.
 fn hex_json(response: &MemberListResponse) -> Option<String> {
     let header = response.header.unwrap_or_default();
     let list = |urls: &[String]| {

@@ -1,6 +1,6 @@
-//! `callboard member replace`: removes a member, adds its successor and gives that a vote.
+//! `callboard member replace`: removes a member, adds its replacement and promotes it to a voter.
 //!
-//! Each step first looks at the list of members, so the command can be interrupted and run again at any time.
+//! Each step checks the member list first, so the command can be interrupted and rerun at any time.
 
 use std::{
     fmt::Write as _,
@@ -32,7 +32,8 @@ use crate::{
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The time between two looks at the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a change of the members is tried. Members refuse it until all have been connected for some seconds.
+/// How long a change of the members is tried. Members refuse it until all have been connected for
+/// some seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Replace a member whose machine or data is lost
@@ -307,7 +308,8 @@ impl Replacement<'_> {
         }
     }
 
-    /// Returns the command that starts the successor. The data directory is new, as old data would be refused.
+    /// Returns the command that starts the successor. The data directory is new, as old data would
+    /// be refused.
     fn start_command(&self, members: &[Member], id: u64) -> String {
         let listen =
             |urls: &[String]| urls.iter().map(|url| listen_url(url)).collect::<Vec<_>>().join(",");
@@ -342,7 +344,8 @@ async fn retry_later(result: Result<(), RpcError>, started: Instant) -> Result<(
     }
 }
 
-/// Whether the same request can succeed later. After an interruption the list of members shows what happened.
+/// Whether the same request can succeed later. After an interruption the list of members shows what
+/// happened.
 fn is_temporary(error: &RpcError) -> bool {
     match error {
         RpcError::Rejected { code, .. } => *code == Code::Unavailable,
@@ -351,7 +354,8 @@ fn is_temporary(error: &RpcError) -> bool {
     }
 }
 
-/// Returns the address for clients that belongs to a peer URL, if the ports differ as those of another member.
+/// Returns the address for clients that belongs to a peer URL, if the ports differ as those of
+/// another member.
 fn client_url_like(other: &Member, peer_url: &str) -> Option<String> {
     let (client, peer) =
         (split_url(other.client_ur_ls.first()?)?, split_url(other.peer_ur_ls.first()?)?);
@@ -367,7 +371,8 @@ fn split_url(url: &str) -> Option<(&str, &str, i32)> {
     Some((scheme, host, port.parse().ok()?))
 }
 
-/// Returns where to listen for an address: on all interfaces if it has a name, as names are not allowed.
+/// Returns where to listen for an address: on all interfaces if it has a name, as names are not
+/// allowed.
 fn listen_url(url: &str) -> String {
     match split_url(url) {
         Some((scheme @ ("http" | "https"), host, port)) => {

@@ -1,4 +1,4 @@
-//! Puts the events of a watch together to the revisions that they belong to, and those to transactions.
+//! Groups watch events by revision, and batches revisions into transactions.
 
 use std::collections::{HashSet, VecDeque};
 
@@ -95,8 +95,8 @@ impl Revisions {
         self.complete.len()
     }
 
-    /// Takes the changes of the next revision, or of as many as fit into a transaction with `operations_max`
-    /// operations. Those of a key are never in one transaction.
+    /// Takes the changes of the next revision, or of as many as fit into a transaction with
+    /// `operations_max` operations. Those of a key are never in one transaction.
     pub fn take(&mut self, operations_max: Option<usize>) -> Option<ChangeSet> {
         let mut taken = self.complete.pop_front()?;
         let Some(operations_max) = operations_max else { return Some(taken) };

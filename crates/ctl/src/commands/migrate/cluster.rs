@@ -1,4 +1,5 @@
-//! One of the two clusters of a migration. Requests are repeated until it answers: both may be away for a while.
+//! One of the two clusters in a migration. Requests are retried until it responds, because either
+//! cluster may be temporarily unavailable.
 
 use std::{cell::Cell, time::Duration};
 
@@ -30,9 +31,11 @@ use crate::{
     },
 };
 
-/// The key at the target that says up to which revision of the source it has all changes. Each transaction writes it.
+/// The key at the target that says up to which revision of the source it has all changes. Each
+/// transaction writes it.
 pub const POSITION_KEY: Bytes = Bytes::from_static(b"callboard/migration");
-/// A key that is written at the source together with changes of clients at the target, which has them already.
+/// A key that is written at the source together with changes of clients at the target, which has
+/// them already.
 pub const MERGED_KEY: Bytes = Bytes::from_static(b"callboard/migration/merged");
 /// A key that nobody has: its deletion changes nothing.
 const ABSENT_KEY: Bytes = Bytes::from_static(b"callboard/migration/absent");
@@ -44,7 +47,8 @@ const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// How long to wait before a request is repeated.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// No member has this id. So the alarm that stops writes is told from those of members, and they go on with watches.
+/// No member has this id. So the alarm that stops writes is told from those of members, and they go
+/// on with watches.
 const SWITCH_ALARM_MEMBER: u64 = 0x63_616c_6c62_6f61;
 
 /// A cluster.
@@ -76,7 +80,8 @@ pub struct Position {
     pub from: String,
     /// The revision there; 0 while the keys are being copied.
     pub revision: i64,
-    /// The revision here at which this should be written. If it is written later, clients have written in between.
+    /// The revision here at which this should be written. If it is written later, clients have
+    /// written in between.
     pub expected_at: i64,
     /// Grows with each start of a migration. The last one goes on if there are two.
     pub run: i64,
@@ -122,7 +127,8 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Tells the user once that the cluster does not answer, and uses the next endpoint from now on.
+    /// Tells the user once that the cluster does not answer, and uses the next endpoint from now
+    /// on.
     pub fn note_failure(&self, error: &RpcError) {
         let endpoint = self.client.current_endpoint().to_owned();
         if !self.is_away.replace(true) {
@@ -184,7 +190,8 @@ impl<'a> Cluster<'a> {
         opened
     }
 
-    /// Refuses all writes of clients, or allows them again. Reads, watches and renewals of leases go on.
+    /// Refuses all writes of clients, or allows them again. Reads, watches and renewals of leases
+    /// go on.
     pub async fn set_read_only(&self, is_read_only: bool) -> Result<(), RpcError> {
         let action = if is_read_only { AlarmAction::Activate } else { AlarmAction::Deactivate };
         let request = AlarmRequest {
@@ -195,7 +202,8 @@ impl<'a> Cluster<'a> {
         self.call(request).await.map(drop)
     }
 
-    /// Whether clients can write. Versions of etcd before 3.3 do not obey [`Cluster::set_read_only`].
+    /// Whether clients can write. Versions of etcd before 3.3 do not obey
+    /// [`Cluster::set_read_only`].
     pub async fn accepts_writes(&self) -> Result<bool, RpcError> {
         self.delete(ABSENT_KEY).await
     }
@@ -241,13 +249,15 @@ impl Position {
         Position { written_at, stored, ..position }
     }
 
-    /// Returns the last revision here up to which all changes are known: those of clients came later.
+    /// Returns the last revision here up to which all changes are known: those of clients came
+    /// later.
     pub fn last_known_revision(&self) -> i64 {
         if self.written_at == self.expected_at { self.written_at } else { self.expected_at - 1 }
     }
 
-    /// Returns a transaction that makes changes and stores this position. It is refused unless the position `before` is
-    /// the one that is stored: so changes are neither repeated nor left out, also if an earlier request arrives late.
+    /// Returns a transaction that makes changes and stores this position. It is refused unless the
+    /// position `before` is the one that is stored: so changes are neither repeated nor left out,
+    /// also if an earlier request arrives late.
     pub fn transaction(&mut self, before: &Position, mut operations: Vec<RequestOp>) -> TxnRequest {
         self.stored = serde_json::to_vec(self).expect("a position is plain text").into();
         let value = self.stored.clone();

@@ -1,5 +1,5 @@
-//! Makes the keys of the target equal to those of the source: it writes what is missing or different, and deletes the
-//! rest. So it also goes on with a copy that was interrupted.
+//! Syncs the target's keys to the source: writes keys that are missing or differ, and deletes extra
+//! ones. This also resumes an interrupted copy.
 
 use std::cell::RefCell;
 

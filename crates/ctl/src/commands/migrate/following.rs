@@ -1,7 +1,8 @@
-//! Copies each change of the source to the target, in its order and exactly once.
+//! Replicates each change from the source to the target, in order and exactly once.
 //!
-//! Each transaction stores the position, and is refused unless the position is the one before it. So several can be on
-//! their way, and after any interruption the position says where to go on.
+//! Each transaction stores the new position and is conditional on the previous one. This allows
+//! several transactions to be in flight, and after any interruption the stored position shows where
+//! to resume.
 
 use std::{cell::Cell, convert::Infallible, time::Duration};
 
@@ -44,13 +45,15 @@ const MERGE_INTERVAL: Duration = Duration::from_millis(50);
 /// Copies changes until something interrupts that.
 pub struct Follower<'a> {
     migration: &'a Migration<'a>,
-    /// Up to which revision of the source changes were sent, and the revision at the target of the last one.
+    /// Up to which revision of the source changes were sent, and the revision at the target of the
+    /// last one.
     sent: Position,
     /// The revision of the target after all that was sent.
     target_revision: i64,
     /// Whether both clusters have the same revisions.
     has_same_revisions: bool,
-    /// The first revision of the target that can have changes of clients. They are merged after one transaction.
+    /// The first revision of the target that can have changes of clients. They are merged after one
+    /// transaction.
     unmerged_since: Option<i64>,
 }
 
@@ -63,8 +66,8 @@ struct TxnOutcome {
 }
 
 impl<'a> Follower<'a> {
-    /// Prepares to go on after a position. `target_revision` is the current revision of the target, and `unmerged_since`
-    /// the first one there that can have more changes of clients.
+    /// Prepares to go on after a position. `target_revision` is the current revision of the target,
+    /// and `unmerged_since` the first one there that can have more changes of clients.
     pub fn new(
         migration: &'a Migration<'a>,
         sent: Position,
@@ -220,8 +223,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Makes the changes of one revision that has more operations than a transaction may have. Most often it is the end
-    /// of a lease or the deletion of a range, which is also one operation here.
+    /// Makes the changes of one revision that has more operations than a transaction may have. Most
+    /// often it is the end of a lease or the deletion of a range, which is also one operation here.
     async fn write_large(&mut self, changes: ChangeSet) -> Result<(), Interruption> {
         let Migration { target, leases, status, operations_max, .. } = self.migration;
         let count = changes.operations.len() as u64;
@@ -245,7 +248,8 @@ impl<'a> Follower<'a> {
         }
         let mut operations = self.joined(changes.operations).await?;
         if operations.len() == operations_max + 1 && self.has_same_revisions {
-            // There is no room for the position. If this is interrupted, both clusters are compared.
+            // There is no room for the position. If this is interrupted, both clusters are
+            // compared.
             let ids: Vec<i64> = leases_of(&operations).collect();
             leases.ensure(ids.iter().copied()).await?;
             self.target_revision += 1;
@@ -303,7 +307,8 @@ impl<'a> Follower<'a> {
         Ok((keys == deleted).then_some(id))
     }
 
-    /// Puts deletions of neighbouring keys together to ranges in which the target has no other keys.
+    /// Puts deletions of neighbouring keys together to ranges in which the target has no other
+    /// keys.
     async fn joined(&self, operations: Vec<RequestOp>) -> Result<Vec<RequestOp>, Interruption> {
         let (mut deletions, mut joined): (Vec<_>, Vec<_>) = operations
             .into_iter()

@@ -1,5 +1,6 @@
-//! Keeps the leases of the target like those of the source: the same ids, and alive as long as they live there. So no
-//! key expires early, and clients that change to the target go on renewing their leases.
+//! Mirrors the source's leases to the target with the same IDs, and keeps them alive as long as
+//! they live at the source. As a result, no key expires early, and clients that switch to the
+//! target can keep renewing their leases.
 
 use std::{
     cell::{Cell, RefCell},
@@ -30,10 +31,11 @@ const INTERVAL: Duration = Duration::from_millis(500);
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of leases that are created at the same time.
 const PARALLEL: usize = 32;
-/// The time to live of a lease that has ended at the source, while changes with it are still being copied.
+/// The time to live of a lease that has ended at the source, while changes with it are still being
+/// copied.
 const ENDED_LEASE_TTL: i64 = 60;
-/// Leases with a longer time to live are renewed only if they live longer at the source than at the target: nobody may
-/// be renewing them.
+/// Leases with a longer time to live are renewed only if they live longer at the source than at the
+/// target: nobody may be renewing them.
 const SHORT_TTL: Duration = Duration::from_secs(60);
 
 /// The leases of the target.
@@ -112,7 +114,8 @@ impl<'a> LeaseMirror<'a> {
     pub async fn run(&self) -> Result<(), RpcError> {
         loop {
             match self.compare().await {
-                // Clients hold leases at the source while it refuses writes; they are created later.
+                // Clients hold leases at the source while it refuses writes; they are created
+                // later.
                 Err(error) if is_temporary(&error) || is_refused_as_read_only(&error) => {}
                 result => result?,
             }

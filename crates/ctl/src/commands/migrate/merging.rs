@@ -1,5 +1,6 @@
-//! Changes that clients make at the target of a migration, as some may use the other cluster earlier or later than the
-//! rest. They are written to the source, from where the migration copies its changes again.
+//! Merges client writes made at the migration target, since some clients may switch clusters
+//! earlier or later than others. These writes are applied to the source, from which the migration
+//! replicates them back.
 
 use std::collections::BTreeMap;
 
@@ -90,8 +91,9 @@ impl ClientChanges {
         Ok(())
     }
 
-    /// Writes the changes to the source, and writes keys again whose leases have ended at the target. `position` is the
-    /// last one, `until` the last revision of the changes. Returns the new position, or `None` if there is too much.
+    /// Writes the changes to the source, and writes keys again whose leases have ended at the
+    /// target. `position` is the last one, `until` the last revision of the changes. Returns the
+    /// new position, or `None` if there is too much.
     pub async fn merge(
         self,
         migration: &Migration<'_>,
@@ -163,8 +165,8 @@ fn and_more(count: usize) -> String {
     if count == 1 { " was".to_owned() } else { format!(" and {} other keys were", count - 1) }
 }
 
-/// Writes a key to the source unless a client has changed it there after `revision`. Returns the key if it then has
-/// another value.
+/// Writes a key to the source unless a client has changed it there after `revision`. Returns the
+/// key if it then has another value.
 async fn write(
     source: &Cluster<'_>,
     key: Bytes,

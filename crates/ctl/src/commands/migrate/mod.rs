@@ -1,4 +1,5 @@
-//! `callboard migrate`: moves a running etcd cluster to this one, and keeps both the same until clients have changed.
+//! `callboard migrate`: migrates a running etcd cluster to this one and keeps the two in sync until
+//! clients have switched over.
 
 mod changes;
 mod cluster;
@@ -338,8 +339,8 @@ impl Migration<'_> {
         }
     }
 
-    /// Lets the target accept writes again after a switch. Returns `true` if instead the source refuses them, and clients
-    /// write to the target: then there is nothing left to copy.
+    /// Lets the target accept writes again after a switch. Returns `true` if instead the source
+    /// refuses them, and clients write to the target: then there is nothing left to copy.
     async fn allow_writes(&self) -> Result<bool, CommandError> {
         let Migration { context, source, target, .. } = self;
         for cluster in [target, source] {
@@ -389,7 +390,8 @@ impl Migration<'_> {
         Follower::new(self, position, target_revision, unmerged_since).run().await
     }
 
-    /// Stops the writes of clients to the source as soon as the target is close, and returns when it has all changes.
+    /// Stops the writes of clients to the source as soon as the target is close, and returns when
+    /// it has all changes.
     async fn switch(&self, is_auth_wanted: bool) -> Result<(), CommandError> {
         const POLL_INTERVAL: Duration = Duration::from_millis(20);
         const CLOSE: i64 = 1000;
@@ -507,7 +509,8 @@ async fn version_over_http(context: &Context, client: &Client) -> Option<String>
     Some(version.get("etcdserver")?.as_str()?.to_owned())
 }
 
-/// Fails if both are the same cluster. A restored one can have the same id: then a lease shows whether they are.
+/// Fails if both are the same cluster. A restored one can have the same id: then a lease shows
+/// whether they are.
 async fn check_is_another(old: &Cluster<'_>, new: &Cluster<'_>) -> Result<(), CommandError> {
     if old.id != new.id {
         return Ok(());

@@ -1,4 +1,5 @@
-//! Reads the keys of two clusters side by side, in pages, so that the memory does not depend on their number.
+//! Reads the keys of two clusters in lockstep, in pages, so that memory usage is independent of the
+//! number of keys.
 
 use std::{cmp::Ordering, collections::VecDeque};
 

@@ -1,5 +1,5 @@
-//! Finds out where a migration begins: at its stored position, at the revision of a restored snapshot, or with a copy of
-//! all keys. Refuses a target that has keys of others.
+//! Determines where a migration starts: at its stored position, at the revision of a restored
+//! snapshot, or with a copy of all keys. Rejects a target that holds unrelated keys.
 
 use bytes::Bytes;
 
@@ -49,7 +49,8 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
     };
     let run_of = |position: &Option<Position>| position.as_ref().map_or(0, |position| position.run);
     let is_opposite_newer = run_of(&opposite) > run_of(&stored);
-    // The last revision of the target whose changes are known, and that of the source with the same content.
+    // The last revision of the target whose changes are known, and that of the source with the same
+    // content.
     let mut known = None;
     if let (false, Some(position)) = (is_opposite_newer, &stored)
         && position.from == source.id
@@ -184,8 +185,8 @@ async fn is_snapshot(migration: &Migration<'_>, revision: i64) -> Result<bool, I
     .await
 }
 
-/// Whether the keys of the target are an older state of the source: those that have not changed at the source since the
-/// target's revision are the same, and they are the most.
+/// Whether the keys of the target are an older state of the source: those that have not changed at
+/// the source since the target's revision are the same, and they are the most.
 async fn is_older_state(migration: &Migration<'_>, revision: i64) -> Result<bool, Interruption> {
     let source = KeySource { cluster: migration.source, revision: 0 };
     let target = KeySource { cluster: migration.target, revision: 0 };

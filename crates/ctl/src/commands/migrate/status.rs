@@ -1,4 +1,4 @@
-//! How far the migration is: for people, for scripts, and for its own parts.
+//! Tracks migration progress for users, for scripts and for the migration's other components.
 
 use std::{
     cell::Cell,
@@ -71,7 +71,8 @@ impl Status {
         (self.phase.get() == Phase::Following).then_some(lag.max(0))
     }
 
-    /// Prints the progress until it is dropped. `when_current` is called once, when nothing is missing at the target.
+    /// Prints the progress until it is dropped. `when_current` is called once, when nothing is
+    /// missing at the target.
     pub async fn report(
         &self,
         context: &Context,

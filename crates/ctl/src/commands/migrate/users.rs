@@ -1,4 +1,5 @@
-//! Copies users and roles. Passwords cannot be read: they come from a file, are made, or stay unset.
+//! Copies users and roles. Passwords cannot be read from the source, so they are taken from a file,
+//! generated or left unset.
 
 use std::{
     cell::Cell,
@@ -94,7 +95,8 @@ impl Passwords {
         }
     }
 
-    /// Returns the passwords of `users` that have one, after making those that are missing if the user wants that.
+    /// Returns the passwords of `users` that have one, after making those that are missing if the
+    /// user wants that.
     fn of<'a>(
         &self,
         users: impl Iterator<Item = &'a String>,

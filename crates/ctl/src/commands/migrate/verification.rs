@@ -1,4 +1,5 @@
-//! Compares both clusters at a moment when they must be the same, also while clients write.
+//! Compares the two clusters at a point where they must be identical, even while clients are
+//! writing.
 
 use std::{collections::BTreeSet, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Requests of the v2 API to one of the two clusters.
+//! Sends v2 API requests to one of the two clusters.
 
 use std::{
     cell::{Cell, RefCell},

@@ -1,8 +1,9 @@
-//! Copies changes one by one, so that each has the same index in both clusters.
+//! Replicates changes one at a time, so that each has the same index in both clusters.
 //!
-//! The index also counts what a watch does not report: changes of members and users, refreshed TTLs, and everything
-//! hidden. Where it skips numbers, the target's index is raised by writing a key of its own, [`MARKER`]. Refreshed TTLs
-//! and the hidden nodes that the user names are copied by comparing the trees from time to time.
+//! The index also advances for changes that watches do not report: member and user changes, TTL
+//! refreshes and hidden nodes. When the source skips indexes, the target's index is advanced by
+//! writing a dedicated key, [`MARKER`]. TTL refreshes and the hidden nodes that the user specifies
+//! are copied by periodically comparing the trees.
 
 use std::{
     convert::Infallible,
@@ -21,8 +22,8 @@ use super::{
 };
 use crate::{error::CommandError, v2::node::Response};
 
-/// A hidden key at the target, with the id of the source's cluster. It shows that the target is a copy of the source, and
-/// writing it raises the index.
+/// A hidden key at the target, with the id of the source's cluster. It shows that the target is a
+/// copy of the source, and writing it raises the index.
 pub const MARKER: &str = "/_callboard_migration";
 
 /// How long to wait for a change before the trees are compared.
@@ -109,8 +110,8 @@ impl Migration<'_> {
         write(target, &node.key, &new, is_update).await
     }
 
-    /// Copies what a watch does not report, of nodes that have not changed since `position`. Nodes that are only at the
-    /// target stay, and are counted, unless it is known to be a copy.
+    /// Copies what a watch does not report, of nodes that have not changed since `position`. Nodes
+    /// that are only at the target stay, and are counted, unless it is known to be a copy.
     async fn copy_unreported(&self, position: u64) -> Result<(), V2Error> {
         let source = Tree::read(self.source, self.hidden).await?;
         let target = Tree::read(self.target, self.hidden).await?;
@@ -154,8 +155,9 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Makes the target's tree the same as that of the source. All changes get indexes after the source's present one, so
-    /// that no client that goes on from there misses them. Returns this index.
+    /// Makes the target's tree the same as that of the source. All changes get indexes after the
+    /// source's present one, so that no client that goes on from there misses them. Returns this
+    /// index.
     pub async fn make_same(&self) -> Result<u64, V2Error> {
         let source = Tree::read(self.source, self.hidden).await?;
         let target = Tree::read(self.target, self.hidden).await?;

@@ -1,4 +1,5 @@
-//! `callboard migrate-v2`: copies the keys of a running cluster through etcd's v2 API, and then each change.
+//! `callboard migrate-v2`: copies a running cluster's keys through the etcd v2 API, then replicates
+//! each change.
 
 mod cluster;
 mod following;
@@ -109,7 +110,8 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     migrate(context, &old, &options).await
 }
 
-/// Copies from the cluster with the settings `old` to that of the context, until the user interrupts it.
+/// Copies from the cluster with the settings `old` to that of the context, until the user
+/// interrupts it.
 pub async fn migrate(
     context: &Context,
     old: &GlobalArgs,
@@ -229,8 +231,9 @@ impl Migration<'_> {
     }
 }
 
-/// Returns a path that shows that `target` is no earlier state of `source`: a node that the source has had since before the
-/// target's index, but the target has not. Changes of hidden nodes and expirations do not count.
+/// Returns a path that shows that `target` is no earlier state of `source`: a node that the source
+/// has had since before the target's index, but the target has not. Changes of hidden nodes and
+/// expirations do not count.
 fn first_obstacle<'a>(source: &'a Tree, target: &'a Tree) -> Option<&'a str> {
     let is_newer = target.index > source.index;
     source.differences(target).into_iter().find_map(|(path, difference)| {

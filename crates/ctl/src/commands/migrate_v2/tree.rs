@@ -1,4 +1,4 @@
-//! All nodes of a cluster, and how two clusters differ.
+//! Reads a cluster's node tree and compares two trees.
 
 use std::collections::BTreeMap;
 

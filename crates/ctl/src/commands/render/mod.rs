@@ -1,4 +1,4 @@
-//! `callboard render`: writes a file from a template and keys, and keeps it current.
+//! `callboard render`: renders a file from a template and keys, and keeps it up to date.
 
 mod template;
 

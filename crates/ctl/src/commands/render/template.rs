@@ -55,8 +55,8 @@ impl Query {
     }
 }
 
-/// The keys that were read for the present text. A template names them only while it is rendered: those that are not
-/// here yet are read afterwards, and the template is rendered again.
+/// The keys that were read for the present text. A template names them only while it is rendered:
+/// those that are not here yet are read afterwards, and the template is rendered again.
 #[derive(Default)]
 struct KeyCache {
     keys: Mutex<HashMap<Query, Option<Vec<KeyValue>>>>,

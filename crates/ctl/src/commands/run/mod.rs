@@ -1,4 +1,4 @@
-//! `callboard run`: starts a program with keys as variables.
+//! `callboard run`: runs a program with keys as environment variables.
 
 mod variables;
 
@@ -97,7 +97,8 @@ fn command(words: &[OsString], variables: &Variables) -> Command {
     command
 }
 
-/// Returns the error for a program that cannot be started, with the exit status that a shell has then.
+/// Returns the error for a program that cannot be started, with the exit status that a shell has
+/// then.
 fn not_started(words: &[OsString], error: &io::Error) -> CommandError {
     let name = words[0].to_string_lossy();
     let is_missing = error.kind() == io::ErrorKind::NotFound;

@@ -1,4 +1,4 @@
-//! Makes variables of the keys in a folder.
+//! Converts the keys in a folder to environment variables.
 
 use std::{collections::BTreeMap, ffi::OsString, os::unix::ffi::OsStringExt as _};
 
@@ -21,7 +21,8 @@ pub struct Variables {
 }
 
 impl Variables {
-    /// Returns the variables for the keys in a folder. Fails if two keys with different values have the same name.
+    /// Returns the variables for the keys in a folder. Fails if two keys with different values have
+    /// the same name.
     pub fn from_keys(folder: &Bytes, keys: &[KeyValue]) -> Result<Variables, CommandError> {
         let mut variables = Variables::default();
         let mut sources: BTreeMap<String, &KeyValue> = BTreeMap::new();
@@ -58,8 +59,8 @@ impl Variables {
     }
 }
 
-/// Returns the variable for a key, without the path of the folder: `db/host-name` is `DB_HOST_NAME`. `None` if shells
-/// would refuse the name.
+/// Returns the variable for a key, without the path of the folder: `db/host-name` is
+/// `DB_HOST_NAME`. `None` if shells would refuse the name.
 fn variable_name(key: &[u8]) -> Option<String> {
     let name = str::from_utf8(key).ok()?;
     if !name.is_ascii() || name.starts_with(|c: char| c.is_ascii_digit()) {

@@ -1,4 +1,4 @@
-//! Finds the folders with the most changes, from a watch of all keys: servers do not count them.
+//! Finds the most frequently changed folders by watching all keys, since servers do not track this.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -44,8 +44,8 @@ impl FolderActivity {
         }
     }
 
-    /// Returns the folders with many changes, and begins anew. A folder does not contain the changes of folders below it
-    /// that are returned, too. The empty one has the rest.
+    /// Returns the folders with many changes, and begins anew. A folder does not contain the
+    /// changes of folders below it that are returned, too. The empty one has the rest.
     pub fn take(&mut self) -> Vec<(Bytes, Activity)> {
         let all: u64 = self.0.values().map(|folder| folder.changes).sum();
         let changes_min = (all as f64 * SHARE_MIN).ceil() as u64;

@@ -1,4 +1,4 @@
-//! Turns the metrics of two moments into tables: the load of the members, by kind of request, folder and mailbox.
+//! Turns two metrics samples into load tables: by member, request type, folder and mailbox.
 
 use std::{collections::BTreeMap, time::Duration};
 

@@ -1,4 +1,4 @@
-//! Sorted tables of numbers, which the screen, the text and the JSON of `top` have in common.
+//! Sortable numeric tables shared by the full-screen, text and JSON output of `top`.
 
 use std::cmp::Ordering;
 
@@ -90,7 +90,8 @@ impl Order {
 }
 
 impl MetricsTable {
-    /// Sorts the rows. Those without a value are the last; rows with the same value stay as they are.
+    /// Sorts the rows. Those without a value are the last; rows with the same value stay as they
+    /// are.
     pub fn sort(&mut self, order: Order) {
         let directed =
             |ordering: Ordering| if order.is_descending { ordering.reverse() } else { ordering };

@@ -1,4 +1,4 @@
-//! `callboard top`: shows the load of the cluster as it changes.
+//! `callboard top`: shows cluster load in real time.
 
 mod folders;
 mod load;
@@ -185,7 +185,8 @@ impl<'a> Measurements<'a> {
         Measurements { context, metrics, previous, started, count: 0, next: None }
     }
 
-    /// Returns the next measurement, compared with the one before. Nothing is lost if the returned future is dropped.
+    /// Returns the next measurement, compared with the one before. Nothing is lost if the returned
+    /// future is dropped.
     async fn next(&mut self) -> Result<Rc<ClusterState>, CommandError> {
         let next = self.next.get_or_insert_with(|| {
             let (context, metrics, previous) =
@@ -278,7 +279,8 @@ fn tables(state: &ClusterState, folders: MetricsTable) -> Vec<MetricsTable> {
     vec![load::members(state), load::requests(state), folders, load::mailboxes(state)]
 }
 
-/// Members and mailboxes keep their places; of requests and folders the most frequent are the first.
+/// Members and mailboxes keep their places; of requests and folders the most frequent are the
+/// first.
 fn default_order(table: &MetricsTable) -> Order {
     Order::by(table.columns, usize::from(matches!(table.name, "requests" | "folders")))
 }

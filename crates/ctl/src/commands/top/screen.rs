@@ -1,4 +1,4 @@
-//! Draws the tables on a terminal, and handles keys.
+//! Draws the tables on the terminal and handles key presses.
 
 use ratatui::{
     Frame,
@@ -130,7 +130,8 @@ impl Screen {
         }
     }
 
-    /// Returns where each table is drawn. The selected one shows as many rows as possible, then the first ones.
+    /// Returns where each table is drawn. The selected one shows as many rows as possible, then the
+    /// first ones.
     fn areas(&self, body: Rect) -> Vec<(usize, Rect)> {
         /// The title, the headings and a blank line.
         const FRAME: u16 = 3;

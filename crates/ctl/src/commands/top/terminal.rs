@@ -1,4 +1,4 @@
-//! Uses the whole terminal, and leaves it as it was: also after a panic, a signal or Ctrl-Z.
+//! Takes over the terminal and restores it afterwards, even after a panic, a signal or Ctrl-Z.
 
 use std::{io, panic, sync::Once, thread};
 

@@ -1,4 +1,4 @@
-//! The conditions of a transaction, as people write them.
+//! Parses transaction conditions entered by the user.
 
 use crate::{
     error::CommandError,
@@ -19,7 +19,8 @@ struct Parts {
     value: Vec<u8>,
 }
 
-/// Parses a condition like `version("key") = "0"`. `is_strict`: only with the quotes and blanks that etcdctl needs.
+/// Parses a condition like `version("key") = "0"`. `is_strict`: only with the quotes and blanks
+/// that etcdctl needs.
 pub fn parse(line: &[u8], is_strict: bool) -> Result<Compare, CommandError> {
     const HINT: &str = "a condition looks like this: version(\"key\") = \"0\"";
     let shown = String::from_utf8_lossy(line);

@@ -1,4 +1,4 @@
-//! Runs a program for an event of a watch.
+//! Runs a program for a watch event.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -14,7 +14,8 @@ use crate::{
     system::subprocess::{Input, RunningProgram, is_valid_variable, quoted_command},
 };
 
-/// Runs a program and waits for its end. It has etcdctl's variables, and under the name `callboard` more than those.
+/// Runs a program and waits for its end. It has etcdctl's variables, and under the name `callboard`
+/// more than those.
 pub async fn run_program(
     context: &Context,
     command: &[OsString],

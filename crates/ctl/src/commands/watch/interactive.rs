@@ -1,4 +1,4 @@
-//! `callboard watch --interactive`: several watches at the same time, one for each line of standard input.
+//! `callboard watch --interactive`: runs concurrent watches, one per line of standard input.
 
 use std::{
     ffi::OsString,

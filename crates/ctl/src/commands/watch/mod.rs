@@ -1,4 +1,4 @@
-//! `callboard watch`: prints changes of keys, and runs a program for each.
+//! `callboard watch`: prints key changes and optionally runs a program for each.
 
 mod event_program;
 mod interactive;

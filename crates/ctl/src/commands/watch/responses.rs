@@ -1,4 +1,4 @@
-//! What a watch prints.
+//! Output of `watch`.
 
 use std::fmt::Write as _;
 
@@ -102,7 +102,8 @@ impl Report for WatchReport<'_> {
     }
 }
 
-/// Adds an event for a person: the revision, the kind, the key, and the value on the same line if it has one line.
+/// Adds an event for a person: the revision, the kind, the key, and the value on the same line if
+/// it has one line.
 fn terminal_event(text: &mut Text, event: &Event) {
     let key_value = event.kv.clone().unwrap_or_default();
     let is_put = event.r#type() == EventType::Put;
