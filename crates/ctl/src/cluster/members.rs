@@ -34,7 +34,7 @@ pub async fn find_id(
     }
 }
 
-/// Returns the member with this id or, if there is none, with this name.
+/// Returns the member with this ID or, failing that, with this name.
 pub fn find<'a>(members: &'a [Member], argument: &str) -> Option<&'a Member> {
     let id = parse_id(argument).ok();
     let with_id = members.iter().find(|member| Some(member.id) == id);
@@ -50,7 +50,7 @@ pub fn initial_cluster(members: &[Member], new_id: u64, new_name: &str) -> Strin
     parts.collect::<Vec<_>>().join(",")
 }
 
-/// Returns the names of the members with their ids, for messages.
+/// Formats the members' names and IDs for messages.
 pub fn names(members: &[Member]) -> String {
     let names = members.iter().map(|member| match member.name.as_str() {
         "" => format!("{:x} (not started yet)", member.id),

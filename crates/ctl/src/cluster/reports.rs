@@ -150,7 +150,7 @@ pub(super) fn combine(
             };
             is_listed = true;
             if error.is_none() && id.is_none() {
-                member = Some(index); // it tells this user nothing, but it answers
+                member = Some(index); // responds, but reveals nothing to this user
             }
         }
         let endpoint = EndpointState { url: report.endpoint.clone(), error };

@@ -59,7 +59,7 @@ pub async fn run(context: &Context, args: AlarmArgs) -> Result<(), CommandError>
     context.print(&Alarms { response, is_list, members })
 }
 
-/// Clears all alarms, one after the other, and returns them.
+/// Clears all alarms one at a time and returns them.
 async fn disarm(context: &Context) -> Result<AlarmResponse, CommandError> {
     let mut alarms = Vec::new();
     for AlarmMember { member_id, alarm } in context.call(AlarmRequest::default()).await?.alarms {
@@ -73,7 +73,7 @@ async fn disarm(context: &Context) -> Result<AlarmResponse, CommandError> {
 struct Alarms {
     response: AlarmResponse,
     is_list: bool,
-    /// The members, to name them to a person.
+    /// The members, used to show their names.
     members: Vec<Member>,
 }
 

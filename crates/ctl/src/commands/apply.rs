@@ -54,7 +54,7 @@ pub struct ApplyArgs {
 /// Runs the command.
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError> {
     apply(context, &args).await.map_err(|mut error| {
-        // 2 is for differences alone.
+        // Exit status 2 is reserved for reporting differences.
         if error.exit_code() == 2 && !error.message.is_empty() {
             error.program_status = Some(1);
         }
@@ -136,7 +136,7 @@ async fn find_changes(
     }
     if args.prune {
         folders.sort();
-        // Folders within others.
+        // Drop folders nested inside others.
         folders.dedup_by(|folder, parent| folder.starts_with(parent));
         for folder in &folders {
             changes.append(&mut changes::to_delete(context, folder, &keys).await?);

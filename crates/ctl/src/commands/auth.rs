@@ -67,7 +67,7 @@ pub async fn run(context: &Context, args: AuthArgs) -> Result<(), CommandError> 
     }
 }
 
-/// Enables access control. The user `root` gets the role of the same name if that is missing.
+/// Enables authentication, first granting the `root` role to the `root` user if necessary.
 async fn enable(context: &Context) -> Result<(), CommandError> {
     let client = context.client().await?;
     let timeout = context.global.command_timeout();

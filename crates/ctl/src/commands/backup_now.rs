@@ -17,7 +17,7 @@ pub struct BackupNowArgs {}
 pub async fn run(context: &Context, _args: BackupNowArgs) -> Result<(), CommandError> {
     let client = context.client().await?;
     let timeout = context.global.command_timeout();
-    // The leader need not be among the endpoints of the user.
+    // The leader may not be among the configured endpoints.
     let mut endpoints = client.endpoints().to_vec();
     endpoints.extend(members::endpoints(context, true).await?);
     for endpoint in &endpoints {
@@ -35,5 +35,5 @@ pub async fn run(context: &Context, _args: BackupNowArgs) -> Result<(), CommandE
     Err(error.with_hint("`callboard status` shows which members do"))
 }
 
-/// A large copy takes its time.
+/// A large backup can take a long time.
 const COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_hours(6);

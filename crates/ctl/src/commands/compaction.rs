@@ -7,7 +7,7 @@ use crate::{
     rpc::api::etcdserverpb::CompactionRequest, settings::Program,
 };
 
-/// How long to wait until the history is deleted from the disk.
+/// The timeout for physically removing the history from disk.
 const PHYSICAL_TIMEOUT: Duration = Duration::from_hours(1);
 
 /// Discard the history before a revision
@@ -36,7 +36,8 @@ pub async fn run(context: &Context, args: CompactionArgs) -> Result<(), CommandE
     let revision =
         parsed.map_err(|error| CommandError::failure(error.to_string()).with_hint(HINT))?;
     let mut limit = context.global.command_timeout();
-    // Disks may need longer than other commands. etcdctl gives up, although the server goes on.
+    // Disk work can take longer than other commands. etcdctl times out although the server
+    // continues.
     if args.physical && context.program == Program::Callboard {
         limit = context.global.command_timeout.unwrap_or(PHYSICAL_TIMEOUT);
     }

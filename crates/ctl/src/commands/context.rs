@@ -163,7 +163,7 @@ fn save(
     Ok(())
 }
 
-/// Prints a line about what was done.
+/// Prints a confirmation line.
 fn say(context: &Context, message: &str) -> Result<(), CommandError> {
     let mut text = context.output.text();
     text.data_line(message.as_bytes());

@@ -12,7 +12,7 @@ use crate::{
     settings::Program,
 };
 
-/// How long a member may take if the user does not say.
+/// The default timeout per member.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reclaim unused disk space on members

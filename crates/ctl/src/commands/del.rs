@@ -70,7 +70,7 @@ pub async fn run(context: &Context, args: DelArgs) -> Result<(), CommandError> {
     context.print(&response)
 }
 
-/// Asks whether the keys of a range are to be deleted, if there are several.
+/// Prompts for confirmation if the range contains more than one key.
 async fn confirm(context: &Context, request: &DeleteRangeRequest) -> Result<bool, CommandError> {
     let range = RangeRequest {
         key: request.key.clone(),
@@ -79,7 +79,7 @@ async fn confirm(context: &Context, request: &DeleteRangeRequest) -> Result<bool
         ..RangeRequest::default()
     };
     let counted = match context.call(range.clone()).await {
-        // Some users may write and not read.
+        // Some users have write permission but no read permission.
         Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
             return context.confirm("Delete all keys in this range?");
         }

@@ -77,7 +77,7 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
     Ok(())
 }
 
-/// Finds a key or folder in the first of some revisions that has it.
+/// Looks up a key or folder in the first of the given revisions that contains it.
 pub(super) async fn find_target(
     context: &Context,
     name: &Bytes,
@@ -89,7 +89,7 @@ pub(super) async fn find_target(
     }
 }
 
-/// Finds a key or folder that exists or did exist, and the revision before its last change.
+/// Finds a current or deleted key or folder, and the revision before its last change.
 pub(super) async fn before_last_change(
     context: &Context,
     name: &Bytes,

@@ -14,10 +14,11 @@ use crate::{
     output::{Colour, Report, Table, Text, to_json},
 };
 
-/// The time between two readings of the members' counters: what grows in it is wrong now.
+/// The interval between two samples of the members' counters. An increase indicates an ongoing
+/// problem.
 const MEASUREMENT: Duration = Duration::from_secs(1);
 
-/// The length of a line that explains a problem.
+/// The line width for problem explanations.
 const EXPLANATION_WIDTH: usize = 90;
 
 const EXAMPLES: &str = "\
@@ -154,7 +155,7 @@ impl Report for Diagnosis {
     }
 }
 
-/// Splits a text into lines with at most `width` characters, unless a word is longer.
+/// Wraps text at `width` characters. Longer words are not broken.
 fn wrapped(text: &str, width: usize) -> Vec<String> {
     let mut lines: Vec<String> = Vec::new();
     for word in text.split_whitespace() {
@@ -169,7 +170,7 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
     lines
 }
 
-/// Returns the name of a severity, all with the same width, and its colour.
+/// Returns a severity's fixed-width label and its color.
 fn described(severity: Severity) -> (&'static str, Colour) {
     match severity {
         Severity::Error => ("ERROR  ", Colour::Red),

@@ -33,9 +33,9 @@ use crate::{
     },
 };
 
-/// JSON documents on a longer line are shown with a line for each field.
+/// Single-line JSON documents longer than this are pretty-printed.
 const LINE_LENGTH_MAX: usize = 80;
-/// The start of a line between the versions of a text that could not be merged.
+/// The marker that starts a merge conflict.
 const MERGE_MARK: &str = "<<<<<<< ";
 
 /// Edit a value in your editor
@@ -80,14 +80,14 @@ async fn read(context: &Context, key: &Bytes) -> Result<Option<KeyValue>, Comman
 struct KeyEdit<'a> {
     context: &'a Context,
     key: Bytes,
-    /// The key as it was when the text was last taken over from it.
+    /// The key's state when the text was last loaded from it.
     base: Option<KeyValue>,
     format: EditFormat,
     file: EditedFile,
     signals: StopSignals,
 }
 
-/// What to do with a text that cannot simply be stored.
+/// What to do with text that cannot be stored as is.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Choice {
     Edit,
@@ -127,7 +127,7 @@ impl KeyEdit<'_> {
     async fn edit(&mut self) -> Result<(), CommandError> {
         let variable = |name| self.context.variable(name).filter(|value| !value.trim().is_empty());
         let editor = variable("VISUAL").or_else(|| variable("EDITOR")).unwrap_or("vi");
-        // As in git: the variable is a command line, which may have quotes.
+        // As in Git, the variable holds a command line that may contain quotes.
         let mut command: Vec<OsString> =
             ["sh", "-c", &format!("{editor} \"$@\""), editor].map(OsString::from).to_vec();
         command.push(self.file.path.clone().into());
@@ -141,7 +141,7 @@ impl KeyEdit<'_> {
             tokio::select! {
                 end = program.wait() => return end.map_err(|error| failed(&error)),
                 signal = self.signals.next() => match signal {
-                    // The editor gets it, too, and decides.
+                    // The editor also receives the signal and decides how to handle it.
                     StopSignal::Interrupt => {}
                     StopSignal::Terminate => program.terminate(),
                 },
@@ -149,7 +149,7 @@ impl KeyEdit<'_> {
         }
     }
 
-    /// Stores a value if the key is still the one that was edited. Returns `false` if the user
+    /// Stores a value unless the key has changed since editing began. Returns `false` if the user
     /// wants to edit again.
     async fn store(&mut self, value: Bytes) -> Result<bool, CommandError> {
         loop {
@@ -209,7 +209,7 @@ impl KeyEdit<'_> {
         output.write(&text.into_bytes())
     }
 
-    /// Asks what to do. Without a person, the command stops.
+    /// Prompts for what to do. Aborts when not interactive.
     async fn choose(&mut self, question: &str, store: &str) -> Result<Choice, CommandError> {
         if !self.context.is_interactive() {
             return Ok(Choice::Stop);
@@ -224,7 +224,7 @@ impl KeyEdit<'_> {
             let mut stderr = io::stderr();
             let written = stderr.write_all(prompt.as_bytes()).and_then(|()| stderr.flush());
             written.map_err(|error| CommandError::io("the terminal", &error))?;
-            // The thread may wait for a line for ever; it does not keep the process from ending.
+            // The thread may block on input forever; it does not prevent the process from exiting.
             let (sender, receiver) = oneshot::channel();
             thread::spawn(move || {
                 let mut line = String::new();
@@ -248,13 +248,13 @@ impl KeyEdit<'_> {
 /// How a value is shown in the editor.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 struct EditFormat {
-    /// The value ends with a line end.
+    /// The value ends with a newline.
     has_final_newline: bool,
-    /// The value has line ends of Windows.
+    /// The value has Windows line endings.
     has_carriage_returns: bool,
     has_byte_order_mark: bool,
     is_json: bool,
-    /// The value is a long line of JSON, which gets more lines in the editor.
+    /// The value is a long line of JSON that is pretty-printed for editing.
     gets_lines: bool,
 }
 
@@ -283,7 +283,7 @@ impl EditFormat {
         })
     }
 
-    /// Returns the text for the editor. It ends with a line end, as editors want it.
+    /// Returns the text for the editor, with the trailing newline that editors expect.
     fn to_text(self, value: &str) -> String {
         let mut text = if self.gets_lines && is_document(value) {
             pretty_print(value)
@@ -296,7 +296,7 @@ impl EditFormat {
         text
     }
 
-    /// Returns the value for a text, without what editors add of their own accord.
+    /// Converts edited text back to a value, removing what editors add automatically.
     fn to_value(self, text: &[u8]) -> Vec<u8> {
         let Ok(text) = str::from_utf8(text) else { return text.to_vec() };
         let mut text = text.to_owned();
@@ -315,7 +315,7 @@ impl EditFormat {
         text.into_bytes()
     }
 
-    /// Returns what is probably a mistake in a new value.
+    /// Describes a likely mistake in a new value.
     fn problem(self, value: &[u8]) -> Option<&'static str> {
         let Ok(text) = str::from_utf8(value) else { return Some("is not UTF-8") };
         if text.lines().any(|line| line.starts_with(MERGE_MARK)) {
@@ -330,7 +330,7 @@ impl EditFormat {
 struct EditedFile {
     folder: Option<TempDir>,
     path: PathBuf,
-    /// The text at the start.
+    /// The initial text.
     original: String,
 }
 
@@ -340,7 +340,7 @@ impl EditedFile {
         format: EditFormat,
         base: Option<&KeyValue>,
     ) -> Result<EditedFile, CommandError> {
-        // Others cannot enter the folder.
+        // The directory is inaccessible to other users.
         let folder = tempfile::Builder::new().prefix("callboard-edit-").tempdir();
         let folder =
             folder.map_err(|error| CommandError::io("cannot create a temporary folder", &error))?;
@@ -360,7 +360,7 @@ impl EditedFile {
         fs::read(&self.path).map_err(|error| CommandError::io(self.path.display(), &error))
     }
 
-    /// Keeps the file if the user would lose something without it, and returns its path.
+    /// Keeps the file if deleting it would lose the user's work, and returns its path.
     fn keep(&mut self) -> Option<PathBuf> {
         fs::read(&self.path).ok().filter(|text| *text != self.original.as_bytes())?;
         _ = self.folder.take()?.keep();
@@ -368,12 +368,12 @@ impl EditedFile {
     }
 }
 
-/// Returns a name from which editors recognize the kind of text.
+/// Returns a file name from which editors can detect the file type.
 fn file_name(key: &[u8], is_json: bool) -> String {
     let is_allowed = |c: &char| c.is_ascii_alphanumeric() || matches!(c, '.' | '-' | '_');
     let name = String::from_utf8_lossy(last_part(key));
     let mut name: String = name.chars().filter(is_allowed).collect();
-    // The ending counts.
+    // Keep the end, which has the extension.
     name = name.split_off(name.len().saturating_sub(100));
     let mut name = name.trim_start_matches(['.', '-']).to_owned();
     if name.is_empty() {

@@ -65,7 +65,7 @@ pub async fn run(context: &Context, args: ElectArgs) -> Result<(), CommandError>
     }
 }
 
-/// Waits until this client is the leader, and remains it until a signal.
+/// Waits until this client is the leader, then holds leadership until a signal arrives.
 async fn lead(
     context: &Context,
     session: &LeaseSession<'_>,
@@ -96,7 +96,7 @@ async fn lead(
     }
 }
 
-/// Prints the leader, its new values, and the leaders after it. Returns when that fails.
+/// Prints the leader, its new values and subsequent leaders. Returns only on failure.
 async fn listen(context: &Context, name: &[u8]) -> CommandError {
     loop {
         if let Err(error) = follow_leader(context, name).await {
@@ -105,7 +105,7 @@ async fn listen(context: &Context, name: &[u8]) -> CommandError {
     }
 }
 
-/// Returns the error if the leader can no longer be read.
+/// Returns the error for when the leader can no longer be observed.
 fn observer_lost(error: impl Into<CommandError>) -> CommandError {
     let error = error.into();
     CommandError {
@@ -115,7 +115,7 @@ fn observer_lost(error: impl Into<CommandError>) -> CommandError {
     }
 }
 
-/// Waits for a leader and prints it, until it is no longer the leader.
+/// Waits for a leader and prints it until it loses leadership.
 async fn follow_leader(context: &Context, name: &[u8]) -> Result<(), CommandError> {
     let queue = Bytes::from([name, b"/"].concat());
     let range_end = prefix_end(&queue);

@@ -102,7 +102,7 @@ pub async fn run(context: &Context, args: EndpointArgs) -> Result<(), CommandErr
     }
 }
 
-/// Sends a request to each endpoint at the same time. A wrong password ends the command.
+/// Sends a request to all endpoints concurrently. A wrong password aborts the command.
 async fn call_each<R: Rpc>(
     context: &Context,
     endpoints: &[String],
@@ -117,8 +117,8 @@ async fn call_each<R: Rpc>(
     }
 }
 
-/// Sends a request to one endpoint. A script waits for a server that is starting, as with etcdctl;
-/// a person wants to know at once that nothing listens there.
+/// Sends a request to one endpoint. Scripts wait for a server that is starting up, as with etcdctl;
+/// interactive use fails immediately if nothing is listening.
 async fn call<R: Rpc>(
     context: &Context,
     client: &Client,
@@ -155,7 +155,7 @@ async fn health(context: &Context, endpoints: Vec<String>) -> Result<(), Command
     let checks: FuturesUnordered<_> =
         endpoints.into_iter().map(|endpoint| check(context, client, endpoint)).collect();
     let results = HealthChecks(checks.collect().await);
-    // etcdctl writes the lines of members that are not healthy to standard error.
+    // etcdctl reports unhealthy members on standard error.
     if context.output.format == Format::Simple && !context.output.is_for_person {
         for check in results.0.iter().filter(|check| !check.health) {
             let HealthCheck { endpoint, error, .. } = check;
@@ -170,7 +170,7 @@ async fn health(context: &Context, endpoints: Vec<String>) -> Result<(), Command
     }
 }
 
-/// Reads any key, which needs a majority of the members, and the alarms.
+/// Reads an arbitrary key, which requires quorum, and then the alarms.
 async fn check(context: &Context, client: &Client, endpoint: String) -> HealthCheck {
     let started = Instant::now();
     let request = RangeRequest { key: Bytes::from_static(b"health"), ..RangeRequest::default() };

@@ -57,7 +57,7 @@ pub async fn run(context: &Context, command: UtilityCommand) -> Result<(), Comma
                     format!("{} is not the data directory of a member", data_dir.display());
                 return Err(CommandError::failure(message));
             }
-            // Files of the log are reused, and a snapshot has no unused space.
+            // Log files are reused, and snapshots contain no free space.
             Ok(())
         }
         UtilityCommand::Hashkv { file, rev } => {
@@ -67,7 +67,7 @@ pub async fn run(context: &Context, command: UtilityCommand) -> Result<(), Comma
     }
 }
 
-/// etcd's JSON of a hash.
+/// A hash in etcd's JSON format.
 #[derive(Serialize)]
 struct HashJson {
     hash: u32,

@@ -121,7 +121,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
     Ok(())
 }
 
-/// Deletes files of keys that are gone, or tells that they are there.
+/// Deletes or reports files whose keys no longer exist.
 fn delete_outdated(
     context: &Context,
     outdated: &[PathBuf],
@@ -182,7 +182,7 @@ impl Export {
     }
 }
 
-/// Where a document is written to.
+/// The destination of a document.
 enum Destination {
     Stdout(Stdout),
     Device(File),

@@ -122,8 +122,8 @@ impl GetArgs {
             "VERSION" => SortTarget::Version,
             _ => return Err(refused(format!("bad sort target {}", self.sort_by))),
         };
-        // Ranges are in this order anyway. To sort them, the server would read all keys before it
-        // applies the limit.
+        // Ranges are already in this order. An explicit sort would make the server read all keys
+        // before applying the limit.
         let is_sorted = sort_target == SortTarget::Key && sort_order == SortOrder::Ascend;
         Ok(RangeRequest {
             key,
@@ -193,7 +193,7 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// Prints a table, for which all keys have to be known.
+/// Prints a table, which requires reading all keys first.
 async fn print_table(context: &Context, request: RangeRequest) -> Result<(), CommandError> {
     let mut pages = Pages::new(context, request);
     let mut all = RangeResponse::default();
@@ -203,7 +203,7 @@ async fn print_table(context: &Context, request: RangeRequest) -> Result<(), Com
     context.print(&all)
 }
 
-/// Tells a person that nothing was found, and whether `--prefix` finds something.
+/// Tells the user that nothing was found, and whether `--prefix` would match anything.
 async fn explain_nothing(context: &Context, request: RangeRequest) {
     if !request.range_end.is_empty() {
         context.note("no keys in this range");
@@ -212,16 +212,16 @@ async fn explain_nothing(context: &Context, request: RangeRequest) {
     let key = without_control_characters(&request.key);
     let range_end = range::prefix_end(&request.key);
     let with_prefix = RangeRequest { range_end, count_only: true, ..request };
-    // The user may have no right to read other keys.
+    // The user may lack permission to read other keys.
     match context.call(with_prefix).await.map_or(0, |response| response.count) {
         0 => context.note(format!("no key {key}")),
         count => context.note(format!("no key {key}, but --prefix finds {count}")),
     }
 }
 
-/// A part of a range. All parts together are printed like one response.
+/// One page of a range. Together, the pages print as a single response.
 struct Page<'a> {
-    /// The `count` is that of the whole range.
+    /// Its `count` covers the whole range.
     response: &'a RangeResponse,
     is_first: bool,
     is_last: bool,
@@ -241,7 +241,7 @@ impl Page<'_> {
         }
     }
 
-    /// The first part opens the document and the list of keys, and the last one closes them.
+    /// The first page opens the document and the key list; the last page closes them.
     fn json(&self) -> Option<String> {
         let RangeResponse { header, kvs, more, count } = self.response;
         let mut json = if self.is_first {
@@ -266,7 +266,7 @@ impl Page<'_> {
         Some(json)
     }
 
-    /// Encoded messages can be joined, as each has fields that the others do not have.
+    /// Encoded messages can be concatenated because each has fields that the others lack.
     fn protobuf(&self) -> Vec<u8> {
         let RangeResponse { header, kvs, more, count } = self.response.clone();
         let header = header.filter(|_| self.is_first);
@@ -313,7 +313,7 @@ impl Report for RangeResponse {
     }
 }
 
-/// Shows a key or value without line ends and other control characters.
+/// Formats a key or value without newlines or other control characters.
 fn compact(bytes: &[u8]) -> String {
     without_control_characters(bytes).replace('\n', "\\n").replace('\t', "\\t")
 }
@@ -323,7 +323,7 @@ mod tests {
     use super::*;
     use crate::rpc::api::etcdserverpb::ResponseHeader;
 
-    /// Joins a response that is printed in pages of one key.
+    /// Prints a response in single-key pages and concatenates the output.
     fn in_pages(whole: &RangeResponse, print: impl Fn(&Page) -> Option<Vec<u8>>) -> Vec<u8> {
         let last = whole.kvs.len().max(1) - 1;
         let part = |index: usize| {

@@ -19,7 +19,7 @@ use crate::{
     rpc::api::mvccpb::Event,
 };
 
-/// The width of a time and two blanks.
+/// The width of a timestamp plus two spaces.
 const TIME_WIDTH: usize = 21;
 
 /// List recent changes to a key or folder
@@ -50,7 +50,7 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     let target = target.unwrap_or(HistoryTarget { is_folder: name.ends_with(b"/"), name });
     let events = history::last_changes(context, &target, args.limit).await?;
     if events.is_empty() {
-        // Either there never was such a key, or it is older than the history.
+        // Either the key never existed or its history has been compacted.
         find_target(context, &target.name, &[0]).await?;
     }
     if args.patch {
@@ -90,7 +90,7 @@ struct ChangeList {
     is_folder: bool,
     is_complete: bool,
     events: Vec<Event>,
-    /// When the changes were made, for people. Empty if the server does not tell.
+    /// Change timestamps for human-readable output. Empty if the server does not report them.
     times: HashMap<i64, Timestamp>,
 }
 

@@ -107,7 +107,8 @@ async fn run_program(
         ("ETCD_LOCK_REV", Some(revision.as_ref())),
     ];
     let is_callboard = context.program == Program::Callboard;
-    // Only a terminal: a program in a script's loop would read what the loop reads.
+    // Pass on standard input only if it is a terminal; in a shell loop, the program would consume
+    // the loop's input.
     let has_input = is_callboard && io::stdin().is_terminal();
     let input = if has_input { Input::Inherited } else { Input::Nothing };
     let failed = |error: ProgramError| program_failed(&error, context.program);
@@ -124,7 +125,7 @@ async fn run_program(
                 }
             }
             signal = signals.next() => {
-                // A terminal sends SIGINT to the program itself.
+                // The terminal sends SIGINT directly to the program.
                 if is_callboard && signal == StopSignal::Terminate {
                     program.terminate();
                 }
@@ -133,8 +134,8 @@ async fn run_program(
     }
 }
 
-/// Returns the error of the command, which ends with the status of the program. A person knows it
-/// from the program's own message, or has sent the signal.
+/// Returns an error that exits with the program's status. An interactive user has already seen the
+/// program's own message or has sent the signal.
 fn program_failed(error: &ProgramError, program: Program) -> CommandError {
     let mut message = error.to_string();
     let is_known = matches!(error, ProgramError::Exited(_) | ProgramError::Interrupted);

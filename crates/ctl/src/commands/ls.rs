@@ -20,7 +20,7 @@ use crate::{
     settings::Format,
 };
 
-/// Up to this number of entries are arranged in columns on a terminal.
+/// The maximum number of entries to arrange in columns on a terminal.
 const COLUMN_ENTRIES_MAX: usize = 1000;
 
 const FOLDER_COLOUR: &str = "\x1b[1;34m";
@@ -85,7 +85,7 @@ pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
     printer.finish()
 }
 
-/// Returns the next entries of a folder, none at its end.
+/// Returns a folder's next batch of entries, which is empty at the end.
 pub(super) async fn next_rows(
     context: &Context,
     walk: &mut FolderWalk<'_>,
@@ -103,7 +103,7 @@ pub(super) async fn next_rows(
         rows.push(Row { entry, size, key_value: None });
     }
     if is_long {
-        // Only the values of keys that are listed are read, not those below them.
+        // Read values only for the listed keys, not for keys below them.
         let is_key = |row: &&Row| row.entry.keys.is_none();
         let keys: Vec<_> = rows.iter().filter(is_key).map(|row| row.entry.key.clone()).collect();
         let mut found = read_keys(context, keys, walk.revision()).await?.into_iter().flatten();
@@ -124,7 +124,7 @@ async fn total_size(context: &Context, folder: &Entry, revision: i64) -> Result<
     Ok(size)
 }
 
-/// Returns the key with the name of an empty folder.
+/// Returns the key that has the same name as an empty folder.
 async fn key_itself(context: &Context, name: &bytes::Bytes) -> Result<Vec<Row>, CommandError> {
     let Some(mut key_value) = read_keys(context, [name.clone()], 0).await?.pop().flatten() else {
         return Err(folders::missing(context, name).await);
@@ -213,8 +213,7 @@ impl Printer<'_> {
         print_name(self.name(row), row.entry.keys.is_some(), text);
     }
 
-    /// Prints names in as many columns as the terminal has space for, the first ones below each
-    /// other.
+    /// Prints names top to bottom in as many columns as fit the terminal.
     fn print_columns(&self, text: &mut Text) {
         let widths: Vec<usize> =
             self.columns.iter().map(|row| Span::raw(shown(self.name(row))).width() + 2).collect();
@@ -289,7 +288,8 @@ fn or_dash(cell: String) -> String {
     if cell.is_empty() { "-".to_owned() } else { cell }
 }
 
-/// Adds the name of a key or folder: on a terminal on one line, folders in a colour of their own.
+/// Adds a key or folder name. On a terminal, names are kept on one line and folders have a distinct
+/// color.
 pub(super) fn print_name(name: &[u8], is_folder: bool, text: &mut Text) {
     let colour = if is_folder && text.has_colours { FOLDER_COLOUR } else { "" };
     _ = text.write_str(colour);
@@ -302,7 +302,7 @@ pub(super) fn print_name(name: &[u8], is_folder: bool, text: &mut Text) {
     _ = text.write_str(if colour.is_empty() { "" } else { PLAIN });
 }
 
-/// Returns the fewest lines on which cells of these widths have space in columns.
+/// Returns the minimum number of lines needed to fit cells of these widths into columns.
 fn lines_of_columns(widths: &[usize], terminal_width: usize) -> usize {
     let width = |lines: usize| -> usize {
         widths.chunks(lines).map(|column| column.iter().max().unwrap_or(&0)).sum()
@@ -311,7 +311,7 @@ fn lines_of_columns(widths: &[usize], terminal_width: usize) -> usize {
     (1..widths.len()).find(|&lines| width(lines) <= terminal_width + 2).unwrap_or(widths.len())
 }
 
-/// An entry in JSON. Keys that are not UTF-8 are in base64.
+/// An entry in JSON. Non-UTF-8 keys are base64-encoded.
 #[derive(Serialize)]
 struct JsonRow<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]

@@ -35,9 +35,9 @@ use crate::{
 
 /// How often the number of changes is printed, if standard output is not a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// How long to wait before a change is sent again to a destination that does not answer.
+/// The delay before resending a change to an unresponsive destination.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The most bytes in a transaction with several keys.
+/// The maximum size of a multi-key transaction.
 const TRANSACTION_BYTES: usize = 1 << 20;
 
 /// Copy keys to another cluster, and go on with every change
@@ -150,7 +150,7 @@ fn destination(
     Ok(Client::new(&settings, endpoints, credentials)?)
 }
 
-/// Fails if the destination does not answer at the start. Later it may be away for any time.
+/// Fails if the destination is unreachable at startup. Later outages may last indefinitely.
 async fn connect(context: &Context, destination: &Client) -> Result<(), RpcError> {
     match destination.call(StatusRequest {}, context.global.command_timeout()).await {
         Ok(_) | Err(RpcError::Rejected { .. }) => Ok(()),
@@ -158,7 +158,7 @@ async fn connect(context: &Context, destination: &Client) -> Result<(), RpcError
     }
 }
 
-/// Asks a person whether keys of the destination may be overwritten.
+/// Prompts for permission to overwrite keys at the destination.
 async fn may_overwrite(
     context: &Context,
     destination: &Client,
@@ -176,8 +176,8 @@ async fn may_overwrite(
     ))
 }
 
-/// Waits until a person interrupts the command. Under the name `etcdctl` the signal ends the
-/// process.
+/// Waits until the user interrupts the command. When invoked as `etcdctl`, the signal terminates
+/// the process.
 async fn interruption(context: &Context) {
     if context.program != Program::Callboard || tokio::signal::ctrl_c().await.is_err() {
         std::future::pending::<()>().await;
@@ -193,7 +193,7 @@ struct Mirror<'a> {
     operations_max: usize,
     /// The number of changes that were copied.
     count: Cell<u64>,
-    /// The first revision whose changes are not at the destination; 0 until all keys are copied.
+    /// The first revision not yet replicated, or 0 until the initial copy is complete.
     next_revision: Cell<i64>,
     progress: Progress,
 }
@@ -224,7 +224,7 @@ impl Mirror<'_> {
         Ok(())
     }
 
-    /// Copies each change, those of one revision together.
+    /// Replicates changes, keeping those of one revision together.
     async fn copy_changes(&self) -> Result<(), CommandError> {
         let (key, range_end) = range_of(&self.prefix);
         let start_revision = self.next_revision.get();
@@ -273,7 +273,7 @@ impl Mirror<'_> {
         [&self.new_prefix[..], key.strip_prefix(&self.prefix[..]).unwrap_or(key)].concat().into()
     }
 
-    /// Makes changes of different keys at the destination, in as few transactions as possible.
+    /// Applies changes to distinct keys at the destination, in as few transactions as possible.
     async fn write(&self, changes: impl IntoIterator<Item = Request>) -> Result<(), CommandError> {
         let mut transaction = TxnRequest::default();
         let mut bytes = 0;
@@ -291,8 +291,8 @@ impl Mirror<'_> {
         if transaction.success.is_empty() { Ok(()) } else { self.commit(transaction).await }
     }
 
-    /// Sends a transaction until the destination has it. To repeat it does no harm, as nobody else
-    /// writes there.
+    /// Retries a transaction until the destination applies it. This is safe because there are no
+    /// other writers.
     async fn commit(&self, transaction: TxnRequest) -> Result<(), CommandError> {
         let timeout = self.context.global.command_timeout();
         let mut is_noted = false;

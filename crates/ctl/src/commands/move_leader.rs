@@ -27,7 +27,7 @@ pub async fn run(context: &Context, args: MoveLeaderArgs) -> Result<(), CommandE
     let timeout = context.global.command_timeout();
     let mut endpoints = client.endpoints().to_vec();
     if context.program == Program::Callboard {
-        // The leader need not be among the endpoints of the user.
+        // The leader may not be among the configured endpoints.
         endpoints.extend(members::endpoints(context, true).await?);
     }
     for endpoint in &endpoints {

@@ -19,7 +19,7 @@ use crate::{
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
-/// How often to try again when others change the same keys.
+/// The maximum number of attempts when the same keys are modified concurrently.
 const ATTEMPTS_MAX: usize = 10;
 
 /// Move a key or a folder
@@ -65,12 +65,12 @@ pub(super) struct Transfer<'a> {
     context: &'a Context,
     args: &'a TransferArgs,
     is_move: bool,
-    /// The start of the keys that is replaced: a whole key or the prefix of a folder.
+    /// The key prefix to replace: a whole key or a folder's prefix.
     from: Bytes,
-    /// What replaces it.
+    /// The replacement prefix.
     to: Bytes,
     is_folder: bool,
-    /// Whether there were no keys with the new names at the start.
+    /// Whether none of the destination keys existed at the start.
     is_target_empty: bool,
 }
 
@@ -79,11 +79,11 @@ pub(super) struct Transfer<'a> {
 struct TransferItem {
     source: KeyValue,
     target: Bytes,
-    /// What the new name stands for now.
+    /// The current state of the destination key.
     present: Option<KeyValue>,
 }
 
-/// The result of reading all keys, before the first is changed.
+/// The result of reading all keys before changing any.
 #[derive(Debug, Default)]
 struct MovePlan {
     /// The revision at which the keys were read.
@@ -95,7 +95,7 @@ struct MovePlan {
     is_one_transaction: bool,
 }
 
-/// What was done.
+/// A summary of the completed transfer.
 #[derive(Debug, Default, Serialize)]
 struct TransferSummary {
     #[serde(skip)]
@@ -162,7 +162,7 @@ impl<'a> Transfer<'a> {
         context.print(&done)
     }
 
-    /// Tells the user if there is also a folder with the name of a key, as it may have been meant.
+    /// Notes that a folder has the same name as the key, in case the user meant the folder.
     async fn note_folder(&self, key: &Bytes, message: &str) -> Result<(), CommandError> {
         let folder = folders::folder_prefix(key);
         if self.context.is_interactive() && folders::count(self.context, &folder, 0).await? > 0 {
@@ -172,7 +172,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Refuses new names that are among the old ones.
+    /// Rejects destination names that overlap the source names.
     async fn refuse_overlap(&self) -> Result<(), CommandError> {
         let (from, to) = (shown(&self.from), shown(&self.to));
         if self.from == self.to {
@@ -204,7 +204,7 @@ impl<'a> Transfer<'a> {
         }
     }
 
-    /// The most keys for one transaction: a move needs two operations for each.
+    /// The maximum number of keys per transaction. A move needs two operations per key.
     fn transaction_keys(&self) -> usize {
         if self.is_move { OPERATIONS_MAX / 2 } else { OPERATIONS_MAX }
     }
@@ -238,7 +238,7 @@ impl<'a> Transfer<'a> {
         Ok(plan)
     }
 
-    /// Refuses to overwrite keys without `--force`, and asks before much is changed.
+    /// Fails if keys would be overwritten without `--force`, and prompts before large changes.
     fn ask(&self, keys: u64, plan: &MovePlan) -> Result<(), CommandError> {
         let first = shown(plan.first_overwritten.as_deref().unwrap_or_default());
         let others = match plan.overwritten {
@@ -350,8 +350,7 @@ impl<'a> Transfer<'a> {
         Ok(())
     }
 
-    /// Returns the present values of keys that were changed by others. A copy keeps to its
-    /// revision.
+    /// Rereads keys that were modified concurrently. A copy stays at its original revision.
     async fn read_again(
         &self,
         items: Vec<TransferItem>,
@@ -396,7 +395,7 @@ impl<'a> Transfer<'a> {
         item.source.lease != 0 && !self.args.keep_lease
     }
 
-    /// Whether the new name already has the value, as after an interruption.
+    /// Whether the destination already has the value, for example after an interrupted run.
     fn is_finished(&self, item: &TransferItem) -> bool {
         item.present.as_ref().is_some_and(|present| {
             present.value == item.source.value
@@ -410,8 +409,8 @@ impl<'a> Transfer<'a> {
 
     fn writes(&self, item: &TransferItem) -> Vec<Write> {
         let mut writes = Vec::new();
-        // A move stores also what is there already: it must still be there when the old key is
-        // deleted.
+        // A move rewrites even an identical destination key, which must still exist when the source
+        // key is deleted.
         if self.is_move || !self.is_finished(item) {
             let revision = item.present.as_ref().map_or(0, |present| present.mod_revision);
             writes.push(Write {
@@ -432,7 +431,7 @@ impl<'a> Transfer<'a> {
         writes
     }
 
-    /// Tells the user what differs from the expectation.
+    /// Reports anything that turned out differently than expected.
     async fn note_rest(&self, done: &TransferSummary) -> Result<(), CommandError> {
         if done.leases > 0 {
             let keys = number_of_keys(done.leases);
@@ -453,7 +452,7 @@ impl<'a> Transfer<'a> {
 }
 
 impl TransferSummary {
-    /// Adds to an error what was done before it.
+    /// Adds the work completed so far to an error.
     fn explain(&self, error: CommandError) -> CommandError {
         if self.keys == 0 {
             return error.with_hint("nothing is changed");

@@ -92,8 +92,7 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     context.print(&response)
 }
 
-/// Reads a value from standard input. At a terminal, the last line end belongs to the typing and
-/// not to the value.
+/// Reads a value from standard input. On a terminal, the final newline is not part of the value.
 fn read_value(is_interactive: bool) -> io::Result<Vec<u8>> {
     let is_typed = is_interactive && io::stdin().is_terminal();
     if is_typed {

@@ -18,7 +18,7 @@ use crate::{
     settings::Format,
 };
 
-/// More differences are not shown before the question.
+/// The maximum number of differences shown before the prompt.
 const SHOWN_MAX: usize = 50;
 
 /// Undo changes to a key or folder
@@ -73,7 +73,7 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
             summary.add(&change.difference());
             changes.push(PlannedChange {
                 after: change.after.map(|after| after.value),
-                // The lease that the key had then has probably ended.
+                // The key's lease at that revision has probably expired.
                 lease: change.before.as_ref().map_or(0, |before| before.lease),
                 key: change.key,
                 before: change.before,

@@ -183,14 +183,14 @@ fn role_name(name: OsString) -> Result<String, CommandError> {
 }
 
 impl RangeArgs {
-    /// Returns the first key of the range and its end, as etcd stores them in a permission.
+    /// Returns the range's start key and end, as etcd stores them in a permission.
     fn resolve(&self, key: Bytes, end: Option<Bytes>) -> Result<(Bytes, Bytes), CommandError> {
         if self.prefix && self.from_key && (key.is_empty() || end.is_none()) {
             let message = "--from-key and --prefix flags are mutually exclusive";
             return Err(CommandError::arguments(message));
         }
         if key.is_empty() {
-            // An empty key is not allowed. This is the first one that is.
+            // An empty key is not allowed, so use the lowest valid key.
             let is_range = self.prefix || self.from_key;
             return Ok((NO_END, if is_range { NO_END } else { Bytes::new() }));
         }
@@ -244,7 +244,7 @@ impl Report for Role {
     fn fields(&self, text: &mut Text) -> Option<()> {
         header_fields(text, self.response.header.as_ref());
         for permission in &self.response.perm {
-            // etcdctl has two blanks here.
+            // etcdctl prints two spaces here.
             text.field("PermType", format_args!(" {}", permission.perm_type().as_str_name()));
             text.quoted_field("Key", &permission.key);
             text.quoted_field("RangeEnd", &permission.range_end);
@@ -298,7 +298,7 @@ fn add_range(text: &mut Text, Permission { key, range_end, .. }: &Permission) {
     text.label("\n");
 }
 
-/// Describes the keys of a permission for a person.
+/// Describes a permission's key range in human-readable form.
 fn described_range(Permission { key, range_end, .. }: &Permission) -> String {
     let quoted = |bytes: &[u8]| {
         let is_plain = |byte: &u8| byte.is_ascii_graphic() && *byte != b'"';

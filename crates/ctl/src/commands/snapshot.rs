@@ -101,7 +101,7 @@ pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandErr
     }
 }
 
-/// Downloads a snapshot. The file gets its name when all of it is on disk.
+/// Downloads a snapshot. The file gets its final name once it is completely on disk.
 async fn save(context: &Context, path: &Path) -> Result<(), CommandError> {
     let client = context.client().await?;
     if client.endpoints().len() > 1 {
@@ -164,7 +164,7 @@ fn progress_bar() -> ProgressBar {
 fn restore(context: &Context, args: RestoreArgs) -> Result<(), CommandError> {
     let bump_revision = NonZeroU64::new(args.bump_revision);
     if bump_revision.is_some() != args.mark_compacted {
-        // etcdutl's text, which has an older name of the flag.
+        // etcdutl's message, which uses an older name for the flag.
         let message = "--mark-compacted required if --revision-bump > 0";
         return Err(CommandError::arguments(message)
             .with_hint("use --bump-revision N and --mark-compacted together, or neither"));
@@ -182,12 +182,12 @@ fn restore(context: &Context, args: RestoreArgs) -> Result<(), CommandError> {
         bump_revision,
     };
     let summary = context.local_data.restore(&request)?;
-    // etcdctl logs to standard error, and prints nothing.
+    // etcdctl logs to standard error and prints nothing to standard output.
     _ = writeln!(io::stderr(), "{summary}");
     Ok(())
 }
 
-/// etcd's JSON of a snapshot's status.
+/// A snapshot's status in etcd's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "camelCase")]
 struct StatusJson {

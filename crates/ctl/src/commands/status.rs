@@ -62,9 +62,9 @@ pub async fn run(context: &Context, _args: StatusArgs) -> Result<(), CommandErro
 
 struct Overview<'a> {
     state: &'a ClusterState,
-    /// The problems, without those that are only advice.
+    /// The problems, excluding advisory ones.
     problems: Vec<Problem>,
-    /// Snapshot transfers that are only advice. Their progress is shown anyway.
+    /// Snapshot transfers that are only advisory. Their progress is shown anyway.
     transfers: Vec<Problem>,
 }
 
@@ -107,7 +107,7 @@ impl Overview<'_> {
             if member.snapshot.is_some() { RECEIVING } else { member.role.name() }.to_owned(),
             read,
             text(self.state.lag(member)),
-            // The program is the same for all.
+            // All members run the same product.
             member
                 .version
                 .as_ref()
@@ -116,12 +116,12 @@ impl Overview<'_> {
                 .to_owned(),
             member.db_size.map(format_size).unwrap_or_default(),
             member.quota_used().map(|used| format!("{:.0} %", used * 100.0)).unwrap_or_default(),
-            // Endpoints need no scheme. Without it, lines are short enough for most terminals.
+            // The scheme is optional in endpoints, and omitting it makes lines fit most terminals.
             member.endpoint().trim_start_matches("http://").to_owned(),
         ]
     }
 
-    /// Returns what is not about a single member, in one line.
+    /// Returns a one-line summary of cluster-wide state.
     fn summary(&self) -> String {
         let state = self.state;
         let is_known = state.revision > 0;

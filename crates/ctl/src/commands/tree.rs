@@ -49,7 +49,7 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
         print_name(&folder, true, &mut text);
         text.data_line(b"");
     }
-    // For each open folder, whether it is the last of its own folder.
+    // For each open folder, whether it is the last entry in its parent.
     let mut open: Vec<bool> = Vec::new();
     let (mut folder_count, mut key_count) = (0_u64, 0_u64);
     while !rows.is_empty() {

@@ -184,7 +184,7 @@ async fn get(context: &Context, args: Vec<String>, detail: bool) -> Result<(), C
     Ok(())
 }
 
-/// A user with the names of the roles.
+/// A user and their role names.
 struct User {
     name: String,
     response: AuthUserGetResponse,

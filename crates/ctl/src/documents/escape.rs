@@ -45,7 +45,7 @@ pub fn yaml_block(text: &str, indent: &str) -> Option<String> {
     }
     let mut block = String::from("|");
     if content.starts_with([' ', '\t', '\n']) {
-        block.push('2'); // the indentation, which readers otherwise take from the first line
+        block.push('2'); // explicit indentation; parsers otherwise infer it from the first line
     }
     match text.len() - content.len() {
         0 => block.push('-'),

@@ -53,7 +53,8 @@ pub fn compact(document: &str) -> String {
     without_blanks(document).map(|(c, _)| c).collect()
 }
 
-/// Returns a document's characters, each with whether it is inside a string.
+/// Returns a document's characters except whitespace between tokens, each with whether it is part
+/// of a string.
 fn without_blanks(document: &str) -> impl Iterator<Item = (char, bool)> {
     let (mut is_in_string, mut is_escaped) = (false, false);
     document.chars().filter_map(move |c| {

@@ -14,7 +14,7 @@ use crate::{
 };
 
 const METRIC: &str = "process_resident_memory_bytes";
-/// How long the server may take to send its metrics.
+/// The timeout for fetching the server's metrics.
 const METRICS_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(), CommandError> {
@@ -59,7 +59,7 @@ pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(),
     print_result(context, true, &line)
 }
 
-/// Returns the memory of the first endpoint's process in bytes.
+/// Returns the memory usage of the first endpoint's process in bytes.
 async fn memory(context: &Context, time: &str) -> Result<f64, CommandError> {
     let client = context.client().await?;
     let http = http_client::from_settings(&context.global)?;

@@ -11,38 +11,38 @@ use futures_util::future::join_all;
 
 use crate::rpc::{api::etcdserverpb::PutRequest, client::Client};
 
-/// How long a single write may take.
+/// The timeout for a single write.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// What to write.
 pub struct WriteLoad<'a> {
-    /// All keys begin with this.
+    /// The prefix of all keys.
     pub prefix: &'a str,
     /// The size of a key without the prefix.
     pub key_bytes: usize,
     /// The size of a value.
     pub value_bytes: usize,
-    /// How many connections write at the same time.
+    /// The number of concurrent connections.
     pub connections: usize,
 }
 
-/// The response times, without those of failed requests.
+/// The latencies of successful requests.
 #[derive(Default)]
 pub struct Results {
     count: u64,
     seconds: f64,
     squares: f64,
-    /// The longest response time in seconds.
+    /// The maximum latency in seconds.
     pub slowest: f64,
-    /// How long everything took.
+    /// The total duration.
     pub total: Duration,
     /// How many requests failed with each error.
     pub errors: BTreeMap<String, u64>,
 }
 
 impl WriteLoad<'_> {
-    /// Writes random keys until `next` returns that there is nothing more to write. It is called
-    /// before each write.
+    /// Writes random keys until `next`, which is called before each write, reports that the run is
+    /// over.
     pub async fn run(&self, client: &Client, next: impl AsyncFn() -> bool) -> Results {
         let random = RandomState::new();
         let started = Instant::now();
@@ -101,12 +101,12 @@ impl Results {
         }
     }
 
-    /// Returns the number of writes in a second.
+    /// Returns the number of writes per second.
     pub fn rate(&self) -> f64 {
         self.count as f64 / self.total.as_secs_f64()
     }
 
-    /// Returns the standard deviation of the response times in seconds.
+    /// Returns the standard deviation of the latencies in seconds.
     pub fn deviation(&self) -> f64 {
         let count = self.count as f64;
         let average = self.seconds / count;

@@ -22,9 +22,9 @@ use crate::{
     },
 };
 
-/// How long compaction, defragmentation and each deletion may take.
+/// The timeout for compaction, defragmentation and each deletion.
 const CLEANUP_TIMEOUT: Duration = Duration::from_secs(30);
-/// The number of keys that are deleted at once.
+/// The number of keys deleted per batch.
 const DELETED_KEYS: i64 = 10_000;
 
 /// Measure a cluster's performance and memory usage
@@ -78,7 +78,7 @@ pub async fn run(context: &Context, args: CheckArgs) -> Result<(), CommandError>
 }
 
 impl LoadArgs {
-    /// Returns the entry of the load in a table from small to very large.
+    /// Returns the entry for the selected load from a table ordered from small to very large.
     fn choose<T: Copy>(&self, loads: [T; 4]) -> Result<T, CommandError> {
         let names = [["s", "small"], ["m", "medium"], ["l", "large"], ["xl", "xlarge"]];
         let wanted = self.load.trim().to_lowercase();
@@ -89,7 +89,7 @@ impl LoadArgs {
         })
     }
 
-    /// Deletes the written keys and, if that is wanted, the space that they needed.
+    /// Deletes the written keys and, if requested, reclaims their space.
     async fn clean_up(&self, context: &Context, prefix: &str) -> Result<(), CommandError> {
         let client = context.client().await?;
         let revision = delete_all(client, prefix).await?;
@@ -117,7 +117,7 @@ async fn is_empty(context: &Context, prefix: &str) -> Result<bool, CommandError>
     Ok(context.call(request).await?.kvs.is_empty())
 }
 
-/// Deletes all keys with the prefix, in parts that a server can handle without a pause. Returns the
+/// Deletes all keys with the prefix, in batches small enough not to stall the server. Returns the
 /// last revision.
 async fn delete_all(client: &Client, prefix: &str) -> Result<i64, RpcError> {
     let first = Bytes::copy_from_slice(prefix.as_bytes());
@@ -143,7 +143,7 @@ async fn delete_all(client: &Client, prefix: &str) -> Result<i64, RpcError> {
     }
 }
 
-/// Prints a result, in a colour for people.
+/// Prints a result, colored in interactive use.
 fn print_result(context: &Context, is_good: bool, line: &str) -> Result<(), CommandError> {
     let mut text = context.output.text();
     text.coloured(if is_good { Colour::Green } else { Colour::Red }, line);

@@ -15,7 +15,7 @@ use crate::{
 };
 
 const DURATION: Duration = Duration::from_secs(60);
-/// How much earlier than planned a write may start, as timers are not exact.
+/// How early a write may start, to allow for timer imprecision.
 const TIMER_PRECISION: Duration = Duration::from_millis(1);
 
 pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(), CommandError> {
@@ -79,7 +79,7 @@ pub async fn run(context: &Context, prefix: &str, args: &LoadArgs) -> Result<(),
     }
 }
 
-/// Starts writes at a fixed rate. Those that could not start in time are left out.
+/// Starts writes at a fixed rate. Writes that cannot start on time are skipped.
 struct RateLimiter {
     started: Instant,
     end: Instant,
@@ -94,7 +94,7 @@ impl RateLimiter {
         RateLimiter { started, end: started + duration, interval, next: Cell::new(started) }
     }
 
-    /// Waits until the next write may start. Returns whether there is one.
+    /// Waits until the next write may start. Returns `false` if there are no more.
     async fn next(&self) -> bool {
         let now = Instant::now();
         let start = self.next.get().max(now.checked_sub(TIMER_PRECISION).unwrap_or(now));
@@ -120,7 +120,7 @@ mod tests {
         while rate_limiter.next().await {
             count += 1;
         }
-        // A busy machine leaves some out, but there are never more.
+        // A busy machine may skip some writes, but never adds any.
         assert!((1..=201).contains(&count), "{count}");
     }
 }

@@ -20,7 +20,7 @@ use crate::{
     settings::{Format, Program},
 };
 
-/// A person sees the time to live and the keys of at most this number of leases.
+/// The maximum number of leases for which interactive output shows TTLs and keys.
 const DESCRIBED_LEASES_MAX: usize = 1000;
 
 /// Grant, renew and revoke leases
@@ -121,7 +121,7 @@ async fn grant(context: &Context, args: Vec<String>) -> Result<(), CommandError>
     context.print(&LeaseResponse::new(response.header, granted))
 }
 
-/// Parses the time to live of a new lease, in seconds.
+/// Parses the TTL of a new lease, in seconds.
 fn parse_ttl(text: &str, program: Program) -> Result<i64, CommandError> {
     let seconds = match program {
         Program::Callboard => parse_seconds(text),
@@ -166,7 +166,7 @@ async fn list(context: &Context, response: LeaseLeasesResponse) -> Result<(), Co
     context.print(&LeaseTable(table))
 }
 
-/// Returns a row of the table of leases, or `None` if the lease has expired.
+/// Returns a row of the lease table, or `None` if the lease has expired.
 fn lease_row(lease: LeaseTimeToLiveResponse) -> Option<Vec<String>> {
     const KEYS_SHOWN_MAX: usize = 3;
     if lease.ttl < 0 {
@@ -196,7 +196,7 @@ async fn renew_once(context: &Context, lease: i64) -> Result<(), CommandError> {
 }
 
 async fn keep_alive(context: &Context, lease: i64) -> Result<(), CommandError> {
-    // etcdctl waits as long for the first response.
+    // etcdctl uses the same timeout for the first response.
     let limit = context.global.dial_timeout + Duration::from_secs(1);
     let mut renewer = LeaseRenewer::new(context.client().await?, lease, limit);
     loop {
@@ -223,13 +223,13 @@ fn lease_id(args: Vec<String>, message: &str) -> Result<i64, CommandError> {
     })
 }
 
-/// Adds to the error of the server what failed.
+/// Adds the failed operation to the server's error.
 fn failed(operation: &str, error: CommandError) -> CommandError {
     let message = format!("failed to {operation} lease ({error})");
     CommandError { message, ..error }
 }
 
-/// Some commands for leases exit with 2 whatever the server's error is.
+/// Some lease commands exit with status 2 regardless of the server's error.
 fn as_connection_error(error: CommandError) -> CommandError {
     CommandError { status: ExitStatus::BadConnection, ..error }
 }

@@ -12,8 +12,8 @@ use crate::{
     },
 };
 
-/// A response with its header. In JSON, etcdctl prints the parts of the header beside the others;
-/// in Protobuf, it prints the header alone.
+/// A response with its header. In JSON, etcdctl flattens the header fields into the response; in
+/// Protobuf, it prints only the header.
 #[derive(Serialize)]
 pub struct LeaseResponse<D> {
     #[serde(flatten)]
@@ -24,7 +24,7 @@ pub struct LeaseResponse<D> {
 
 /// The part of a response that depends on the command.
 pub trait Details: Serialize {
-    /// Adds lines for people and scripts.
+    /// Adds the lines of the `simple` format.
     fn simple(&self, text: &mut Text);
 
     /// Adds the fields after those of the header.
@@ -61,13 +61,13 @@ impl<D: Details> Report for LeaseResponse<D> {
 /// A new lease.
 #[derive(Serialize)]
 pub struct Granted {
-    /// The id.
+    /// The lease ID.
     #[serde(rename = "ID")]
     pub id: i64,
     /// The time to live in seconds.
     #[serde(rename = "TTL")]
     pub ttl: i64,
-    /// Always empty: servers send errors in another way.
+    /// Always empty: servers report errors by other means.
     #[serde(rename = "Error")]
     pub error: String,
 }
@@ -109,7 +109,7 @@ impl Details for Renewed {
     }
 }
 
-/// When a lease ends.
+/// The remaining TTL of a lease.
 #[derive(Serialize)]
 pub struct TimeToLive {
     id: i64,
@@ -123,14 +123,14 @@ pub struct TimeToLive {
 }
 
 impl TimeToLive {
-    /// Describes a lease. `has_keys` says whether the user wants to see its keys.
+    /// Describes a lease. `has_keys` indicates whether its keys were requested.
     pub fn new(response: LeaseTimeToLiveResponse, has_keys: bool) -> TimeToLive {
         let LeaseTimeToLiveResponse { id, ttl, granted_ttl, keys, .. } = response;
         TimeToLive { id, ttl, granted_ttl, keys, has_keys }
     }
 }
 
-/// Go has no empty list where a message has no elements.
+/// Go represents an empty repeated field as null, not as an empty list.
 fn list_or_null<S: Serializer>(keys: &[bytes::Bytes], serializer: S) -> Result<S::Ok, S::Error> {
     if keys.is_empty() {
         serializer.serialize_none()
@@ -167,7 +167,7 @@ impl Details for TimeToLive {
     }
 }
 
-/// The ids of all leases.
+/// The IDs of all leases.
 #[derive(Serialize)]
 pub struct Leases {
     leases: Vec<LeaseId>,
@@ -199,7 +199,7 @@ impl Details for Leases {
     }
 }
 
-/// All leases, with their times to live and their keys.
+/// All leases with their TTLs and keys.
 pub struct LeaseTable(pub Table);
 
 impl Report for LeaseTable {

@@ -179,7 +179,7 @@ fn rows(members: &[Member]) -> impl Iterator<Item = Vec<String>> {
     })
 }
 
-/// The members, and whether their ids are wanted in hexadecimal also in JSON.
+/// The members, and whether JSON output should also use hexadecimal IDs.
 struct MemberList {
     response: MemberListResponse,
     is_hex: bool,
@@ -233,8 +233,8 @@ impl Report for MemberList {
     }
 }
 
-/// Returns the document that etcdctl prints with `--hex`: ids as hexadecimal text, and one key in
-/// other letters.
+/// Returns the document that etcdctl prints with `--hex`: IDs are hexadecimal strings, and one
+/// field name is capitalized differently.
 fn hex_json(response: &MemberListResponse) -> Option<String> {
     let header = response.header.unwrap_or_default();
     let list = |urls: &[String]| {

@@ -28,12 +28,12 @@ use crate::{
     },
 };
 
-/// How long to wait for the response of a single member.
+/// The timeout for a single member's response.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
-/// The time between two looks at the cluster.
+/// The interval for polling the cluster.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
-/// How long a change of the members is tried. Members refuse it until all have been connected for
-/// some seconds.
+/// How long to retry a membership change. Members reject it until all have been connected for
+/// several seconds.
 const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Replace a member whose machine or data is lost
@@ -90,7 +90,8 @@ async fn list(context: &Context, client: &Client) -> Result<Vec<Member>, RpcErro
     Ok(client.call(request, context.global.command_timeout()).await?.members)
 }
 
-/// Checks that the others can go on without the member, and asks whether it may be removed.
+/// Checks that the cluster can operate without the member, and prompts for confirmation to remove
+/// it.
 async fn check(
     context: &Context,
     client: &Client,
@@ -142,7 +143,7 @@ async fn check(
     if context.confirm(&question)? { Ok(()) } else { Err(CommandError::failure("nothing changed")) }
 }
 
-/// Returns the status of a member that answers at one of its addresses.
+/// Returns a member's status if it responds at any of its addresses.
 async fn status(client: &Client, member: &Member) -> Option<StatusResponse> {
     for url in &member.client_ur_ls {
         let response = client.call_endpoint(url, StatusRequest {}, STATUS_TIMEOUT).await;
@@ -153,7 +154,7 @@ async fn status(client: &Client, member: &Member) -> Option<StatusResponse> {
     None
 }
 
-/// The successor of a member.
+/// The replacement for a member.
 struct Replacement<'a> {
     context: &'a Context,
     /// A client that does not depend on the old member.
@@ -179,7 +180,7 @@ impl Replacement<'_> {
         let peer_urls = match (old, learner) {
             _ if !args.peer_urls.is_empty() => members::parse_peer_urls(&args.peer_urls)?,
             (Some(old), _) => old.peer_ur_ls.clone(),
-            // The successor is there already: the command was interrupted.
+            // The replacement already exists because an earlier run was interrupted.
             (None, Some(learner)) if [args.member.as_str(), ""].contains(&&*learner.name) => {
                 learner.peer_ur_ls.clone()
             }
@@ -212,7 +213,7 @@ impl Replacement<'_> {
         })
     }
 
-    /// Returns the command that goes on after an interruption.
+    /// Returns the command line that resumes after an interruption.
     fn command(&self) -> String {
         let mut command = format!("callboard member replace {}", shell_quoted(&self.name));
         _ = write!(command, " --peer-urls={}", self.peer_urls.join(","));
@@ -238,7 +239,7 @@ impl Replacement<'_> {
         Ok(())
     }
 
-    /// Adds the successor as a learner, if it is not there. Returns its id.
+    /// Adds the replacement as a learner unless it already exists. Returns its ID.
     async fn add(&self) -> Result<u64, CommandError> {
         let _progress = Progress::waiting(self.context, format!("adding {}", self.name));
         let started = Instant::now();
@@ -258,7 +259,7 @@ impl Replacement<'_> {
         }
     }
 
-    /// Waits until the successor is started and has all data, and gives it its vote.
+    /// Waits until the replacement has started and caught up, then promotes it.
     async fn promote(&self, id: u64) -> Result<(), CommandError> {
         let Replacement { context, client, name, .. } = self;
         let progress = Progress::waiting(context, format!("waiting until {name} is started"));
@@ -296,7 +297,7 @@ impl Replacement<'_> {
         Ok(())
     }
 
-    /// Returns whether the successor has its vote.
+    /// Returns whether the replacement is now a voter.
     async fn try_promote(&self, id: u64) -> Result<bool, RpcError> {
         let timeout = self.context.global.command_timeout();
         match self.client.call(MemberPromoteRequest { id }, timeout).await {
@@ -308,8 +309,8 @@ impl Replacement<'_> {
         }
     }
 
-    /// Returns the command that starts the successor. The data directory is new, as old data would
-    /// be refused.
+    /// Returns the command that starts the replacement. It uses a new data directory because old
+    /// data would be rejected.
     fn start_command(&self, members: &[Member], id: u64) -> String {
         let listen =
             |urls: &[String]| urls.iter().map(|url| listen_url(url)).collect::<Vec<_>>().join(",");
@@ -332,7 +333,7 @@ impl Replacement<'_> {
     }
 }
 
-/// Waits before a change is tried again. Returns the error if that has no sense.
+/// Waits before retrying a change. Returns the error if retrying is pointless.
 async fn retry_later(result: Result<(), RpcError>, started: Instant) -> Result<(), CommandError> {
     match result {
         Ok(()) => Ok(()),
@@ -344,8 +345,8 @@ async fn retry_later(result: Result<(), RpcError>, started: Instant) -> Result<(
     }
 }
 
-/// Whether the same request can succeed later. After an interruption the list of members shows what
-/// happened.
+/// Whether the same request may succeed later. After an interruption, the member list shows the
+/// outcome.
 fn is_temporary(error: &RpcError) -> bool {
     match error {
         RpcError::Rejected { code, .. } => *code == Code::Unavailable,
@@ -354,8 +355,7 @@ fn is_temporary(error: &RpcError) -> bool {
     }
 }
 
-/// Returns the address for clients that belongs to a peer URL, if the ports differ as those of
-/// another member.
+/// Derives a client URL from a peer URL, assuming the same port offset as on another member.
 fn client_url_like(other: &Member, peer_url: &str) -> Option<String> {
     let (client, peer) =
         (split_url(other.client_ur_ls.first()?)?, split_url(other.peer_ur_ls.first()?)?);
@@ -371,8 +371,8 @@ fn split_url(url: &str) -> Option<(&str, &str, i32)> {
     Some((scheme, host, port.parse().ok()?))
 }
 
-/// Returns where to listen for an address: on all interfaces if it has a name, as names are not
-/// allowed.
+/// Returns the listen URL for an address. Host names are not allowed there, so they map to all
+/// interfaces.
 fn listen_url(url: &str) -> String {
     match split_url(url) {
         Some((scheme @ ("http" | "https"), host, port)) => {

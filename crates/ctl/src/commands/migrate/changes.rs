@@ -13,37 +13,37 @@ use crate::rpc::api::{
     mvccpb::{Event, event::EventType},
 };
 
-/// The size of a transaction with several revisions.
+/// The size limit for a transaction that spans several revisions.
 const TRANSACTION_BYTES: usize = 512 << 10;
 
-/// The changes of one revision, or of some that follow each other.
+/// The changes of one revision or of several consecutive revisions.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ChangeSet {
     /// The last revision.
     pub revision: i64,
-    /// The operations that make the changes. Each has another key.
+    /// The operations that apply the changes, each on a different key.
     pub operations: Vec<RequestOp>,
     /// The encoded size of the operations.
     pub bytes: usize,
-    /// The run of a migration in the other direction that has made the changes; 0: clients have.
+    /// The run of the reverse migration that made the changes, or 0 if clients made them.
     pub mirrored_by: i64,
-    /// Whether a client has made the changes at the target.
+    /// Whether a client made the changes at the target.
     pub is_merged: bool,
 }
 
 impl ChangeSet {
-    /// Whether the target has the changes already.
+    /// Whether the target already has the changes.
     pub fn is_from_target(&self) -> bool {
         self.mirrored_by != 0 || self.is_merged
     }
 }
 
-/// Collects events until all of their revision are there.
+/// Buffers events until their revision is complete.
 #[derive(Default)]
 pub struct Revisions {
     complete: VecDeque<ChangeSet>,
     last: Option<ChangeSet>,
-    /// Whether the response with the last events was only a part.
+    /// Whether the most recent events arrived in a fragment.
     is_fragment: bool,
 }
 
@@ -72,12 +72,12 @@ impl Revisions {
         }
     }
 
-    /// Whether the last revision only waits for [`finish`](Self::finish).
+    /// Whether the last revision is only waiting for [`finish`](Self::finish).
     pub fn is_waiting(&self) -> bool {
         self.last.is_some() && !self.is_fragment
     }
 
-    /// Ends the last revision: no more events have arrived for a while.
+    /// Completes the last revision after no further events have arrived for a while.
     pub fn finish(&mut self) {
         let Some(mut changes) = self.last.take() else { return };
         // etcd's check for duplicate keys misses some transactions, such as a put followed by an
@@ -95,8 +95,8 @@ impl Revisions {
         self.complete.len()
     }
 
-    /// Takes the changes of the next revision, or of as many as fit into a transaction with
-    /// `operations_max` operations. Those of a key are never in one transaction.
+    /// Takes the changes of the next revision, or of as many revisions as fit in a transaction of
+    /// `operations_max` operations. A transaction never has two changes to the same key.
     pub fn take(&mut self, operations_max: Option<usize>) -> Option<ChangeSet> {
         let mut taken = self.complete.pop_front()?;
         let Some(operations_max) = operations_max else { return Some(taken) };

@@ -31,24 +31,23 @@ use crate::{
     },
 };
 
-/// The key at the target that says up to which revision of the source it has all changes. Each
+/// The target key that records the source revision up to which all changes have been applied. Every
 /// transaction writes it.
 pub const POSITION_KEY: Bytes = Bytes::from_static(b"callboard/migration");
-/// A key that is written at the source together with changes of clients at the target, which has
-/// them already.
+/// A key written at the source along with merged client changes, which the target already has.
 pub const MERGED_KEY: Bytes = Bytes::from_static(b"callboard/migration/merged");
-/// A key that nobody has: its deletion changes nothing.
+/// A key that never exists, so deleting it is a no-op.
 const ABSENT_KEY: Bytes = Bytes::from_static(b"callboard/migration/absent");
-/// The first key of all.
+/// The lowest possible key.
 pub const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 
 /// How long to wait for a response.
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// How long to wait before a request is repeated.
+/// The delay before retrying a request.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
-/// No member has this id. So the alarm that stops writes is told from those of members, and they go
-/// on with watches.
+/// No member has this ID. This distinguishes the write-blocking alarm from members' own alarms, and
+/// members keep serving watches.
 const SWITCH_ALARM_MEMBER: u64 = 0x63_616c_6c62_6f61;
 
 /// A cluster.
@@ -56,53 +55,53 @@ pub struct Cluster<'a> {
     context: &'a Context,
     /// The connections.
     pub client: &'a Client,
-    /// The id of the cluster in hexadecimal.
+    /// The cluster ID in hexadecimal.
     pub id: String,
-    /// Whether the user knows that the cluster does not answer.
+    /// Whether the user has been told that the cluster is unresponsive.
     is_away: Cell<bool>,
 }
 
 /// Whether a cluster accepts writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum WriteAccess {
-    /// It does.
+    /// Writes are accepted.
     Accepted,
-    /// [`Cluster::set_read_only`] has stopped them.
+    /// Writes are blocked by [`Cluster::set_read_only`].
     Stopped,
-    /// A member has found wrong data.
+    /// A member has detected corruption.
     Corrupt,
 }
 
-/// Up to which revision of the other cluster all changes are in this one.
+/// The revision of the other cluster up to which this one has all changes.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Position {
-    /// The id of the other cluster.
+    /// The ID of the other cluster.
     pub from: String,
-    /// The revision there; 0 while the keys are being copied.
+    /// The other cluster's revision, or 0 during the initial copy.
     pub revision: i64,
-    /// The revision here at which this should be written. If it is written later, clients have
-    /// written in between.
+    /// The local revision at which this position should be written. A later revision means that
+    /// clients wrote in between.
     pub expected_at: i64,
-    /// Grows with each start of a migration. The last one goes on if there are two.
+    /// Increases each time a migration starts. If two are running, the later one continues.
     pub run: i64,
-    /// Whether this cluster has keys of clients that the other one does not have.
+    /// Whether this cluster has client keys that the other one lacks.
     #[serde(default)]
     pub is_partial: bool,
-    /// The revision here at which this was written; 0: never.
+    /// The local revision at which this position was written, or 0 if it never was.
     #[serde(skip)]
     pub written_at: i64,
-    /// The position as it is stored here; empty: never.
+    /// The position's stored form, or empty if it was never stored.
     #[serde(skip)]
     pub stored: Bytes,
 }
 
 impl<'a> Cluster<'a> {
-    /// Describes a cluster whose id is known.
+    /// Creates a handle for a cluster whose ID is known.
     pub fn new(context: &'a Context, client: &'a Client, id: u64) -> Cluster<'a> {
         Cluster { context, client, id: format!("{id:x}"), is_away: Cell::new(false) }
     }
 
-    /// Returns how messages name the cluster.
+    /// Returns the cluster's name for messages.
     pub fn name(&self) -> String {
         self.client.endpoints().join(",")
     }
@@ -117,7 +116,7 @@ impl<'a> Cluster<'a> {
         response
     }
 
-    /// Sends a request until it is answered. To repeat it must do no harm.
+    /// Retries a request until it gets a response. The request must be idempotent.
     pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
         loop {
             match self.try_call(request.clone()).await {
@@ -127,8 +126,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Tells the user once that the cluster does not answer, and uses the next endpoint from now
-    /// on.
+    /// Reports once that the cluster is unresponsive, and switches to the next endpoint.
     pub fn note_failure(&self, error: &RpcError) {
         let endpoint = self.client.current_endpoint().to_owned();
         if !self.is_away.replace(true) {
@@ -143,7 +141,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Returns the position that is stored here, and the current revision.
+    /// Returns the stored position and the current revision.
     pub async fn position(&self) -> Result<(Option<Position>, i64), RpcError> {
         let request = RangeRequest { key: POSITION_KEY, ..RangeRequest::default() };
         let response = self.call(request).await?;
@@ -156,7 +154,7 @@ impl<'a> Cluster<'a> {
         Ok(self.position().await?.1)
     }
 
-    /// Opens a watch of all keys.
+    /// Opens a watch on all keys.
     pub async fn watch(
         &self,
         start_revision: i64,
@@ -171,7 +169,7 @@ impl<'a> Cluster<'a> {
             ..WatchCreateRequest::default()
         };
         let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // The stream must stay open: the end of the requests would end the watch.
+        // Keep the request stream open: closing it would end the watch.
         let requests = futures_util::StreamExt::chain(
             futures_util::stream::iter([request]),
             futures_util::stream::pending(),
@@ -190,8 +188,7 @@ impl<'a> Cluster<'a> {
         opened
     }
 
-    /// Refuses all writes of clients, or allows them again. Reads, watches and renewals of leases
-    /// go on.
+    /// Blocks or unblocks all client writes. Reads, watches and lease renewals continue.
     pub async fn set_read_only(&self, is_read_only: bool) -> Result<(), RpcError> {
         let action = if is_read_only { AlarmAction::Activate } else { AlarmAction::Deactivate };
         let request = AlarmRequest {
@@ -202,13 +199,12 @@ impl<'a> Cluster<'a> {
         self.call(request).await.map(drop)
     }
 
-    /// Whether clients can write. Versions of etcd before 3.3 do not obey
-    /// [`Cluster::set_read_only`].
+    /// Whether clients can write. etcd versions before 3.3 ignore [`Cluster::set_read_only`].
     pub async fn accepts_writes(&self) -> Result<bool, RpcError> {
         self.delete(ABSENT_KEY).await
     }
 
-    /// Removes what migrations have stored here. Returns `false` if the cluster refuses that.
+    /// Removes the keys stored by migrations. Returns `false` if the cluster rejects this.
     pub async fn remove_own_keys(&self) -> Result<bool, RpcError> {
         for key in [POSITION_KEY, MERGED_KEY] {
             let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
@@ -219,7 +215,7 @@ impl<'a> Cluster<'a> {
         Ok(true)
     }
 
-    /// Deletes a key. Returns `false` if the cluster refuses writes.
+    /// Deletes a key. Returns `false` if the cluster rejects writes.
     async fn delete(&self, key: Bytes) -> Result<bool, RpcError> {
         match self.call(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await {
             Ok(_) => Ok(true),
@@ -228,7 +224,7 @@ impl<'a> Cluster<'a> {
         }
     }
 
-    /// Returns whether the cluster refuses writes, and why.
+    /// Returns whether the cluster rejects writes, and why.
     pub async fn writes(&self) -> Result<WriteAccess, RpcError> {
         let alarms = self.call(AlarmRequest::default()).await?.alarms;
         let corrupt = alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt);
@@ -249,15 +245,15 @@ impl Position {
         Position { written_at, stored, ..position }
     }
 
-    /// Returns the last revision here up to which all changes are known: those of clients came
-    /// later.
+    /// Returns the last local revision up to which all changes are known. Client writes came after
+    /// it.
     pub fn last_known_revision(&self) -> i64 {
         if self.written_at == self.expected_at { self.written_at } else { self.expected_at - 1 }
     }
 
-    /// Returns a transaction that makes changes and stores this position. It is refused unless the
-    /// position `before` is the one that is stored: so changes are neither repeated nor left out,
-    /// also if an earlier request arrives late.
+    /// Returns a transaction that applies changes and stores this position, conditional on `before`
+    /// being the stored position. This ensures that changes are neither duplicated nor skipped,
+    /// even if an earlier request arrives late.
     pub fn transaction(&mut self, before: &Position, mut operations: Vec<RequestOp>) -> TxnRequest {
         self.stored = serde_json::to_vec(self).expect("a position is plain text").into();
         let value = self.stored.clone();
@@ -266,7 +262,7 @@ impl Position {
         before.guard(operations)
     }
 
-    /// Returns a transaction that is refused unless this position is stored.
+    /// Returns a transaction that is conditional on this position being the stored one.
     pub fn guard(&self, success: Vec<RequestOp>) -> TxnRequest {
         let compare = |target: CompareTarget, target_union| Compare {
             key: POSITION_KEY,
@@ -295,7 +291,7 @@ pub fn revision_of(response: &TxnResponse) -> i64 {
     response.header.as_ref().map_or(0, |header| header.revision)
 }
 
-/// Whether the same request may succeed later, or at another member.
+/// Whether the same request may succeed later or on another member.
 pub fn is_temporary(error: &RpcError) -> bool {
     match error {
         RpcError::Rejected { code, .. } => {
@@ -309,12 +305,12 @@ pub fn is_temporary(error: &RpcError) -> bool {
     }
 }
 
-/// Whether a revision is no longer in the history.
+/// Whether the error is due to a compacted revision.
 pub fn is_compacted(error: &RpcError) -> bool {
     error.is(ServerErrorKind::Compacted)
 }
 
-/// Whether a cluster refuses writes because of [`Cluster::set_read_only`].
+/// Whether a cluster rejected a write because of [`Cluster::set_read_only`].
 pub fn is_refused_as_read_only(error: &RpcError) -> bool {
     error.is(ServerErrorKind::Corrupt)
 }

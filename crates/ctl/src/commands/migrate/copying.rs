@@ -21,12 +21,12 @@ use crate::rpc::{
     server_error::ServerErrorKind,
 };
 
-/// The number of transactions that are sent at the same time.
+/// The number of concurrent transactions.
 const PARALLEL_TRANSACTIONS: usize = 8;
-/// The size of a transaction to aim at.
+/// The target transaction size.
 const TRANSACTION_BYTES: usize = 256 << 10;
 
-/// Copies all keys as of one revision of the source. Returns the position after that.
+/// Copies all keys as of one source revision. Returns the resulting position.
 pub async fn copy_keys(migration: &Migration<'_>) -> Result<Position, Interruption> {
     let Migration { source, target, status, .. } = migration;
     status.phase.set(Phase::Copying);
@@ -42,7 +42,7 @@ pub async fn copy_keys(migration: &Migration<'_>) -> Result<Position, Interrupti
     loop {
         status.keys.set(0);
         let revision = source.revision().await?;
-        // The first key that was not compared yet.
+        // The first key not yet compared.
         let next = RefCell::new(Bytes::new());
         let mut read_revision = revision;
         loop {
@@ -65,7 +65,7 @@ pub async fn copy_keys(migration: &Migration<'_>) -> Result<Position, Interrupti
             position.written_at = revision_of(&response);
             return Ok(position);
         }
-        // The keys are of different revisions: now there is less to write.
+        // The copied keys are from different revisions, but there is now less left to write.
         migration.context.note("the source has compacted its history; comparing the keys again");
     }
 }
@@ -112,7 +112,7 @@ async fn copy_from(
                 writes.next().await.unwrap_or(Ok(()))?;
             }
             writes.push(write(migration, position, full));
-            // This sends it.
+            // Polling sends the request.
             if let Some(Some(written)) = poll_immediate(writes.next()).await {
                 written?;
             }
@@ -141,7 +141,7 @@ impl Batch {
     }
 }
 
-/// Writes keys that no other transaction writes: it can be repeated.
+/// Writes keys that no other transaction writes, so it is safe to retry.
 async fn write(
     migration: &Migration<'_>,
     position: &Position,
@@ -154,7 +154,7 @@ async fn write(
         migration.leases.ensure(leases.iter().copied()).await?;
         match migration.target.call(request.clone()).await {
             Ok(response) if response.succeeded => break,
-            // Another process has begun to write there.
+            // Another process has started writing to the target.
             Ok(_) => return Err(Interruption::Again),
             Err(error) if is_lease_missing(&error) => migration.leases.forget(leases.clone()),
             Err(error) => return Err(error.into()),
@@ -172,7 +172,7 @@ pub fn leases_of(operations: &[RequestOp]) -> impl Iterator<Item = i64> {
     })
 }
 
-/// Whether a lease of the request is not at the server.
+/// Whether a request failed because one of its leases does not exist on the server.
 pub fn is_lease_missing(error: &crate::rpc::RpcError) -> bool {
     error.is(ServerErrorKind::LeaseNotFound)
 }

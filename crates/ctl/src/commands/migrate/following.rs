@@ -30,34 +30,35 @@ use crate::{
     },
 };
 
-/// The most transactions that are sent before the first is answered.
+/// The maximum number of transactions in flight.
 pub const WINDOW_MAX: usize = 64;
-/// The number of revisions that wait to be sent.
+/// The maximum number of revisions queued for sending.
 const WAITING_MAX: usize = 4096;
-/// How long to wait for more events of a revision. Servers send all together, with few exceptions.
+/// How long to wait for more events of a revision. With few exceptions, servers send them all
+/// together.
 const SETTLE_TIME: Duration = Duration::from_millis(5);
-/// How often to check that nobody else writes to the target, while nothing is sent.
+/// How often to check for other writers at the target while idle.
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
-/// How long to wait for changes of the source before those of clients at the target are merged.
+/// How long to wait for source changes before merging client writes made at the target.
 const MERGE_INTERVAL: Duration = Duration::from_millis(50);
 
-/// Copies changes until something interrupts that.
+/// Replicates changes until interrupted.
 pub struct Follower<'a> {
     migration: &'a Migration<'a>,
-    /// Up to which revision of the source changes were sent, and the revision at the target of the
-    /// last one.
+    /// The source revision up to which changes have been sent, and the target revision of the last
+    /// one.
     sent: Position,
-    /// The revision of the target after all that was sent.
+    /// The target's revision once everything sent has been applied.
     target_revision: i64,
     /// Whether both clusters have the same revisions.
     has_same_revisions: bool,
-    /// The first revision of the target that can have changes of clients. They are merged after one
+    /// The first target revision that may contain client writes. They are merged after one
     /// transaction.
     unmerged_since: Option<i64>,
 }
 
-/// What becomes of a transaction.
+/// The outcome of a transaction.
 struct TxnOutcome {
     position: Position,
     target_revision: i64,
@@ -66,8 +67,9 @@ struct TxnOutcome {
 }
 
 impl<'a> Follower<'a> {
-    /// Prepares to go on after a position. `target_revision` is the current revision of the target,
-    /// and `unmerged_since` the first one there that can have more changes of clients.
+    /// Creates a follower that resumes after a position. `target_revision` is the target's current
+    /// revision, and `unmerged_since` is the first target revision that may contain further client
+    /// writes.
     pub fn new(
         migration: &'a Migration<'a>,
         sent: Position,
@@ -78,7 +80,7 @@ impl<'a> Follower<'a> {
         Follower { migration, sent, target_revision, has_same_revisions, unmerged_since }
     }
 
-    /// Copies changes.
+    /// Replicates changes.
     pub async fn run(mut self) -> Result<Infallible, Interruption> {
         let Migration { source, status, .. } = self.migration;
         status.revision.set(self.sent.revision);
@@ -168,7 +170,7 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Returns the transaction for changes, and moves the position behind it.
+    /// Returns the transaction for a change set and advances the position past it.
     fn transaction(&mut self, changes: ChangeSet) -> TxnRequest {
         let before = self.sent.clone();
         self.target_revision += 1;
@@ -197,7 +199,7 @@ impl<'a> Follower<'a> {
                 status.written.update(|written| written + sent.count);
                 if self.unmerged_since.is_some() { Err(Interruption::Again) } else { Ok(()) }
             }
-            // It has overtaken another one, or somebody else writes to the target.
+            // The transaction overtook another one, or someone else is writing to the target.
             Ok(_) => {
                 window.set((window.get() / 2).max(1));
                 Err(Interruption::Again)
@@ -223,8 +225,8 @@ impl<'a> Follower<'a> {
         }
     }
 
-    /// Makes the changes of one revision that has more operations than a transaction may have. Most
-    /// often it is the end of a lease or the deletion of a range, which is also one operation here.
+    /// Applies a revision that has more operations than a transaction allows. This is usually a
+    /// lease expiry or a range delete, which can be applied as a single operation here too.
     async fn write_large(&mut self, changes: ChangeSet) -> Result<(), Interruption> {
         let Migration { target, leases, status, operations_max, .. } = self.migration;
         let count = changes.operations.len() as u64;
@@ -248,7 +250,7 @@ impl<'a> Follower<'a> {
         }
         let mut operations = self.joined(changes.operations).await?;
         if operations.len() == operations_max + 1 && self.has_same_revisions {
-            // There is no room for the position. If this is interrupted, both clusters are
+            // There is no room for the position. If this is interrupted, the two clusters are
             // compared.
             let ids: Vec<i64> = leases_of(&operations).collect();
             leases.ensure(ids.iter().copied()).await?;
@@ -274,7 +276,7 @@ impl<'a> Follower<'a> {
             let rest = operations.split_off(operations.len().min(*operations_max));
             let ids: Vec<i64> = leases_of(&operations).collect();
             leases.ensure(ids.iter().copied()).await?;
-            // Until the last part is written, the position stays at the revision before.
+            // The position stays at the previous revision until the last batch is written.
             let revision = if rest.is_empty() { revision } else { self.sent.revision };
             let count = operations.len() as u64;
             let part = ChangeSet { revision, operations, ..ChangeSet::default() };
@@ -287,7 +289,7 @@ impl<'a> Follower<'a> {
         Ok(())
     }
 
-    /// Returns the lease at the target that has exactly the deleted keys.
+    /// Returns the target lease whose keys are exactly the deleted keys.
     async fn ended_lease(&self, changes: &ChangeSet) -> Result<Option<i64>, Interruption> {
         let target = self.migration.target;
         let is_deletion =
@@ -307,8 +309,7 @@ impl<'a> Follower<'a> {
         Ok((keys == deleted).then_some(id))
     }
 
-    /// Puts deletions of neighbouring keys together to ranges in which the target has no other
-    /// keys.
+    /// Coalesces deletes of adjacent keys into ranges that contain no other target keys.
     async fn joined(&self, operations: Vec<RequestOp>) -> Result<Vec<RequestOp>, Interruption> {
         let (mut deletions, mut joined): (Vec<_>, Vec<_>) = operations
             .into_iter()

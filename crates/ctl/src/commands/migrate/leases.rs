@@ -27,15 +27,15 @@ use crate::rpc::{
 
 /// How often the leases of both clusters are compared.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// How long the renewals of one round may take.
+/// The timeout for one round of renewals.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
-/// The number of leases that are created at the same time.
+/// The number of leases granted concurrently.
 const PARALLEL: usize = 32;
-/// The time to live of a lease that has ended at the source, while changes with it are still being
+/// The TTL for a lease that has ended at the source while changes that use it are still being
 /// copied.
 const ENDED_LEASE_TTL: i64 = 60;
-/// Leases with a longer time to live are renewed only if they live longer at the source than at the
-/// target: nobody may be renewing them.
+/// Leases with a longer TTL are renewed only if they would outlive their copy at the target, since
+/// it is possible that no client is renewing them.
 const SHORT_TTL: Duration = Duration::from_secs(60);
 
 /// The leases of the target.
@@ -44,7 +44,8 @@ pub struct LeaseMirror<'a> {
     target: &'a Cluster<'a>,
     status: &'a Status,
     kept: RefCell<BTreeMap<i64, Lease>>,
-    /// Whether leases may be created. Until then, those that both clusters have are renewed.
+    /// Whether leases may be granted. Until then, only leases that exist in both clusters are
+    /// renewed.
     pub may_grant: Cell<bool>,
 }
 
@@ -53,14 +54,14 @@ struct Lease {
     ttl: Duration,
     /// When the lease expires at the target.
     expires: Instant,
-    /// When to look at it again.
+    /// When to check the lease again.
     due: Instant,
-    /// The revision of the source when the lease was found to have ended there.
+    /// The source revision at which the lease was found to have ended.
     ended_at: Option<i64>,
 }
 
 impl<'a> LeaseMirror<'a> {
-    /// Prepares to keep leases.
+    /// Creates a lease mirror.
     pub fn new(
         source: &'a Cluster<'a>,
         target: &'a Cluster<'a>,
@@ -70,7 +71,7 @@ impl<'a> LeaseMirror<'a> {
         LeaseMirror { source, target, status, kept, may_grant }
     }
 
-    /// Creates these leases at the target if they are not there.
+    /// Grants these leases at the target if they do not exist.
     pub async fn ensure(&self, leases: impl IntoIterator<Item = i64>) -> Result<(), RpcError> {
         let missing: BTreeSet<i64> = {
             let kept = self.kept.borrow();
@@ -83,7 +84,7 @@ impl<'a> LeaseMirror<'a> {
         Ok(())
     }
 
-    /// Forgets what is known of these leases, because the target does not have one of them.
+    /// Discards the cached state of these leases because the target lacks one of them.
     pub fn forget(&self, leases: impl IntoIterator<Item = i64>) {
         let mut kept = self.kept.borrow_mut();
         for id in leases {
@@ -104,17 +105,17 @@ impl<'a> LeaseMirror<'a> {
             Err(error) if error.is(ServerErrorKind::Exists) => {}
             Err(error) => return Err(error),
         }
-        // A lease that exists may be about to expire: it is renewed in the next round.
+        // An existing lease may be about to expire, so renew it in the next round.
         let (ttl, now) = (Duration::from_secs(ttl as u64), Instant::now());
         self.kept.borrow_mut().insert(id, Lease { ttl, expires: now, due: now, ended_at: None });
         Ok(())
     }
 
-    /// Keeps the leases until it is dropped.
+    /// Mirrors the leases until the future is dropped.
     pub async fn run(&self) -> Result<(), RpcError> {
         loop {
             match self.compare().await {
-                // Clients hold leases at the source while it refuses writes; they are created
+                // Clients hold leases at the source while it rejects writes; these are granted
                 // later.
                 Err(error) if is_temporary(&error) || is_refused_as_read_only(&error) => {}
                 result => result?,
@@ -126,7 +127,7 @@ impl<'a> LeaseMirror<'a> {
         }
     }
 
-    /// Finds leases that have begun and ended at the source.
+    /// Finds leases that have been granted or have ended at the source.
     async fn compare(&self) -> Result<(), RpcError> {
         let ids = |leases: Vec<_>| -> BTreeSet<i64> {
             leases
@@ -136,7 +137,7 @@ impl<'a> LeaseMirror<'a> {
         };
         let source = match self.source.call(LeaseLeasesRequest {}).await {
             Ok(response) => ids(response.leases),
-            // etcd 3.2 has no list: only leases of keys are known.
+            // etcd 3.2 cannot list leases, so only leases attached to keys are known.
             Err(error) if error.code() == Some(Code::Unimplemented) => {
                 let kept: Vec<i64> = self.kept.borrow().keys().copied().collect();
                 let mut alive = BTreeSet::new();
@@ -169,7 +170,7 @@ impl<'a> LeaseMirror<'a> {
                         lease.ended_at = Some(revision);
                     }
                 }
-                // The target has deleted the keys of the lease, too.
+                // The target has also deleted the lease's keys.
                 Some(revision) if self.status.is_following(revision) => self.end(id).await?,
                 _ => {}
             }
@@ -185,7 +186,7 @@ impl<'a> LeaseMirror<'a> {
         }
     }
 
-    /// Deletes a lease that has no keys any more.
+    /// Revokes a lease that no longer has keys.
     async fn end(&self, id: i64) -> Result<(), RpcError> {
         let keys = match self.target.call(LeaseTimeToLiveRequest { id, keys: true }).await {
             Ok(response) => response.keys,
@@ -202,7 +203,7 @@ impl<'a> LeaseMirror<'a> {
         Ok(())
     }
 
-    /// Gives all leases their full time, from now on.
+    /// Resets all leases to their full TTL.
     pub async fn renew_all(&self) -> Result<(), RpcError> {
         let leases = self.kept.borrow().keys().copied().collect();
         self.renew_those(leases).await
@@ -249,7 +250,7 @@ impl<'a> LeaseMirror<'a> {
     async fn send_renewals(&self, endpoint: &str, leases: Vec<i64>) -> Result<(), RpcError> {
         let count = leases.len();
         let requests = stream::iter(leases.into_iter().map(|id| LeaseKeepAliveRequest { id }));
-        // The end of the requests may end the responses early.
+        // Closing the request stream may end the response stream early.
         let requests = requests.chain(stream::pending());
         let mut responses = self.target.client.stream_from(endpoint, requests).await?;
         for _ in 0..count {

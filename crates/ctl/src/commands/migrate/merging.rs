@@ -25,20 +25,20 @@ use crate::{
     },
 };
 
-/// The number of keys that are written at the same time.
+/// The number of keys written concurrently.
 const PARALLEL: usize = 16;
 
-/// The changes of clients at the target.
+/// Client writes made at the target.
 #[derive(Default)]
 pub struct ClientChanges {
-    /// The new states of the keys; `None`: deleted.
+    /// The new state of each key, or `None` if it was deleted.
     keys: BTreeMap<Bytes, Option<KeyValue>>,
     /// Keys whose leases have ended at the target.
     ended: Vec<Bytes>,
 }
 
 impl ClientChanges {
-    /// Reads the changes from one revision to another. `None` if the history is compacted.
+    /// Reads the changes between two revisions. Returns `None` if the history has been compacted.
     pub async fn read(
         target: &Cluster<'_>,
         from: i64,
@@ -91,9 +91,9 @@ impl ClientChanges {
         Ok(())
     }
 
-    /// Writes the changes to the source, and writes keys again whose leases have ended at the
-    /// target. `position` is the last one, `until` the last revision of the changes. Returns the
-    /// new position, or `None` if there is too much.
+    /// Writes the changes to the source, and rewrites keys whose leases have ended at the target.
+    /// `position` is the latest position and `until` is the last revision of the changes. Returns
+    /// the new position, or `None` if there are too many changes.
     pub async fn merge(
         self,
         migration: &Migration<'_>,
@@ -160,13 +160,13 @@ impl ClientChanges {
     }
 }
 
-/// Ends the list of keys of which only the first is shown.
+/// Returns the suffix for a key list in which only the first key is shown.
 fn and_more(count: usize) -> String {
     if count == 1 { " was".to_owned() } else { format!(" and {} other keys were", count - 1) }
 }
 
-/// Writes a key to the source unless a client has changed it there after `revision`. Returns the
-/// key if it then has another value.
+/// Writes a key to the source unless a client changed it there after `revision`. Returns the key if
+/// it ends up with a different value.
 async fn write(
     source: &Cluster<'_>,
     key: Bytes,
@@ -199,7 +199,7 @@ async fn write(
         if value(&current) == value(&state) {
             return Ok(None);
         }
-        // An earlier change of a client at the target may be overwritten.
+        // An earlier client write from the target may be overwritten.
         let changed_at = current.map_or(0, |key_value| key_value.mod_revision);
         let mark =
             RangeRequest { key: MERGED_KEY, revision: changed_at, ..RangeRequest::default() };

@@ -42,9 +42,9 @@ use crate::{
     system::signals::StopSignals,
 };
 
-/// How long to wait before the migration goes on after an interruption.
+/// The delay before resuming after an interruption.
 const RETRY_DELAY: Duration = Duration::from_millis(20);
-/// How long an interrupted switch tries to make the source writable again.
+/// How long an interrupted switchover tries to make the source writable again.
 const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Move a running etcd 3 cluster here, and keep both the same until clients have changed
@@ -113,33 +113,33 @@ struct Migration<'a> {
     status: &'a Status,
     leases: &'a LeaseMirror<'a>,
     passwords: Passwords,
-    /// The most changes in a transaction, which also stores the position.
+    /// The maximum number of changes per transaction, which also stores the position.
     operations_max: usize,
-    /// Whether to copy all keys over those of the target, once.
+    /// Whether to overwrite the target's keys with a one-time copy of all keys.
     may_overwrite: Cell<bool>,
     /// The number of this run.
     run: i64,
-    /// Whether the source refuses writes because of this run.
+    /// Whether this run has blocked writes at the source.
     is_switching: Cell<bool>,
     /// Whether clients have written to the target.
     has_merged: Cell<bool>,
-    /// The number of transactions that are sent before the first is answered.
+    /// The number of transactions allowed in flight.
     window: Cell<usize>,
 }
 
 /// Why copying has stopped.
 enum Interruption {
-    /// The position at the target says where to go on.
+    /// Resume from the position stored at the target.
     Again,
-    /// The source no longer has the history that is missing at the target.
+    /// The source has compacted history that the target still needs.
     Compacted,
-    /// The target refuses writes since a switch.
+    /// The target rejects writes because of an earlier switchover.
     ReadOnly,
     /// Another process copies in the other direction.
     OtherDirection,
     /// Another process copies in the same direction.
     OtherProcess,
-    /// The migration cannot go on.
+    /// The migration cannot continue.
     Failed(CommandError),
 }
 
@@ -159,7 +159,7 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
     let old_client = old_client(context, &args)?;
     let new_client = context.client().await?;
     let old = connect(context, &old_client).await?;
-    // Without a user, or with one who may not read everything, this fails.
+    // This fails without credentials or without permission to read everything.
     let last_run_of_old = last_run(&old).await.map_err(|error| {
         CommandError::failure(error.to_string())
             .with_hint(format!("the response of {}", old.name()))
@@ -278,7 +278,8 @@ fn interrupted(context: &Context, args: &MigrateArgs) -> CommandError {
         .with_hint(format!("this goes on from here: {command}"))
 }
 
-/// Returns the command line for the same clusters with another option. Passwords are asked for.
+/// Returns the command line for the same clusters with a different option. That command prompts for
+/// passwords.
 fn again(context: &Context, args: &MigrateArgs, option: &str) -> String {
     let path = |path: &Option<PathBuf>| path.as_ref().map(|path| path.display().to_string());
     let user = args.from_user.as_deref().map(|user| user.split(':').next().unwrap_or(user));
@@ -308,7 +309,7 @@ fn ended(reason: &str) -> CommandError {
 }
 
 impl Migration<'_> {
-    /// Copies all keys and then each change, and goes on after interruptions.
+    /// Copies all keys, then replicates each change, resuming after interruptions.
     async fn copy_for_ever(&self) -> Result<(), CommandError> {
         let mut is_compacted = false;
         loop {
@@ -339,8 +340,8 @@ impl Migration<'_> {
         }
     }
 
-    /// Lets the target accept writes again after a switch. Returns `true` if instead the source
-    /// refuses them, and clients write to the target: then there is nothing left to copy.
+    /// Makes the target writable again after a switchover. Returns `true` if instead the source is
+    /// read-only and clients write to the target, in which case nothing is left to copy.
     async fn allow_writes(&self) -> Result<bool, CommandError> {
         let Migration { context, source, target, .. } = self;
         for cluster in [target, source] {
@@ -390,8 +391,8 @@ impl Migration<'_> {
         Follower::new(self, position, target_revision, unmerged_since).run().await
     }
 
-    /// Stops the writes of clients to the source as soon as the target is close, and returns when
-    /// it has all changes.
+    /// Blocks client writes to the source once the target has nearly caught up, and returns when it
+    /// has all changes.
     async fn switch(&self, is_auth_wanted: bool) -> Result<(), CommandError> {
         const POLL_INTERVAL: Duration = Duration::from_millis(20);
         const CLOSE: i64 = 1000;
@@ -431,7 +432,7 @@ impl Migration<'_> {
     }
 }
 
-/// Returns the client for the cluster that `--from` names.
+/// Returns the client for the cluster given by `--from`.
 fn old_client(context: &Context, args: &MigrateArgs) -> Result<Client, CommandError> {
     let mut settings = GlobalArgs {
         endpoints: args.from.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
@@ -468,7 +469,7 @@ fn old_client(context: &Context, args: &MigrateArgs) -> Result<Client, CommandEr
     Ok(Client::new(&settings, settings.endpoints.clone(), credentials)?)
 }
 
-/// Fails if there is no cluster with the v3 API, as of etcd 3.2.
+/// Fails unless there is a cluster that serves the v3 API of etcd 3.2 or later.
 async fn connect<'a>(
     context: &'a Context,
     client: &'a Client,
@@ -500,7 +501,7 @@ async fn connect<'a>(
     Ok(Cluster::new(context, client, id))
 }
 
-/// Asks for the version in the way that all releases of etcd know.
+/// Queries the version in a way that all etcd releases support.
 async fn version_over_http(context: &Context, client: &Client) -> Option<String> {
     let http = http_client::from_settings(&context.global).ok()?;
     let get = http_client::get(&http, &context.global, client.current_endpoint(), "/version");
@@ -509,8 +510,8 @@ async fn version_over_http(context: &Context, client: &Client) -> Option<String>
     Some(version.get("etcdserver")?.as_str()?.to_owned())
 }
 
-/// Fails if both are the same cluster. A restored one can have the same id: then a lease shows
-/// whether they are.
+/// Fails if both are the same cluster. A restored cluster can have the same ID, in which case a
+/// lease is used to tell them apart.
 async fn check_is_another(old: &Cluster<'_>, new: &Cluster<'_>) -> Result<(), CommandError> {
     if old.id != new.id {
         return Ok(());

@@ -16,9 +16,9 @@ use crate::{
     },
 };
 
-/// The number of keys in the first page, and at most in a page.
+/// The number of keys in the first page, and the maximum per page.
 const PAGE_KEYS: (i64, i64) = (1000, 50_000);
-/// The size of a page to aim at.
+/// The target page size.
 const PAGE_BYTES: i64 = 4 << 20;
 
 type Page = Result<Vec<KeyValue>, RpcError>;
@@ -58,11 +58,11 @@ impl Pair {
 pub struct KeySource<'a> {
     /// The cluster.
     pub cluster: &'a Cluster<'a>,
-    /// The revision of all keys; 0: each page is current.
+    /// The revision to read at, or 0 to read each page at the current revision.
     pub revision: i64,
 }
 
-/// The keys of both clusters in their order, without those of the migration.
+/// The keys of both clusters in key order, excluding the migration's own keys.
 pub struct Pairs {
     source: Keys,
     target: Keys,
@@ -101,7 +101,7 @@ impl Keys {
     }
 }
 
-/// Calls `use_pairs` with all keys from `first_key` on, while the next pages are being loaded.
+/// Calls `use_pairs` with all keys from `first_key` onward while prefetching the next pages.
 pub async fn read<T>(
     source: KeySource<'_>,
     target: KeySource<'_>,

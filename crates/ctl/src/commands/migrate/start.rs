@@ -12,7 +12,7 @@ use super::{
 };
 use crate::{error::CommandError, keys::range::NO_END, rpc::api::etcdserverpb::RangeRequest};
 
-/// Where to begin.
+/// The starting point of a migration.
 pub enum Start {
     /// All keys are compared and copied.
     Copy,
@@ -22,12 +22,12 @@ pub enum Start {
         position: Position,
         /// The current revision of the target.
         target_revision: i64,
-        /// The first revision of the target that can have more changes of clients.
+        /// The first target revision that may contain further client writes.
         unmerged_since: Option<i64>,
     },
 }
 
-/// Finds the place to begin. If clients have written to the target of a migration, merges that.
+/// Finds the starting point, merging any client writes made at the target.
 pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption> {
     let Migration { source, target, context, .. } = migration;
     migration.status.phase.set(Phase::Comparing);
@@ -49,7 +49,7 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
     };
     let run_of = |position: &Option<Position>| position.as_ref().map_or(0, |position| position.run);
     let is_opposite_newer = run_of(&opposite) > run_of(&stored);
-    // The last revision of the target whose changes are known, and that of the source with the same
+    // The last target revision whose changes are known, and the source revision with the same
     // content.
     let mut known = None;
     if let (false, Some(position)) = (is_opposite_newer, &stored)
@@ -66,7 +66,7 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
         }
         known = Some((last, position.revision, position.is_partial));
     }
-    // A migration in the other direction has stored this.
+    // This was stored by a migration in the opposite direction.
     if let (true, Some(position)) = (is_opposite_newer, opposite)
         && position.from == target.id
         && position.revision != 0
@@ -121,7 +121,7 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
         return Err(Interruption::Failed(error));
     };
     if migration.is_switching.get() {
-        // The source refuses them. They are copied when the other direction begins.
+        // The source rejects these writes. They are copied when the reverse migration starts.
         let position = Position { is_partial, ..new_position(revision) };
         let unmerged_since = Some(known_until + 1);
         return Ok(Start::Follow { position, target_revision, unmerged_since });
@@ -150,7 +150,7 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
     Ok(Start::Follow { position, target_revision, unmerged_since })
 }
 
-/// Returns the number of keys, without those of the migration.
+/// Returns the number of keys, excluding the migration's own.
 async fn count_keys(cluster: &Cluster<'_>) -> Result<i64, Interruption> {
     let all = RangeRequest {
         key: FIRST_KEY,
@@ -185,8 +185,8 @@ async fn is_snapshot(migration: &Migration<'_>, revision: i64) -> Result<bool, I
     .await
 }
 
-/// Whether the keys of the target are an older state of the source: those that have not changed at
-/// the source since the target's revision are the same, and they are the most.
+/// Whether the target holds an older state of the source: the keys unchanged at the source since
+/// the target's revision are identical and make up the majority.
 async fn is_older_state(migration: &Migration<'_>, revision: i64) -> Result<bool, Interruption> {
     let source = KeySource { cluster: migration.source, revision: 0 };
     let target = KeySource { cluster: migration.target, revision: 0 };

@@ -11,38 +11,38 @@ use serde::Serialize;
 use super::cluster::Cluster;
 use crate::{context::Context, error::CommandError, progress::Progress, settings::Format};
 
-/// How often the progress is updated for a person, and the source is asked for its revision.
+/// How often to update the progress display and poll the source's revision.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often a line is printed if there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// What the migration does.
+/// The phase of a migration.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Phase {
-    /// It looks at both clusters.
+    /// Inspecting both clusters.
     #[default]
     Comparing,
-    /// It copies all keys.
+    /// Copying all keys.
     Copying,
-    /// It copies each change.
+    /// Replicating each change.
     Following,
 }
 
-/// How far the migration is.
+/// The progress of a migration.
 #[derive(Default)]
 pub struct Status {
-    /// What it does.
+    /// The current phase.
     pub phase: Cell<Phase>,
-    /// The number of keys that were looked at.
+    /// The number of keys examined.
     pub keys: Cell<u64>,
     /// The number of keys and changes that were written.
     pub written: Cell<u64>,
-    /// The revision of the source up to which all changes are at the target.
+    /// The source revision up to which the target has all changes.
     pub revision: Cell<i64>,
-    /// The revision at the target at which this is so.
+    /// The corresponding target revision.
     pub target_revision: Cell<i64>,
-    /// The current revision of the source, as of a moment ago.
+    /// The most recently polled source revision.
     pub source_revision: Cell<i64>,
 }
 
@@ -65,14 +65,14 @@ impl Status {
         self.phase.get() == Phase::Following && self.revision.get() >= revision
     }
 
-    /// Returns how many revisions are missing at the target. `None` while keys are copied.
+    /// Returns how many revisions the target lags behind, or `None` during the initial copy.
     fn lag(&self) -> Option<i64> {
         let lag = self.source_revision.get() - self.revision.get();
         (self.phase.get() == Phase::Following).then_some(lag.max(0))
     }
 
-    /// Prints the progress until it is dropped. `when_current` is called once, when nothing is
-    /// missing at the target.
+    /// Prints progress until the future is dropped. Calls `when_current` once, when the target has
+    /// caught up.
     pub async fn report(
         &self,
         context: &Context,

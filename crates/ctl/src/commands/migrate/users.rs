@@ -33,10 +33,10 @@ use crate::{
     system::atomic_file,
 };
 
-/// The number of random bytes in a password that is made.
+/// The number of random bytes in a generated password.
 const PASSWORD_BYTES: usize = 18;
 
-/// The permissions of a role, by the start and end of their ranges.
+/// A role's permissions, keyed by range start and end.
 type Permissions = BTreeMap<(Vec<u8>, Vec<u8>), Permission>;
 
 /// The users and roles of a cluster.
@@ -49,7 +49,7 @@ pub struct Accounts {
 }
 
 impl Accounts {
-    /// Reads the users and roles. `None` if the client's user may not read them.
+    /// Reads the users and roles. Returns `None` if the client's user lacks permission.
     pub async fn read(cluster: &Cluster<'_>) -> Result<Option<Accounts>, RpcError> {
         match Self::read_all(cluster).await {
             Err(error) if error.code() == Some(Code::PermissionDenied) => Ok(None),
@@ -74,19 +74,19 @@ impl Accounts {
     }
 }
 
-/// Where the passwords of users come from.
+/// The sources of user passwords.
 #[derive(Debug, Default)]
 pub struct Passwords {
     /// A file with `NAME:PASSWORD` lines.
     pub given: Option<PathBuf>,
-    /// The file for passwords that are made.
+    /// The file for generated passwords.
     pub new: Option<PathBuf>,
     /// Whether the passwords are set.
     pub is_done: Cell<bool>,
 }
 
 impl Passwords {
-    /// Reads the files, so that errors in them are found before anything changes.
+    /// Reads the files so that errors are detected before anything changes.
     pub fn check(&self) -> Result<(), CommandError> {
         self.given.as_deref().map(read_passwords).transpose()?;
         match &self.new {
@@ -95,8 +95,8 @@ impl Passwords {
         }
     }
 
-    /// Returns the passwords of `users` that have one, after making those that are missing if the
-    /// user wants that.
+    /// Returns the passwords of those `users` that have one, first generating missing ones if
+    /// requested.
     fn of<'a>(
         &self,
         users: impl Iterator<Item = &'a String>,
@@ -108,7 +108,7 @@ impl Passwords {
         let mut made = BTreeMap::new();
         if path.exists() {
             made = read_passwords(path)?;
-            // A new file gets the permissions of the old one.
+            // The new file inherits the old file's permissions.
             fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
         }
         for user in users.filter(|user| !passwords.contains_key(*user)) {
@@ -119,7 +119,7 @@ impl Passwords {
         let lines = made
             .iter()
             .fold(String::new(), |lines, (name, password)| lines + name + ":" + password + "\n");
-        // Written first: a password that is set and then lost would be of no use.
+        // Write the file first, so that no password is set and then lost.
         atomic_file::write(path, 0o600, lines.as_bytes()).map_err(failed)?;
         for (name, password) in made {
             passwords.entry(name).or_insert(password);
@@ -157,7 +157,8 @@ fn new_password() -> io::Result<String> {
     Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
 }
 
-/// Gives the target the users and roles of the source. Others of the target stay as they are.
+/// Copies the source's users and roles to the target. Other users and roles at the target are left
+/// unchanged.
 pub async fn copy(
     context: &Context,
     source: &Cluster<'_>,
@@ -235,7 +236,7 @@ async fn copy_roles(
         if !present.roles.contains_key(role) {
             repeatable(target.call(AuthRoleAddRequest { name: role.clone() }).await)?;
         }
-        // This role may do everything, and cannot be changed.
+        // This role has all permissions and cannot be modified.
         if role == "root" {
             continue;
         }
@@ -257,7 +258,7 @@ async fn copy_roles(
     Ok(())
 }
 
-/// Accepts the errors of a request that was repeated, after it had succeeded.
+/// Ignores errors caused by retrying a request that had already succeeded.
 fn repeatable<T>(response: Result<T, RpcError>) -> Result<(), RpcError> {
     match response {
         Err(error) => match error.server_error() {

@@ -24,9 +24,9 @@ use crate::{
     },
 };
 
-/// The number of differences that are printed.
+/// The maximum number of differences to print.
 const SHOWN_MAX: usize = 10;
-/// A lease is at the other cluster after this time.
+/// The time allowed for a lease to reach the other cluster.
 const LEASE_DELAY: Duration = Duration::from_secs(2);
 
 /// The result of a comparison.
@@ -40,7 +40,7 @@ struct Comparison {
     users: usize,
     roles: usize,
     different: u64,
-    /// The first ones.
+    /// The first differences found.
     differences: Vec<String>,
 }
 
@@ -124,7 +124,8 @@ struct RevisionPair {
     new_revision: i64,
     /// Whether changes are copied to the old cluster.
     is_reverse: bool,
-    /// Whether no migration has stored its position: then both may have the same revisions.
+    /// Whether no migration has stored a position, in which case the revisions of both clusters may
+    /// match.
     is_guess: bool,
 }
 
@@ -152,7 +153,7 @@ impl RevisionPair {
             };
             let position = if is_reverse { reverse } else { forward }.unwrap_or_default();
             let (source_revision, target_revision) = (position.revision, position.written_at);
-            // Otherwise clients have written to both clusters just now.
+            // Otherwise, clients have just written to both clusters.
             if position.written_at == position.expected_at {
                 let (old_revision, new_revision) = if is_reverse {
                     (target_revision, source_revision)
@@ -206,7 +207,7 @@ async fn compare_leases(
 
 async fn leases(cluster: &Cluster<'_>) -> Result<BTreeSet<i64>, RpcError> {
     match cluster.call(LeaseLeasesRequest {}).await {
-        // etcd 3.2 has no list.
+        // etcd 3.2 cannot list leases.
         Err(error) if error.code() == Some(Code::Unimplemented) => Ok(BTreeSet::new()),
         response => Ok(response?.leases.into_iter().map(|lease| lease.id).collect()),
     }

@@ -28,10 +28,10 @@ pub const NOT_FILE: i64 = 102;
 pub const NOT_DIR: i64 = 104;
 /// The path exists.
 pub const NODE_EXISTS: i64 = 105;
-/// The history no longer has the index.
+/// The index has been cleared from the history.
 pub const INDEX_CLEARED: i64 = 401;
 
-/// How long a request may take. A large tree takes a while.
+/// The request timeout, long enough for a large tree.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One of the clusters.
@@ -39,27 +39,27 @@ pub struct Cluster {
     client: Client,
     /// The endpoints, for messages.
     pub name: String,
-    /// The highest index that a response had.
+    /// The highest index seen in a response.
     pub index: Cell<u64>,
-    /// The cluster's id, from the last response.
+    /// The cluster ID from the last response.
     id: RefCell<String>,
 }
 
-/// Why a request has no result.
+/// Why a request failed.
 #[derive(Debug)]
 pub enum V2Error {
-    /// The server refused it, with etcd's error code. Nothing changed.
+    /// The server rejected the request with an etcd error code. Nothing changed.
     Refused {
         /// The code; 0 if there is none.
         code: i64,
         /// The message.
         message: String,
     },
-    /// No member answered in time. The change may have been made.
+    /// No member responded in time. The change may have been applied.
     NoAnswer(String),
 }
 
-/// The body of a refusal.
+/// The body of an error response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ErrorBody {
@@ -70,7 +70,7 @@ struct ErrorBody {
 }
 
 impl V2Error {
-    /// Returns whether the server refused the request with one of these codes.
+    /// Returns whether the server rejected the request with one of these codes.
     pub fn is(&self, codes: &[i64]) -> bool {
         matches!(self, V2Error::Refused { code, .. } if codes.contains(code))
     }
@@ -86,7 +86,7 @@ impl From<V2Error> for CommandError {
 }
 
 impl Cluster {
-    /// Creates a client for the cluster of these settings.
+    /// Creates a client for the cluster that these options describe.
     pub fn new(
         settings: &GlobalArgs,
         credentials: Option<Credentials>,
@@ -103,7 +103,7 @@ impl Cluster {
         Ok(Cluster { client, name, index: Cell::new(0), id: RefCell::default() })
     }
 
-    /// Returns the cluster's id. Empty before the first response.
+    /// Returns the cluster ID, which is empty before the first response.
     pub fn id(&self) -> String {
         self.id.borrow().clone()
     }
@@ -135,7 +135,7 @@ impl Cluster {
         action.query = format!("recursive=true&wait=true&waitIndex={index}");
         action.is_watch = true;
         match tokio::time::timeout(wait, self.send(&action, wait * 2)).await {
-            // A server that stops ends the response without a change.
+            // A server that is shutting down ends the response without a change.
             Ok(Ok(response)) if response.action.is_empty() => Ok(None),
             Ok(response) => response.map(Some),
             Err(_) => Ok(None),

@@ -22,19 +22,19 @@ use super::{
 };
 use crate::{error::CommandError, v2::node::Response};
 
-/// A hidden key at the target, with the id of the source's cluster. It shows that the target is a
-/// copy of the source, and writing it raises the index.
+/// A hidden key at the target that holds the source's cluster ID. It marks the target as a copy of
+/// the source, and writing it advances the index.
 pub const MARKER: &str = "/_callboard_migration";
 
 /// How long to wait for a change before the trees are compared.
 const IDLE_TIME: Duration = Duration::from_secs(3);
-/// How long to wait before a request is sent again to a cluster that does not answer.
+/// The delay before retrying a request to an unresponsive cluster.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
-/// The trees are compared at most so often, measured by how long it takes.
+/// The pause between tree comparisons, as a multiple of the time a comparison takes.
 const COMPARISON_SHARE: u32 = 20;
-/// The most changes by which the index is raised. More take too long.
+/// The maximum number of writes used to advance the index. More would take too long.
 const RISE_MAX: u64 = 200_000;
-/// Requests that are sent at the same time when their order does not matter.
+/// The number of concurrent requests when ordering does not matter.
 const PARALLEL_REQUESTS: usize = 64;
 
 impl Migration<'_> {
@@ -45,7 +45,7 @@ impl Migration<'_> {
         let mut compared_at = Instant::now();
         let mut comparison_time = Duration::ZERO;
         loop {
-            // No change is reported for any index up to this one if the watch has to wait.
+            // If the watch blocks, there are no reportable changes up to this index.
             let known = source.index.get();
             let is_gap = self.keeps_index.get() && target.index.get() < position;
             let is_due = compared_at.elapsed() > IDLE_TIME + comparison_time * COMPARISON_SHARE;
@@ -93,7 +93,7 @@ impl Migration<'_> {
         }
     }
 
-    /// Makes one change at the target, with the same index.
+    /// Applies one change to the target at the same index.
     async fn copy_change(&self, change: &Response) -> Result<(), V2Error> {
         let (node, target) = (&change.node, self.target);
         self.raise_index(node.modified_index - 1).await?;
@@ -110,8 +110,8 @@ impl Migration<'_> {
         write(target, &node.key, &new, is_update).await
     }
 
-    /// Copies what a watch does not report, of nodes that have not changed since `position`. Nodes
-    /// that are only at the target stay, and are counted, unless it is known to be a copy.
+    /// Copies what watches do not report, for nodes unchanged since `position`. Nodes that exist
+    /// only at the target are kept and counted, unless the target is known to be a copy.
     async fn copy_unreported(&self, position: u64) -> Result<(), V2Error> {
         let source = Tree::read(self.source, self.hidden).await?;
         let target = Tree::read(self.target, self.hidden).await?;
@@ -141,13 +141,13 @@ impl Migration<'_> {
         }
         self.raise_index(position).await?;
         if self.target.index.get() > position && !self.owns_target.get() {
-            // From now on, the target's index does not tell which changes it has.
+            // From here on, the target's index no longer indicates which changes it has.
             self.mark_target().await?;
         }
         Ok(())
     }
 
-    /// Notes at the target that it is a copy of the source.
+    /// Marks the target as a copy of the source.
     pub async fn mark_target(&self) -> Result<(), V2Error> {
         let id = self.source.id();
         ignore(self.target.put(MARKER, &[("value", id.as_bytes())]).await, &[])?;
@@ -155,9 +155,8 @@ impl Migration<'_> {
         Ok(())
     }
 
-    /// Makes the target's tree the same as that of the source. All changes get indexes after the
-    /// source's present one, so that no client that goes on from there misses them. Returns this
-    /// index.
+    /// Syncs the target's tree to the source. All changes get indexes after the source's current
+    /// index, so that clients resuming from it do not miss them. Returns that index.
     pub async fn make_same(&self) -> Result<u64, V2Error> {
         let source = Tree::read(self.source, self.hidden).await?;
         let target = Tree::read(self.target, self.hidden).await?;
@@ -184,7 +183,7 @@ impl Migration<'_> {
         Ok(source.index)
     }
 
-    /// Raises the target's index to `index`, if it is lower.
+    /// Advances the target's index to `index` if it is lower.
     async fn raise_index(&self, index: u64) -> Result<(), V2Error> {
         let rise = index.saturating_sub(self.target.index.get());
         if rise == 0 || !self.keeps_index.get() {
@@ -211,7 +210,7 @@ impl Migration<'_> {
     }
 }
 
-/// Writes a node. `is_update` keeps the index at which it was created.
+/// Writes a node. `is_update` preserves its creation index.
 async fn write(
     target: &Cluster,
     path: &str,
@@ -232,7 +231,7 @@ async fn write(
         form
     };
     let result = match target.put(path, &form(is_update)).await {
-        // It has expired here already.
+        // The node has already expired at the target.
         Err(error) if is_update && error.is(&[KEY_NOT_FOUND]) => {
             target.put(path, &form(false)).await
         }
@@ -240,7 +239,7 @@ async fn write(
     };
     match result {
         Err(error) if error.is(&[NOT_FILE, NODE_EXISTS]) && node.value.is_none() => {
-            // The directory exists. It came with a key below it.
+            // The directory was already created implicitly by a key below it.
             ignore(target.put(path, &form(true)).await, &[])
         }
         Err(error) if error.is(&[NOT_FILE]) => {
@@ -251,7 +250,7 @@ async fn write(
     }
 }
 
-/// Returns success for a refusal with one of these codes.
+/// Treats a rejection with one of these codes as success.
 fn ignore(result: Result<Response, V2Error>, codes: &[i64]) -> Result<(), V2Error> {
     match result {
         Err(error) if !error.is(codes) => Err(error),

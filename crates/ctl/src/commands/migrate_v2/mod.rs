@@ -20,7 +20,7 @@ use crate::{
     system::signals::StopSignals,
 };
 
-/// How many differences are printed.
+/// The maximum number of differences to print.
 const DIFFERENCES_SHOWN: usize = 20;
 
 /// Copy the keys of etcd's v2 API from a running cluster, and then each change
@@ -68,7 +68,7 @@ pub struct MigrateV2Args {
 pub struct MigrateV2Options {
     /// Hidden nodes to copy.
     pub hidden: Vec<String>,
-    /// Compare both clusters and end.
+    /// Compare the clusters and exit.
     pub verify: bool,
     /// Copy from the new cluster to the old one.
     pub reverse: bool,
@@ -82,11 +82,11 @@ struct Migration<'a> {
     source: &'a Cluster,
     target: &'a Cluster,
     hidden: &'a [String],
-    /// Whether the target's index is raised to that of the source.
+    /// Whether the target's index is advanced to match the source's.
     keeps_index: Cell<bool>,
-    /// Whether the target has nothing but what comes from the source.
+    /// Whether the target holds only data from the source.
     owns_target: Cell<bool>,
-    /// How many nodes are only at the target.
+    /// The number of nodes that exist only at the target.
     extra_nodes: Cell<usize>,
 }
 
@@ -110,8 +110,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     migrate(context, &old, &options).await
 }
 
-/// Copies from the cluster with the settings `old` to that of the context, until the user
-/// interrupts it.
+/// Copies from the cluster configured by `old` to the context's cluster until interrupted.
 pub async fn migrate(
     context: &Context,
     old: &GlobalArgs,
@@ -187,7 +186,7 @@ impl Migration<'_> {
         Err(error)
     }
 
-    /// Tells that the target is current, once.
+    /// Reports once that the target has caught up.
     fn print_current(&self, position: u64) {
         let (source, target) = (&self.source.name, &self.target.name);
         self.context.note(format_args!(
@@ -231,16 +230,16 @@ impl Migration<'_> {
     }
 }
 
-/// Returns a path that shows that `target` is no earlier state of `source`: a node that the source
-/// has had since before the target's index, but the target has not. Changes of hidden nodes and
-/// expirations do not count.
+/// Returns a path proving that `target` is not an earlier state of `source`: a node that the source
+/// has had since before the target's index, but that the target lacks. Changes to hidden nodes and
+/// expirations are ignored.
 fn first_obstacle<'a>(source: &'a Tree, target: &'a Tree) -> Option<&'a str> {
     let is_newer = target.index > source.index;
     source.differences(target).into_iter().find_map(|(path, difference)| {
         let is_old = source.nodes.get(path).is_some_and(|node| node.modified <= target.index);
         let counts = match difference {
             NodeDifference::Missing | NodeDifference::Content => is_old || is_newer,
-            // It can have been deleted since, unless there is nothing since.
+            // The node may have been deleted since then, unless nothing has changed since.
             NodeDifference::Extra => is_newer,
             NodeDifference::Expiration => false,
         };

@@ -7,19 +7,19 @@ use jiff::Timestamp;
 use super::cluster::{Cluster, V2Error, seconds_left};
 use crate::v2::node::Node;
 
-/// A difference of expiration times that is no difference: a TTL is in whole seconds.
+/// The tolerance for comparing expiration times, since TTLs are whole seconds.
 const EXPIRATION_TOLERANCE_MS: u64 = 2500;
 
 /// A key or directory.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TreeNode {
-    /// The value. `None`: a directory.
+    /// The value, or `None` for a directory.
     pub value: Option<String>,
     /// The index of the last change.
     pub modified: u64,
     /// When the node expires.
     pub expires: Option<Timestamp>,
-    /// The seconds until then, at least 1.
+    /// The remaining TTL in seconds, at least 1.
     pub ttl: Option<i64>,
 }
 
@@ -35,9 +35,9 @@ pub struct Tree {
 /// How a node differs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeDifference {
-    /// It is only in the source.
+    /// The node exists only in the source.
     Missing,
-    /// It is only in the target.
+    /// The node exists only in the target.
     Extra,
     /// It is a key in one and a directory in the other, or the values differ.
     Content,

@@ -22,7 +22,7 @@ use crate::{
     },
 };
 
-/// How long to wait after the keys could not be read.
+/// The retry delay after a failure to read the keys.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Render a template to a file and keep it up to date
@@ -64,7 +64,7 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     let mut signals = StopSignals::new().map_err(|error| CommandError::io("signals", &error))?;
     tokio::select! {
         result = keep_current(context, &args, &template) => result,
-        // A new file that is being checked is deleted.
+        // A new file that is still being validated is deleted.
         _ = signals.next() => Ok(()),
     }
 }
@@ -106,7 +106,7 @@ async fn keep_current(
         };
         match result {
             Err(error) if is_once || is_first => return Err(error),
-            // The old file stays. The next change may be the remedy.
+            // Keep the old file. The next change may fix the error.
             Err(error) => context.note_error(&error),
             Ok(()) if is_once => return Ok(()),
             Ok(()) => is_first = false,
@@ -117,7 +117,7 @@ async fn keep_current(
     }
 }
 
-/// Replaces the file if its content is another one and passes the check.
+/// Replaces the file if the new content differs and passes the check.
 async fn write(context: &Context, args: &RenderArgs, text: &str) -> Result<(), CommandError> {
     let name = args.file.display();
     let failed = |error: io::Error| CommandError::io(&name, &error);
@@ -149,13 +149,13 @@ async fn write(context: &Context, args: &RenderArgs, text: &str) -> Result<(), C
         if args.once {
             return Err(error);
         }
-        // The program may start later, and then it reads the new file.
+        // The program may start later and will then read the new file.
         context.note_error(&error);
     }
     Ok(())
 }
 
-/// Puts the path into a command: in place of `{}`, or else at the end.
+/// Substitutes the path for `{}` in a command, or appends it if there is no placeholder.
 fn with_path(command: &str, path: &Path) -> String {
     let path = path.to_string_lossy();
     let is_simple = path.chars().all(|c| c.is_alphanumeric() || "/._-+=:@,".contains(c));

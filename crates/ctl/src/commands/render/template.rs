@@ -30,7 +30,7 @@ pub struct Template {
 
 /// The result of rendering a template.
 pub struct Rendered {
-    /// The text, or why the template has none.
+    /// The rendered text, or the rendering error.
     pub text: Result<String, CommandError>,
     /// The revision of all keys; 0 if the template reads none.
     pub revision: i64,
@@ -55,8 +55,8 @@ impl Query {
     }
 }
 
-/// The keys that were read for the present text. A template names them only while it is rendered:
-/// those that are not here yet are read afterwards, and the template is rendered again.
+/// The keys read for the current rendering. A template reveals its keys only while rendering, so
+/// missing keys are fetched afterwards and the template is rendered again.
 #[derive(Default)]
 struct KeyCache {
     keys: Mutex<HashMap<Query, Option<Vec<KeyValue>>>>,
@@ -74,7 +74,7 @@ impl KeyCache {
 }
 
 impl Template {
-    /// Parses a template. `name` is for errors.
+    /// Parses a template. `name` is used in error messages.
     pub fn parse(
         name: &str,
         text: String,
@@ -82,7 +82,7 @@ impl Template {
     ) -> Result<Template, Error> {
         let store = Arc::new(KeyCache::default());
         let mut environment = Environment::new();
-        // As in most programs that write configuration files: tags on their own lines leave none.
+        // As in most configuration templating tools, a tag on its own line leaves no blank line.
         let syntax = SyntaxConfig::builder()
             .trim_blocks(true)
             .lstrip_blocks(true)
@@ -117,7 +117,7 @@ impl Template {
         Ok(Template { environment, store })
     }
 
-    /// Renders the template with the keys as they are now. Fails if they cannot be read.
+    /// Renders the template with the current keys. Fails if they cannot be read.
     pub async fn render(&self, context: &Context) -> Result<Rendered, CommandError> {
         self.store.lock().clear();
         let mut revision = 0;
@@ -137,7 +137,7 @@ impl Template {
         }
     }
 
-    /// Returns what the template has read when it was last rendered.
+    /// Returns the queries made during the last rendering.
     pub fn queries(&self) -> Vec<Query> {
         let mut queries: Vec<Query> = self.store.lock().keys().cloned().collect();
         queries.sort();
@@ -145,7 +145,7 @@ impl Template {
     }
 }
 
-/// Reads keys at `revision`, or now if it is 0. Then it becomes the present one.
+/// Reads keys at `revision`. If it is 0, reads at the current revision and sets `revision` to it.
 async fn read(
     context: &Context,
     query: &Query,
@@ -166,7 +166,7 @@ fn failed(message: String) -> Error {
     Error::new(ErrorKind::InvalidOperation, message)
 }
 
-/// Returns the message of an error, with its place in the template.
+/// Formats an error with its location in the template.
 pub fn describe(error: &Error) -> CommandError {
     let message = match (error.kind(), error.detail()) {
         (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),

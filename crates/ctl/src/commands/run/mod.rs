@@ -32,12 +32,12 @@ use crate::{
     rpc::api::mvccpb::KeyValue,
 };
 
-/// How long a program may take to end before it is killed.
+/// How long a program has to exit before it is killed.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
-/// How long to wait after the keys could not be read.
+/// The retry delay after a failure to read the keys.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// Signals that the program gets, too.
+/// The signals forwarded to the program.
 const FORWARDED: [Signal; 6] =
     [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
 
@@ -72,13 +72,13 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
     let variables = Variables::from_keys(&folder, &keys)?;
     variables.notes.iter().for_each(|note| context.note(note));
     if !args.restart {
-        // The program takes the place of this process, with its id, its terminal and its signals.
+        // The program replaces this process and keeps its PID, terminal and signals.
         return Err(not_started(&args.command, &command(&args.command, &variables).exec()));
     }
     restart_on_changes(context, &folder, &args.command, variables, revision).await
 }
 
-/// Reads the keys of a folder. Returns also their revision.
+/// Reads the keys in a folder and returns them with their revision.
 async fn read(context: &Context, folder: &Bytes) -> Result<(Vec<KeyValue>, i64), CommandError> {
     let (mut pages, mut keys, mut revision) =
         (Pages::new(context, range_of(folder)), Vec::new(), 0);
@@ -97,8 +97,7 @@ fn command(words: &[OsString], variables: &Variables) -> Command {
     command
 }
 
-/// Returns the error for a program that cannot be started, with the exit status that a shell has
-/// then.
+/// Returns the error for a program that cannot be started, with the exit status a shell would use.
 fn not_started(words: &[OsString], error: &io::Error) -> CommandError {
     let name = words[0].to_string_lossy();
     let is_missing = error.kind() == io::ErrorKind::NotFound;
@@ -159,7 +158,7 @@ async fn restart_on_changes(
     }
 }
 
-/// Waits until the variables are others than before.
+/// Waits until the variables change.
 async fn next_variables(
     context: &Context,
     folder: &Bytes,
@@ -188,13 +187,13 @@ async fn next_variables(
                 variables.notes.iter().for_each(|note| context.note(note));
                 return variables;
             }
-            // The program goes on with its old variables.
+            // The program keeps running with its old variables.
             Err(error) => context.note_error(&error),
         }
     }
 }
 
-/// Ends this process with the status of the program. A signal has the number that shells give it.
+/// Exits with the program's status, using the shell convention for signals.
 fn with_status(status: io::Result<ExitStatus>) -> Result<(), CommandError> {
     let status = status.map_err(|error| CommandError::io("the program", &error))?;
     if status.success() {
@@ -206,7 +205,7 @@ fn with_status(status: io::Result<ExitStatus>) -> Result<(), CommandError> {
     Err(error)
 }
 
-/// The program, running.
+/// The running program.
 struct ChildProcess {
     pid: Pid,
     end: JoinHandle<io::Result<ExitStatus>>,
@@ -220,7 +219,7 @@ impl ChildProcess {
         Ok(ChildProcess { pid, end: tokio::task::spawn_blocking(move || child.wait()) })
     }
 
-    /// Waits for the end. Nothing is lost if the returned future is dropped.
+    /// Waits for the program to exit. Cancel safe.
     async fn wait(&mut self) -> io::Result<ExitStatus> {
         (&mut self.end).await.map_err(io::Error::other)?
     }
@@ -231,9 +230,9 @@ impl ChildProcess {
         }
     }
 
-    /// Sends a signal that this process has got.
+    /// Forwards a signal that this process received.
     fn forward(&self, signal: Signal) {
-        // A terminal sends the signals of its keys to the program itself.
+        // The terminal sends keyboard-generated signals directly to the program.
         let is_from_keys =
             [Signal::INT, Signal::QUIT].contains(&signal) && io::stdin().is_terminal();
         if !is_from_keys {

@@ -11,18 +11,18 @@ use crate::{
     system::subprocess::is_valid_variable,
 };
 
-/// The variables of a program.
+/// A program's environment variables.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Variables {
     /// The names and values.
     pub values: BTreeMap<String, OsString>,
-    /// What the user should know: keys that are left out, and why.
+    /// Notes for the user about which keys were skipped and why.
     pub notes: Vec<String>,
 }
 
 impl Variables {
-    /// Returns the variables for the keys in a folder. Fails if two keys with different values have
-    /// the same name.
+    /// Returns the variables for the keys in a folder. Fails if two keys with different values map
+    /// to the same name.
     pub fn from_keys(folder: &Bytes, keys: &[KeyValue]) -> Result<Variables, CommandError> {
         let mut variables = Variables::default();
         let mut sources: BTreeMap<String, &KeyValue> = BTreeMap::new();
@@ -59,8 +59,8 @@ impl Variables {
     }
 }
 
-/// Returns the variable for a key, without the path of the folder: `db/host-name` is
-/// `DB_HOST_NAME`. `None` if shells would refuse the name.
+/// Returns the variable name for a key relative to the folder: `db/host-name` becomes
+/// `DB_HOST_NAME`. Returns `None` if shells would reject the name.
 fn variable_name(key: &[u8]) -> Option<String> {
     let name = str::from_utf8(key).ok()?;
     if !name.is_ascii() || name.starts_with(|c: char| c.is_ascii_digit()) {

@@ -6,15 +6,16 @@ use bytes::Bytes;
 
 use crate::rpc::api::etcdserverpb::WatchResponse;
 
-/// The part of all changes from which on a folder is shown. Others count for the folder above them.
+/// The minimum share of all changes for a folder to be shown. Folders below it count toward their
+/// parent.
 const SHARE_MIN: f64 = 0.05;
 
 /// The changes in a folder.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Activity {
-    /// The number of changed and deleted keys. One that changes twice counts twice.
+    /// The number of puts and deletes. A key that changes twice counts twice.
     pub changes: u64,
-    /// The bytes of these keys and their new values.
+    /// The total size of those keys and their new values, in bytes.
     pub bytes: u64,
 }
 
@@ -25,7 +26,7 @@ impl Activity {
     }
 }
 
-/// The changes since the last call of [`take`](FolderActivity::take).
+/// The changes since the last call to [`take`](FolderActivity::take).
 #[derive(Debug, Default)]
 pub struct FolderActivity(HashMap<Bytes, Activity>);
 
@@ -44,8 +45,8 @@ impl FolderActivity {
         }
     }
 
-    /// Returns the folders with many changes, and begins anew. A folder does not contain the
-    /// changes of folders below it that are returned, too. The empty one has the rest.
+    /// Returns the busiest folders and resets the counts. A folder's count excludes subfolders that
+    /// are also returned. The empty folder holds the remainder.
     pub fn take(&mut self) -> Vec<(Bytes, Activity)> {
         let all: u64 = self.0.values().map(|folder| folder.changes).sum();
         let changes_min = (all as f64 * SHARE_MIN).ceil() as u64;

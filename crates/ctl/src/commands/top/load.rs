@@ -48,7 +48,7 @@ const MAILBOXES: &[Column] = &[
     column("Refused/s", "refused_per_second", Unit::Rate),
 ];
 
-/// The part of a duration's observations that were not slower.
+/// The latency quantile to report (p99).
 const QUANTILE: f64 = 0.99;
 
 /// Returns the load of each member.
@@ -90,7 +90,7 @@ pub fn members(state: &ClusterState) -> MetricsTable {
     MetricsTable { name: "members", title: "Members", note, columns: MEMBERS, rows: rows.collect() }
 }
 
-/// Returns how many requests of each kind there were. Those without any are left out.
+/// Returns request counts by type, omitting types with no requests.
 pub fn requests(state: &ClusterState) -> MetricsTable {
     let mut kinds: BTreeMap<String, (f64, f64)> = BTreeMap::new();
     for MetricsDelta { metrics, seconds } in
@@ -101,7 +101,7 @@ pub fn requests(state: &ClusterState) -> MetricsTable {
             kinds.entry(method.to_owned()).or_default().0 += count / seconds;
         }
         let handled = metrics.by_labels("grpc_server_handled_total", ["grpc_method", "grpc_code"]);
-        // A client that needs a stream no longer cancels it.
+        // Clients cancel streams that they no longer need.
         let failed = handled
             .filter(|([_, code], count)| !matches!(*code, "OK" | "Canceled") && *count > 0.0);
         for ([method, _], count) in failed {
@@ -117,7 +117,7 @@ pub fn requests(state: &ClusterState) -> MetricsTable {
         }
     }
     let rows = kinds.into_iter().map(|(kind, (count, failed))| {
-        // Requests that cannot be read fail before they count as received.
+        // Requests that cannot be decoded fail before they are counted as received.
         vec![Value::Text(kind), Value::Number(count.max(failed)), Value::Number(failed)]
     });
     let rows: Vec<_> = rows.collect();
@@ -146,7 +146,7 @@ pub fn no_folders(note: String) -> MetricsTable {
     MetricsTable { name: "folders", title: "Folders", note, columns: FOLDERS, rows: Vec::new() }
 }
 
-/// Returns the mailboxes, each with the member where most requests wait. etcd has none.
+/// Returns the mailboxes, each with the member that has the longest queue. etcd has no mailboxes.
 pub fn mailboxes(state: &ClusterState) -> MetricsTable {
     let mut fullest: Vec<(&str, &MemberState, f64)> = Vec::new();
     for member in &state.members {

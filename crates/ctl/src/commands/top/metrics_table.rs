@@ -14,9 +14,9 @@ pub struct MetricsTable {
     pub name: &'static str,
     /// The title.
     pub title: &'static str,
-    /// What the reader must know about the numbers. May be empty.
+    /// A note on how to interpret the numbers. May be empty.
     pub note: String,
-    /// The columns. Not more than there are digits to choose one.
+    /// The columns, at most one per digit key.
     pub columns: &'static [Column],
     /// The rows.
     pub rows: Vec<Vec<Value>>,
@@ -29,31 +29,31 @@ pub struct Column {
     pub heading: &'static str,
     /// The name in JSON.
     pub field: &'static str,
-    /// What the numbers are.
+    /// The unit of the values.
     pub unit: Unit,
 }
 
-/// What a number is.
+/// The unit of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// A name.
     Text,
-    /// A number of things.
+    /// A count.
     Count,
-    /// A number of things in a second.
+    /// A count per second.
     Rate,
     /// A duration in seconds.
     Seconds,
     /// Bytes.
     Bytes,
-    /// A part of a whole, from 0 to 1.
+    /// A fraction from 0 to 1.
     Share,
 }
 
 /// The content of a cell.
 #[derive(Clone, Debug, PartialEq)]
 pub enum Value {
-    /// Not known.
+    /// Unknown.
     Missing,
     /// A name.
     Text(String),
@@ -73,25 +73,24 @@ impl From<&str> for Value {
     }
 }
 
-/// By which column a table is sorted.
+/// The sort order of a table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Order {
     /// The index of the column.
     pub column: usize,
-    /// Whether the largest value is the first.
+    /// Whether the largest value comes first.
     pub is_descending: bool,
 }
 
 impl Order {
-    /// Sorts by a column: numbers from the largest to the smallest, names by the alphabet.
+    /// Sorts by a column: numbers in descending order, names alphabetically.
     pub fn by(columns: &[Column], column: usize) -> Order {
         Order { column, is_descending: columns[column].unit != Unit::Text }
     }
 }
 
 impl MetricsTable {
-    /// Sorts the rows. Those without a value are the last; rows with the same value stay as they
-    /// are.
+    /// Sorts the rows stably, with missing values last.
     pub fn sort(&mut self, order: Order) {
         let directed =
             |ordering: Ordering| if order.is_descending { ordering.reverse() } else { ordering };
@@ -102,7 +101,7 @@ impl MetricsTable {
         });
     }
 
-    /// Whether the table is shown. Members of etcd have no mailboxes.
+    /// Whether the table is shown. etcd members have no mailboxes.
     pub fn is_shown(&self) -> bool {
         !self.rows.is_empty() || self.name != "mailboxes"
     }

@@ -36,10 +36,10 @@ use crate::{
     settings::Format,
 };
 
-/// The time between two measurements.
+/// The sampling interval.
 const INTERVAL: Duration = Duration::from_secs(1);
 
-/// After how many measurements the list of members is read again.
+/// The number of samples between refreshes of the member list.
 const LIST_INTERVAL: u32 = 10;
 
 const EXAMPLES: &str = "\
@@ -117,7 +117,7 @@ async fn measure_once(
     context.print(&Measurement(tables))
 }
 
-/// Shows measurements until the user ends that.
+/// Displays measurements until the user quits.
 async fn show(
     context: &Context,
     metrics: &MetricsClient,
@@ -162,8 +162,7 @@ async fn show(
     }
 }
 
-/// Reads the metrics of all members again and again.
-/// A measurement that is in progress.
+/// A measurement in progress: one of the repeated reads of all members' metrics.
 type PendingState<'a> = Pin<Box<dyn Future<Output = Result<ClusterState, CommandError>> + 'a>>;
 
 struct Measurements<'a> {
@@ -185,8 +184,7 @@ impl<'a> Measurements<'a> {
         Measurements { context, metrics, previous, started, count: 0, next: None }
     }
 
-    /// Returns the next measurement, compared with the one before. Nothing is lost if the returned
-    /// future is dropped.
+    /// Returns the next measurement, relative to the previous one. Cancel safe.
     async fn next(&mut self) -> Result<Rc<ClusterState>, CommandError> {
         let next = self.next.get_or_insert_with(|| {
             let (context, metrics, previous) =
@@ -205,7 +203,7 @@ impl<'a> Measurements<'a> {
         });
         let state = next.await;
         self.next = None;
-        // A member that does not answer in time must not make the measurements more frequent.
+        // A member that times out must not cause more frequent sampling.
         self.started = (self.started + INTERVAL)
             .max(Instant::now().checked_sub(INTERVAL).unwrap_or(self.started));
         let mut state = state?;
@@ -215,7 +213,7 @@ impl<'a> Measurements<'a> {
     }
 }
 
-/// Counts the changes in folders with a watch of all keys.
+/// Counts changes per folder by watching all keys.
 struct Folders<'a> {
     watcher: Option<Watcher<'a>>,
     activity: FolderActivity,
@@ -256,7 +254,7 @@ impl<'a> Folders<'a> {
 
     fn end(&mut self, cause: &str) {
         self.watcher = None;
-        // A cancelled watch has the message of Go's gRPC.
+        // A canceled watch carries a Go gRPC error message.
         let cause = cause.split_once(" desc = ").map_or(cause, |(_, cause)| cause);
         self.error = match cause {
             "" => "the user may not watch all keys".to_owned(),
@@ -279,8 +277,7 @@ fn tables(state: &ClusterState, folders: MetricsTable) -> Vec<MetricsTable> {
     vec![load::members(state), load::requests(state), folders, load::mailboxes(state)]
 }
 
-/// Members and mailboxes keep their places; of requests and folders the most frequent are the
-/// first.
+/// Members and mailboxes keep their order; requests and folders are sorted busiest first.
 fn default_order(table: &MetricsTable) -> Order {
     Order::by(table.columns, usize::from(matches!(table.name, "requests" | "folders")))
 }

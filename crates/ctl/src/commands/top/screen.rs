@@ -30,17 +30,17 @@ Mailboxes     queues inside the members. A full one refuses requests
 Tab  next table, which gets the free space       1-9  sort by a column; again: reverse
 q    end                                         ?    close this";
 
-/// The blanks between columns.
+/// The spacing between columns.
 const SPACING: u16 = 2;
 
-/// What follows from a key.
+/// The action triggered by a key press.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Draw the screen again.
+    /// Redraw the screen.
     Draw,
-    /// Stop until the user continues the process.
+    /// Suspend until the user resumes the process.
     Suspend,
-    /// End the program.
+    /// Quit.
     End,
 }
 
@@ -48,14 +48,14 @@ pub enum Action {
 pub struct Screen {
     tables: Vec<MetricsTable>,
     orders: Vec<Order>,
-    /// The index of the table that keys sort.
+    /// The index of the table that the sort keys apply to.
     selected: usize,
     has_help: bool,
     has_colours: bool,
 }
 
 impl Screen {
-    /// Creates a screen. It begins with the first table.
+    /// Creates a screen with the first table selected.
     pub fn new(tables: Vec<MetricsTable>, has_colours: bool) -> Screen {
         let orders = tables.iter().map(default_order).collect();
         let mut screen =
@@ -76,7 +76,7 @@ impl Screen {
         }
     }
 
-    /// Handles a key.
+    /// Handles a key press.
     pub fn handle(&mut self, key: KeyEvent) -> Action {
         let is_control = key.modifiers.contains(KeyModifiers::CONTROL);
         match key.code {
@@ -103,7 +103,7 @@ impl Screen {
         Action::Draw
     }
 
-    /// Selects another table that is shown.
+    /// Selects another visible table.
     fn select(&mut self, step: usize) {
         let count = self.tables.len();
         let others = (1..=count).map(|steps| (self.selected + steps * step) % count);
@@ -130,12 +130,12 @@ impl Screen {
         }
     }
 
-    /// Returns where each table is drawn. The selected one shows as many rows as possible, then the
-    /// first ones.
+    /// Lays out the tables. The selected table gets as many rows as possible, followed by the
+    /// others from first to last.
     fn areas(&self, body: Rect) -> Vec<(usize, Rect)> {
         /// The title, the headings and a blank line.
         const FRAME: u16 = 3;
-        /// The rows that a table keeps if others need space.
+        /// The minimum number of rows a table keeps when others need space.
         const ROWS_MIN: u16 = 3;
         let shown = (0..self.tables.len()).filter(|index| self.tables[*index].is_shown());
         let shown: Vec<usize> = shown.collect();
@@ -196,7 +196,7 @@ impl Screen {
                     Order { is_descending: false, .. } => "↑",
                 };
                 let heading = format!("{number}{heading}{arrow}");
-                // Numbers may change without moving the columns.
+                // A minimum width keeps the columns from shifting as numbers change.
                 let width_min = match unit {
                     Unit::Text => 0,
                     Unit::Share => 5,

@@ -20,28 +20,28 @@ use tokio::{
 const STOP_SIGNALS: [SignalKind; 4] =
     [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup(), SignalKind::quit()];
 
-/// A terminal in which a program draws.
+/// A terminal in full-screen mode.
 pub struct Terminal {
     /// `None` while the process is suspended.
     screen: Option<DefaultTerminal>,
     inputs: mpsc::UnboundedReceiver<Input>,
 }
 
-/// What the user or the system wants.
+/// An event from the user or the system.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Input {
     /// A key was pressed.
     Key(KeyEvent),
-    /// The terminal has another size.
+    /// The terminal was resized.
     Resize,
-    /// The process must end, because of the signal with this number.
+    /// The process must exit because of the signal with this number.
     Signal(u8),
-    /// The process must stop until it is continued.
+    /// The process must suspend until it is resumed.
     Suspend,
 }
 
 impl Terminal {
-    /// Begins to use the terminal.
+    /// Takes over the terminal.
     pub fn open() -> io::Result<Terminal> {
         show_cursor_after_panic();
         let (sender, inputs) = mpsc::unbounded_channel();
@@ -52,7 +52,7 @@ impl Terminal {
         let suspend = SignalKind::from_raw(Signal::TSTP.as_raw());
         forward_signal(suspend, Input::Suspend, sender.clone())?;
         let screen = Some(ratatui::try_init()?);
-        // This thread waits for keys until the process ends.
+        // This thread reads key presses until the process exits.
         thread::spawn(move || {
             while let Ok(event) = event::read() {
                 let input = match event {
@@ -84,7 +84,7 @@ impl Terminal {
         }
     }
 
-    /// Gives the terminal back and stops the process. Returns when the user continues it.
+    /// Restores the terminal and suspends the process. Returns when the user resumes it.
     pub fn suspend(&mut self) -> io::Result<()> {
         self.close();
         kill_process(getpid(), Signal::STOP)?;
@@ -94,7 +94,7 @@ impl Terminal {
 
     fn close(&mut self) {
         if self.screen.take().is_some() {
-            // If the terminal is gone, nobody sees what it looks like.
+            // If the terminal is gone, its state no longer matters.
             _ = ratatui::try_restore();
             _ = execute!(io::stdout(), cursor::Show);
         }
@@ -103,7 +103,7 @@ impl Terminal {
 
 impl Drop for Terminal {
     fn drop(&mut self) {
-        // After a panic the terminal is already restored, and has its message.
+        // After a panic, the terminal has already been restored and shows the panic message.
         if !thread::panicking() {
             self.close();
         }
@@ -122,7 +122,7 @@ fn forward_signal(
     Ok(())
 }
 
-/// ratatui gives the terminal back when the process panics, but the cursor stays hidden.
+/// ratatui restores the terminal on panic but leaves the cursor hidden.
 fn show_cursor_after_panic() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {

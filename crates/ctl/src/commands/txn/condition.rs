@@ -10,7 +10,7 @@ use crate::{
     },
 };
 
-/// The parts of a condition, as far as they can be read.
+/// The parts of a condition that could be parsed.
 #[derive(Default)]
 struct Parts {
     target: String,
@@ -19,8 +19,8 @@ struct Parts {
     value: Vec<u8>,
 }
 
-/// Parses a condition like `version("key") = "0"`. `is_strict`: only with the quotes and blanks
-/// that etcdctl needs.
+/// Parses a condition such as `version("key") = "0"`. With `is_strict`, the quotes and spaces that
+/// etcdctl requires are mandatory.
 pub fn parse(line: &[u8], is_strict: bool) -> Result<Compare, CommandError> {
     const HINT: &str = "a condition looks like this: version(\"key\") = \"0\"";
     let shown = String::from_utf8_lossy(line);

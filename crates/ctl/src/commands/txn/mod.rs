@@ -88,9 +88,9 @@ pub async fn run(context: &Context, args: TxnArgs) -> Result<(), CommandError> {
 /// The lines of a transaction.
 struct Input<R> {
     lines: R,
-    /// Refuse an incomplete last part and comments, as etcdctl does.
+    /// Reject comments and an incomplete final section, as etcdctl does.
     is_strict: bool,
-    /// A person sees errors at once, and can type the line again.
+    /// The user sees errors immediately and can retype the line.
     can_correct: bool,
     has_ended: bool,
 }

@@ -14,8 +14,8 @@ use crate::{
     system::subprocess::{Input, RunningProgram, is_valid_variable, quoted_command},
 };
 
-/// Runs a program and waits for its end. It has etcdctl's variables, and under the name `callboard`
-/// more than those.
+/// Runs a program and waits for it to exit. It receives etcdctl's environment variables, plus
+/// additional ones when invoked as `callboard`.
 pub async fn run_program(
     context: &Context,
     command: &[OsString],
@@ -24,7 +24,7 @@ pub async fn run_program(
 ) -> Result<(), CommandError> {
     let key_value = event.kv.clone().unwrap_or_default();
     let event_name = event.r#type().as_str_name();
-    // This is the revision of the store, which can be later than that of the event.
+    // This is the store revision, which can be later than the event's revision.
     let store_revision = response.header.as_ref().map_or(0, |header| header.revision).to_string();
     let quoted = [event_name.as_bytes(), &key_value.key, &key_value.value].map(go_quoted);
     let [quoted_event, quoted_key, quoted_value] = &quoted;
@@ -43,7 +43,7 @@ pub async fn run_program(
             ("CALLBOARD_EVENT_TYPE", Some(event_name.as_ref())),
             ("CALLBOARD_EVENT_REVISION", Some(revision.as_ref())),
         ]);
-        // A value that is no valid variable can still be read from standard input.
+        // A value that is invalid in an environment variable can still be read from standard input.
         for (name, value) in &mut variables {
             *value = value.filter(|value| is_valid_variable(name, value.as_bytes()));
         }

@@ -32,7 +32,7 @@ pub async fn run(context: &Context, variables: &Variables) -> Result<(), Command
         let line = tokio::select! {
             line = lines.recv() => line,
             Some(end) = watches.next() => {
-                // An error, like that of a program, ends the command.
+                // An error, such as a program failure, ends the command.
                 let end: WatchEnd = end?;
                 if let Some(explanation) = end.explanation {
                     context.note(explanation);
@@ -65,11 +65,11 @@ pub async fn run(context: &Context, variables: &Variables) -> Result<(), Command
     }
 }
 
-/// A line of the user.
+/// A line of user input.
 enum Line {
     Watch(Watch),
     Progress,
-    /// The line is not understood: the message for the user. The command goes on.
+    /// The line is invalid. Holds the message for the user; the command continues.
     Invalid(String),
 }
 
@@ -91,7 +91,7 @@ fn parse_line(context: &Context, variables: &Variables, line: &[u8]) -> Result<L
             let has_end_and_prefix = args.has_end_and_prefix(variables);
             match Watch::new(context, args, variables, has_separator) {
                 Ok(watch) => Ok(Line::Watch(watch)),
-                // etcdctl goes on after this error alone.
+                // This is the only error after which etcdctl continues.
                 Err(error) if has_end_and_prefix && !has_separator => invalid(&error.message),
                 Err(error) => Err(error),
             }
@@ -110,7 +110,7 @@ fn parse_args(args: impl Iterator<Item = OsString>) -> Result<WatchArgs, Command
     args.map_err(|error| CommandError::arguments(flag_errors::message(&error)))
 }
 
-/// Reads standard input in a thread of its own, which the end of the command does not wait for.
+/// Reads standard input on a dedicated thread, which the command does not wait for on exit.
 fn read_lines() -> mpsc::Receiver<io::Result<Vec<u8>>> {
     let (sender, receiver) = mpsc::channel(1);
     thread::spawn(move || {

@@ -67,7 +67,7 @@ pub struct WatchArgs {
     program: Vec<OsString>,
 }
 
-/// The range from the variables of a script, in place of arguments.
+/// The range given through environment variables instead of arguments.
 struct Variables {
     key: Option<OsString>,
     range_end: Option<OsString>,
@@ -93,10 +93,10 @@ impl Variables {
     }
 }
 
-/// A watch that the user wants.
+/// A watch requested by the user.
 struct Watch {
     request: WatchCreateRequest,
-    /// The program to run for each event. Empty: none.
+    /// The program to run for each event, or empty for none.
     program: Vec<OsString>,
 }
 
@@ -187,7 +187,7 @@ pub async fn run(context: &Context, args: WatchArgs) -> Result<(), CommandError>
 
 /// Why a server ended a watch.
 struct WatchEnd {
-    /// For a person.
+    /// A human-readable explanation.
     explanation: Option<String>,
 }
 
@@ -198,7 +198,7 @@ async fn follow(
     mut progress_requests: mpsc::UnboundedReceiver<()>,
 ) -> Result<WatchEnd, CommandError> {
     let mut watcher = Watcher::new(context, context.client().await?, watch.request);
-    // This error ends a watch of etcdctl.
+    // In etcdctl, this error ends the watch.
     watcher.needs_leader = context.program != Program::Callboard;
     loop {
         let response = tokio::select! {
@@ -225,7 +225,7 @@ async fn follow(
     }
 }
 
-/// Waits for a request of the user. Without a user, there is none.
+/// Waits for a request from the user. There are none when not interactive.
 async fn next_request(requests: &mut mpsc::UnboundedReceiver<()>) {
     if requests.recv().await.is_none() {
         pending::<()>().await;

@@ -17,15 +17,15 @@ use crate::{
     },
 };
 
-/// A response of a watch, with the parts that etcdctl prints.
+/// A watch response, with the fields that etcdctl prints.
 pub struct WatchReport<'a>(pub &'a WatchResponse);
 
-/// The JSON of etcdctl.
+/// The response in etcdctl's JSON format.
 #[derive(Serialize)]
 #[serde(rename_all = "PascalCase")]
 struct JsonResponse<'a> {
     header: ResponseHeader,
-    /// `None` if the client of etcdctl made the response.
+    /// `None` if etcdctl's client would have generated the response itself.
     events: Option<&'a [Event]>,
     compact_revision: i64,
     canceled: bool,
@@ -102,8 +102,8 @@ impl Report for WatchReport<'_> {
     }
 }
 
-/// Adds an event for a person: the revision, the kind, the key, and the value on the same line if
-/// it has one line.
+/// Adds a human-readable event: the revision, type and key, with the value on the same line if it
+/// is a single line.
 fn terminal_event(text: &mut Text, event: &Event) {
     let key_value = event.kv.clone().unwrap_or_default();
     let is_put = event.r#type() == EventType::Put;
@@ -128,7 +128,7 @@ fn terminal_event(text: &mut Text, event: &Event) {
     }
 }
 
-/// Adds the lines of a value, each with a mark before it.
+/// Adds the lines of a value, each prefixed with a marker.
 fn marked_lines(text: &mut Text, mark: &str, value: &[u8]) {
     for line in value.strip_suffix(b"\n").unwrap_or(value).split(|&byte| byte == b'\n') {
         text.label(mark);
