@@ -55,8 +55,7 @@ pub enum Scope {
     Members,
 }
 
-/// Returns the state of the cluster. Fails only if the settings are invalid or the user's password
-/// is wrong.
+/// Returns the cluster state. Fails only if the options are invalid or the password is wrong.
 pub async fn probe_cluster(
     context: &Context,
     metrics: &MetricsClient,

@@ -128,7 +128,7 @@ pub struct Text {
     pub is_hex: bool,
     /// The output is a terminal, so control characters in keys and values must be escaped.
     pub is_terminal: bool,
-    /// Whether to use colours.
+    /// Whether to use colors.
     pub has_colours: bool,
 }
 
@@ -198,7 +198,7 @@ impl Text {
         }
     }
 
-    /// Adds a message in a colour.
+    /// Adds a colored message.
     pub fn coloured(&mut self, colour: Colour, message: &str) {
         let code = match colour {
             _ if !self.has_colours => return self.label(message),
@@ -350,7 +350,7 @@ pub struct Output {
     /// Whether to print human-friendly output: standard output is a terminal and the binary was not
     /// invoked as `etcdctl`.
     pub is_for_person: bool,
-    /// Whether to use colours.
+    /// Whether to use colors.
     pub has_colours: bool,
     /// Whether the binary was invoked as `etcdctl` or `etcdutl`.
     pub is_etcdctl: bool,

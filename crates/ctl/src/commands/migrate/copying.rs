@@ -99,7 +99,7 @@ async fn copy_from(
                 Some(key_value) => put(key_value),
                 None => delete(key),
             };
-            // A value near the request limit needs a transaction of its own.
+            // A value near the request limit needs a separate transaction.
             let fits = batch.operations.len() < migration.operations_max
                 && batch.bytes + operation.encoded_len() <= TRANSACTION_BYTES;
             if fits || batch.operations.is_empty() {

@@ -241,8 +241,8 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
     }
 }
 
-/// Returns a hint about whether the source accepts writes after an incomplete switch. Only an
-/// interrupted switch is undone: after a failure, another process may have taken over.
+/// Returns a hint about whether the source accepts writes after an incomplete switchover. Only an
+/// interrupted switchover is undone: after a failure, another process may have taken over.
 async fn abandon_switch(source: &Cluster<'_>, is_interrupted: bool) -> String {
     let name = source.name();
     let unblock = tokio::time::timeout(UNBLOCK_TIMEOUT, source.set_read_only(false));
