@@ -20,7 +20,7 @@ use crate::{
 /// The configuration of a member without data.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Applicant {
-    /// This member, with the ID that follows from its peer URLs and the cluster token.
+    /// This member, with the ID derived from its peer URLs and the cluster token.
     pub own: Member,
     /// All members of `initial-cluster` or from discovery, including this one.
     pub initial: Vec<Member>,
@@ -33,7 +33,7 @@ pub struct Applicant {
 /// What a member without data does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Decision {
-    /// Start as one of the first members of a new cluster.
+    /// Start as one of the initial members of a new cluster.
     Found,
     /// Join a running cluster, to which this member has been added.
     Join {
@@ -42,7 +42,7 @@ pub enum Decision {
         /// The ID of the cluster.
         cluster: ClusterId,
     },
-    /// Ask again: these members have not sent a conclusive report.
+    /// Query again, because these members have not sent a conclusive report.
     Wait(Vec<Member>),
 }
 
@@ -113,7 +113,7 @@ pub struct Admission {
 }
 
 impl Admission {
-    /// Begins without reports.
+    /// Creates the engine with no reports.
     pub fn new(applicant: Applicant) -> Admission {
         Admission { applicant, reports: BTreeMap::new(), incompatible: BTreeSet::new() }
     }
@@ -123,12 +123,12 @@ impl Admission {
         &self.applicant
     }
 
-    /// Returns the report that this process gives to other members without data.
+    /// Returns the report that this process sends to other members without data.
     pub fn own_report(&self) -> PeerReport {
         PeerReport::Empty { cluster: self.applicant.is_new.then(|| self.new_cluster_id()) }
     }
 
-    /// Returns the ID of the cluster that the configured members would found.
+    /// Returns the ID of the cluster that the configured members would form.
     pub fn new_cluster_id(&self) -> ClusterId {
         let ids: Vec<MemberId> = self.applicant.initial.iter().map(|member| member.id).collect();
         cluster_id(&ids)
@@ -156,7 +156,7 @@ impl Admission {
         self.incompatible.insert(url.to_owned());
     }
 
-    /// Decides from the reports so far.
+    /// Makes a decision based on the reports so far.
     pub fn decide(&self, is_same: IsSameAddress<'_>) -> Result<Decision, AdmissionError> {
         let Applicant { own, is_new, .. } = &self.applicant;
         let Some((url, view)) = self.newest_view(is_same) else {
@@ -201,7 +201,7 @@ impl Admission {
         if !is_new && initial.len() == 1 {
             return Err(AdmissionError::NoOtherMember);
         }
-        // A peer with data but without members has joined a cluster that exists.
+        // A peer with data but no members has joined an existing cluster.
         if !is_new || self.views().next().is_some() {
             return Ok(Decision::Wait(others.cloned().collect()));
         }
@@ -218,8 +218,8 @@ impl Admission {
 
     /// Returns whether this member may start although some of the `voters` have not reported.
     ///
-    /// As in etcd, a quorum forms a new cluster without a founder whose certificate it rejects. That
-    /// founder could have data only if a quorum had lost theirs.
+    /// As in etcd, a quorum forms a new cluster without an initial member whose certificate it
+    /// rejects. That member could have data only if a quorum had lost theirs.
     fn can_do_without(&self, awaited: &[Member], voters: usize, is_forming: bool) -> bool {
         let is_incompatible =
             |member: &Member| member.peer_urls.iter().any(|url| self.incompatible.contains(url));
@@ -245,7 +245,7 @@ impl Admission {
         let views = || self.views().filter(|(_, view)| !view.members.is_empty());
         let (_, listing) =
             views().max_by_key(|(_, view)| self.own_entry(view, is_same).is_some())?;
-        // Release 0.1.0 reports no index. There, a view in which this member was just added wins.
+        // Release 0.1.0 reports no index, so prefer a view in which this member was just added.
         let is_added = |view: &ClusterView| {
             self.own_entry(view, is_same).is_some_and(|entry| !view.has_started(entry.id))
         };
@@ -268,8 +268,8 @@ impl Admission {
         self.views_of(cluster).any(|view| view.has_started(id))
     }
 
-    /// Returns whether a member has reported all that it ever knew. One that has lost its data
-    /// cannot, and neither can another process at its address.
+    /// Returns whether a member has reported everything it ever knew. A member that has lost its
+    /// data cannot do so, nor can another process at its address.
     fn has_reported(&self, cluster: ClusterId, member: &Member) -> bool {
         let is_reporter = |view: &ClusterView| view.reporter == Some(member.id);
         self.views_of(cluster).any(is_reporter)

@@ -1,4 +1,4 @@
-//! The wall clock, for actors and APIs. Engines and storage get the time with their inputs.
+//! The wall clock, for actors and APIs. Engines and storage receive the time as an input.
 
 use std::time::SystemTime;
 

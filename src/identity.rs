@@ -1,24 +1,26 @@
-//! Computes the ids of clusters and members: SHA-1 hashes of peer URLs and the cluster token.
+//! Computes cluster and member IDs, which are SHA-1 hashes of the peer URLs and the cluster token.
 //!
-//! The same settings give the same ids as in etcd (`membership/member.go` and `cluster.go`).
+//! The same configuration yields the same IDs as in etcd (`membership/member.go` and `cluster.go`).
 
 use sha1::{Digest, Sha1};
 
 use crate::types::{ClusterId, MemberId};
 
-/// Returns the id of a member of a new cluster, from its peer URLs in any order and the cluster token.
+/// Returns the ID of an initial member, derived from its peer URLs (in any order) and the cluster
+/// token.
 pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
     let mut urls = peer_urls.to_vec();
     urls.sort();
     MemberId(hash(&[urls.concat().as_bytes(), token.as_bytes()].concat()))
 }
 
-/// Returns the id of a member that is added to a running cluster, from its peer URLs in any order and the time.
+/// Returns the ID of a member added to a running cluster, derived from its peer URLs (in any order)
+/// and the time.
 pub fn added_member_id(peer_urls: &[String], unix_seconds: u64) -> MemberId {
     member_id(peer_urls, &unix_seconds.to_string())
 }
 
-/// Returns the id of a cluster, from the ids of its first members in any order.
+/// Returns a cluster's ID, derived from the IDs of its initial members (in any order).
 pub fn cluster_id(members: &[MemberId]) -> ClusterId {
     let mut ids: Vec<u64> = members.iter().map(|id| id.0).collect();
     ids.sort_unstable();

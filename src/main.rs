@@ -1,11 +1,11 @@
-//! The `callboard` binary. Runs `callboard::cli` with the arguments and variables of the process.
+//! The `callboard` binary. Runs `callboard::cli` with the process's arguments and environment.
 
 use std::io;
 use std::process::ExitCode;
 
 use callboard::cli::{self, StdStreams};
 
-/// glibc's allocator takes a tenth of the time of a request, and returns memory to the system late.
+/// glibc's allocator accounts for a tenth of request time and is slow to return memory to the OS.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

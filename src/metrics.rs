@@ -1,7 +1,8 @@
-//! The counters and histograms of the process, under etcd's names where etcd has one.
+//! The process's counters and histograms, using etcd's metric names where they exist.
 //!
-//! Each counter is a field, so that no label is looked up on a hot path. Values that the published state has are not kept
-//! here; `http/scrape.rs` adds them for `/metrics`. docs/metrics.md explains each metric.
+//! Each counter is a field, which avoids label lookups on hot paths. Values available in the
+//! published state are not duplicated here; `http/scrape.rs` adds them to `/metrics`.
+//! docs/metrics.md describes each metric.
 
 mod process;
 
@@ -20,24 +21,24 @@ use prometheus::{
 
 pub use self::process::ProcessCollector;
 
-/// The current values of a mailbox.
+/// The current metrics of a mailbox.
 pub trait MailboxMetrics: std::fmt::Debug + Send + Sync {
-    /// Returns the mailbox's name, as in the `[mailbox]` settings.
+    /// Returns the mailbox's name, as used in the `[mailbox]` configuration section.
     fn name(&self) -> &'static str;
 
-    /// Returns how many requests may wait.
+    /// Returns the maximum number of queued requests.
     fn capacity(&self) -> usize;
 
-    /// Returns how many requests wait now.
+    /// Returns the number of queued requests.
     fn depth(&self) -> usize;
 
-    /// Returns how many bytes wait now. `None` if they are not counted.
+    /// Returns the number of queued bytes, or `None` if bytes are not tracked.
     fn bytes(&self) -> Option<usize>;
 
-    /// Returns how many requests were rejected so far.
+    /// Returns the number of requests rejected so far.
     fn rejected(&self) -> u64;
 
-    /// Returns the time that requests have waited: the counts of a histogram, the sum, and the number of requests.
+    /// Returns the queue time histogram: the bucket counts, the sum and the number of requests.
     fn queue_time(&self) -> (Vec<u64>, Duration, u64);
 }
 
@@ -50,20 +51,20 @@ pub enum V2RequestKind {
     Write,
     /// A watch.
     Watch,
-    /// Any request that was refused.
+    /// Any rejected request.
     Refused,
 }
 
 /// All counters and histograms.
 #[derive(Debug)]
 pub struct Metrics {
-    /// The duration of an fdatasync of the WAL.
+    /// WAL fdatasync latency.
     pub wal_fsync_seconds: Histogram,
-    /// 1 while the disk of the WAL is full.
+    /// 1 while the WAL's disk is full.
     pub disk_full: IntGauge,
     /// Bytes written to the WAL.
     pub wal_write_bytes: IntCounter,
-    /// Entries that shared one write and fdatasync of the WAL.
+    /// Entries per WAL write and fdatasync.
     pub wal_batch_entries: Histogram,
     /// The time to publish the state of a batch.
     pub backend_commit_seconds: Histogram,
@@ -71,11 +72,11 @@ pub struct Metrics {
     pub apply_seconds: Histogram,
     /// Batches that took longer to apply than `--warning-apply-duration`.
     pub slow_applies: IntCounter,
-    /// 1 while a peer's snapshot replaces the state.
+    /// 1 while a peer's snapshot is being installed.
     pub installing_snapshot: IntGauge,
     /// Learners that were promoted while this member was the leader.
     pub learners_promoted: IntCounter,
-    /// Promotions that clients of this member requested and that were refused, by reason.
+    /// Rejected promotions requested through this member, by reason.
     pub promotions_refused: IntCounterVec,
     /// The time to send the database to a client (`Maintenance.Snapshot`).
     pub client_snapshot_seconds: Histogram,
@@ -83,9 +84,9 @@ pub struct Metrics {
     pub hash_seconds: Histogram,
     /// The duration of `Maintenance.HashKV`.
     pub hash_kv_seconds: Histogram,
-    /// The duration of a sync while a snapshot is saved.
+    /// Sync latency while saving a snapshot.
     pub snapshot_sync_seconds: Histogram,
-    /// The duration of a sync while a peer's snapshot is received.
+    /// Sync latency while receiving a peer's snapshot.
     pub received_snapshot_sync_seconds: Histogram,
     /// The time to receive and save a peer's snapshot.
     pub received_snapshot_seconds: Histogram,
@@ -95,13 +96,13 @@ pub struct Metrics {
     pub snapshot_bytes: IntCounter,
     /// Open v3 watches. `/metrics` adds those of v2.
     pub watchers: IntGauge,
-    /// Open streams of v3 watches.
+    /// Open v3 watch streams.
     pub watch_streams: IntGauge,
     /// v3 watches that are catching up from history.
     pub slow_watchers: IntGauge,
-    /// Revisions that wait for v3 watches.
+    /// Revisions queued for v3 watches.
     pub pending_events: IntGauge,
-    /// Revisions that were sent to v3 watches.
+    /// Revisions sent to v3 watches.
     pub watch_events: IntCounter,
     /// Counters of v3 leases.
     pub leases: LeaseMetrics,
@@ -121,42 +122,42 @@ pub struct Metrics {
     pub mvcc_txns: IntCounter,
     /// Revisions freed by compaction.
     pub compacted_revisions: IntCounter,
-    /// Durations of compactions.
+    /// Compaction durations.
     pub compactions: CompactionMetrics,
-    /// Linearizable reads that waited long.
+    /// Slow linearizable reads.
     pub slow_read_indexes: IntCounter,
     /// Requests for `/metrics`.
     pub scrapes: IntCounter,
     /// The state of the backup.
     pub backup: BackupMetrics,
-    /// How long requests waited, by class.
+    /// Request latency by class.
     pub request_seconds: RequestDurations,
     requests: V2RequestCounters,
     registry: Registry,
     mailboxes: Mutex<Vec<Arc<dyn MailboxMetrics>>>,
 }
 
-/// The state of the backup that `--backup-to` orders. Only the leader writes it.
+/// The state of the backup configured with `--backup-to`. Only the leader writes the backup.
 #[derive(Debug)]
 pub struct BackupMetrics {
-    /// How old the oldest change is that is not in the backup.
+    /// The age of the oldest change that is not yet in the backup.
     pub lag_seconds: IntGauge,
-    /// The Unix time of the last step without an error.
+    /// The Unix time of the last successful step.
     pub last_success: IntGauge,
-    /// Steps that failed.
+    /// Failed steps.
     pub failures: IntCounter,
-    /// Bytes that were sent.
+    /// Bytes uploaded.
     pub bytes: IntCounter,
 }
 
-/// `callboard_request_seconds`, with one histogram for each class of requests.
+/// `callboard_request_seconds`, with one histogram per request class.
 #[derive(Debug)]
 pub struct RequestDurations {
-    /// Changes of leases, until they are applied.
+    /// Lease changes, measured until they are applied.
     pub leases: Histogram,
-    /// Other writes, until they are applied.
+    /// Other writes, measured until they are applied.
     pub writes: Histogram,
-    /// Linearizable reads, until this member may answer them.
+    /// Linearizable reads, measured until this member can serve them.
     pub reads: Histogram,
 }
 
@@ -175,7 +176,7 @@ pub struct LeaseMetrics {
     pub ttl_seconds: Histogram,
 }
 
-/// Measures the time from a compaction until all that it removes is freed.
+/// Measures the time from the start of a compaction until all compacted data is freed.
 #[derive(Debug)]
 pub struct CompactionMetrics {
     milliseconds: Histogram,
@@ -191,7 +192,8 @@ impl CompactionMetrics {
         self.is_running.load(Ordering::Relaxed)
     }
 
-    /// Begins a compaction at this Unix time in seconds. A running one is measured together with it.
+    /// Starts a compaction at this Unix time in seconds. Overlapping compactions are measured as
+    /// one.
     #[allow(clippy::disallowed_methods, reason = "measures the Store's work, which sees no clock")]
     pub fn begin(&self, time: i64) {
         self.last.set(time);
@@ -445,7 +447,7 @@ impl Metrics {
         Arc::new(metrics)
     }
 
-    /// Records a write of the WAL, which included an fdatasync if `synced`.
+    /// Records a WAL write, which included an fdatasync if `synced` is set.
     pub fn observe_wal_group(&self, took: Duration, entries: usize, synced: bool) {
         if synced {
             self.wal_fsync_seconds.observe(took.as_secs_f64());
@@ -492,12 +494,12 @@ impl Metrics {
         self.mailboxes.lock().unwrap_or_else(PoisonError::into_inner).push(mailbox);
     }
 
-    /// Returns the mailboxes in the order in which they were added.
+    /// Returns the mailboxes in registration order.
     pub fn mailboxes(&self) -> Vec<Arc<dyn MailboxMetrics>> {
         self.mailboxes.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Returns the counters and histograms in Prometheus' text format.
+    /// Returns the counters and histograms in the Prometheus text format.
     pub fn text(&self) -> String {
         let mut out = String::new();
         if let Err(error) = TextEncoder::new().encode_utf8(&self.registry.gather(), &mut out) {

@@ -1,6 +1,6 @@
-//! The published state of the member: the applied keyspace, and the status of Raft and of the peers.
+//! The member's published state: the applied keyspace, the Raft status and the peer status.
 //!
-//! Actors write it, and everyone may read it without a lock or a mailbox.
+//! Actors write it, and any code can read it without a lock or a mailbox.
 
 use std::{
     collections::BTreeMap,
@@ -26,9 +26,9 @@ mod sessions;
 /// The identity of this member. Fixed while the process runs.
 #[derive(Clone, Debug)]
 pub struct MemberIdentity {
-    /// The id of the cluster.
+    /// The cluster ID.
     pub cluster_id: ClusterId,
-    /// The id of this member.
+    /// The ID of this member.
     pub member_id: MemberId,
     /// Its `--name`.
     pub name: String,
@@ -41,16 +41,17 @@ pub struct PublishedState {
     pub state: ArcSwap<State>,
     /// The revision of that state. Wakes tasks that wait for a change.
     pub revision: watch::Sender<Revision>,
-    /// The stamp of its users and roles ([`crate::storage::mvcc::auth::AuthState::stamp`]). Wakes streams that must check
-    /// again what their clients may do.
+    /// The stamp of that state's users and roles
+    /// ([`crate::storage::mvcc::auth::AuthState::stamp`]). Wakes streams that must recheck their
+    /// clients' permissions.
     pub auth_stamp: watch::Sender<u64>,
-    /// The status of Raft.
+    /// The Raft status.
     pub raft: RaftStatus,
-    /// True from the first SIGTERM on. Then there are no new requests.
+    /// Set by the first SIGTERM. No new requests are accepted after that.
     pub draining: AtomicBool,
     /// The status of the other members, as this one sees them.
     pub peers: ArcSwap<BTreeMap<MemberId, Arc<PeerStatus>>>,
-    /// Counters of the peer port.
+    /// Counters for the peer port.
     pub peer_port: PeerPortMetrics,
     /// The users of valid tokens.
     pub sessions: Sessions,
@@ -74,13 +75,13 @@ impl PublishedState {
         })
     }
 
-    /// Returns whether this member leads.
+    /// Returns whether this member is the leader.
     pub fn is_leader(&self) -> bool {
         self.raft.leader() == Some(self.identity.member_id)
     }
 }
 
-/// The status of Raft at the end of RaftNode's last turn.
+/// The Raft status as of the end of `RaftNode`'s last turn.
 #[derive(Debug, Default)]
 pub struct RaftStatus {
     /// Current term.
@@ -89,19 +90,19 @@ pub struct RaftStatus {
     pub commit: AtomicU64,
     /// Highest index applied and published.
     pub applied: AtomicU64,
-    /// The leader's id, 0 for none.
+    /// The leader's ID, or 0 if there is none.
     pub leader: AtomicU64,
-    /// The number of leader changes that were seen.
+    /// The number of leader changes seen.
     pub leader_changes: AtomicU64,
-    /// Proposals that wait to be applied.
+    /// Proposals waiting to be applied.
     pub pending: AtomicU64,
-    /// Proposals that failed.
+    /// Failed proposals.
     pub failed: AtomicU64,
-    /// Read indexes that failed.
+    /// Failed read index requests.
     pub reads_failed: AtomicU64,
     /// Heartbeats to peers that this member, as the leader, sent too late.
     pub late_heartbeats: AtomicU64,
-    /// Unix time in nanoseconds since which the current leader leads.
+    /// When the current leader took over, as Unix time in nanoseconds.
     pub leader_since: AtomicU64,
     /// Append messages sent to peers (`sendAppendRequestCnt`).
     pub appends_sent: AtomicU64,
@@ -109,10 +110,10 @@ pub struct RaftStatus {
     pub appends_received: AtomicU64,
 }
 
-/// Counters of the peer port.
+/// Counters for the peer port.
 #[derive(Debug, Default)]
 pub struct PeerPortMetrics {
-    /// Connections that were closed because there were too many.
+    /// Connections closed because of the connection limit.
     pub rejected_connections: AtomicU64,
     /// Connections that were closed during the handshake to make room for newer ones.
     pub evicted_handshakes: AtomicU64,
@@ -127,23 +128,24 @@ pub const ROUND_TRIP_BOUNDS: [f64; 16] = [
 /// The status of another member, as this one sees it.
 #[derive(Debug, Default)]
 pub struct PeerStatus {
-    /// The Unix time in nanoseconds since which the peer responds; 0 while it does not.
+    /// When the peer became active, as Unix time in nanoseconds, or 0 while it is not responding.
     pub active_since: AtomicU64,
-    /// How often it stopped responding.
+    /// The number of times it stopped responding.
     pub disconnects: AtomicU64,
     /// Bytes sent to it.
     pub sent_bytes: AtomicU64,
     /// Bytes received from it.
     pub received_bytes: AtomicU64,
-    /// Messages that were dropped, and connections that failed.
+    /// Dropped messages and failed connections.
     pub sent_failures: AtomicU64,
     /// Streams from it that ended in an error.
     pub received_failures: AtomicU64,
     /// Round trips, one for each ping.
     round_trips: Mutex<RoundTrips>,
-    /// The progress of the snapshot by which this member, as the leader, updates the peer.
+    /// The progress of the snapshot that this member, as the leader, is sending to the peer.
     snapshot: Mutex<Option<SnapshotProgress>>,
-    /// Notified when the peer has connected here. Then it can be reached, whatever failed before.
+    /// Notified when the peer connects to this member, which shows that it is reachable despite any
+    /// earlier failures.
     pub has_connected: Notify,
 }
 
@@ -156,16 +158,16 @@ pub struct SnapshotProgress {
     pub size: u64,
 }
 
-/// Round trips to a peer.
+/// Round-trip time statistics for a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct RoundTrips {
     /// The number of round trips.
     pub count: u64,
-    /// The last one.
+    /// The latest round-trip time.
     pub current: Duration,
-    /// The shortest one.
+    /// The minimum round-trip time.
     pub min: Duration,
-    /// The longest one.
+    /// The maximum round-trip time.
     pub max: Duration,
     /// The sum in seconds.
     pub sum: f64,
@@ -191,14 +193,14 @@ impl PeerStatus {
         }
     }
 
-    /// Records that the peer responds.
+    /// Records that the peer is responding.
     pub fn mark_active(&self, now: UnixNanos) {
         let since = &self.active_since;
-        // If it responded before, the time stays as it is.
+        // Keep the existing timestamp if the peer was already active.
         _ = since.compare_exchange(0, now.0.max(1), Ordering::AcqRel, Ordering::Acquire);
     }
 
-    /// Records that the peer no longer responds.
+    /// Records that the peer has stopped responding.
     pub fn mark_inactive(&self) {
         if self.active_since.swap(0, Ordering::AcqRel) != 0 {
             self.disconnects.fetch_add(1, Ordering::Relaxed);
@@ -226,7 +228,8 @@ impl PeerStatus {
         *self.round_trips.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Returns the Unix time in nanoseconds since which the peer responds, if it does.
+    /// Returns when the peer became active, as Unix time in nanoseconds, or `None` if it is
+    /// inactive.
     pub fn active_since(&self) -> Option<u64> {
         Some(self.active_since.load(Ordering::Acquire)).filter(|&since| since != 0)
     }

@@ -1,4 +1,4 @@
-//! Queries the peers of a member without data until [`Admission`] has decided.
+//! Queries the peers of a member without data until [`Admission`] reaches a decision.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,10 +17,10 @@ use crate::wire::report::PeerReport;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(1);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(3);
-/// The first and the longest delay between two rounds of queries.
+/// The initial and maximum delay between rounds of queries.
 const RETRY_DELAY_MIN: Duration = Duration::from_millis(20);
 const RETRY_DELAY_MAX: Duration = Duration::from_millis(500);
-/// The time until the first log line about awaited members, and between later ones.
+/// The delay before the first log line about pending members, and between later lines.
 const FIRST_LOG_DELAY: Duration = Duration::from_secs(2);
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -31,8 +31,8 @@ pub struct InitialMembership {
     pub cluster: ClusterId,
     /// The ID of this member.
     pub own: MemberId,
-    /// The first members of a new cluster. Empty for a member that joins a running cluster: it gets
-    /// the members with the leader's snapshot.
+    /// The initial members of a new cluster. Empty for a member joining a running cluster, which
+    /// gets the membership from the leader's snapshot.
     pub founders: Vec<Member>,
 }
 

@@ -1,7 +1,7 @@
 //! A small HTTP/1.1 client for requests to other members and to discovery servers.
 //!
-//! Each request has its own connection. There is a timeout for connecting (with the TLS handshake), one for the whole
-//! request, and a limit on the size of the response.
+//! Each request uses a new connection. The client enforces a connect timeout (including the TLS
+//! handshake), an overall request timeout and a response size limit.
 
 use std::io;
 use std::sync::Arc;
@@ -15,10 +15,10 @@ use tokio::{net::TcpStream, time::timeout};
 
 use crate::tls::{Destination, Dialer, MaybeTlsStream, PeerAddress};
 
-/// Why a request has no response. The first field names the URL or the server.
+/// The reason why a request failed. The first field identifies the URL or server.
 #[derive(Debug, thiserror::Error)]
 pub enum ClientError {
-    /// The URL has another scheme, or no host.
+    /// The URL has an unsupported scheme or no host.
     #[error("{0}: not an http:// or https:// URL")]
     Url(String),
     /// The request cannot be built.
@@ -27,13 +27,13 @@ pub enum ClientError {
     /// The connection or the TLS handshake failed.
     #[error("cannot connect to {0}: {1}")]
     Connect(String, std::io::Error),
-    /// `total_timeout` is over.
+    /// `total_timeout` has elapsed.
     #[error("{0} did not answer in time")]
     Timeout(String),
-    /// The connection broke, or the response is not HTTP.
+    /// The connection was lost, or the response is not HTTP.
     #[error("request to {0} failed: {1}")]
     Http(String, hyper::Error),
-    /// The body of the response is too long, or incomplete.
+    /// The response body is too large or incomplete.
     #[error("cannot read the response of {0}: {1}")]
     Body(String, Box<dyn std::error::Error + Send + Sync>),
 }
@@ -41,11 +41,11 @@ pub enum ClientError {
 /// An HTTP client.
 #[derive(Clone, Debug)]
 pub struct Client {
-    /// Time to connect, with the TLS handshake.
+    /// The connect timeout, including the TLS handshake.
     pub connect_timeout: Duration,
-    /// Time for the whole request, from connecting to the end of the response.
+    /// The timeout for the whole request, from connecting to the end of the response.
     pub total_timeout: Duration,
-    /// The largest body of a response.
+    /// The maximum size of a response body.
     pub body_bytes_max: usize,
     /// `host:port` of the HTTP proxy for all requests.
     pub proxy: Option<String>,
@@ -54,7 +54,8 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client that trusts the CAs of the system, uses no proxy and reads responses of up to 4 MiB.
+    /// Creates a client that trusts the system CAs, uses no proxy and accepts responses of up to 4
+    /// MiB.
     pub fn new(connect_timeout: Duration, total_timeout: Duration) -> Client {
         let dialer = Dialer::with_system_roots();
         Client { connect_timeout, total_timeout, body_bytes_max: 4 << 20, proxy: None, dialer }
@@ -80,7 +81,7 @@ impl Client {
         self.send(request.extension(address).body(Full::<Bytes>::default())?).await
     }
 
-    /// Sends a request with a text as its body.
+    /// Sends a request with a text body.
     pub async fn send_text(
         &self,
         method: Method,
@@ -93,8 +94,8 @@ impl Client {
         self.send(request.body(Full::new(Bytes::from(body)))?).await
     }
 
-    /// Sends a request, whose URI must have scheme and host, and reads the whole response. An extension of the type
-    /// [`PeerAddress`] replaces the address in the URI.
+    /// Sends a request and reads the whole response. The URI must have a scheme and a host. A
+    /// [`PeerAddress`] extension overrides the address in the URI.
     pub async fn send<B>(&self, request: Request<B>) -> Result<Response<Bytes>, ClientError>
     where
         B: Body + Send + 'static,
@@ -143,7 +144,7 @@ impl Client {
         let http_error = |error| ClientError::Http(server.clone(), error);
         let mut connection = Connection::open(stream).await.map_err(http_error)?;
         if self.proxy.is_none() || destination.is_secure {
-            // A server gets only the path. An HTTP proxy that reads the request needs the whole URI.
+            // An origin server gets only the path; a forwarding HTTP proxy needs the absolute URI.
             let path = uri.path_and_query().map_or("/", |path| path.as_str());
             *request.uri_mut() = path.parse::<Uri>().map_err(hyper::http::Error::from)?;
         }
@@ -157,7 +158,7 @@ impl Client {
     }
 }
 
-/// Sends `CONNECT` to a proxy and returns the connection, which then leads to `destination`.
+/// Sends `CONNECT` to a proxy and returns the resulting tunnel to `destination`.
 async fn open_tunnel(tcp: TcpStream, destination: &Destination) -> io::Result<TcpStream> {
     let host = if destination.host.contains(':') {
         format!("[{}]", destination.host)

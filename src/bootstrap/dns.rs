@@ -1,4 +1,4 @@
-//! Discovery by DNS: finds the members by the SRV records of a domain.
+//! DNS discovery: finds the members from a domain's SRV records.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
@@ -18,8 +18,9 @@ pub fn system_resolver() -> Result<TokioResolver, BootstrapError> {
     })
 }
 
-/// Returns the members that the SRV records of `domain` name. The one with an address of `own_urls` gets `own_name`.
-/// The others are named by numbers from 0, as their real names are not known until they start.
+/// Returns the members listed in the SRV records of `domain`. The one whose address matches
+/// `own_urls` is named `own_name`. The others are numbered from 0, because their real names are
+/// unknown until they start.
 pub async fn from_dns(
     resolver: &TokioResolver,
     domain: &str,
@@ -31,7 +32,7 @@ pub async fn from_dns(
     let suffix = if service_name.is_empty() { String::new() } else { format!("-{service_name}") };
     let (mut targets, mut reasons) = (Vec::new(), Vec::new());
     for (scheme, service) in [("https", "etcd-server-ssl"), ("http", "etcd-server")] {
-        // Without a dot at its end the resolver may also try the domains of its search list, as in etcd.
+        // Without a trailing dot, the resolver may also try its search domains, as in etcd.
         let name = format!("_{service}{suffix}._tcp.{domain}");
         match lookup(resolver, &name).await {
             Ok(found) if found.is_empty() => reasons.push(format!("{name}: no records")),
@@ -51,16 +52,16 @@ pub async fn from_dns(
         own.extend(addresses.into_iter().map(|address| (scheme, address)));
     }
     let mut members: BTreeMap<String, Vec<Url>> = BTreeMap::new();
-    // A host and port with both https and http records is one member.
+    // A host and port with both https and http records counts as one member.
     let mut names: BTreeMap<(String, u16), String> = BTreeMap::new();
     for (scheme, host, port) in targets {
         let url = member_url(scheme, &host, port)
             .ok_or_else(|| failed(format!("{scheme}://{host}:{port} has no valid host")))?;
-        // A host without an address is a member too: it may start later.
+        // A host that does not resolve is still a member; it may start later.
         let addresses = addresses(resolver, &host, port).await.unwrap_or_default();
         let is_own = |(_, address): &&(&str, SocketAddr)| addresses.contains(address);
         let name = match own.iter().find(is_own) {
-            Some((own_scheme, _)) if *own_scheme != scheme => continue, // not one of the advertised URLs
+            Some((own_scheme, _)) if *own_scheme != scheme => continue, // not an advertised URL
             Some(_) => own_name.to_owned(),
             None => {
                 let next = names.len().to_string();
@@ -76,14 +77,15 @@ pub async fn from_dns(
     Ok(members.into_iter().map(member).collect())
 }
 
-/// Returns host and port of each SRV record, sorted, so that all members number them in the same way.
+/// Returns the host and port of each SRV record, sorted so that all members number them
+/// identically.
 async fn lookup(resolver: &TokioResolver, name: &str) -> Result<Vec<(String, u16)>, String> {
     let found = dns::lookup_srv(resolver, name).await;
     let found = found.map_err(|error| error.to_string().replace('\n', " "))?;
     Ok(targets(found.answers()))
 }
 
-/// Returns host and port of each SRV record, sorted and without duplicates.
+/// Returns the host and port of each SRV record, sorted and deduplicated.
 pub(super) fn targets(records: &[Record]) -> Vec<(String, u16)> {
     let mut targets: Vec<_> =
         dns::srv_targets(records).map(|target| (target.host, target.port)).collect();

@@ -1,4 +1,5 @@
-//! Errors of a member without data that cannot find out its cluster's members. Each message is one line.
+//! Errors in determining the initial cluster for a member without data. Each message is a single
+//! line.
 
 use super::client::ClientError;
 use crate::types::MemberId;
@@ -17,38 +18,38 @@ pub enum BootstrapError {
     Size {
         /// The token.
         token: String,
-        /// The problem.
+        /// A description of the problem.
         reason: &'static str,
     },
-    /// The cluster of the discovery token is complete without this member.
+    /// The discovery token's cluster is full and does not include this member.
     #[error("discovery token {token}: cluster is full: it has its {} members", entries.len())]
     Full {
         /// The token.
         token: String,
-        /// The entries of its members, each `name=url,name=url`.
+        /// The members' entries, each in the form `name=url,name=url`.
         entries: Vec<String>,
     },
-    /// This member is registered at the discovery token already.
+    /// This member is already registered under the discovery token.
     #[error(
         "discovery token {token}: member {id:x} is registered already; each new cluster needs a new token"
     )]
     Duplicate {
         /// The token.
         token: String,
-        /// The id of this member.
+        /// The ID of this member.
         id: MemberId,
     },
-    /// The entry of a member at the discovery token is invalid.
+    /// A member's entry under the discovery token is invalid.
     #[error("discovery token {token}: entry {entry:?} {reason}")]
     Entry {
         /// The token.
         token: String,
         /// The entry.
         entry: String,
-        /// The problem.
+        /// A description of the problem.
         reason: &'static str,
     },
-    /// The discovery server refuses a request permanently.
+    /// The discovery server rejected a request with a permanent error.
     #[error("discovery token {token}: the server answers {status}: {body}")]
     Refused {
         /// The token.
@@ -58,7 +59,7 @@ pub enum BootstrapError {
         /// The start of the response body.
         body: String,
     },
-    /// The URL of the discovery server cannot be used.
+    /// The discovery server's URL is unusable.
     #[error("discovery token {token}: {source}")]
     Client {
         /// The token.
@@ -66,10 +67,10 @@ pub enum BootstrapError {
         /// The cause.
         source: ClientError,
     },
-    /// A certificate or key for discovery or for other members is invalid.
+    /// A certificate or key for discovery or peer connections is invalid.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsError),
-    /// The members cannot be found by DNS.
+    /// DNS discovery failed.
     #[error("discovery-srv {domain}: {reason}")]
     Dns {
         /// The domain.

@@ -1,8 +1,8 @@
-//! Determines the cluster and the ID of a member without data.
+//! Determines the cluster and ID of a member without data.
 //!
-//! [`resolve`] finds the configured members: in the options, or by discovery (a token on a v2 or v3
-//! server, or DNS). [`admit`] then asks them whether this member may start. The data directory is
-//! initialized with the result, so later startups need neither.
+//! [`resolve`] finds the initial members, either in the configuration or through discovery (a token
+//! on a v2 or v3 server, or DNS). [`admit`] then queries them to decide whether this member may
+//! start. The data directory is initialized with the result, so later startups skip both steps.
 
 mod admit;
 pub mod client;
@@ -32,21 +32,21 @@ use crate::tls::{Dialer, TlsConfig};
 pub enum Bootstrap {
     /// Apply to become a member.
     Member(Applicant),
-    /// Run as a v2 proxy, because the cluster of the discovery token is already complete.
+    /// Run as a v2 proxy, because the discovery token's cluster is already full.
     Proxy {
         /// The members of the cluster.
         members: Vec<Member>,
     },
 }
 
-/// Finds out the members of the cluster. Discovery waits until all of them have registered.
+/// Determines the members of the cluster. Discovery waits until all of them have registered.
 ///
-/// Only for a member without data, and after [`crate::config::verify_bootstrap`] has succeeded.
+/// Call this only for a member without data, after [`crate::config::verify_bootstrap`] succeeds.
 pub async fn resolve(config: &Config) -> Result<Bootstrap, BootstrapError> {
     resolve_with(config, system_resolver).await
 }
 
-/// Like [`resolve`], with another DNS resolver. It is only created if DNS is needed.
+/// Like [`resolve`], but with a custom DNS resolver, which is only created if DNS is needed.
 pub async fn resolve_with(
     config: &Config,
     resolver: impl FnOnce() -> Result<TokioResolver, BootstrapError>,
@@ -104,7 +104,7 @@ pub async fn resolve_with(
     }))
 }
 
-/// Returns the members with their ids, which depend on their peer URLs and the cluster token.
+/// Returns the members with IDs derived from their peer URLs and the cluster token.
 fn assign_member_ids(initial: &[InitialMember], token: &str) -> Vec<Member> {
     let member = |initial: &InitialMember| {
         let peer_urls: Vec<String> =
@@ -120,12 +120,12 @@ fn assign_member_ids(initial: &[InitialMember], token: &str) -> Vec<Member> {
     initial.iter().map(member).collect()
 }
 
-/// Returns the value that a member stores at a discovery token: `name=url,name=url`.
+/// Returns the value that a member stores under a discovery token: `name=url,name=url`.
 fn entry(name: &str, urls: &[String]) -> String {
     urls.iter().map(|url| format!("{name}={url}")).collect::<Vec<_>>().join(",")
 }
 
-/// Parses the values that all members have stored at a discovery token. Their names must be unique.
+/// Parses the values that the members stored under a discovery token. Names must be unique.
 fn entries_to_members(
     entries: &[String],
     token: &str,

@@ -1,12 +1,12 @@
-//! The parsers of the responses that a bootstrap reads, for fuzzing.
+//! Exposes the bootstrap response parsers for fuzzing.
 
 use hickory_resolver::proto::op::Message;
 
 use super::{dns, entries_to_members, remote, v2_discovery, v3_discovery};
 use crate::wire::report::PeerReport;
 
-/// Parses another member's report, or its response to `/members` with the header that names the
-/// cluster. Returns whether it is valid.
+/// Parses another member's report, or its `/members` response and cluster ID header. Returns
+/// whether it is valid.
 pub fn members(id: Option<&str>, body: &[u8]) -> bool {
     serde_json::from_slice::<PeerReport>(body).is_ok() || remote::parse_members(id, body).is_ok()
 }
@@ -27,7 +27,7 @@ pub fn v3_token(body: &[u8], size: usize) -> bool {
     entries_to_members(&entries, "token").is_ok()
 }
 
-/// Parses a packet of a DNS server. Returns the number of members that it names.
+/// Parses a DNS response packet. Returns the number of members it lists.
 pub fn dns_answer(packet: &[u8]) -> usize {
     let Ok(message) = Message::from_vec(packet) else { return 0 };
     let targets = dns::targets(&message.answers);

@@ -18,7 +18,7 @@ use crate::wire::report::{ClusterView, PeerReport, REPORT_PATH};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Why a peer has not reported.
+/// The reason why a peer query failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum QueryError {
     #[error("{}", with_cause(.0))]
@@ -32,8 +32,8 @@ pub(super) enum QueryError {
 }
 
 impl QueryError {
-    /// Returns whether there is a server, but TLS fails. In TLS 1.3 a server rejects the client's
-    /// certificate after the handshake, so that error arrives in place of a response.
+    /// Returns whether a server is listening but TLS fails. In TLS 1.3 a server rejects the
+    /// client's certificate after the handshake, so that error arrives instead of a response.
     pub(super) fn is_tls_failure(&self) -> bool {
         let cause = match self {
             QueryError::Client(ClientError::Connect(_, error)) => Some(error),
@@ -46,7 +46,7 @@ impl QueryError {
     }
 }
 
-/// Formats an error with its cause, which has the TLS alert if a connection was closed by one.
+/// Formats an error with its cause, which includes the TLS alert if one closed the connection.
 fn with_cause(error: &ClientError) -> String {
     let cause = match error {
         ClientError::Http(_, error) => error.source(),
@@ -69,7 +69,7 @@ struct RemoteMember {
     learner: bool,
 }
 
-/// Requests a report. Release 0.1.0 has none, so its list of members is used instead.
+/// Requests a report. Falls back to the member list for release 0.1.0, which has no reports.
 pub(super) async fn query(client: &Client, url: &str) -> Result<PeerReport, QueryError> {
     let response = client.get_from_peer(url, REPORT_PATH).await?;
     match response.status() {
@@ -85,7 +85,7 @@ pub(super) async fn query(client: &Client, url: &str) -> Result<PeerReport, Quer
     parse_members(id, response.body()).map(PeerReport::Running)
 }
 
-/// Parses the response to `GET /members`. `id` is its header with the cluster ID.
+/// Parses the response to `GET /members`. `id` is the value of its cluster ID header.
 pub(super) fn parse_members(id: Option<&str>, body: &[u8]) -> Result<ClusterView, QueryError> {
     let id = id.and_then(|id| u64::from_str_radix(id, 16).ok()).ok_or(QueryError::NoClusterId)?;
     let members: Vec<RemoteMember> = serde_json::from_slice(body)?;
@@ -97,12 +97,12 @@ pub(super) fn parse_members(id: Option<&str>, body: &[u8]) -> Result<ClusterView
     Ok(ClusterView { cluster: ClusterId(id), members, ..ClusterView::default() })
 }
 
-/// The addresses of peer URLs, by which a host name is matched with its IP address.
+/// The resolved addresses of peer URLs, used to match a host name with its IP address.
 #[derive(Default)]
 pub(super) struct Addresses(BTreeMap<String, SocketAddr>);
 
 impl Addresses {
-    /// Resolves a URL to its first address, unless it has been resolved. Failures are ignored.
+    /// Resolves a URL to its first address, unless it is already resolved. Failures are ignored.
     pub(super) async fn resolve(&mut self, text: &str) {
         let Some(url) = Url::parse(text).ok().filter(|_| !self.0.contains_key(text)) else {
             return;

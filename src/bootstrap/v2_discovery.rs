@@ -1,7 +1,8 @@
-//! Discovery by a token on a v2 server, with etcd's protocol.
+//! Cluster discovery through a token on a v2 server, using etcd's protocol.
 //!
-//! The token is a directory on the server. Its key `_config/size` has the size of the cluster. Each member creates a
-//! key with its id. The first members, ordered by `createdIndex` and limited to the size, form the cluster.
+//! The token is a directory on the server, whose key `_config/size` holds the cluster size. Each
+//! member registers by creating a key named after its ID. The first `size` members, ordered by
+//! `createdIndex`, form the cluster.
 
 use std::time::Duration;
 
@@ -15,9 +16,9 @@ use crate::types::MemberId;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a watch may take before the directory is read again, as a watch does not notice a broken connection.
+/// How long to watch before rereading the directory, since a watch cannot detect a dead connection.
 const WATCH_TIMEOUT: Duration = Duration::from_secs(60);
-/// The first and the longest delay before a failed request is repeated.
+/// The initial and maximum delay before a failed request is retried.
 pub(super) const RETRY_DELAY_MIN: Duration = Duration::from_millis(500);
 pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 
@@ -47,9 +48,9 @@ struct Node {
     nodes: Vec<Node>,
 }
 
-/// The content of the token's directory.
+/// The contents of the token's directory.
 struct Registrations {
-    /// The first `size` entries, oldest first: the last part of the key, and the value.
+    /// The first `size` entries, oldest first, as the last key segment and the value.
     entries: Vec<(String, String)>,
     /// The size of the cluster.
     size: usize,
@@ -64,8 +65,8 @@ impl Token {
         Token { url: url.trim_end_matches('/').to_owned(), client, watch_client }
     }
 
-    /// Registers this member and waits until the cluster is complete. Returns the values of all members, in the order
-    /// of their registration.
+    /// Registers this member and waits until all members have registered. Returns their values in
+    /// registration order.
     pub(super) async fn join(
         &self,
         own: MemberId,
@@ -88,7 +89,7 @@ impl Token {
         }
     }
 
-    /// Fails if the cluster is complete without this member.
+    /// Fails if the cluster is full and does not include this member.
     fn check_not_full(
         &self,
         own_key: &str,
@@ -118,8 +119,9 @@ impl Token {
         Ok(Registrations { entries, size, index })
     }
 
-    /// Creates this member's key. If it exists, an earlier start of the member has registered, which is an error. But
-    /// if this start had to repeat the request and the key has its value, only the first response was lost.
+    /// Creates this member's key. An existing key means that the member registered during an
+    /// earlier startup, which is an error. The exception is a retried request that finds its own
+    /// value: then only the first response was lost.
     async fn register(&self, own: MemberId, entry: &str) -> Result<(), BootstrapError> {
         let url = format!("{}/{own:x}?prevExist=false", self.url);
         let form: String =
@@ -155,19 +157,21 @@ impl Token {
         Ok(status == 200 && self.read(status, &body)?.node.value == entry)
     }
 
-    /// Waits for a change after `index`. May return earlier, as the caller reads the directory again anyway.
+    /// Waits for a change after `index`. May return early, since the caller rereads the directory
+    /// anyway.
     async fn wait_for_change(&self, index: u64) {
         let after = index.saturating_add(1); // the server can send any number
         let url = format!("{}?recursive=true&wait=true&waitIndex={after}", self.url);
         let result = self.watch_client.get(&url).await;
         let has_changed = matches!(&result, Ok(response) if response.status().is_success());
         if !has_changed && !matches!(result, Err(ClientError::Timeout(_))) {
-            // The server has a problem, or its history does not reach back to this index.
+            // The server failed, or its history no longer includes this index.
             sleep(RETRY_DELAY_MIN).await;
         }
     }
 
-    /// Sends a `GET` request, and repeats it after connection errors and 5xx responses. Returns status, index and body.
+    /// Sends a `GET` request, retrying on connection errors and 5xx responses. Returns the status,
+    /// index and body.
     async fn get(&self, url: &str) -> Result<(u16, u64, bytes::Bytes), BootstrapError> {
         let mut delay = RETRY_DELAY_MIN;
         loop {
@@ -188,7 +192,7 @@ impl Token {
         }
     }
 
-    /// Returns the text of a temporary error. Fails if a retry cannot help.
+    /// Returns the message of a transient error. Fails if the error is not retryable.
     fn temporary(&self, error: ClientError) -> Result<String, BootstrapError> {
         match error {
             ClientError::Url(_) | ClientError::Request(_) => {
@@ -202,8 +206,8 @@ impl Token {
         tracing::warn!(token = self.url, trouble, "discovery request failed; retrying");
     }
 
-    /// Parses the token's directory. Returns the first `size` registered members, in order: the last part of the key,
-    /// and the value.
+    /// Parses the token's directory. Returns the last key segment and the value of the first `size`
+    /// registered members, in order.
     pub(super) fn entries(
         &self,
         status: u16,

@@ -265,7 +265,7 @@ impl Backup {
         Err(BackupError::Ambiguous(ids.join(", ")).into())
     }
 
-    /// Fails if a key was given that opens none of the full backups.
+    /// Fails if a key was given that decrypts none of the full backups.
     fn check_key(&mut self) -> Result<(), CommandError> {
         let mut checked = Ok(());
         if self.has_key {

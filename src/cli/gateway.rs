@@ -158,7 +158,8 @@ fn unused_flags(matches: &ArgMatches, has_discovery: bool) -> Vec<String> {
     unused.map(|(name, _, why)| format!("setting --{name}: has no effect: {why}")).collect()
 }
 
-/// Returns a notice for each variable named after a flag. As in etcd, a gateway reads only flags.
+/// Returns a notice for each environment variable named after a flag. As in etcd, a gateway only
+/// reads flags.
 fn ignored_variables(
     environment: impl IntoIterator<Item = (OsString, OsString)>,
 ) -> impl Iterator<Item = String> {
@@ -171,7 +172,7 @@ fn ignored_variables(
     })
 }
 
-/// Converts a flag with one dash to one with two, as Go accepts both.
+/// Converts a single-dash flag to its double-dash form, since Go accepts both.
 fn with_two_dashes(arg: OsString) -> OsString {
     match arg.to_str().and_then(|text| text.strip_prefix('-')) {
         Some(name) if name.len() > 1 && !name.starts_with('-') => format!("--{name}").into(),
@@ -179,7 +180,7 @@ fn with_two_dashes(arg: OsString) -> OsString {
     }
 }
 
-/// Parses the log level like that of a member.
+/// Parses the log level the same way a member does.
 fn log_level(text: &str) -> Result<String, String> {
     let setting = by_name("log-level");
     let expected = setting.map(Setting::expected).unwrap_or_default();
@@ -214,7 +215,7 @@ fn parse_flag<T>(
     parse(value).ok_or_else(error)
 }
 
-/// Parses `host:port`. As in etcd, a scheme before it is ignored.
+/// Parses `host:port`. As in etcd, a leading scheme is ignored.
 fn endpoint(text: &str) -> Option<String> {
     let text = text.trim();
     let address = text.split_once("://").map_or(text, |(_, address)| address);

@@ -1,4 +1,4 @@
-//! The list of all commands by task, the help of one command, completion scripts and manual pages.
+//! The command overview, per-command help, shell completion scripts and man pages.
 
 use std::{fmt::Write as _, fs, path::Path};
 
@@ -7,7 +7,7 @@ use clap_complete::Shell;
 
 use super::server_commands;
 
-/// All commands by task, each task with an example.
+/// All commands grouped by task, with an example for each task.
 const TASKS: [(&str, &str, &[&str]); 8] = [
     (
         "Run a cluster",
@@ -54,9 +54,10 @@ const TASKS: [(&str, &str, &[&str]); 8] = [
     ),
 ];
 
-/// Returns the definition of all commands, those of the server and those of the client.
+/// Returns the definitions of all server and client commands.
 pub(super) fn all_commands() -> Command {
-    // Building copies the options of all client commands into each of them. The commands of the server have others.
+    // Building propagates the global client options to each client command. Server commands have
+    // different options.
     let mut client = callboard_ctl::command();
     client.build();
     Command::new("callboard")
@@ -66,7 +67,7 @@ pub(super) fn all_commands() -> Command {
         .subcommands(server_commands())
 }
 
-/// Returns the list of all commands by task.
+/// Returns the list of all commands, grouped by task.
 pub(super) fn overview() -> String {
     let all = all_commands();
     let mut text = String::from(
@@ -88,7 +89,7 @@ pub(super) fn overview() -> String {
     text
 }
 
-/// Returns the help of the command with this path, like `["member", "add"]`. `None` if there is none.
+/// Returns the help for a command path such as `["member", "add"]`, or `None` if it is unknown.
 pub(super) fn of_command(path: &[String]) -> Option<String> {
     let mut command = all_commands();
     command.build();
@@ -99,7 +100,7 @@ pub(super) fn of_command(path: &[String]) -> Option<String> {
     Some(command.render_help().to_string())
 }
 
-/// Returns the name of the command that is most like `name`.
+/// Returns the command name most similar to `name`.
 pub(super) fn most_similar(name: &str) -> Option<String> {
     let all = all_commands();
     let names = all.get_subcommands().map(Command::get_name);
@@ -113,7 +114,7 @@ pub(super) fn most_similar(name: &str) -> Option<String> {
 #[error("{0:?} is not a shell; allowed: bash, elvish, fish, powershell, zsh")]
 pub(super) struct UnknownShell(String);
 
-/// Returns the script for a shell that completes the command lines of a program.
+/// Returns a program's completion script for a shell.
 pub(super) fn completion(program: &str, shell: &str) -> Result<Vec<u8>, UnknownShell> {
     let shell = Shell::from_str(shell, true).map_err(|_| UnknownShell(shell.to_owned()))?;
     let mut script = Vec::new();
@@ -126,7 +127,7 @@ pub(super) fn completion(program: &str, shell: &str) -> Result<Vec<u8>, UnknownS
     Ok(script)
 }
 
-/// Writes a manual page for each command into `folder`.
+/// Writes a man page for each command to `folder`.
 pub(super) fn write_man_pages(folder: &Path) -> std::io::Result<()> {
     fs::create_dir_all(folder)?;
     clap_mangen::generate_to(all_commands(), folder)

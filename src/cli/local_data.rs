@@ -1,4 +1,4 @@
-//! Files of members that are not running, for the client commands `snapshot` and `log`.
+//! Offline access to member data for the `snapshot` and `log` client commands.
 
 use std::{collections::VecDeque, path::Path, sync::Arc};
 
@@ -24,7 +24,7 @@ use crate::{
     types::UnixNanos,
 };
 
-/// The files of this version of Callboard, and etcd's databases.
+/// Accesses the files of this Callboard version and etcd databases.
 pub(super) struct StoredData;
 
 impl LocalData for StoredData {
@@ -40,8 +40,8 @@ impl LocalData for StoredData {
 
     fn restore(&self, request: &RestoreRequest) -> Result<String, LocalDataError> {
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-        // Each member of a new cluster reads the same snapshot by itself, and all must get the same state: there, changes
-        // whose time is not in the file have none.
+        // Each member of a new cluster reads the snapshot independently, and all must reach the
+        // same state. In that case, changes without a timestamp in the file get none.
         let is_alone = !request.initial_cluster.contains(',');
         let time = if is_alone { clock::wall_clock() } else { UnixNanos(0) };
         let mut loaded = member_init::load(&*disk, &request.file, time)
@@ -58,7 +58,7 @@ impl LocalData for StoredData {
                 .raise_revision(by.get())
                 .map_err(|error| LocalDataError::read(&request.file, error))?;
         }
-        // So they also compute the same ids, and other ones than the old cluster had.
+        // All members therefore compute the same IDs, which differ from the old cluster's.
         let token =
             format!("{} {:08x}", request.initial_cluster_token, codec::digest(&loaded.state));
         let notices = loaded.notice_lines();
@@ -103,7 +103,7 @@ impl LocalData for StoredData {
             .map_err(|error| LocalDataError::read(data_dir, error))?;
         let mut replay = WalReplay::open_all(disk, directory.wal(), WalOptions::default())
             .map_err(|error| LocalDataError::read(data_dir, error))?;
-        // An entry is committed when a later record says so. Until then another can replace it.
+        // An entry is committed once a later record says so. Until then it may be overwritten.
         let mut uncommitted: VecDeque<Entry> = VecDeque::new();
         while let Some(record) =
             replay.next().map_err(|error| LocalDataError::read(data_dir, error))?
@@ -125,12 +125,12 @@ impl LocalData for StoredData {
                 Record::SnapshotMark(_) => {}
             }
         }
-        // After a crash the log may not say that its last entries were committed.
+        // After a crash, the log may not record that its last entries were committed.
         uncommitted.iter().try_for_each(|entry| Ok(print(&log_entry::line(entry, false)?)?))
     }
 }
 
-/// Returns the cluster that a request describes, with ids made from `token`.
+/// Returns the cluster that a request describes, with IDs derived from `token`.
 fn restored_cluster(
     request: &RestoreRequest,
     token: &str,

@@ -1,4 +1,4 @@
-//! Prints an entry of the log as a line of JSON. Requests have the form that the v3 API's JSON gives them.
+//! Formats a log entry as a line of JSON. Requests use the v3 API's JSON representation.
 
 use callboard_ctl::local_data::LocalDataError;
 use serde_json::{Value, json};
@@ -17,8 +17,8 @@ use crate::{
     types::LeaseId,
 };
 
-/// Returns the line for an entry, without a line end. `uncertain` marks an entry at the end of the log that may not
-/// have been committed.
+/// Returns the line for an entry, without a newline. `uncertain` marks an entry at the end of the
+/// log that may not have been committed.
 pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, LocalDataError> {
     let mut line = json!({ "index": entry.index, "term": entry.term });
     if !is_committed {
@@ -51,7 +51,8 @@ fn user(command: &Command) -> Option<&str> {
     }
 }
 
-/// Returns the keys that a command may change, in readable form. `/app/*` are all keys that begin with `/app/`.
+/// Returns the keys that a command may change, in readable form. `/app/*` stands for all keys with
+/// the prefix `/app/`.
 fn changed_keys(command: &Command) -> Vec<String> {
     match command {
         Command::V2(command) => vec![readable(&command.path)],
@@ -96,7 +97,7 @@ fn readable_range(keys: &KeyRange) -> String {
     }
 }
 
-/// Returns the request with its kind. The kinds have the names of etcd's `InternalRaftRequest`.
+/// Returns the request, tagged with its kind as named in etcd's `InternalRaftRequest`.
 fn request(command: Command) -> Value {
     match command {
         Command::V2(command) => json!({ "v2": v2_request(command) }),
@@ -196,7 +197,7 @@ fn v3_request(op: V3Op) -> Value {
     }
 }
 
-/// Passwords and tokens are left out, hashed as they are.
+/// Omits passwords and tokens, even though they are hashed.
 fn auth_request(change: AuthChange) -> Value {
     match change {
         AuthChange::Enable => json!({ "auth_enable": {} }),

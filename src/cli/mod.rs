@@ -1,8 +1,8 @@
-//! The commands of the `callboard` binary that run or repair a member, with one module for each. All other commands
-//! are in the package `callboard-ctl`.
+//! The `callboard` commands that run or repair a member, one module each. All other commands are in
+//! the `callboard-ctl` package.
 //!
-//! Results, help and version go to standard output, errors to standard error, one line each. Exit statuses are
-//! etcd's: 0, 1, and 2 for an invalid command line.
+//! Results, help and the version go to standard output. Errors go to standard error, one line each.
+//! Exit statuses match etcd's: 0, 1, and 2 for an invalid command line.
 
 mod backup;
 mod cert;
@@ -35,12 +35,12 @@ pub struct StdStreams<'a> {
 }
 
 impl StdStreams<'_> {
-    /// Prints a result. Ignores errors, as when standard output is closed.
+    /// Prints a result. Ignores errors, such as a closed standard output.
     fn print(&mut self, text: &str) {
         let _ = self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush());
     }
 
-    /// Prints notices, one of which may explain the error, and the error as the last line.
+    /// Prints the notices, which may explain the error, followed by the error itself.
     fn print_error_with_notices(&mut self, notices: &[String], error: impl std::fmt::Display) {
         for notice in notices {
             self.print_error(format_args!("notice: {notice}"));
@@ -54,7 +54,7 @@ impl StdStreams<'_> {
     }
 }
 
-/// Runs the command that `args` name. The first argument is the name of the program. Returns the exit status.
+/// Runs the command given by `args`, which starts with the program name. Returns the exit status.
 pub fn run(
     args: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -63,7 +63,7 @@ pub fn run(
     run_with(args.into_iter().collect(), environment.into_iter().collect(), streams)
 }
 
-/// Does the work of [`run`]. It has no type parameters, so that the binary does not have to compile it again.
+/// The body of [`run`]. It is not generic, so the binary does not have to compile it again.
 fn run_with(
     args: Vec<OsString>,
     environment: Vec<(OsString, OsString)>,
@@ -137,7 +137,7 @@ fn run_client(program: Program, args: Vec<OsString>, environment: Vec<(OsString,
     callboard_ctl::run(program, args, environment, &local_data::StoredData)
 }
 
-/// Returns an error if `name` is neither a command of the client nor one of the options that all of them have.
+/// Returns an error if `name` is neither a client command nor a global client option.
 fn reject_command(name: &str) -> Option<String> {
     let client = callboard_ctl::command();
     if let Some(flag) = name.strip_prefix('-') {
@@ -151,7 +151,7 @@ fn reject_command(name: &str) -> Option<String> {
         }
         return Some(format!("{name:?} is not a command; flags of a member come after serve"));
     }
-    // As with etcdctl, the beginning of a name is enough: `compact`.
+    // As with etcdctl, a prefix of the name is enough, such as `compact`.
     let is_beginning = |command: &Command| command.get_name().starts_with(name);
     if !name.is_empty() && client.get_subcommands().any(is_beginning) {
         return None;
@@ -218,7 +218,7 @@ fn write_man_pages(mut args: impl Iterator<Item = OsString>, streams: &mut StdSt
     }
 }
 
-/// Returns the definitions of the commands that this package has.
+/// Returns the definitions of the commands in this package.
 fn server_commands() -> Vec<Command> {
     vec![
         flags::command(),
@@ -241,7 +241,7 @@ fn server_commands() -> Vec<Command> {
     ]
 }
 
-/// Returns the flag `--wal-dir` of the commands that work with data offline.
+/// Returns the `--wal-dir` flag for commands that work on offline data.
 fn wal_dir_arg() -> Arg {
     Arg::new("wal-dir")
         .long("wal-dir")

@@ -87,7 +87,7 @@ pub(super) fn run_for_members(config: &Config, _telemetry: Telemetry) -> Result<
     run_for_peers(config, peer_urls)
 }
 
-/// Runs a proxy for a cluster that was full before this process could join it.
+/// Runs a proxy for a cluster that filled up before this process could join it.
 pub(super) fn run_for_full_cluster(
     config: &Config,
     peer_urls: &[String],
@@ -223,7 +223,8 @@ fn parse_endpoints(text: &str) -> Result<Vec<Url>, ConfigError> {
     Ok(urls)
 }
 
-/// Prints the error for a data directory of both a member and a proxy. Returns the exit status.
+/// Prints the error for a data directory that holds both member and proxy data. Returns the exit
+/// status.
 pub(super) fn report_ambiguous_data_dir(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
     let data_dir = loaded.config.data_dir.display();
     streams.print_error_with_notices(

@@ -1,5 +1,5 @@
-//! `callboard restore FILE DIR`: creates a data directory from a snapshot of Callboard or etcd, or from the data
-//! directory of an etcd member with a v2 store.
+//! `callboard restore FILE DIR`: creates a data directory from a Callboard or etcd snapshot, or
+//! from the data directory of an etcd member with a v2 store.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -131,7 +131,7 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
     }
 }
 
-/// Writes the data directory of a member with this state. Returns a description for the user.
+/// Writes a member's data directory with this state. Returns a summary for the user.
 pub(super) fn restore_state(
     matches: &ArgMatches,
     disk: &Arc<dyn Disk>,
@@ -151,7 +151,7 @@ pub(super) fn restore_state(
     Ok(notices + &summary(source, &state, &new_member))
 }
 
-/// Returns the restored member and the id of its cluster. Both have new ids.
+/// Returns the restored member and its cluster ID. Both IDs are new.
 fn new_member(matches: &ArgMatches, loaded: &ImportedDatabase) -> (ClusterId, Member) {
     let text = |name| matches.get_one::<String>(name).cloned();
     let old_member = loaded.state.membership().member(loaded.meta.member_id);

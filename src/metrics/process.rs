@@ -1,4 +1,4 @@
-//! Metrics of the process itself, from `/proc`. Names and meanings are those of etcd and other programs.
+//! Process metrics from `/proc`, with the same names and meanings as in etcd and other programs.
 
 use std::fs;
 
@@ -12,7 +12,7 @@ use rustix::{
     process::{Resource, getrlimit},
 };
 
-/// Reads the metrics of this process at each scrape. What `/proc` does not tell keeps its last value.
+/// Reads the process metrics on each scrape. A metric missing from `/proc` keeps its last value.
 #[derive(Debug)]
 pub struct ProcessCollector {
     cpu_seconds: Counter,
@@ -59,7 +59,7 @@ impl ProcessCollector {
 
     fn update(&self) {
         if let Ok(open) = fs::read_dir("/proc/self/fd") {
-            self.open_files.set(open.count().saturating_sub(1) as i64); // without this listing's own
+            self.open_files.set(open.count().saturating_sub(1) as i64); // exclude the listing's fd
         }
         let limit = getrlimit(Resource::Nofile).current;
         self.open_files_max.set(limit.map_or(i64::MAX, |limit| limit as i64));
@@ -93,7 +93,7 @@ impl Collector for ProcessCollector {
     }
 }
 
-/// The used fields of `/proc/self/stat`.
+/// The relevant fields of `/proc/self/stat`.
 #[derive(Debug, PartialEq, Eq)]
 struct Stat {
     cpu_ticks: u64,
@@ -105,7 +105,7 @@ struct Stat {
 
 impl Stat {
     fn parse(text: &str) -> Option<Stat> {
-        // The second field is the program's name in parentheses, and may contain blanks.
+        // The second field is the process name in parentheses, and may contain spaces.
         let fields: Vec<&str> = text.rsplit_once(')')?.1.split_whitespace().collect();
         let field = |number: usize| fields.get(number - 3)?.parse::<u64>().ok();
         Some(Stat {
@@ -118,7 +118,7 @@ impl Stat {
     }
 }
 
-/// Returns when the system was started, as Unix time, from the text of `/proc/stat`.
+/// Returns the system boot time as a Unix timestamp, given the contents of `/proc/stat`.
 fn boot_time(stat: &str) -> Option<u64> {
     stat.lines().find_map(|line| line.strip_prefix("btime "))?.trim().parse().ok()
 }

@@ -1,10 +1,10 @@
-//! Authorization of requests to `/v3`, gRPC and `/kv`. While authentication is off everything is allowed; otherwise a
-//! request needs a token, a client certificate or a verified password. There is no guest, unlike in v2
-//! ([`super::v2_access`]).
+//! Authorizes requests to `/v3`, gRPC and `/kv`. While authentication is disabled, everything is
+//! allowed; otherwise a request needs a token, a client certificate or a verified password. There
+//! is no guest access, unlike in v2 ([`super::v2_access`]).
 //!
-//! Users and roles may change after a check. So a write is checked again when it is applied ([`crate::storage::v3`]), a
-//! linearizable read after it has waited, and a watch or another stream after each change of users and roles
-//! ([`ApiContext::auth_revision`]).
+//! Users and roles may change after a check, so requests are rechecked: a write when it is applied
+//! ([`crate::storage::v3`]), a linearizable read after its wait, and a watch or other stream after
+//! every change to users or roles ([`ApiContext::auth_revision`]).
 
 use std::sync::Arc;
 
@@ -29,58 +29,58 @@ use crate::{
 
 mod priority;
 
-/// Why a caller may not do what it asks for.
+/// The reason why access was denied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum AccessError {
-    /// The request has neither token nor certificate nor password.
+    /// The request has no token, certificate or password.
     #[error("user name is empty")]
     UserEmpty,
-    /// The token is unknown, expired or of a deleted user.
+    /// The token is unknown, has expired, or belongs to a deleted user.
     #[error("invalid auth token")]
     InvalidToken,
-    /// The token is for users and roles as they were before a change.
+    /// The token predates a change to users or roles.
     #[error("revision of auth store is old")]
     OldRevision,
-    /// The user's roles do not allow it.
+    /// The user's roles do not permit the operation.
     #[error("permission denied")]
     PermissionDenied,
 }
 
 impl From<V3Error> for AccessError {
-    /// Checks of rights in storage fail only with `PermissionDenied`.
+    /// Permission checks in storage only fail with `PermissionDenied`.
     fn from(_: V3Error) -> AccessError {
         AccessError::PermissionDenied
     }
 }
 
-/// A caller with its current rights.
+/// A caller and its current permissions.
 struct AuthorizedUser {
     state: Arc<State>,
     user: String,
     rights: Arc<EffectivePermissions>,
-    /// The caller's token is for users and roles as they were before a change.
+    /// Whether the caller's token predates a change to users or roles.
     is_outdated: bool,
 }
 
 impl AuthorizedUser {
-    /// Refuses an outdated token: access to keys needs a current one.
+    /// Rejects an outdated token, because key access requires a current one.
     fn for_keys(self) -> Result<AuthorizedUser, AccessError> {
         if self.is_outdated { Err(AccessError::OldRevision) } else { Ok(self) }
     }
 }
 
-/// Authorization of a long response, checked again before each part of it.
+/// The authorization for a streamed response, rechecked before each chunk.
 pub struct StreamAuthorization {
     api: Arc<ApiContext>,
     user: Option<AuthenticatedUser>,
     access: Access,
 }
 
-/// The access that a long response needs.
+/// The access that a streamed response requires.
 pub enum Access {
-    /// Reading these keys.
+    /// Read access to these keys.
     Read(KeyRange),
-    /// The role `root`.
+    /// The `root` role.
     Root,
 }
 
@@ -99,7 +99,7 @@ impl StreamAuthorization {
 }
 
 impl ApiContext {
-    /// Finds the caller's user and rights. `None` while authentication is off.
+    /// Looks up the caller's user and permissions. Returns `None` if authentication is disabled.
     fn authenticate(&self, caller: &RequestContext) -> Result<Option<AuthorizedUser>, AccessError> {
         let state = self.published.state.load();
         if !state.auth().enabled() {
@@ -117,7 +117,7 @@ impl ApiContext {
             (None, None, Some(name)) => {
                 let (user, auth_revision) = (name.to_owned(), auth.revision());
                 if !auth.users().contains_key(&user) {
-                    return Err(AccessError::PermissionDenied); // a valid certificate, but of no user
+                    return Err(AccessError::PermissionDenied); // valid certificate, unknown user
                 }
                 AuthenticatedUser { user, auth_revision, pinned: false }
             }
@@ -134,7 +134,7 @@ impl ApiContext {
         }
     }
 
-    /// Returns the caller's name. `None` while authentication is off.
+    /// Returns the caller's name, or `None` if authentication is disabled.
     pub fn user_of(&self, caller: &RequestContext) -> Result<Option<String>, AccessError> {
         Ok(self.authenticate(caller)?.map(|found| found.user))
     }
@@ -149,17 +149,19 @@ impl ApiContext {
         if let Some(token) = &caller.token
             && self.authenticator.is_ahead(&self.published, token)
         {
-            // Boxed: this is rare, and would enlarge the future of every call.
-            _ = Box::pin(self.read_index()).await; // if it fails, the token is unknown here and refused
+            // Boxed because this path is rare and would enlarge the future of every call.
+            _ = Box::pin(self.read_index()).await; // on failure, the token is rejected
         }
     }
 
-    /// Changes with each change of users and roles: what was authorized before must be checked again.
+    /// Returns a value that changes whenever users or roles do. Earlier authorizations must then be
+    /// rechecked.
     pub fn auth_revision(&self) -> u64 {
         self.published.state.load().auth().stamp()
     }
 
-    /// Authorizes a write. Returns the user for the log, `None` while authentication is off.
+    /// Authorizes a write. Returns the user to record in the log entry, or `None` if authentication
+    /// is disabled.
     pub fn authorize(
         &self,
         caller: &RequestContext,
@@ -182,7 +184,7 @@ impl ApiContext {
         Ok(v3::permits_read(&found.for_keys()?.rights, keys)?)
     }
 
-    /// Returns the part of an interval that the caller may read. Fails if that is nothing.
+    /// Returns the part of a range that the caller may read. Fails if no part is readable.
     pub fn readable_part(
         &self,
         caller: &RequestContext,
@@ -193,7 +195,8 @@ impl ApiContext {
         if readable.is_empty() { Err(AccessError::PermissionDenied) } else { Ok(readable) }
     }
 
-    /// Authorizes everything that a transaction may do, in either branch. As in etcd, anyone may send an empty one.
+    /// Authorizes every operation in both branches of a transaction. As in etcd, anyone may send an
+    /// empty transaction.
     pub fn authorize_txn(&self, caller: &RequestContext, txn: &V3Txn) -> Result<(), AccessError> {
         if *txn == V3Txn::default() && caller.token.is_none() {
             return Ok(());
@@ -208,7 +211,7 @@ impl ApiContext {
         self.authenticate(caller).map(drop)
     }
 
-    /// Authorizes users with the role `root`.
+    /// Authorizes users with the `root` role.
     pub fn authorize_root(&self, caller: &RequestContext) -> Result<(), AccessError> {
         match self.authenticate(caller)? {
             Some(found) if !found.rights.is_root() => Err(AccessError::PermissionDenied),
@@ -216,7 +219,7 @@ impl ApiContext {
         }
     }
 
-    /// Authorizes a list of all leases: it needs read access to the keys of every lease.
+    /// Authorizes listing all leases, which requires read access to the keys of every lease.
     pub fn authorize_lease_list(&self, caller: &RequestContext) -> Result<(), AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };
         let AuthorizedUser { state, rights, .. } = found.for_keys()?;
@@ -224,15 +227,15 @@ impl ApiContext {
         Ok(leases.try_for_each(|lease| v3::permits_lease_keys(&state, &rights, lease.id))?)
     }
 
-    /// Returns the user of a stream that was just authorized, for later checks: a stream may outlive its token. `None`
-    /// while authentication is off.
+    /// Returns the user of a newly authorized stream for later rechecks, because a stream may
+    /// outlive its token. Returns `None` if authentication is disabled.
     pub fn stream_user(&self, caller: &RequestContext) -> Option<AuthenticatedUser> {
         let found = self.authenticate(caller).ok().flatten()?;
         let auth_revision = found.state.auth().revision();
         Some(AuthenticatedUser { user: found.user, auth_revision, pinned: false })
     }
 
-    /// Returns the authorization of a long response that was just authorized.
+    /// Returns the authorization for a streamed response that has just been authorized.
     pub fn stream_authorization(
         self: &Arc<Self>,
         caller: &RequestContext,
@@ -251,8 +254,8 @@ impl ApiContext {
         Ok(v3::permits_read(&rights, keys)?)
     }
 
-    /// Checks keep-alives of these leases against the current users, roles and keys: a renewed lease keeps its keys, so
-    /// it needs write access to them.
+    /// Checks keep-alives for these leases against the current users, roles and keys. Renewing a
+    /// lease keeps its keys alive, so it requires write access to them.
     pub fn reauthorize_keep_alive(
         &self,
         user: Option<&AuthenticatedUser>,
@@ -264,7 +267,7 @@ impl ApiContext {
         Ok(leases.try_for_each(|lease| v3::permits_lease(&state, &rights, lease))?)
     }
 
-    /// Returns the current rights of a user. `None` while authentication is off.
+    /// Returns a user's current permissions, or `None` if authentication is disabled.
     fn current_rights(
         &self,
         user: Option<&AuthenticatedUser>,

@@ -1,4 +1,4 @@
-//! The sender of a request, as its connection and headers describe it.
+//! The sender of a request, as described by its connection and headers.
 
 use std::{fmt, net::SocketAddr, sync::Arc};
 
@@ -11,30 +11,31 @@ use crate::{
     clock::wall_clock,
 };
 
-/// The result, in the audit log, of a request whose client left before the response. It may have been carried out.
+/// The audit log result for a request whose client disconnected before the response. The request
+/// may still have been executed.
 pub const ABANDONED: &str = "abandoned";
 
 /// Describes the sender of a request to `/v3`, gRPC or `/kv`.
 #[derive(Clone, Default)]
 pub struct RequestContext {
-    /// A token, from the metadata `token` or the header `Authorization`.
+    /// The token from the `token` metadata or the `Authorization` header.
     pub token: Option<String>,
-    /// The metadata `hasleader`: the request fails, or its stream ends, when there is no leader.
+    /// The `hasleader` metadata: the request fails, or its stream ends, if there is no leader.
     pub has_leader: bool,
     /// The client's address.
     pub remote: Option<SocketAddr>,
     /// The common name of the client's certificate. A token takes precedence.
     pub certificate: Option<CommonName>,
-    /// The user whose password was verified already. Takes precedence over all others.
+    /// A user whose password has already been verified. Overrides all other credentials.
     pub authenticated: Option<AuthenticatedUser>,
-    /// The API, as the audit log names it.
+    /// The API's name in the audit log.
     pub api: &'static str,
-    /// Limits the watches of the connection, if it carries several streams.
+    /// Limits the connection's watches, if it carries multiple streams.
     pub watches: Option<Arc<Limiter>>,
 }
 
 impl fmt::Debug for RequestContext {
-    /// Leaves out the token.
+    /// Omits the token.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("RequestContext")
             .field("has_token", &self.token.is_some())
@@ -49,7 +50,7 @@ impl fmt::Debug for RequestContext {
 }
 
 impl RequestContext {
-    /// An event of the audit log about this request, without user and result.
+    /// Returns an audit event for this request, without the user and the result.
     pub fn audit_event<'a>(&'a self, operation: &'a AuditedOperation) -> AuditEvent<'a> {
         AuditEvent {
             time: wall_clock(),

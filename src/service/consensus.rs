@@ -1,4 +1,5 @@
-//! Proposals and linearizable reads: both go to RaftNode, within the limits of their class and the request timeout.
+//! Sends proposals and linearizable reads to `RaftNode`, subject to their class limit and the
+//! request timeout.
 
 use std::{sync::atomic::Ordering, time::Duration};
 
@@ -23,7 +24,8 @@ use crate::{
 
 type ProposeOutcome = <Propose as ActorRequest>::Response;
 
-/// A leader is lost when none was known for so many election timeouts in a row, as in etcd.
+/// As in etcd, the leader is considered lost after this many consecutive election timeouts without
+/// one.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
 
 impl ApiContext {
@@ -31,7 +33,7 @@ impl ApiContext {
     pub fn propose(&self, command: Command) -> impl Future<Output = Result<Applied, RequestError>> {
         let class = RequestClass::of(&command);
         let started = Instant::now();
-        // Sent before the future exists, or it would have room for the command.
+        // Send before creating the future, so that it needs no space for the command.
         let sent = self.send_proposal(class, command);
         async move {
             let (response, _permit) = sent?;
@@ -56,7 +58,7 @@ impl ApiContext {
         command: Command,
     ) -> Result<(ReplyReceiver<ProposeOutcome>, Option<ScopedPermit<'_>>), RequestError> {
         let permit = class.map(|class| self.limits.acquire_scoped(class)).transpose()?;
-        // Changes by operators, and ends of leases, find room where a flood of writes has filled the mailbox.
+        // Admin changes and lease revocations get through even if writes have filled the mailbox.
         let response = if class == Some(RequestClass::Writes) {
             self.propose.send(Propose(command))?
         } else {
@@ -65,7 +67,7 @@ impl ApiContext {
         Ok((response, permit))
     }
 
-    /// Waits until the published state is as new as every write that was acknowledged before.
+    /// Waits until the published state includes every previously acknowledged write.
     pub async fn read_index(&self) -> Result<(), RequestError> {
         let _permit = self.limits.acquire_scoped(RequestClass::Reads)?;
         let started = Instant::now();
@@ -81,7 +83,7 @@ impl ApiContext {
         }
     }
 
-    /// The error of a request that began at `started` and has timed out, with its probable cause.
+    /// Returns the timeout error, with its probable cause, for a request that began at `started`.
     pub fn timed_out(&self, started: Instant) -> RequestError {
         let nanos_ago = started.elapsed().as_nanos() as u64;
         let started = UnixNanos(wall_clock().0.saturating_sub(nanos_ago));
@@ -98,7 +100,7 @@ impl ApiContext {
         self.published.raft.leader().is_none()
     }
 
-    /// Ends when there was no leader for three election timeouts.
+    /// Completes once there has been no leader for three election timeouts.
     pub async fn leader_lost(&self) {
         let mut leaderless_timeouts = 0;
         while leaderless_timeouts < LEADERLESS_TIMEOUTS_MAX {
@@ -108,7 +110,8 @@ impl ApiContext {
     }
 }
 
-/// The probable cause of a timeout: an election, or a connection that broke since the request began.
+/// Returns the probable cause of a timeout: an election, or a connection lost since the request
+/// began.
 fn timeout_cause(
     published: &PublishedState,
     started: UnixNanos,
@@ -126,7 +129,7 @@ fn timeout_cause(
         since.is_some_and(|since| since < started.0)
     };
     let is_cut_off = match published.raft.leader() {
-        None => false, // etcd names no cause without a leader either
+        None => false, // etcd also reports no cause without a leader
         Some(leader) if leader == own => {
             let state = published.state.load();
             let members = state.members();
@@ -149,7 +152,7 @@ mod tests {
         types::ClusterId,
     };
 
-    /// The cause that member 1 of 3 finds for a request that began at 100 s.
+    /// Returns the cause that member 1 of 3 reports for a request that began at 100 s.
     fn cause(leader: u64, led_since: u64, active: [u64; 2]) -> TimeoutCause {
         const SECOND: u64 = 1_000_000_000;
         let members = (1..=3).map(|id| Member {
@@ -181,12 +184,12 @@ mod tests {
             (1, 50, [50, 50], TimeoutCause::Unknown),
             (1, 50, [50, 0], TimeoutCause::Unknown), // two of three are a quorum
             (1, 50, [0, 0], TimeoutCause::ConnectionLost),
-            (1, 50, [101, 0], TimeoutCause::ConnectionLost), // it came back, but only after the request
+            (1, 50, [101, 0], TimeoutCause::ConnectionLost), // reconnected after the request
             (2, 50, [50, 0], TimeoutCause::Unknown),
             (2, 50, [0, 50], TimeoutCause::ConnectionLost),
             (0, 50, [0, 0], TimeoutCause::Unknown),
             (2, 101, [50, 50], TimeoutCause::LeaderLost),
-            (2, 103, [50, 50], TimeoutCause::Unknown), // elected long after: not that leader's predecessor
+            (2, 103, [50, 50], TimeoutCause::Unknown), // elected too late to be the cause
         ] {
             assert_eq!(
                 cause(leader, led_since, active),

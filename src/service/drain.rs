@@ -1,4 +1,4 @@
-//! [`DrainSignal`]: tells long polls and streams that the member shuts down.
+//! [`DrainSignal`] notifies long polls and streams that the member is shutting down.
 
 use std::{
     future::poll_fn,
@@ -23,10 +23,10 @@ impl DrainSignal {
         self.waiters.notify_waiters();
     }
 
-    /// Completes when the signal is triggered, immediately if it was before. Connections poll this with each request, so
-    /// only the first poll by a task takes a lock.
+    /// Completes once the signal is triggered, immediately if it already is. Connections poll this
+    /// on every request, so only a task's first poll takes a lock.
     pub async fn triggered(&self) {
-        // Created before the flag is read: it completes for each later trigger.
+        // Create this before reading the flag, so that a later trigger is not missed.
         let mut notified = pin!(self.waiters.notified());
         let mut registered: Option<Waker> = None;
         poll_fn(|cx| {

@@ -1,4 +1,4 @@
-//! Why a request was not carried out, whichever API it came by. Each API turns these into its own status and text.
+//! Request errors shared by all APIs. Each API maps them to its own status and message.
 
 use crate::{
     actors::{mailbox::MailboxError, proposal::ProposeError, raft_node::ReadError},
@@ -6,11 +6,11 @@ use crate::{
     types::Version,
 };
 
-/// A request that got no result. After [`RequestError::TimedOut`] a write may have been applied or may still be;
-/// after every other error it was not and will not be.
+/// The reason why a request has no result. After [`RequestError::TimedOut`], a write may have been
+/// applied or may be applied later; after any other error, it is never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum RequestError {
-    /// More requests of its class are running than the limit allows.
+    /// The concurrency limit for the request's class was exceeded.
     #[error("etcdserver: too many requests")]
     LimitExceeded,
     /// An actor's mailbox is full.
@@ -28,13 +28,13 @@ pub enum RequestError {
     /// The disk is full.
     #[error("etcdserver: no space")]
     NoSpace,
-    /// The learner to promote lacks too many entries.
+    /// The learner is too far behind to be promoted.
     #[error("etcdserver: can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
-    /// A member runs an older version than the request needs.
+    /// A member runs an older version than the request requires.
     #[error("{}", ProposeError::Unsupported(*.0))]
     Unsupported(Version),
-    /// The member shuts down.
+    /// The member is shutting down.
     #[error("etcdserver: server stopped")]
     Stopped,
 }
@@ -42,16 +42,16 @@ pub enum RequestError {
 /// The probable cause of a timeout.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum TimeoutCause {
-    /// None was found.
+    /// No cause was identified.
     Unknown,
-    /// The leader was lost, and another one elected.
+    /// The leader was lost and a new one was elected.
     LeaderLost,
-    /// This member did not reach the leader, or as the leader no quorum.
+    /// This member could not reach the leader or, as the leader, a quorum.
     ConnectionLost,
 }
 
 impl TimeoutCause {
-    /// What etcd appends to the text of a timeout.
+    /// Returns the suffix that etcd appends to the timeout message.
     fn suffix(self) -> &'static str {
         match self {
             TimeoutCause::Unknown => "",

@@ -1,9 +1,10 @@
-//! Limits how many requests run at a time, and how many bytes of responses wait for slow clients. Requests above a
-//! limit are rejected at once and counted, so that the others are served well.
+//! Limits concurrent requests and the response bytes buffered for slow clients. Requests over a
+//! limit are rejected immediately and counted, which protects the remaining requests.
 //!
-//! Each class of requests has its own limit, so that a flood of reads cannot delay writes, nor either of them leases.
-//! Raft and operators' requests have no limit. A request acquires its permit when it begins to wait
-//! (for the log, a read index or a thread), so requests that need not wait are never rejected.
+//! Each request class has a separate limit, so a flood of reads cannot delay writes, and neither
+//! can delay leases. Raft and admin requests are not limited. A request acquires its permit when it
+//! starts waiting (for the log, a read index or a thread), so requests that do not wait are never
+//! rejected.
 
 use std::sync::{
     Arc,
@@ -19,23 +20,23 @@ use crate::{
     service::limits::connections::ConnectionMetrics,
 };
 
-/// Responses up to this length are not counted: each stream has at most one.
+/// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
 
 /// The configured limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LimitsConfig {
-    /// `--max-requests-leases`. The following four have similar flags.
+    /// `--max-requests-leases`. The next four fields have similar flags.
     pub leases: usize,
-    /// Writes of keys.
+    /// Key writes.
     pub writes: usize,
     /// Linearizable reads.
     pub reads: usize,
-    /// Reads of many keys, or of old revisions.
+    /// Reads of many keys or of old revisions.
     pub large: usize,
     /// Long polls and streams. The same limit applies separately to keep-alive streams.
     pub held: usize,
-    /// `--max-response-bytes`: the bytes of long responses that wait for their clients.
+    /// `--max-response-bytes`: the total size of large responses buffered for clients.
     pub response_bytes: usize,
 }
 
@@ -57,20 +58,20 @@ impl Default for LimitsConfig {
 pub enum RequestClass {
     /// Lease grants, revocations, keep-alives and queries.
     Leases,
-    /// Writes of keys, and compactions.
+    /// Key writes and compactions.
     Writes,
     /// Linearizable reads.
     Reads,
-    /// Reads of many keys, or of old revisions.
+    /// Reads of many keys or of old revisions.
     Large,
     /// Requests that wait for events: long polls and streams.
     Held,
-    /// Keep-alive streams of leases.
+    /// Lease keep-alive streams.
     KeepAlives,
 }
 
 impl RequestClass {
-    /// All classes, in the order of their numbers.
+    /// All classes, in numeric order.
     pub const ALL: [RequestClass; 6] = [
         RequestClass::Leases,
         RequestClass::Writes,
@@ -80,7 +81,7 @@ impl RequestClass {
         RequestClass::KeepAlives,
     ];
 
-    /// Returns the value of the metric label `class`.
+    /// Returns the value of the `class` metric label.
     pub fn name(self) -> &'static str {
         match self {
             RequestClass::Leases => "leases",
@@ -92,8 +93,8 @@ impl RequestClass {
         }
     }
 
-    /// Returns the class of a proposal. `None` for commands without a limit: those of operators, which are rare and
-    /// must succeed, and those that free resources.
+    /// Returns the class of a proposal, or `None` if it is not limited. This applies to admin
+    /// commands, which are rare and must succeed, and to commands that free resources.
     pub fn of(command: &Command) -> Option<RequestClass> {
         match command {
             Command::V2(_) => Some(RequestClass::Writes),
@@ -112,12 +113,12 @@ impl RequestClass {
     }
 }
 
-/// The limit is reached.
+/// The limit was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many requests")]
 pub struct LimitExceeded;
 
-/// Counts permits up to a limit. Aligned to a cache line, because all threads change the counters.
+/// Counts permits up to a limit. Cache-line aligned, because all threads update the counters.
 #[derive(Debug)]
 #[repr(align(64))]
 pub struct Limiter {
@@ -132,7 +133,7 @@ impl Limiter {
         Arc::new(Limiter { max, in_use: AtomicUsize::new(0), refused: AtomicU64::new(0) })
     }
 
-    /// Returns how many permits are in use.
+    /// Returns the number of permits in use.
     pub fn used(&self) -> usize {
         self.in_use.load(Ordering::Relaxed)
     }
@@ -142,18 +143,18 @@ impl Limiter {
         self.max
     }
 
-    /// Returns how often no permit was free.
+    /// Returns the number of rejected acquisitions.
     pub fn refused(&self) -> u64 {
         self.refused.load(Ordering::Relaxed)
     }
 
-    /// Acquires permits even above the limit, for an operation that cannot be undone.
+    /// Acquires permits regardless of the limit, for an operation that cannot be undone.
     pub fn acquire_anyway(self: &Arc<Self>, amount: usize) -> Permit {
         self.in_use.fetch_add(amount, Ordering::Relaxed);
         Permit { limiter: Arc::clone(self), amount }
     }
 
-    /// Counts a long response until its last byte is sent.
+    /// Accounts for a large response until its last byte is sent.
     pub fn track_response(self: &Arc<Self>, response: Bytes) -> Result<Bytes, LimitExceeded> {
         if response.len() <= SHORT_BYTES {
             return Ok(response);
@@ -194,7 +195,7 @@ impl Drop for Permit {
     }
 }
 
-/// One permit that borrows its limiter, which saves a reference count. Released when dropped.
+/// A single permit that borrows its limiter to avoid reference counting. Released when dropped.
 #[derive(Debug)]
 pub struct ScopedPermit<'a>(&'a Limiter);
 
@@ -209,7 +210,7 @@ impl Drop for ScopedPermit<'_> {
 pub struct Limits {
     classes: [Arc<Limiter>; 6],
     responses: Arc<Limiter>,
-    /// Counts the connections of client listeners.
+    /// Counts the connections on client listeners.
     pub connections: Arc<ConnectionMetrics>,
 }
 
@@ -220,7 +221,7 @@ impl Default for Limits {
 }
 
 impl Limits {
-    /// Creates limiters without any permits in use.
+    /// Creates the limiters with no permits in use.
     pub fn new(settings: LimitsConfig) -> Limits {
         let LimitsConfig { leases, writes, reads, large, held, response_bytes } = settings;
         Limits {
@@ -235,7 +236,7 @@ impl Limits {
         &self.classes[class as usize]
     }
 
-    /// Returns the limiter for bytes of long responses.
+    /// Returns the byte limiter for large responses.
     pub fn responses(&self) -> &Arc<Limiter> {
         &self.responses
     }
@@ -245,19 +246,20 @@ impl Limits {
         self.class(class).acquire(1)
     }
 
-    /// Like [`acquire`](Self::acquire), for a request that does not outlive the borrow of the limits.
+    /// Like [`acquire`](Self::acquire), for a request that does not outlive the borrow of `self`.
     pub fn acquire_scoped(&self, class: RequestClass) -> Result<ScopedPermit<'_>, LimitExceeded> {
         let limiter = &self.classes[class as usize];
         limiter.count(1)?;
         Ok(ScopedPermit(limiter))
     }
 
-    /// Counts a long response until its last byte is sent.
+    /// Accounts for a large response until its last byte is sent.
     pub fn track_response(&self, response: Bytes) -> Result<Bytes, LimitExceeded> {
         self.responses.track_response(response)
     }
 
-    /// Like [`track_response`](Self::track_response), but also above the limit: for the response to a write that is applied already.
+    /// Like [`track_response`](Self::track_response), but ignores the limit. Used for the response
+    /// to a write that has already been applied.
     pub fn track_response_anyway(&self, response: Bytes) -> Bytes {
         if response.len() <= SHORT_BYTES {
             return response;
@@ -267,7 +269,7 @@ impl Limits {
     }
 }
 
-/// Returns the bytes with a permit that is released when the last reference to them is dropped.
+/// Attaches a permit to the bytes. It is released when the last reference to them is dropped.
 fn attach_permit(response: Bytes, permit: Permit) -> Bytes {
     struct CountedBytes(Bytes, Permit);
     impl AsRef<[u8]> for CountedBytes {

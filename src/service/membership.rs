@@ -1,5 +1,5 @@
-//! Changes the cluster's membership, for both the v2 and the v3 API. Changes that are unsafe or invalid are rejected
-//! before they are proposed. The APIs choose the texts of errors.
+//! Membership changes for the v2 and v3 APIs. Unsafe or invalid changes are rejected before they
+//! are proposed. Each API supplies its own error messages.
 
 use std::{fmt::Display, time::Duration};
 
@@ -20,7 +20,7 @@ use crate::{
 /// How long a member must have been reachable to count as healthy.
 const HEALTHY_AFTER: Duration = Duration::from_secs(5);
 
-/// The reason why a change was not made.
+/// The reason why a membership change failed.
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 pub enum MemberChangeError<E: Display> {
     /// The caller is no longer authorized.
@@ -43,8 +43,8 @@ impl<E: Display> From<RequestError> for MemberChangeError<E> {
     }
 }
 
-/// Applies a change of the membership. `authorize` checks the caller right before the proposal: the log itself does not
-/// check who changes the membership.
+/// Applies a membership change. `authorize` checks the caller immediately before the proposal,
+/// because membership changes are not authorized again when they are applied.
 pub async fn change<E: Display>(
     api: &ApiContext,
     change: MemberChange,
@@ -75,14 +75,14 @@ async fn try_change<E: Display>(
     }
 }
 
-/// Creates the change that adds a member, with a new unique id.
+/// Creates a change that adds a member with a new, unique ID.
 pub fn addition(peer_urls: Vec<String>, learner: bool) -> MemberChange {
     let seconds = wall_clock().0 / 1_000_000_000;
     let id = identity::added_member_id(&peer_urls, seconds);
     MemberChange::Add { id, peer_urls, learner, learners_max: None }
 }
 
-/// Rejects unsafe changes, judging by what this member knows now, as etcd does.
+/// Rejects unsafe changes based on this member's current view, as etcd does.
 fn check_safety<E: Display>(
     api: &ApiContext,
     change: &MemberChange,
@@ -115,8 +115,8 @@ fn check_safety<E: Display>(
     }
 }
 
-/// Refuses a change that would be invalid when it is applied, so that it does not go through the log. This member may
-/// lag behind, so it checks again after a read index.
+/// Rejects a change that would be invalid when applied, which keeps it out of the log. This member
+/// may be lagging, so it rechecks after a read index.
 async fn check_validity<E: Display>(
     api: &ApiContext,
     change: &MemberChange,
@@ -145,7 +145,7 @@ pub enum PeerUrlError {
     Path(String),
 }
 
-/// Normalizes the peer URLs of a new member: trimmed, with lower-case schemes, sorted.
+/// Normalizes a new member's peer URLs: trims them, lowercases the schemes and sorts them.
 pub fn peer_urls(given: &[String]) -> Result<Vec<String>, PeerUrlError> {
     if given.is_empty() {
         return Err(PeerUrlError::Empty);

@@ -1,5 +1,6 @@
-//! Everything that requests do regardless of their API: limits, quota, authentication, authorization, consensus,
-//! subscriptions and membership changes. Uses the actors' messages and the published state; knows neither HTTP nor Protobuf.
+//! API-independent request handling: limits, quota, authentication, authorization, consensus,
+//! subscriptions and membership changes. This layer uses actor messages and the published state,
+//! and does not depend on HTTP or Protobuf.
 
 use std::{
     sync::Arc,
@@ -44,19 +45,19 @@ pub mod rpc_metrics;
 pub mod subscription;
 pub mod v2_access;
 
-/// Everything that request handlers use. Shared by all workers.
+/// The context for request handlers, shared by all workers.
 pub struct ApiContext {
     /// Proposes writes.
     pub propose: Mailbox<Propose>,
     /// Requests a read index for linearizable reads.
     pub read_index: Mailbox<ReadIndex>,
-    /// Transfers the leadership.
+    /// Transfers leadership.
     pub transfer: Recipient<TransferLeadership>,
     /// Subscribes to v2 paths.
     pub subscribe: Mailbox<Subscribe>,
-    /// Subscribes to ranges of v3 keys.
+    /// Subscribes to v3 key ranges.
     pub subscribe_range: Mailbox<SubscribeRange>,
-    /// Requests a progress message for v3 watches.
+    /// Requests a progress notification for v3 watches.
     pub request_progress: Recipient<RequestProgress>,
     /// Cancels v2 and v3 subscriptions.
     pub cancel: Recipient<Cancel>,
@@ -66,9 +67,9 @@ pub struct ApiContext {
     pub lease_expiries: Mailbox<ListLeaseExpiries>,
     /// The applied state and status of this member.
     pub published: Arc<PublishedState>,
-    /// The statistics of `/v2/stats/store`.
+    /// The statistics for `/v2/stats/store`.
     pub stats: Arc<V2Stats>,
-    /// The counters of `/metrics`.
+    /// The counters for `/metrics`.
     pub metrics: Arc<Metrics>,
     /// Checks passwords and tokens.
     pub authenticator: auth::Authenticator,
@@ -76,28 +77,28 @@ pub struct ApiContext {
     pub audit: Option<AuditLog>,
     /// The state of the storage quota.
     pub quota: quota::Quota,
-    /// Limits running requests.
+    /// Limits concurrent requests.
     pub limits: limits::Limits,
     /// Counts RPCs.
     pub grpc: Arc<rpc_metrics::GrpcMetrics>,
-    /// The settings of the APIs.
+    /// The API configuration.
     pub settings: ApiConfig,
-    /// Changes the log level. `None` if there is no log.
+    /// Changes the log level. `None` if logging is not set up.
     pub telemetry: Option<Telemetry>,
-    /// Metrics of the certificates, by use: one for each port, and one for outgoing connections.
+    /// Certificate metrics by use: one entry per port and one for outgoing connections.
     pub certificates: Vec<(&'static str, Arc<CertificateMetrics>)>,
     /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
     pub drain: drain::DrainSignal,
-    /// Asks BackupWriter for full copies, if there is a backup.
+    /// Requests full backups from `BackupWriter`, if backups are configured.
     pub backup: Option<Sender<TakeFullBackup>>,
     /// Connects to other members.
     pub peer_dialer: Arc<Dialer>,
-    /// The last answer for `/cluster` and its time.
+    /// The most recent `/cluster` response and when it was computed.
     pub cluster_state: tokio::sync::Mutex<Option<(Instant, ClusterState)>>,
 }
 
 impl ApiContext {
-    /// Whether this member's data differs from that of the others. It then serves none of it.
+    /// Whether this member's data has diverged from the other members'. If so, it serves no data.
     pub fn is_corrupt(&self, state: &State) -> bool {
         let alarms = state.alarms();
         !alarms.is_empty()
@@ -105,13 +106,14 @@ impl ApiContext {
     }
 }
 
-/// The settings of the APIs.
+/// The API configuration.
 #[allow(clippy::struct_excessive_bools, reason = "settings are independent switches")]
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
-    /// `--max-request-bytes`: the longest request.
+    /// `--max-request-bytes`: the maximum request size.
     pub max_request_bytes: usize,
-    /// `--mailbox-watch`: how many events may wait for a watcher before it must read them from history.
+    /// `--mailbox-watch`: how many events may be queued for a watcher before it has to catch up
+    /// from history.
     pub watch_capacity: usize,
     /// `--watch-progress-notify-interval`.
     pub watch_progress_interval: Duration,
@@ -121,12 +123,12 @@ pub struct ApiConfig {
     pub request_timeout: Duration,
     /// `--election-timeout`, used to tell whether a request timed out because of an election.
     pub election_timeout: Duration,
-    /// `--warning-unary-request-duration`: an RPC that takes longer is logged.
+    /// `--warning-unary-request-duration`: slower RPCs are logged.
     pub slow_request: Duration,
-    /// `--strict-reconfig-check`: reject membership changes that could cost the quorum.
+    /// `--strict-reconfig-check`: reject membership changes that could cause quorum loss.
     pub strict_reconfig_check: bool,
-    /// `--stalled-client-timeout`: how long a client may read nothing of a response before it is disconnected. Zero:
-    /// for ever.
+    /// `--stalled-client-timeout`: how long a client may stop reading a response before it is
+    /// disconnected. Zero disables the timeout.
     pub stalled_timeout: Duration,
     /// `--max-watches-per-connection`.
     pub max_watches: usize,
@@ -134,7 +136,7 @@ pub struct ApiConfig {
     pub max_learners: usize,
     /// `--max-txn-ops`.
     pub max_txn_ops: usize,
-    /// `--quota-backend-bytes`. `None`: no quota.
+    /// `--quota-backend-bytes`, or `None` if there is no quota.
     pub quota_backend_bytes: Option<u64>,
     /// `--enable-v2`: whether `/v2` is served.
     pub enable_v2: bool,
@@ -144,11 +146,11 @@ pub struct ApiConfig {
     pub dashboard: Dashboard,
     /// `--client-cert-auth`: whether the common name of a client certificate authenticates a user.
     pub client_cert_auth: bool,
-    /// `--metrics-auth`: whether `/metrics` requires `root` while authentication is on.
+    /// `--metrics-auth`: whether `/metrics` requires `root` while authentication is enabled.
     pub metrics_auth: bool,
-    /// `--host-whitelist`: the allowed host names of requests. `*` allows all.
+    /// `--host-whitelist`: the host names allowed in requests. `*` allows all.
     pub host_whitelist: Vec<String>,
-    /// The settings of HTTP/2 connections.
+    /// The HTTP/2 configuration.
     pub http2: Http2Config,
     /// When the process started, for `/v2/stats/self` (RFC 3339).
     pub start_time: crate::types::UnixNanos,
@@ -157,20 +159,21 @@ pub struct ApiConfig {
 /// The listeners that serve the dashboard: `--ui` and `--ui-listeners`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Dashboard {
-    /// None.
+    /// No listener.
     Off,
-    /// All that serve the APIs over HTTP.
+    /// All listeners that serve the APIs over HTTP.
     Clients,
-    /// Only those of `--listen-client-http-urls`.
+    /// Only the `--listen-client-http-urls` listeners.
     Http,
-    /// Only those of `--listen-metrics-urls`, which then also serve the APIs that the dashboard needs.
+    /// Only the `--listen-metrics-urls` listeners, which then also serve the APIs that the
+    /// dashboard needs.
     Metrics,
 }
 
-/// The settings of HTTP/2 connections.
+/// The HTTP/2 configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Http2Config {
-    /// `--max-concurrent-streams`: the most streams of a connection.
+    /// `--max-concurrent-streams`: the maximum number of streams per connection.
     pub max_concurrent_streams: u32,
     /// `--grpc-keepalive-min-time`: clients that ping more often are disconnected.
     pub keepalive_min_time: Duration,

@@ -1,10 +1,11 @@
-//! Enforces `--quota-backend-bytes`, the limit for the keyspace with its history. A write that would exceed it is
-//! rejected, and the member raises the alarm NOSPACE through the log. While an alarm is active, all members reject
-//! writes that need space. Deletions and compactions are always allowed.
+//! Enforces `--quota-backend-bytes`, the size limit for the keyspace including its history. A write
+//! that would exceed it is rejected, and the member raises the NOSPACE alarm through the log. While
+//! an alarm is active, all members reject writes that need space. Deletions and compactions are
+//! always allowed.
 //!
-//! Each member raises and clears its own alarm. The alarm is raised before the client gets the error, and cleared
-//! when the rejected write would fit again. So the alarm, the member's health and the responses to writes always
-//! agree.
+//! Each member raises and clears its own alarm. The alarm is raised before the client receives the
+//! error, and cleared once the rejected write would fit. This keeps the alarm, the member's health
+//! and the responses to writes consistent.
 
 use std::{
     sync::{Arc, Mutex, MutexGuard, PoisonError},
@@ -20,17 +21,17 @@ use crate::{
     storage::mvcc::State,
 };
 
-/// How many bytes a key counts in addition to its key and value, as in etcd.
+/// The per-key overhead in bytes, on top of the key and value, as in etcd.
 const KEY_BYTES: usize = 256;
-/// How many bytes a lease counts, as in etcd.
+/// The cost of a lease in bytes, as in etcd.
 const LEASE_BYTES: u64 = 64;
 /// How often usage is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// The state of the quota between requests.
+/// The quota state shared across requests.
 #[derive(Debug)]
 pub struct Quota {
-    /// `--quota-auto-disarm`: whether this member clears its own alarm when there is space again.
+    /// `--quota-auto-disarm`: whether this member clears its own alarm once space is available.
     auto_disarm: bool,
     alarm: Arc<OwnAlarm>,
 }
@@ -48,8 +49,8 @@ struct OwnAlarm {
 struct Cause {
     /// Whether an attempt to raise the alarm is in progress.
     is_raising: bool,
-    /// The size of the largest write that was rejected since the alarm was raised. `None` for an alarm that an operator
-    /// raised, which is not cleared here.
+    /// The size of the largest write rejected since the alarm was raised. `None` if an operator
+    /// raised the alarm, in which case it is not cleared automatically.
     refused_bytes: Option<u64>,
 }
 
@@ -71,7 +72,7 @@ impl OwnAlarm {
     }
 }
 
-/// Returns how many bytes a v2 write needs at most. `None` if it needs no space.
+/// Returns the maximum size of a v2 write in bytes, or `None` if it needs no space.
 pub fn v2_cost(command: &V2Command) -> Option<u64> {
     if !command.op.takes_space() {
         return None;
@@ -87,7 +88,7 @@ pub fn v2_cost(command: &V2Command) -> Option<u64> {
     Some((KEY_BYTES + command.path.len() + value) as u64)
 }
 
-/// Returns how many bytes a v3 write needs at most. `None` if it needs no space.
+/// Returns the maximum size of a v3 write in bytes, or `None` if it needs no space.
 pub fn v3_cost(op: &V3Op) -> Option<u64> {
     let bytes = match op {
         V3Op::Put(put) => put_cost(put),
@@ -102,7 +103,7 @@ fn put_cost(put: &V3Put) -> u64 {
     (KEY_BYTES + put.key.len() + put.value.len()) as u64
 }
 
-/// Returns the cost of the larger branch. The API has already limited how deep transactions are nested.
+/// Returns the cost of the larger branch. The API has already limited the nesting depth.
 fn txn_cost(txn: &V3Txn) -> u64 {
     let branch = |ops: &[V3RequestOp]| {
         let costs = ops.iter().map(|op| match op {
@@ -115,13 +116,14 @@ fn txn_cost(txn: &V3Txn) -> u64 {
     branch(&txn.success).max(branch(&txn.failure))
 }
 
-/// Whether `bytes` can be added. If not, this waits until the alarm is raised, or the request timeout has passed.
+/// Returns whether `bytes` fit within the quota. If not, waits until the alarm is raised or the
+/// request times out.
 pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
     let Some(limit) = api.settings.quota_backend_bytes else { return true };
     if api.published.state.load().size_bytes() + bytes < limit {
         return true;
     }
-    Box::pin(refuse(api, bytes, limit)).await; // boxed: this is rare, and would enlarge the future of every write
+    Box::pin(refuse(api, bytes, limit)).await; // rare; boxing keeps write futures small
     false
 }
 
@@ -133,7 +135,7 @@ fn is_raised(api: &ApiContext, state: &State) -> bool {
 async fn refuse(api: &ApiContext, bytes: u64, limit: u64) {
     let alarm = &api.quota.alarm;
     let mut attempted = std::pin::pin!(alarm.attempted.notified());
-    attempted.as_mut().enable(); // registered now, so that no notification is missed
+    attempted.as_mut().enable(); // register now so that no notification is missed
     let is_first = {
         let mut cause = alarm.cause();
         let state = api.published.state.load();
@@ -171,10 +173,10 @@ async fn refuse(api: &ApiContext, bytes: u64, limit: u64) {
     _ = timeout(api.settings.request_timeout, attempted).await;
 }
 
-/// Decides from the current usage when to warn and when the alarm may be cleared. Pure.
+/// Decides, based on current usage, when to warn and when the alarm may be cleared. Does no I/O.
 #[derive(Debug, Default, PartialEq)]
 struct UsageMonitor {
-    /// How many of [`LEVELS`] a warning was logged for.
+    /// The number of [`LEVELS`] for which a warning has been logged.
     warned_levels: usize,
 }
 
@@ -186,7 +188,7 @@ const CLEAR_PERCENT: u64 = 90;
 /// The result of a usage check.
 #[derive(Debug, Default, PartialEq)]
 struct QuotaAction {
-    /// The level to warn about, if it was reached since usage was last well below it.
+    /// The level to warn about, if usage has reached it since last being well below it.
     warn: Option<u64>,
     /// Whether there is too little space to clear the alarm.
     is_full: bool,
@@ -198,7 +200,7 @@ impl UsageMonitor {
         let percent = u128::from(used) * 100 / u128::from(limit.max(1));
         let reached = LEVELS.iter().filter(|&&level| percent >= u128::from(level)).count();
         let warn = (reached > self.warned_levels).then(|| LEVELS[reached - 1]);
-        // Usage that varies around a level is logged once: it must fall 5 % below the level first.
+        // Hysteresis: usage must fall 5% below a level before that level is logged again.
         let nearly_reached =
             LEVELS.iter().filter(|&&level| percent + 5 >= u128::from(level)).count();
         self.warned_levels = self.warned_levels.min(nearly_reached).max(reached);
@@ -207,8 +209,9 @@ impl UsageMonitor {
     }
 }
 
-/// Checks usage regularly for as long as the member runs. Logs warnings, and clears the member's own alarm when there
-/// is space again. An alarm that an operator raised while there was space stays.
+/// Checks usage periodically while the member is running. Logs warnings, and clears the member's
+/// own alarm once space is available. An alarm that an operator raised while there was space is
+/// left active.
 pub async fn guard(api: Arc<ApiContext>) {
     let Some(limit) = api.settings.quota_backend_bytes else { return };
     let alarm = &api.quota.alarm;
@@ -238,7 +241,7 @@ pub async fn guard(api: Arc<ApiContext>) {
             continue;
         }
         if action.is_full {
-            alarm.cause().refused_bytes.get_or_insert(0); // it is justified now, even if an operator raised it
+            alarm.cause().refused_bytes.get_or_insert(0); // now justified, even if raised manually
         } else if api.quota.auto_disarm && refused.is_some() {
             let member = api.published.identity.member_id;
             let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: false };

@@ -1,5 +1,6 @@
-//! Counters of RPCs, under etcd's names. Methods and status codes are numbers here: the API that serves them
-//! names the methods once, in [`GrpcMetrics::new`]. `/metrics` turns the counters into text.
+//! RPC counters, using etcd's metric names. Methods and status codes are identified by number; the
+//! API supplies the method names once, in [`GrpcMetrics::new`]. `/metrics` renders the counters as
+//! text.
 
 use std::{
     fmt::Write as _,
@@ -12,7 +13,7 @@ use std::{
 
 use tokio::time::Instant;
 
-/// The names of gRPC's status codes, by number.
+/// The names of the gRPC status codes, indexed by code.
 const CODES: [&str; 17] = [
     "OK",
     "Canceled",
@@ -32,17 +33,17 @@ const CODES: [&str; 17] = [
     "DataLoss",
     "Unauthenticated",
 ];
-/// The upper bounds of the histogram of handling times, in milliseconds.
+/// The bucket upper bounds of the handling time histogram, in milliseconds.
 const BOUNDS_MILLIS: [u32; 11] = [5, 10, 25, 50, 100, 250, 500, 1000, 2500, 5000, 10_000];
-/// The most client versions that are counted separately. The others are counted together.
+/// The maximum number of client versions counted separately. The rest share one set of counters.
 const CLIENTS_MAX: usize = 32;
-/// The longest name of a version.
+/// The maximum length of a client version string.
 const CLIENT_BYTES_MAX: usize = 32;
 
-/// An RPC as metrics show it.
+/// The metric labels of an RPC.
 #[derive(Clone, Copy, Debug)]
 pub struct MethodLabels {
-    /// The service, with its package.
+    /// The package-qualified service name.
     pub service: &'static str,
     /// The method's name.
     pub name: &'static str,
@@ -50,10 +51,10 @@ pub struct MethodLabels {
     pub kind: &'static str,
 }
 
-/// The number of gRPC's status `CANCELLED`: a call that is dropped before it ends.
+/// The gRPC status code `CANCELLED`, recorded for a call that is dropped before it completes.
 const CANCELLED: usize = 1;
 
-/// The counters of all RPCs of the member.
+/// The counters for all of the member's RPCs.
 #[derive(Debug)]
 pub struct GrpcMetrics {
     methods: Vec<MethodMetrics>,
@@ -64,7 +65,7 @@ pub struct GrpcMetrics {
     pub timed: bool,
 }
 
-/// Name, help, and the cell of each method.
+/// A metric's name, help text and per-method counter.
 type Family = (&'static str, &'static str, fn(&MethodMetrics) -> &AtomicU64);
 
 /// Counters of one method.
@@ -75,12 +76,13 @@ struct MethodMetrics {
     received: AtomicU64,
     sent: AtomicU64,
     handled: [AtomicU64; CODES.len()],
-    /// Calls by duration, one counter for each bucket of the histogram.
+    /// Call counts by duration, one per histogram bucket.
     took: [AtomicU64; BOUNDS_MILLIS.len() + 1],
     took_micros: AtomicU64,
 }
 
-/// Counts a call: its start when created, its end once. Dropped before `end`, it counts as cancelled.
+/// Counts the start of a call on creation, and its end exactly once. If dropped before `end`, the
+/// call counts as cancelled.
 #[derive(Debug)]
 pub struct CallMetricsGuard {
     metrics: Arc<GrpcMetrics>,
@@ -90,25 +92,27 @@ pub struct CallMetricsGuard {
 }
 
 impl CallMetricsGuard {
-    /// Counts the start of a call. `method` is its place in the list that [`GrpcMetrics::new`] got.
+    /// Counts the start of a call. `method` is its index in the list passed to
+    /// [`GrpcMetrics::new`].
     pub fn begin(metrics: &Arc<GrpcMetrics>, method: usize) -> CallMetricsGuard {
         add(&metrics.methods[method].started, 1);
         let started_at = metrics.timed.then(Instant::now);
         CallMetricsGuard { metrics: Arc::clone(metrics), method, started_at, ended: false }
     }
 
-    /// Counts a request message. `bytes` is its length in Protobuf.
+    /// Counts a request message. `bytes` is its encoded Protobuf size.
     pub fn received(&self, bytes: usize) {
         self.metrics.received(self.method, bytes);
     }
 
-    /// Counts response messages. `bytes` is their total length in Protobuf.
+    /// Counts response messages. `bytes` is their total encoded Protobuf size.
     pub fn sent(&self, messages: usize, bytes: usize) {
         add(&self.metrics.methods[self.method].sent, messages);
         add(&self.metrics.sent_bytes, bytes);
     }
 
-    /// Counts the end of the call, once. `code` is the number of its gRPC status, `None` if it succeeded.
+    /// Counts the end of the call, at most once. `code` is its gRPC status code, or `None` on
+    /// success.
     pub fn end(&mut self, code: Option<usize>) {
         if !std::mem::replace(&mut self.ended, true) {
             self.metrics.handled(
@@ -156,7 +160,7 @@ fn load(cell: &AtomicU64) -> u64 {
 }
 
 impl GrpcMetrics {
-    /// Counters for these methods. `timed` also measures how long calls take.
+    /// Creates counters for these methods. If `timed` is set, call durations are measured too.
     pub fn new(methods: &[MethodLabels], timed: bool) -> GrpcMetrics {
         let methods = methods.iter().map(|MethodLabels { service, name, kind }| MethodMetrics {
             labels: format!(
@@ -214,7 +218,7 @@ impl GrpcMetrics {
         client
     }
 
-    /// Writes all metrics in Prometheus' text format.
+    /// Writes all metrics in the Prometheus text format.
     pub fn write(&self, out: &mut String) {
         let count = |out: &mut String, name: &str, help: &str, value: u64| {
             _ = writeln!(out, "# HELP {name} {help}\n# TYPE {name} counter\n{name} {value}");
@@ -335,7 +339,7 @@ mod tests {
         call.sent(2, 20);
         call.started_at = None;
         call.end(Some(NOT_FOUND));
-        drop(call); // is not counted twice
+        drop(call); // not counted twice
         let mut abandoned = CallMetricsGuard::begin(&metrics, put);
         abandoned.started_at = None;
         drop(abandoned);

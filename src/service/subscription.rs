@@ -1,4 +1,5 @@
-//! Subscriptions of watches at the Store actor. Dropping one cancels it, even if Store has not responded yet.
+//! Watch subscriptions with the Store actor. Dropping a subscription cancels it, even if Store has
+//! not responded yet.
 
 use actix::Recipient;
 
@@ -7,14 +8,14 @@ use crate::actors::{
     store::{Cancel, SubscriptionId},
 };
 
-/// A subscription at Store. Dropping it cancels it.
+/// A subscription with Store, cancelled on drop.
 pub struct Subscription {
     cancel: Recipient<Cancel>,
     id: Option<SubscriptionId>,
 }
 
 impl Subscription {
-    /// Sends a request to subscribe, and waits for the response. The inner error is Store's.
+    /// Sends a subscribe request and waits for the response. The inner error comes from Store.
     pub async fn start<Q, E>(
         mailbox: &Mailbox<Q>,
         request: Q,
@@ -43,8 +44,8 @@ impl Drop for Subscription {
     }
 }
 
-/// A subscription whose caller has not read the response yet. If this is dropped before Store responds, Store
-/// finds that, and cancels it itself.
+/// A subscription whose caller has not read the response yet. If it is dropped before Store
+/// responds, Store detects this and cancels the subscription itself.
 struct PendingSubscription<'a, E> {
     cancel: &'a Recipient<Cancel>,
     reply: ReplyReceiver<Result<SubscriptionId, E>>,

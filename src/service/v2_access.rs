@@ -1,8 +1,10 @@
-//! Authorization of requests to `/v2`: the same users and roles as for v3, by name and password in each request or by
-//! client certificate. A request without either has the rights of the role `guest`, if that exists.
+//! Authorizes requests to `/v2` with the same users and roles as v3. A request authenticates with a
+//! user name and password, or with a client certificate. A request with neither gets the
+//! permissions of the `guest` role, if it exists.
 //!
-//! v2's pattern `/a/*` is the range of keys that start with `/a/`. [`crate::storage::v2_tree::permissions`] says what a
-//! request needs. A write is checked again when it is applied, a read against the very state that it reads.
+//! The v2 pattern `/a/*` is the range of keys with the prefix `/a/`.
+//! [`crate::storage::v2_tree::permissions`] defines what each request requires. A write is
+//! rechecked when it is applied; a read is checked against the same state that it reads.
 
 use std::net::IpAddr;
 
@@ -25,7 +27,7 @@ use crate::{
 /// Why a request to `/v2` was not authorized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum V2AccessError {
-    /// The credentials are missing, wrong or not sufficient.
+    /// The credentials are missing, wrong or insufficient.
     #[error("Insufficient credentials")]
     Unauthorized,
     /// The check itself failed.
@@ -35,41 +37,42 @@ pub enum V2AccessError {
 
 /// The credentials of a request.
 pub struct Credentials {
-    /// From the header `Authorization`.
+    /// The `Authorization` header.
     pub authorization: Authorization,
     /// The client's address.
     pub remote: Option<IpAddr>,
-    /// The common name of the client's certificate: it counts only without [`Credentials::authorization`].
+    /// The common name of the client's certificate. Only used in the absence of
+    /// [`Credentials::authorization`].
     pub certificate: Option<CommonName>,
 }
 
-/// The header `Authorization` of a request.
+/// A request's `Authorization` header.
 pub enum Authorization {
-    /// There is none.
+    /// The header is absent.
     Missing,
-    /// `Basic`, with a name and a password.
+    /// `Basic`, with a user name and password.
     Password {
         /// The user's name.
         user: String,
         /// The password.
         password: String,
     },
-    /// Anything else: maybe a token.
+    /// Any other value, which may be a token.
     Token(String),
 }
 
 /// The part of the tree that a request reads.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ReadScope {
-    /// The path, without a slash at its end.
+    /// The path, without a trailing slash.
     pub path: Bytes,
-    /// Whether the request had a slash at the end of the path.
+    /// Whether the requested path had a trailing slash.
     pub has_slash: bool,
     /// Whether everything below the path is read, too.
     pub recursive: bool,
 }
 
-/// The kinds of credentials that a route accepts beside certificates.
+/// The kinds of credentials that a route accepts in addition to certificates.
 #[derive(Clone, Copy)]
 enum Accepted {
     Password,
@@ -81,12 +84,13 @@ enum Accepted {
 pub struct Writer {
     /// The user, or a guest.
     pub caller: V2AuthInfo,
-    /// Whether the write can be checked again when it is applied. Otherwise it is allowed only for the slash at the end
-    /// of its path, which the log does not have.
+    /// Whether the write can be rechecked when it is applied. If not, it is only allowed because of
+    /// the path's trailing slash, which the log does not record.
     pub is_checked_in_log: bool,
 }
 
-/// Authorization to read one path. Checked against the state being read, and again when users or roles change.
+/// Authorization to read one path. Checked against the state being read, and again when users or
+/// roles change.
 #[derive(Clone, Debug)]
 pub struct ReadGrant {
     caller: V2AuthInfo,
@@ -94,7 +98,7 @@ pub struct ReadGrant {
 }
 
 impl Credentials {
-    /// Finds the user. `None` is a guest.
+    /// Identifies the user. Returns `None` for a guest.
     async fn user(
         &self,
         api: &ApiContext,
@@ -119,7 +123,7 @@ impl Credentials {
             (Authorization::Token(_), Accepted::Password) => Err(V2AccessError::Unauthorized),
             (Authorization::Token(token), Accepted::PasswordOrToken) => {
                 if api.authenticator.is_ahead(&api.published, token) {
-                    _ = api.read_index().await; // if it fails, the token is unknown here and refused
+                    _ = api.read_index().await; // on failure, the token is rejected
                 }
                 let user = api.authenticator.identify(&api.published, token);
                 user.map(Some).ok_or(V2AccessError::Unauthorized)
@@ -165,7 +169,7 @@ impl Credentials {
             return Ok(Writer { caller, is_checked_in_log: true });
         }
         if at.has_slash && is_allowed(at) {
-            // This is the only check, so this member must know every right that was revoked before.
+            // This is the only check, so this member must have applied all earlier revocations.
             api.read_index().await?;
             if is_allowed(at) {
                 return Ok(Writer { caller, is_checked_in_log: false });
@@ -176,7 +180,7 @@ impl Credentials {
 
     async fn caller(&self, api: &ApiContext) -> Result<V2AuthInfo, V2AccessError> {
         if !api.published.state.load().auth().enabled() {
-            return Ok(V2AuthInfo::Guest); // credentials are ignored while authentication is off
+            return Ok(V2AuthInfo::Guest); // credentials are ignored while auth is disabled
         }
         let user = self.user(api, Accepted::Password).await?;
         Ok(user.map_or(V2AuthInfo::Guest, |AuthenticatedUser { user, auth_revision, .. }| {
@@ -184,7 +188,8 @@ impl Credentials {
         }))
     }
 
-    /// Authorizes users with the role `root`. Returns the user for the log, `None` while authentication is off.
+    /// Authorizes users with the `root` role. Returns the user to record in the log entry, or
+    /// `None` if authentication is disabled.
     pub async fn authorize_root(
         &self,
         api: &ApiContext,
@@ -192,7 +197,8 @@ impl Credentials {
         self.authorize_root_by(api, Accepted::Password).await
     }
 
-    /// Authorizes users with the role `root`, also by token: for routes that etcd's v2 API does not have.
+    /// Authorizes users with the `root` role, accepting tokens too. Used for routes that are not
+    /// part of etcd's v2 API.
     pub async fn authorize_root_or_token(&self, api: &ApiContext) -> Result<(), V2AccessError> {
         self.authorize_root_by(api, Accepted::PasswordOrToken).await.map(drop)
     }
@@ -226,12 +232,12 @@ impl ReadGrant {
         })
     }
 
-    /// Ends when the read is no longer allowed.
+    /// Completes when the read is no longer allowed.
     pub async fn revoked(&self, published: &PublishedState) {
         let mut changes = published.auth_stamp.subscribe();
         while self.is_still_valid(&published.state.load()) {
             if changes.changed().await.is_err() {
-                std::future::pending::<()>().await; // the member stops: nothing changes any more
+                std::future::pending::<()>().await; // shutting down; no further changes
             }
         }
     }

@@ -1,10 +1,10 @@
-//! Parses single values as Go's library does: booleans, numbers and durations. Unit files for etcd have them in
-//! Go's notation.
+//! Parses booleans, numbers and durations like Go's standard library, because etcd unit files use
+//! Go's syntax.
 
 use std::time::Duration;
 
-/// Removes blanks and one pair of quotes around `text`. Values from unit files and environment files can have
-/// them.
+/// Strips whitespace and one pair of quotes around `text`. Values from unit files and environment
+/// files may have them.
 pub fn unquoted(text: &str) -> &str {
     let text = text.trim();
     let inner = ['"', '\''].into_iter().find_map(|quote| {
@@ -23,8 +23,8 @@ pub fn parse_bool(text: &str) -> Option<bool> {
     }
 }
 
-/// Parses a number, like Go's `strconv.ParseUint` with base 0: with the prefixes `0x`, `0o`, `0b` and `0` (octal),
-/// and with `_` between digits.
+/// Parses a number like Go's `strconv.ParseUint` with base 0, accepting the prefixes `0x`, `0o`,
+/// `0b` and `0` (octal), and `_` between digits.
 pub fn parse_u64(text: &str) -> Option<u64> {
     let (radix, digits) = match text.as_bytes() {
         [b'0', b'x' | b'X', ..] => (16, &text[2..]),
@@ -60,8 +60,8 @@ const NANOS_OF_UNIT: [(&str, u64); 8] = [
     ("h", 3_600_000_000_000),
 ];
 
-/// Parses a duration, like Go's `time.ParseDuration`: `5s`, `1h30m`, `1.5h`, `0`. `None` for negative durations, and
-/// for those that are too long for Go (about 292 years).
+/// Parses a duration like Go's `time.ParseDuration`: `5s`, `1h30m`, `1.5h`, `0`. Returns `None` if
+/// it is negative or exceeds Go's range (about 292 years).
 pub fn parse_duration(text: &str) -> Option<Duration> {
     let mut rest = text.strip_prefix('+').unwrap_or(text);
     if rest == "0" {
@@ -94,7 +94,7 @@ pub fn parse_duration(text: &str) -> Option<Duration> {
     Some(Duration::from_nanos(nanos))
 }
 
-/// Parses the duration of a setting. A negative one is zero, which means no limit, as in etcd.
+/// Parses a duration option. As in etcd, a negative value becomes zero, which means no limit.
 pub fn parse_limit(text: &str) -> Option<Duration> {
     match text.strip_prefix('-') {
         Some(rest) if !rest.starts_with(['+', '-']) => parse_duration(rest).map(|_| Duration::ZERO),
@@ -102,7 +102,8 @@ pub fn parse_limit(text: &str) -> Option<Duration> {
     }
 }
 
-/// Formats a duration with the largest unit that gives a whole number: `2h`, `10m`, `5s`, `100ms`, `17ns`.
+/// Formats a duration in the largest unit that gives a whole number: `2h`, `10m`, `5s`, `100ms`,
+/// `17ns`.
 pub fn format_duration(duration: Duration) -> String {
     let nanos = duration.as_nanos();
     for (unit, scale) in [

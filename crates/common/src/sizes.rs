@@ -1,4 +1,4 @@
-//! Sizes for people.
+//! Human-readable sizes.
 
 /// Formats a number of bytes as etcdctl does: `20 kB`, `1.5 GB`.
 pub fn format_size(bytes: u64) -> String {

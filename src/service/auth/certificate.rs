@@ -1,9 +1,10 @@
-//! Authenticates clients by their TLS certificates: the common name is the user's name. The certificate is parsed
-//! once per connection, if `--client-cert-auth` is set or the audit log is enabled. Only the former gives the user's
-//! rights.
+//! Authenticates clients by TLS certificate, using the common name as the user name. The
+//! certificate is parsed once per connection if `--client-cert-auth` is set or the audit log is
+//! enabled. Only the former grants the user's permissions.
 //!
-//! The certificate identifies the peer of the connection, which may be a proxy. So a request with the headers of a
-//! proxy has no user by certificate. Adding such headers can only reduce a client's rights.
+//! The certificate identifies the connection's peer, which may be a proxy, so it does not
+//! authenticate a request that has proxy headers. Adding such headers can only reduce a client's
+//! permissions.
 
 use std::{net::SocketAddr, sync::Arc};
 
@@ -12,27 +13,27 @@ use crate::{
     tls::{MaybeTlsStream, identity_of},
 };
 
-/// The common name in the client certificate of a connection.
+/// The common name in a connection's client certificate.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CommonName {
     name: Arc<str>,
     is_user: bool,
 }
 
-/// The client of a connection.
+/// Information about a connection's client.
 #[derive(Clone, Debug, Default)]
 pub struct ClientInfo {
-    /// Its address. `None` for a Unix socket.
+    /// The client's address, or `None` for a Unix socket.
     pub address: Option<SocketAddr>,
-    /// Whether it presented a client certificate.
+    /// Whether the client presented a certificate.
     pub has_certificate: bool,
-    /// The name in its certificate, if it is needed.
+    /// The certificate's common name, if it is needed.
     pub certificate: Option<CommonName>,
-    /// Limits the watches of the connection, if it can have several streams.
+    /// Limits the connection's watches, if it can carry multiple streams.
     pub watches: Option<Arc<Limiter>>,
 }
 
-/// Headers that show that a request was forwarded by a proxy or a gRPC gateway.
+/// Headers indicating that a request was forwarded by a proxy or a gRPC gateway.
 const PROXY_HEADERS: [&str; 8] = [
     "x-forwarded-for",
     "x-forwarded-proto",
@@ -50,8 +51,8 @@ pub fn is_forwarded(has_header: impl Fn(&str) -> bool) -> bool {
 }
 
 impl CommonName {
-    /// Reads the name from a connection's certificate. `is_user`: the name authenticates a user. Returns `None`
-    /// without a certificate or a name.
+    /// Reads the common name from a connection's certificate. If `is_user` is set, the name
+    /// authenticates a user. Returns `None` if there is no certificate or no name.
     pub fn of_connection(stream: &MaybeTlsStream, is_user: bool) -> Option<CommonName> {
         let name = identity_of(stream.peer_certificates()?.first()?)?
             .common_name
@@ -59,7 +60,8 @@ impl CommonName {
         Some(CommonName { name: name.into(), is_user })
     }
 
-    /// Returns the name for one request. It authenticates no user if the request has a proxy's headers.
+    /// Returns the name for one request. It does not authenticate a user if the request has proxy
+    /// headers.
     #[must_use]
     pub fn of_request_with(self, has_header: impl Fn(&str) -> bool) -> CommonName {
         CommonName { is_user: self.is_user && !is_forwarded(has_header), ..self }

@@ -1,10 +1,10 @@
-//! Authenticates users by password and token, for all APIs. Hashing a password is slow on purpose, so it runs on the
-//! blocking pool, a few at a time, and repeated wrong passwords are delayed.
+//! Password and token authentication for all APIs. Password hashing is deliberately slow, so it
+//! runs on the blocking pool with limited concurrency. Repeated failed attempts are throttled.
 //!
-//! A simple token is random. Its hash is replicated through the log, so every member knows it. It expires when it is
-//! not used for a while or its user changes; after a restart, a member accepts only recently issued ones. A JWT
-//! contains all information itself and is valid as long as its signature is. Passwords and tokens never appear in
-//! logs, errors or `Debug` output.
+//! A simple token is random. Its hash is replicated through the log, so every member recognizes it.
+//! It expires after a period of inactivity or when its user changes; after a restart, a member only
+//! accepts recently issued tokens. A JWT is self-contained and is valid as long as its signature
+//! is. Passwords and tokens never appear in logs, errors or `Debug` output.
 
 use std::{
     fmt,
@@ -35,13 +35,13 @@ pub mod login;
 mod password_cache;
 mod throttle;
 
-/// How many passwords are hashed at a time, and how many requests may wait for that.
+/// The maximum numbers of concurrent password hashes and of requests waiting for one.
 const HASHING_MAX: usize = 2;
 const WAITING_MAX: usize = 128;
-/// The longest password: bcrypt ignores any further bytes.
+/// The maximum password length. bcrypt ignores any further bytes.
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
-/// The type of the member's tokens.
+/// The type of token that the member uses.
 pub enum Tokens {
     /// Random tokens, known to all members.
     Simple {
@@ -77,7 +77,7 @@ pub enum PasswordError {
     /// The user was created without a password.
     #[error("password was given for no password user")]
     NoPassword,
-    /// Too many wrong passwords were tried, or too many requests are waiting.
+    /// There were too many failed attempts, or too many requests are waiting.
     #[error("too many requests")]
     TooMany,
     /// The member is shutting down.
@@ -106,7 +106,7 @@ pub struct AuthenticatedUser {
     pub user: String,
     /// The auth revision at which the user was authenticated.
     pub auth_revision: u64,
-    /// Whether this is valid for that auth revision only, as for a JWT.
+    /// Whether the authentication is valid only at that auth revision, as with a JWT.
     pub pinned: bool,
 }
 
@@ -126,7 +126,7 @@ fn now() -> Instant {
 }
 
 impl Authenticator {
-    /// Creates it with a type of tokens and bcrypt's cost for new passwords.
+    /// Creates an authenticator with a token type and the bcrypt cost for new passwords.
     pub fn new(tokens: Tokens, bcrypt_cost: u32) -> Authenticator {
         Authenticator {
             tokens,
@@ -138,7 +138,7 @@ impl Authenticator {
         }
     }
 
-    /// Returns the type of the tokens.
+    /// Returns the token type.
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }
@@ -157,7 +157,7 @@ impl Authenticator {
         }
     }
 
-    /// Checks a password. Returns the auth revision for which it is correct.
+    /// Checks a password. Returns the auth revision at which it is correct.
     pub async fn check_password(
         &self,
         published: &PublishedState,
@@ -182,12 +182,12 @@ impl Authenticator {
             None => None,
         };
         let (cost, candidate) = (self.bcrypt_cost, password.to_owned());
-        // Checked again when the turn comes: an earlier request in the queue may have failed meanwhile.
+        // Recheck after queueing: an earlier attempt may have failed in the meantime.
         let verification = self.run_blocking_if(may_try, move || {
             if let Some(PasswordHash(hash)) = hash {
                 return bcrypt::verify(candidate, &hash).unwrap_or(false);
             }
-            _ = bcrypt::hash(candidate, cost); // takes as long, so the time does not reveal which users exist
+            _ = bcrypt::hash(candidate, cost); // so timing does not reveal which users exist
             false
         });
         match verification.await {
@@ -204,7 +204,8 @@ impl Authenticator {
         }
     }
 
-    /// Checks a password that is sent with each request. A correct one is cached until the user's password changes.
+    /// Checks a password that is sent with every request. A correct password is cached until the
+    /// user's password changes.
     pub async fn check_again(
         &self,
         published: &PublishedState,
@@ -225,7 +226,7 @@ impl Authenticator {
         if let Some(since) = since
             && lock(&self.password_cache).contains(user, password, since)
         {
-            return Ok(identity(revision)); // of the same state that the password was checked against
+            return Ok(identity(revision)); // from the state the password was checked against
         }
         let revision = self.check_password(published, remote, user, password).await?;
         if let Some(since) = since {
@@ -234,7 +235,7 @@ impl Authenticator {
         Ok(identity(revision))
     }
 
-    /// Returns the user of a token. `None` if the token is not valid.
+    /// Returns the token's user, or `None` if the token is invalid.
     pub fn identify(&self, published: &PublishedState, token: &str) -> Option<AuthenticatedUser> {
         match &self.tokens {
             Tokens::Simple { ttl } => {
@@ -266,7 +267,7 @@ impl Authenticator {
         }
     }
 
-    /// Runs `work` on the blocking pool when its turn comes.
+    /// Runs `work` on the blocking pool once a slot is free.
     async fn run_blocking<R: Send + 'static>(
         &self,
         work: impl FnOnce() -> R + Send + 'static,
@@ -274,7 +275,7 @@ impl Authenticator {
         self.run_blocking_if(|| true, work).await
     }
 
-    /// Like `run_blocking`, but fails if `is_still_wanted` returns false when the turn comes.
+    /// Like `run_blocking`, but fails if `is_still_wanted` returns false once a slot is free.
     async fn run_blocking_if<R: Send + 'static>(
         &self,
         is_still_wanted: impl FnOnce() -> bool,
@@ -324,7 +325,7 @@ impl SimpleToken<'_> {
         TokenHash(Sha256::digest(secret.as_bytes()).into())
     }
 
-    /// Returns the token for the client. `index` is that of the entry with its hash, or a later one.
+    /// Returns the token to send to the client. `index` is at or after the entry with its hash.
     pub fn with_index(secret: &str, index: Index) -> String {
         format!("{secret}.{index}")
     }
@@ -341,7 +342,7 @@ impl SimpleToken<'_> {
     }
 }
 
-/// Returns the token in a header's value, with or without the scheme `Bearer`.
+/// Extracts the token from a header value, with or without the `Bearer` scheme.
 pub fn bare_token(value: &[u8]) -> String {
     const SCHEME: &[u8] = b"bearer ";
     let has_scheme = value.get(..SCHEME.len()).is_some_and(|s| s.eq_ignore_ascii_case(SCHEME));

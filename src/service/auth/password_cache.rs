@@ -1,11 +1,12 @@
-//! Caches correct passwords of clients that send one with each request, because bcrypt would cost more than the
-//! request. Only digests are kept, made with a random key that exists only in this process.
+//! Caches verified passwords for clients that send one with every request, because bcrypt would
+//! cost more than the request itself. Only digests are stored, keyed with a random secret that
+//! never leaves this process.
 
 use std::{collections::BTreeMap, hint::black_box};
 
 use sha2::{Digest as _, Sha256};
 
-/// The most cached users. When there are more, the cache is cleared.
+/// The maximum number of cached users. The cache is cleared when it overflows.
 const USERS_MAX: usize = 1024;
 
 struct CachedPassword {
@@ -48,7 +49,7 @@ impl PasswordCache {
         inner.update((user.len() as u64).to_be_bytes());
         inner.update(user);
         inner.update(password);
-        // Hashed twice: a single SHA-256 digest could be extended to that of a longer password.
+        // Hash twice, because a single SHA-256 digest is open to length extension.
         Sha256::new().chain_update(self.key).chain_update(inner.finalize()).finalize().into()
     }
 }

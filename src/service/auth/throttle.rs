@@ -1,4 +1,4 @@
-//! Delays repeated wrong passwords, separately for each user and address. The delay grows with each failure.
+//! Throttles repeated password failures per user and address. The delay grows with each failure.
 
 use std::{
     collections::BTreeMap,
@@ -8,16 +8,17 @@ use std::{
 
 use sha2::{Digest as _, Sha256};
 
-/// How many wrong passwords cause no delay, because people mistype.
+/// The number of failures allowed without a delay, to tolerate typos.
 const FREE_FAILURES: u32 = 10;
-/// The longest delay.
+/// The maximum delay.
 const DELAY_MAX: Duration = Duration::from_secs(60);
-/// How long failures count.
+/// How long failures are remembered.
 const FAILURES_TTL: Duration = Duration::from_secs(300);
-/// The most users and addresses that are remembered. Above it, the one with the oldest failure is forgotten.
+/// The maximum number of tracked user and address pairs. Beyond it, the entry with the oldest
+/// failure is evicted.
 const ENTRIES_MAX: usize = 4096;
 
-/// A user and the address of the attempt.
+/// Identifies the user and source address of an attempt.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AttemptKey([u8; 32]);
 
@@ -44,7 +45,7 @@ impl Failures {
     }
 }
 
-/// The failures of each user and address.
+/// The failures per user and address.
 #[derive(Default)]
 pub struct Throttle(BTreeMap<AttemptKey, Failures>);
 

@@ -1,5 +1,6 @@
-//! Limits the connections of each listener, and those from one address. A connection above a limit is closed right
-//! after it is accepted, so that later ones do not wait behind it. Metrics listeners have their own limits.
+//! Limits connections per listener and per client address. A connection over a limit is closed
+//! immediately after it is accepted, so that later connections do not queue behind it. Metrics
+//! listeners have separate limits.
 
 use std::{
     collections::BTreeMap,
@@ -13,11 +14,11 @@ use std::{
 /// Counts connections for metrics.
 #[derive(Debug, Default)]
 pub struct ConnectionMetrics {
-    /// Open connections of all listeners.
+    /// Open connections across all listeners.
     pub open: AtomicUsize,
-    /// Connections closed because of their listener's limit.
+    /// Connections closed because of the per-listener limit.
     pub rejected_by_listener: AtomicU64,
-    /// Connections closed because of their address's limit.
+    /// Connections closed because of the per-address limit.
     pub rejected_by_address: AtomicU64,
 }
 
@@ -25,7 +26,7 @@ pub struct ConnectionMetrics {
 #[derive(Debug)]
 pub struct ConnectionLimiter {
     max: usize,
-    /// The limit for each address. `None`: only the limit of the listener.
+    /// The per-address limit. If `None`, only the listener's limit applies.
     per_address: Option<usize>,
     open: Mutex<Open>,
     metrics: Arc<ConnectionMetrics>,
@@ -45,7 +46,7 @@ pub struct ConnectionPermit {
 }
 
 impl ConnectionLimiter {
-    /// Creates a limiter for `max` connections, `per_address` of them from one address.
+    /// Creates a limiter for `max` connections in total and `per_address` from each address.
     pub fn new(
         max: usize,
         per_address: Option<usize>,
@@ -94,7 +95,8 @@ impl Drop for ConnectionPermit {
     }
 }
 
-/// Returns the address under which a client is counted: for IPv6 its /64 network, which one client usually controls.
+/// Returns the address that a client is counted under. For IPv6 this is the /64 network, which a
+/// single client usually controls.
 pub fn limit_key(address: IpAddr) -> IpAddr {
     match address.to_canonical() {
         IpAddr::V6(v6) => {
@@ -105,8 +107,8 @@ pub fn limit_key(address: IpAddr) -> IpAddr {
     }
 }
 
-/// Returns the limit of each client listener if `files` are available for connections. Metrics listeners get their
-/// share first; the rest is divided equally.
+/// Returns the limit for each client listener, given `files` file descriptors for connections.
+/// Metrics listeners get their share first; the rest is divided equally.
 pub fn connections_per_listener(
     connections_max: usize,
     files: usize,
@@ -117,9 +119,9 @@ pub fn connections_per_listener(
     connections_max.min(left / clients.max(1)).max(1)
 }
 
-/// The most connections of a metrics listener.
+/// The maximum number of connections to a metrics listener.
 pub const PROBES_MAX: usize = 64;
-/// The most connections of a metrics listener from one address, if client listeners have such a limit.
+/// The per-address limit on a metrics listener, applied if client listeners have such a limit.
 pub const PROBES_PER_ADDRESS: usize = 32;
 
 #[cfg(test)]

@@ -1,4 +1,5 @@
-//! When certificates expire: those that servers show, those in the client's files, and those that members load.
+//! Certificate expiry: covers the certificates that servers present, those in the client's files,
+//! and those that members have loaded.
 
 use std::{fs, path::Path};
 
@@ -13,9 +14,9 @@ const SECONDS_A_DAY: f64 = 86_400.0;
 /// A certificate in use.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Certificate {
-    /// Where it is used, like `client port of n1`.
+    /// Where it is used, for example `client port of n1`.
     pub place: String,
-    /// The name of the member that uses it. `None`: the client uses it.
+    /// The name of the member that uses it, or `None` if the client does.
     pub member: Option<String>,
     /// The Unix time at which it expires.
     pub not_after: i64,
@@ -28,7 +29,7 @@ impl Certificate {
     }
 }
 
-/// Returns the present Unix time.
+/// Returns the current Unix time.
 pub fn unix_now() -> i64 {
     Timestamp::now().as_second()
 }
@@ -39,7 +40,7 @@ pub fn format_time(time: i64) -> String {
     time.strftime("%Y-%m-%d %H:%M UTC").to_string()
 }
 
-/// Reads the files that the client uses. Files that are invalid have stopped the command before.
+/// Reads the client's certificate files. An invalid file would already have failed the command.
 pub fn of_client(cert: Option<&Path>, cacert: Option<&Path>) -> Vec<Certificate> {
     let read = |path: &Path| -> Vec<i64> {
         let certificates = fs::read(path).ok().and_then(|bytes| pem::certificates(&bytes).ok());
@@ -52,13 +53,13 @@ pub fn of_client(cert: Option<&Path>, cacert: Option<&Path>) -> Vec<Certificate>
         not_after,
     };
     let own = cert.and_then(|path| Some(certificate("--cert", path, earliest(read(path))?)));
-    // A file with authorities can still have old ones.
+    // A CA bundle may still contain old certificates.
     let authorities =
         cacert.and_then(|path| Some(certificate("--cacert", path, read(path).into_iter().max()?)));
     own.into_iter().chain(authorities).collect()
 }
 
-/// Returns the certificate that a member showed to this client. Its chain counts, too.
+/// Returns the certificate that a member presented to this client, taking its chain into account.
 pub fn of_connection(member: &MemberState, chain: &[impl AsRef<[u8]>]) -> Option<Certificate> {
     let times = chain.iter().filter_map(|certificate| not_after(certificate.as_ref()));
     let not_after = earliest(times.collect())?;
@@ -66,7 +67,7 @@ pub fn of_connection(member: &MemberState, chain: &[impl AsRef<[u8]>]) -> Option
     Some(Certificate { place: format!("client port of {name}"), member: Some(name), not_after })
 }
 
-/// Returns the certificates that a member has loaded, by its metrics.
+/// Returns the certificates that a member has loaded, according to its metrics.
 pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
     let name = member.label();
     let loaded = member.metrics.by_label("callboard_tls_certificate_not_after_seconds", "of");
@@ -82,8 +83,8 @@ pub fn of_metrics(member: &MemberState) -> Vec<Certificate> {
     certificates.collect()
 }
 
-/// Sorts certificates by the time at which they expire, and lists each one once. A member that uses one for several
-/// things is named with the first.
+/// Sorts certificates by expiry and removes duplicates. If a member uses a certificate for several
+/// purposes, only the first is listed.
 pub fn sorted(mut certificates: Vec<Certificate>) -> Vec<Certificate> {
     certificates.sort_by(|a, b| (a.not_after, &a.place).cmp(&(b.not_after, &b.place)));
     certificates.dedup_by(|next, first| {

@@ -1,13 +1,13 @@
-//! Compares the clocks of members with the one of this machine, by the `Date` of their responses.
+//! Estimates the clock skew between members and this machine from the `Date` response header.
 
 use http::{HeaderMap, header};
 use jiff::fmt::rfc2822::DateTimeParser;
 
-/// How old the `Date` of a response can be, in seconds. Servers write it anew only now and then.
+/// The maximum age of a `Date` header, in seconds. Servers only refresh it periodically.
 const DATE_AGE_MAX: f64 = 2.0;
 
-/// How far a member's clock is ahead of the one of this machine, in seconds. It lies between two bounds, because the
-/// time in a response has only seconds and the response takes some time itself.
+/// How far a member's clock is ahead of the local clock, in seconds. This is a range, because the
+/// header has one-second resolution and the request itself takes time.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct ClockOffset {
     /// The lower bound.
@@ -17,18 +17,18 @@ pub struct ClockOffset {
 }
 
 impl ClockOffset {
-    /// The clock of this machine.
+    /// The local clock.
     pub const HERE: ClockOffset = ClockOffset { at_least: 0.0, at_most: 0.0 };
 
-    /// Reads the time from the headers of a response. The request was sent, and the response received, at these Unix
-    /// times.
+    /// Computes the offset from the response headers. `sent` and `received` are the Unix times at
+    /// which the request was sent and the response arrived.
     pub fn from_response(headers: &HeaderMap, sent: f64, received: f64) -> Option<ClockOffset> {
         let date = headers.get(header::DATE)?.to_str().ok()?;
         let date = DateTimeParser::new().parse_timestamp(date).ok()?.as_second() as f64;
         Some(ClockOffset { at_least: date - received, at_most: date + DATE_AGE_MAX - sent })
     }
 
-    /// Returns the smallest difference that two clocks can have.
+    /// Returns the smallest possible difference between two clocks.
     pub fn difference(self, other: ClockOffset) -> f64 {
         (self.at_least - other.at_most).max(other.at_least - self.at_most).max(0.0)
     }

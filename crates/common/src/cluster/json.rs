@@ -1,4 +1,4 @@
-//! The state of a cluster as JSON, as `callboard status` prints it and members return it for `/cluster`.
+//! The JSON form of the cluster state, as printed by `callboard status` and served at `/cluster`.
 
 use std::time::Duration;
 
@@ -6,11 +6,11 @@ use serde::Serialize;
 
 use super::{ClusterState, EndpointState, MemberState, SnapshotPhase};
 
-/// The state of a cluster with its problems, which are texts or objects.
+/// The cluster state and its problems, which are strings or objects.
 #[derive(Serialize)]
 pub struct ClusterJson<'a, P> {
     healthy: bool,
-    /// Ids are text: some programs round large numbers.
+    /// IDs are strings, because some programs round large numbers.
     cluster_id: String,
     revision: i64,
     leases: Option<usize>,
@@ -65,7 +65,7 @@ struct CertificateJson<'a> {
 }
 
 impl<'a, P: Serialize> ClusterJson<'a, P> {
-    /// Describes a cluster. `is_healthy` is whether nothing urgent is wrong.
+    /// Describes a cluster. `is_healthy` means that there are no urgent problems.
     pub fn new(state: &'a ClusterState, is_healthy: bool, problems: Vec<P>) -> ClusterJson<'a, P> {
         let alarms = state.alarms.iter();
         let certificates = state.certificates.iter();

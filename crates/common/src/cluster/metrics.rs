@@ -1,12 +1,12 @@
-//! Reads what a member returns for `/metrics`: Prometheus' text format.
+//! Parses a member's `/metrics` response, which is in the Prometheus text format.
 
 use std::collections::BTreeMap;
 
-/// The metrics of a member at one moment, or their changes between two moments.
+/// A member's metrics at one point in time, or the difference between two scrapes.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Metrics(BTreeMap<String, Vec<Sample>>);
 
-/// One value of a metric.
+/// One sample of a metric.
 #[derive(Clone, Debug, PartialEq)]
 struct Sample {
     labels: Vec<(String, String)>,
@@ -20,7 +20,7 @@ impl Sample {
 }
 
 impl Metrics {
-    /// Parses the text format. Lines that are invalid are skipped.
+    /// Parses the text format, skipping invalid lines.
     pub fn parse(text: &str) -> Metrics {
         let mut metrics = Metrics::default();
         for line in text.lines().filter(|line| !line.starts_with('#')) {
@@ -39,13 +39,13 @@ impl Metrics {
         self.0.is_empty()
     }
 
-    /// Returns a value. If it is divided by labels, returns the sum.
+    /// Returns a metric's value, summed over all labels.
     pub fn value(&self, name: &str) -> Option<f64> {
         Some(self.0.get(name)?.iter().map(|sample| sample.value).sum())
     }
 
-    /// Returns the values of a metric by a label, in the order in which the member lists them. The same value of the
-    /// label can occur more than once if there are other labels.
+    /// Returns a metric's values by one label, in the order that the member lists them. A label
+    /// value may repeat if the metric has other labels.
     pub fn by_label<'a>(&'a self, name: &str, label: &str) -> impl Iterator<Item = (&'a str, f64)> {
         let samples = self.0.get(name).map(Vec::as_slice).unwrap_or_default();
         samples.iter().filter_map(move |sample| Some((sample.label(label)?, sample.value)))
@@ -63,18 +63,18 @@ impl Metrics {
         })
     }
 
-    /// Returns the value with this label. `None` if there is none.
+    /// Returns the value with this label, if any.
     pub fn labelled(&self, name: &str, label: &str, value: &str) -> Option<f64> {
         self.by_label(name, label).find(|(found, _)| *found == value).map(|(_, value)| value)
     }
 
-    /// Returns a label of a metric that exists to tell it, like `server_version` of `etcd_server_version`.
+    /// Returns a label of an info metric, such as `server_version` of `etcd_server_version`.
     pub fn info(&self, name: &str, label: &str) -> Option<&str> {
         self.by_label(name, label).find(|(_, value)| *value > 0.0).map(|(found, _)| found)
     }
 
-    /// Returns the value below which `quantile` of a histogram's observations are, in the histogram's unit. `None` if
-    /// there are fewer than `count_min` observations. `only` selects those with a label.
+    /// Returns a histogram's `quantile`, in the histogram's unit, or `None` if there are fewer than
+    /// `count_min` observations. `only` filters by label.
     pub fn quantile(
         &self,
         name: &str,
@@ -103,7 +103,7 @@ impl Metrics {
         let (mut lower, mut below) = (0.0, 0.0);
         for (bound, count) in buckets {
             if count >= rank {
-                // The observations of the last bucket have no upper bound.
+                // The last bucket has no upper bound.
                 let share = if count > below { (rank - below) / (count - below) } else { 1.0 };
                 return Some(if bound.is_finite() {
                     lower + (bound - lower) * share
@@ -116,8 +116,8 @@ impl Metrics {
         Some(lower)
     }
 
-    /// Returns how much each value has grown since `earlier`. Counters of a member that has restarted since then count
-    /// from 0.
+    /// Returns the increase in each value since `earlier`. If the member has restarted in between,
+    /// its counters count from 0.
     #[must_use]
     pub fn since(&self, earlier: &Metrics) -> Metrics {
         let has_restarted =
@@ -125,7 +125,7 @@ impl Metrics {
         let changes = self.0.iter().map(|(name, samples)| {
             let before = earlier.0.get(name).filter(|_| !has_restarted);
             let changes = samples.iter().enumerate().map(|(index, sample)| {
-                // Members list the values in the same order each time, unless there are new ones.
+                // Members list samples in a stable order, unless new ones have appeared.
                 let old = before.and_then(|before| {
                     let same = before.get(index).filter(|old| old.labels == sample.labels);
                     same.or_else(|| before.iter().find(|old| old.labels == sample.labels))
@@ -141,7 +141,7 @@ impl Metrics {
     }
 }
 
-/// Parses `name{label="value",…} number`. A time after the number is ignored.
+/// Parses `name{label="value",…} number`. A trailing timestamp is ignored.
 fn parse_line(line: &str) -> Option<(&str, Sample)> {
     let name_end = line.find(['{', ' ', '\t'])?;
     let (name, mut rest) = line.split_at(name_end);
@@ -163,7 +163,7 @@ fn parse_line(line: &str) -> Option<(&str, Sample)> {
     Some((name, Sample { labels, value }))
 }
 
-/// Parses a label's value. Returns it, and the text after its quotes.
+/// Parses a quoted label value. Returns it and the text after the closing quote.
 fn parse_quoted(text: &str) -> Option<(String, &str)> {
     let text = text.trim_start().strip_prefix('"')?;
     let mut value = String::new();
@@ -181,7 +181,7 @@ fn parse_quoted(text: &str) -> Option<(String, &str)> {
     None
 }
 
-/// Parses a number in Go's notation. `+Inf` and `NaN` are numbers, too.
+/// Parses a number in Go's syntax, including `+Inf` and `NaN`.
 fn parse_number(text: &str) -> Option<f64> {
     text.parse().ok()
 }

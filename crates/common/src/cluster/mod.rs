@@ -18,75 +18,75 @@ pub use json::ClusterJson;
 pub use metrics::Metrics;
 pub use snapshot_transfer::{SnapshotPhase, SnapshotTransfer};
 
-/// The state of a cluster at one moment.
+/// The state of a cluster at one point in time.
 #[derive(Clone, Debug, Default)]
 pub struct ClusterState {
-    /// The Unix time of the measurement, by the clock of this machine.
+    /// The Unix time of the measurement, by the local clock.
     pub time: i64,
-    /// The id of the cluster; 0 if no member told it.
+    /// The cluster ID, or 0 if no member reported it.
     pub id: u64,
     /// The members, sorted by name.
     pub members: Vec<MemberState>,
-    /// Endpoints of the user that lead to no member of the cluster.
+    /// User-supplied endpoints that do not map to a member of the cluster.
     pub other_endpoints: Vec<EndpointState>,
     /// The alarms.
     pub alarms: Vec<Alarm>,
-    /// The newest revision that a member told.
+    /// The highest revision that any member reported.
     pub revision: i64,
-    /// The number of leases. `None`: the user may not see them, or there is no leader.
+    /// The number of leases. `None` if the user may not list them or there is no leader.
     pub leases: Option<usize>,
-    /// Whether clients need a user. `None`: no member told it.
+    /// Whether authentication is enabled. `None` if no member reported it.
     pub is_auth_enabled: Option<bool>,
-    /// Whether the client showed a certificate to the servers.
+    /// Whether the client presented a certificate to the servers.
     pub has_client_certificate: bool,
-    /// The certificates in use. The first to expire is the first.
+    /// The certificates in use, earliest expiry first.
     pub certificates: Vec<Certificate>,
 }
 
 /// The state of a member.
 #[derive(Clone, Debug, Default)]
 pub struct MemberState {
-    /// The id; 0 if there is no list of members and the member did not tell it.
+    /// The member ID, or 0 if there is no member list and the member did not report it.
     pub id: u64,
-    /// The name. It is empty until the member has been started for the first time.
+    /// The name. Empty until the member's first startup.
     pub name: String,
-    /// Whether the member has no vote.
+    /// Whether the member is a non-voting learner.
     pub is_learner: bool,
-    /// The addresses for other members.
+    /// The peer URLs.
     pub peer_urls: Vec<String>,
-    /// The addresses for clients, as the member advertises them, and those of the user that lead to it.
+    /// The member's advertised client URLs, plus the user-supplied endpoints that reach it.
     pub endpoints: Vec<EndpointState>,
-    /// The network address behind the endpoint that answers.
+    /// The IP address of the endpoint that responded.
     pub ip: Option<IpAddr>,
-    /// What the member does.
+    /// The member's role.
     pub role: Role,
-    /// The id of the leader that the member follows.
+    /// The ID of the leader that the member follows.
     pub leader: Option<u64>,
-    /// The program and its version, like `callboard 0.1.0`.
+    /// The product and version, for example `callboard 0.1.0`.
     pub version: Option<String>,
-    /// The bytes of the data.
+    /// The database size in bytes.
     pub db_size: Option<u64>,
     /// The part of `db_size` that is in use. The rest is free space in etcd's file.
     pub db_size_in_use: Option<u64>,
-    /// The most that `db_size` may be. `None`: not known, or there is no quota.
+    /// The limit on `db_size`. `None` if it is unknown or there is no quota.
     pub quota: Option<u64>,
-    /// The index of the newest log entry that the member knows to be committed.
+    /// The highest log index that the member knows to be committed.
     pub commit_index: Option<u64>,
-    /// The index of the newest log entry that the member has applied.
+    /// The highest log index that the member has applied.
     pub applied_index: Option<u64>,
-    /// Why the member does not tell its state to this user.
+    /// Why the member does not report its status to this user.
     pub status_error: Option<String>,
-    /// How long a read took that a majority of the members confirmed, or why it failed.
+    /// The latency of a linearizable read, or why it failed.
     pub read: Option<Result<Duration, ProbeError>>,
     /// The metrics. Empty if there are none.
     pub metrics: Metrics,
-    /// Why there are no metrics.
+    /// Why the metrics are unavailable.
     pub metrics_error: Option<String>,
     /// When the metrics were read.
     pub metrics_time: Option<Instant>,
     /// How the metrics have changed since an earlier measurement.
     pub changes: Option<MetricsDelta>,
-    /// The member's clock.
+    /// The member's clock offset.
     pub clock: Option<ClockOffset>,
     /// The snapshot that the leader is sending to the member.
     pub snapshot: Option<SnapshotTransfer>,
@@ -130,30 +130,30 @@ pub struct MetricsDelta {
     pub seconds: f64,
 }
 
-/// What a member does.
+/// A member's role in the cluster.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Role {
-    /// It decides the order of changes.
+    /// The Raft leader, which orders all writes.
     Leader,
-    /// It follows a leader.
+    /// A voting member that follows a leader.
     Follower,
-    /// It follows a leader, without a vote.
+    /// A non-voting member that follows a leader.
     Learner,
-    /// It runs, but knows no leader.
+    /// The member is running but knows of no leader.
     NoLeader,
-    /// It answers, but does not tell its role to this user.
+    /// The member responds but does not report its role to this user.
     Unknown,
-    /// It does not answer.
+    /// The member does not respond.
     #[default]
     Down,
-    /// It is in the list of members, but has never been started.
+    /// The member is in the member list but has never started.
     NotStarted,
-    /// It does not serve clients yet, but the leader is sending it a snapshot.
+    /// The member does not serve clients yet, but the leader is sending it a snapshot.
     ReceivingSnapshot,
 }
 
 impl Role {
-    /// Returns the role that a member has by its metrics.
+    /// Derives a member's role from its metrics.
     fn from_metrics(metrics: &Metrics) -> Role {
         let is = |name| metrics.value(name).is_some_and(|value| value > 0.0);
         match () {
@@ -165,7 +165,7 @@ impl Role {
         }
     }
 
-    /// Returns the name for people and scripts.
+    /// Returns the name used in human-readable and script output.
     pub fn name(self) -> &'static str {
         match self {
             Role::Leader => "leader",
@@ -180,28 +180,28 @@ impl Role {
     }
 }
 
-/// An address for clients, and whether it leads to a member.
+/// A client endpoint and whether it reaches a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct EndpointState {
-    /// The address, as the member or the user wrote it.
+    /// The address, as given by the member or the user.
     pub url: String,
-    /// Why no answer came.
+    /// Why there was no response.
     pub error: Option<String>,
 }
 
-/// A reason for which all members refuse some requests.
+/// An alarm, which makes all members reject certain requests.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Alarm {
-    /// The id of the member that raised it.
+    /// The ID of the member that raised it.
     pub member: u64,
     /// `NOSPACE` or `CORRUPT`.
     pub kind: String,
 }
 
 impl EndpointState {
-    /// The error of an endpoint at which a member of another cluster responds.
+    /// The error for an endpoint that reaches a member of a different cluster.
     pub const OTHER_CLUSTER: &str = "this is another cluster";
-    /// The error of an endpoint at which a server responds that is not in the member list.
+    /// The error for an endpoint that reaches a server that is not in the member list.
     pub const NOT_A_MEMBER: &str = "this is no member of the cluster";
 
     /// Whether no server responded at the endpoint.
@@ -217,17 +217,17 @@ impl EndpointState {
 }
 
 impl ClusterState {
-    /// Returns the members that have a vote.
+    /// Returns the voting members.
     pub fn voters(&self) -> impl Iterator<Item = &MemberState> {
         self.members.iter().filter(|member| !member.is_learner)
     }
 
-    /// Returns how many members with a vote answer, and how many there are.
+    /// Returns the number of responding voters and the total number of voters.
     pub fn votes(&self) -> (usize, usize) {
         (self.voters().filter(|member| member.is_up()).count(), self.voters().count())
     }
 
-    /// Returns the leader, if it answers or another member follows it.
+    /// Returns the leader, if it responds or another member follows it.
     pub fn leader(&self) -> Option<&MemberState> {
         let known = self.members.iter().find(|member| member.role == Role::Leader);
         known.or_else(|| {
@@ -236,14 +236,14 @@ impl ClusterState {
         })
     }
 
-    /// Returns how many log entries a member has still to apply. Members answer at slightly different times, so a busy
-    /// cluster shows small numbers.
+    /// Returns the number of log entries that a member has yet to apply. Members respond at
+    /// slightly different times, so a busy cluster shows a small lag.
     pub fn lag(&self, member: &MemberState) -> Option<u64> {
         let newest = self.members.iter().filter_map(|member| member.commit_index).max()?;
         Some(newest.saturating_sub(member.applied_index?))
     }
 
-    /// Sets how the metrics have changed since an earlier measurement.
+    /// Computes the metric deltas since an earlier measurement.
     pub fn compare(&mut self, earlier: &ClusterState) {
         for member in &mut self.members {
             let before = earlier.members.iter().find(|before| before.id == member.id);
@@ -256,7 +256,7 @@ impl ClusterState {
         }
     }
 
-    /// Sets the certificates to those that the members have loaded, by their metrics.
+    /// Sets the certificates to those that the members have loaded, according to their metrics.
     pub fn add_loaded_certificates(&mut self) {
         let loaded = self.members.iter().flat_map(certificates::of_metrics);
         self.certificates = certificates::sorted(loaded.collect());
@@ -289,7 +289,7 @@ impl ClusterState {
         }
     }
 
-    /// Returns what is not known, each with the reason.
+    /// Lists the information that is unavailable, with a reason for each item.
     pub fn missing(&self) -> Vec<String> {
         let status_errors =
             self.members.iter().map(|member| (member, member.status_error.as_ref()));
@@ -321,7 +321,7 @@ impl ClusterState {
 }
 
 impl MemberState {
-    /// Returns the name, or the id if there is none.
+    /// Returns the name, or the ID if there is no name.
     pub fn label(&self) -> String {
         match (self.name.as_str(), self.id) {
             ("", 0) => self.endpoint().to_owned(),
@@ -330,35 +330,35 @@ impl MemberState {
         }
     }
 
-    /// Whether the member answers.
+    /// Whether the member responds.
     pub fn is_up(&self) -> bool {
         !matches!(self.role, Role::Down | Role::NotStarted | Role::ReceivingSnapshot)
     }
 
-    /// Whether the member runs Callboard, and not etcd.
+    /// Whether the member runs Callboard rather than etcd.
     pub fn is_callboard(&self) -> bool {
         self.version.as_ref().is_none_or(|version| version.starts_with("callboard"))
     }
 
-    /// Returns the first address that answers, or else the first one.
+    /// Returns the first endpoint that responds, falling back to the first endpoint.
     pub fn endpoint(&self) -> &str {
         let mut endpoints = self.endpoints.iter();
         let working = endpoints.clone().find(|endpoint| endpoint.error.is_none());
         working.or(endpoints.next()).map_or("", |endpoint| &endpoint.url)
     }
 
-    /// Returns why the member does not answer.
+    /// Returns why the member does not respond.
     pub fn error(&self) -> Option<&str> {
         let endpoint = self.endpoints.first().filter(|_| !self.is_up())?;
         endpoint.error.as_deref()
     }
 
-    /// Returns the part of the quota that is used, from 0 to 1.
+    /// Returns the fraction of the quota in use, from 0 to 1.
     pub fn quota_used(&self) -> Option<f64> {
         Some(self.db_size? as f64 / self.quota? as f64)
     }
 
-    /// Takes over the metrics, and from them what the member has not said otherwise.
+    /// Stores the metrics and uses them to fill in fields that the member has not reported.
     pub fn add_metrics(&mut self, metrics: Metrics) {
         let value = |name| metrics.value(name).filter(|value| *value > 0.0);
         if matches!(self.role, Role::Unknown | Role::Down) {

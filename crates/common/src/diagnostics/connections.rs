@@ -1,17 +1,17 @@
-//! Explains why a server does not answer, and what to do about it.
+//! Explains why a server does not respond and how to fix it.
 
 use super::{Problem, Severity, Step};
 use crate::cluster::EndpointState;
 
-/// What to do about an error of a connection.
+/// The remedy for a connection error.
 pub struct Remedy {
-    /// A part of the error.
+    /// A substring of the error message.
     error: &'static str,
     explanation: &'static str,
     command: &'static str,
 }
 
-/// Other errors mean that no server runs there, or that the network is cut.
+/// Any other error means that the server is down or the network is unreachable.
 const REMEDIES: [Remedy; 7] = [
     Remedy {
         error: " expired at ",
@@ -50,15 +50,15 @@ const REMEDIES: [Remedy; 7] = [
     },
 ];
 
-/// Returns what to do if an error does not mean that the server is down.
+/// Returns the remedy for an error, unless the error means that the server is down.
 pub fn remedy(error: &str) -> Option<&'static Remedy> {
     REMEDIES.iter().find(|remedy| error.contains(remedy.error))
 }
 
 impl Remedy {
-    /// Adds what to do to a problem.
+    /// Adds this remedy to a problem.
     pub fn add_to(&self, mut problem: Problem, prefix: &str) -> Problem {
-        // Commands for certificates need no connection.
+        // Certificate commands need no connection.
         let is_client = !self.command.starts_with("cert ");
         let command = format!("callboard {}", self.command);
         problem.steps.push(Step { on: Vec::new(), command, is_client });
@@ -66,7 +66,7 @@ impl Remedy {
     }
 }
 
-/// Returns the problem that none of the user's endpoints answers.
+/// Returns the problem to report when none of the user's endpoints responds.
 pub fn no_member(endpoints: &[EndpointState]) -> Problem {
     let causes = endpoints.iter().map(|EndpointState { url, error }| match error {
         Some(error) => format!("{url}: {error}"),

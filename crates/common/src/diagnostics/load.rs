@@ -1,33 +1,33 @@
-//! Checks of the load: what members refuse, and what they will run out of.
+//! Load checks: rejected requests, and resources that are close to exhaustion.
 
 use super::{Problem, Severity, count, names, service, uptime};
 use crate::cluster::{ClusterState, MemberState};
 
-/// The part of a mailbox or of the open files from which on something must be done.
+/// The fraction of a mailbox or of the open file limit at which action is needed.
 const USED_MAX: f64 = 0.8;
 
-/// The unit of Callboard and that of etcd allow this many open files.
+/// The open file limit in the Callboard and etcd systemd units.
 const OPEN_FILES: f64 = 65_536.0;
-/// Below this limit a member refuses connections early.
+/// With a lower limit than this, a member starts rejecting connections early.
 const OPEN_FILES_MIN: f64 = 4096.0;
 
-/// The part of the changes that may fail.
+/// The tolerated fraction of failed proposals.
 const FAILED_PROPOSALS_MAX: f64 = 0.01;
 const FAILED_PROPOSALS_MIN: f64 = 10.0;
 
-/// Changes of the leader in an hour.
+/// The tolerated number of leader changes per hour.
 const LEADER_CHANGES_MAX: f64 = 3.0;
 
-/// How often a member did something.
+/// How often an event occurred on a member.
 struct Events<'a> {
     member: &'a MemberState,
-    /// Since its start.
+    /// The count since the member started.
     total: f64,
-    /// Since the earlier measurement.
+    /// The count since the previous measurement.
     new: f64,
 }
 
-/// Returns the members at which a counter is not 0. `only` selects the values with a label.
+/// Returns the members on which a counter is nonzero. `only` filters by label.
 fn events<'a>(state: &'a ClusterState, name: &str, only: Option<(&str, &str)>) -> Vec<Events<'a>> {
     let events = state.members.iter().filter_map(|member| {
         let value = |metrics: &crate::cluster::Metrics| match only {
@@ -42,7 +42,7 @@ fn events<'a>(state: &'a ClusterState, name: &str, only: Option<(&str, &str)>) -
     events.collect()
 }
 
-/// Describes events: `n1 refuses …` if they go on, and else how many there were since the start.
+/// Describes events: `n1 refuses …` if they are ongoing, otherwise their count since startup.
 fn describe(
     state: &ClusterState,
     check: &'static str,
@@ -72,7 +72,7 @@ fn all_members<'a>(events: &[Events<'a>]) -> Vec<&'a MemberState> {
     events.iter().map(|events| events.member).collect()
 }
 
-/// Requests wait in mailboxes inside a member. A full one refuses them.
+/// Requests queue in a member's mailboxes, and a full mailbox rejects them.
 pub fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     let mut mailboxes: Vec<&str> = Vec::new();
@@ -130,7 +130,7 @@ pub fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Members refuse what is beyond their limits.
+/// Members reject requests that exceed their limits.
 pub fn refused_requests(state: &ClusterState) -> Vec<Problem> {
     const REQUESTS: &str = "callboard_requests_refused_total";
     const CONNECTIONS: &str = "callboard_connections_refused_total";
@@ -166,7 +166,7 @@ pub fn refused_requests(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Few changes should fail.
+/// Proposals should rarely fail.
 pub fn failed_proposals(state: &ClusterState) -> Vec<Problem> {
     let mut events = events(state, "etcd_server_proposals_failed_total", None);
     events.retain(|events| {
@@ -193,11 +193,11 @@ pub fn failed_proposals(state: &ClusterState) -> Vec<Problem> {
     problem.into_iter().collect()
 }
 
-/// The leader should seldom change.
+/// The leader should rarely change.
 pub fn leader_changes(state: &ClusterState) -> Vec<Problem> {
     let rates = state.members.iter().filter_map(|member| {
         let hours = uptime(state, member)? / 3600.0;
-        // The first ones belong to the start.
+        // The first leader change is part of startup.
         let changes = member.metrics.value("etcd_server_leader_changes_seen_total")? - 1.0;
         (hours >= 0.1).then_some((member, changes, changes / hours.max(1.0)))
     });
@@ -215,7 +215,7 @@ pub fn leader_changes(state: &ClusterState) -> Vec<Problem> {
     vec![problem.client("top")]
 }
 
-/// Each connection needs an open file.
+/// Each connection needs a file descriptor.
 pub fn open_files(state: &ClusterState) -> Vec<Problem> {
     let limits = state.members.iter().filter_map(|member| {
         let value = |name| member.metrics.value(name);
@@ -247,7 +247,7 @@ pub fn open_files(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
-/// The audit log should have all requests.
+/// The audit log should not drop requests.
 pub fn audit_log(state: &ClusterState) -> Vec<Problem> {
     let events = events(state, "callboard_audit_dropped_total", None);
     let problem = describe(

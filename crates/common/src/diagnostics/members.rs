@@ -1,15 +1,15 @@
-//! Checks of the members: whether they run, see each other and agree.
+//! Member checks: liveness, connectivity and agreement.
 
 use super::{Problem, SNAPSHOT_CHECK, Severity, connections, count, names, service};
 use crate::cluster::{ClockOffset, ClusterState, MemberState, ProbeError, Role};
 
-/// How many log entries a member may be behind. etcd refuses requests beyond it.
+/// The tolerated lag in log entries. Beyond it, etcd rejects requests.
 const LAG_MAX: u64 = 5000;
 
-/// How far clocks may be apart, in seconds.
+/// The tolerated clock skew, in seconds.
 const CLOCK_DIFFERENCE_MAX: f64 = 1.0;
 
-/// A majority of the voting members must answer and agree on a leader.
+/// A quorum of voters must respond and agree on a leader.
 pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     let (up, all) = state.votes();
     if all == 0 {
@@ -52,11 +52,11 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on(members, commands)]
 }
 
-/// All members that were started should answer.
+/// Every member that has been started should respond.
 pub fn members_down(state: &ClusterState) -> Vec<Problem> {
     let (up, all) = state.votes();
     if up < all / 2 + 1 {
-        return Vec::new(); // `quorum` names them
+        return Vec::new(); // `quorum` reports them
     }
     let down = state.members.iter().filter(|member| member.role == Role::Down);
     let (hidden, down): (Vec<&MemberState>, Vec<&MemberState>) =
@@ -99,7 +99,7 @@ fn is_seen_by_others(state: &ClusterState, member: &MemberState) -> bool {
 
 /// Reports the progress of members that are catching up from a snapshot.
 ///
-/// A voter is a warning, so that scripts do not restart the next member too early.
+/// For a voter this is a warning, so that scripts do not restart the next member too early.
 pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
     let problems = state.members.iter().filter_map(|member| {
         let message = format!("{} is receiving a snapshot: {}", member.label(), member.snapshot?);
@@ -116,7 +116,7 @@ pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Members that were added must be started: a member without data counts for the majority.
+/// Added members must be started, because even a member without data counts toward the quorum size.
 pub fn never_started(state: &ClusterState) -> Vec<Problem> {
     let new = state.members.iter().filter(|member| member.role == Role::NotStarted);
     let problems = new.map(|member| {
@@ -136,7 +136,7 @@ pub fn never_started(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Members that answer must be able to read what the majority has agreed on.
+/// Members that respond must be able to serve linearizable reads.
 pub fn reads(state: &ClusterState) -> Vec<Problem> {
     let (up, all) = state.votes();
     if up < all / 2 + 1 {
@@ -156,7 +156,7 @@ pub fn reads(state: &ClusterState) -> Vec<Problem> {
     vec![problem.client("top")]
 }
 
-/// Each address of a member, and each one that the user names, should lead to a member.
+/// Every advertised or user-supplied endpoint should reach a member.
 pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     if !state.members.is_empty() {
@@ -183,10 +183,10 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// Members that run should be connected to each other.
+/// Running members should be connected to each other.
 pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
     if state.leader().is_none() {
-        return Vec::new(); // `quorum` says what to do
+        return Vec::new(); // `quorum` reports the fix
     }
     let up = || state.members.iter().filter(|member| member.is_up());
     let mut problems = Vec::new();
@@ -235,7 +235,7 @@ pub fn lag(state: &ClusterState) -> Vec<Problem> {
     lagging.collect()
 }
 
-/// A learner that has all data should get its vote.
+/// A learner that has caught up should be promoted.
 pub fn learners(state: &ClusterState) -> Vec<Problem> {
     let learners = state.members.iter().filter(|member| {
         member.role == Role::Learner
@@ -252,7 +252,7 @@ pub fn learners(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
-/// An odd number of voting members, at least three, survives the most failures.
+/// An odd number of voters, at least three, gives the best fault tolerance.
 pub fn few_voters(state: &ClusterState) -> Vec<Problem> {
     let all = state.voters().count();
     let is_growing =
@@ -284,13 +284,13 @@ fn client_urls(member: &MemberState) -> impl Iterator<Item = &str> {
     member.endpoints.iter().map(|endpoint| endpoint.url.as_str())
 }
 
-/// Returns an address for a command, with the scheme of similar ones.
+/// Returns an example URL for a command, using the same scheme as the `similar` URLs.
 fn example_url<'a>(mut similar: impl Iterator<Item = &'a str>, port: u16) -> String {
     let uses_tls = similar.any(|url| url.starts_with("https://"));
     format!("{}://ADDRESS:{port}", if uses_tls { "https" } else { "http" })
 }
 
-/// All members should have the same version, except during an upgrade.
+/// All members should run the same version, except during an upgrade.
 pub fn versions(state: &ClusterState) -> Vec<Problem> {
     let mut versions: Vec<(&str, Vec<&MemberState>)> = Vec::new();
     for member in &state.members {
@@ -323,12 +323,12 @@ pub fn versions(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on(outdated, format!("systemctl restart {service}"))]
 }
 
-/// Returns the numbers in a version, by which versions are sorted.
+/// Returns the numeric components of a version, for sorting.
 fn version_numbers(version: &str) -> Vec<u64> {
     version.split(|c: char| !c.is_ascii_digit()).filter_map(|part| part.parse().ok()).collect()
 }
 
-/// Clocks should agree: those of the members, and the one here.
+/// The members' clocks and the local clock should agree.
 pub fn clocks(state: &ClusterState) -> Vec<Problem> {
     let clocks: Vec<(&MemberState, ClockOffset)> =
         state.members.iter().filter_map(|member| Some((member, member.clock?))).collect();
@@ -363,14 +363,14 @@ pub fn clocks(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on(clocks.iter().map(|(member, _)| *member), "timedatectl set-ntp true")]
 }
 
-/// Returns why members do not answer. One cause that all have is named once.
+/// Returns why the members do not respond. A cause common to all of them is stated once.
 fn causes(members: &[&MemberState]) -> String {
     let mut causes: Vec<&str> = members.iter().filter_map(|member| member.error()).collect();
     causes.dedup();
     causes.join("; ")
 }
 
-/// Returns members, each with why it does not answer.
+/// Lists the members, each with the reason why it does not respond.
 fn reasons(members: &[&MemberState]) -> String {
     let texts = members.iter().map(|member| match member.error() {
         Some(error) => format!("{} ({error})", member.label()),

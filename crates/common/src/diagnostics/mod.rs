@@ -1,7 +1,7 @@
-//! Finds the present and coming problems of a cluster, each with the commands that solve it. `doctor` shows all of it,
-//! `status` the headlines.
+//! Detects current and impending cluster problems, each with the commands that fix it. `doctor`
+//! shows the details and `status` a summary.
 //!
-//! Each check is a function that gets the state of the cluster. No two checks report the same cause.
+//! Each check is a function of the cluster state. No two checks report the same cause.
 
 mod connections;
 mod load;
@@ -17,18 +17,18 @@ use serde::Serialize;
 
 use crate::cluster::{ClusterState, MemberState};
 
-/// Something that is wrong or will be.
+/// A current or impending problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Problem {
     /// How urgent it is.
     pub severity: Severity,
     /// The name of the check, for scripts.
     pub check: &'static str,
-    /// The problem in one line.
+    /// A one-line summary.
     pub message: String,
-    /// Why that matters or where it comes from. May be empty.
+    /// The impact or the cause. May be empty.
     pub explanation: String,
-    /// What to do, one step after the other.
+    /// The steps that fix the problem, in order.
     pub steps: Vec<Step>,
 }
 
@@ -36,22 +36,22 @@ pub struct Problem {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
-    /// Clients notice it, or data is at risk.
+    /// Clients are affected, or data is at risk.
     Error,
-    /// Clients will notice it unless it is solved.
+    /// Clients will be affected unless the problem is fixed.
     Warning,
-    /// The cluster works, and could work better.
+    /// The cluster works but could be improved.
     Advice,
 }
 
-/// A command that solves a problem, or a part of it.
+/// A command that fixes all or part of a problem.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Step {
-    /// The members on whose machines the command runs. Empty: it runs here.
+    /// The members on whose hosts to run the command. If empty, it runs locally.
     pub on: Vec<String>,
     /// The command. A client command begins with `callboard `.
     pub command: String,
-    /// Whether it is a client command, which needs the endpoints and the user of this one.
+    /// Whether this is a client command, which needs the current command's endpoints and user.
     #[serde(skip)]
     pub is_client: bool,
 }
@@ -61,7 +61,7 @@ pub const SNAPSHOT_CHECK: &str = "snapshot";
 
 type Check = fn(&ClusterState) -> Vec<Problem>;
 
-/// All checks. Those that explain others stand first.
+/// All checks. Those that explain the results of others come first.
 const CHECKS: [Check; 29] = [
     members::quorum,
     members::members_down,
@@ -112,14 +112,14 @@ impl Problem {
         self
     }
 
-    /// Adds a client command, without the name of the program.
+    /// Adds a client command, given without the program name.
     fn client(mut self, command: impl AsRef<str>) -> Problem {
         let command = format!("callboard {}", command.as_ref());
         self.steps.push(Step { on: Vec::new(), command, is_client: true });
         self
     }
 
-    /// Adds a command for the machines of some members.
+    /// Adds a command to run on the given members' hosts.
     fn on<'a>(
         mut self,
         members: impl IntoIterator<Item = &'a MemberState>,
@@ -130,7 +130,7 @@ impl Problem {
         self
     }
 
-    /// Adds the commands that change a setting of members.
+    /// Adds the commands that change an option on the given members.
     fn setting<'a>(
         self,
         members: impl IntoIterator<Item = &'a MemberState>,
@@ -165,7 +165,7 @@ fn count(number: usize, thing: &str) -> String {
     format!("{number} {thing}{}", if number == 1 { "" } else { "s" })
 }
 
-/// Returns for how many days and hours a member has been running, for messages.
+/// Returns how long a member has been running, in seconds.
 fn uptime(state: &ClusterState, member: &MemberState) -> Option<f64> {
     let started = member.metrics.value("process_start_time_seconds")?;
     Some((state.time as f64 - started).max(0.0))

@@ -1,11 +1,11 @@
-//! Checks of certificates, users and TLS.
+//! Security checks: certificates, authentication and TLS.
 
 use std::net::IpAddr;
 
 use super::{Problem, Severity, count, names, uptime};
 use crate::cluster::{Certificate, ClusterState, MemberState, format_time, host_of};
 
-/// How many days before its end a certificate should be renewed.
+/// How many days before expiry a certificate should be renewed.
 const DAYS_MIN: f64 = 14.0;
 
 /// Certificates must be renewed before they expire.
@@ -50,12 +50,12 @@ pub fn certificates(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
-/// Members go on with their old certificates if new files are invalid.
+/// Members keep using their old certificates if the new files are invalid.
 pub fn refused_certificates(state: &ClusterState) -> Vec<Problem> {
     let failed = state.members.iter().filter_map(|member| {
         let failures = member.metrics.value("callboard_tls_reload_failures_total")?;
         let loaded = member.metrics.value("callboard_tls_reloads_total").unwrap_or_default();
-        // If others were loaded, the mistake was probably corrected.
+        // If another reload succeeded, the mistake has probably been corrected.
         (failures > 0.0 && loaded == 0.0 && uptime(state, member).is_some()).then(|| {
             let name = member.label();
             let message =
@@ -68,7 +68,7 @@ pub fn refused_certificates(state: &ClusterState) -> Vec<Problem> {
     failed.collect()
 }
 
-/// On a public address, clients should need a user or a certificate.
+/// On a public address, clients should have to authenticate as a user or with a certificate.
 pub fn authentication(state: &ClusterState) -> Vec<Problem> {
     let public = public_members(state);
     if public.is_empty() || state.is_auth_enabled != Some(false) || state.has_client_certificate {
@@ -125,7 +125,7 @@ fn has_tls(state: &ClusterState, member: &MemberState) -> bool {
         || state.certificates.iter().any(|certificate| certificate.member == name)
 }
 
-/// Returns the members at addresses that the whole internet can reach.
+/// Returns the members with publicly routable addresses.
 fn public_members(state: &ClusterState) -> Vec<&MemberState> {
     let is_public = |member: &&MemberState| member.ip.is_some_and(is_public_address);
     state.members.iter().filter(|member| member.is_up()).filter(is_public).collect()

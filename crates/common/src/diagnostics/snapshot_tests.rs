@@ -10,7 +10,7 @@ fn gauges(size: u64, sent: u64) -> [String; 2] {
     })
 }
 
-/// Changes a healthy cluster, and then lets its leader report a transfer to n3.
+/// Modifies a healthy cluster, then makes its leader report a transfer to n3.
 fn transfer(size: u64, sent: u64, change: impl Fn(&mut ClusterState)) -> ClusterState {
     let mut state = cluster(&[]);
     change(&mut state);

@@ -1,4 +1,4 @@
-//! Checks of the data: alarms, the quota, history, and the disks.
+//! Storage checks: alarms, quota, history and disks.
 
 use super::{Problem, Severity, names};
 use crate::{
@@ -6,24 +6,25 @@ use crate::{
     sizes::format_size,
 };
 
-/// The part of the quota from which on something must be done.
+/// The fraction of the quota at which action is needed.
 const QUOTA_USED_MAX: f64 = 0.8;
 
-/// The number of changes after which history should have been compacted once. Callboard keeps as many by default.
+/// The number of revisions after which history should have been compacted at least once. Callboard
+/// retains this many by default.
 const REVISIONS_MAX: f64 = 100_000.0;
 
-/// How long one percent of the writes to the log may take at least, in seconds.
+/// The threshold for the p99 WAL fsync latency, in seconds.
 const SLOW_DISK: f64 = 0.01;
 const VERY_SLOW_DISK: f64 = 0.1;
 const FAILING_DISK: f64 = 0.5;
 
-/// For how many seconds changes may be missing in the backup.
+/// The tolerated backup lag, in seconds.
 const BACKUP_LAG_MAX: f64 = 300.0;
 
-/// The number of writes from which a percentile means something.
+/// The minimum number of writes for a meaningful percentile.
 const WRITES_MIN: f64 = 100.0;
 
-/// An alarm stops some requests at all members.
+/// An alarm blocks certain requests on all members.
 pub fn alarms(state: &ClusterState) -> Vec<Problem> {
     let mut problems = Vec::new();
     let raised_by = |kind: &str| -> Vec<String> {
@@ -49,7 +50,7 @@ pub fn alarms(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
-/// The quota should not be nearly used up.
+/// The quota should not be close to exhaustion.
 pub fn quota(state: &ClusterState) -> Vec<Problem> {
     if state.alarms.iter().any(|alarm| alarm.kind == "NOSPACE") {
         return Vec::new();
@@ -70,7 +71,7 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
     vec![problem.setting(&state.members, "quota-backend-bytes", quota * 2)]
 }
 
-/// Adds the commands that free the space of history and, with etcd, of deleted data.
+/// Adds the commands that reclaim space from history and, for etcd, from deleted data.
 fn free_space(problem: Problem, state: &ClusterState) -> Problem {
     let problem = problem.client(format!("compaction {}", state.revision));
     if state.members.iter().all(MemberState::is_callboard) {
@@ -80,7 +81,7 @@ fn free_space(problem: Problem, state: &ClusterState) -> Problem {
     }
 }
 
-/// History should be compacted now and then: it takes space for each change.
+/// History should be compacted periodically, because it grows with every write.
 pub fn compaction(state: &ClusterState) -> Vec<Problem> {
     let never = |metrics: &Metrics| {
         let value = |name| metrics.value(name);
@@ -104,7 +105,7 @@ pub fn compaction(state: &ClusterState) -> Vec<Problem> {
     vec![free_space(problem, state)]
 }
 
-/// A member cannot store changes while its disk is full.
+/// A member cannot persist writes while its disk is full.
 pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     let is_full = |member: &&MemberState| member.metrics.value("callboard_disk_full") == Some(1.0);
     let members: Vec<&MemberState> = state.members.iter().filter(is_full).collect();
@@ -117,7 +118,7 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on(members, "df -h /var/lib/callboard")]
 }
 
-/// The backup should have all changes soon.
+/// The backup should not lag far behind.
 pub fn backup(state: &ClusterState) -> Vec<Problem> {
     let lag = |member: &MemberState| member.metrics.value("callboard_backup_lag_seconds");
     let behind = state.members.iter().filter_map(|member| Some((member, lag(member)?)));
@@ -134,13 +135,13 @@ pub fn backup(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on([member], "journalctl -u callboard --grep backup -n 20")]
 }
 
-/// The disk must store each change before it is acknowledged.
+/// Every write must reach the disk before it is acknowledged.
 pub fn slow_disk(state: &ClusterState) -> Vec<Problem> {
     let duration = |member: &MemberState| {
         let quantile = |metrics: &Metrics| {
             metrics.quantile("etcd_disk_wal_fsync_duration_seconds", None, 0.99, WRITES_MIN)
         };
-        // The last second counts if there were enough writes.
+        // Prefer the latest interval if it had enough writes.
         member
             .changes
             .as_ref()

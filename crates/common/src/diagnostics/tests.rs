@@ -1,5 +1,5 @@
-//! Tests each check on metrics that were recorded from healthy members, with a few values changed. A case lists all
-//! problems, so it also shows that no other check reports the same cause.
+//! Tests each check against metrics recorded from healthy members, with a few values modified. Each
+//! case lists all problems, which also shows that no other check reports the same cause.
 
 use std::time::Duration;
 
@@ -11,13 +11,13 @@ use crate::cluster::{
 const CALLBOARD: &str = include_str!("recorded/callboard.metrics");
 const ETCD: &str = include_str!("recorded/etcd.metrics");
 
-/// The ids of the three members in the recorded metrics.
+/// The IDs of the three members in the recorded metrics.
 pub(super) const IDS: [u64; 3] =
     [0xaa6e_7d45_d1e4_dc26, 0x50bb_94df_6a39_2b2e, 0x88b3_6f95_a4bf_a9df];
 /// The time of the recording.
 const TIME: i64 = 1_797_990_841;
 
-/// Returns recorded metrics with other values, each given as a line.
+/// Returns the recorded metrics with overrides, each given as a sample line.
 pub(super) fn changed(recorded: &str, lines: &[&str]) -> Metrics {
     let series = |line: &str| line.rsplit_once(' ').map(|(series, _)| series.to_owned());
     let is_kept = |line: &&str| lines.iter().all(|other| series(other) != series(line));
@@ -25,7 +25,7 @@ pub(super) fn changed(recorded: &str, lines: &[&str]) -> Metrics {
     Metrics::parse(&kept.join("\n"))
 }
 
-/// Returns the metrics of a member, which names itself and the other two.
+/// Returns one member's metrics, which refer to that member and its two peers.
 pub(super) fn recorded(index: usize) -> String {
     let [own, first] = [IDS[index], IDS[0]].map(|id| format!("{id:x}"));
     CALLBOARD.replace(&first, "FIRST").replace(&own, &first).replace("FIRST", &own)
@@ -49,7 +49,7 @@ fn member(index: usize, lines: &[&str]) -> MemberState {
     member
 }
 
-/// Returns a healthy cluster of three members. `lines` change the metrics of n2.
+/// Returns a healthy three-member cluster. `lines` override the metrics of n2.
 pub(super) fn cluster(lines: &[&str]) -> ClusterState {
     ClusterState {
         time: TIME,
@@ -74,7 +74,7 @@ pub(super) fn described(state: &ClusterState) -> Vec<String> {
     problems.collect()
 }
 
-/// Changes a healthy cluster, and compares all its problems.
+/// Modifies a healthy cluster and asserts its complete list of problems.
 fn check(change: impl Fn(&mut ClusterState), expected: &[&str]) {
     let mut state = cluster(&[]);
     change(&mut state);
@@ -88,7 +88,7 @@ pub(super) fn stop(member: &mut MemberState) {
     *member = MemberState { id, name, is_learner, peer_urls, endpoints, ..MemberState::default() };
 }
 
-/// Lets the others notice that a member is gone.
+/// Makes the other members report a member as disconnected.
 pub(super) fn disconnect(state: &mut ClusterState, gone: usize) {
     let line = |index: usize| {
         let (own, gone) = (IDS[index], IDS[gone]);
@@ -330,7 +330,7 @@ fn alarms_and_quotas_are_reported_with_the_way_to_free_space() {
     );
 }
 
-/// Changes metrics of n2, and compares the message of the only problem.
+/// Overrides metrics of n2 and asserts the message of the only problem.
 fn check_metrics(lines: &[&str], expected: &str) {
     let problems = find(&cluster(lines));
     let messages: Vec<String> = problems

@@ -11,27 +11,27 @@ use tokio::time::timeout;
 use super::Connection;
 use crate::tls::{Dialer, PeerAddress};
 
-/// A client that keeps one connection to each server open for the next request.
+/// A client that keeps one idle connection per server for reuse.
 pub struct HttpClient {
     dialer: Arc<Dialer>,
-    /// How long connecting may take, with the TLS handshake.
+    /// The connect timeout, including the TLS handshake.
     connect_timeout: Duration,
     idle: RefCell<Vec<(PeerAddress, Connection<Full<Bytes>>)>>,
 }
 
-/// Why there is no response.
+/// The reason why a request failed.
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The endpoint or the path is invalid.
     #[error("{0:?} is not a URL or host:port")]
     Url(String),
-    /// The connection or the TLS handshake failed, or took longer than the timeout.
+    /// The connection or the TLS handshake failed or timed out.
     #[error("{0}")]
     Connect(io::Error),
     /// The response did not begin in time.
     #[error("no response within {0:?}")]
     Timeout(Duration),
-    /// The connection broke, or the response is not HTTP.
+    /// The connection was lost, or the response is not HTTP.
     #[error("{}", std::error::Error::source(.0).map_or(.0.to_string(), ToString::to_string))]
     Exchange(hyper::Error),
 }
@@ -54,8 +54,8 @@ impl HttpClient {
         self.send(server, request, None).await
     }
 
-    /// Sends a request, whose URI is only the path and the query, and reads the whole response. `head_timeout` is for
-    /// the time until the response begins, with connecting.
+    /// Sends a request and reads the whole response. The URI consists of only the path and query.
+    /// `head_timeout` limits the time until the response begins, including connecting.
     pub async fn send(
         &self,
         server: &PeerAddress,
@@ -76,7 +76,7 @@ impl HttpClient {
         Ok(Response::from_parts(head, body))
     }
 
-    /// Sends a request and returns the response, whose body is not read yet, with its connection.
+    /// Sends a request. Returns the response, with its body unread, and its connection.
     async fn begin(
         &self,
         server: &PeerAddress,
@@ -85,8 +85,8 @@ impl HttpClient {
         if let Some(mut connection) = self.take_idle(server)
             && connection.ready().await.is_ok()
         {
-            // The server may close an idle connection at any time. Then another is opened, unless the server may
-            // already have done what the request wants.
+            // The server may close an idle connection at any time. Retry on a new connection,
+            // unless the server may already have executed the request.
             let copy = (request.method() == Method::GET).then(|| request.clone());
             match connection.try_send(request).await {
                 Ok(response) => return Ok((connection, response)),

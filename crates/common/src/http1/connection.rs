@@ -57,7 +57,7 @@ where
         self.sender.send_request(request).await
     }
 
-    /// Like [`Connection::send`], but the error returns the request if none of it was sent.
+    /// Like [`Connection::send`], but on error returns the request if none of it was sent.
     pub async fn try_send(
         &mut self,
         request: Request<B>,
