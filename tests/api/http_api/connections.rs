@@ -246,8 +246,8 @@ async fn an_endless_body_closes_the_connection() {
         let mut sent = 0;
         while client.try_send_bytes(chunk.as_bytes()).await {
             sent += chunk.len();
-            // Beyond the limit, only the socket buffers take more.
-            assert!(sent < 24 * MIB, "{line}");
+            // Past the limit, only the socket buffers accept data. Linux grows them up to 36 MiB.
+            assert!(sent < 64 * MIB, "{line}");
         }
         assert_eq!(client.read_head().await.header("Connection"), Some("close"), "{line}");
     }
