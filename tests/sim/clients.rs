@@ -97,7 +97,7 @@ pub enum Ended {
 /// An operation with its history.
 #[derive(Clone, Debug)]
 pub struct Op {
-    /// `None` for the operator.
+    /// `None` for the operator and for background renewals.
     pub client: Option<usize>,
     pub m: usize,
     pub life: u64,
@@ -133,6 +133,18 @@ impl World {
         let (key, kind) = client.next(c, &self.settings);
         client.busy = true;
         self.begin_op(Some(c), m, key, kind);
+    }
+
+    /// Renews each client's newest lease through a member, as a background keep-alive stream would.
+    /// A frozen leader that has just resumed may have been replaced without knowing it.
+    pub fn renew_leases(&mut self, m: usize) {
+        if self.ending {
+            return;
+        }
+        let newest = self.clients.iter().filter_map(|client| client.leases.last().copied());
+        for id in newest.collect::<Vec<_>>() {
+            self.begin_op(None, m, String::new(), Kind::KeepAlive(id));
+        }
     }
 
     /// Begins an operation. Returns its number.
@@ -343,7 +355,12 @@ impl World {
         let failed = matches!(ended, Ended::Failed | Ended::Unknown);
         let op = &mut self.ops[number];
         op.ended = Some((self.now, ended));
-        let Some(c) = op.client else { return self.operated(number) };
+        let Some(c) = op.client else {
+            if !matches!(op.kind, Kind::KeepAlive(_)) {
+                self.operated(number);
+            }
+            return;
+        };
         let client = &mut self.clients[c];
         client.busy = false;
         let mut wait = client.random.below(self.settings.think);

@@ -47,6 +47,9 @@ impl World {
                 if let Some(leader) = self.leader() {
                     self.members[leader].paused_until = self.now + long;
                     self.partition(number, &Shape::IsolateLeader, long + self.settings.election());
+                    if self.settings.lease_per_mille > 0 && self.settings.members > 1 {
+                        self.after(long, Event::RenewLeases { m: leader });
+                    }
                 }
             }
             Fault::Partition { shape, long } => self.partition(number, &shape, long),
