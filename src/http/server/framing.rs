@@ -9,7 +9,7 @@
 //!
 //! The parser encodes a response according to the request it read most recently. A request is
 //! therefore held here until all earlier ones have received responses, unless it is of the same
-//! [`Kind`] and has no body.
+//! `Kind` and has no body.
 //!
 //! If a head is ambiguous or invalid, the state becomes `Lost`: the rest of the connection is
 //! passed through unchanged and validated only by the parser. A wrong guess therefore never

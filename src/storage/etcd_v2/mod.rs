@@ -6,8 +6,8 @@
 //!
 //! | path | contents |
 //! |-|-|
-//! | `member/snap/TERM-INDEX.snap` | the v2 store as of entry INDEX: [`snapshot`], [`store_json`] |
-//! | `member/wal/SEQUENCE-INDEX.wal` | a log segment that starts at entry INDEX: [`log`] |
+//! | `member/snap/TERM-INDEX.snap` | the v2 store as of entry INDEX: `snapshot`, `store_json` |
+//! | `member/wal/SEQUENCE-INDEX.wal` | a log segment that starts at entry INDEX: `log` |
 //! | `member/snap/db` | the v3 store, a database that [`super::etcd_db`] reads |
 //!
 //! # The store
@@ -16,11 +16,11 @@
 //!
 //! | path | contents |
 //! |-|-|
-//! | `/0` | members and the cluster version: [`members`] |
+//! | `/0` | members and the cluster version: `members` |
 //! | `/1` | what clients see as `/v2/keys` |
-//! | `/2` | users and roles: [`auth`] |
+//! | `/2` | users and roles: `auth` |
 //!
-//! A key's index therefore also depends on changes to members and users. [`replay`] applies the log
+//! A key's index therefore also depends on changes to members and users. `replay` applies the log
 //! entries after the latest snapshot exactly as etcd does. A change outside `/1` becomes an empty
 //! revision.
 //!
@@ -35,11 +35,11 @@
 //! acknowledged changes.
 //!
 //! `etcdctl backup` omits membership changes, and with them their contribution to the index. Their
-//! number is unknown, so the index is raised by [`BACKUP_INDEX_MARGIN`] in that case.
+//! number is unknown, so the index is raised by `BACKUP_INDEX_MARGIN` in that case.
 //!
 //! # Corruption
 //!
-//! The contents are untrusted. A torn tail in the log is normal (see [`log`]); any other checksum
+//! The contents are untrusted. A torn tail in the log is normal (see `log`); any other checksum
 //! mismatch or format violation is an error. As in etcd, a corrupt snapshot is skipped if an older
 //! snapshot and the log provide the same data.
 

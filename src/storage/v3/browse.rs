@@ -83,7 +83,7 @@ pub fn count_keys(state: &State, readable: &[KeySpan], prefix: &[u8]) -> usize {
 }
 
 /// Returns up to `limit` keys after `after` that contain `text`, ignoring ASCII case. A page can be
-/// short even if more matches exist, because a search stops after scanning [`SEARCHED_KEYS_MAX`]
+/// short even if more matches exist, because a search stops after scanning `SEARCHED_KEYS_MAX`
 /// keys.
 pub fn search_keys(
     state: &State,
