@@ -142,7 +142,8 @@ impl World {
             return;
         }
         let newest = self.clients.iter().filter_map(|client| client.leases.last().copied());
-        for id in newest.collect::<Vec<_>>() {
+        let granted = newest.filter(|&id| self.ledger.lease_terms.is_promised(id));
+        for id in granted.collect::<Vec<_>>() {
             self.begin_op(None, m, String::new(), Kind::KeepAlive(id));
         }
     }

@@ -75,10 +75,16 @@ impl World {
         let last = self.ledger.last();
         let is_busy =
             |run: &Running| !run.raft.engine().is_settled() || run.state().applied_index.0 != last;
-        let busy = self.members.iter().filter_map(|member| member.run.as_ref());
-        let is_busy = busy.into_iter().any(|run| is_busy(run));
+        let busy = |m: &usize| self.members[*m].run.as_deref().is_some_and(is_busy);
+        let membership = self.ledger.state.membership();
+        // A removed member may never catch up. The time spent waiting for it must not use up the
+        // time that the others need to commit a periodic entry.
+        let limit = (0..self.members.len())
+            .filter(busy)
+            .map(|m| SETTLING_MAX * if membership.member(id_of(m)).is_some() { 2 } else { 1 })
+            .max();
         self.settling += 1;
-        is_busy && self.settling < SETTLING_MAX
+        limit.is_some_and(|limit| self.settling < limit)
     }
 
     /// Checks the final state of the cluster and the whole history.

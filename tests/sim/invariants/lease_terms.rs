@@ -89,6 +89,11 @@ impl LeaseTerms {
         }
     }
 
+    /// Returns whether a client has been told that the lease exists.
+    pub fn is_promised(&self, id: LeaseId) -> bool {
+        self.until.contains_key(&id)
+    }
+
     /// Returns the entry with which a lease expired.
     pub fn expired_by(&self, id: LeaseId) -> Option<Index> {
         self.ended.get(&id).filter(|ended| ended.1).map(|ended| ended.2)
