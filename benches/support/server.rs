@@ -60,7 +60,7 @@ pub struct Server {
     followers: Vec<Server>,
 }
 
-/// The startup timeout.
+/// How long a server may take to start.
 const START_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Server {

@@ -17,7 +17,7 @@ pub struct ClockOffset {
 }
 
 impl ClockOffset {
-    /// The local clock.
+    /// The offset of the local clock, which is zero by definition.
     pub const HERE: ClockOffset = ClockOffset { at_least: 0.0, at_most: 0.0 };
 
     /// Computes the offset from the response headers. `sent` and `received` are the Unix times at

@@ -16,9 +16,9 @@ use super::pem::{self, PemError};
 /// A PEM-encoded certificate and its private key.
 #[derive(Clone)]
 pub struct CertificateAndKey {
-    /// The certificate.
+    /// The certificate, in PEM format.
     pub certificate: String,
-    /// The private key.
+    /// The private key, in PEM format.
     pub key: String,
 }
 

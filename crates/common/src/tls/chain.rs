@@ -32,9 +32,9 @@ use super::{
 /// The extended key usage that a certificate must allow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Purpose {
-    /// Server authentication.
+    /// The certificate identifies a server.
     Server,
-    /// Client authentication.
+    /// The certificate identifies a client.
     Client,
 }
 
@@ -132,7 +132,7 @@ impl TrustStore {
         result
     }
 
-    /// Has webpki search for a valid path from `leaf` to a trusted certificate.
+    /// Uses webpki to find a valid path from `leaf` to a trusted certificate.
     fn verify_path(
         &self,
         leaf: &CertificateDer<'_>,
