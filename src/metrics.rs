@@ -52,7 +52,7 @@ pub enum V2RequestKind {
     /// A watch.
     Watch,
     /// Any rejected request.
-    Refused,
+    Rejected,
 }
 
 /// All counters and histograms.
@@ -77,7 +77,7 @@ pub struct Metrics {
     /// Learners that were promoted while this member was the leader.
     pub learners_promoted: IntCounter,
     /// Rejected promotions requested through this member, by reason.
-    pub promotions_refused: IntCounterVec,
+    pub promotions_rejected: IntCounterVec,
     /// The time to send the database to a client (`Maintenance.Snapshot`).
     pub client_snapshot_seconds: Histogram,
     /// The duration of `Maintenance.Hash`.
@@ -217,8 +217,8 @@ struct V2RequestCounters {
     writes: IntCounter,
     created: IntCounter,
     watches: IntCounter,
-    refused_client: IntCounter,
-    refused_server: IntCounter,
+    rejected_client: IntCounter,
+    rejected_server: IntCounter,
 }
 
 impl Metrics {
@@ -301,7 +301,7 @@ impl Metrics {
                 "etcd_server_learner_promote_successes",
                 "The total number of successful learner promotions while this member is leader.",
             )),
-            promotions_refused: add.counters(
+            promotions_rejected: add.counters(
                 Opts::new(
                     "etcd_server_learner_promote_failures",
                     "The total number of failed learner promotions that were requested from this member.",
@@ -437,8 +437,8 @@ impl Metrics {
                 writes: requests("write", "200"),
                 created: requests("write", "201"),
                 watches: requests("watch", "2xx"),
-                refused_client: requests("refused", "4xx"),
-                refused_server: requests("refused", "5xx"),
+                rejected_client: requests("refused", "4xx"),
+                rejected_server: requests("refused", "5xx"),
             },
             mailboxes: Mutex::new(Vec::new()),
             registry: registry.clone(),
@@ -478,8 +478,8 @@ impl Metrics {
             V2RequestKind::Write if status == 201 => &self.requests.created,
             V2RequestKind::Write => &self.requests.writes,
             V2RequestKind::Watch => &self.requests.watches,
-            V2RequestKind::Refused if status < 500 => &self.requests.refused_client,
-            V2RequestKind::Refused => &self.requests.refused_server,
+            V2RequestKind::Rejected if status < 500 => &self.requests.rejected_client,
+            V2RequestKind::Rejected => &self.requests.rejected_server,
         };
         counter.inc();
     }
@@ -579,7 +579,7 @@ mod tests {
     fn requests_are_counted_by_kind() {
         let metrics = Metrics::new();
         metrics.count_request(V2RequestKind::Write, 201);
-        metrics.count_request(V2RequestKind::Refused, 404);
+        metrics.count_request(V2RequestKind::Rejected, 404);
         let text = metrics.text();
         for line in [
             r#"callboard_http_v2_requests_total{code="201",kind="write"} 1"#,

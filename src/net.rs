@@ -154,10 +154,10 @@ mod tests {
     }
 
     #[test]
-    fn a_reserved_port_refuses_connections_until_it_is_bound() {
+    fn a_reserved_port_rejects_connections_until_it_is_bound() {
         let (reserved, port) = reserve_port("127.0.0.1").unwrap();
-        let refused = TcpStream::connect(("127.0.0.1", port)).unwrap_err();
-        assert_eq!(refused.kind(), io::ErrorKind::ConnectionRefused);
+        let rejected = TcpStream::connect(("127.0.0.1", port)).unwrap_err();
+        assert_eq!(rejected.kind(), io::ErrorKind::ConnectionRefused);
         let listener = bind(("127.0.0.1", port)).unwrap();
         TcpStream::connect(("127.0.0.1", port)).unwrap();
         drop(reserved);

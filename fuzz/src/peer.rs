@@ -96,7 +96,7 @@ fn count_messages(frames: &[PeerFrame]) -> usize {
     let of = |frame: &PeerFrame| match frame {
         PeerFrame::Raft(messages) => messages.len(),
         PeerFrame::Forward(forward) => forward.proposals.len(),
-        PeerFrame::Refusal(refusal) => refusal.ids.len(),
+        PeerFrame::Rejection(rejection) => rejection.ids.len(),
         _ => 1,
     };
     frames.iter().map(of).sum()
@@ -183,7 +183,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
                 data: Bytes::from_static(b"\x94\x01\x02\x03\x04"),
             }],
         }),
-        PeerFrame::Refusal(ForwardRejected { term: Term(3), ids: vec![ProposalId(1)] }),
+        PeerFrame::Rejection(ForwardRejected { term: Term(3), ids: vec![ProposalId(1)] }),
         PeerFrame::Ping { nonce: 7 },
         PeerFrame::Pong { nonce: 7 },
         PeerFrame::StateHash(StateHash { index: Index(4), hash: 99 }),

@@ -212,7 +212,7 @@ struct ReplySlot<A>(Mutex<ReplyState<A>>);
 enum ReplyState<A> {
     /// No response yet. Holds the task's waker and the wake queue of its thread.
     Awaited(Option<(Waker, Option<WakeQueue>)>),
-    Answered(A),
+    Responded(A),
     /// The actor has dropped its end.
     Stopped,
     /// The caller has dropped its end, or has taken the response.
@@ -250,8 +250,8 @@ impl<A> ReplySender<A> {
     /// Sends the response, or returns it if the receiver was dropped.
     pub fn send(mut self, response: A) -> Result<(), A> {
         let slot = self.0.take().expect("taken only here and on drop");
-        match slot.complete(ReplyState::Answered(response)) {
-            Err(ReplyState::Answered(response)) => Err(response),
+        match slot.complete(ReplyState::Responded(response)) {
+            Err(ReplyState::Responded(response)) => Err(response),
             _ => Ok(()),
         }
     }
@@ -280,7 +280,7 @@ impl<A> Future for ReplyReceiver<A> {
                     ReplyState::Awaited(Some((cx.waker().clone(), wake_batch::of_this_thread())));
                 Poll::Pending
             }
-            ReplyState::Answered(response) => Poll::Ready(Ok(response)),
+            ReplyState::Responded(response) => Poll::Ready(Ok(response)),
             ReplyState::Stopped | ReplyState::Closed => Poll::Ready(Err(MailboxError::Stopped)),
         }
     }
@@ -292,7 +292,7 @@ impl<A> ReplyReceiver<A> {
     pub fn close(&mut self) -> Option<A> {
         let state = std::mem::replace(&mut *self.0.lock(), ReplyState::Closed);
         match state {
-            ReplyState::Answered(response) => Some(response),
+            ReplyState::Responded(response) => Some(response),
             _ => None, // dropped outside the lock
         }
     }

@@ -51,7 +51,7 @@ pub enum BootstrapError {
     },
     /// The discovery server rejected a request with a permanent error.
     #[error("discovery token {token}: the server answers {status}: {body}")]
-    Refused {
+    Rejected {
         /// The token.
         token: String,
         /// The HTTP status.

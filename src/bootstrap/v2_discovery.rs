@@ -139,7 +139,7 @@ impl Token {
                     return Ok(());
                 }
                 Ok(response) if !response.status().is_server_error() => {
-                    return Err(self.refused(response.status().as_u16(), response.body()));
+                    return Err(self.rejected(response.status().as_u16(), response.body()));
                 }
                 Ok(response) => {
                     self.log_retry(&format!("HTTP status {}", response.status().as_u16()));
@@ -225,12 +225,12 @@ impl Token {
 
     fn read(&self, status: u16, body: &[u8]) -> Result<KeysResponse, BootstrapError> {
         let response = if status == 200 { serde_json::from_slice(body).ok() } else { None };
-        response.ok_or_else(|| self.refused(status, body))
+        response.ok_or_else(|| self.rejected(status, body))
     }
 
-    fn refused(&self, status: u16, body: &[u8]) -> BootstrapError {
+    fn rejected(&self, status: u16, body: &[u8]) -> BootstrapError {
         let body = String::from_utf8_lossy(body).chars().take(200).collect::<String>();
         let body = body.split_whitespace().collect::<Vec<_>>().join(" ");
-        BootstrapError::Refused { token: self.url.clone(), status, body }
+        BootstrapError::Rejected { token: self.url.clone(), status, body }
     }
 }

@@ -131,7 +131,7 @@ impl Token {
                     Ok(response) if response.status().is_client_error() => {
                         let body = String::from_utf8_lossy(response.body());
                         let body = body.split_whitespace().collect::<Vec<_>>().join(" ");
-                        return Err(BootstrapError::Refused {
+                        return Err(BootstrapError::Rejected {
                             token: self.name.clone(),
                             status: response.status().as_u16(),
                             body: body.chars().take(200).collect(),

@@ -275,7 +275,7 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     let name = "callboard_requests_refused_total";
     page.head(name, "Requests rejected because of the limit of their class.", "counter");
     for (class, limiter) in classes() {
-        page.labelled(name, "class", class, limiter.refused());
+        page.labelled(name, "class", class, limiter.rejected());
     }
     let responses = limits.responses();
     let waiting = responses.used() as u64;
@@ -287,7 +287,7 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     page.counter(
         "callboard_responses_refused_total",
         "Long responses rejected because of the limit on their bytes.",
-        responses.refused(),
+        responses.rejected(),
     );
 }
 

@@ -26,15 +26,15 @@ use crate::{
             PeerVersion, RaftNode, SnapshotArrived, SnapshotSent, UnknownPeerConnected, Unreachable,
         },
         snapshotter::{
-            receive::SnapshotUpload,
             receiver::{self, SnapshotReceiverHandle},
+            upload::SnapshotUpload,
         },
     },
     clock::wall_clock,
     config::Config,
     http::{
         peer::{
-            MetricsPage, PeerApiContext, Refusals, Streams, registry::PeerRegistry, server,
+            MetricsPage, PeerApiContext, Rejections, Streams, registry::PeerRegistry, server,
             snapshot::UploadContext, standing,
         },
         server::{accept::SourceCheck, unix::SocketFile},
@@ -161,7 +161,7 @@ impl PeerRuntime {
             dialer: Arc::clone(&self.dialer),
             seed: wall_clock().0 ^ own.0,
             unreachable: Arc::new(unreachable),
-            refused_as_removed: Arc::new(move |peer| {
+            rejected_as_removed: Arc::new(move |peer| {
                 tracing::error!(
                     peer = format!("{peer:x}"),
                     "a peer reports that this member was removed from the cluster"
@@ -212,7 +212,7 @@ impl PeerRuntime {
             source_check: self.origin,
             drain: DrainSignal::default(),
             streams: Streams::default(),
-            refusals: Refusals::default(),
+            rejections: Rejections::default(),
             metrics_page: OnceLock::new(),
         });
         let PeerListeners { tcp, local, files } = listeners;

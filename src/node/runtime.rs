@@ -16,13 +16,13 @@ use super::{
 };
 use crate::{
     actors::{
-        corruption_check::digest::StateHasher,
+        corruption_check::hasher::StateHasher,
         lease_keeper::actor::LeaseKeeper,
         mailbox::{Mailbox, MailboxLimiter, ReplySender, thread_waker::WakingSender},
         raft_node::{
             Propose, ReadIndex, TransferLeadership,
             actor::{
-                Digested, Persisted, RaftNode, RaftNodeDeps, SnapshotTaken, Stop, StopAccepting,
+                Persisted, RaftNode, RaftNodeDeps, SnapshotTaken, StateHashed, Stop, StopAccepting,
             },
         },
         snapshotter::{self, SnapshotterCommand, driver::SnapshotterDeps, engine::Policy},
@@ -179,7 +179,7 @@ impl MemberRuntime {
             propose: raft_node.clone().recipient(),
             digester: {
                 let raft_node = raft_node.clone();
-                StateHasher::new(move |index, hash| raft_node.do_send(Digested { index, hash }))
+                StateHasher::new(move |index, hash| raft_node.do_send(StateHashed { index, hash }))
             },
         });
         let persisted = raft_node.clone();

@@ -43,7 +43,7 @@ use crate::{
             accept::{AcceptError, Security, Socket, SourceCheck, Tls, accept},
             connection::{ConnectionState, NO_EVENT, end_with_connection},
             files_max, fit_connections,
-            refusals::Refusals,
+            rejections::Rejections,
             route::awaits_event,
             stream::ClientStream,
         },
@@ -230,7 +230,7 @@ fn connection_service(
                 Ok(stream) => Ok((ClientStream::new(stream, Duration::ZERO, body_bytes_max), peer)),
                 Err(error) => {
                     if !matches!(error, AcceptError::Silent) {
-                        Refusals::of_clients().client(peer, &error.to_string());
+                        Rejections::of_clients().client(peer, &error.to_string());
                     }
                     Err(DispatchError::Io(io::Error::other(error)))
                 }

@@ -57,7 +57,7 @@ impl From<V3Error> for AccessError {
 struct AuthorizedUser {
     state: Arc<State>,
     user: String,
-    rights: Arc<EffectivePermissions>,
+    permissions: Arc<EffectivePermissions>,
     /// Whether the caller's token predates a change to users or roles.
     is_outdated: bool,
 }
@@ -90,8 +90,8 @@ impl StreamAuthorization {
         match &self.access {
             Access::Read(keys) => self.api.reauthorize_watch(self.user.as_ref(), keys),
             Access::Root => {
-                let rights = self.api.current_rights(self.user.as_ref())?;
-                let is_allowed = rights.is_none_or(|rights| rights.is_root());
+                let permissions = self.api.current_permissions(self.user.as_ref())?;
+                let is_allowed = permissions.is_none_or(|permissions| permissions.is_root());
                 if is_allowed { Ok(()) } else { Err(AccessError::PermissionDenied) }
             }
         }
@@ -123,11 +123,11 @@ impl ApiContext {
             }
             (None, None, None) => return Err(AccessError::UserEmpty),
         };
-        let rights = auth.permissions_of(&found.user, found.auth_revision).cloned();
+        let permissions = auth.permissions_of(&found.user, found.auth_revision).cloned();
         let is_outdated = found.pinned && found.auth_revision < auth.revision();
-        match rights {
-            Some(rights) => {
-                Ok(Some(AuthorizedUser { user: found.user, rights, is_outdated, state }))
+        match permissions {
+            Some(permissions) => {
+                Ok(Some(AuthorizedUser { user: found.user, permissions, is_outdated, state }))
             }
             None if is_outdated => Err(AccessError::OldRevision),
             None => Err(AccessError::InvalidToken),
@@ -169,7 +169,7 @@ impl ApiContext {
     ) -> Result<Option<AuthInfo>, AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(None) };
         let found = if matches!(op, V3Op::Auth(_)) { found } else { found.for_keys()? };
-        v3::permits(&found.state, &found.rights, op)?;
+        v3::permits(&found.state, &found.permissions, op)?;
         let auth_revision = found.state.auth().revision();
         Ok(Some(AuthInfo { user: found.user, auth_revision }))
     }
@@ -181,7 +181,7 @@ impl ApiContext {
         keys: &KeyRange,
     ) -> Result<(), AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };
-        Ok(v3::permits_read(&found.for_keys()?.rights, keys)?)
+        Ok(v3::permits_read(&found.for_keys()?.permissions, keys)?)
     }
 
     /// Returns the part of a range that the caller may read. Fails if no part is readable.
@@ -191,7 +191,7 @@ impl ApiContext {
         keys: &KeySpan,
     ) -> Result<Vec<KeySpan>, AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(vec![keys.clone()]) };
-        let readable = found.for_keys()?.rights.readable_part(keys);
+        let readable = found.for_keys()?.permissions.readable_part(keys);
         if readable.is_empty() { Err(AccessError::PermissionDenied) } else { Ok(readable) }
     }
 
@@ -203,7 +203,7 @@ impl ApiContext {
         }
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };
         let found = found.for_keys()?;
-        Ok(v3::permits_txn(&found.state, &found.rights, txn)?)
+        Ok(v3::permits_txn(&found.state, &found.permissions, txn)?)
     }
 
     /// Authorizes any user with valid credentials.
@@ -214,7 +214,7 @@ impl ApiContext {
     /// Authorizes users with the `root` role.
     pub fn authorize_root(&self, caller: &RequestContext) -> Result<(), AccessError> {
         match self.authenticate(caller)? {
-            Some(found) if !found.rights.is_root() => Err(AccessError::PermissionDenied),
+            Some(found) if !found.permissions.is_root() => Err(AccessError::PermissionDenied),
             _ => Ok(()),
         }
     }
@@ -222,9 +222,9 @@ impl ApiContext {
     /// Authorizes listing all leases, which requires read access to the keys of every lease.
     pub fn authorize_lease_list(&self, caller: &RequestContext) -> Result<(), AccessError> {
         let Some(found) = self.authenticate(caller)? else { return Ok(()) };
-        let AuthorizedUser { state, rights, .. } = found.for_keys()?;
+        let AuthorizedUser { state, permissions, .. } = found.for_keys()?;
         let mut leases = state.leases();
-        Ok(leases.try_for_each(|lease| v3::permits_lease_keys(&state, &rights, lease.id))?)
+        Ok(leases.try_for_each(|lease| v3::permits_lease_keys(&state, &permissions, lease.id))?)
     }
 
     /// Returns the user of a newly authorized stream for later rechecks, because a stream may
@@ -250,8 +250,8 @@ impl ApiContext {
         user: Option<&AuthenticatedUser>,
         keys: &KeyRange,
     ) -> Result<(), AccessError> {
-        let Some(rights) = self.current_rights(user)? else { return Ok(()) };
-        Ok(v3::permits_read(&rights, keys)?)
+        let Some(permissions) = self.current_permissions(user)? else { return Ok(()) };
+        Ok(v3::permits_read(&permissions, keys)?)
     }
 
     /// Checks keep-alives for these leases against the current users, roles and keys. Renewing a
@@ -261,14 +261,14 @@ impl ApiContext {
         user: Option<&AuthenticatedUser>,
         leases: &[i64],
     ) -> Result<(), AccessError> {
-        let Some(rights) = self.current_rights(user)? else { return Ok(()) };
+        let Some(permissions) = self.current_permissions(user)? else { return Ok(()) };
         let state = self.published.state.load();
         let mut leases = leases.iter().map(|&id| LeaseId(id));
-        Ok(leases.try_for_each(|lease| v3::permits_lease(&state, &rights, lease))?)
+        Ok(leases.try_for_each(|lease| v3::permits_lease(&state, &permissions, lease))?)
     }
 
     /// Returns a user's current permissions, or `None` if authentication is disabled.
-    fn current_rights(
+    fn current_permissions(
         &self,
         user: Option<&AuthenticatedUser>,
     ) -> Result<Option<Arc<EffectivePermissions>>, AccessError> {
@@ -277,7 +277,7 @@ impl ApiContext {
             return Ok(None);
         }
         let AuthenticatedUser { user, auth_revision, .. } = user.ok_or(AccessError::UserEmpty)?;
-        let rights = state.auth().permissions_of(user, *auth_revision).cloned();
-        rights.map(Some).ok_or(AccessError::InvalidToken)
+        let permissions = state.auth().permissions_of(user, *auth_revision).cloned();
+        permissions.map(Some).ok_or(AccessError::InvalidToken)
     }
 }

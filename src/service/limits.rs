@@ -124,13 +124,13 @@ pub struct LimitExceeded;
 pub struct Limiter {
     max: usize,
     in_use: AtomicUsize,
-    refused: AtomicU64,
+    rejected: AtomicU64,
 }
 
 impl Limiter {
     /// Creates a limiter for `max` permits.
     pub fn new(max: usize) -> Arc<Limiter> {
-        Arc::new(Limiter { max, in_use: AtomicUsize::new(0), refused: AtomicU64::new(0) })
+        Arc::new(Limiter { max, in_use: AtomicUsize::new(0), rejected: AtomicU64::new(0) })
     }
 
     /// Returns the number of permits in use.
@@ -144,8 +144,8 @@ impl Limiter {
     }
 
     /// Returns the number of rejected acquisitions.
-    pub fn refused(&self) -> u64 {
-        self.refused.load(Ordering::Relaxed)
+    pub fn rejected(&self) -> u64 {
+        self.rejected.load(Ordering::Relaxed)
     }
 
     /// Acquires permits regardless of the limit, for an operation that cannot be undone.
@@ -175,7 +175,7 @@ impl Limiter {
             (used == 0 || sum <= self.max).then_some(sum)
         });
         if used.is_err() {
-            self.refused.fetch_add(1, Ordering::Relaxed);
+            self.rejected.fetch_add(1, Ordering::Relaxed);
             return Err(LimitExceeded);
         }
         Ok(())
@@ -297,7 +297,7 @@ mod tests {
         assert_eq!(limits.acquire(RequestClass::Writes).unwrap_err(), LimitExceeded);
         let _lease = limits.acquire(RequestClass::Leases).unwrap();
         assert_eq!(limits.acquire(RequestClass::Leases).unwrap_err(), LimitExceeded);
-        assert_eq!(limits.class(RequestClass::Writes).refused(), 1);
+        assert_eq!(limits.class(RequestClass::Writes).rejected(), 1);
         drop(first);
         assert!(limits.acquire(RequestClass::Writes).is_ok());
         assert_eq!(limits.class(RequestClass::Writes).used(), 1);
@@ -330,7 +330,7 @@ mod tests {
         assert_eq!(limits.responses().used(), 0);
         let alone = response(1_000_000).expect("accepted, because nothing else is in use");
         drop(alone);
-        assert_eq!(limits.responses().refused(), 1);
+        assert_eq!(limits.responses().rejected(), 1);
     }
 
     #[test]

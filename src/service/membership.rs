@@ -54,7 +54,7 @@ pub async fn change<E: Display>(
     if let Err(why) = &outcome {
         tracing::warn!(%why, ?change, "the membership was not changed");
         if matches!(change, MemberChange::Promote { .. }) {
-            api.metrics.promotions_refused.with_label_values(&[&why.to_string()]).inc();
+            api.metrics.promotions_rejected.with_label_values(&[&why.to_string()]).inc();
         }
     }
     outcome

@@ -51,7 +51,7 @@ struct Cause {
     is_raising: bool,
     /// The size of the largest write rejected since the alarm was raised. `None` if an operator
     /// raised the alarm, in which case it is not cleared automatically.
-    refused_bytes: Option<u64>,
+    rejected_bytes: Option<u64>,
 }
 
 impl Quota {
@@ -123,7 +123,7 @@ pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
     if api.published.state.load().size_bytes() + bytes < limit {
         return true;
     }
-    Box::pin(refuse(api, bytes, limit)).await; // rare; boxing keeps write futures small
+    Box::pin(reject(api, bytes, limit)).await; // rare; boxing keeps write futures small
     false
 }
 
@@ -132,7 +132,7 @@ fn is_raised(api: &ApiContext, state: &State) -> bool {
 }
 
 /// Records a rejected write, and waits until the alarm is raised.
-async fn refuse(api: &ApiContext, bytes: u64, limit: u64) {
+async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
     let alarm = &api.quota.alarm;
     let mut attempted = std::pin::pin!(alarm.attempted.notified());
     attempted.as_mut().enable(); // register now so that no notification is missed
@@ -140,13 +140,13 @@ async fn refuse(api: &ApiContext, bytes: u64, limit: u64) {
         let mut cause = alarm.cause();
         let state = api.published.state.load();
         if is_raised(api, &state) {
-            if let Some(refused) = &mut cause.refused_bytes {
-                *refused = bytes.max(*refused);
+            if let Some(rejected) = &mut cause.rejected_bytes {
+                *rejected = bytes.max(*rejected);
             }
             return;
         }
-        let before = cause.refused_bytes.filter(|_| cause.is_raising);
-        cause.refused_bytes = Some(before.map_or(bytes, |before| before.max(bytes)));
+        let before = cause.rejected_bytes.filter(|_| cause.is_raising);
+        cause.rejected_bytes = Some(before.map_or(bytes, |before| before.max(bytes)));
         !std::mem::replace(&mut cause.is_raising, true)
     };
     if is_first {
@@ -195,8 +195,8 @@ struct QuotaAction {
 }
 
 impl UsageMonitor {
-    /// Checks the usage. `refused` is the size of the largest rejected write.
-    fn check(&mut self, used: u64, refused: u64, limit: u64) -> QuotaAction {
+    /// Checks the usage. `rejected` is the size of the largest rejected write.
+    fn check(&mut self, used: u64, rejected: u64, limit: u64) -> QuotaAction {
         let percent = u128::from(used) * 100 / u128::from(limit.max(1));
         let reached = LEVELS.iter().filter(|&&level| percent >= u128::from(level)).count();
         let warn = (reached > self.warned_levels).then(|| LEVELS[reached - 1]);
@@ -204,7 +204,8 @@ impl UsageMonitor {
         let nearly_reached =
             LEVELS.iter().filter(|&&level| percent + 5 >= u128::from(level)).count();
         self.warned_levels = self.warned_levels.min(nearly_reached).max(reached);
-        let is_full = percent >= u128::from(CLEAR_PERCENT) || used.saturating_add(refused) >= limit;
+        let is_full =
+            percent >= u128::from(CLEAR_PERCENT) || used.saturating_add(rejected) >= limit;
         QuotaAction { warn, is_full }
     }
 }
@@ -220,16 +221,16 @@ pub async fn guard(api: Arc<ApiContext>) {
     ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
     loop {
         ticks.tick().await;
-        let (used, is_raised, refused) = {
+        let (used, is_raised, rejected) = {
             let mut cause = alarm.cause();
             let state = api.published.state.load();
             let is_raised = is_raised(&api, &state);
             if !is_raised && !cause.is_raising {
-                cause.refused_bytes = None; // an operator has cleared the alarm
+                cause.rejected_bytes = None; // an operator has cleared the alarm
             }
-            (state.size_bytes(), is_raised, cause.refused_bytes)
+            (state.size_bytes(), is_raised, cause.rejected_bytes)
         };
-        let action = monitor.check(used, refused.unwrap_or(0), limit);
+        let action = monitor.check(used, rejected.unwrap_or(0), limit);
         if let Some(percent) = action.warn {
             tracing::warn!(
                 used_bytes = used,
@@ -241,8 +242,8 @@ pub async fn guard(api: Arc<ApiContext>) {
             continue;
         }
         if action.is_full {
-            alarm.cause().refused_bytes.get_or_insert(0); // now justified, even if raised manually
-        } else if api.quota.auto_disarm && refused.is_some() {
+            alarm.cause().rejected_bytes.get_or_insert(0); // now justified, even if raised manually
+        } else if api.quota.auto_disarm && rejected.is_some() {
             let member = api.published.identity.member_id;
             let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: false };
             if let Ok(response) = api.propose.send(Propose(command))
@@ -288,7 +289,7 @@ mod tests {
 
     #[test]
     fn an_alarm_stays_until_the_rejected_write_would_fit() {
-        for (used, refused, is_full) in [
+        for (used, rejected, is_full) in [
             (899, 50, false),
             (899, 101, true),
             (899, 100, false),
@@ -299,8 +300,8 @@ mod tests {
             (0, 1000, true), // larger than the quota
             (0, u64::MAX, true),
         ] {
-            let action = UsageMonitor::default().check(used, refused, 1000);
-            assert_eq!(action.is_full, is_full, "{refused} at {used}");
+            let action = UsageMonitor::default().check(used, rejected, 1000);
+            assert_eq!(action.is_full, is_full, "{rejected} at {used}");
         }
     }
 

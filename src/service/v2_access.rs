@@ -213,8 +213,8 @@ impl Credentials {
         }
         let user = self.user(api, accepted).await?.ok_or(V2AccessError::Unauthorized)?;
         let state = api.published.state.load();
-        let rights = state.auth().permissions_of(&user.user, user.auth_revision);
-        if rights.is_some_and(|rights| rights.is_root()) {
+        let permissions = state.auth().permissions_of(&user.user, user.auth_revision);
+        if permissions.is_some_and(|permissions| permissions.is_root()) {
             Ok(Some(AuthInfo { user: user.user, auth_revision: state.auth().revision() }))
         } else {
             Err(V2AccessError::Unauthorized)

@@ -77,8 +77,8 @@ impl State {
         let Some(Proposal { time, command, .. }) = proposal else { return outcome };
         outcome.applied = match command {
             Command::V2(V2Command { path, op, caller: Some(caller) })
-                if !permissions::is_authorized(self, caller, |rights| {
-                    permissions::may_write(self, rights, path, op)
+                if !permissions::is_authorized(self, caller, |permissions| {
+                    permissions::may_write(self, permissions, path, op)
                 }) =>
             {
                 Applied::V2Denied

@@ -49,7 +49,7 @@ pub fn check_data_dir(
         writeln!(out, "warning   {warning}")?;
     }
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
-    let mut damaged = 0;
+    let mut corrupt = 0;
     for name in snapshots.list()? {
         let file = name.file_name();
         match SnapshotReader::verify(&**disk, &name.path(data_dir.snap())) {
@@ -59,7 +59,7 @@ pub fn check_data_dir(
                 meta.index, meta.term, meta.revision, footer.records
             )?,
             Err(error) => {
-                damaged += 1;
+                corrupt += 1;
                 writeln!(out, "snapshot  {file}: BAD: {error}")?;
             }
         }
@@ -103,5 +103,5 @@ pub fn check_data_dir(
         state.key_count(),
         codec::digest(state)
     )?;
-    if damaged > 0 { Err(CheckError::Snapshots(damaged)) } else { Ok(()) }
+    if corrupt > 0 { Err(CheckError::Snapshots(corrupt)) } else { Ok(()) }
 }

@@ -249,21 +249,21 @@ fn load_newest(
     snapshots: &SnapshotDir,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<(Option<LoadedSnapshot>, Vec<InvalidSnapshot>), RecoveryError> {
-    let mut damaged = Vec::new();
+    let mut corrupt = Vec::new();
     for name in snapshots.list()? {
         let loaded = snapshots.open(name).map_err(StateFileError::from).and_then(|mut reader| {
             let state = state_file::load(&mut reader, &mut on_progress)?;
             Ok((state, reader.meta().clone()))
         });
         match loaded {
-            Ok(loaded) => return Ok((Some(loaded), damaged)),
+            Ok(loaded) => return Ok((Some(loaded), corrupt)),
             // A disk error must not cause a fallback to an older snapshot.
             Err(StateFileError::Snapshot(SnapshotError::Disk(error))) => return Err(error.into()),
-            Err(StateFileError::Snapshot(error)) => damaged.push(InvalidSnapshot { name, error }),
+            Err(StateFileError::Snapshot(error)) => corrupt.push(InvalidSnapshot { name, error }),
             Err(error) => return Err(error.into()),
         }
     }
-    Ok((None, damaged))
+    Ok((None, corrupt))
 }
 
 /// Reports the corrupt snapshots as the cause if the log needs one of them.

@@ -123,7 +123,7 @@ impl SimDisk {
     }
 
     /// Modifies a synced file to simulate bit rot and stale or misdirected sectors.
-    pub fn damage(&self, path: &Path, change: impl FnOnce(&mut [u8])) {
+    pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut [u8])) {
         let mut state = self.state();
         let id = state.entries.get(path).and_then(|node| node.file());
         let file = id.and_then(|id| state.files.get_mut(&id));

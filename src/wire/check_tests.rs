@@ -70,7 +70,7 @@ fn only_message_types_between_members_are_valid() {
 }
 
 #[test]
-fn messages_that_break_a_rule_are_refused() {
+fn messages_that_break_a_rule_are_rejected() {
     use MessageError as E;
     use MessageType as T;
     type Corruption = fn(&mut Message);

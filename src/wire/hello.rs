@@ -238,34 +238,34 @@ mod tests {
             let accepted = hello.accept(ClusterId(0x00c0_ffee), MemberId(0xb), standing);
             accepted.map_err(|error| (error.status(), error.to_string()))
         };
-        let refused = |status, text: &str| Err((status, text.to_owned()));
+        let rejected = |status, text: &str| Err((status, text.to_owned()));
         let table = [
             (hello(), PeerStanding::Member, Ok(())),
             (
                 Hello { protocol: 2, cluster: ClusterId(1), ..hello() },
                 PeerStanding::Member,
-                refused(412, "this member speaks version 1 of the peer protocol, not 2"),
+                rejected(412, "this member speaks version 1 of the peer protocol, not 2"),
             ),
             (
                 Hello { cluster: ClusterId(1), ..hello() },
                 PeerStanding::Member,
-                refused(412, "this member is of cluster c0ffee, not 1"),
+                rejected(412, "this member is of cluster c0ffee, not 1"),
             ),
             (
                 Hello { to: MemberId(0xc), ..hello() },
                 PeerStanding::Removed,
-                refused(412, "this is member b, not c"),
+                rejected(412, "this is member b, not c"),
             ),
-            (hello(), PeerStanding::Unknown, refused(403, "a is not a member of this cluster")),
+            (hello(), PeerStanding::Unknown, rejected(403, "a is not a member of this cluster")),
             (
                 hello(),
                 PeerStanding::Removed,
-                refused(410, "member a was removed from this cluster"),
+                rejected(410, "member a was removed from this cluster"),
             ),
             (
                 Hello { from: MemberId(0xb), ..hello() },
                 PeerStanding::Member,
-                refused(403, "b is not a member of this cluster"),
+                rejected(403, "b is not a member of this cluster"),
             ),
         ];
         for (hello, standing, expected) in table {

@@ -39,7 +39,7 @@ pub enum PeerFrame {
     /// Proposals for the leader.
     Forward(Forward),
     /// Proposals that the leader has rejected.
-    Refusal(ForwardRejected),
+    Rejection(ForwardRejected),
     /// Requests a [`Pong`](PeerFrame::Pong) on the same stream.
     Ping {
         /// Echoed in the response.
@@ -72,7 +72,7 @@ pub fn encode(frame: &PeerFrame, out: &mut Vec<u8>) {
     match frame {
         PeerFrame::Raft(messages) => encode_raft(messages, out),
         PeerFrame::Forward(forward) => encode_forward(forward, out),
-        PeerFrame::Refusal(refusal) => encode_refusal(refusal, out),
+        PeerFrame::Rejection(rejection) => encode_rejection(rejection, out),
         PeerFrame::Ping { nonce } => put_frame(out, 4, |out| put_uint(out, *nonce)),
         PeerFrame::Pong { nonce } => put_frame(out, 5, |out| put_uint(out, *nonce)),
         PeerFrame::StateHash(StateHash { index, hash }) => put_frame(out, 6, |out| {
@@ -116,12 +116,12 @@ fn encode_forward(forward: &Forward, out: &mut Vec<u8>) {
     );
 }
 
-fn encode_refusal(refusal: &ForwardRejected, out: &mut Vec<u8>) {
+fn encode_rejection(rejection: &ForwardRejected, out: &mut Vec<u8>) {
     let head = |out: &mut Vec<u8>| {
         put_array(out, 2);
-        put_uint(out, refusal.term.0);
+        put_uint(out, rejection.term.0);
     };
-    put_batches(out, 3, &refusal.ids, |_| 0, head, |id, out| put_uint(out, id.0));
+    put_batches(out, 3, &rejection.ids, |_| 0, head, |id, out| put_uint(out, id.0));
 }
 
 fn put_frame(out: &mut Vec<u8>, kind: u8, payload: impl FnOnce(&mut Vec<u8>)) {
@@ -177,7 +177,7 @@ pub(super) fn decode(kind: u8, payload: Bytes) -> Result<PeerFrame, MsgpackError
     let frame = match kind {
         1 => PeerFrame::Raft(decode_raft(&mut reader)?),
         2 => PeerFrame::Forward(decode_forward(&mut reader)?),
-        3 => PeerFrame::Refusal(decode_refusal(&mut reader)?),
+        3 => PeerFrame::Rejection(decode_rejection(&mut reader)?),
         4 => PeerFrame::Ping { nonce: reader.uint("nonce")? },
         5 => PeerFrame::Pong { nonce: reader.uint("nonce")? },
         6 => {
@@ -219,7 +219,7 @@ fn decode_forward(reader: &mut MsgpackReader) -> Result<Forward, MsgpackError> {
     Ok(Forward { term, oldest, proposals })
 }
 
-fn decode_refusal(reader: &mut MsgpackReader) -> Result<ForwardRejected, MsgpackError> {
+fn decode_rejection(reader: &mut MsgpackReader) -> Result<ForwardRejected, MsgpackError> {
     reader.record("refusal", 2)?;
     let term = Term(reader.uint("term")?);
     let count = reader.count("proposals", 1, PROPOSALS_MAX)?;

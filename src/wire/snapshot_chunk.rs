@@ -192,7 +192,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_frames_are_refused_before_memory_is_allocated() {
+    fn invalid_frames_are_rejected_before_memory_is_allocated() {
         let framed = |kind, version, payload: &[u8]| {
             let mut out = Vec::new();
             let start = frame::begin(&mut out);

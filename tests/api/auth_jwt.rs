@@ -78,8 +78,8 @@ fn a_token_survives_a_crash_but_not_a_change_of_roles() {
 
         let (signed, _) = token.rsplit_once('.').unwrap();
         for forged in ["", "x.y.z", signed, &format!("{signed}."), &format!("{token}A")] {
-            let refused = read(&grpc, forged).unwrap_err();
-            assert!(refused.is(16, BAD_TOKEN), "{method}: {forged}: {refused:?}");
+            let rejected = read(&grpc, forged).unwrap_err();
+            assert!(rejected.is(16, BAD_TOKEN), "{method}: {forged}: {rejected:?}");
         }
 
         let role = pb::AuthRoleAddRequest { name: "another".into() };

@@ -9,7 +9,7 @@ use std::{net::SocketAddr, time::Duration};
 use crate::support::{
     grpc::{Grpc, frame},
     http::{Client, Request, StreamingResponse},
-    rights::{
+    permissions::{
         Access, SampleRequest, forbidden_request, forbidden_streaming_request, sample_request,
         sample_streaming_request,
     },
@@ -29,7 +29,7 @@ use prost::Message;
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The texts of all errors that mean missing credentials or permissions.
-const REFUSALS: [&str; 5] = [
+const REJECTIONS: [&str; 5] = [
     "etcdserver: user name is empty",
     "etcdserver: invalid auth token",
     "etcdserver: permission denied",
@@ -172,8 +172,8 @@ fn token(grpc: &Grpc, name: &str) -> String {
     response.token
 }
 
-fn is_refusal(text: &str) -> bool {
-    REFUSALS.iter().any(|refusal| text.contains(refusal))
+fn is_rejection(text: &str) -> bool {
+    REJECTIONS.iter().any(|rejection| text.contains(rejection))
 }
 
 /// Returns all RPCs: gRPC path, gateway path, and whether the response is a stream.
@@ -221,7 +221,7 @@ fn every_rpc_over_grpc_checks_access() {
                 };
                 call.cancel();
                 assert_eq!(
-                    is_refusal(&text),
+                    is_rejection(&text),
                     !caller.may(row.access),
                     "{path} by {caller:?}: {text}"
                 );
@@ -257,7 +257,11 @@ fn every_rpc_at_the_gateway_checks_access() {
             } else {
                 Client::new(fixture.addr(caller)).send(&request).unwrap().text()
             };
-            assert_eq!(is_refusal(&text), !caller.may(row.access), "{path} by {caller:?}: {text}");
+            assert_eq!(
+                is_rejection(&text),
+                !caller.may(row.access),
+                "{path} by {caller:?}: {text}"
+            );
         }
     }
 }
@@ -402,9 +406,9 @@ fn try_routes(fixture: &Fixture, guests: bool) {
             }
             let response = Client::new(fixture.addr(caller)).send(&request).unwrap();
             let (status, text) = (response.status(), response.text());
-            let refused = matches!(status, 401 | 403) || is_refusal(&text);
+            let rejected = matches!(status, 401 | 403) || is_rejection(&text);
             let may = may_call(caller, target, may);
-            assert_eq!(refused, !may, "{method} {target} by {caller:?}: {status} {text}");
+            assert_eq!(rejected, !may, "{method} {target} by {caller:?}: {status} {text}");
         }
         for (at, (target, events, may)) in STREAMS.into_iter().enumerate() {
             let mut request = Request::new("GET", target);
@@ -439,8 +443,8 @@ fn tokens_are_accepted_by_all_routes_outside_v2() {
                 let request = with_body(Request::new(method, target), target, body);
                 let request = request.header("Authorization", &value);
                 let status = Client::new(fixture.plain).send(&request).unwrap().status();
-                let refused = matches!(status, 401 | 403);
-                assert_eq!(refused, !caller.may(may), "{target} by {caller:?}: {status}");
+                let rejected = matches!(status, 401 | 403);
+                assert_eq!(rejected, !caller.may(may), "{target} by {caller:?}: {status}");
             }
         }
     }

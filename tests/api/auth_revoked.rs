@@ -13,7 +13,7 @@ use crate::support::{
     cluster::Cluster,
     grpc::{Call, Grpc, Status, frame},
     http::{Client, Request, StreamingResponse},
-    rights::put,
+    permissions::put,
     server::Server,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -264,12 +264,12 @@ fn contenders_need_permission_to_read_all_contenders() {
         ..v3electionpb::CampaignRequest::default()
     };
     let lock = v3lockpb::LockRequest { name: "q".into(), lease: 0x1f };
-    let refused = [
+    let rejected = [
         call(&grpc, &bob, "/v3electionpb.Election/Campaign", &campaign),
         call(&grpc, &bob, "/v3lockpb.Lock/Lock", &lock),
     ];
-    for refused in refused {
-        assert_eq!(refused.unwrap_err().message, DENIED);
+    for rejected in rejected {
+        assert_eq!(rejected.unwrap_err().message, DENIED);
     }
     let contenders = pb::RangeRequest { key: "q/1f".into(), ..pb::RangeRequest::default() };
     let keys: pb::RangeResponse =

@@ -7,7 +7,7 @@ use crate::support::{
     clock::poll,
     grpc::{Grpc, Status, frame},
     http::{Client, Request},
-    rights::put,
+    permissions::put,
     server::Server,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -369,7 +369,7 @@ fn users_created_by_v2_are_restored_from_a_snapshot() {
 }
 
 #[test]
-fn a_password_longer_than_bcrypt_can_hash_is_refused() {
+fn a_password_longer_than_bcrypt_can_hash_is_rejected() {
     let mut fixture = Fixture::new();
     let long = "x".repeat(73);
     let body = format!(r#"{{"user":"ann","password":"{long}"}}"#);

@@ -4,7 +4,7 @@
 use crate::support::cluster::Cluster;
 use crate::support::grpc::{Grpc, Status, frame};
 use crate::support::http::{Client, Request};
-use crate::support::rights::{Access, SampleRequest, put, sample_request};
+use crate::support::permissions::{Access, SampleRequest, put, sample_request};
 use crate::support::server::Server;
 use callboard::http::v3::{
     methods::Unary,
@@ -71,7 +71,7 @@ fn enable(grpc: &Grpc) {
 }
 
 /// Returns whether the call failed with an error that ends with this text of etcd's.
-fn is_refused(result: &Result<(), Status>, text: &str) -> bool {
+fn is_rejected(result: &Result<(), Status>, text: &str) -> bool {
     result.as_ref().is_err_and(|status| status.message.ends_with(text))
 }
 
@@ -86,20 +86,20 @@ fn every_rpc_checks_the_permissions_of_the_user() {
         let SampleRequest { message, access, .. } = sample_request(rpc, "k");
         let result = |token: Option<&str>| call(&grpc, token, path, &message);
         let nobody = result(None);
-        assert_eq!(is_refused(&nobody, NOBODY), access > Access::Anyone, "{path}: {nobody:?}");
+        assert_eq!(is_rejected(&nobody, NOBODY), access > Access::Anyone, "{path}: {nobody:?}");
         let mut forged = bob.clone();
         forged.replace_range(..1, if bob.starts_with('0') { "1" } else { "0" });
         for forged in [forged.as_str(), "", "root", "root.1"] {
             let result = result(Some(forged));
             assert_eq!(
-                is_refused(&result, BAD_TOKEN),
+                is_rejected(&result, BAD_TOKEN),
                 access > Access::Anyone,
                 "{path}: {result:?}"
             );
         }
         let by_eve = result(Some(&eve));
         assert_eq!(
-            is_refused(&by_eve, DENIED),
+            is_rejected(&by_eve, DENIED),
             access > Access::AnyUser,
             "{path} by eve: {by_eve:?}"
         );
@@ -108,11 +108,11 @@ fn every_rpc_checks_the_permissions_of_the_user() {
             call(&grpc, Some(token), path, &sample_request(rpc, name).message)
         };
         let by_bob = result(&bob, "bob");
-        assert_eq!(is_refused(&by_bob, DENIED), access > Access::Bob, "{path} by bob: {by_bob:?}");
+        assert_eq!(is_rejected(&by_bob, DENIED), access > Access::Bob, "{path} by bob: {by_bob:?}");
         if rpc != Unary::AuthDisable {
             let by_root = result(&root, "root");
             for text in [DENIED, BAD_TOKEN, NOBODY] {
-                assert!(!is_refused(&by_root, text), "{path} by root: {by_root:?}");
+                assert!(!is_rejected(&by_root, text), "{path} by root: {by_root:?}");
             }
         }
     }
@@ -140,7 +140,7 @@ fn a_transaction_needs_permission_for_every_key_in_it() {
     };
     let denied = |request: pb::TxnRequest| {
         let result = txn(request);
-        assert!(is_refused(&result, DENIED), "{result:?}");
+        assert!(is_rejected(&result, DENIED), "{result:?}");
     };
     let inner = |op| pb::TxnRequest { success: vec![op], ..pb::TxnRequest::default() };
     txn(inner(op(Op::RequestRange(range("in/", "in0"))))).unwrap();
@@ -159,13 +159,13 @@ fn a_transaction_needs_permission_for_every_key_in_it() {
     };
     read("in/", "in0").unwrap();
     for (key, end) in [("in/", "in1"), ("in/", "\0"), ("in", ""), ("\0", "\0"), ("out", "in0")] {
-        assert!(is_refused(&read(key, end), DENIED), "{key} {end:?}");
+        assert!(is_rejected(&read(key, end), DENIED), "{key} {end:?}");
     }
     // Role changes apply to existing tokens; a password change invalidates them.
     let root = login(&grpc, "root", "pw-root").unwrap();
     let revoke = pb::AuthUserRevokeRoleRequest { name: "bob".into(), role: "r".into() };
     auth(&grpc, &root, "UserRevokeRole", &revoke).unwrap();
-    assert!(is_refused(&read("in/", "in0"), DENIED));
+    assert!(is_rejected(&read("in/", "in0"), DENIED));
     grant_role(&grpc, &root, "bob", "r");
     read("in/", "in0").unwrap();
     let change = pb::AuthUserChangePasswordRequest {
@@ -174,7 +174,7 @@ fn a_transaction_needs_permission_for_every_key_in_it() {
         ..pb::AuthUserChangePasswordRequest::default()
     };
     auth(&grpc, &root, "UserChangePassword", &change).unwrap();
-    assert!(is_refused(&read("in/", "in0"), BAD_TOKEN));
+    assert!(is_rejected(&read("in/", "in0"), BAD_TOKEN));
     assert!(login(&grpc, "bob", "pw-bob").is_err());
     assert!(login(&grpc, "bob", "another").is_ok());
 }
@@ -238,7 +238,7 @@ fn prev_kv_and_leases_do_not_bypass_permissions() {
             ("/etcdserverpb.KV/Txn", txn(nested).encode_to_vec()),
         ] {
             let result = call(&grpc, Some(&bob), path, &message);
-            assert_eq!(is_refused(&result, DENIED), !allowed, "{path} {:?}: {result:?}", op());
+            assert_eq!(is_rejected(&result, DENIED), !allowed, "{path} {:?}: {result:?}", op());
         }
     }
     for (path, message) in [
@@ -249,7 +249,7 @@ fn prev_kv_and_leases_do_not_bypass_permissions() {
     ] {
         let path = format!("/etcdserverpb.Lease/{path}");
         let result = call(&grpc, Some(&bob), &path, &message);
-        assert!(is_refused(&result, DENIED), "{path}: {result:?}");
+        assert!(is_rejected(&result, DENIED), "{path}: {result:?}");
     }
     let own = pb::LeaseGrantRequest { ttl: 600, id: 8 }.encode_to_vec();
     call(&grpc, Some(&bob), "/etcdserverpb.Lease/LeaseGrant", &own).unwrap();
@@ -282,12 +282,12 @@ fn permissions_still_apply_during_a_space_alarm() {
     for &(rpc, path, _) in Unary::ALL {
         let SampleRequest { message, access, .. } = sample_request(rpc, "k");
         let nobody = call(&grpc, None, path, &message);
-        assert_eq!(is_refused(&nobody, NOBODY), access > Access::Anyone, "{path}: {nobody:?}");
+        assert_eq!(is_rejected(&nobody, NOBODY), access > Access::Anyone, "{path}: {nobody:?}");
         let by_eve = call(&grpc, Some(&eve), path, &message);
         // These first grant a lease, which the full store refuses.
-        let full = matches!(rpc, Unary::Lock | Unary::Campaign) && is_refused(&by_eve, FULL);
+        let full = matches!(rpc, Unary::Lock | Unary::Campaign) && is_rejected(&by_eve, FULL);
         assert_eq!(
-            is_refused(&by_eve, DENIED) || full,
+            is_rejected(&by_eve, DENIED) || full,
             access > Access::AnyUser,
             "{path}: {by_eve:?}"
         );
@@ -313,7 +313,7 @@ fn permissions_still_apply_during_a_space_alarm() {
         }
     }
     let full = call(&grpc, Some(&bob), "/etcdserverpb.KV/Put", &put("in/k").encode_to_vec());
-    assert!(is_refused(&full, FULL), "{full:?}");
+    assert!(is_rejected(&full, FULL), "{full:?}");
     let delete = pb::DeleteRangeRequest { key: "in/k".into(), ..Default::default() };
     call(&grpc, Some(&bob), "/etcdserverpb.KV/DeleteRange", &delete.encode_to_vec()).unwrap();
 }
@@ -344,9 +344,9 @@ fn a_watch_ends_when_its_permission_is_revoked() {
         watch.recv().unwrap().expect("the stream continues")
     };
     for (key, end) in [("in/", "\0"), ("out", ""), ("\0", "\0")] {
-        let refused = next(Some(create(key, end)));
-        assert!(refused.created && refused.canceled && refused.watch_id == -1, "{refused:?}");
-        assert_eq!(refused.cancel_reason, REASON);
+        let rejected = next(Some(create(key, end)));
+        assert!(rejected.created && rejected.canceled && rejected.watch_id == -1, "{rejected:?}");
+        assert_eq!(rejected.cancel_reason, REASON);
     }
     assert!(!next(Some(create("in/", "in0"))).canceled);
     let put = put("in/k").encode_to_vec();
@@ -383,13 +383,13 @@ fn streaming_rpcs_check_permissions() {
         ("/v3electionpb.Election/Observe", election("out").encode_to_vec(), Some(DENIED)),
     ] {
         let result = call(&grpc, None, path, &message);
-        assert!(is_refused(&result, NOBODY), "{path}: {result:?}");
+        assert!(is_rejected(&result, NOBODY), "{path}: {result:?}");
         let result = call(&grpc, Some("forged.1"), path, &message);
-        assert!(is_refused(&result, BAD_TOKEN), "{path}: {result:?}");
+        assert!(is_rejected(&result, BAD_TOKEN), "{path}: {result:?}");
         let result = call(&grpc, Some(&bob), path, &message);
         match as_bob {
             None => assert!(result.is_ok(), "{path}: {result:?}"),
-            Some(text) => assert!(is_refused(&result, text), "{path}: {result:?}"),
+            Some(text) => assert!(is_rejected(&result, text), "{path}: {result:?}"),
         }
     }
     // An open stream ends when the permission is revoked.
@@ -437,7 +437,7 @@ fn users_survive_a_restart_and_no_secret_is_logged_or_stored() {
     let grpc = Grpc::connect(server.client_addr());
     let read = pb::RangeRequest { key: "in/k".into(), ..pb::RangeRequest::default() };
     let result = call(&grpc, None, "/etcdserverpb.KV/Range", &read.encode_to_vec());
-    assert!(is_refused(&result, NOBODY), "{result:?}");
+    assert!(is_rejected(&result, NOBODY), "{result:?}");
     let bob = login(&grpc, "bob", "pw-bob").unwrap();
     call(&grpc, Some(&bob), "/etcdserverpb.KV/Range", &read.encode_to_vec()).unwrap();
 }

@@ -149,7 +149,7 @@ fn kv_responses_are_the_same_as_etcds() {
 }
 
 #[test]
-fn invalid_json_is_refused_and_writes_nothing() {
+fn invalid_json_is_rejected_and_writes_nothing() {
     let gateway = Gateway::start(&["--max-request-bytes=100000"]);
     let deep = format!(r#"{{"key":"YQ==","x":{}"#, "[".repeat(100_000));
     let nested = r#"{"success":[{"request_txn":"#.repeat(5000);
@@ -294,7 +294,7 @@ fn sent_and_received_bytes_are_counted_like_grpc_bytes() {
 }
 
 #[test]
-fn wrong_paths_and_methods_are_refused() {
+fn wrong_paths_and_methods_are_rejected() {
     let gateway = Gateway::start(&[]);
     for (method, target, status, allow) in [
         ("GET", "/v3/kv/range", 405, Some("POST")),

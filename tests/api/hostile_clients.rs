@@ -202,23 +202,23 @@ fn connections_are_limited_per_listener_and_address() {
         closed(&mut connect_from(second, addr).unwrap()),
         "the limit of the listener is reached"
     );
-    let refused = |beyond| {
+    let rejected = |beyond| {
         metric(metrics, &format!("callboard_connections_refused_total{{beyond=\"{beyond}\"}}"))
     };
-    assert_eq!((refused("address"), refused("listener")), (1, 1));
+    assert_eq!((rejected("address"), rejected("listener")), (1, 1));
     for path in ["/health", "/readyz"] {
         assert_eq!(Client::new(metrics).get(path).unwrap().status(), 200);
     }
     // One address cannot take all connections of the metrics listener either.
     let mut probes: Vec<_> = (0..32).map(|_| connect_from(second, metrics).unwrap()).collect();
     let ready = b"GET /readyz HTTP/1.1\r\nHost: x\r\n\r\n";
-    let mut is_answered = |tcp: &mut TcpStream| {
+    let mut has_response = |tcp: &mut TcpStream| {
         tcp.write_all(ready).is_ok() && tcp.read(&mut [0; 1000]).is_ok_and(|len| len > 0)
     };
-    assert!(probes.iter_mut().all(&mut is_answered));
-    assert!(!is_answered(&mut connect_from(second, metrics).unwrap()));
-    assert!(is_answered(&mut connect_from(first, metrics).unwrap()));
-    assert_eq!(refused("address"), 2);
+    assert!(probes.iter_mut().all(&mut has_response));
+    assert!(!has_response(&mut connect_from(second, metrics).unwrap()));
+    assert!(has_response(&mut connect_from(first, metrics).unwrap()));
+    assert_eq!(rejected("address"), 2);
     drop(probes);
     open.truncate(1);
     let again = poll(TIMEOUT, || {
@@ -260,9 +260,9 @@ fn unread_responses_use_bounded_memory() {
             tcp
         })
         .collect();
-    let refused =
+    let rejected =
         poll(TIMEOUT, || (metric(addr, "callboard_responses_refused_total") > 20).then_some(()));
-    assert!(refused.is_some(), "most responses are refused");
+    assert!(rejected.is_some(), "most responses are refused");
     let held_bytes = metric(addr, "callboard_response_bytes") as usize;
     assert!(held_bytes <= 32 * MIB, "{held_bytes}");
     let grown = resident_bytes(&server).saturating_sub(before);

@@ -271,11 +271,11 @@ fn a_lock_is_passed_on_in_order() {
     assert_eq!(time_to_live(&grpc, id).granted_ttl, 60);
 
     unlock("m/nobody");
-    let refused = grpc.unary::<_, LockResponse>(LOCK, &lock(99)).unwrap_err();
-    assert!(refused.is(UNKNOWN, "etcdserver: requested lease not found"), "{refused:?}");
+    let rejected = grpc.unary::<_, LockResponse>(LOCK, &lock(99)).unwrap_err();
+    assert!(rejected.is(UNKNOWN, "etcdserver: requested lease not found"), "{rejected:?}");
     let no_key = UnlockRequest::default();
-    let refused = grpc.unary::<_, UnlockResponse>("/v3lockpb.Lock/Unlock", &no_key).unwrap_err();
-    assert!(refused.is(UNKNOWN, "etcdserver: key is not provided"), "{refused:?}");
+    let rejected = grpc.unary::<_, UnlockResponse>("/v3lockpb.Lock/Unlock", &no_key).unwrap_err();
+    assert!(rejected.is(UNKNOWN, "etcdserver: key is not provided"), "{rejected:?}");
 }
 
 #[test]

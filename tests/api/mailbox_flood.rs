@@ -19,7 +19,7 @@ const WATCHERS: usize = 6;
 #[derive(Debug, Default)]
 struct Tally {
     written: BTreeSet<String>,
-    refused: u64,
+    rejected: u64,
     read: u64,
     events: u64,
 }
@@ -50,7 +50,7 @@ fn write(addr: SocketAddr, writer: usize, stop: &AtomicBool) -> Tally {
         let response = client.put(&key, &[("value", &n.to_string())]).unwrap();
         if response.status() != 201 {
             assert_busy(&response);
-            tally.refused += 1;
+            tally.rejected += 1;
             continue;
         }
         let response = client.get(&format!("/v2/keys{key}?quorum=true")).unwrap();
@@ -59,7 +59,7 @@ fn write(addr: SocketAddr, writer: usize, stop: &AtomicBool) -> Tally {
             tally.read += 1;
         } else {
             assert_busy(&response);
-            tally.refused += 1;
+            tally.rejected += 1;
         }
         tally.written.insert(key);
     }
@@ -80,7 +80,7 @@ fn watch(addr: SocketAddr, watcher: usize, stop: &AtomicBool) -> Tally {
         if watch.head.status != 200 {
             let (head, body) = (watch.head.clone(), watch.read_rest(TIMEOUT).unwrap());
             assert_busy(&Response { head, body });
-            tally.refused += 1;
+            tally.rejected += 1;
             continue;
         }
         let deadline = Deadline::after(TIMEOUT);
@@ -90,7 +90,7 @@ fn watch(addr: SocketAddr, watcher: usize, stop: &AtomicBool) -> Tally {
                 break;
             }
             assert_busy(&response);
-            tally.refused += 1;
+            tally.rejected += 1;
             assert!(deadline.left().is_some(), "no write accepted for {TIMEOUT:?}");
         }
         let event = watch.read_rest(TIMEOUT).unwrap();
@@ -157,22 +157,22 @@ fn a_flood_through_mailboxes_of_size_one_loses_nothing() {
     });
 
     let page = client.get("/metrics").unwrap().text();
-    let rejected = mailbox_metric(&page, "callboard_mailbox_rejected_total");
-    let refused: u64 = tallies.iter().map(|tally| tally.refused).sum();
-    let counted: u64 = rejected
+    let by_mailbox = mailbox_metric(&page, "callboard_mailbox_rejected_total");
+    let rejected: u64 = tallies.iter().map(|tally| tally.rejected).sum();
+    let counted: u64 = by_mailbox
         .iter()
         .filter(|(mailbox, _)| ["raft-node", "store"].contains(&mailbox.as_str()))
         .map(|(_, count)| count)
         .sum();
-    assert!(refused > 0, "no request was refused, so there was no flood");
-    assert_eq!(counted, refused, "each refusal is counted: {rejected:?}");
+    assert!(rejected > 0, "no request was refused, so there was no flood");
+    assert_eq!(counted, rejected, "each rejection is counted: {by_mailbox:?}");
     let response = client.get("/v2/keys/flood").unwrap();
     let written: BTreeSet<String> = tallies.iter().flat_map(|t| t.written.clone()).collect();
     assert_eq!(keys_in(&response), written, "what was acknowledged, and nothing else");
     assert_eq!(response.header("X-Raft-Term"), Some(&*term), "the leader has not changed");
     let sum = |count: fn(&Tally) -> u64| tallies.iter().map(count).sum::<u64>();
     let (read, events) = (sum(|t| t.read), sum(|t| t.events));
-    eprintln!("{} written, {refused} refused, {read} read, {events} watches", written.len());
+    eprintln!("{} written, {rejected} refused, {read} read, {events} watches", written.len());
     assert!(read > 0 && events > 0);
 
     for n in 0..50 {

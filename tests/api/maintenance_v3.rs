@@ -107,9 +107,9 @@ fn status_hash_defragment_and_downgrade_respond_like_etcd() {
     let target_id = header.member_id;
     let is_done: MoveLeaderResponse = grpc.unary(path, &MoveLeaderRequest { target_id }).unwrap();
     assert!(is_done.header.is_none(), "to itself");
-    let refused = grpc.unary::<_, MoveLeaderResponse>(path, &MoveLeaderRequest { target_id: 7 });
-    let refused = refused.unwrap_err();
-    assert!(refused.is(FAILED_PRECONDITION, "etcdserver: bad leader transferee"), "{refused:?}");
+    let rejected = grpc.unary::<_, MoveLeaderResponse>(path, &MoveLeaderRequest { target_id: 7 });
+    let rejected = rejected.unwrap_err();
+    assert!(rejected.is(FAILED_PRECONDITION, "etcdserver: bad leader transferee"), "{rejected:?}");
 
     for (action, version, code, text) in [
         (0, "3.5.0", INVALID_ARGUMENT, "etcdserver: invalid downgrade target version"),
@@ -120,8 +120,8 @@ fn status_hash_defragment_and_downgrade_respond_like_etcd() {
     ] {
         let request = DowngradeRequest { action, version: version.to_owned() };
         let path = "/etcdserverpb.Maintenance/Downgrade";
-        let refused = grpc.unary::<_, DowngradeResponse>(path, &request).unwrap_err();
-        assert!(refused.is(code, text), "{action} {version}: {refused:?}");
+        let rejected = grpc.unary::<_, DowngradeResponse>(path, &request).unwrap_err();
+        assert!(rejected.is(code, text), "{action} {version}: {rejected:?}");
     }
 }
 
@@ -138,8 +138,8 @@ fn alarms_are_raised_and_cleared_by_requests() {
     assert_eq!(alarm(&grpc, GET, 0, 0).unwrap(), [raised(own, NOSPACE)]);
     assert_eq!(alarm(&grpc, GET, 0, 2).unwrap(), [], "no alarm of the other type");
     assert_eq!(status(&grpc).errors, [format!("memberID:{own} alarm:NOSPACE ")]);
-    let refused = put(&grpc, "a", "1").unwrap_err();
-    assert!(refused.is(RESOURCE_EXHAUSTED, NO_SPACE), "{refused:?}");
+    let rejected = put(&grpc, "a", "1").unwrap_err();
+    assert!(rejected.is(RESOURCE_EXHAUSTED, NO_SPACE), "{rejected:?}");
     assert_eq!(alarm(&grpc, DEACTIVATE, own, NOSPACE).unwrap(), [raised(own, NOSPACE)]);
     assert_eq!(alarm(&grpc, DEACTIVATE, own, NOSPACE).unwrap(), []);
     put(&grpc, "a", "1").unwrap();
@@ -149,15 +149,15 @@ fn alarms_are_raised_and_cleared_by_requests() {
 /// Writes until the quota is reached, and waits for the alarm.
 fn fill(grpc: &Grpc) {
     let value = "x".repeat(500);
-    let refused = (0..1000).find_map(|n| put(grpc, &format!("k{n}"), &value).err());
-    let refused = refused.expect("a write is refused");
-    assert!(refused.is(RESOURCE_EXHAUSTED, NO_SPACE), "{refused:?}");
+    let rejected = (0..1000).find_map(|n| put(grpc, &format!("k{n}"), &value).err());
+    let rejected = rejected.expect("a write is refused");
+    assert!(rejected.is(RESOURCE_EXHAUSTED, NO_SPACE), "{rejected:?}");
     let raised = poll(SETTLE, || Some(()).filter(|()| alarm(grpc, GET, 0, 0).unwrap().len() == 1));
     raised.expect("the alarm is raised");
 }
 
 #[test]
-fn a_full_store_refuses_writes_until_the_alarm_is_cleared() {
+fn a_full_store_rejects_writes_until_the_alarm_is_cleared() {
     let flags = ["--quota-backend-bytes=65536", "--quota-auto-disarm=false"];
     let server = Server::start(&flags);
     let grpc = Grpc::connect(server.client_addr());
@@ -165,22 +165,22 @@ fn a_full_store_refuses_writes_until_the_alarm_is_cleared() {
     http.put("/kept", &[("value", "1"), ("ttl", "100")]).unwrap();
     fill(&grpc);
 
-    let refused = put(&grpc, "a", "").unwrap_err();
-    assert!(refused.is(RESOURCE_EXHAUSTED, NO_SPACE), "{refused:?}");
+    let rejected = put(&grpc, "a", "").unwrap_err();
+    assert!(rejected.is(RESOURCE_EXHAUSTED, NO_SPACE), "{rejected:?}");
     let key: Bytes = "a".into();
     let op = Request::RequestPut(PutRequest { key, ..PutRequest::default() });
     let txn =
         TxnRequest { failure: vec![RequestOp { request: Some(op) }], ..TxnRequest::default() };
-    let refused = grpc.unary::<_, TxnResponse>("/etcdserverpb.KV/Txn", &txn).unwrap_err();
+    let rejected = grpc.unary::<_, TxnResponse>("/etcdserverpb.KV/Txn", &txn).unwrap_err();
     assert!(
-        refused.is(RESOURCE_EXHAUSTED, NO_SPACE),
-        "a put in the branch that is not taken: {refused:?}"
+        rejected.is(RESOURCE_EXHAUSTED, NO_SPACE),
+        "a put in the branch that is not taken: {rejected:?}"
     );
     for body in [vec![("value", "2")], vec![("dir", "true")]] {
-        let refused = http.put("/new", &body).unwrap();
-        assert_eq!(refused.status(), 500);
-        assert!(refused.text().contains(r#""errorCode":300"#), "{}", refused.text());
-        assert!(refused.text().contains(NO_SPACE), "{}", refused.text());
+        let rejected = http.put("/new", &body).unwrap();
+        assert_eq!(rejected.status(), 500);
+        assert!(rejected.text().contains(r#""errorCode":300"#), "{}", rejected.text());
+        assert!(rejected.text().contains(NO_SPACE), "{}", rejected.text());
     }
     let refresh = [("ttl", "100"), ("refresh", "true"), ("prevExist", "true")];
     assert_eq!(
@@ -205,8 +205,8 @@ fn a_full_store_refuses_writes_until_the_alarm_is_cleared() {
     assert_eq!(http.send(&http::Request::new("DELETE", "/v2/keys/kept")).unwrap().status(), 200);
     let freed = poll(SETTLE, || Some(()).filter(|()| status(&grpc).db_size < 10_000));
     freed.expect("compaction frees what was deleted");
-    let refused = put(&grpc, "a", "1").unwrap_err();
-    assert!(refused.is(RESOURCE_EXHAUSTED, NO_SPACE), "the alarm is still raised: {refused:?}");
+    let rejected = put(&grpc, "a", "1").unwrap_err();
+    assert!(rejected.is(RESOURCE_EXHAUSTED, NO_SPACE), "the alarm is still raised: {rejected:?}");
     let own = status(&grpc).leader;
     assert_eq!(alarm(&grpc, DEACTIVATE, own, NOSPACE).unwrap().len(), 1);
     put(&grpc, "a", "1").unwrap();
@@ -233,7 +233,7 @@ fn an_alarm_is_cleared_when_there_is_space_again() {
 
 /// Alarm, health status and refused writes agree until there is room for the refused write.
 #[test]
-fn an_alarm_stays_while_writes_are_refused() {
+fn an_alarm_stays_while_writes_are_rejected() {
     let server = Server::start(&["--quota-backend-bytes=10000"]);
     let grpc = Grpc::connect(server.client_addr());
     let mut http = Client::new(server.client_addr());
@@ -242,23 +242,23 @@ fn an_alarm_stays_while_writes_are_refused() {
     }
     let large = "x".repeat(4000);
     let own = status(&grpc).leader;
-    let mut expect_refusals = |duration: Duration| {
-        let refused = put(&grpc, "large", &large).unwrap_err();
-        assert!(refused.is(RESOURCE_EXHAUSTED, NO_SPACE), "{refused:?}");
+    let mut expect_rejections = |duration: Duration| {
+        let rejected = put(&grpc, "large", &large).unwrap_err();
+        assert!(rejected.is(RESOURCE_EXHAUSTED, NO_SPACE), "{rejected:?}");
         let changed: Option<()> = poll(duration, || {
             assert_eq!(alarm(&grpc, GET, 0, 0).unwrap().len(), 1);
             assert_eq!(http.get("/health").unwrap().status(), 503);
-            let refused = put(&grpc, "small", "").unwrap_err();
-            assert!(refused.is(RESOURCE_EXHAUSTED, NO_SPACE), "{refused:?}");
+            let rejected = put(&grpc, "small", "").unwrap_err();
+            assert!(rejected.is(RESOURCE_EXHAUSTED, NO_SPACE), "{rejected:?}");
             None
         });
         assert_eq!(changed, None);
     };
-    expect_refusals(Duration::from_secs(2)); // the member checks its usage twice a second
+    expect_rejections(Duration::from_secs(2)); // the member checks its usage twice a second
     // An operator may clear the alarm: then small writes succeed.
     assert_eq!(alarm(&grpc, DEACTIVATE, own, NOSPACE).unwrap().len(), 1);
     put(&grpc, "small", "").unwrap();
-    expect_refusals(Duration::ZERO);
+    expect_rejections(Duration::ZERO);
     let deleted = delete(&grpc, "k0", "k2");
     compact(&grpc, deleted.header.unwrap().revision);
     let accepted = poll(SETTLE, || put(&grpc, "large", &large).ok());
@@ -329,9 +329,9 @@ fn a_downloaded_snapshot_can_be_restored() {
         assert!(!restore(&file, &restored).0, "cut to {}", cut.len());
     }
     for at in [40, snapshot_bytes.len() / 2, snapshot_bytes.len() - 40, snapshot_bytes.len() - 1] {
-        let mut damaged = snapshot_bytes.clone();
-        damaged[at] ^= 1;
-        std::fs::write(&file, damaged).unwrap();
+        let mut corrupt = snapshot_bytes.clone();
+        corrupt[at] ^= 1;
+        std::fs::write(&file, corrupt).unwrap();
         let (restored, stderr) = restore(&file, &restored);
         assert!(!restored && stderr.contains("expected sha256"), "byte {at}: {stderr}");
     }

@@ -58,7 +58,7 @@ fn assert_too_many(response: &Response) {
 /// There is no memory left for responses above 4 KiB. Reads get an error in every API, but a write
 /// always gets its response, however long.
 #[test]
-fn without_response_memory_reads_are_refused_but_writes_get_a_response() {
+fn without_response_memory_reads_are_rejected_but_writes_get_a_response() {
     let server = Server::start(&["--max-response-bytes=1048576", "--stalled-client-timeout=10m"]);
     let addr = server.client_addr();
     let (grpc, mut http) = (Grpc::connect(addr), Client::new(addr));
@@ -73,8 +73,8 @@ fn without_response_memory_reads_are_refused_but_writes_get_a_response() {
     let full = || (metric(addr, "callboard_response_bytes") > MIB as u64).then_some(());
     poll(TIMEOUT, full).expect("a response waits for its reader");
 
-    let refused = grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/long")).unwrap_err();
-    assert!(refused.is(8, TOO_MANY), "{refused:?}");
+    let rejected = grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/long")).unwrap_err();
+    assert!(rejected.is(8, TOO_MANY), "{rejected:?}");
     let key = STANDARD.encode("/long");
     let read = Request::new("POST", "/v3/kv/range").body(format!(r#"{{"key":"{key}"}}"#));
     assert_too_many(&http.send(&read).unwrap());
@@ -169,16 +169,16 @@ fn every_kind_of_stream_is_limited_and_frees_its_permit() {
         ("LeaseKeepAlive", "keep-alives", keep_alive),
     ] {
         let open_requests = format!("callboard_requests_under_way{{class=\"{class}\"}}");
-        let refused = format!("callboard_requests_refused_total{{class=\"{class}\"}}");
+        let rejected = format!("callboard_requests_refused_total{{class=\"{class}\"}}");
         let keys_in_queue = usize::from(matches!(name, "Lock" | "Campaign"));
-        let before = metric(addr, &refused);
+        let before = metric(addr, &rejected);
         let slow_reader = slow_client(addr); // so that most of a long response is not sent yet
         let mut first = start(&slow_reader);
         wait_for_metric(addr, &open_requests, 1);
         wait_for_queue(keys_in_queue);
         let status = start(&grpc).end();
         assert!(status.is(8, TOO_MANY), "{name}: {status:?}");
-        assert_eq!(metric(addr, &refused), before + 1, "{name}");
+        assert_eq!(metric(addr, &rejected), before + 1, "{name}");
         if class == "held" {
             assert_eq!(
                 keep_alive(&grpc).recv::<pb::LeaseKeepAliveResponse>().unwrap().unwrap().ttl,

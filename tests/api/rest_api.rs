@@ -195,7 +195,7 @@ fn folders_are_listed_and_keys_are_found_by_a_part() {
 }
 
 #[test]
-fn invalid_requests_are_refused_and_write_nothing() {
+fn invalid_requests_are_rejected_and_write_nothing() {
     let mut rest = RestClient::start(&["--max-request-bytes=1000"]);
     let long = "x".repeat(2000);
     let large = format!("PUT /kv/a | = {long}");
@@ -419,8 +419,8 @@ fn cors_allows_the_configured_origin_in_every_api() {
                 lists_all(&response, "Access-Control-Allow-Methods", &[method]),
                 "{method} {path}"
             );
-            let refused = send("OPTIONS", path, "http://other", &preflight);
-            assert_eq!(refused.header("Access-Control-Allow-Origin"), None, "{method} {path}");
+            let rejected = send("OPTIONS", path, "http://other", &preflight);
+            assert_eq!(rejected.header("Access-Control-Allow-Origin"), None, "{method} {path}");
         }
     }
     for path in ["/kv/a", "/v2/keys/a", "/health"] {

@@ -26,12 +26,12 @@ enum Outcome {
     /// This status, whatever the body.
     Status(u16),
     /// A 4xx or 501, or a closed connection without a response.
-    Refused,
+    Rejected,
     /// The API's error, or any refusal because the request line is long: etcd closes the connection
     /// without a response when it exceeds 4 KiB.
-    CodeOrRefused(u16),
+    CodeOrRejected(u16),
     /// Refused by Callboard. etcd 3.4, built with the Go of its time, accepts it.
-    OnlyCallboardRefuses,
+    OnlyCallboardRejects,
 }
 
 /// The tested server.
@@ -66,7 +66,7 @@ impl Target {
     fn check_all(&self, inputs: &[(&str, Vec<u8>, Outcome)]) {
         let mut failures = Vec::new();
         for (name, bytes, outcome) in inputs {
-            if self.is_external && matches!(outcome, Outcome::OnlyCallboardRefuses) {
+            if self.is_external && matches!(outcome, Outcome::OnlyCallboardRejects) {
                 continue;
             }
             let before = self.index();
@@ -89,14 +89,14 @@ impl Target {
 fn check(response: &RawResponse, outcome: Outcome) -> Result<(), String> {
     let statuses = response.statuses();
     let outcome = match outcome {
-        Outcome::CodeOrRefused(code) if statuses == [400] => Outcome::Code(code),
-        Outcome::CodeOrRefused(_) | Outcome::OnlyCallboardRefuses => Outcome::Refused,
+        Outcome::CodeOrRejected(code) if statuses == [400] => Outcome::Code(code),
+        Outcome::CodeOrRejected(_) | Outcome::OnlyCallboardRejects => Outcome::Rejected,
         outcome => outcome,
     };
     match (outcome, &statuses[..]) {
-        (Outcome::Refused, []) if response.closed => Ok(()),
-        (Outcome::Refused, []) => Err("no response, and not closed".into()),
-        (Outcome::Refused, all) => {
+        (Outcome::Rejected, []) if response.closed => Ok(()),
+        (Outcome::Rejected, []) => Err("no response, and not closed".into()),
+        (Outcome::Rejected, all) => {
             let clean = all.iter().all(|status| (400..500).contains(status) || *status == 501);
             if clean { Ok(()) } else { Err("not refused".into()) }
         }
@@ -144,7 +144,7 @@ fn with_headers(headers: impl AsRef<[u8]>) -> Vec<u8> {
 }
 
 #[test]
-fn malformed_paths_are_refused() {
+fn malformed_paths_are_rejected() {
     let target = Target::start(&[]);
     let long = |part: &str, len: usize| format!("/v2/keys/{}?prevIndex=x", part.repeat(len));
     target.check_all(&[
@@ -155,30 +155,30 @@ fn malformed_paths_are_refused() {
         ("escaped NUL, absent key", get("/v2/keys/a%00b"), Outcome::Code(100)),
         ("overlong UTF-8, absent key", get("/v2/keys/%C0%AE%C0%AE"), Outcome::Code(100)),
         ("half a surrogate, absent key", get("/v2/keys/%ED%A0%80"), Outcome::Code(100)),
-        ("raw NUL", get(b"/v2/keys/a\0b"), Outcome::Refused),
-        ("raw control byte", get(b"/v2/keys/a\x01b"), Outcome::Refused),
-        ("raw delete byte", get(b"/v2/keys/a\x7fb"), Outcome::Refused),
-        ("blank in the path", get("/v2/keys/a b"), Outcome::Refused),
-        ("tab in the path", get("/v2/keys/a\tb"), Outcome::Refused),
-        ("no leading slash", get("v2/keys/a"), Outcome::Refused),
-        ("only a query", get("?recursive=true"), Outcome::Refused),
-        ("empty target", get(""), Outcome::Refused),
-        ("no target at all", b"GET HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), Outcome::Refused),
-        ("port that is no number", get("http://a:b/v2/keys"), Outcome::Refused),
+        ("raw NUL", get(b"/v2/keys/a\0b"), Outcome::Rejected),
+        ("raw control byte", get(b"/v2/keys/a\x01b"), Outcome::Rejected),
+        ("raw delete byte", get(b"/v2/keys/a\x7fb"), Outcome::Rejected),
+        ("blank in the path", get("/v2/keys/a b"), Outcome::Rejected),
+        ("tab in the path", get("/v2/keys/a\tb"), Outcome::Rejected),
+        ("no leading slash", get("v2/keys/a"), Outcome::Rejected),
+        ("only a query", get("?recursive=true"), Outcome::Rejected),
+        ("empty target", get(""), Outcome::Rejected),
+        ("no target at all", b"GET HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
+        ("port that is no number", get("http://a:b/v2/keys"), Outcome::Rejected),
         ("climbing out", get("/v2/keys/../../../../etc/passwd"), Outcome::Status(301)),
         ("climbing out, escaped", get("/v2/keys/%2e%2e/%2e%2e/etc/passwd"), Outcome::Status(301)),
         ("backslashes, absent key", get("/v2/keys/..\\..\\x"), Outcome::Code(100)),
-        ("long name", get(long("n", 8 << 10)), Outcome::CodeOrRefused(203)),
-        ("longer name", get(long("n", 60 << 10)), Outcome::Refused),
-        ("name of 2 MiB", get(long("n", 2 << 20)), Outcome::Refused),
-        ("deep path", get(long("d/", 4 << 10)), Outcome::CodeOrRefused(203)),
-        ("deeper path", get(long("d/", 30 << 10)), Outcome::Refused),
+        ("long name", get(long("n", 8 << 10)), Outcome::CodeOrRejected(203)),
+        ("longer name", get(long("n", 60 << 10)), Outcome::Rejected),
+        ("name of 2 MiB", get(long("n", 2 << 20)), Outcome::Rejected),
+        ("deep path", get(long("d/", 4 << 10)), Outcome::CodeOrRejected(203)),
+        ("deeper path", get(long("d/", 30 << 10)), Outcome::Rejected),
         ("climbing for long", get(long("../", 1000)), Outcome::Status(301)),
     ]);
 }
 
 #[test]
-fn malformed_parameters_are_refused() {
+fn malformed_parameters_are_rejected() {
     let target = Target::start(&[]);
     let many = "a=b&".repeat(100_000) + "ttl=x";
     target.check_all(&[
@@ -193,7 +193,7 @@ fn malformed_parameters_are_refused() {
         (
             "long boolean",
             get(format!("/v2/keys/k?dir={}", "1".repeat(20_000))),
-            Outcome::CodeOrRefused(209),
+            Outcome::CodeOrRejected(209),
         ),
         ("number with NUL", put_form("value=x&prevIndex=1%00"), Outcome::Code(203)),
         ("number in other digits", put_form("value=x&prevIndex=%D9%A1"), Outcome::Code(203)),
@@ -217,7 +217,7 @@ fn malformed_parameters_are_refused() {
 }
 
 #[test]
-fn wrong_content_types_are_refused() {
+fn wrong_content_types_are_rejected() {
     let target = Target::start(&[]);
     let put_with_type = |kind: &str| put(&format!("Content-Type: {kind}\r\n"), b"value=x");
     target.check_all(&[
@@ -232,7 +232,7 @@ fn wrong_content_types_are_refused() {
 }
 
 #[test]
-fn malformed_member_requests_are_refused() {
+fn malformed_member_requests_are_rejected() {
     let target = Target::start(&[]);
     let members = |kind: &str, body: &str| {
         let head = format!("POST /v2/members HTTP/1.1\r\nHost: x\r\nContent-Type: {kind}\r\n");
@@ -249,13 +249,13 @@ fn malformed_member_requests_are_refused() {
         ("null", json("{\"peerURLs\":null}"), Outcome::Status(400)),
         ("empty", json(""), Outcome::Status(400)),
         ("no URL", json("{\"peerURLs\":[\"\\u0000\"]}"), Outcome::Status(400)),
-        ("deep", json(&"[".repeat(100_000)), Outcome::Refused),
-        ("deep in it", json(&format!("{{\"x\":{}", "[".repeat(100_000))), Outcome::Refused),
+        ("deep", json(&"[".repeat(100_000)), Outcome::Rejected),
+        ("deep in it", json(&format!("{{\"x\":{}", "[".repeat(100_000))), Outcome::Rejected),
     ]);
 }
 
 #[test]
-fn unknown_methods_are_refused() {
+fn unknown_methods_are_rejected() {
     let target = Target::start(&[]);
     let method = |name: &str| format!("{name} /v2/keys/k?value=x HTTP/1.1\r\nHost: x\r\n\r\n");
     target.check_all(&[
@@ -263,30 +263,34 @@ fn unknown_methods_are_refused() {
         ("unknown", method("BREW").into(), Outcome::Status(405)),
         ("PATCH", method("PATCH").into(), Outcome::Status(405)),
         ("TRACE", method("TRACE").into(), Outcome::Status(405)),
-        ("no method", method("").into(), Outcome::Refused),
-        ("no word", method("P()T").into(), Outcome::Refused),
-        ("bytes", [b"\xff\xfe", method("").as_bytes()].concat(), Outcome::Refused),
-        ("of 2 MiB", method(&"M".repeat(2 << 20)).into(), Outcome::Refused),
+        ("no method", method("").into(), Outcome::Rejected),
+        ("no word", method("P()T").into(), Outcome::Rejected),
+        ("bytes", [b"\xff\xfe", method("").as_bytes()].concat(), Outcome::Rejected),
+        ("of 2 MiB", method(&"M".repeat(2 << 20)).into(), Outcome::Rejected),
     ]);
 }
 
 #[test]
-fn other_protocols_are_refused() {
+fn other_protocols_are_rejected() {
     let target = Target::start(&[]);
     let hello = [b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03".as_slice(), &[7; 600]].concat();
     target.check_all(&[
         (
             "garbage",
             [b"\x00\x01\x02\x03".repeat(100), b"\r\n\r\n".to_vec()].concat(),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
-        ("TLS on a plain port", [hello, b"\r\n\r\n".to_vec()].concat(), Outcome::Refused),
-        ("HTTP/3.0", b"GET /v2/keys HTTP/3.0\r\nHost: x\r\n\r\n".to_vec(), Outcome::Refused),
-        ("HTTP/1.1x", b"GET /v2/keys HTTP/1.1x\r\nHost: x\r\n\r\n".to_vec(), Outcome::Refused),
-        ("no version", b"GET /v2/keys\r\nHost: x\r\n\r\n".to_vec(), Outcome::Refused),
-        ("another protocol", b"GET /v2/keys FTP/1.1\r\nHost: x\r\n\r\n".to_vec(), Outcome::Refused),
-        ("JSON", b"{\"action\":\"set\"}\r\n\r\n".to_vec(), Outcome::Refused),
-        ("line without end, 2 MiB", vec![b'A'; 2 << 20], Outcome::Refused),
+        ("TLS on a plain port", [hello, b"\r\n\r\n".to_vec()].concat(), Outcome::Rejected),
+        ("HTTP/3.0", b"GET /v2/keys HTTP/3.0\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
+        ("HTTP/1.1x", b"GET /v2/keys HTTP/1.1x\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
+        ("no version", b"GET /v2/keys\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
+        (
+            "another protocol",
+            b"GET /v2/keys FTP/1.1\r\nHost: x\r\n\r\n".to_vec(),
+            Outcome::Rejected,
+        ),
+        ("JSON", b"{\"action\":\"set\"}\r\n\r\n".to_vec(), Outcome::Rejected),
+        ("line without end, 2 MiB", vec![b'A'; 2 << 20], Outcome::Rejected),
     ]);
     // An invalid HTTP/2 frame ends its own connection and nothing else.
     let before = target.index();
@@ -299,27 +303,27 @@ fn other_protocols_are_refused() {
 }
 
 #[test]
-fn malformed_headers_are_refused() {
+fn malformed_headers_are_rejected() {
     let target = Target::start(&[]);
     let host = "Host: x\r\n";
     target.check_all(&[
-        ("no host", with_headers(""), Outcome::Refused),
-        ("two hosts", with_headers("Host: x\r\nHost: y\r\n"), Outcome::Refused),
-        ("no colon", with_headers(format!("{host}Colon\r\n")), Outcome::Refused),
-        ("blank in a name", with_headers(format!("{host}A B: c\r\n")), Outcome::Refused),
-        ("blank before the colon", with_headers(format!("{host}A : c\r\n")), Outcome::Refused),
-        ("no name", with_headers(format!("{host}: c\r\n")), Outcome::OnlyCallboardRefuses),
-        ("NUL in a value", with_headers(format!("{host}A: b\0c\r\n")), Outcome::Refused),
-        ("bytes in a name", with_headers(b"Host: x\r\nA\xff: b\r\n"), Outcome::Refused),
+        ("no host", with_headers(""), Outcome::Rejected),
+        ("two hosts", with_headers("Host: x\r\nHost: y\r\n"), Outcome::Rejected),
+        ("no colon", with_headers(format!("{host}Colon\r\n")), Outcome::Rejected),
+        ("blank in a name", with_headers(format!("{host}A B: c\r\n")), Outcome::Rejected),
+        ("blank before the colon", with_headers(format!("{host}A : c\r\n")), Outcome::Rejected),
+        ("no name", with_headers(format!("{host}: c\r\n")), Outcome::OnlyCallboardRejects),
+        ("NUL in a value", with_headers(format!("{host}A: b\0c\r\n")), Outcome::Rejected),
+        ("bytes in a name", with_headers(b"Host: x\r\nA\xff: b\r\n"), Outcome::Rejected),
         (
             "a header of 2 MiB",
             with_headers(format!("{host}A: {}\r\n", "b".repeat(2 << 20))),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
         (
             "100,000 headers",
             with_headers(format!("{host}{}", "A: bcdefghijkl\r\n".repeat(100_000))),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
     ]);
 }
@@ -340,44 +344,44 @@ fn smuggled_requests_are_not_processed() {
         (
             "two lengths",
             put("Content-Length: 0\r\nContent-Length: 5\r\n", hidden),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
-        ("list of lengths", put("Content-Length: 0, 5\r\n", hidden), Outcome::Refused),
-        ("length with a sign", put("Content-Length: +0\r\n", hidden), Outcome::Refused),
-        ("negative length", put("Content-Length: -1\r\n", hidden), Outcome::Refused),
-        ("length in hexadecimal", put("Content-Length: 0x0\r\n", hidden), Outcome::Refused),
+        ("list of lengths", put("Content-Length: 0, 5\r\n", hidden), Outcome::Rejected),
+        ("length with a sign", put("Content-Length: +0\r\n", hidden), Outcome::Rejected),
+        ("negative length", put("Content-Length: -1\r\n", hidden), Outcome::Rejected),
+        ("length in hexadecimal", put("Content-Length: 0x0\r\n", hidden), Outcome::Rejected),
         (
             "length that overflows",
             put("Content-Length: 18446744073709551616\r\n", hidden),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
-        ("no length at all", put("Content-Length: \r\n", hidden), Outcome::OnlyCallboardRefuses),
-        ("unknown encoding", put("Transfer-Encoding: xchunked\r\n", hidden), Outcome::Refused),
+        ("no length at all", put("Content-Length: \r\n", hidden), Outcome::OnlyCallboardRejects),
+        ("unknown encoding", put("Transfer-Encoding: xchunked\r\n", hidden), Outcome::Rejected),
         (
             "encoding twice",
             put("Transfer-Encoding: chunked, chunked\r\n", &format!("0\r\n\r\n{hidden}")),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
         (
             "chunked is not last",
             put("Transfer-Encoding: chunked, identity\r\n", &format!("0\r\n\r\n{hidden}")),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
-        ("chunk size with a sign", put(chunked, &format!("+0\r\n\r\n{hidden}")), Outcome::Refused),
+        ("chunk size with a sign", put(chunked, &format!("+0\r\n\r\n{hidden}")), Outcome::Rejected),
         (
             "chunk size that overflows",
             put(chunked, &format!("fffffffffffffffff\r\n{hidden}")),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
         (
             "chunk size that is no number",
             put(chunked, &format!("zz\r\n{hidden}")),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
         (
             "chunk without its end",
             put(chunked, &format!("1\r\nab\r\n0\r\n\r\n{hidden}")),
-            Outcome::Refused,
+            Outcome::Rejected,
         ),
         (
             "body of a refused request",
@@ -393,14 +397,14 @@ fn smuggled_requests_are_not_processed() {
     target.check_all(&[(
         "length and encoding",
         put(&headers, &body),
-        Outcome::OnlyCallboardRefuses,
+        Outcome::OnlyCallboardRejects,
     )]);
     let response = Client::new(target.addr).get("/v2/keys/smuggled").unwrap();
     assert_eq!(response.status(), 404, "{}", response.text());
 }
 
 #[test]
-fn huge_bodies_are_refused() {
+fn huge_bodies_are_rejected() {
     let target = Target::start(&[]);
     let form = "Content-Type: application/x-www-form-urlencoded\r\n";
     let large = vec![b'x'; 11 << 20];
@@ -412,7 +416,7 @@ fn huge_bodies_are_refused() {
         ("form over 10 MiB", put_form([b"value=".as_slice(), &large].concat()), Outcome::Code(210)),
         ("form over 10 MiB in chunks", in_chunks, Outcome::Code(210)),
         ("name over 10 MiB", put_form(&large), Outcome::Code(210)),
-        ("NUL in the query", get("/v2/keys/k?recursive=x\0"), Outcome::Refused),
+        ("NUL in the query", get("/v2/keys/k?recursive=x\0"), Outcome::Rejected),
     ]);
     // The announced length never arrives: no memory is reserved for it and nothing is stored.
     let before = target.index();
@@ -420,7 +424,7 @@ fn huge_bodies_are_refused() {
         "PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{form}Content-Length: 109951162777600\r\n\r\nvalue=x"
     );
     let response = exchange_raw(target.addr, announced.as_bytes(), true, QUIET).unwrap();
-    assert_eq!(check(&response, Outcome::Refused), Ok(()), "{}", describe(&response));
+    assert_eq!(check(&response, Outcome::Rejected), Ok(()), "{}", describe(&response));
     assert_eq!(target.index(), before);
 }
 

@@ -14,7 +14,7 @@ fn printed(server: &Server, args: &[&str]) -> String {
 
 /// Runs a command that must fail, and returns its message.
 #[track_caller]
-fn refused(server: &Server, args: &[&str]) -> String {
+fn rejected(server: &Server, args: &[&str]) -> String {
     let Output { status, stdout, stderr } = run(server, args);
     assert_eq!((status != 0, &*stdout), (true, ""), "{args:?}");
     stderr
@@ -71,8 +71,8 @@ fn a_folder_survives_every_format() {
             "/app: No such file or directory (os error 2)\n  first the folder",
         ),
     ] {
-        let refused = refused(&server, args);
-        assert!(refused.starts_with(&format!("callboard: {message}")), "{args:?}: {refused}");
+        let rejected = rejected(&server, args);
+        assert!(rejected.starts_with(&format!("callboard: {message}")), "{args:?}: {rejected}");
     }
 }
 
@@ -120,8 +120,8 @@ fn the_store_becomes_like_a_file() {
         ("a: 1\nb: [1]\n", &["/app"], "app.yaml, line 2: b: a list is no value"),
         ("/x/y: 1", &["--prune"], "--prune needs a folder"),
     ] {
-        let refused = apply(text, options);
-        assert!(refused.stderr.starts_with(&format!("callboard: {message}")), "{refused:?}");
-        assert!(refused.status != 0 && refused.status != 2 && refused.stdout.is_empty());
+        let rejected = apply(text, options);
+        assert!(rejected.stderr.starts_with(&format!("callboard: {message}")), "{rejected:?}");
+        assert!(rejected.status != 0 && rejected.status != 2 && rejected.stdout.is_empty());
     }
 }

@@ -63,10 +63,10 @@ fn a_file_follows_its_keys() {
     render.send(Signal::TERM);
     assert!(render.child.wait().unwrap().success());
 
-    let refused = run(&server, &["render", "app.j2", "new.conf", "--once", "--check", "exit 3 #"]);
-    assert_eq!(refused.status, 1);
+    let rejected = run(&server, &["render", "app.j2", "new.conf", "--once", "--check", "exit 3 #"]);
+    assert_eq!(rejected.status, 1);
     assert!(
-        refused.stderr.starts_with("callboard: new.conf is not changed: --check: exit status 3\n")
+        rejected.stderr.starts_with("callboard: new.conf is not changed: --check: exit status 3\n")
     );
     assert!(!path("new.conf").exists());
     let missing = run_with_input(&server, &["render", "-", "-"], "\n{{ key('/none') }}");

@@ -88,8 +88,8 @@ fn a_cluster_moves_with_its_leases_and_users_and_can_go_back() {
 
     let switched = run(&new, &["migrate", "--from", &from, "--switch"]);
     assert_eq!(switched.status, 0, "{}", switched.stderr);
-    let refused = run(&old, &["put", "late", "1"]);
-    assert!(refused.stderr.contains("corrupt cluster"), "{}", refused.stderr);
+    let rejected = run(&old, &["put", "late", "1"]);
+    assert!(rejected.stderr.contains("corrupt cluster"), "{}", rejected.stderr);
 
     put(&new, "/app/2", "written after the switch");
     let migration = start_migration(&from, &new, &["--reverse"]);
@@ -151,7 +151,7 @@ fn restore(old: &Server, new: &mut Server) {
 }
 
 #[test]
-fn a_wrong_cluster_is_refused_and_nothing_changes() {
+fn a_wrong_cluster_is_rejected_and_nothing_changes() {
     let (old, new) = (Server::start(&[]), Server::start(&[]));
     put(&old, "a", "1");
     put(&new, "b", "1");

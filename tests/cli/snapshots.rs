@@ -26,8 +26,8 @@ fn a_snapshot_makes_a_cluster_of_several_members() {
     let saved = fs::read(server.folder().join("a.db")).unwrap();
     fs::write(server.folder().join("without-sum.db"), &saved[..saved.len() - 32]).unwrap();
     let restore = ["snapshot", "restore", "without-sum.db", "--data-dir=copy"];
-    let refused = run(&server, &restore);
-    assert!(refused.stderr.contains("snapshot missing hash"), "{}", refused.stderr);
+    let rejected = run(&server, &restore);
+    assert!(rejected.stderr.contains("snapshot missing hash"), "{}", rejected.stderr);
     let accepted = run(&server, &[&restore[..], &["--skip-hash-check"]].concat());
     assert_eq!(accepted.status, 0, "{}", accepted.stderr);
     let again = run(&server, &["snapshot", "restore", "a.db", "--data-dir", "n1.etcd"]);

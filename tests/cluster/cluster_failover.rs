@@ -187,8 +187,8 @@ fn an_isolated_leader_serves_no_linearizable_reads_and_no_writes() {
     cluster.put(next, "/k", "after");
     let response = cluster.client(leader).get("/v2/keys/k?quorum=true").unwrap();
     assert_ne!(response.status(), 200, "{}", response.text());
-    let refused = cluster.client(leader).put("/k", &[("value", "lost")]).unwrap();
-    assert_eq!(refused.status(), 500, "{}", refused.text());
+    let rejected = cluster.client(leader).put("/k", &[("value", "lost")]).unwrap();
+    assert_eq!(rejected.status(), 500, "{}", rejected.text());
     let local = cluster.client(leader).get("/v2/keys/k").unwrap();
     assert_eq!(value_of(&local).as_deref(), Some("before"), "a local read may be old");
     cluster.links.heal();
@@ -378,8 +378,8 @@ fn only_one_of_two_simultaneous_learners_is_added() {
         let mut statuses = responses.each_ref().map(Response::status);
         statuses.sort_unstable();
         assert_eq!(statuses, [201, 409], "round {round}: {responses:?}");
-        let refused = responses.iter().find(|response| response.status() == 409).unwrap();
-        assert!(refused.text().contains("too many learner members"), "{}", refused.text());
+        let rejected = responses.iter().find(|response| response.status() == 409).unwrap();
+        assert!(rejected.text().contains("too many learner members"), "{}", rejected.text());
         // The first member, which added none, may learn of it later.
         let listed = || cluster.members_at(0).into_iter().find(|member| member.name.is_empty());
         let remove = format!("/v2/members/{}", poll(SETTLE, listed).expect("the learner").id);

@@ -46,10 +46,10 @@ fn a_member_with_different_data_stops_serving() {
         "the watch ends without an event: {}",
         String::from_utf8_lossy(&events)
     );
-    let refused = cluster.eventually(corrupt_member, |client| {
+    let rejected = cluster.eventually(corrupt_member, |client| {
         client.get("/health").ok().filter(|response| response.text().contains("ALARM CORRUPT"))
     });
-    assert_eq!(refused.status(), 503);
+    assert_eq!(rejected.status(), 503);
     for path in
         ["/v2/keys/k", "/v2/keys/k?quorum=true", "/v2/keys/?recursive=true", "/v2/keys/k?wait=true"]
     {
@@ -117,8 +117,8 @@ fn a_leader_with_different_data_is_replaced() {
         assert_eq!(cluster.get(n, "/k").as_deref(), Some(RIGHT));
         cluster.put(n, "/after", "it");
     }
-    let refused = cluster.client(corrupt_member).get("/v2/keys/k").unwrap();
-    assert_eq!(refused.status(), 500, "{}", refused.text());
+    let rejected = cluster.client(corrupt_member).get("/v2/keys/k").unwrap();
+    assert_eq!(rejected.status(), 500, "{}", rejected.text());
 }
 
 /// Kills a member and alters a value in its newest snapshot, with correct checksums.

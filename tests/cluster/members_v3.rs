@@ -61,7 +61,7 @@ fn assert_no_revision(header: Option<ResponseHeader>) {
     assert!(header.cluster_id != 0 && header.member_id != 0 && header.raft_term != 0);
 }
 
-fn assert_refused(result: Result<impl std::fmt::Debug, Status>, code: u32, text: &str) {
+fn assert_rejected(result: Result<impl std::fmt::Debug, Status>, code: u32, text: &str) {
     let status = result.expect_err(text);
     assert!(status.is(code, text), "{status:?} instead of {text}");
 }
@@ -95,20 +95,20 @@ fn a_single_member_can_be_listed_and_changed() {
     let invalid_urls = "etcdserver: given member URLs are invalid";
     for urls in [&[][..], &["http://a"], &["a:1"], &["http://a:1/x"], &["http://b:1", "ftp://a:1"]]
     {
-        assert_refused(add(&grpc, urls, false), INVALID_ARGUMENT, invalid_urls);
+        assert_rejected(add(&grpc, urls, false), INVALID_ARGUMENT, invalid_urls);
     }
     let existing_url = [own.peer_ur_ls[0].as_str()];
     let exists = "etcdserver: Peer URLs already exists";
-    assert_refused(add(&grpc, &existing_url, false), FAILED_PRECONDITION, exists);
+    assert_rejected(add(&grpc, &existing_url, false), FAILED_PRECONDITION, exists);
     let not_enough_members =
         "etcdserver: re-configuration failed due to not enough started members";
-    assert_refused(remove(&grpc, own.id), UNKNOWN, not_enough_members);
+    assert_rejected(remove(&grpc, own.id), UNKNOWN, not_enough_members);
     let voter = "etcdserver: can only promote a learner member";
-    assert_refused(promote(&grpc, own.id), FAILED_PRECONDITION, voter);
+    assert_rejected(promote(&grpc, own.id), FAILED_PRECONDITION, voter);
     let unknown = "etcdserver: member not found";
-    assert_refused(remove(&grpc, 7), NOT_FOUND, unknown);
-    assert_refused(promote(&grpc, 7), NOT_FOUND, unknown);
-    assert_refused(update(&grpc, 7, "http://a:1"), NOT_FOUND, unknown);
+    assert_rejected(remove(&grpc, 7), NOT_FOUND, unknown);
+    assert_rejected(promote(&grpc, 7), NOT_FOUND, unknown);
+    assert_rejected(update(&grpc, 7, "http://a:1"), NOT_FOUND, unknown);
 
     // A learner that never starts does no harm and cannot be promoted.
     let added = add(&grpc, &["http://127.0.0.1:9", " http://127.0.0.1:8"], true).unwrap();
@@ -118,19 +118,19 @@ fn a_single_member_can_be_listed_and_changed() {
     assert!(member.is_learner && member.name.is_empty());
     assert!(added.members.contains(&member) && added.members.len() == 2);
     let too_many_learners = "etcdserver: too many learner members in cluster";
-    assert_refused(
+    assert_rejected(
         add(&grpc, &["http://127.0.0.1:7"], true),
         FAILED_PRECONDITION,
         too_many_learners,
     );
-    assert_refused(promote(&grpc, member.id), FAILED_PRECONDITION, NOT_READY);
+    assert_rejected(promote(&grpc, member.id), FAILED_PRECONDITION, NOT_READY);
     let updated = update(&grpc, member.id, "http://127.0.0.1:6").unwrap();
     let found = updated.members.iter().find(|found| found.id == member.id).unwrap();
     assert!(found.is_learner, "it is still a learner");
     assert_eq!(found.peer_ur_ls, ["http://127.0.0.1:6"]);
     let removed = remove(&grpc, member.id).unwrap();
     assert_eq!(removed.members, members);
-    assert_refused(remove(&grpc, member.id), NOT_FOUND, unknown);
+    assert_rejected(remove(&grpc, member.id), NOT_FOUND, unknown);
 }
 
 #[test]
@@ -147,8 +147,8 @@ fn a_learner_is_promoted_after_it_has_caught_up() {
     let added = retry_until_stable(|| add(&follower, &["http://127.0.0.1:9"], true));
     let absent_id = added.member.unwrap().id;
     let leader_client = Grpc::connect(cluster.client(leader).addr());
-    assert_refused(promote(&follower, absent_id), FAILED_PRECONDITION, NOT_READY);
-    assert_refused(promote(&leader_client, absent_id), FAILED_PRECONDITION, NOT_READY);
+    assert_rejected(promote(&follower, absent_id), FAILED_PRECONDITION, NOT_READY);
+    assert_rejected(promote(&leader_client, absent_id), FAILED_PRECONDITION, NOT_READY);
     remove(&follower, absent_id).unwrap();
 
     let n = cluster.join(leader, r#","isLearner":true"#);
@@ -160,14 +160,14 @@ fn a_learner_is_promoted_after_it_has_caught_up() {
     let is_learner = poll(SETTLE, || status(&learner).is_learner.then_some(()));
     is_learner.expect("the member knows that it is a learner");
     let only_voters = "etcdserver: rpc not supported for learner";
-    assert_refused(list(&learner, false), FAILED_PRECONDITION, only_voters);
+    assert_rejected(list(&learner, false), FAILED_PRECONDITION, only_voters);
     assert_learner_serves_only_stale_reads(&learner, only_voters);
     // Clients before 3.6 only try another member after UNAVAILABLE.
     for (version, code) in [("3.5.30", UNAVAILABLE), ("3.6.0", FAILED_PRECONDITION)] {
         let (metadata, path) =
             ([("client-api-version", version)], "/etcdserverpb.Cluster/MemberList");
         let request = MemberListRequest::default();
-        assert_refused(
+        assert_rejected(
             learner.unary_with::<_, MemberListResponse>(&metadata, path, &request),
             code,
             only_voters,
@@ -193,7 +193,7 @@ fn assert_learner_serves_only_stale_reads(learner: &Grpc, only_voters: &str) {
         let request = RangeRequest { key: "k1".into(), serializable, ..RangeRequest::default() };
         learner.unary::<_, RangeResponse>("/etcdserverpb.KV/Range", &request)
     };
-    assert_refused(range(false), FAILED_PRECONDITION, only_voters);
+    assert_rejected(range(false), FAILED_PRECONDITION, only_voters);
     let found = poll(SETTLE, || range(true).unwrap().kvs.into_iter().next());
     assert_eq!(found.expect("the learner has the key").key(), b"k1");
     for (rpc, _, _) in Unary::ALL
@@ -201,7 +201,7 @@ fn assert_learner_serves_only_stale_reads(learner: &Grpc, only_voters: &str) {
         .filter(|row| !matches!(row.0, Unary::Range | Unary::Status | Unary::Authenticate))
     {
         let response = learner.unary::<_, RangeResponse>(rpc.grpc_path(), &RangeRequest::default());
-        assert_refused(response, FAILED_PRECONDITION, only_voters);
+        assert_rejected(response, FAILED_PRECONDITION, only_voters);
     }
     for (rpc, path, _) in Streaming::ALL {
         let mut call = learner.stream(path);
@@ -228,7 +228,7 @@ fn a_member_is_added_while_another_is_down() {
     let grpc = Grpc::connect(cluster.client(at).addr());
     let added = retry_until_stable(|| add(&grpc, &["http://127.0.0.1:1"], false));
     assert_eq!(added.members.len(), 5);
-    assert_refused(
+    assert_rejected(
         add(&grpc, &["http://127.0.0.1:2"], true),
         UNAVAILABLE,
         "etcdserver: unhealthy cluster",
@@ -255,9 +255,9 @@ fn leadership_is_transferred_and_all_members_have_the_same_hash() {
     let path = "/etcdserverpb.Maintenance/MoveLeader";
     let to = |target_id| MoveLeaderRequest { target_id };
     let not_leader = grpcs[target].unary::<_, MoveLeaderResponse>(path, &to(target_id));
-    assert_refused(not_leader, FAILED_PRECONDITION, "etcdserver: not leader");
+    assert_rejected(not_leader, FAILED_PRECONDITION, "etcdserver: not leader");
     let nobody = grpcs[leader].unary::<_, MoveLeaderResponse>(path, &to(0));
-    assert_refused(nobody, FAILED_PRECONDITION, "etcdserver: bad leader transferee");
+    assert_rejected(nobody, FAILED_PRECONDITION, "etcdserver: bad leader transferee");
     let _: MoveLeaderResponse = grpcs[leader].unary(path, &to(target_id)).unwrap();
     assert_eq!(status(&grpcs[leader]).leader, target_id);
 

@@ -8,7 +8,7 @@ use crate::support::clock::poll;
 use crate::support::cluster::{Cluster, FAST, SETTLE};
 use crate::support::grpc::{Grpc, Status, frame};
 use crate::support::http::Request;
-use crate::support::rights::{put, sample_request};
+use crate::support::permissions::{put, sample_request};
 use crate::support::server::Server;
 use callboard::http::v3::methods::Unary;
 use callboard::http::v3::pb::{etcdserverpb as pb, v3electionpb};

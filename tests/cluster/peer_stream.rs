@@ -20,13 +20,13 @@ use callboard::{
             peers::{Peers, PeersDeps},
         },
         snapshotter::{
-            receive::SnapshotUpload,
             receiver::{self, SnapshotReceiverHandle},
+            upload::SnapshotUpload,
         },
     },
     command::{Command, MemberChange, Proposal, ProposalId},
     http::{
-        peer::{PeerApiContext, Refusals, Streams, server, snapshot::UploadContext},
+        peer::{PeerApiContext, Rejections, Streams, server, snapshot::UploadContext},
         server::accept::SourceCheck,
     },
     metrics::MailboxMetrics as _,
@@ -132,12 +132,12 @@ fn start_member(
         source_check: SourceCheck::Any,
         drain: DrainSignal::default(),
         streams: Streams::default(),
-        refusals: Refusals::default(),
+        rejections: Rejections::default(),
         metrics_page: std::sync::OnceLock::new(),
     });
     server::serve(&api, callboard::http::server::BoundListener::plain(listener)).unwrap();
     let (unreachable, unreachable_reports) = unbounded_channel();
-    let (refused, removed) = unbounded_channel();
+    let (rejected, removed) = unbounded_channel();
     let transfers: Arc<Mutex<Vec<_>>> = Arc::default();
     let limiter = MailboxLimiter::of_bytes("peer", 4096, WAITING_BYTES_MAX);
     let peers = Peers::new(PeersDeps {
@@ -148,7 +148,7 @@ fn start_member(
         dialer: Dialer::with_system_roots(),
         seed: id,
         unreachable: Arc::new(move |id| _ = unreachable.send(id)),
-        refused_as_removed: Arc::new(move |id| _ = refused.send(id)),
+        rejected_as_removed: Arc::new(move |id| _ = rejected.send(id)),
         send_snapshot: {
             let uploads = Arc::clone(&transfers);
             Box::new(move |_, _, _, cancelled| uploads.lock().unwrap().push(cancelled))
@@ -331,7 +331,7 @@ fn hello(from: u64, to: u64) -> Hello {
 }
 
 #[actix_rt::test]
-async fn handshakes_of_unknown_members_are_refused() {
+async fn handshakes_of_unknown_members_are_rejected() {
     let own = listener(None);
     let addresses = [(1, "127.0.0.1:1".parse().unwrap()), (2, own.local_addr().unwrap())];
     let member = start_member(2, own, &addresses, &[9], 4096);

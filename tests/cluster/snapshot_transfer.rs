@@ -9,7 +9,7 @@ use std::time::Duration;
 use callboard::actors::peer::UploadOutcome;
 use callboard::actors::peer::snapshot_sender::{SnapshotSender, SnapshotSenderDeps, UploadConfig};
 use callboard::actors::snapshotter::driver::metadata_of;
-use callboard::actors::snapshotter::{receive::SnapshotUpload, receiver};
+use callboard::actors::snapshotter::{receiver, upload::SnapshotUpload};
 use callboard::command::{Command, Proposal, ProposalId, V2Command, V2Op, V2Write};
 use callboard::http::peer::snapshot::{UploadContext, handle};
 use callboard::published::{MemberIdentity, PublishedState};
@@ -263,7 +263,7 @@ fn an_interrupted_upload_continues_where_it_stopped() {
 }
 
 #[test]
-fn a_corrupt_chunk_is_refused_and_sent_again() {
+fn a_corrupt_chunk_is_rejected_and_sent_again() {
     run(async {
         let mut upload = start_upload_test(upload_config(), PeerStanding::Member, CLUSTER);
         let state_to_send = state(100);
@@ -281,7 +281,7 @@ fn a_corrupt_chunk_is_refused_and_sent_again() {
 }
 
 #[test]
-fn uploads_with_a_wrong_cluster_or_member_are_refused() {
+fn uploads_with_a_wrong_cluster_or_member_are_rejected() {
     run(async {
         let other = ClusterId(8);
         for (standing, cluster, file, to) in [

@@ -2,7 +2,7 @@
 //!
 //! The table [`IMPORTS`] says which module may import which; every other rule is a function.
 
-mod folder_cycles;
+mod directory_cycles;
 mod modules;
 mod sibling_cycles;
 mod string_errors;
@@ -426,7 +426,7 @@ fn all_files_follow_the_conventions() {
 #[test]
 fn folders_import_one_way() {
     let files = all_files();
-    let cycles: Vec<String> = folder_cycles::folder_cycles(&files).into_iter().collect();
+    let cycles: Vec<String> = directory_cycles::directory_cycles(&files).into_iter().collect();
     assert!(cycles.is_empty(), "imports go both ways:\n{}", cycles.join("\n"));
 }
 

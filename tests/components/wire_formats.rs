@@ -62,9 +62,9 @@ fn messages() -> Vec<Message> {
     change.set_entry_type(EntryType::EntryConfChangeV2);
     change.context = Bytes::from_static(b"a proposal");
     append.entries = vec![entry(300, 42, b""), change, entry(70_000, 44, &[7; 300])].into();
-    let mut refused = message(T::MsgAppendResponse);
-    (refused.index, refused.reject, refused.reject_hint, refused.log_term) = (41, true, 30, 5);
-    (refused.commit, refused.request_snapshot) = (29, 30);
+    let mut rejected = message(T::MsgAppendResponse);
+    (rejected.index, rejected.reject, rejected.reject_hint, rejected.log_term) = (41, true, 30, 5);
+    (rejected.commit, rejected.request_snapshot) = (29, 30);
     let mut vote = message(T::MsgRequestVote);
     (vote.index, vote.log_term, vote.commit, vote.commit_term) = (44, 300, 41, 300);
     vote.context = Bytes::from_static(b"CampaignTransfer");
@@ -96,7 +96,7 @@ fn messages() -> Vec<Message> {
     pre_vote_response.set_msg_type(T::MsgRequestPreVoteResponse);
     vec![
         append,
-        refused,
+        rejected,
         vote,
         vote_response,
         snapshot,
@@ -131,12 +131,12 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
     };
     let alive = LeaseState::Active { granted: 9_000_000_000, left: 59 };
     let responses = LeaseResponseBatch { number: 7, states: vec![alive, LeaseState::NotFound] };
-    let refusal =
+    let rejection =
         ForwardRejected { term: Term(300), ids: vec![ProposalId(1000), ProposalId(1 << 40)] };
     vec![
         ("raft", PeerFrame::Raft(messages())),
         ("forward", PeerFrame::Forward(forward)),
-        ("refusal", PeerFrame::Refusal(refusal)),
+        ("refusal", PeerFrame::Rejection(rejection)),
         ("ping", PeerFrame::Ping { nonce: 7 }),
         ("pong", PeerFrame::Pong { nonce: u64::MAX }),
         ("state_hash", PeerFrame::StateHash(StateHash { index: Index(70_000), hash: 1 << 63 })),
@@ -198,13 +198,13 @@ fn long_batches_are_split_in_order() {
     assert_eq!(read, messages);
 
     let ids: Vec<ProposalId> = (0..200_000).map(ProposalId).collect();
-    let refusal = ForwardRejected { term: Term(3), ids: ids.clone() };
+    let rejection = ForwardRejected { term: Term(3), ids: ids.clone() };
     let mut read = Vec::new();
     for frame in
-        decode_frames(&encode_frame(&PeerFrame::Refusal(refusal)), usize::MAX, PAYLOAD_MAX * 2)
+        decode_frames(&encode_frame(&PeerFrame::Rejection(rejection)), usize::MAX, PAYLOAD_MAX * 2)
             .unwrap()
     {
-        let PeerFrame::Refusal(ForwardRejected { term: Term(3), ids }) = frame else {
+        let PeerFrame::Rejection(ForwardRejected { term: Term(3), ids }) = frame else {
             panic!("another kind of frame")
         };
         read.extend(ids);
@@ -289,7 +289,7 @@ fn heap_bytes(frame: &PeerFrame) -> usize {
         PeerFrame::Forward(forward) => {
             forward.proposals.capacity() * size_of::<ForwardedProposal>()
         }
-        PeerFrame::Refusal(refusal) => refusal.ids.capacity() * size_of::<ProposalId>(),
+        PeerFrame::Rejection(rejection) => rejection.ids.capacity() * size_of::<ProposalId>(),
         PeerFrame::LeaseRequests(requests) => {
             requests.requests.capacity() * size_of::<LeaseRequest>()
         }
@@ -305,7 +305,7 @@ fn no_payload_causes_a_panic_or_much_memory() {
     let mut random = Random(1);
     let valid: Vec<Vec<u8>> = frames().iter().map(|(_, frame)| encode_frame(frame)).collect();
     let valid: Vec<&Vec<u8>> = valid.iter().filter(|bytes| bytes.len() < 2000).collect();
-    let (mut read, mut refused) = (0, 0);
+    let (mut read, mut rejected) = (0, 0);
     for _ in 0..300_000 {
         let (kind, payload) = if random.below(3) == 0 {
             let len = random.below(40);
@@ -337,11 +337,11 @@ fn no_payload_causes_a_panic_or_much_memory() {
                 let heap: usize = frames.iter().map(heap_bytes).sum();
                 assert!(heap <= 20 * payload.len() + 1024, "{} bytes: {heap}", payload.len());
             }
-            Err(WireError::Malformed { .. }) => refused += 1,
+            Err(WireError::Malformed { .. }) => rejected += 1,
             Err(other) => panic!("kind {kind}: {other}: {bytes:02x?}"),
         }
     }
-    assert!(read > 20_000 && refused > 20_000, "{read} read, {refused} refused");
+    assert!(read > 20_000 && rejected > 20_000, "{read} read, {rejected} refused");
 }
 
 /// Random bytes are refused as soon as a whole header has arrived.

@@ -379,7 +379,7 @@ fn without_an_endpoint_requests_get_an_error() {
 }
 
 #[test]
-fn bodies_above_the_limit_are_refused() {
+fn bodies_above_the_limit_are_rejected() {
     let fake = FakeEndpoint::new();
     let proxy = Proxy::start(&[fake.addr()], &["--max-request-bytes=1000"]);
     assert_eq!(proxy.send(&put(&"x".repeat(2000))).status(), 413);

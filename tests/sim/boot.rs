@@ -12,7 +12,7 @@ use callboard::actors::raft_node::driver::{RaftDriver, RaftDriverConfig};
 use callboard::actors::raft_node::engine::{RaftEngine, RaftStartState};
 use callboard::actors::raft_node::wal_entry::to_raft;
 use callboard::actors::snapshotter::driver::{SnapshotterDeps, SnapshotterDriver};
-use callboard::actors::snapshotter::{engine::Policy, receive::SnapshotUpload};
+use callboard::actors::snapshotter::{engine::Policy, upload::SnapshotUpload};
 use callboard::actors::store::apply_timer::ApplyTimer;
 use callboard::actors::store::compactor::{Compactor, Retention};
 use callboard::actors::store::driver::{StoreDriver, StoreDriverConfig};
@@ -107,7 +107,7 @@ impl World {
         } else if full || faulty {
             self.members[m].disk.crash(Crash::Process);
             self.after(500 * MS, Event::Boot { m });
-        } else if self.members[m].damaged {
+        } else if self.members[m].corrupt {
             self.members[m].gone = true; // it reports the damage, and its operator replaces it
         } else {
             let what = format!("member {} does not start: {error}", m + 1);

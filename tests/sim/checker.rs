@@ -87,7 +87,7 @@ fn wrote(revision: u64, before: Option<KeyRecord>) -> Ended {
     Ended::Applied(Applied::V2(Ok(Arc::new(record))))
 }
 
-fn refused(revision: u64, code: V2Code) -> Ended {
+fn rejected(revision: u64, code: V2Code) -> Ended {
     let error = V2StoreError { code, cause: Vec::new(), index: Revision(revision) };
     Ended::Applied(Applied::V2(Err(error)))
 }
@@ -158,7 +158,7 @@ fn valid_histories_are_linearizable() {
                 ((4, 5), A, put("y", LeaseId(0)), was_put(3)),
                 ((6, 7), A, Kind::Delete, wrote(5, Some(a("y", 2, 3)))),
                 ((8, 9), A, all(), saw(9, &[])),
-                ((10, 11), A, Kind::Delete, refused(9, V2Code::KeyNotFound)),
+                ((10, 11), A, Kind::Delete, rejected(9, V2Code::KeyNotFound)),
                 ((12, 13), A, both(CompareTarget::Version(0), "1", "2"), txn(10, true)),
                 (
                     (14, 15),
@@ -189,12 +189,12 @@ fn valid_histories_are_linearizable() {
             "at an unknown revision",
             vec![
                 ((0, 0), A, set("x"), Ended::Unknown),
-                ((5, 6), A, Kind::Create { value: "y".to_owned() }, refused(3, V2Code::NodeExist)),
+                ((5, 6), A, Kind::Create { value: "y".to_owned() }, rejected(3, V2Code::NodeExist)),
                 (
                     (7, 8),
                     A,
                     Kind::Swap { previous: String::new(), index: 2, value: "z".to_owned() },
-                    refused(3, V2Code::TestFailed),
+                    rejected(3, V2Code::TestFailed),
                 ),
                 ((9, 10), A, Kind::Get, saw(3, &[a("x", 1, 3)])),
             ],
@@ -218,7 +218,12 @@ fn valid_histories_are_linearizable() {
         (
             "of two creates one comes too late",
             vec![
-                ((0, 10), A, Kind::Create { value: "x".to_owned() }, refused(2, V2Code::NodeExist)),
+                (
+                    (0, 10),
+                    A,
+                    Kind::Create { value: "x".to_owned() },
+                    rejected(2, V2Code::NodeExist),
+                ),
                 ((0, 10), A, Kind::Create { value: "y".to_owned() }, wrote(2, None)),
                 ((11, 12), A, both(CompareTarget::Value("x".into()), "1", "2"), txn(2, false)),
             ],

@@ -78,7 +78,7 @@ pub enum Response {
     Leases(Result<Vec<LeaseState>, LeaseRequestError>),
     /// The process stopped before it responded.
     Stopped,
-    Refused(ProposeError),
+    Rejected(ProposeError),
     ReadFailed,
     NotSent,
 }
@@ -217,7 +217,7 @@ impl World {
         self.on_reply(reply, delay, move |reply| {
             let response = match reply {
                 Ok(Ok(applied)) => Response::Applied(applied),
-                Ok(Err(error)) => Response::Refused(error),
+                Ok(Err(error)) => Response::Rejected(error),
                 Err(MailboxError::Stopped | MailboxError::Full) => Response::Stopped,
             };
             Event::Response { op, response }
@@ -281,8 +281,8 @@ impl World {
         let Some((m, id)) = self.ops[op].proposal else { return };
         let result = match response {
             Response::Applied(applied) => self.response_is_true(m, id, applied),
-            Response::Refused(ProposeError::TimedOut) => Ok(()),
-            Response::Refused(_) => self.ledger.refuse(id_of(m), id),
+            Response::Rejected(ProposeError::TimedOut) => Ok(()),
+            Response::Rejected(_) => self.ledger.reject(id_of(m), id),
             _ => Ok(()),
         };
         self.check(result);
@@ -306,7 +306,7 @@ impl World {
                     let what = format!(
                         "an operation that began after entry {floor} was acknowledged is entry {index}"
                     );
-                    self.check(Err(Invariant::ResponsesAreTrue.broken(what)));
+                    self.check(Err(Invariant::ResponsesAreCorrect.broken(what)));
                 }
                 Ended::Applied(applied)
             }
@@ -328,8 +328,8 @@ impl World {
                 let attempt = op.attempts;
                 return self.after(LEASE_RETRY, Event::RequestLease { op: number, attempt });
             }
-            Response::Refused(ProposeError::TimedOut) | Response::Stopped => Ended::Unknown,
-            Response::Refused(_) | Response::ReadFailed | Response::NotSent => Ended::Failed,
+            Response::Rejected(ProposeError::TimedOut) | Response::Stopped => Ended::Unknown,
+            Response::Rejected(_) | Response::ReadFailed | Response::NotSent => Ended::Failed,
         };
         self.ended(number, ended);
     }

@@ -140,7 +140,7 @@ impl World {
         }
         self.crash(m, Stop::Lose, down);
         let member = &mut self.members[m];
-        member.damaged = true;
+        member.corrupt = true;
         self.lost = Some(m);
         let mut files = Vec::new();
         for dir in ["/data/member/wal", "/data/member/snap"].map(Path::new) {
@@ -152,7 +152,7 @@ impl World {
         }
         let file = files.swap_remove(member.random.below(files.len() as u64) as usize);
         let random = &mut member.random;
-        member.disk.damage(&file, |bytes| {
+        member.disk.corrupt(&file, |bytes| {
             let used = bytes.iter().rposition(|&byte| byte != 0).map_or(0, |at| at + 1);
             if used > 0 {
                 bytes[random.below(used as u64) as usize] ^= 1 << random.below(8);

@@ -14,7 +14,7 @@ use callboard::storage::{
 use callboard::types::{Index, MemberId, Revision, Term};
 
 use super::invariants::lease_terms::{self, LeaseTerms};
-use super::invariants::{Broken, Invariant, leases};
+use super::invariants::{Invariant, Violation, leases};
 use super::world::id_of;
 
 /// An entry as it was written to some log.
@@ -47,7 +47,7 @@ pub struct Ledger {
     digests: BTreeMap<u64, u32>,
     pub outcomes: BTreeMap<(MemberId, ProposalId), (Index, Applied)>,
     /// Proposals that were refused, and must never be applied.
-    refused: BTreeSet<(MemberId, ProposalId)>,
+    rejected: BTreeSet<(MemberId, ProposalId)>,
     /// All revisions.
     pub history: Vec<Arc<RevisionRecord>>,
     /// All versions of each key, according to the revisions. `None` where it was deleted.
@@ -72,7 +72,7 @@ impl Ledger {
             state,
             digests: BTreeMap::new(),
             outcomes: BTreeMap::new(),
-            refused: BTreeSet::new(),
+            rejected: BTreeSet::new(),
             history: Vec::new(),
             versions: BTreeMap::new(),
             lease_terms: LeaseTerms::default(),
@@ -95,7 +95,7 @@ impl Ledger {
         &mut self,
         mut before: Option<Term>,
         entries: &[wal::Entry],
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         for entry in entries {
             let key = (entry.index.0, entry.term.0);
             match self.written.get(&key) {
@@ -126,7 +126,7 @@ impl Ledger {
         term: u64,
         seen_in: u64,
         now: u64,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         if index <= INITIAL_INDEX {
             return Ok(());
         }
@@ -168,7 +168,7 @@ impl Ledger {
         self.fact(index).map_or(u64::from(index == INITIAL_INDEX), |fact| fact.term)
     }
 
-    fn apply(&mut self, index: u64, term: u64, now: u64) -> Result<(), Broken> {
+    fn apply(&mut self, index: u64, term: u64, now: u64) -> Result<(), Violation> {
         let entry = &self.written[&(index, term)].entry;
         let bytes = match entry.entry_type {
             wal::EntryType::Normal => &entry.data,
@@ -209,7 +209,7 @@ impl Ledger {
         self.state.free_compacted(64);
         let Some(proposal) = proposal else { return Ok(()) };
         let name = (proposal.member, proposal.id);
-        if self.refused.contains(&name) {
+        if self.rejected.contains(&name) {
             return Err(Invariant::AppliedOnce.broken(format!(
                 "entry {index} carries proposal {:x} of member {}, which was refused for good",
                 proposal.id.0, proposal.member
@@ -227,8 +227,8 @@ impl Ledger {
     }
 
     /// Records that a proposal was refused. It must never be applied.
-    pub fn refuse(&mut self, member: MemberId, id: ProposalId) -> Result<(), Broken> {
-        self.refused.insert((member, id));
+    pub fn reject(&mut self, member: MemberId, id: ProposalId) -> Result<(), Violation> {
+        self.rejected.insert((member, id));
         match self.outcomes.get(&(member, id)) {
             Some((index, _)) => Err(Invariant::AppliedOnce.broken(format!(
                 "proposal {:x} of member {member} is refused for good, but is entry {index}",

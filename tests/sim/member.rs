@@ -10,7 +10,7 @@ use callboard::actors::mailbox::{ReplySender, thread_waker::WakingSender};
 use callboard::actors::raft_node::driver::RaftDriver;
 use callboard::actors::raft_node::engine::RaftInput;
 use callboard::actors::snapshotter::driver::SnapshotterDriver;
-use callboard::actors::snapshotter::receive::SnapshotUpload;
+use callboard::actors::snapshotter::upload::SnapshotUpload;
 use callboard::actors::store::driver::StoreDriver;
 use callboard::actors::wal_writer::{Append, driver::WalWriterDriver};
 use callboard::admission::{Admission, Applicant};
@@ -107,7 +107,7 @@ pub struct Member {
     pub is_removed: bool,
     /// It was lost or removed, and never starts again.
     pub gone: bool,
-    pub damaged: bool,
+    pub corrupt: bool,
     pub down_until: u64,
     pub paused_until: u64,
     pub drift_percent: i64,
@@ -149,7 +149,7 @@ impl Member {
             was_heard: false,
             is_removed: false,
             gone: false,
-            damaged: false,
+            corrupt: false,
             down_until: 0,
             paused_until: 0,
             drift_percent: random.below(2 * drift + 1) as i64 - drift as i64,
@@ -252,12 +252,12 @@ impl World {
 
     /// A tenth of a second has passed by the member's clock.
     pub fn tick_store(&mut self, m: usize) {
-        let everyone_leads = self.options.planted == Some(Planted::EveryoneExpiresLeases);
+        let everyone_is_leader = self.options.planted == Some(Planted::EveryoneExpiresLeases);
         let Some(run) = &self.members[m].run else { return };
         let (status, own) = (Arc::clone(&run.published), self.members[m].id.0);
         self.tell_store(m, move |store, outputs| {
             let leader = status.raft.leader.load(Ordering::Relaxed);
-            if everyone_leads {
+            if everyone_is_leader {
                 status.raft.leader.store(own, Ordering::Relaxed);
             }
             store.tick(outputs);

@@ -75,7 +75,7 @@ pub fn step(model: &Model, what: &What<'_>) -> Option<Model> {
             None => model.v2(key, kind, None),
             Some(Ended::Applied(Applied::V2(Ok(record)))) => model.v2(key, kind, Some(record)),
             Some(Ended::Applied(Applied::V2(Err(error)))) => {
-                let fits = model.v2_refuses(key, kind, false) == Some(error.code);
+                let fits = model.v2_rejects(key, kind, false) == Some(error.code);
                 fits.then(|| model.at_revision(false, Some(error.index.0)))?
             }
             Some(_) => None,
@@ -117,7 +117,7 @@ impl Model {
     }
 
     /// Returns the error with which v2 must refuse an operation. `unsure` is the result of comparing an unknown revision.
-    fn v2_refuses(&self, key: &str, kind: &Kind, unsure: bool) -> Option<V2Code> {
+    fn v2_rejects(&self, key: &str, kind: &Kind, unsure: bool) -> Option<V2Code> {
         let entry = self.entry(key.as_bytes());
         let compares = |previous: &str, index: u64| {
             let entry = entry?;
@@ -137,7 +137,7 @@ impl Model {
     }
 
     fn v2(&self, key: &str, kind: &Kind, response: Option<&RevisionRecord>) -> Option<Model> {
-        if self.v2_refuses(key, kind, true).is_some() {
+        if self.v2_rejects(key, kind, true).is_some() {
             return None;
         }
         let entry = self.entry(key.as_bytes());
@@ -166,7 +166,7 @@ impl Model {
     fn v3(&self, op: &V3Op, response: Option<&V3Applied>) -> Option<Model> {
         let revision = response.map(|response| response.revision.0);
         let result = response.map(|response| &response.result);
-        let refused = |error: V3Error| {
+        let rejected = |error: V3Error| {
             (result == Some(&Err(error))).then(|| self.at_revision(false, revision)).flatten()
         };
         let outcome = match result {
@@ -177,8 +177,8 @@ impl Model {
         let mut after = self.clone();
         let wrote = match op {
             V3Op::Put(put) => {
-                if let Some(error) = self.refuses(put) {
-                    return refused(error);
+                if let Some(error) = self.rejects(put) {
+                    return rejected(error);
                 }
                 let before = after.put(put, revision);
                 match outcome {
@@ -205,7 +205,7 @@ impl Model {
                         return None;
                     }
                     let ops = if response.succeeded { &txn.success } else { &txn.failure };
-                    if self.branch_refuses(ops).is_some() {
+                    if self.branch_rejects(ops).is_some() {
                         return None;
                     }
                     after.branch(ops, revision, Some(&response.responses))?
@@ -214,15 +214,15 @@ impl Model {
                 None => {
                     let succeeded = self.evaluate(txn) != Some(false);
                     let ops = if succeeded { &txn.success } else { &txn.failure };
-                    if let Some(error) = self.branch_refuses(ops) {
-                        return refused(error);
+                    if let Some(error) = self.branch_rejects(ops) {
+                        return rejected(error);
                     }
                     after.branch(ops, None, None)?
                 }
             },
             V3Op::LeaseGrant { id, .. } => {
                 if !after.leases.insert(*id) {
-                    return refused(V3Error::LeaseExists);
+                    return rejected(V3Error::LeaseExists);
                 }
                 return match revision {
                     Some(_) if fails => None,
@@ -232,7 +232,7 @@ impl Model {
             }
             V3Op::LeaseRevoke { id } => {
                 if !after.leases.remove(id) {
-                    return refused(V3Error::LeaseNotFound);
+                    return rejected(V3Error::LeaseNotFound);
                 }
                 let deleted = after.end_lease(*id);
                 if !fails && revision.is_none() && !deleted {
@@ -245,7 +245,7 @@ impl Model {
         if fails { None } else { after.at_revision(wrote, revision) }
     }
 
-    fn refuses(&self, put: &V3Put) -> Option<V3Error> {
+    fn rejects(&self, put: &V3Put) -> Option<V3Error> {
         if (put.ignore_value || put.ignore_lease) && self.entry(&put.key).is_none() {
             return Some(V3Error::KeyNotFound);
         }
@@ -253,9 +253,9 @@ impl Model {
         (wants_lease && !self.leases.contains(&put.lease)).then_some(V3Error::LeaseNotFound)
     }
 
-    fn branch_refuses(&self, ops: &[V3RequestOp]) -> Option<V3Error> {
+    fn branch_rejects(&self, ops: &[V3RequestOp]) -> Option<V3Error> {
         ops.iter().find_map(|op| match op {
-            V3RequestOp::Put(put) => self.refuses(put),
+            V3RequestOp::Put(put) => self.rejects(put),
             _ => None,
         })
     }

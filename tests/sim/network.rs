@@ -10,7 +10,7 @@ use bytes::Bytes;
 use callboard::actors::lease_keeper::engine::LeaseKeeperInput;
 use callboard::actors::peer::{InboundMessage, OutboundMessage, UploadOutcome};
 use callboard::actors::raft_node::engine::RaftInput;
-use callboard::actors::snapshotter::receive::{
+use callboard::actors::snapshotter::upload::{
     SnapshotFileId, SnapshotUpload, UploadError, UploadProgress,
 };
 use callboard::storage::mvcc::State;
@@ -24,7 +24,7 @@ use callboard::wire::{
 };
 use raft::eraftpb::Message;
 
-use super::invariants::{Broken, Invariant, votes};
+use super::invariants::{Invariant, Violation, votes};
 use super::random::Random;
 use super::settings::{MS, SECOND};
 use super::world::{Event, World, id_of, number_of};
@@ -193,7 +193,7 @@ impl World {
                 });
                 InboundMessage::Forward(CheckedForward::of(from, forward))
             }
-            PeerFrame::Refusal(refusal) => InboundMessage::Refusal(refusal),
+            PeerFrame::Rejection(rejection) => InboundMessage::Rejection(rejection),
             PeerFrame::StateHash(hash) => InboundMessage::StateHash(hash),
             PeerFrame::LeaseRequests(batch) => {
                 return self.tell_lease_keeper(to, LeaseKeeperInput::PeerRequests { from, batch });
@@ -337,7 +337,7 @@ fn text_of_forward(forward: &Forward) -> String {
 }
 
 /// A frame arrives as it was sent, and its Raft messages pass the checks of the receiver.
-fn passes_the_wire(frame: &PeerFrame) -> Result<(), Broken> {
+fn passes_the_wire(frame: &PeerFrame) -> Result<(), Violation> {
     let mut bytes = Vec::new();
     peer_frame::encode(frame, &mut bytes);
     let mut decoder = Decoder::new(peer_frame::payload_max(4 << 20));
@@ -374,7 +374,7 @@ fn joined(frames: Vec<PeerFrame>) -> Option<PeerFrame> {
             (PeerFrame::Forward(all), PeerFrame::Forward(more)) => {
                 all.proposals.extend(more.proposals);
             }
-            (PeerFrame::Refusal(all), PeerFrame::Refusal(more)) => all.ids.extend(more.ids),
+            (PeerFrame::Rejection(all), PeerFrame::Rejection(more)) => all.ids.extend(more.ids),
             _ => {}
         }
         all

@@ -154,7 +154,7 @@ impl World {
             | Invariant::LogMatching
             | Invariant::LeaderCompleteness
             | Invariant::StateMachineSafety
-            | Invariant::OneVoteATerm => true,
+            | Invariant::OneVotePerTerm => true,
             Invariant::Liveness => !self.ledger.state.membership().voters().any(has_committed),
             _ => false,
         };

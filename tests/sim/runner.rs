@@ -7,7 +7,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use super::invariants::{Broken, Invariant};
+use super::invariants::{Invariant, Violation};
 use super::plan::Plan;
 use super::settings::Options;
 use super::shrink;
@@ -21,7 +21,7 @@ thread_local! {
 /// The result of a run.
 pub struct Ran {
     pub hash: u64,
-    pub broken: Option<Broken>,
+    pub broken: Option<Violation>,
     pub stats: Stats,
     pub plan: Plan,
     pub clients: u64,
@@ -56,7 +56,7 @@ pub fn run(options: &Options) -> Ran {
 /// A failed seed, with its report.
 pub struct Failure {
     pub seed: u64,
-    pub broken: Broken,
+    pub broken: Violation,
     pub report: String,
 }
 

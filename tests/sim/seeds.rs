@@ -45,14 +45,14 @@ fn the_same_seed_gives_the_same_run() {
 #[test]
 fn planted_bugs_are_found() {
     for (planted, invariants) in [
-        (Planted::AcknowledgedBeforeSync, &[Invariant::PersistedStays][..]),
+        (Planted::AcknowledgedBeforeSync, &[Invariant::PersistedStateSurvives][..]),
         (Planted::StaleRead, &[Invariant::ReadsAreFresh]),
-        (Planted::UnsavedVote, &[Invariant::OneVoteATerm, Invariant::PersistedStays]),
+        (Planted::UnsavedVote, &[Invariant::OneVotePerTerm, Invariant::PersistedStateSurvives]),
         (
             Planted::LostMemberChange,
-            &[Invariant::StateMachineSafety, Invariant::ResponsesAreTrue, Invariant::Membership],
+            &[Invariant::StateMachineSafety, Invariant::ResponsesAreCorrect, Invariant::Membership],
         ),
-        (Planted::SkippedWrite, &[Invariant::StateMachineSafety, Invariant::ResponsesAreTrue]),
+        (Planted::SkippedWrite, &[Invariant::StateMachineSafety, Invariant::ResponsesAreCorrect]),
         (Planted::ComparedAtPropose, &[Invariant::Linearizability]),
         (Planted::EveryoneExpiresLeases, &[Invariant::LeaseTerms]),
         (Planted::LeasesWithoutReadIndex, &[Invariant::LeaseTerms]),

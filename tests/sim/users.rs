@@ -86,6 +86,6 @@ impl World {
 /// Whether a client may read these keys, by the users and roles of `state`.
 pub fn may_read(state: &State, client: Option<usize>, keys: &KeyRange) -> bool {
     let Some(caller) = authenticate(state, client) else { return true };
-    let rights = state.auth().permissions_of(&caller.user, caller.auth_revision);
-    rights.is_some_and(|rights| EffectivePermissions::may_read(rights, keys))
+    let permissions = state.auth().permissions_of(&caller.user, caller.auth_revision);
+    permissions.is_some_and(|permissions| EffectivePermissions::may_read(permissions, keys))
 }

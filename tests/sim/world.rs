@@ -13,7 +13,7 @@ use callboard::types::MemberId;
 
 use super::client_operations::Client;
 use super::clients::{Op, Response};
-use super::invariants::{Broken, elections::Elections, votes::Votes};
+use super::invariants::{Violation, elections::Elections, votes::Votes};
 use super::ledger::Ledger;
 use super::member::Member;
 use super::network::{Links, Parcel};
@@ -129,7 +129,7 @@ pub struct World {
     pub votes: Votes,
     pub trace: Trace,
     pub stats: Stats,
-    pub broken: Option<Broken>,
+    pub broken: Option<Violation>,
     pub logger: slog::Logger,
     /// When the faults ended.
     pub healed_at: Option<u64>,
@@ -262,7 +262,7 @@ impl World {
     }
 
     /// Records a broken invariant. Only the first one counts.
-    pub fn check(&mut self, result: Result<(), Broken>) {
+    pub fn check(&mut self, result: Result<(), Violation>) {
         if let Err(broken) = result
             && self.broken.is_none()
         {
@@ -332,10 +332,11 @@ impl World {
 
     /// Returns the leader with the highest term, if there is one.
     pub fn leader(&self) -> Option<usize> {
-        let leads =
-            |m: &usize| self.members[*m].run.as_ref().is_some_and(|run| run.raft.engine().leads());
+        let is_leader = |m: &usize| {
+            self.members[*m].run.as_ref().is_some_and(|run| run.raft.engine().is_leader())
+        };
         let term = |m: &usize| self.members[*m].run.as_ref().map(|run| run.raft.engine().term());
-        (0..self.members.len()).filter(leads).max_by_key(term)
+        (0..self.members.len()).filter(is_leader).max_by_key(term)
     }
 
     /// Returns the running members.

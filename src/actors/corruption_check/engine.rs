@@ -37,9 +37,9 @@ impl CorruptionChecker {
 
     /// Handles a tick and returns whether a checkpoint is due. A new leader's first checkpoint is
     /// due after a tenth of the interval.
-    pub fn tick(&mut self, leads: bool) -> bool {
+    pub fn tick(&mut self, is_leader: bool) -> bool {
         self.now += 1;
-        if !leads || self.interval == 0 {
+        if !is_leader || self.interval == 0 {
             self.next = None;
             self.rounds.clear();
             return false;

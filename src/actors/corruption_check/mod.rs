@@ -7,5 +7,5 @@
 //! considered correct. An alarm is raised for any member that differs, and that member stops
 //! serving.
 
-pub mod digest;
 pub mod engine;
+pub mod hasher;

@@ -282,7 +282,7 @@ impl LeaseKeeperEngine {
         now: Leadership,
     ) -> Vec<LeaseKeeperEffect> {
         let Some(local) = self.local.get(&batch) else { return Vec::new() };
-        if !has_read_index || !self.leads_in(local.term, now) {
+        if !has_read_index || !self.is_leader_in(local.term, now) {
             return self.finish(batch, false);
         }
         let (term, requests) = (local.term, local.requests.clone());
@@ -324,10 +324,10 @@ impl LeaseKeeperEngine {
         }
         // A checkpoint that is applied in another term has no effect.
         let term = local.term;
-        self.finish(batch, succeeded && self.leads_in(term, now))
+        self.finish(batch, succeeded && self.is_leader_in(term, now))
     }
 
-    fn leads_in(&self, term: Term, now: Leadership) -> bool {
+    fn is_leader_in(&self, term: Term, now: Leadership) -> bool {
         now == Leadership { leader: Some(self.member), term }
     }
 
@@ -396,12 +396,12 @@ impl LocalBatch {
 fn respond(requesters: Requesters, states: Option<Vec<LeaseState>>) -> Vec<LeaseKeeperEffect> {
     let requested: usize = requesters.iter().map(|(_, count)| count).sum();
     let states = states.filter(|states| states.len() == requested);
-    let is_answered = states.is_some();
+    let has_response = states.is_some();
     let mut states = states.unwrap_or_default().into_iter();
     let effects = requesters.into_iter().map(|(requester, count)| {
         let part: Vec<LeaseState> = states.by_ref().take(count).collect();
         match requester {
-            Requester::Client(id) if is_answered => LeaseKeeperEffect::Respond(id, Ok(part)),
+            Requester::Client(id) if has_response => LeaseKeeperEffect::Respond(id, Ok(part)),
             Requester::Client(id) => {
                 LeaseKeeperEffect::Respond(id, Err(LeaseRequestError::NoLeader))
             }

@@ -208,13 +208,13 @@ fn a_response_with_another_number_of_states_is_an_error() {
 #[test]
 fn waiting_requests_and_batches_are_bounded() {
     let mut member = fixture(Some(OWN));
-    let mut refused = 0;
+    let mut rejected = 0;
     for id in 0..40 {
         let requests = renew(0..LEASE_REQUESTS_MAX as i64);
         let request = LeaseKeeperInput::Request { id: RequestId(id), requests };
-        refused += member.handle(request).len();
+        rejected += member.handle(request).len();
     }
-    assert_eq!(refused, 40 - WAITING_MAX / LEASE_REQUESTS_MAX - 1);
+    assert_eq!(rejected, 40 - WAITING_MAX / LEASE_REQUESTS_MAX - 1);
     assert_eq!(member.end_turn().len(), LOCAL_BATCHES_MAX, "the rest waits");
     let failed = LeaseKeeperInput::ReadIndexDone { batch: 1, succeeded: false };
     let effects = member.engine.handle(failed, member.now);

@@ -67,7 +67,7 @@ pub(super) struct PeerTask {
     pub(super) commands: UnboundedReceiver<PeerCommand>,
     pub(super) status: Arc<PeerStatus>,
     pub(super) unreachable: Box<dyn Fn(MemberId) + Send>,
-    pub(super) refused_as_removed: Box<dyn Fn(MemberId) + Send>,
+    pub(super) rejected_as_removed: Box<dyn Fn(MemberId) + Send>,
 }
 
 /// Why a connection ended.
@@ -173,10 +173,10 @@ impl PeerTask {
                 PeerEffect::Warn(ConnectFailure::Unreachable(reason)) => {
                     warn!(peer = peer(), reason, "peer is not reachable");
                 }
-                PeerEffect::Warn(ConnectFailure::Refused { status, text }) => {
+                PeerEffect::Warn(ConnectFailure::Rejected { status, text }) => {
                     warn!(peer = peer(), status, reason = text, "peer refuses the stream");
                 }
-                PeerEffect::RefusedAsRemoved => (self.refused_as_removed)(self.id),
+                PeerEffect::RejectedAsRemoved => (self.rejected_as_removed)(self.id),
             }
         }
         close

@@ -17,7 +17,7 @@ use crate::{
 };
 
 /// The maximum number of bytes read from an error response.
-const REFUSAL_BYTES_MAX: usize = 1024;
+const REJECTION_BYTES_MAX: usize = 1024;
 
 /// A connection that the peer has accepted.
 pub(super) struct Connected {
@@ -60,10 +60,10 @@ pub(super) async fn dial(
         status = StatusCode::BAD_GATEWAY; // another server's response must not stop this member
     }
     if status != StatusCode::SWITCHING_PROTOCOLS {
-        let body = Limited::new(response.into_body(), REFUSAL_BYTES_MAX).collect().await;
+        let body = Limited::new(response.into_body(), REJECTION_BYTES_MAX).collect().await;
         let text = body.map(http_body_util::Collected::to_bytes).unwrap_or_default();
         let text = String::from_utf8_lossy(&text).trim().to_owned();
-        return Err(ConnectFailure::Refused { status: status.as_u16(), text });
+        return Err(ConnectFailure::Rejected { status: status.as_u16(), text });
     }
     let (io, read_already) = upgraded_stream(response).await.map_err(|error| failed(&error))?;
     Ok(Connected { io, read_already })

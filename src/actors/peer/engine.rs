@@ -38,7 +38,7 @@ pub enum ConnectFailure {
     /// The peer could not be reached, or the connection broke.
     Unreachable(String),
     /// The peer rejected the connection.
-    Refused {
+    Rejected {
         /// The HTTP status.
         status: u16,
         /// The response body.
@@ -85,7 +85,7 @@ pub enum PeerEffect {
     /// Log a failure that differs from the last one.
     Warn(ConnectFailure),
     /// Stop the process: the peer reports that this member was removed.
-    RefusedAsRemoved,
+    RejectedAsRemoved,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -213,8 +213,8 @@ impl PeerSession {
         let delay = self.retry_delay(&failure);
         self.connection = Connection::Down { dial_at: now + delay };
         self.attempts = self.attempts.saturating_add(1);
-        if matches!(failure, ConnectFailure::Refused { status: 410, .. }) {
-            effects.push(PeerEffect::RefusedAsRemoved);
+        if matches!(failure, ConnectFailure::Rejected { status: 410, .. }) {
+            effects.push(PeerEffect::RejectedAsRemoved);
         }
         if self.reason.as_ref() != Some(&failure) {
             self.reason = Some(failure.clone());
@@ -233,11 +233,11 @@ impl PeerSession {
     fn retry_delay(&mut self, failure: &ConnectFailure) -> Duration {
         let step = match failure {
             // 503: the peer is still bootstrapping.
-            ConnectFailure::Unreachable(_) | ConnectFailure::Refused { status: 503, .. } => {
+            ConnectFailure::Unreachable(_) | ConnectFailure::Rejected { status: 503, .. } => {
                 let doubled = self.timeouts.retry_min.saturating_mul(1 << self.attempts.min(16));
                 doubled.min(self.timeouts.retry_max)
             }
-            ConnectFailure::Refused { .. } => self.timeouts.retry_max,
+            ConnectFailure::Rejected { .. } => self.timeouts.retry_max,
         };
         let half = step / 2;
         half + half.mul_f64(self.fraction())
@@ -272,8 +272,8 @@ mod tests {
         ConnectFailure::Unreachable("gone".to_owned())
     }
 
-    fn refused(status: u16) -> ConnectFailure {
-        ConnectFailure::Refused { status, text: "no".to_owned() }
+    fn rejected(status: u16) -> ConnectFailure {
+        ConnectFailure::Rejected { status, text: "no".to_owned() }
     }
 
     #[test]
@@ -355,13 +355,13 @@ mod tests {
     }
 
     #[test]
-    fn a_refusal_is_logged_once_and_has_the_longest_delay() {
+    fn a_rejection_is_logged_once_and_has_the_longest_delay() {
         let mut session = PeerSession::new(TIMEOUTS, 7);
         let table = [
-            (refused(412), vec![PeerEffect::Unreachable, PeerEffect::Warn(refused(412))]),
-            (refused(412), vec![]),
-            (refused(403), vec![PeerEffect::Warn(refused(403))]),
-            (refused(410), vec![PeerEffect::RefusedAsRemoved, PeerEffect::Warn(refused(410))]),
+            (rejected(412), vec![PeerEffect::Unreachable, PeerEffect::Warn(rejected(412))]),
+            (rejected(412), vec![]),
+            (rejected(403), vec![PeerEffect::Warn(rejected(403))]),
+            (rejected(410), vec![PeerEffect::RejectedAsRemoved, PeerEffect::Warn(rejected(410))]),
         ];
         for (failure, expected) in table {
             assert_eq!(session.handle(ms(0), PeerInput::Failed(failure.clone())), expected);

@@ -28,7 +28,7 @@ pub enum OutboundMessage {
     /// Proposals, for the leader.
     Forward(Forward),
     /// Proposals from the peer that the leader rejected.
-    Refusal(ForwardRejected),
+    Rejection(ForwardRejected),
     /// The hash of this member's state, for the leader.
     StateHash(StateHash),
     /// Lease requests for the leader.
@@ -62,7 +62,7 @@ impl OutboundMessage {
         Some(match self {
             OutboundMessage::Raft(messages) => PeerFrame::Raft(messages),
             OutboundMessage::Forward(forward) => PeerFrame::Forward(forward),
-            OutboundMessage::Refusal(refusal) => PeerFrame::Refusal(refusal),
+            OutboundMessage::Rejection(rejection) => PeerFrame::Rejection(rejection),
             OutboundMessage::StateHash(hash) => PeerFrame::StateHash(hash),
             OutboundMessage::LeaseRequests(batch) => PeerFrame::LeaseRequests(batch),
             OutboundMessage::LeaseResponses(batch) => PeerFrame::LeaseResponses(batch),
@@ -75,7 +75,7 @@ impl OutboundMessage {
         match self {
             OutboundMessage::Raft(messages) => messages.iter().map(message_bytes).sum(),
             OutboundMessage::Forward(forward) => forward_bytes(forward),
-            OutboundMessage::Refusal(refusal) => size_of_val(&refusal.ids[..]),
+            OutboundMessage::Rejection(rejection) => size_of_val(&rejection.ids[..]),
             OutboundMessage::LeaseRequests(batch) => size_of_val(&batch.requests[..]),
             OutboundMessage::LeaseResponses(batch) => size_of_val(&batch.states[..]),
             OutboundMessage::StateHash(_) | OutboundMessage::Snapshot(_) => {
@@ -91,7 +91,7 @@ impl InboundMessage {
         match self {
             InboundMessage::Raft(messages) => messages.iter().map(message_bytes).sum(),
             InboundMessage::Forward(checked) => forward_bytes(checked.forward()),
-            InboundMessage::Refusal(refusal) => size_of_val(&refusal.ids[..]),
+            InboundMessage::Rejection(rejection) => size_of_val(&rejection.ids[..]),
             InboundMessage::StateHash(_) => size_of::<InboundMessage>(),
         }
     }
@@ -115,7 +115,7 @@ pub enum InboundMessage {
     /// Proposals, for this member as the leader.
     Forward(CheckedForward),
     /// Proposals from this member that the leader rejected.
-    Refusal(ForwardRejected),
+    Rejection(ForwardRejected),
     /// The hash of the peer's state.
     StateHash(StateHash),
 }

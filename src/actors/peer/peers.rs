@@ -48,7 +48,7 @@ pub struct PeersDeps {
     pub unreachable: Arc<dyn Fn(MemberId) + Send + Sync>,
     /// Called when a peer reports that this member was removed from the cluster. The process must
     /// stop.
-    pub refused_as_removed: Arc<dyn Fn(MemberId) + Send + Sync>,
+    pub rejected_as_removed: Arc<dyn Fn(MemberId) + Send + Sync>,
     /// Uploads a snapshot in the background, and tells RaftNode whether it arrived.
     pub send_snapshot: SendSnapshot,
 }
@@ -86,7 +86,7 @@ impl Peers {
         let (commands, inbox) = unbounded_channel();
         let status = Arc::new(PeerStatus::default());
         let (unreachable, removed) =
-            (Arc::clone(&self.deps.unreachable), Arc::clone(&self.deps.refused_as_removed));
+            (Arc::clone(&self.deps.unreachable), Arc::clone(&self.deps.rejected_as_removed));
         let task = PeerTask {
             id,
             urls: urls.clone(),
@@ -102,7 +102,7 @@ impl Peers {
             commands: inbox,
             status: Arc::clone(&status),
             unreachable: Box::new(move |id| unreachable(id)),
-            refused_as_removed: Box::new(move |id| removed(id)),
+            rejected_as_removed: Box::new(move |id| removed(id)),
         };
         let session = PeerSession::new(self.deps.timeouts, self.deps.seed ^ id.0);
         // Fails only if the arbiter has stopped, in which case the process is shutting down.

@@ -136,7 +136,7 @@ enum SendError {
     #[error("nothing moved for too long")]
     Silence,
     #[error("the peer answers {status}: {text}")]
-    Refused { status: StatusCode, text: String },
+    Rejected { status: StatusCode, text: String },
     #[error("the peer has {0} bytes of a file of {1}")]
     Offset(u64, u64),
 }
@@ -146,7 +146,7 @@ impl SendError {
     fn is_retryable(&self) -> bool {
         match self {
             SendError::Io(_) | SendError::Http(_) | SendError::Silence => true,
-            SendError::Refused { status, .. } => {
+            SendError::Rejected { status, .. } => {
                 // The file was corrupted in transit, or another upload is in progress.
                 *status == StatusCode::BAD_REQUEST
                     || *status == StatusCode::CONFLICT
@@ -237,7 +237,7 @@ async fn send(
         };
         tracing::warn!(%error, peer, %index, "sending a snapshot");
         let is_rejected =
-            matches!(error, SendError::Refused { status: StatusCode::UNPROCESSABLE_ENTITY, .. });
+            matches!(error, SendError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. });
         if is_rejected || file.has_failed.load(Ordering::Relaxed) {
             return UploadOutcome::Invalid(index);
         }
@@ -476,7 +476,7 @@ async fn accepted(response: Response<Incoming>) -> Result<Option<Response<Incomi
             }
             text.truncate(TEXT_MAX);
             let text = String::from_utf8_lossy(&text).trim().to_owned();
-            Err(SendError::Refused { status, text })
+            Err(SendError::Rejected { status, text })
         }
     }
 }

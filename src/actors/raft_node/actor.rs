@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use actix::{Actor, ActorFutureExt as _, Addr, AsyncContext, Context, Handler, Message};
 
 pub use messages::{
-    Digested, PeerVersion, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken,
+    PeerVersion, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken, StateHashed,
     Stop, StopAccepting, Tick, UnknownPeerConnected, Unreachable,
 };
 

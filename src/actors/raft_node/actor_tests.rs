@@ -12,7 +12,7 @@ use tokio::{task::yield_now, time::timeout};
 use super::*;
 use crate::{
     actors::{
-        corruption_check::{digest::StateHasher, engine::CorruptionChecker},
+        corruption_check::{engine::CorruptionChecker, hasher::StateHasher},
         mailbox::{Mailbox, MailboxLimiter},
         peer::NoNetwork,
         raft_node::{

@@ -22,7 +22,7 @@ use crate::{
 pub enum RaftInput {
     /// Commit a proposal, locally or through the leader. It is queued while there is no leader.
     Propose {
-        /// Greater than all of this member's earlier IDs. [`RaftEffect::Refuse`] refers to it.
+        /// Greater than all of this member's earlier IDs. [`RaftEffect::Reject`] refers to it.
         id: ProposalId,
         /// An encoded [`crate::command::Proposal`] with this id and this member.
         data: Bytes,
@@ -49,7 +49,7 @@ pub enum RaftInput {
     /// Proposals from a peer that believes this member is the leader.
     Forwarded(CheckedForward),
     /// The leader has rejected proposals that this member forwarded.
-    Refused(ForwardRejected),
+    Rejected(ForwardRejected),
     /// A peer could not be reached, or messages to it were dropped.
     Unreachable(MemberId),
     /// A local snapshot is on disk and may be sent to peers.
@@ -107,11 +107,11 @@ pub enum RaftEffect {
         forward: Forward,
     },
     /// Tell a peer that its proposals are rejected. The message may be lost.
-    RefuseForward {
+    RejectForward {
         /// The peer.
         to: MemberId,
         /// The proposals.
-        refusal: ForwardRejected,
+        rejection: ForwardRejected,
     },
     /// Replace the state with that of a received snapshot, before the next [`RaftEffect::Append`]
     /// is written and before anything else is applied. [`RaftInput::Applied`] follows.
@@ -133,7 +133,7 @@ pub enum RaftEffect {
     Apply(Vec<Entry>),
     /// Report a failed proposal to its caller. After [`ProposeError::TimedOut`] it may still be
     /// applied; after any other error it never will be.
-    Refuse(ProposalId, ProposeError),
+    Reject(ProposalId, ProposeError),
     /// Tell the callers that the published state is fresh enough for their reads.
     ReadReady(Vec<ReadId>, Index),
     /// Tell the callers that no read index could be obtained.

@@ -244,8 +244,8 @@ impl RaftDriver {
             RaftEffect::Forward { to, forward } => {
                 output.send(to, OutboundMessage::Forward(forward));
             }
-            RaftEffect::RefuseForward { to, refusal } => {
-                output.send(to, OutboundMessage::Refusal(refusal));
+            RaftEffect::RejectForward { to, rejection } => {
+                output.send(to, OutboundMessage::Rejection(rejection));
             }
             RaftEffect::Install(snapshot) => {
                 let received = self.received_state.take().filter(|state| {
@@ -276,7 +276,7 @@ impl RaftDriver {
                 });
                 output.apply(entries.collect(), mem::take(&mut self.proposing));
             }
-            RaftEffect::Refuse(id, error) => {
+            RaftEffect::Reject(id, error) => {
                 status.failed.fetch_add(1, Ordering::Relaxed);
                 match self.proposing.remove(id) {
                     Some(caller) => _ = caller.send(Err(error)), // the receiver may be dropped
@@ -446,7 +446,7 @@ impl RaftDriver {
     /// member.
     fn check_for_corruption(&mut self, now: UnixNanos) {
         let is_alone = self.engine.membership().members().len() < 2;
-        if self.config.corruption_checker.tick(self.engine.leads() && !is_alone) {
+        if self.config.corruption_checker.tick(self.engine.is_leader() && !is_alone) {
             self.propose_within_turn(Command::Checkpoint, now);
         }
         let differing = self.config.corruption_checker.differing(self.engine.membership());
@@ -485,7 +485,9 @@ impl RaftDriver {
                 self.turn_bytes += proposals.map(|p| p.data.len()).sum::<usize>();
                 self.handle(RaftInput::Forwarded(checked), output);
             }
-            InboundMessage::Refusal(refusal) => self.handle(RaftInput::Refused(refusal), output),
+            InboundMessage::Rejection(rejection) => {
+                self.handle(RaftInput::Rejected(rejection), output)
+            }
             InboundMessage::StateHash(StateHash { index, hash }) => {
                 self.config.corruption_checker.digested(from, index, hash);
             }

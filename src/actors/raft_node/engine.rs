@@ -184,9 +184,9 @@ impl RaftEngine {
                 // The leader checks again, but one that cannot decode the command would not
                 // respond.
                 if let Some(version) = self.missing_version(&data) {
-                    self.effects.push(RaftEffect::Refuse(id, ProposeError::Unsupported(version)));
+                    self.effects.push(RaftEffect::Reject(id, ProposeError::Unsupported(version)));
                 } else if !self.proposals.add(id, data, members, self.now, self.pending_bytes_max) {
-                    self.effects.push(RaftEffect::Refuse(id, ProposeError::TooManyRequests));
+                    self.effects.push(RaftEffect::Reject(id, ProposeError::TooManyRequests));
                 }
                 return; // the node takes it at the end of the turn
             }
@@ -200,7 +200,7 @@ impl RaftEngine {
                 }
             }
             RaftInput::Forwarded(checked) => self.forwarded(checked),
-            RaftInput::Refused(refusal) => self.refused(&refusal),
+            RaftInput::Rejected(rejection) => self.rejected(&rejection),
             RaftInput::Unreachable(peer) => self.unreachable(peer),
             RaftInput::SnapshotTaken(snapshot) => self.node.mut_store().offer(snapshot),
             RaftInput::SnapshotSent { to, outcome } => self.snapshot_sent(to, outcome),
@@ -258,7 +258,7 @@ impl RaftEngine {
     }
 
     /// Returns whether this member is the leader.
-    pub fn leads(&self) -> bool {
+    pub fn is_leader(&self) -> bool {
         self.node.raft.state == StateRole::Leader
     }
 
@@ -285,7 +285,7 @@ impl RaftEngine {
 
     /// Returns each peer's match index. Empty unless this member is the leader.
     pub fn matched(&self) -> impl Iterator<Item = (MemberId, Index)> {
-        let progress = self.leads().then(|| self.node.raft.prs().iter());
+        let progress = self.is_leader().then(|| self.node.raft.prs().iter());
         let others = progress.into_iter().flatten().filter(|&(&id, _)| id != self.id.0);
         others.map(|(&id, progress)| (MemberId(id), Index(progress.matched)))
     }
@@ -307,12 +307,12 @@ impl RaftEngine {
         for abandoned in self.proposals.expire(self.now, self.proposal_ticks) {
             self.effects.push(match abandoned {
                 AbandonedProposal::NeverProposed(id) => {
-                    RaftEffect::Refuse(id, ProposeError::NoLeader)
+                    RaftEffect::Reject(id, ProposeError::NoLeader)
                 }
-                AbandonedProposal::Unknown(id) => RaftEffect::Refuse(id, ProposeError::TimedOut),
+                AbandonedProposal::Unknown(id) => RaftEffect::Reject(id, ProposeError::TimedOut),
             });
         }
-        if !self.leads() {
+        if !self.is_leader() {
             let timeout = (self.election_ticks as u64 / 2).max(2);
             self.proposals.resend(self.term(), self.now, timeout);
         }
@@ -331,7 +331,7 @@ impl RaftEngine {
     fn may_tick(&self) -> bool {
         let raft = &self.node.raft;
         let alone = raft.promotable() && raft.prs().is_singleton();
-        let wins_too_early = alone && !self.leads() && self.is_writing();
+        let wins_too_early = alone && !self.is_leader() && self.is_writing();
         !check::is_installing(&raft.raft_log) && !wins_too_early
     }
 
@@ -345,7 +345,7 @@ impl RaftEngine {
     fn promote_learner(&mut self) {
         let timeout = self.election_ticks as u64;
         let is_requested = self.promoted_at.is_some_and(|at| self.now - at < timeout);
-        if !self.promote_learners || !self.leads() || is_requested {
+        if !self.promote_learners || !self.is_leader() || is_requested {
             return;
         }
         let (prs, last) = (self.node.raft.prs(), self.last_index().0);
@@ -384,7 +384,7 @@ impl RaftEngine {
     }
 
     fn transfer(&mut self, to: Option<MemberId>) {
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
         let voters = &self.membership;
@@ -446,7 +446,7 @@ impl RaftEngine {
         let can_start = match self.leader() {
             None => false,
             Some(leader) if leader == self.id => {
-                self.leads() && self.node.raft.commit_to_current_term()
+                self.is_leader() && self.node.raft.commit_to_current_term()
             }
             Some(_) => true,
         };
@@ -477,7 +477,7 @@ impl RaftEngine {
         self.installing = Some(ready.number());
         self.node.mut_store().reset(&meta);
         for id in self.proposals.skipped() {
-            self.effects.push(RaftEffect::Refuse(id, ProposeError::TimedOut));
+            self.effects.push(RaftEffect::Reject(id, ProposeError::TimedOut));
         }
         let mark =
             SnapshotMark { index: Index(meta.index), term: Term(meta.term), installed: true };
@@ -521,7 +521,7 @@ impl RaftEngine {
     /// Publishes the new membership once it is on disk.
     fn membership_changed(&mut self) {
         // A removed member must step down, or the crate would still count its vote.
-        if self.leads() && self.is_removed() {
+        if self.is_leader() && self.is_removed() {
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
         }

@@ -159,18 +159,18 @@ fn a_turn_without_room_in_the_wal_loses_nothing() {
 }
 
 #[test]
-fn too_much_uncommitted_is_refused() {
+fn too_much_uncommitted_is_rejected() {
     let mut engine = start(boot());
     settle(&mut engine);
     propose(&mut engine, 1, &vec![0; 600 << 10]);
     propose(&mut engine, 2, &vec![0; 600 << 10]); // together more than uncommitted_bytes_max
     let effects = engine.end_turn(true);
-    assert_eq!(effects[0], RaftEffect::Refuse(ProposalId(2), ProposeError::TooManyRequests));
+    assert_eq!(effects[0], RaftEffect::Reject(ProposalId(2), ProposeError::TooManyRequests));
     let Some(RaftEffect::Append { number, .. }) = effects.last() else { panic!("{effects:?}") };
     engine.handle(RaftInput::Persisted { number: *number });
     settle(&mut engine);
     propose(&mut engine, 3, &vec![0; 600 << 10]);
-    assert!(!engine.end_turn(true).iter().any(|e| matches!(e, RaftEffect::Refuse(..))));
+    assert!(!engine.end_turn(true).iter().any(|e| matches!(e, RaftEffect::Reject(..))));
 }
 
 #[test]
@@ -184,14 +184,14 @@ fn without_a_leader_proposals_and_reads_fail_in_time() {
         let effects = engine.end_turn(true).into_iter();
         failed.extend(
             effects
-                .filter(|e| matches!(e, RaftEffect::Refuse(..) | RaftEffect::ReadFailed(..)))
+                .filter(|e| matches!(e, RaftEffect::Reject(..) | RaftEffect::ReadFailed(..)))
                 .map(|e| (tick, e)),
         );
         engine.handle(RaftInput::Tick);
     }
-    let refused = RaftEffect::Refuse(ProposalId(1), ProposeError::NoLeader);
+    let rejected = RaftEffect::Reject(ProposalId(1), ProposeError::NoLeader);
     let read = RaftEffect::ReadFailed(vec![ReadId(1)], ReadError::NoLeader);
-    assert_eq!(failed, [(70, refused), (70, read)]);
+    assert_eq!(failed, [(70, rejected), (70, read)]);
 }
 
 #[test]
@@ -321,7 +321,7 @@ fn an_only_voter_sends_nothing_before_its_vote_is_on_disk() {
     membership.apply(&add_learner()).unwrap();
     let mut engine = start(RaftStartState { membership: Arc::new(membership), ..boot() });
     let effects = engine.end_turn(true);
-    assert!(engine.leads() && sent(&effects).is_empty(), "{effects:?}");
+    assert!(engine.is_leader() && sent(&effects).is_empty(), "{effects:?}");
     let Some(RaftEffect::Append { number, hard_state: Some(_), .. }) = effects.last() else {
         panic!("{effects:?}")
     };
@@ -383,7 +383,7 @@ fn recent_activity_is_checked_with_every_tick() {
 
 /// Grants member 8's votes until the engine becomes the leader.
 fn elect(engine: &mut RaftEngine) {
-    while !engine.leads() {
+    while !engine.is_leader() {
         engine.handle(RaftInput::Tick);
         for request in sent(&settle(engine)) {
             let kind = match request.get_msg_type() {
@@ -529,7 +529,7 @@ fn a_leader_that_removes_itself_announces_it_before_it_stops() {
     let last = engine.last_index();
     let effects = engine.end_turn(true);
     let is_end = |effect: &RaftEffect| matches!(effect, RaftEffect::Removed);
-    assert!(!engine.leads() && sent(&effects).is_empty() && !effects.iter().any(is_end));
+    assert!(!engine.is_leader() && sent(&effects).is_empty() && !effects.iter().any(is_end));
     let number = effects.iter().find_map(|effect| match effect {
         RaftEffect::Append { number, .. } => Some(*number),
         _ => None,

@@ -166,12 +166,12 @@ impl Proposals {
         }
     }
 
-    /// Removes and returns the proposals that the leader of `refusal.term` rejected.
-    pub fn refused(&mut self, refusal: &ForwardRejected) -> Vec<(ProposalId, Pending)> {
+    /// Removes and returns the proposals that the leader of `rejection.term` rejected.
+    pub fn rejected(&mut self, rejection: &ForwardRejected) -> Vec<(ProposalId, Pending)> {
         let mut rejected = Vec::new();
-        for &id in &refusal.ids {
+        for &id in &rejection.ids {
             let sent = self.pending.get(id).and_then(|pending| pending.sent);
-            if sent.is_some_and(|(term, _)| term == refusal.term) {
+            if sent.is_some_and(|(term, _)| term == rejection.term) {
                 rejected.extend(self.settle(id).map(|pending| (id, pending)));
             }
         }

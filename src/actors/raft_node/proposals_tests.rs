@@ -93,17 +93,17 @@ fn expired_proposals_are_returned_in_order() {
 fn a_rejection_counts_in_its_term_alone() {
     let mut proposals = with([1, 2]);
     proposals.forward(Term(3), 10, 1 << 20);
-    let refusal =
+    let rejection =
         |term| ForwardRejected { term: Term(term), ids: vec![ProposalId(1), ProposalId(9)] };
-    let mut refused = |term| -> Vec<ProposalId> {
-        proposals.refused(&refusal(term)).into_iter().map(|(id, _)| id).collect()
+    let mut rejected = |term| -> Vec<ProposalId> {
+        proposals.rejected(&rejection(term)).into_iter().map(|(id, _)| id).collect()
     };
-    assert_eq!(refused(2), []);
-    assert_eq!(refused(3), [ProposalId(1)]);
+    assert_eq!(rejected(2), []);
+    assert_eq!(rejected(3), [ProposalId(1)]);
 }
 
 #[test]
-fn too_many_bytes_are_refused_but_a_single_proposal_never() {
+fn too_many_bytes_are_rejected_but_a_single_proposal_never() {
     let mut proposals = Proposals::default();
     let large = Bytes::from(vec![0; 100]);
     assert!(proposals.add(ProposalId(1), large.clone(), false, 0, 50));

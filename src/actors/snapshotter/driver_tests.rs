@@ -98,7 +98,7 @@ fn corrupt_snapshot_is_replaced_with_or_without_new_entries() {
         fixture.handle(SnapshotterCommand::Take);
         fixture.apply_up_to(applied);
         assert!(fixture.handle(SnapshotterCommand::Verify(Index(3))).is_empty(), "it is intact");
-        fixture.sim.damage(&path_of(3), |bytes| bytes[bytes.len() - 9] ^= 4);
+        fixture.sim.corrupt(&path_of(3), |bytes| bytes[bytes.len() - 9] ^= 4);
         assert_eq!(fixture.handle(SnapshotterCommand::Verify(Index(3))), [applied]);
         let dir = &fixture.driver.deps.dir;
         assert_eq!(dir.list().unwrap().len(), 1);
@@ -115,7 +115,7 @@ fn idle_member_rewrites_a_snapshot_that_cannot_be_opened() {
         if is_deleted {
             fixture.sim.remove(&path_of(3)).unwrap();
         } else {
-            fixture.sim.damage(&path_of(3), |bytes| bytes[20] ^= 4);
+            fixture.sim.corrupt(&path_of(3), |bytes| bytes[20] ^= 4);
         }
         assert!(
             fixture.handle(SnapshotterCommand::TakeForPeer(Index(4))).is_empty(),

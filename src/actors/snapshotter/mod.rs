@@ -10,8 +10,8 @@
 pub mod actor;
 pub mod driver;
 pub mod engine;
-pub mod receive;
 pub mod receiver;
+pub mod upload;
 
 use std::sync::Arc;
 

@@ -12,7 +12,7 @@ use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use raft::eraftpb::Message;
 
-use super::receive::{
+use super::upload::{
     ABANDONED, SnapshotFileId, SnapshotUpload, UploadError, UploadId, UploadProgress,
 };
 use crate::{

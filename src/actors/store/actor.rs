@@ -11,7 +11,7 @@ use super::{
 use crate::{
     actors::{
         ascending_map::AscendingMap,
-        corruption_check::digest::StateHasher,
+        corruption_check::hasher::StateHasher,
         mailbox::Envelope,
         proposal::{ProposeError, ProposeReply},
         store::{AppliedUpTo, ProposeInternal},

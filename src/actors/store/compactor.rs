@@ -56,13 +56,13 @@ impl Compactor {
 
     /// Handles a tick. Returns the revision to compact to, if compaction is due and this member is
     /// the leader.
-    pub fn tick(&mut self, size: HistorySize, leads: bool) -> Option<Revision> {
+    pub fn tick(&mut self, size: HistorySize, is_leader: bool) -> Option<Revision> {
         self.now += 1;
         let by_mode = self.by_mode(size);
         let target = by_mode.max(self.by_bytes(size)).filter(|&to| to > size.compacted)?;
         let is_proposed =
             self.proposed.is_some_and(|(to, at)| to >= target && self.now - at < RETRY_TICKS);
-        if !leads || is_proposed {
+        if !is_leader || is_proposed {
             return None;
         }
         self.proposed = Some((target, self.now));

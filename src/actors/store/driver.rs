@@ -189,9 +189,9 @@ impl StoreDriver {
 
     /// Handles a 100 ms tick.
     pub fn tick(&mut self, output: &mut impl StoreOutput) {
-        let leads = self.published.is_leader();
+        let is_leader = self.published.is_leader();
         let term = self.published.raft.term();
-        self.handle(StoreInput::Tick { leads, term }, output);
+        self.handle(StoreInput::Tick { is_leader, term }, output);
     }
 
     fn handle(&mut self, input: StoreInput, output: &mut impl StoreOutput) {

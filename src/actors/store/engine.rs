@@ -81,7 +81,7 @@ pub enum StoreInput {
     /// 100 ms have elapsed.
     Tick {
         /// Whether this member is the leader.
-        leads: bool,
+        is_leader: bool,
         /// The current term.
         term: Term,
     },
@@ -215,7 +215,7 @@ impl StoreEngine {
                 self.ranges.remove(id);
                 Vec::new()
             }
-            StoreInput::Tick { leads, term } => self.tick(leads, term),
+            StoreInput::Tick { is_leader, term } => self.tick(is_leader, term),
         }
     }
 
@@ -383,10 +383,10 @@ impl StoreEngine {
         effects
     }
 
-    fn tick(&mut self, leads: bool, term: Term) -> Vec<StoreEffect> {
+    fn tick(&mut self, is_leader: bool, term: Term) -> Vec<StoreEffect> {
         let mut effects = Vec::new();
-        self.tick_leases(leads.then_some(term), &mut effects);
-        let leases = self.lessor.tick(leads);
+        self.tick_leases(is_leader.then_some(term), &mut effects);
+        let leases = self.lessor.tick(is_leader);
         if !leases.is_empty() {
             effects.push(StoreEffect::Propose(Command::Expire { leases }));
         }
@@ -397,7 +397,7 @@ impl StoreEngine {
             // them, or it would keep compacting further.
             bytes: if self.state.has_revisions_to_free() { 0 } else { self.state.history_bytes() },
         };
-        if let Some(revision) = self.compactor.tick(size, leads) {
+        if let Some(revision) = self.compactor.tick(size, is_leader) {
             effects.push(StoreEffect::Propose(Command::Compact { revision }));
         }
         if self.state.has_revisions_to_free() {

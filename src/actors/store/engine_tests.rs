@@ -25,7 +25,7 @@ fn set(value: &Bytes) -> Command {
 
 /// Handles a tick and applies its proposals.
 fn tick(engine: &mut StoreEngine) {
-    for effect in engine.handle(StoreInput::Tick { leads: true, term: Term(1) }) {
+    for effect in engine.handle(StoreInput::Tick { is_leader: true, term: Term(1) }) {
         if let StoreEffect::Propose(command) = effect {
             let index = engine.state().applied_index.next();
             engine.handle(StoreInput::Apply(vec![entry(index, command)]));
@@ -78,10 +78,10 @@ fn a_corrupt_member_sends_no_events() {
         "{effects:?}"
     );
     let effects = engine.handle(subscribe(2));
-    let refused = |effect: &StoreEffect| {
+    let rejected = |effect: &StoreEffect| {
         matches!(effect, StoreEffect::Subscribed(_, Err(SubscribeError::Corrupt)))
     };
-    assert!(effects.iter().all(refused), "{effects:?}");
+    assert!(effects.iter().all(rejected), "{effects:?}");
 }
 
 #[path = "engine/install_tests.rs"]

@@ -46,9 +46,9 @@ impl Lessor {
 
     /// Handles a tick. On the leader, returns the leases to revoke, in expiry order. On other
     /// members they remain due.
-    pub fn tick(&mut self, leads: bool) -> Vec<LeaseId> {
+    pub fn tick(&mut self, is_leader: bool) -> Vec<LeaseId> {
         self.now += 1;
-        if !leads {
+        if !is_leader {
             return Vec::new();
         }
         let due: Vec<LeaseId> = self
@@ -76,9 +76,10 @@ impl Lessor {
 mod tests {
     use super::*;
 
-    fn ticks_until_due(lessor: &mut Lessor, leads: bool) -> Option<(u64, Vec<LeaseId>)> {
-        (1..1000)
-            .find_map(|tick| Some((tick, lessor.tick(leads))).filter(|(_, due)| !due.is_empty()))
+    fn ticks_until_due(lessor: &mut Lessor, is_leader: bool) -> Option<(u64, Vec<LeaseId>)> {
+        (1..1000).find_map(|tick| {
+            Some((tick, lessor.tick(is_leader))).filter(|(_, due)| !due.is_empty())
+        })
     }
 
     #[test]

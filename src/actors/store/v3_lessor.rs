@@ -36,7 +36,7 @@ pub struct V3Lessor {
     /// The checkpoint interval of a lease.
     checkpoint_ticks: u64,
     /// Whether this member is the leader of `term`.
-    leads: bool,
+    is_leader: bool,
     /// The last term in which this member was the leader.
     term: Term,
     leases: BTreeMap<LeaseId, Lease>,
@@ -103,7 +103,7 @@ impl V3Lessor {
         V3Lessor {
             now: 0,
             checkpoint_ticks,
-            leads: false,
+            is_leader: false,
             term: Term(0),
             leases: BTreeMap::new(),
             queue: BTreeSet::new(),
@@ -138,12 +138,12 @@ impl V3Lessor {
     /// this member has already been the leader of this term, because its proposals may still be
     /// applied.
     pub fn lead(&mut self, term: Term, leases: impl Iterator<Item = (LeaseId, u64, u64)>) {
-        self.leads = true;
+        self.is_leader = true;
         if self.term == term {
             return;
         }
         let empty = V3Lessor::with_checkpoints(self.checkpoint_ticks);
-        *self = V3Lessor { now: self.now, leads: true, term, ..empty };
+        *self = V3Lessor { now: self.now, is_leader: true, term, ..empty };
         for (id, ttl, left) in leases {
             self.set(id, ttl, left);
         }
@@ -151,13 +151,13 @@ impl V3Lessor {
 
     /// Steps down as the leader.
     pub fn follow(&mut self) {
-        self.leads = false;
+        self.is_leader = false;
     }
 
     /// Handles a tick. Nothing is due unless this member is the leader.
     pub fn tick(&mut self) -> DueLeases {
         self.now += 1;
-        if !self.leads {
+        if !self.is_leader {
             return DueLeases::default();
         }
         let mut due = DueLeases { term: self.term, ..DueLeases::default() };

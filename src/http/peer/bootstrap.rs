@@ -7,7 +7,7 @@ use hyper::{Request, StatusCode, body::Incoming, server::conn::http1, service::s
 use hyper_util::rt::TokioIo;
 use tokio::{sync::Semaphore, task::JoinSet, time::timeout};
 
-use super::{Refusals, registry::report_response, text};
+use super::{Rejections, registry::report_response, text};
 use crate::{
     http::server::{
         BoundListener, BoundUnixListener,
@@ -28,7 +28,7 @@ struct Responder {
     report: PeerReport,
     source_check: SourceCheck,
     connections: Arc<Semaphore>,
-    refusals: Refusals,
+    rejections: Rejections,
 }
 
 /// Responds with `report` until the returned tasks are dropped. The listeners stay open, so no
@@ -42,7 +42,7 @@ pub fn serve(
 ) -> io::Result<JoinSet<()>> {
     let connections = Arc::new(Semaphore::new(CONNECTIONS_MAX));
     let responder =
-        Rc::new(Responder { report, source_check, connections, refusals: Refusals::default() });
+        Rc::new(Responder { report, source_check, connections, rejections: Rejections::default() });
     let mut tasks = JoinSet::new();
     for BoundListener { socket, security } in tcp {
         socket.set_nonblocking(true)?;
@@ -77,7 +77,7 @@ async fn respond(socket: impl Socket, security: &Security, responder: &Responder
     let stream = match accept(socket, security, responder.source_check).await {
         Ok(stream) => stream,
         Err(AcceptError::Silent) => return,
-        Err(error) => return responder.refusals.peer(address, &error.to_string()),
+        Err(error) => return responder.rejections.peer(address, &error.to_string()),
     };
     let handler = async |request: Request<Incoming>| {
         Ok::<_, Infallible>(if request.uri().path() == REPORT_PATH {

@@ -28,7 +28,7 @@ use http_body_util::Full;
 use hyper::{Response, StatusCode, header};
 use tokio::sync::{Mutex, Notify};
 
-pub use crate::http::server::refusals::Refusals;
+pub use crate::http::server::rejections::Rejections;
 use crate::{
     actors::{lease_keeper, mailbox::MailboxLimiter, raft_node::PeerMessageReceived},
     http::server::accept::SourceCheck,
@@ -69,7 +69,7 @@ pub struct PeerApiContext {
     /// Each peer's stream. A new stream replaces the previous one.
     pub streams: Streams,
     /// Logs rejected connections.
-    pub refusals: Refusals,
+    pub rejections: Rejections,
     /// Renders the metrics. Unset during startup, or if the peer port must not expose them.
     pub metrics_page: OnceLock<MetricsPage>,
 }

@@ -135,26 +135,26 @@ async fn serve_connection<S: Socket>(
 ) {
     let address = socket.remote();
     let metrics = &api.published.peer_port;
-    let refuse = |counter: &AtomicU64, reason: &str| {
+    let reject = |counter: &AtomicU64, reason: &str| {
         counter.fetch_add(1, Ordering::Relaxed);
-        api.refusals.peer(address, reason);
+        api.rejections.peer(address, reason);
     };
     let accepted = tokio::select! {
         biased;
         accepted = accept(socket, security, api.source_check) => accepted,
         () = handshake_permit.evicted() => {
-            return refuse(&metrics.evicted_handshakes, "too many open handshakes");
+            return reject(&metrics.evicted_handshakes, "too many open handshakes");
         }
     };
     drop(handshake_permit);
     let stream = match accepted {
         Ok(stream) => stream,
         Err(AcceptError::Silent) => return,
-        Err(error) => return api.refusals.peer(address, &error.to_string()),
+        Err(error) => return api.rejections.peer(address, &error.to_string()),
     };
     let ip = address.map_or(IpAddr::from(Ipv4Addr::LOCALHOST), |address| address.ip());
     let Some(_permit) = limits.connections.acquire(ip) else {
-        return refuse(&metrics.rejected_connections, "too many connections");
+        return reject(&metrics.rejected_connections, "too many connections");
     };
     connection(stream, address, api).await;
 }
@@ -170,7 +170,7 @@ async fn connection(
         match timeout(HEAD_TIMEOUT, tcp.first_byte()).await {
             Ok(Ok(Some(TLS_HANDSHAKE))) => {
                 // The HTTP server responds with status 400.
-                api.refusals.peer(address, &AcceptError::UnexpectedTls.to_string());
+                api.rejections.peer(address, &AcceptError::UnexpectedTls.to_string());
             }
             Ok(Ok(Some(_))) => {}
             _ => return, // closed or timed out
@@ -227,7 +227,7 @@ async fn route(
                 response
             }
             Err((status, reason)) => {
-                api.refusals.peer(address, &reason);
+                api.rejections.peer(address, &reason);
                 let mut response = text(status, reason + "\n");
                 // Proves that the rejection comes from this cluster, since it causes a removed
                 // member to stop.

@@ -16,8 +16,8 @@ use super::{PeerResponse, pages, text};
 
 use crate::{
     actors::snapshotter::{
-        receive::{SnapshotFileId, UploadError, UploadId, UploadProgress},
         receiver::SnapshotReceiverHandle,
+        upload::{SnapshotFileId, UploadError, UploadId, UploadProgress},
     },
     published::PublishedState,
     storage::snapshot::SnapshotName,
@@ -79,7 +79,7 @@ impl UploadRequest {
         request: &Request<B>,
     ) -> Result<UploadRequest, Box<PeerResponse>> {
         let header = |name: &str| request.headers().get(name)?.to_str().ok();
-        let refuse =
+        let reject =
             |status, error: &dyn Display| Box::new(error_and_close(status, &error.to_string()));
         let identity = &api.published.identity;
         let hello = Hello::parse(header)
@@ -89,7 +89,7 @@ impl UploadRequest {
                 Ok(hello)
             })
             .map_err(|error| {
-                refuse(
+                reject(
                     StatusCode::from_u16(error.status()).unwrap_or(StatusCode::BAD_REQUEST),
                     &error,
                 )
@@ -97,8 +97,8 @@ impl UploadRequest {
         let number = |name: &str| header(name).and_then(|text| text.parse::<u64>().ok());
         let stem = request.uri().path().strip_prefix(PATH).unwrap_or_default();
         let name = SnapshotName::parse(&format!("{stem}.snap"))
-            .ok_or_else(|| refuse(StatusCode::NOT_FOUND, &"no snapshot has this name"))?;
-        let missing = || refuse(StatusCode::BAD_REQUEST, &"a header is missing or malformed");
+            .ok_or_else(|| reject(StatusCode::NOT_FOUND, &"no snapshot has this name"))?;
+        let missing = || reject(StatusCode::BAD_REQUEST, &"a header is missing or malformed");
         let file_id = SnapshotFileId {
             name,
             len: number(LEN).ok_or_else(missing)?,
@@ -128,14 +128,14 @@ where
             api.receiver.end(session, message).await?;
             Ok(text(StatusCode::OK, ""))
         }
-        Err(UploadStopped::Refused(error)) => Err(error),
+        Err(UploadStopped::Rejected(error)) => Err(error),
         Err(UploadStopped::Invalid(text)) => Ok(error_and_close(StatusCode::BAD_REQUEST, &text)),
     }
 }
 
 /// Why an upload ended early.
 enum UploadStopped {
-    Refused(UploadError),
+    Rejected(UploadError),
     /// The body is malformed or incomplete. The chunks before the error are kept.
     Invalid(String),
 }
@@ -163,7 +163,7 @@ where
             match upload_frame {
                 UploadFrame::Chunk { offset, bytes } => {
                     let written = api.receiver.chunk(session, offset, bytes).await;
-                    written.map_err(UploadStopped::Refused)?;
+                    written.map_err(UploadStopped::Rejected)?;
                 }
                 UploadFrame::End(message) => {
                     check::check_message(&message).map_err(|error| invalid(&error))?;
@@ -204,7 +204,7 @@ fn error_response(error: &UploadError) -> PeerResponse {
         UploadError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
         UploadError::Full | UploadError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
     };
-    tracing::warn!(refused = %error, "a snapshot from a peer was refused");
+    tracing::warn!(refused = %error, "rejected a snapshot from a peer");
     error_and_close(status, &error.to_string())
 }
 

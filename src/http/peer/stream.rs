@@ -171,13 +171,13 @@ impl PeerStreamReader<'_> {
                         // valid.
                         let reason =
                             format!("{left_out} proposals of member {peer:x} cannot be read");
-                        self.api.refusals.peer(self.address, &reason);
+                        self.api.rejections.peer(self.address, &reason);
                     }
                     self.send_when_possible(InboundMessage::Forward(checked)).await;
                 }
-                PeerFrame::Refusal(refusal) => {
+                PeerFrame::Rejection(rejection) => {
                     self.send_raft_messages();
-                    self.send_when_possible(InboundMessage::Refusal(refusal)).await;
+                    self.send_when_possible(InboundMessage::Rejection(rejection)).await;
                 }
                 PeerFrame::Ping { nonce } => {
                     wire::encode(&PeerFrame::Pong { nonce }, &mut self.responses);

@@ -26,7 +26,7 @@ impl RestRequest {
     /// `{"revision":…,"keys":…,"entries":[{"folder":…,"keys":…},{"key":…}]}`.
     pub(super) async fn list_folder(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["folders", "limit", "after", "serializable"])?;
-        self.refuse_conditions()?;
+        self.reject_conditions()?;
         if !self.key.is_empty() && !self.key.ends_with(b"/") {
             return Err(RestError::bad("the name of a folder ends with a slash"));
         }
@@ -72,7 +72,7 @@ impl RestRequest {
         const NAMES: [&str; 6] =
             ["prefix", "contains", "keys_only", "limit", "after", "serializable"];
         self.params.allow_only(&NAMES)?;
-        self.refuse_conditions()?;
+        self.reject_conditions()?;
         if !self.params.prefix || !self.params.keys_only {
             return Err(RestError::bad("contains needs the parameters prefix and keys_only"));
         }

@@ -48,7 +48,7 @@ impl RestRequest {
     /// `{"revision":…,"events":[{"type":"put",…}]}`.
     pub(super) async fn wait(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "wait", "since"])?;
-        self.refuse_conditions()?;
+        self.reject_conditions()?;
         let since = self.params.since;
         let (mut responses, _) = self.watch(since, false, long_poll_json)?;
         let body = tokio::select! {
@@ -62,7 +62,7 @@ impl RestRequest {
     /// followed by a `synced` event.
     pub(super) async fn events(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "wait", "since", "list", "keys_only"])?;
-        self.refuse_conditions()?;
+        self.reject_conditions()?;
         let last_event_revision = match &self.last_event_id {
             None => None,
             Some(id) => {

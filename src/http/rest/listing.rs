@@ -29,7 +29,7 @@ impl RestRequest {
             "serializable",
             "wait",
         ])?;
-        self.refuse_conditions()?;
+        self.reject_conditions()?;
         let (mut key, range_end) = self.range();
         if let Some(after) = &self.params.after {
             let first_key: Vec<u8> = after.iter().copied().chain([0]).collect();
@@ -96,7 +96,7 @@ impl RestRequest {
     /// Deletes all keys with the prefix and returns the number deleted.
     pub(super) async fn delete_all(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix"])?;
-        self.refuse_conditions()?;
+        self.reject_conditions()?;
         let (key, range_end) = self.range();
         let request = DeleteRangeRequest {
             key: key.into(),
@@ -112,7 +112,7 @@ impl RestRequest {
     }
 
     /// Returns an error if the request has conditions, which apply to a single key only.
-    pub(super) fn refuse_conditions(&self) -> Result<(), RestError> {
+    pub(super) fn reject_conditions(&self) -> Result<(), RestError> {
         if self.conditions.is_empty() {
             return Ok(());
         }

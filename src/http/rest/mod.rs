@@ -178,7 +178,7 @@ pub fn handle(
         let (response, kind) =
             match rest_request.dispatch(password, verb, payload, declared_len).await {
                 Ok(response) => (response, kind),
-                Err(error) => (error.to_response(), V2RequestKind::Refused),
+                Err(error) => (error.to_response(), V2RequestKind::Rejected),
             };
         metrics.metrics.count_request(kind, response.status().as_u16());
         response

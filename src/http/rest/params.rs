@@ -179,7 +179,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_queries_are_refused() {
+    fn invalid_queries_are_rejected() {
         for query in [
             "nope",
             "Key=a",
@@ -201,8 +201,8 @@ mod tests {
             "ke%79=a&key=a",
             "rev=%ff",
         ] {
-            let refused = Params::parse(query).expect_err(query);
-            assert_eq!(refused.status.as_u16(), 400, "{query}");
+            let rejected = Params::parse(query).expect_err(query);
+            assert_eq!(rejected.status.as_u16(), 400, "{query}");
         }
     }
 }

@@ -84,7 +84,7 @@ impl HttpAuditGuard {
     pub fn record_response(mut self, response: &ApiResponse) {
         self.is_recorded = true;
         let status = response.status();
-        if !self.operation.is_logged && !is_refusal(status) {
+        if !self.operation.is_logged && !is_rejection(status) {
             return;
         }
         let header_number =
@@ -111,7 +111,7 @@ impl Drop for HttpAuditGuard {
 }
 
 /// Whether the request was rejected by authentication, authorization or a rate limit.
-fn is_refusal(status: StatusCode) -> bool {
+fn is_rejection(status: StatusCode) -> bool {
     matches!(
         status,
         StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN | StatusCode::TOO_MANY_REQUESTS
@@ -137,7 +137,7 @@ fn operation(path: &[u8], method: &Method) -> AuditedOperation {
 }
 
 /// Records a TLS handshake that failed because of the client's certificate.
-pub fn handshake_refused(log: &AuditLog, remote: Option<SocketAddr>, error: &std::io::Error) {
+pub fn handshake_rejected(log: &AuditLog, remote: Option<SocketAddr>, error: &std::io::Error) {
     let tls_error = error.get_ref().and_then(|tls_error| tls_error.downcast_ref::<rustls::Error>());
     let result = match tls_error {
         Some(rustls::Error::NoCertificatesPresented) => "no certificate",

@@ -228,8 +228,8 @@ impl RequestRewriter {
         };
         // The client is waiting for "100 Continue" but must get an error instead, so hide `Expect`
         // from the parser.
-        let is_refused = matches!(head.length, Length::Bytes(len) if len > self.body_bytes_max);
-        let drops_expect = head.is_expecting && (!has_body || is_refused);
+        let is_rejected = matches!(head.length, Length::Bytes(len) if len > self.body_bytes_max);
+        let drops_expect = head.is_expecting && (!has_body || is_rejected);
         if head.needs_rewrite || drops_expect || len != head.len {
             return Step::Replace(len, head.rewrite(&bytes[..head.len], drops_expect));
         }

@@ -36,7 +36,7 @@ use crate::{
             accept::{AcceptError, Socket, SourceCheck, TLS_HANDSHAKE, accept},
             local_worker::LocalWorker,
             protocol::{PeekedStream, Protocol},
-            refusals::Refusals,
+            rejections::Rejections,
             service::ApiServiceFactory,
             stream::ClientStream,
             unix::Connection,
@@ -60,7 +60,7 @@ mod head;
 mod host_names;
 mod local_worker;
 pub mod protocol;
-pub mod refusals;
+pub mod rejections;
 pub mod route;
 mod service;
 pub mod stream;
@@ -402,11 +402,11 @@ where
 /// certificate.
 fn log_rejection(error: &AcceptError, peer: Option<SocketAddr>, grpc: &GrpcContext) {
     if let (Some(log), AcceptError::Handshake(error)) = (grpc.audit(), error) {
-        audit::handshake_refused(log, peer, error);
+        audit::handshake_rejected(log, peer, error);
     }
     match error {
         AcceptError::Silent => debug!(?peer, "a connection was closed on which nothing came"),
-        error => Refusals::of_clients().client(peer, &error.to_string()),
+        error => Rejections::of_clients().client(peer, &error.to_string()),
     }
 }
 

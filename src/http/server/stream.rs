@@ -137,7 +137,7 @@ impl<S> ClientStream<S> {
     }
 
     /// Whether all complete requests have received responses.
-    fn is_answered(&self) -> bool {
+    fn has_response(&self) -> bool {
         self.rewriter.complete().is_none_or(|complete| self.state.answered() >= complete)
     }
 
@@ -252,7 +252,7 @@ impl<S: AsyncRead + Unpin> ClientStream<S> {
                     }
                 }
             }
-            if self.has_ended && !must_wait && self.is_answered() {
+            if self.has_ended && !must_wait && self.has_response() {
                 return Poll::Ready(Ok(())); // no bytes: the parser sees EOF
             }
             if must_wait || self.has_ended {

@@ -165,15 +165,15 @@ mod tests {
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left");
 
         fs::write(&path, "of somebody").unwrap();
-        let refused = SocketFile::listen(&path).unwrap_err();
-        assert_eq!(refused.to_string(), "there is a file, and it is no socket");
+        let rejected = SocketFile::listen(&path).unwrap_err();
+        assert_eq!(rejected.to_string(), "there is a file, and it is no socket");
         assert_eq!(fs::read(&path).unwrap(), b"of somebody");
 
         fs::remove_file(&path).unwrap();
         let temporary = dir.path().join("a.sock.new");
         fs::write(&temporary, "of somebody").unwrap();
-        let refused = SocketFile::listen(&path).unwrap_err();
-        assert!(refused.to_string().contains("a.sock.new"), "{refused}");
+        let rejected = SocketFile::listen(&path).unwrap_err();
+        assert!(rejected.to_string().contains("a.sock.new"), "{rejected}");
         assert_eq!(fs::read(&temporary).unwrap(), b"of somebody");
         fs::remove_file(&temporary).unwrap();
         drop(UnixListener::bind(&temporary).unwrap()); // left by an interrupted startup

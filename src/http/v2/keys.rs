@@ -348,7 +348,7 @@ fn read_response(
 }
 
 fn error_response(api: &ApiContext, error: &V2Error) -> ApiResponse {
-    count(api, V2RequestKind::Refused, error.to_response(api))
+    count(api, V2RequestKind::Rejected, error.to_response(api))
 }
 
 fn count(api: &ApiContext, kind: V2RequestKind, response: ApiResponse) -> ApiResponse {

@@ -159,7 +159,7 @@ fn parse_u64(text: &[u8]) -> Option<u64> {
 mod tests {
     use super::*;
 
-    fn refusal(query: &str, body: &str, is_get: bool) -> Option<(u16, String)> {
+    fn rejection(query: &str, body: &str, is_get: bool) -> Option<(u16, String)> {
         match Params::parse(query, body.as_bytes(), is_get) {
             Ok(_) => None,
             Err(V2Error::Request { code, cause }) => Some((code as u16, cause)),
@@ -168,7 +168,7 @@ mod tests {
     }
 
     #[test]
-    fn what_is_refused_and_why() {
+    fn what_is_rejected_and_why() {
         for (query, code, cause) in [
             ("recursive=", 209, r#"invalid value for "recursive""#),
             ("recursive=yes", 209, r#"invalid value for "recursive""#),
@@ -202,13 +202,13 @@ mod tests {
             ("waitIndex=x&prevIndex=x", 203, r#"invalid value for "prevIndex""#),
             ("prevIndex=x&%", 210, r#"invalid URL escape "%""#),
         ] {
-            assert_eq!(refusal(query, "", true), Some((code, cause.to_owned())), "{query}");
+            assert_eq!(rejection(query, "", true), Some((code, cause.to_owned())), "{query}");
         }
         let wait = Some((209, r#""wait" can only be used with GET requests"#.to_owned()));
-        assert_eq!(refusal("wait=true&prevValue=", "", false), wait);
-        assert_eq!(refusal("wait=true", "", true), None);
+        assert_eq!(rejection("wait=true&prevValue=", "", false), wait);
+        assert_eq!(rejection("wait=true", "", true), None);
         let body_first = Some((210, r#"invalid URL escape "%2""#.to_owned()));
-        assert_eq!(refusal("x=%z", "value=%2", false), body_first);
+        assert_eq!(rejection("x=%z", "value=%2", false), body_first);
     }
 
     #[test]

@@ -52,7 +52,7 @@ pub struct StreamAudit {
 impl StreamAudit {
     /// Logs the error that ends the stream, if it is a rejection.
     pub fn failed(&self, error: &RpcError) {
-        if error.is_refusal {
+        if error.is_rejection {
             let result = format!("{:?}", error.code);
             self.services.log_event(&self.caller, &self.operation, &self.user, &result, None, None);
         }
@@ -93,7 +93,7 @@ impl Services {
     ) -> Option<Box<StreamAudit>> {
         self.api.audit.as_ref()?;
         if let Err(error) = called {
-            self.audit_refusal(caller, error, operation);
+            self.audit_rejection(caller, error, operation);
             return None;
         }
         let (operation, user) = (operation(), self.api.name_of(caller));
@@ -109,13 +109,13 @@ impl Services {
     }
 
     /// Logs `error` if it is a rejection.
-    fn audit_refusal(
+    fn audit_rejection(
         &self,
         caller: &RequestContext,
         error: &RpcError,
         operation: impl FnOnce() -> AuditedOperation,
     ) {
-        if !error.is_refusal {
+        if !error.is_rejection {
             return;
         }
         let result = format!("{:?}", error.code);
@@ -124,14 +124,14 @@ impl Services {
 
     /// Logs the rejection of a single watch on a stream that stays open. `/kv` logs its own
     /// requests.
-    pub(super) fn audit_refused_watch(
+    pub(super) fn audit_rejected_watch(
         &self,
         caller: &RequestContext,
         error: &RpcError,
         operation: impl FnOnce() -> AuditedOperation,
     ) {
         if self.api.audit.is_some() && caller.api != "kv" {
-            self.audit_refusal(caller, error, operation);
+            self.audit_rejection(caller, error, operation);
         }
     }
 
@@ -171,13 +171,13 @@ impl RpcAuditGuard<'_> {
             return;
         }
         match &self.subject {
-            AuditSubject::Ready(operation, user) if operation.is_logged || error.is_refusal => {
+            AuditSubject::Ready(operation, user) if operation.is_logged || error.is_rejection => {
                 let result = format!("{:?}", error.code);
                 self.services.log_event(self.caller, operation, user, &result, None, None);
             }
             AuditSubject::Ready(..) => {}
             AuditSubject::Deferred(request) => {
-                self.services.audit_refusal(self.caller, error, || request.operation());
+                self.services.audit_rejection(self.caller, error, || request.operation());
             }
         }
     }

@@ -52,7 +52,7 @@ pub enum Code {
 }
 
 impl Code {
-    const fn is_refusal(self) -> bool {
+    const fn is_rejection(self) -> bool {
         matches!(self, Code::PermissionDenied | Code::Unauthenticated)
     }
 }
@@ -67,23 +67,23 @@ pub struct RpcError {
     pub message: Cow<'static, str>,
     /// Whether this is a rejection: credentials are missing or wrong, permission is denied, or a
     /// limit is exceeded. The audit log records these errors even for reads.
-    pub is_refusal: bool,
+    pub is_rejection: bool,
 }
 
 impl RpcError {
     /// Creates an error with a static message.
     pub const fn new(code: Code, message: &'static str) -> RpcError {
-        RpcError { code, message: Cow::Borrowed(message), is_refusal: code.is_refusal() }
+        RpcError { code, message: Cow::Borrowed(message), is_rejection: code.is_rejection() }
     }
 
     /// Creates a rejection with a static message.
-    const fn refusal(code: Code, message: &'static str) -> RpcError {
-        RpcError { code, message: Cow::Borrowed(message), is_refusal: true }
+    const fn rejection(code: Code, message: &'static str) -> RpcError {
+        RpcError { code, message: Cow::Borrowed(message), is_rejection: true }
     }
 
     /// Creates an error with a formatted message.
     pub fn with_text(code: Code, message: impl Into<String>) -> RpcError {
-        RpcError { code, message: Cow::Owned(message.into()), is_refusal: code.is_refusal() }
+        RpcError { code, message: Cow::Owned(message.into()), is_rejection: code.is_rejection() }
     }
 }
 
@@ -186,7 +186,7 @@ errors! { new:
     AUTH_NOT_ENABLED = FailedPrecondition "etcdserver: authentication is not enabled";
 }
 
-errors! { refusal:
+errors! { rejection:
     /// A mailbox is full or a request limit has been reached.
     TOO_MANY_REQUESTS = ResourceExhausted "etcdserver: too many requests";
     /// The request requires a token but has none.

@@ -41,7 +41,7 @@ impl Services {
         let query = convert::range(request);
         self.api.authorize_read(caller, &query.keys)?;
         if !serializable {
-            self.refuse_learner()?;
+            self.reject_learner()?;
             self.api.read_index().await?;
             self.api.authorize_read(caller, &query.keys)?; // permissions may have changed
         }
@@ -63,7 +63,7 @@ impl Services {
     ) -> Result<(T, ResponseHeader), RpcError> {
         let mut readable = self.api.readable_part(caller, keys)?;
         if !serializable {
-            self.refuse_learner()?;
+            self.reject_learner()?;
             self.api.read_index().await?;
             readable = self.api.readable_part(caller, keys)?; // permissions may have changed
         }

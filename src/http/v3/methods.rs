@@ -157,7 +157,7 @@ impl Unary {
     ) -> Result<EncodedResponse, RpcError> {
         // A learner serves only status, serializable ranges, and the login they may require.
         if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
-            services.refuse_learner()?;
+            services.reject_learner()?;
         }
         if self == Unary::Status {
             // Clients send the same token to all members. A partitioned member must reject the
@@ -292,7 +292,7 @@ impl Streaming {
         requests: RequestStream<Bytes>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
         if self != Streaming::Snapshot {
-            services.refuse_learner()?;
+            services.reject_learner()?;
         }
         services.api.wait_for_token(caller).await;
         let enter = |class| services.api.limits.acquire(class).map(Some);

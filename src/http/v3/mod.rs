@@ -105,7 +105,7 @@ impl Services {
 
     /// Returns an error if this member is a learner. As in etcd, a learner serves only its status,
     /// serializable ranges and snapshots, all of which may be stale.
-    fn refuse_learner(&self) -> Result<(), RpcError> {
+    fn reject_learner(&self) -> Result<(), RpcError> {
         let published = &self.api.published;
         let state = published.state.load();
         let own = state.membership().member(published.identity.member_id);

@@ -200,7 +200,7 @@ mod tests {
     }
 
     #[actix::test]
-    async fn only_responses_of_reads_are_refused() {
+    async fn only_responses_of_reads_are_rejected() {
         let settings = LimitsConfig { large: 1, response_bytes: 10_000, ..Default::default() };
         let limits = Limits::new(settings);
         let large = limits.acquire(RequestClass::Large).unwrap();

@@ -53,7 +53,10 @@ pub async fn issue_token(
     let login = AuthChange::Login { user: user.to_owned(), token, auth_revision };
     let is_root = {
         let state = api.published.state.load();
-        state.auth().permissions_of(user, auth_revision).is_some_and(|rights| rights.is_root())
+        state
+            .auth()
+            .permissions_of(user, auth_revision)
+            .is_some_and(|permissions| permissions.is_root())
     };
     api.authenticator.sweep(&api.published);
     if is_root {

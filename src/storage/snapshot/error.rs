@@ -13,19 +13,19 @@ pub enum SnapshotError {
     Disk(#[from] DiskError),
     /// The file is not a complete snapshot.
     #[error("snapshot {} is damaged at byte {offset}: {kind}", .path.display())]
-    Damaged {
+    Corrupt {
         /// The snapshot file.
         path: PathBuf,
         /// Offset at which the bad frame starts.
         offset: u64,
         /// The kind of corruption.
-        kind: SnapshotDamage,
+        kind: SnapshotCorruption,
     },
 }
 
 /// How a snapshot file is corrupt.
 #[derive(Debug, thiserror::Error)]
-pub enum SnapshotDamage {
+pub enum SnapshotCorruption {
     /// A frame is truncated or has a checksum mismatch.
     #[error("{0}")]
     Frame(#[from] FrameError),

@@ -20,7 +20,7 @@ mod receiver;
 mod writer;
 
 pub use dir::{InvalidSnapshot, NewestSnapshot, SnapshotDir};
-pub use error::{SnapshotDamage, SnapshotError};
+pub use error::{SnapshotCorruption, SnapshotError};
 pub use footer::SnapshotFooter;
 pub use meta::{ConfState, SnapshotMeta};
 pub use name::SnapshotName;

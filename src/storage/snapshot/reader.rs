@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use super::footer::{self, SnapshotFooter};
 use super::meta::{self, SnapshotMeta, name_salt};
-use super::{SnapshotDamage, SnapshotError, SnapshotName};
+use super::{SnapshotCorruption, SnapshotError, SnapshotName};
 use crate::storage::disk::{Disk, DiskFile};
 use crate::storage::frame::{self, FrameError, HEADER_LEN, Header, Salt};
 
@@ -58,10 +58,10 @@ impl SnapshotReader {
     /// Opens a snapshot file and reads its header.
     pub fn open(disk: &dyn Disk, path: &Path) -> Result<SnapshotReader, SnapshotError> {
         let file_name = path.file_name().and_then(|name| name.to_str());
-        let name = file_name.and_then(SnapshotName::parse).ok_or(SnapshotError::Damaged {
+        let name = file_name.and_then(SnapshotName::parse).ok_or(SnapshotError::Corrupt {
             path: path.to_owned(),
             offset: 0,
-            kind: SnapshotDamage::Name,
+            kind: SnapshotCorruption::Name,
         })?;
         SnapshotReader::open_as(disk, path, name)
     }
@@ -87,12 +87,12 @@ impl SnapshotReader {
         };
         let (kind, version) = reader.read_frame()?;
         if (kind, version) != (meta::KIND, meta::VERSION) {
-            return Err(reader.damaged(0, SnapshotDamage::Kind { kind, version }));
+            return Err(reader.corrupt(0, SnapshotCorruption::Kind { kind, version }));
         }
         reader.meta = rmp_serde::from_slice(&reader.chunk[reader.unread.clone()])
-            .map_err(|source| reader.damaged(0, SnapshotDamage::Malformed { kind, source }))?;
+            .map_err(|source| reader.corrupt(0, SnapshotCorruption::Malformed { kind, source }))?;
         if reader.meta.name() != name {
-            return Err(reader.damaged(0, SnapshotDamage::Name));
+            return Err(reader.corrupt(0, SnapshotCorruption::Name));
         }
         reader.salt = reader.meta.salt();
         reader.unread = 0..0;
@@ -161,33 +161,33 @@ impl SnapshotReader {
                 let mut unread = payload;
                 while !unread.is_empty() {
                     let Some((start, len)) = record_at(unread) else {
-                        return Err(self.damaged(at, SnapshotDamage::Records));
+                        return Err(self.corrupt(at, SnapshotCorruption::Records));
                     };
                     unread = &unread[start + len..];
                     records += 1;
                 }
                 if records == 0 {
-                    return Err(self.damaged(at, SnapshotDamage::Records));
+                    return Err(self.corrupt(at, SnapshotCorruption::Records));
                 }
                 self.totals.add(payload, records);
                 Ok(true)
             }
             (footer::KIND, footer::VERSION) => {
                 let footer: SnapshotFooter = rmp_serde::from_slice(payload).map_err(|source| {
-                    self.damaged(at, SnapshotDamage::Malformed { kind, source })
+                    self.corrupt(at, SnapshotCorruption::Malformed { kind, source })
                 })?;
                 if footer != self.totals {
-                    return Err(self.damaged(at, SnapshotDamage::Footer));
+                    return Err(self.corrupt(at, SnapshotCorruption::Footer));
                 }
                 if self.offset != self.file_len {
                     let trailing = self.file_len - self.offset;
-                    return Err(self.damaged(self.offset, SnapshotDamage::Trailing(trailing)));
+                    return Err(self.corrupt(self.offset, SnapshotCorruption::Trailing(trailing)));
                 }
                 self.unread = 0..0;
                 self.done = true;
                 Ok(false)
             }
-            _ => Err(self.damaged(at, SnapshotDamage::Kind { kind, version })),
+            _ => Err(self.corrupt(at, SnapshotCorruption::Kind { kind, version })),
         }
     }
 
@@ -199,23 +199,23 @@ impl SnapshotReader {
         let header = &mut header[..HEADER_LEN.min(left as usize)];
         let read = self.file.read_at(header, at)?;
         let header = Header::decode(&header[..read], self.salt, at)
-            .map_err(|error| self.damaged(at, error.into()))?;
+            .map_err(|error| self.corrupt(at, error.into()))?;
         let len = header.frame_len();
         if len as u64 > left {
-            return Err(self.damaged(at, FrameError::Cut { needed: len }.into()));
+            return Err(self.corrupt(at, FrameError::Cut { needed: len }.into()));
         }
         self.chunk.resize(len, 0);
         let read = self.file.read_at(&mut self.chunk, at)?;
         let frame = frame::decode(&self.chunk[..read], self.salt, at)
-            .map_err(|error| self.damaged(at, error.into()))?;
+            .map_err(|error| self.corrupt(at, error.into()))?;
         let (kind, version) = (frame.kind, frame.version);
         self.unread = HEADER_LEN..len;
         self.offset += len as u64;
         Ok((kind, version))
     }
 
-    fn damaged(&self, offset: u64, kind: SnapshotDamage) -> SnapshotError {
-        SnapshotError::Damaged { path: self.path.clone(), offset, kind }
+    fn corrupt(&self, offset: u64, kind: SnapshotCorruption) -> SnapshotError {
+        SnapshotError::Corrupt { path: self.path.clone(), offset, kind }
     }
 }
 

@@ -30,82 +30,93 @@ pub(super) fn authorize(state: &State, command: &V3Command) -> Result<(), V3Erro
         return Ok(());
     }
     let caller = command.caller.as_ref().ok_or(V3Error::Auth(AuthError::UserEmpty))?;
-    let rights = auth.permissions_of(&caller.user, caller.auth_revision);
-    permits(state, rights.ok_or(V3Error::AuthOldRevision)?, &command.op)
+    let permissions = auth.permissions_of(&caller.user, caller.auth_revision);
+    permits(state, permissions.ok_or(V3Error::AuthOldRevision)?, &command.op)
 }
 
-/// Checks that `rights` allow `op`.
-pub fn permits(state: &State, rights: &EffectivePermissions, op: &V3Op) -> Result<(), V3Error> {
+/// Checks that `permissions` allow `op`.
+pub fn permits(
+    state: &State,
+    permissions: &EffectivePermissions,
+    op: &V3Op,
+) -> Result<(), V3Error> {
     match op {
-        V3Op::Put(put) => permits_put(state, rights, put),
-        V3Op::DeleteRange(delete) => permits_delete(rights, delete),
-        V3Op::Txn(txn) => permits_txn(state, rights, txn),
+        V3Op::Put(put) => permits_put(state, permissions, put),
+        V3Op::DeleteRange(delete) => permits_delete(permissions, delete),
+        V3Op::Txn(txn) => permits_txn(state, permissions, txn),
         V3Op::LeaseGrant { .. } => Ok(()),
-        V3Op::LeaseRevoke { id } => permits_lease(state, rights, *id),
+        V3Op::LeaseRevoke { id } => permits_lease(state, permissions, *id),
         V3Op::Compact { .. }
         | V3Op::LeaseExpire { .. }
         | V3Op::LeaseCheckpoint { .. }
         | V3Op::ReleaseContender { .. }
-        | V3Op::Auth(_) => require(rights.is_root()),
+        | V3Op::Auth(_) => require(permissions.is_root()),
     }
 }
 
-/// Checks that `rights` allow reading a range.
-pub fn permits_range(rights: &EffectivePermissions, query: &V3Range) -> Result<(), V3Error> {
-    permits_read(rights, &query.keys)
+/// Checks that `permissions` allow reading a range.
+pub fn permits_range(permissions: &EffectivePermissions, query: &V3Range) -> Result<(), V3Error> {
+    permits_read(permissions, &query.keys)
 }
 
-/// Checks that `rights` allow reading these keys.
-pub fn permits_read(rights: &EffectivePermissions, keys: &KeyRange) -> Result<(), V3Error> {
-    require(rights.may_read(keys))
+/// Checks that `permissions` allow reading these keys.
+pub fn permits_read(permissions: &EffectivePermissions, keys: &KeyRange) -> Result<(), V3Error> {
+    require(permissions.may_read(keys))
 }
 
-/// Checks that `rights` allow every operation in both branches of a transaction, including nested
+/// Checks that `permissions` allow every operation in both branches of a transaction, including nested
 /// transactions.
 pub fn permits_txn(
     state: &State,
-    rights: &EffectivePermissions,
+    permissions: &EffectivePermissions,
     txn: &V3Txn,
 ) -> Result<(), V3Error> {
     for compare in &txn.compare {
-        require(rights.may_read(&compare.keys))?;
+        require(permissions.may_read(&compare.keys))?;
     }
     txn.success.iter().chain(&txn.failure).try_for_each(|op| match op {
-        V3RequestOp::Range(query) => permits_range(rights, query),
-        V3RequestOp::Put(put) => permits_put(state, rights, put),
-        V3RequestOp::DeleteRange(delete) => permits_delete(rights, delete),
-        V3RequestOp::Txn(inner) => permits_txn(state, rights, inner),
+        V3RequestOp::Range(query) => permits_range(permissions, query),
+        V3RequestOp::Put(put) => permits_put(state, permissions, put),
+        V3RequestOp::DeleteRange(delete) => permits_delete(permissions, delete),
+        V3RequestOp::Txn(inner) => permits_txn(state, permissions, inner),
     })
 }
 
-/// Checks that `rights` allow revoking a lease or attaching a key to it. Both can affect all keys
+/// Checks that `permissions` allow revoking a lease or attaching a key to it. Both can affect all keys
 /// of the lease.
 pub fn permits_lease(
     state: &State,
-    rights: &EffectivePermissions,
+    permissions: &EffectivePermissions,
     lease: LeaseId,
 ) -> Result<(), V3Error> {
-    require(rights.may_write_each(|from| state.key_of_lease_from(lease, from)))
+    require(permissions.may_write_each(|from| state.key_of_lease_from(lease, from)))
 }
 
-/// Checks that `rights` allow returning the keys of a lease.
+/// Checks that `permissions` allow returning the keys of a lease.
 pub fn permits_lease_keys(
     state: &State,
-    rights: &EffectivePermissions,
+    permissions: &EffectivePermissions,
     lease: LeaseId,
 ) -> Result<(), V3Error> {
-    require(rights.may_read_each(|from| state.key_of_lease_from(lease, from)))
+    require(permissions.may_read_each(|from| state.key_of_lease_from(lease, from)))
 }
 
-fn permits_put(state: &State, rights: &EffectivePermissions, put: &V3Put) -> Result<(), V3Error> {
-    require(rights.may_write_key(&put.key))?;
-    require(!put.prev_kv || rights.may_read_key(&put.key))?;
-    if put.lease.0 == 0 { Ok(()) } else { permits_lease(state, rights, put.lease) }
+fn permits_put(
+    state: &State,
+    permissions: &EffectivePermissions,
+    put: &V3Put,
+) -> Result<(), V3Error> {
+    require(permissions.may_write_key(&put.key))?;
+    require(!put.prev_kv || permissions.may_read_key(&put.key))?;
+    if put.lease.0 == 0 { Ok(()) } else { permits_lease(state, permissions, put.lease) }
 }
 
-fn permits_delete(rights: &EffectivePermissions, delete: &V3DeleteRange) -> Result<(), V3Error> {
-    require(rights.may_write(&delete.keys))?;
-    require(!delete.prev_kv || rights.may_read(&delete.keys))
+fn permits_delete(
+    permissions: &EffectivePermissions,
+    delete: &V3DeleteRange,
+) -> Result<(), V3Error> {
+    require(permissions.may_write(&delete.keys))?;
+    require(!delete.prev_kv || permissions.may_read(&delete.keys))
 }
 
 fn require(allowed: bool) -> Result<(), V3Error> {

@@ -24,7 +24,7 @@ pub enum WalError {
     Poisoned,
     /// Required data is corrupt.
     #[error(transparent)]
-    Damaged(#[from] Box<Damage>),
+    Corrupt(#[from] Box<Corruption>),
     /// The directory contains no segments.
     #[error("{} holds no WAL segment", .0.display())]
     Empty(PathBuf),
@@ -81,18 +81,18 @@ pub(super) const REMEDY: &str = "the member must not start from this data: exami
 /// A corrupt frame in a segment, and its position.
 #[derive(Debug, thiserror::Error)]
 #[error("{} is damaged at byte {offset}: {kind}; {REMEDY}", .path.display())]
-pub struct Damage {
+pub struct Corruption {
     /// The segment file.
     pub path: PathBuf,
     /// The file position at which the bad frame starts.
     pub offset: u64,
     /// The kind of corruption.
-    pub kind: DamageKind,
+    pub kind: CorruptionKind,
 }
 
 /// How a frame is corrupt or inconsistent with the rest of the log.
 #[derive(Debug, thiserror::Error)]
-pub enum DamageKind {
+pub enum CorruptionKind {
     /// The frame is truncated or has a checksum mismatch.
     #[error("{0}")]
     Frame(#[from] FrameError),
@@ -136,9 +136,9 @@ impl WalError {
         }
     }
 
-    /// Returns a [`Damage`] error. `at` is a log offset and is converted to a file position.
-    pub(super) fn damaged(path: &std::path::Path, at: u64, kind: DamageKind) -> WalError {
+    /// Returns a [`Corruption`] error. `at` is a log offset and is converted to a file position.
+    pub(super) fn corrupt(path: &std::path::Path, at: u64, kind: CorruptionKind) -> WalError {
         let offset = sectors::file_position(at);
-        WalError::Damaged(Box::new(Damage { path: path.to_owned(), offset, kind }))
+        WalError::Corrupt(Box::new(Corruption { path: path.to_owned(), offset, kind }))
     }
 }

@@ -31,7 +31,7 @@ mod stats;
 mod writer;
 
 pub use entry::{Entry, EntryType, UnknownEntryType};
-pub use error::{Damage, DamageKind, WalError};
+pub use error::{Corruption, CorruptionKind, WalError};
 pub use hard_state::HardState;
 pub use log::RecoveredLog;
 pub use metadata::WalMeta;

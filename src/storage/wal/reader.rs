@@ -17,7 +17,9 @@ use super::segment::{self, Segment, SegmentName};
 use super::segment_end::SegmentEnd;
 use super::stats::ByteMarks;
 use super::writer::{RecoveredWal, Wal};
-use super::{DamageKind, HardState, RecoveredLog, SnapshotMark, WalBatch, WalError, WalOptions};
+use super::{
+    CorruptionKind, HardState, RecoveredLog, SnapshotMark, WalBatch, WalError, WalOptions,
+};
 use crate::storage::disk::Disk;
 use crate::storage::frame::FrameError;
 use crate::types::{Index, Term};
@@ -132,7 +134,11 @@ impl WalReplay {
             segments.iter().find(|segment| segment.metadata.meta != segments[0].metadata.meta)
         {
             let path = other.name.path(dir);
-            return Err(WalError::damaged(&path, 0, DamageKind::Foreign("the previous segment")));
+            return Err(WalError::corrupt(
+                &path,
+                0,
+                CorruptionKind::Foreign("the previous segment"),
+            ));
         }
         let reader = segments[0].reader(&*disk, dir)?;
         let metadata = &segments[0].metadata;
@@ -253,14 +259,14 @@ impl WalReplay {
             ScanItem::Batch { synced, len, records } => {
                 self.synced = self.synced.max(synced);
                 self.report.batches += 1;
-                self.handle_batch(len, records).map_err(|kind| WalError::damaged(&path, at, kind))
+                self.handle_batch(len, records).map_err(|kind| WalError::corrupt(&path, at, kind))
             }
             ScanItem::SegmentEnd { next_sequence } => {
                 let dir = self.dir.clone();
                 Err(WalError::MissingSegment { dir, sequence: next_sequence })
             }
             ScanItem::Bad { at, error } if limit.is_some() => {
-                Err(WalError::damaged(&path, at, error.into()))
+                Err(WalError::corrupt(&path, at, error.into()))
             }
             ScanItem::Bad { at, error } => {
                 match self.reader.classify_bad_frame(at, error)? {
@@ -271,7 +277,7 @@ impl WalReplay {
                         self.report.torn = Some(TornTail { path, offset, len, error });
                         self.written_end = end;
                     }
-                    TailVerdict::Damaged(kind) => return Err(WalError::damaged(&path, at, kind)),
+                    TailVerdict::Corrupt(kind) => return Err(WalError::corrupt(&path, at, kind)),
                 }
                 self.done = true;
                 Ok(())
@@ -283,7 +289,7 @@ impl WalReplay {
     fn next_segment(&mut self, limit: u64) -> Result<(), WalError> {
         let path = self.reader.path.clone();
         if self.reader.offset != limit {
-            return Err(WalError::damaged(&path, limit, DamageKind::Length(limit)));
+            return Err(WalError::corrupt(&path, limit, CorruptionKind::Length(limit)));
         }
         let has_end_record = match self.reader.next() {
             Err(WalError::Disk(error)) => return Err(error.into()),
@@ -293,12 +299,12 @@ impl WalReplay {
         // Only the second-newest segment may lack this record, because a crash can occur between
         // creating the newest segment and writing the record.
         if !has_end_record && self.current + 2 < self.segments.len() {
-            let kind = DamageKind::Frame(FrameError::End);
-            return Err(WalError::damaged(&path, limit, kind));
+            let kind = CorruptionKind::Frame(FrameError::End);
+            return Err(WalError::corrupt(&path, limit, kind));
         }
         if next.metadata.first_index != self.report.last_index.next() {
-            let kind = DamageKind::Foreign("the end of the previous segment");
-            return Err(WalError::damaged(&next.name.path(&self.dir), 0, kind));
+            let kind = CorruptionKind::Foreign("the end of the previous segment");
+            return Err(WalError::corrupt(&next.name.path(&self.dir), 0, kind));
         }
         self.bytes_before += self.segments[self.current].len;
         self.current += 1;
@@ -309,7 +315,7 @@ impl WalReplay {
     }
 
     /// Checks that a batch's entries are contiguous, and queues its records.
-    fn handle_batch(&mut self, len: u64, records: Vec<Record>) -> Result<(), DamageKind> {
+    fn handle_batch(&mut self, len: u64, records: Vec<Record>) -> Result<(), CorruptionKind> {
         let mut first = None;
         for record in &records {
             match record {
@@ -319,7 +325,7 @@ impl WalReplay {
                         || entry.index > last.next()
                         || entry.index <= self.replaced_up_to()
                     {
-                        return Err(DamageKind::OutOfOrder { found: entry.index, last });
+                        return Err(CorruptionKind::OutOfOrder { found: entry.index, last });
                     }
                     if entry.index <= self.from {
                         let is_at_snapshot = entry.index == self.from;

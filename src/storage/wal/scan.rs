@@ -17,7 +17,7 @@ use super::record::{self, Record, RecordError};
 use super::record_kind::RecordKind;
 use super::sectors::{self, SECTOR_DATA};
 use super::segment_end::SegmentEnd;
-use super::{DamageKind, WalError};
+use super::{CorruptionKind, WalError};
 use crate::storage::disk::{DiskError, DiskFile};
 use crate::storage::frame::{self, Frame, FrameError, HEADER_LEN, Header, Salt};
 
@@ -61,7 +61,7 @@ pub(super) enum TailVerdict {
     /// cleared.
     Torn { end: u64 },
     /// Data that was durable cannot be read.
-    Damaged(DamageKind),
+    Corrupt(CorruptionKind),
 }
 
 impl SegmentReader {
@@ -132,7 +132,7 @@ impl SegmentReader {
     pub(super) fn next(&mut self) -> Result<ScanItem, WalError> {
         let start = self.offset;
         let path = self.path.clone();
-        let record_error = |at, error| WalError::damaged(&path, at, DamageKind::Record(error));
+        let record_error = |at, error| WalError::corrupt(&path, at, CorruptionKind::Record(error));
         let first = match self.frame(start)? {
             Ok(frame) => frame,
             Err(error) => return Ok(ScanItem::Bad { at: start, error }),
@@ -169,7 +169,7 @@ impl SegmentReader {
                 Ok(frame) => frame,
                 Err(FrameError::Cut { .. }) => {
                     let end = sectors::file_position(body_start + batch.len);
-                    return Err(WalError::damaged(&path, at, DamageKind::Length(end)));
+                    return Err(WalError::corrupt(&path, at, CorruptionKind::Length(end)));
                 }
                 Err(error) => return Ok(ScanItem::Bad { at, error }),
             };
@@ -196,7 +196,7 @@ impl SegmentReader {
         if let Some((witness, synced)) = self.find_later_sync(at, end)? {
             let (witness, synced) =
                 (sectors::file_position(witness), sectors::file_position(synced));
-            return Ok(TailVerdict::Damaged(DamageKind::Synced { error, witness, synced }));
+            return Ok(TailVerdict::Corrupt(CorruptionKind::Synced { error, witness, synced }));
         }
         let needed = match error {
             FrameError::Cut { .. } => return Ok(TailVerdict::Torn { end }),
@@ -208,7 +208,7 @@ impl SegmentReader {
             }
         };
         let is_whole = self.is_written(at, needed)?;
-        Ok(if is_whole { TailVerdict::Damaged(error.into()) } else { TailVerdict::Torn { end } })
+        Ok(if is_whole { TailVerdict::Corrupt(error.into()) } else { TailVerdict::Torn { end } })
     }
 
     /// Returns whether all sectors that contain the `len` bytes starting at `at` were written.

@@ -6,7 +6,7 @@ use super::metadata::{Metadata, name_salt, segment_salt};
 use super::record;
 use super::scan::SegmentReader;
 use super::sectors::{self, SectorFile};
-use super::{DamageKind, WalError, WalOptions};
+use super::{CorruptionKind, WalError, WalOptions};
 use crate::storage::disk::{Disk, DiskError};
 use crate::storage::frame::Salt;
 use crate::types::Index;
@@ -84,19 +84,19 @@ impl Segment {
         name: SegmentName,
     ) -> Result<Segment, WalError> {
         let path = name.path(dir);
-        let damaged = |kind| WalError::damaged(&path, 0, kind);
+        let corrupt = |kind| WalError::corrupt(&path, 0, kind);
         let salt = name_salt(name.sequence, name.first_index);
         let file = disk.open_read_only(&path)?;
         let mut reader = SegmentReader::new(file, path.clone(), name.sequence, salt)?;
-        let frame = reader.frame(0)?.map_err(|error| damaged(error.into()))?;
+        let frame = reader.frame(0)?.map_err(|error| corrupt(error.into()))?;
         let header_end = sectors::next_sector_start(frame.len as u64);
         let metadata: Metadata = record::decode(frame.kind, frame.version, frame.payload)
-            .map_err(|error| damaged(error.into()))?;
+            .map_err(|error| corrupt(error.into()))?;
         if metadata.sequence != name.sequence
             || metadata.first_index != name.first_index
             || name.first_index.0 == 0
         {
-            return Err(damaged(DamageKind::Foreign("the file's name")));
+            return Err(corrupt(CorruptionKind::Foreign("the file's name")));
         }
         let salt = segment_salt(&metadata.meta, name.sequence);
         Ok(Segment { name, metadata, salt, header_end, len: reader.len })
@@ -187,7 +187,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn names_round_trip_and_others_are_refused() {
+    fn names_round_trip_and_others_are_rejected() {
         let name = SegmentName { sequence: 10, first_index: Index(255) };
         let text = "000000000000000a-00000000000000ff.wal";
         assert_eq!(name.file_name(), text);

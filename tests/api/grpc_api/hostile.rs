@@ -130,7 +130,7 @@ fn connections_with_protocol_errors_are_closed() {
 /// A path must begin with a slash; otherwise checks that look at the beginning of a path could be
 /// bypassed.
 #[test]
-fn a_path_without_a_slash_is_refused() {
+fn a_path_without_a_slash_is_rejected() {
     let server = Server::start(&[]);
     let preface = [PREFACE, &frame(SETTINGS, 0, 0, &[])].concat();
     for (path, is_valid) in
@@ -149,7 +149,7 @@ fn a_path_without_a_slash_is_refused() {
 /// 20 bytes that announce a key, a stream or a field of 2^63 bytes or more: no memory is reserved for
 /// them.
 #[test]
-fn impossible_announced_lengths_are_refused() {
+fn impossible_announced_lengths_are_rejected() {
     let server = Server::start(&[]);
     let grpc = Grpc::connect(server.client_addr());
     let huge: [&[u8]; 3] = [

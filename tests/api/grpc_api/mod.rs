@@ -1,6 +1,6 @@
 //! Tests the gRPC API of the real process: framing, errors, limits, and hostile clients.
 
 mod calls;
+mod connections;
 mod hostile;
-mod life;
 mod range_stream;

@@ -64,7 +64,7 @@ fn a_range_stream_returns_one_revision_in_parts() {
 
 /// Unsupported requests are refused before any message is sent.
 #[test]
-fn unsupported_range_streams_are_refused() {
+fn unsupported_range_streams_are_rejected() {
     let server = Server::start(&[]);
     let grpc = Grpc::connect(server.client_addr());
     for (name, request, code, message) in [

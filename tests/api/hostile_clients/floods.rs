@@ -14,23 +14,23 @@ fn assert_too_many(response: &Response) {
 /// With a limit of one concurrent write, most of a flood is refused, in the format of each API, while
 /// leases and reads still work.
 #[test]
-fn a_flood_of_writes_is_refused_while_leases_still_work() {
+fn a_flood_of_writes_is_rejected_while_leases_still_work() {
     let server = Server::start(&["--max-requests-writes=1"]);
     let addr = server.client_addr();
     let grpc = Grpc::connect(addr);
     let lease = pb::LeaseGrantRequest { ttl: 60, id: 7 };
     grpc.unary::<_, pb::LeaseGrantResponse>("/etcdserverpb.Lease/LeaseGrant", &lease).unwrap();
-    let refusals = std::thread::scope(|scope| {
+    let rejections = std::thread::scope(|scope| {
         let flood = |request: &'static (dyn Fn() -> Request + Sync)| {
             let threads: Vec<_> = (0..4)
                 .map(|_| {
                     scope.spawn(move || {
                         let mut client = Client::new(addr);
                         let responses = (0..100).map(|_| client.send(&request()).unwrap());
-                        let refused = responses.filter(|response| response.status() == 429);
-                        let refused: Vec<Response> = refused.collect();
-                        refused.iter().for_each(assert_too_many);
-                        refused.len()
+                        let rejected = responses.filter(|response| response.status() == 429);
+                        let rejected: Vec<Response> = rejected.collect();
+                        rejected.iter().for_each(assert_too_many);
+                        rejected.len()
                     })
                 })
                 .collect();
@@ -45,11 +45,11 @@ fn a_flood_of_writes_is_refused_while_leases_still_work() {
             let grpc = Grpc::connect(addr);
             let put = put("flood", 1);
             let responses = (0..200).map(|_| grpc.unary::<_, pb::PutResponse>(PUT, &put));
-            let refused = responses.filter_map(Result::err);
-            let refused = refused.inspect(|status| {
+            let rejected = responses.filter_map(Result::err);
+            let rejected = rejected.inspect(|status| {
                 assert!(status.is(8, "etcdserver: too many requests"), "{status:?}");
             });
-            refused.count()
+            rejected.count()
         });
         for _ in 0..50 {
             assert_eq!(keep_alive(&grpc, 7), 60);
@@ -62,16 +62,16 @@ fn a_flood_of_writes_is_refused_while_leases_still_work() {
         counts.push(grpc_flood.join().unwrap());
         counts
     });
-    assert!(refusals.iter().all(|count| *count > 0), "{refusals:?}");
+    assert!(rejections.iter().all(|count| *count > 0), "{rejections:?}");
     let counted = metric(addr, r#"callboard_requests_refused_total{class="writes"}"#);
-    assert_eq!(counted, refusals.iter().sum::<usize>() as u64);
+    assert_eq!(counted, rejections.iter().sum::<usize>() as u64);
     assert_eq!(metric(addr, r#"callboard_requests_under_way{class="writes"}"#), 0);
     assert_healthy(addr);
 }
 
 /// Large ranges have a low limit of their own; small reads, writes and leases do not wait for them.
 #[test]
-fn a_flood_of_large_ranges_is_refused_while_writes_still_work() {
+fn a_flood_of_large_ranges_is_rejected_while_writes_still_work() {
     let server = Server::start(&["--max-requests-large=1"]);
     let addr = server.client_addr();
     let grpc = Grpc::connect(addr);
@@ -86,7 +86,7 @@ fn a_flood_of_large_ranges_is_refused_while_writes_still_work() {
         grpc.unary::<_, pb::TxnResponse>("/etcdserverpb.KV/Txn", &txn).unwrap();
     }
     // All clients repeat their request until each API has refused one.
-    let refused: [AtomicUsize; 3] = Default::default();
+    let rejected: [AtomicUsize; 3] = Default::default();
     let (started, is_over) = (now(), AtomicBool::new(false));
     let flood = |api: usize, request: Request| {
         let mut client = Client::new(addr);
@@ -94,7 +94,7 @@ fn a_flood_of_large_ranges_is_refused_while_writes_still_work() {
             let response = client.send(&request).unwrap();
             if response.status() == 429 {
                 assert_too_many(&response);
-                refused[api].fetch_add(1, Ordering::Relaxed);
+                rejected[api].fetch_add(1, Ordering::Relaxed);
             } else {
                 assert_eq!(response.status(), 200, "{}", response.text());
             }
@@ -102,7 +102,7 @@ fn a_flood_of_large_ranges_is_refused_while_writes_still_work() {
     };
     let gateway =
         || Request::new("POST", "/v3/kv/range").body(r#"{"key":"L2wv","range_end":"L2ww"}"#);
-    let all_refused_once = || refused.iter().all(|count| count.load(Ordering::Relaxed) > 0);
+    let all_rejected_once = || rejected.iter().all(|count| count.load(Ordering::Relaxed) > 0);
     std::thread::scope(|scope| {
         let flood = &flood;
         for _ in 0..3 {
@@ -113,10 +113,10 @@ fn a_flood_of_large_ranges_is_refused_while_writes_still_work() {
         for _ in 0..10 {
             assert_healthy(addr);
         }
-        poll(TIMEOUT, || all_refused_once().then_some(()));
+        poll(TIMEOUT, || all_rejected_once().then_some(()));
         is_over.store(true, Ordering::Relaxed);
     });
-    assert!(all_refused_once(), "nine concurrent requests with a limit of one: {refused:?}");
+    assert!(all_rejected_once(), "nine concurrent requests with a limit of one: {rejected:?}");
     let response = Client::new(addr).send(&gateway()).unwrap();
     assert_eq!(response.status(), 200, "{}", response.text());
 }
@@ -151,7 +151,7 @@ fn long_polls_and_streams_are_limited() {
     // The limit of watches applies to a connection, however many streams it has.
     let create = |grpc: &Grpc, count: usize| {
         let mut stream = grpc.stream("/etcdserverpb.Watch/Watch");
-        let mut refused = 0;
+        let mut rejected = 0;
         for _ in 0..count {
             let keys = pb::WatchCreateRequest { key: "k".into(), ..Default::default() };
             let union = pb::watch_request::RequestUnion::CreateRequest(keys);
@@ -159,16 +159,16 @@ fn long_polls_and_streams_are_limited() {
             let response = stream.recv::<pb::WatchResponse>().unwrap().unwrap();
             if response.canceled {
                 assert_eq!(response.cancel_reason, "etcdserver: too many requests");
-                refused += 1;
+                rejected += 1;
             }
         }
-        (stream, refused)
+        (stream, rejected)
     };
-    let (first, refused) = create(&grpc, 3);
-    assert_eq!(refused, 0);
-    let (_second, refused) = create(&grpc, 3);
-    assert_eq!(refused, 1);
-    let (_other, refused) = create(&Grpc::connect(addr), 2);
-    assert_eq!(refused, 0, "another connection has its own limit");
+    let (first, rejected) = create(&grpc, 3);
+    assert_eq!(rejected, 0);
+    let (_second, rejected) = create(&grpc, 3);
+    assert_eq!(rejected, 1);
+    let (_other, rejected) = create(&Grpc::connect(addr), 2);
+    assert_eq!(rejected, 0, "another connection has its own limit");
     drop(first);
 }

@@ -254,7 +254,7 @@ async fn an_endless_body_closes_the_connection() {
 }
 
 #[actix_rt::test]
-async fn an_announced_body_that_is_too_long_is_refused_at_once() {
+async fn an_announced_body_that_is_too_long_is_rejected_at_once() {
     let member = Member::start(Limits::default()).await;
     for (line, status) in [("GET /version", 200), ("PUT /v2/keys/a", 400), ("PUT /kv/a", 413)] {
         let mut client = Client::connect(member.clients).await;

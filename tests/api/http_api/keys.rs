@@ -231,7 +231,7 @@ async fn only_form_bodies_are_read_as_parameters() {
 }
 
 #[actix_rt::test]
-async fn a_body_above_the_limit_is_refused() {
+async fn a_body_above_the_limit_is_rejected() {
     let limits = Limits { request_bytes: 100, ..Limits::default() };
     let member = Member::start(limits).await;
     let form = "Content-Type: application/x-www-form-urlencoded";
@@ -263,13 +263,13 @@ async fn a_full_mailbox_gives_an_error_at_once() {
     while member.api.propose.limiter().depth() == 0 {
         tokio::task::yield_now().await;
     }
-    let mut refused = Client::connect(member.clients).await;
-    let response = refused.request("PUT", "/v2/keys/k", "value=2").await;
+    let mut rejected = Client::connect(member.clients).await;
+    let response = rejected.request("PUT", "/v2/keys/k", "value=2").await;
     let expected = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"etcdserver: too many requests","index":0}"#;
     assert_eq!((response.status, response.body.trim()), (503, expected));
     assert_eq!(response.header("Retry-After"), Some("1"));
     // Local reads use no mailbox.
-    assert_eq!(refused.request("GET", "/v2/keys", "").await.status, 200);
+    assert_eq!(rejected.request("GET", "/v2/keys", "").await.status, 200);
     // The first write gets no reply and times out, with etcd's message.
     let response = waiting.read_response("PUT").await;
     let expected = r#"{"errorCode":300,"message":"Raft Internal Error","cause":"etcdserver: request timed out","index":0}"#;
@@ -277,7 +277,7 @@ async fn a_full_mailbox_gives_an_error_at_once() {
 }
 
 #[actix_rt::test]
-async fn a_path_that_is_too_deep_is_refused() {
+async fn a_path_that_is_too_deep_is_rejected() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
     let deep = format!("/v2/keys{}", "/d".repeat(257));

@@ -82,8 +82,8 @@ async fn a_member_is_added_updated_and_removed() {
     // checked before anything else.
     let other = r#"{"peerURLs":["http://127.0.0.1:3"]}"#;
     for body in [urls, other] {
-        let refused = send_json(&member, "POST", "/v2/members", body).await;
-        assert_eq!(status_and_body(&refused), (500, INTERNAL_ERROR), "{body}");
+        let rejected = send_json(&member, "POST", "/v2/members", body).await;
+        assert_eq!(status_and_body(&rejected), (500, INTERNAL_ERROR), "{body}");
     }
     let path = format!("/v2/members/{id}");
     let conflict = r#"{"peerURLs":["http://127.0.0.1:2380"]}"#;

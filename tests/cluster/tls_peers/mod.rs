@@ -3,5 +3,5 @@
 
 mod calls;
 mod fixture;
-mod life;
+mod lifecycle;
 mod rejected_peers;

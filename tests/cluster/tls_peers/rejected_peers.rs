@@ -75,10 +75,10 @@ fn peers_without_a_valid_certificate_are_rejected() {
     let (rejected, other) = ((leader + 1) % 3, (leader + 2) % 3);
     fixture.member(rejected).kill();
     for (round, name) in ["theirs", "expired", "other-name"].into_iter().enumerate() {
-        let refusals = |fixture: &mut Fixture| {
+        let rejections = |fixture: &mut Fixture| {
             fixture.member(leader).log().matches("a peer was refused").count()
         };
-        let before = refusals(&mut fixture);
+        let before = rejections(&mut fixture);
         let sign = match name {
             "theirs" => (&other_authority, VALID),
             "expired" => (&fixture.authority, CertificateSpec { until: 2020, ..VALID }),
@@ -86,11 +86,11 @@ fn peers_without_a_valid_certificate_are_rejected() {
         };
         sign.0.sign(&dir, &format!("n{rejected}"), sign.1);
         fixture.member(rejected).spawn();
-        let is_refused = poll(SETTLE, || (refusals(&mut fixture) > before).then_some(()));
-        assert!(is_refused.is_some(), "{name}: the member is not refused");
-        let refused = "remote error: tls: bad certificate";
+        let is_rejected = poll(SETTLE, || (rejections(&mut fixture) > before).then_some(()));
+        assert!(is_rejected.is_some(), "{name}: the member is not refused");
+        let rejected = "remote error: tls: bad certificate";
         let logged =
-            poll(SETTLE, || fixture.member(rejected).log().contains(refused).then_some(()));
+            poll(SETTLE, || fixture.member(rejected).log().contains(rejected).then_some(()));
         assert!(logged.is_some(), "{name}: the member does not log the reason");
         let value = round.to_string();
         fixture.put(leader, "/goes-on", &value);
@@ -199,21 +199,21 @@ fn unfinished_handshakes_do_not_block_members() {
     let config = certs::client_tls_config(dir.path(), "ca", Some("n"));
     let response = certs::send_request(&config, tls, "GET", "/members", "");
     assert_eq!(response.unwrap().0, 200);
-    let refused = |beyond: &str| {
+    let rejected = |beyond: &str| {
         let route = Client::new(server.client_addr()).get("/metrics").unwrap().text();
         let name = format!("callboard_peer_connections_refused_total{{beyond=\"{beyond}\"}} ");
         let line = route.lines().find_map(|line| line.strip_prefix(&name)).map(str::to_owned);
         line.and_then(|figure| figure.parse::<u64>().ok()).expect(beyond)
     };
-    assert!(refused("handshakes") >= 600 - 128, "{}", refused("handshakes"));
-    assert_eq!(refused("places"), 0);
+    assert!(rejected("handshakes") >= 600 - 128, "{}", rejected("handshakes"));
+    assert_eq!(rejected("places"), 0);
     assert!(server.log().contains("too many open handshakes"));
     drop(silent);
 
     // Without TLS there is no handshake, so only the limit of connections per address applies.
     let connections: Vec<TcpStream> =
         (0..513).map(|_| TcpStream::connect(plain).unwrap()).collect();
-    let full = poll(SETTLE, || (refused("places") > 0).then_some(()));
+    let full = poll(SETTLE, || (rejected("places") > 0).then_some(()));
     assert!(full.is_some(), "{} connections", connections.len());
     assert!(server.log().contains("too many connections"));
 }

@@ -98,8 +98,8 @@ fn format_effect(effect: &RaftEffect) -> String {
             let ids = ids.collect::<Vec<_>>().join(", ");
             format!("forward {ids} to {to} of term {}", forward.term)
         }
-        RaftEffect::RefuseForward { to, refusal } => {
-            format!("refuse {:?} of {to} in term {}", refusal.ids, refusal.term)
+        RaftEffect::RejectForward { to, rejection } => {
+            format!("refuse {:?} of {to} in term {}", rejection.ids, rejection.term)
         }
         RaftEffect::Install(snapshot) => format!("install {}/{}", snapshot.index, snapshot.term),
         RaftEffect::TakeSnapshot(index) => format!("take a snapshot at or after {index}"),
@@ -132,7 +132,7 @@ fn format_effect(effect: &RaftEffect) -> String {
             line + if *must_sync { "; sync" } else { "" }
         }
         RaftEffect::Apply(entries) => format!("apply {}", format_entries(entries)),
-        RaftEffect::Refuse(id, error) => format!("refuse {}: {error}", id.0),
+        RaftEffect::Reject(id, error) => format!("refuse {}: {error}", id.0),
         RaftEffect::ReadReady(reads, index) => {
             format!("read {} is served at {index}", format_read_ids(reads))
         }

@@ -154,7 +154,7 @@ impl StoreRunner {
         let mut lines = Vec::new();
         for tick in 1..=count {
             self.now.0 += SECOND / 10;
-            let effects = self.engine.handle(StoreInput::Tick { leads: is_leader, term: Term(1) });
+            let effects = self.engine.handle(StoreInput::Tick { is_leader, term: Term(1) });
             lines.extend(
                 self.format_effects(&effects).iter().map(|line| format!("tick {tick}: {line}")),
             );

@@ -48,16 +48,16 @@ fn appends() -> Vec<(&'static str, Message)> {
 
     let mut accepted = message(MessageType::MsgAppendResponse);
     (accepted.index, accepted.commit) = (44, 41);
-    let mut refused = message(MessageType::MsgAppendResponse);
-    (refused.index, refused.commit, refused.reject) = (41, 29, true);
-    (refused.reject_hint, refused.log_term) = (30, 5);
-    let mut lost = refused.clone();
+    let mut rejected = message(MessageType::MsgAppendResponse);
+    (rejected.index, rejected.commit, rejected.reject) = (41, 29, true);
+    (rejected.reject_hint, rejected.log_term) = (30, 5);
+    let mut lost = rejected.clone();
     lost.request_snapshot = 30;
     vec![
         ("raft-append-first", first),
         ("raft-append", append),
         ("raft-append-response", accepted),
-        ("raft-append-response-refused", refused),
+        ("raft-append-response-refused", rejected),
         ("raft-append-response-snapshot-requested", lost),
     ]
 }
@@ -70,18 +70,18 @@ fn votes() -> Vec<(&'static str, Message)> {
     pre_vote.set_msg_type(MessageType::MsgRequestPreVote);
     let mut transfer = vote.clone();
     transfer.context = Bytes::from_static(b"CampaignTransfer");
-    let mut refused = message(MessageType::MsgRequestVoteResponse);
-    (refused.reject, refused.commit, refused.commit_term) = (true, 41, OLDER_TERM);
-    let mut pre_refused = refused.clone();
-    pre_refused.set_msg_type(MessageType::MsgRequestPreVoteResponse);
+    let mut rejected = message(MessageType::MsgRequestVoteResponse);
+    (rejected.reject, rejected.commit, rejected.commit_term) = (true, 41, OLDER_TERM);
+    let mut pre_rejected = rejected.clone();
+    pre_rejected.set_msg_type(MessageType::MsgRequestPreVoteResponse);
     vec![
         ("raft-request-vote", vote),
         ("raft-request-vote-transfer", transfer),
         ("raft-request-vote-response", message(MessageType::MsgRequestVoteResponse)),
-        ("raft-request-vote-response-refused", refused),
+        ("raft-request-vote-response-refused", rejected),
         ("raft-request-pre-vote", pre_vote),
         ("raft-request-pre-vote-response", message(MessageType::MsgRequestPreVoteResponse)),
-        ("raft-request-pre-vote-response-refused", pre_refused),
+        ("raft-request-pre-vote-response-refused", pre_rejected),
     ]
 }
 
@@ -131,7 +131,7 @@ pub fn stream_frames() -> Vec<(&'static str, PeerFrame)> {
             forwarded(ProposalId::first_of(8), true),
         ],
     };
-    let refusal = ForwardRejected {
+    let rejection = ForwardRejected {
         term: Term(OLDER_TERM),
         ids: vec![ProposalId(1000), ProposalId(1 << 40)],
     };
@@ -153,7 +153,7 @@ pub fn stream_frames() -> Vec<(&'static str, PeerFrame)> {
     frames.extend([
         ("raft-several-messages", PeerFrame::Raft(several)),
         ("forward", PeerFrame::Forward(forward)),
-        ("refusal", PeerFrame::Refusal(refusal)),
+        ("refusal", PeerFrame::Rejection(rejection)),
         ("ping", PeerFrame::Ping { nonce: 7 }),
         ("pong", PeerFrame::Pong { nonce: u64::MAX }),
         ("state-hash", PeerFrame::StateHash(StateHash { index: Index(TERM), hash: 1 << 63 })),

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
-use callboard::actors::snapshotter::receive::UploadError;
+use callboard::actors::snapshotter::upload::UploadError;
 use callboard::storage::data_dir::{DataDir, DataDirError};
 use callboard::storage::disk::{Disk, DiskError};
 use callboard::storage::recovery::RecoveryError;

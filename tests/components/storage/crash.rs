@@ -112,7 +112,7 @@ fn run_with_fault(
 }
 
 #[test]
-fn after_an_io_error_the_log_refuses_writes_and_loses_nothing() {
+fn after_an_io_error_the_log_rejects_writes_and_loses_nothing() {
     let (complete_run, _) = run_with_fault(u64::MAX, InjectedFault::Eio, 4);
     let mut poisoned = 0;
     let mut survived = 0;

@@ -379,7 +379,7 @@ fn a_corrupt_snapshot_is_replaced_by_the_previous_one() {
     let dir = snapshots(&disk);
     let newest = dir.list().unwrap()[0];
     assert_eq!(newest.index, Index(9));
-    disk.damage(&newest.path(Path::new("/snap")), |bytes| bytes[700_000] ^= 1);
+    disk.corrupt(&newest.path(Path::new("/snap")), |bytes| bytes[700_000] ^= 1);
     let found = dir.newest_valid().unwrap();
     assert_eq!(found.snapshot.unwrap().index, Index(7));
     assert_eq!(found.invalid[0].name, newest);
@@ -437,8 +437,8 @@ fn a_snapshot_can_be_copied_as_bytes() {
     };
     let mut broken = bytes.clone();
     broken[300_000] ^= 4;
-    assert!(matches!(send(&broken), Err(SnapshotError::Damaged { .. })));
-    assert!(matches!(send(&bytes[..bytes.len() - 1]), Err(SnapshotError::Damaged { .. })));
+    assert!(matches!(send(&broken), Err(SnapshotError::Corrupt { .. })));
+    assert!(matches!(send(&bytes[..bytes.len() - 1]), Err(SnapshotError::Corrupt { .. })));
     assert_eq!(snapshots(&other).list().unwrap(), []);
     assert_eq!(send(&bytes).unwrap().index, Index(5));
     other.crash(Crash::LoseAll);

@@ -6,7 +6,7 @@ use std::path::Path;
 
 use bytes::Bytes;
 use callboard::actors::snapshotter::driver::metadata_of;
-use callboard::actors::snapshotter::receive::{SnapshotFileId, SnapshotUpload};
+use callboard::actors::snapshotter::upload::{SnapshotFileId, SnapshotUpload};
 use callboard::storage::disk::Disk;
 use callboard::storage::mvcc::{Member, State};
 use callboard::storage::recovery::{RecentEntries, Recovered};

@@ -1,8 +1,8 @@
 //! Storage on real and simulated disks: crashes, damage, formats, recovery.
 
 mod common;
+mod corruption;
 mod crash;
-mod damage;
 mod data_dir;
 mod formats;
 mod install;

@@ -271,8 +271,8 @@ fn a_start_recovers_exactly_the_acknowledged_entries() {
 }
 
 #[test]
-fn a_start_falls_back_from_a_damaged_snapshot() {
-    let (mut fallbacks, mut refused) = (0, 0);
+fn a_start_falls_back_from_a_corrupt_snapshot() {
+    let (mut fallbacks, mut rejected) = (0, 0);
     for seed in 0..100 * scale() {
         let mut member = Member::new(seed);
         member.start("empty").unwrap();
@@ -282,7 +282,7 @@ fn a_start_falls_back_from_a_damaged_snapshot() {
         let names = snapshot_dir(&member.disk).list().unwrap();
         let &[newest, older] = &names[..] else { continue };
         let flip_bit = |disk: &SimDisk, path: &Path, random: &mut Random| {
-            disk.damage(path, |bytes| {
+            disk.corrupt(path, |bytes| {
                 let at = random.below(bytes.len() as u64) as usize;
                 bytes[at] ^= 1 << random.below(8);
             });
@@ -319,18 +319,18 @@ fn a_start_falls_back_from_a_damaged_snapshot() {
                     [older],
                     "a refused start changes nothing"
                 );
-                refused += 1;
+                rejected += 1;
             }
         }
     }
-    eprintln!("{fallbacks} fell back, {refused} refused");
-    assert!(fallbacks > 50 && refused > 50, "{fallbacks} fell back, {refused} refused");
+    eprintln!("{fallbacks} fell back, {rejected} refused");
+    assert!(fallbacks > 50 && rejected > 50, "{fallbacks} fell back, {rejected} refused");
 }
 
 /// After an installed snapshot the log begins at that snapshot. If the snapshot is damaged, the log
 /// alone is useless.
 #[test]
-fn a_log_without_its_installed_snapshot_is_refused() {
+fn a_log_without_its_installed_snapshot_is_rejected() {
     let disk = SimDisk::new();
     let (_, mut wal) = start(&disk).unwrap();
     let mut state = initial_state();
@@ -350,21 +350,21 @@ fn a_log_without_its_installed_snapshot_is_refused() {
     wal.mark_synced().unwrap();
     drop(wal);
     disk.crash(Crash::LoseAll);
-    disk.damage(&meta.name().path(&snap_dir()), |bytes| bytes[40] ^= 1);
-    let refused = start(&disk).map(|_| ()).unwrap_err();
-    let names_file = refused.to_string().contains(&meta.name().file_name());
-    assert!(names_file && matches!(refused, Failure::Recovery(_)), "{refused}");
+    disk.corrupt(&meta.name().path(&snap_dir()), |bytes| bytes[40] ^= 1);
+    let rejected = start(&disk).map(|_| ()).unwrap_err();
+    let names_file = rejected.to_string().contains(&meta.name().file_name());
+    assert!(names_file && matches!(rejected, Failure::Recovery(_)), "{rejected}");
 }
 
 /// This happens if one member's `wal-dir` is given to another.
 #[test]
-fn a_log_of_another_cluster_is_refused() {
+fn a_log_of_another_cluster_is_rejected() {
     let disk = SimDisk::new();
     drop(start(&disk).unwrap());
     let state = initial_state();
     let meta = state_file::meta_of(&state, ClusterId(99), MemberId(1));
     state_file::save(&shared(&disk), &snap_dir(), &meta, &state).unwrap();
-    let refused = start(&disk).map(|_| ()).unwrap_err();
-    let is_reported = matches!(refused, Failure::Recovery(RecoveryError::OtherCluster { .. }));
-    assert!(is_reported && refused.to_string().contains("wal-dir"), "{refused}");
+    let rejected = start(&disk).map(|_| ()).unwrap_err();
+    let is_reported = matches!(rejected, Failure::Recovery(RecoveryError::OtherCluster { .. }));
+    assert!(is_reported && rejected.to_string().contains("wal-dir"), "{rejected}");
 }

@@ -120,7 +120,7 @@ fn a_later_entry_replaces_its_index_and_all_after_it() {
 }
 
 #[test]
-fn release_keeps_later_entries_and_refuses_earlier_starts() {
+fn release_keeps_later_entries_and_rejects_earlier_starts() {
     for log_dir in test_logs() {
         let mut wal = log_dir.create();
         let all = entries(1, 1..=100, 200);

@@ -97,7 +97,7 @@ impl Storage for Store {
 /// The result of the message check.
 #[derive(Debug, PartialEq, Eq)]
 pub enum CheckResult {
-    Refused(MessageError),
+    Rejected(MessageError),
     Dropped(DropReason),
     LostTail,
     Passed,
@@ -157,7 +157,7 @@ impl Member {
 
     pub fn receive(&mut self, mut message: Message) -> CheckResult {
         if let Err(error) = check::check_message(&message) {
-            return CheckResult::Refused(error);
+            return CheckResult::Rejected(error);
         }
         match check::check_state(&self.node.raft, &message, !self.batches.is_empty()) {
             Verdict::Drop(reason) => CheckResult::Dropped(reason),

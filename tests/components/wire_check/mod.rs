@@ -62,7 +62,7 @@ fn random_member(random: &mut Random) -> Member {
 struct Counts {
     passed: BTreeMap<(u8, &'static str), u64>,
     dropped: BTreeMap<DropReason, u64>,
-    refused: u64,
+    rejected: u64,
     lost_tails: u64,
 }
 
@@ -94,7 +94,7 @@ fn run_among_forgers(seed: u64, messages: u64, counts: &mut Counts) {
             let message = forge::message(&member.node.raft, is_calm, &mut random);
             let key = (message.get_msg_type() as u8, role_name(member.node.raft.state));
             match member.receive(message) {
-                CheckResult::Refused(_) => counts.refused += 1,
+                CheckResult::Rejected(_) => counts.rejected += 1,
                 CheckResult::Dropped(reason) => *counts.dropped.entry(reason).or_default() += 1,
                 CheckResult::LostTail => counts.lost_tails += 1,
                 CheckResult::Passed => *counts.passed.entry(key).or_default() += 1,
@@ -115,7 +115,7 @@ fn forged_messages_never_cause_a_panic() {
     let passed: u64 = counts.passed.values().sum();
     eprintln!(
         "{passed} passed, {} refused, {} lost tails, dropped {:?}\n{:?}",
-        counts.refused, counts.lost_tails, counts.dropped, counts.passed
+        counts.rejected, counts.lost_tails, counts.dropped, counts.passed
     );
     // Make sure that enough messages reached the crate:
     assert!(passed > message_count() / 3, "{passed} messages passed");
@@ -128,7 +128,7 @@ fn forged_messages_never_cause_a_panic() {
     for kind in [4, 9, 13, 15] {
         assert!(counts.passed.get(&(kind, "leader")) > Some(&10), "type {kind} to leaders");
     }
-    assert!(counts.lost_tails > 10 && counts.refused > 100);
+    assert!(counts.lost_tails > 10 && counts.rejected > 100);
 }
 
 /// The same messages without the check make the crate panic.
@@ -205,7 +205,7 @@ fn messages_of_correct_members_are_accepted() {
                 }
                 received += 1;
                 match members[message.to as usize - 1].receive(message.clone()) {
-                    CheckResult::Refused(error) => panic!("{error}: {message:?}"),
+                    CheckResult::Rejected(error) => panic!("{error}: {message:?}"),
                     CheckResult::LostTail => panic!("no member has lost its log tail: {message:?}"),
                     CheckResult::Dropped(reason) => *dropped.entry(reason).or_default() += 1,
                     CheckResult::Passed => {}

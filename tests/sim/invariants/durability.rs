@@ -8,7 +8,7 @@ use callboard::storage::wal;
 use callboard::types::{Index, Term};
 use callboard::{actors::raft_node::engine::RaftInput, storage::apply::Applied};
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 use crate::world::{World, id_of};
 
 /// The end of a log, and the hard state.
@@ -106,15 +106,15 @@ impl World {
     }
 
     /// What recovery found is at least what RaftNode was told to be on disk.
-    pub fn persisted_stays(&self, m: usize, found: Durable) -> Result<(), Broken> {
+    pub fn persisted_stays(&self, m: usize, found: Durable) -> Result<(), Violation> {
         let told = self.members[m].log.persisted;
         let vote_stays = found.term > told.term || found.vote == told.vote || told.vote == 0;
-        if self.members[m].damaged
+        if self.members[m].corrupt
             || (found.last >= told.last && found.term >= told.term && vote_stays)
         {
             return Ok(());
         }
-        Err(Invariant::PersistedStays.broken(format!(
+        Err(Invariant::PersistedStateSurvives.broken(format!(
             "member {} starts with {found:?}, but had {told:?} on disk ((term, index) of the last entry)",
             m + 1
         )))
@@ -126,14 +126,14 @@ impl World {
         m: usize,
         id: ProposalId,
         response: &Applied,
-    ) -> Result<(), Broken> {
+    ) -> Result<(), Violation> {
         match self.ledger.outcomes.get(&(id_of(m), id)) {
-            None => Err(Invariant::ResponsesAreTrue.broken(format!(
+            None => Err(Invariant::ResponsesAreCorrect.broken(format!(
                 "member {} answers proposal {:x}, which is not committed",
                 m + 1,
                 id.0
             ))),
-            Some((index, expected)) if expected != response => Err(Invariant::ResponsesAreTrue
+            Some((index, expected)) if expected != response => Err(Invariant::ResponsesAreCorrect
                 .broken(format!(
                     "member {} answers entry {index} with {response:?}, but {expected:?} is true",
                     m + 1

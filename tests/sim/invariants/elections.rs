@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 use crate::ledger::Ledger;
 use crate::member::Running;
 use crate::world::World;
@@ -19,8 +19,8 @@ impl World {
         self.trace.note(&[term, raft.commit().0, raft.last_index().0]);
         let result = self.membership_agrees(m, run);
         self.check(result);
-        self.note_progress(m, raft.leader().is_some() && !raft.leads());
-        if !raft.leads() {
+        self.note_progress(m, raft.leader().is_some() && !raft.is_leader());
+        if !raft.is_leader() {
             return;
         }
         match self.elections.0.insert(term, m) {
@@ -41,7 +41,7 @@ impl World {
 
 /// Checks that a new leader has the newest entry that was committed in an earlier term. By log matching, it then has all
 /// earlier ones.
-fn is_complete(ledger: &Ledger, m: usize, run: &Running) -> Result<(), Broken> {
+fn is_complete(ledger: &Ledger, m: usize, run: &Running) -> Result<(), Violation> {
     let raft = run.raft.engine();
     let term = raft.term().0;
     let mut index = ledger.last();

@@ -9,7 +9,7 @@ use callboard::command::{Command, KeyRange, Proposal, V3Command, V3Op};
 use callboard::storage::mvcc::record::RevisionRecord;
 use callboard::types::{Index, LeaseId, Term};
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 use crate::ledger::Ledger;
 
 /// A lease that an entry ends, with its keys.
@@ -55,7 +55,10 @@ pub fn ending(ledger: &Ledger, proposal: Option<&Proposal>, term: Term) -> Vec<E
 }
 
 /// Each lease with keys makes one revision, which deletes these keys and nothing else.
-pub fn keys_are_deleted(ending: &[Ending], records: &[Arc<RevisionRecord>]) -> Result<(), Broken> {
+pub fn keys_are_deleted(
+    ending: &[Ending],
+    records: &[Arc<RevisionRecord>],
+) -> Result<(), Violation> {
     if ending.is_empty() {
         return Ok(());
     }
@@ -81,7 +84,7 @@ pub fn keys_are_deleted(ending: &[Ending], records: &[Arc<RevisionRecord>]) -> R
 
 impl LeaseTerms {
     /// Records the end of a lease. It must not expire early.
-    pub fn ended(&mut self, ended: &Ending, index: Index, now: u64) -> Result<(), Broken> {
+    pub fn ended(&mut self, ended: &Ending, index: Index, now: u64) -> Result<(), Violation> {
         self.ended.insert(ended.id, (now, ended.expired, index));
         match self.until.get(&ended.id) {
             Some(&until) if ended.expired && now < until => Err(early(ended.id, until - now)),
@@ -100,7 +103,7 @@ impl LeaseTerms {
     }
 
     /// Records that the response to a request promises life until `until`.
-    pub fn lives(&mut self, id: LeaseId, requested: u64, until: u64) -> Result<(), Broken> {
+    pub fn lives(&mut self, id: LeaseId, requested: u64, until: u64) -> Result<(), Violation> {
         match self.ended.get(&id) {
             Some(&(at, true, _)) if at < until => return Err(early(id, until - at)),
             Some(&(at, false, _)) if at < requested => {
@@ -116,7 +119,7 @@ impl LeaseTerms {
     }
 
     /// Checks that a lease may be gone.
-    pub fn gone(&self, id: LeaseId, now: u64) -> Result<(), Broken> {
+    pub fn gone(&self, id: LeaseId, now: u64) -> Result<(), Violation> {
         match self.until.get(&id) {
             Some(&until) if !self.ended.contains_key(&id) && now < until => {
                 Err(early(id, until - now))
@@ -126,6 +129,6 @@ impl LeaseTerms {
     }
 }
 
-fn early(id: LeaseId, by: u64) -> Broken {
+fn early(id: LeaseId, by: u64) -> Violation {
     Invariant::LeaseTerms.broken(format!("lease {id:?} expires {} ms early", by / 1000))
 }

@@ -4,10 +4,10 @@ use callboard::storage::mvcc::State;
 use callboard::storage::mvcc::record::LeaseRecord;
 use callboard::types::UnixNanos;
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 
 /// If all clocks are right, the end of a lease is proposed after its TTL.
-pub fn not_early(lease: &LeaseRecord, proposed: UnixNanos) -> Result<(), Broken> {
+pub fn not_early(lease: &LeaseRecord, proposed: UnixNanos) -> Result<(), Violation> {
     if proposed >= lease.expires {
         return Ok(());
     }
@@ -16,7 +16,7 @@ pub fn not_early(lease: &LeaseRecord, proposed: UnixNanos) -> Result<(), Broken>
 }
 
 /// At the end of a run all leases have expired.
-pub fn none_is_left(state: &State) -> Result<(), Broken> {
+pub fn none_is_left(state: &State) -> Result<(), Violation> {
     match state.leases().next() {
         None => Ok(()),
         Some(lease) => Err(Invariant::Leases.broken(format!("lease {:?} never expires", lease.id))),

@@ -2,12 +2,12 @@
 
 use callboard::storage::mvcc::Membership;
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 use crate::member::Running;
 use crate::world::World;
 
 impl World {
-    pub fn membership_agrees(&self, m: usize, run: &Running) -> Result<(), Broken> {
+    pub fn membership_agrees(&self, m: usize, run: &Running) -> Result<(), Violation> {
         let own = run.raft.engine().membership();
         let index = self.members[m].given_to_store;
         let Some(state) = self.ledger.state_at(index) else { return Ok(()) };

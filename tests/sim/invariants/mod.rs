@@ -20,18 +20,18 @@ pub enum Invariant {
     LogMatching,
     LeaderCompleteness,
     StateMachineSafety,
-    OneVoteATerm,
+    OneVotePerTerm,
     UnusedId,
-    PersistedStays,
+    PersistedStateSurvives,
     PromisesAreDurable,
     AppliedOnce,
-    ResponsesAreTrue,
+    ResponsesAreCorrect,
     ReadsAreFresh,
     WatchOrder,
     RangeWatches,
     Leases,
     LeaseTerms,
-    RightsAgree,
+    PermissionsAgree,
     Membership,
     MemoryBounds,
     Recovery,
@@ -43,21 +43,21 @@ pub enum Invariant {
 
 /// A broken invariant.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Broken {
+pub struct Violation {
     pub invariant: Invariant,
     pub what: String,
 }
 
 impl Invariant {
-    pub fn broken(self, what: impl Into<String>) -> Broken {
-        Broken { invariant: self, what: what.into() }
+    pub fn broken(self, what: impl Into<String>) -> Violation {
+        Violation { invariant: self, what: what.into() }
     }
 }
 
-impl Broken {
+impl Violation {
     /// Returns whether another run broke the same invariant. Panics must have the same text, apart from numbers.
-    pub fn is_like(&self, other: &Broken) -> bool {
-        let words = |broken: &Broken| -> String {
+    pub fn is_like(&self, other: &Violation) -> bool {
+        let words = |broken: &Violation| -> String {
             broken.what.chars().filter(|c| !c.is_ascii_digit()).take(24).collect()
         };
         self.invariant == other.invariant
@@ -65,7 +65,7 @@ impl Broken {
     }
 }
 
-impl fmt::Display for Broken {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{:?}: {}", self.invariant, self.what)
     }

@@ -7,7 +7,7 @@ use callboard::command::KeyRange;
 use callboard::storage::mvcc::record::RevisionRecord;
 use callboard::types::Revision;
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 
 /// The first revision that is written.
 const FIRST: u64 = 2;
@@ -28,7 +28,7 @@ pub fn is_next(
     keys: &KeyRange,
     from: Revision,
     record: &RevisionRecord,
-) -> Result<(), Broken> {
+) -> Result<(), Violation> {
     let expected = next(history, keys, from);
     if expected.is_some_and(|expected| **expected == *record) {
         return Ok(());
@@ -46,7 +46,7 @@ pub fn is_progress(
     keys: &KeyRange,
     from: Revision,
     reported: Revision,
-) -> Result<(), Broken> {
+) -> Result<(), Violation> {
     match next(history, keys, from) {
         Some(missed) if missed.revision <= reported => Err(Invariant::RangeWatches.broken(format!(
             "a watcher of {keys:?} that saw all before {from} is told that it saw all up to {reported}, but \
@@ -58,7 +58,11 @@ pub fn is_progress(
 }
 
 /// Checks that history is compacted up to `reported`.
-pub fn is_compacted(reported: Revision, expected: Revision, from: Revision) -> Result<(), Broken> {
+pub fn is_compacted(
+    reported: Revision,
+    expected: Revision,
+    from: Revision,
+) -> Result<(), Violation> {
     if from <= reported && reported <= expected {
         return Ok(());
     }

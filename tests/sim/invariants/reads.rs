@@ -6,7 +6,7 @@ use callboard::storage::mvcc::{State, record::KeyRecord};
 use callboard::storage::v3::{self, V3Error};
 use callboard::types::{Index, Revision};
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 use crate::clients::Op;
 use crate::ledger::Ledger;
 
@@ -39,7 +39,7 @@ pub fn is_past(
     revision: i64,
     applied: Index,
     seen: &Result<Seen, V3Error>,
-) -> Result<(), Broken> {
+) -> Result<(), Violation> {
     let Some(state) = ledger.state_at(applied) else { return Ok(()) };
     let at = if revision <= 0 { state.revision } else { Revision(revision as u64) };
     let expected = if at < state.compacted {
@@ -58,7 +58,7 @@ pub fn is_past(
 }
 
 /// Checks that a read sees all that was acknowledged before it began.
-pub fn is_fresh(op: &Op, applied: Index, at_least: u64) -> Result<(), Broken> {
+pub fn is_fresh(op: &Op, applied: Index, at_least: u64) -> Result<(), Violation> {
     if applied.0 >= op.floor && applied.0 >= at_least {
         return Ok(());
     }

@@ -23,7 +23,7 @@ impl World {
                 state.auth(),
                 expected.auth()
             );
-            return self.check(Err(Invariant::RightsAgree.broken(what)));
+            return self.check(Err(Invariant::PermissionsAgree.broken(what)));
         }
         let (own, expected) = (numbers(state), numbers(expected));
         self.trace.note(&[index.0, state.revision.0]);

@@ -5,14 +5,14 @@ use std::collections::BTreeMap;
 use callboard::types::MemberId;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{Broken, Invariant, durability::Durable};
+use super::{Invariant, Violation, durability::Durable};
 
 /// The votes of each member and term.
 #[derive(Debug, Default)]
 pub struct Votes(BTreeMap<(u64, u64), u64>);
 
 /// A vote, and an acknowledged entry, is on the sender's disk before others learn of it.
-pub fn is_durable(message: &Message, persisted: Durable) -> Result<(), Broken> {
+pub fn is_durable(message: &Message, persisted: Durable) -> Result<(), Violation> {
     let votes_for = |candidate: u64| {
         persisted.term > message.term
             || (persisted.term, persisted.vote) == (message.term, candidate)
@@ -43,7 +43,7 @@ impl Votes {
     }
 
     /// Checks the vote in a message that is sent.
-    pub fn sent(&mut self, message: &Message) -> Result<(), Broken> {
+    pub fn sent(&mut self, message: &Message) -> Result<(), Violation> {
         let vote = match message.get_msg_type() {
             MessageType::MsgRequestVoteResponse if !message.reject => message.to,
             MessageType::MsgRequestVote => message.from,
@@ -51,7 +51,7 @@ impl Votes {
         };
         let (voter, term) = (message.from, message.term);
         match self.0.insert((voter, term), vote) {
-            Some(before) if before != vote => Err(Invariant::OneVoteATerm.broken(format!(
+            Some(before) if before != vote => Err(Invariant::OneVotePerTerm.broken(format!(
                 "member {voter} votes for {before} and for {vote} in term {term}"
             ))),
             _ => Ok(()),

@@ -6,7 +6,7 @@ use callboard::storage::mvcc::record::RevisionRecord;
 use callboard::storage::mvcc::watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern};
 use callboard::types::Revision;
 
-use super::{Broken, Invariant};
+use super::{Invariant, Violation};
 
 /// The first revision that is written.
 const FIRST: u64 = 2;
@@ -57,7 +57,7 @@ pub fn is_next(
     pattern: &WatchPattern,
     progress: Progress,
     event: &SharedEvent,
-) -> Result<(), Broken> {
+) -> Result<(), Violation> {
     let expected = next(history, pattern, progress);
     if expected.is_some_and(|(record, part)| **record == *event.record && part == event.part) {
         return Ok(());

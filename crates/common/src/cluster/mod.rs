@@ -388,7 +388,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn metrics_replace_a_status_that_was_refused() {
+    fn metrics_replace_a_status_that_was_rejected() {
         let mut member = MemberState { role: Role::Unknown, ..MemberState::default() };
         member.add_metrics(Metrics::parse(
             "etcd_server_has_leader 1\netcd_server_is_leader 1\netcd_mvcc_db_total_size_in_bytes 20480\n\

@@ -42,7 +42,7 @@ fn events<'a>(state: &'a ClusterState, name: &str, only: Option<(&str, &str)>) -
     events.collect()
 }
 
-/// Describes events: `n1 refuses …` if they are ongoing, otherwise their count since startup.
+/// Describes events: `n1 rejects …` if they are ongoing, otherwise their count since startup.
 fn describe(
     state: &ClusterState,
     check: &'static str,
@@ -90,11 +90,11 @@ pub fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
         } else {
             "Clients get status 503 or \"too many requests\""
         };
-        let refused = events(state, "callboard_mailbox_rejected_total", only);
-        let refused = describe(
+        let rejected = events(state, "callboard_mailbox_rejected_total", only);
+        let rejected = describe(
             state,
             "full-mailbox",
-            &refused,
+            &rejected,
             |names| format!("the mailbox {mailbox} of {names} is full"),
             |name, total| {
                 format!("the mailbox {mailbox} of {name} was full: {total} requests refused")
@@ -110,7 +110,7 @@ pub fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
                     .is_some_and(|capacity| depth > capacity * USED_MAX)
             })
             .collect();
-        let problem = match refused {
+        let problem = match rejected {
             Some(problem) if problem.severity == Severity::Warning || nearly_full.is_empty() => {
                 problem
             }
@@ -131,7 +131,7 @@ pub fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
 }
 
 /// Members reject requests that exceed their limits.
-pub fn refused_requests(state: &ClusterState) -> Vec<Problem> {
+pub fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
     const REQUESTS: &str = "callboard_requests_refused_total";
     const CONNECTIONS: &str = "callboard_connections_refused_total";
     let limits = [

@@ -51,7 +51,7 @@ pub fn certificates(state: &ClusterState) -> Vec<Problem> {
 }
 
 /// Members keep using their old certificates if the new files are invalid.
-pub fn refused_certificates(state: &ClusterState) -> Vec<Problem> {
+pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
     let failed = state.members.iter().filter_map(|member| {
         let failures = member.metrics.value("callboard_tls_reload_failures_total")?;
         let loaded = member.metrics.value("callboard_tls_reloads_total").unwrap_or_default();

@@ -356,8 +356,8 @@ mod tests {
         let (result, _tcp) = futures_util::join!(dialer.dial(&destination), respond);
         assert!(is_plain_text(&result.unwrap_err()));
         drop(listener);
-        let refused = dialer.dial(&destination).await.unwrap_err();
-        assert!(!is_plain_text(&refused), "a refused connection is not a plaintext server");
+        let rejected = dialer.dial(&destination).await.unwrap_err();
+        assert!(!is_plain_text(&rejected), "a refused connection is not a plaintext server");
     }
 
     #[tokio::test]
@@ -374,11 +374,11 @@ mod tests {
             waiting.push(connected.unwrap());
             assert!(waiting.len() < 100, "the backlog never filled up");
         }
-        let refused = listener().local_addr().unwrap();
+        let rejected = listener().local_addr().unwrap();
         let good_at = good.local_addr().unwrap();
-        let tcp = connect([refused, silent_at, good_at].into()).await.unwrap();
+        let tcp = connect([rejected, silent_at, good_at].into()).await.unwrap();
         assert_eq!(tcp.peer_addr().unwrap(), good_at);
-        let none = connect([refused, refused].into()).await.unwrap_err();
+        let none = connect([rejected, rejected].into()).await.unwrap_err();
         assert_eq!(none.kind(), io::ErrorKind::ConnectionRefused);
         assert_eq!(connect(VecDeque::new()).await.unwrap_err().kind(), io::ErrorKind::NotFound);
     }

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn ids_are_refused_in_the_words_of_go() {
+    fn ids_are_rejected_in_the_words_of_go() {
         for (argument, cause) in [
             ("zz", "invalid syntax"),
             ("+1", "invalid syntax"),

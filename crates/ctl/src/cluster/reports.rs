@@ -329,9 +329,9 @@ mod tests {
     }
 
     #[test]
-    fn a_member_answers_though_it_refuses_the_user() {
+    fn a_member_answers_though_it_rejects_the_user() {
         let list = MemberListResponse { header: None, members: vec![member(1, "n1", &["a:1"])] };
-        let refused = |metrics: Result<Metrics, ProbeError>| {
+        let rejected = |metrics: Result<Metrics, ProbeError>| {
             let error = RpcError::Rejected {
                 endpoint: "a:1".to_owned(),
                 code: tonic::Code::InvalidArgument,
@@ -347,7 +347,7 @@ mod tests {
             (Err(ProbeError::NoMetricsOnClientPort), "unknown"),
             (Ok(Metrics::parse(metrics)), "follower"),
         ] {
-            let state = combine(Some(&list), &[refused(metrics)], address);
+            let state = combine(Some(&list), &[rejected(metrics)], address);
             assert_eq!(described(&state), [format!("n1 {role} a:1"), "others".to_owned()]);
         }
     }

@@ -42,7 +42,7 @@ pub struct ElectArgs {
 
 /// Runs the command.
 pub async fn run(context: &Context, args: ElectArgs) -> Result<(), CommandError> {
-    let refused = |message| Err(CommandError::arguments(message));
+    let rejected = |message| Err(CommandError::arguments(message));
     let mut signals = StopSignals::new().map_err(|error| CommandError::io("signals", &error))?;
     match (&args.args[..], args.listen) {
         ([name], true) => {
@@ -59,9 +59,9 @@ pub async fn run(context: &Context, args: ElectArgs) -> Result<(), CommandError>
             session.end(&mut signals).await;
             result
         }
-        ([_], false) => refused("no proposal argument but -l not set"),
-        ([_, _], true) => refused("proposal given but -l is set"),
-        _ => refused("elect takes one election name argument and an optional proposal argument"),
+        ([_], false) => rejected("no proposal argument but -l not set"),
+        ([_, _], true) => rejected("proposal given but -l is set"),
+        _ => rejected("elect takes one election name argument and an optional proposal argument"),
     }
 }
 

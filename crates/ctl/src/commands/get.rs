@@ -99,20 +99,20 @@ impl GetArgs {
                 "`--keys-only` and `--count-only` cannot be set at the same time, choose one",
             ));
         }
-        let refused = |message| CommandError::new(ExitStatus::BadFeature, message);
+        let rejected = |message| CommandError::new(ExitStatus::BadFeature, message);
         let serializable = match self.consistency.to_lowercase().as_str() {
             "l" | "linearizable" => false,
             "s" | "serializable" => true,
             _ => {
                 let flag = go_quoted(self.consistency.as_bytes());
-                return Err(refused(format!("unknown consistency flag {flag}")));
+                return Err(rejected(format!("unknown consistency flag {flag}")));
             }
         };
         let sort_order = match self.order.to_uppercase().as_str() {
             "" => SortOrder::None,
             "ASCEND" => SortOrder::Ascend,
             "DESCEND" => SortOrder::Descend,
-            _ => return Err(refused(format!("bad sort order {}", self.order))),
+            _ => return Err(rejected(format!("bad sort order {}", self.order))),
         };
         let sort_target = match self.sort_by.to_uppercase().as_str() {
             "" | "KEY" => SortTarget::Key,
@@ -120,7 +120,7 @@ impl GetArgs {
             "MODIFY" => SortTarget::Mod,
             "VALUE" => SortTarget::Value,
             "VERSION" => SortTarget::Version,
-            _ => return Err(refused(format!("bad sort target {}", self.sort_by))),
+            _ => return Err(rejected(format!("bad sort target {}", self.sort_by))),
         };
         // Ranges are already in this order. An explicit sort would make the server read all keys
         // before applying the limit.

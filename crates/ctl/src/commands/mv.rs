@@ -151,7 +151,7 @@ impl<'a> Transfer<'a> {
                 transfer.is_folder = true;
             }
         }
-        transfer.refuse_overlap().await?;
+        transfer.reject_overlap().await?;
         if transfer.is_folder {
             transfer.is_target_empty = folders::count(context, &transfer.to, 0).await? == 0;
         }
@@ -173,7 +173,7 @@ impl<'a> Transfer<'a> {
     }
 
     /// Rejects destination names that overlap the source names.
-    async fn refuse_overlap(&self) -> Result<(), CommandError> {
+    async fn reject_overlap(&self) -> Result<(), CommandError> {
         let (from, to) = (shown(&self.from), shown(&self.to));
         if self.from == self.to {
             return Err(CommandError::arguments(format!("{from} has this name already")));

@@ -194,12 +194,12 @@ impl RangeArgs {
             let is_range = self.prefix || self.from_key;
             return Ok((NO_END, if is_range { NO_END } else { Bytes::new() }));
         }
-        let refused = |flag| {
+        let rejected = |flag| {
             Err(CommandError::arguments(format!("unexpected endkey argument with {flag} flag")))
         };
         let end = match end {
-            Some(_) if self.prefix => return refused("--prefix"),
-            Some(_) if self.from_key => return refused("--from-key"),
+            Some(_) if self.prefix => return rejected("--prefix"),
+            Some(_) if self.from_key => return rejected("--from-key"),
             Some(end) => end,
             None if self.prefix => prefix_end(&key),
             None if self.from_key => NO_END,

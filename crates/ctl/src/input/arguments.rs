@@ -86,12 +86,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_refused_in_the_words_of_go() {
+    fn numbers_are_rejected_in_the_words_of_go() {
         assert_eq!(parse_number("-7", 10), Ok(-7));
-        let refused = |text| parse_number(text, 10).unwrap_err().to_string();
-        assert_eq!(refused("x\n"), r#"strconv.ParseInt: parsing "x\n": invalid syntax"#);
+        let rejected = |text| parse_number(text, 10).unwrap_err().to_string();
+        assert_eq!(rejected("x\n"), r#"strconv.ParseInt: parsing "x\n": invalid syntax"#);
         assert_eq!(
-            refused("9223372036854775808"),
+            rejected("9223372036854775808"),
             r#"strconv.ParseInt: parsing "9223372036854775808": value out of range"#
         );
     }
@@ -101,9 +101,9 @@ mod tests {
         for text in ["694d5765fc71500b", " 0x694D5765FC71500B\r\n"] {
             assert_eq!(parse_lease_id(text).unwrap(), 0x694d_5765_fc71_500b);
         }
-        let refused = parse_lease_id("lease").unwrap_err().message;
+        let rejected = parse_lease_id("lease").unwrap_err().message;
         assert_eq!(
-            refused,
+            rejected,
             r#"bad lease ID (strconv.ParseInt: parsing "lease": invalid syntax), expecting ID in Hex"#
         );
     }

@@ -71,7 +71,7 @@ mod tests {
     use crate::{parse, settings::Program};
 
     #[test]
-    fn arguments_are_refused_in_the_words_of_go() {
+    fn arguments_are_rejected_in_the_words_of_go() {
         for (line, message) in [
             ("watsch a", r#"unknown command "watsch" for "etcdctl""#),
             ("get --foo=1 a", "unknown flag: --foo"),

@@ -224,9 +224,9 @@ impl Client {
     /// users.
     fn is_outdated_token<T>(&self, response: &Result<T, RpcError>) -> bool {
         let Err(error) = response else { return false };
-        let is_refused =
+        let is_rejected =
             error.code() == Some(Code::Unauthenticated) || error.is(ServerErrorKind::OutdatedToken);
-        is_refused && self.token.borrow().is_some()
+        is_rejected && self.token.borrow().is_some()
     }
 
     async fn send(

@@ -248,17 +248,17 @@ impl Handler<TransferLeadership> for RaftNode {
 /// the leader.
 #[derive(Debug, Message)]
 #[rtype(result = "()")]
-pub struct Digested {
+pub struct StateHashed {
     /// The last entry that the state includes.
     pub index: Index,
     /// The hash.
     pub hash: u64,
 }
 
-impl Handler<Digested> for RaftNode {
+impl Handler<StateHashed> for RaftNode {
     type Result = ();
 
-    fn handle(&mut self, Digested { index, hash }: Digested, ctx: &mut Self::Context) {
+    fn handle(&mut self, StateHashed { index, hash }: StateHashed, ctx: &mut Self::Context) {
         let (driver, mut output) = self.parts(ctx);
         driver.state_hashed(index, hash, &mut output);
     }

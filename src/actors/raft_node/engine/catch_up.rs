@@ -71,14 +71,14 @@ impl RaftEngine {
             message.get_msg_type(),
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
         );
-        if is_response && self.leads() {
+        if is_response && self.is_leader() {
             self.followers.by_id.entry(message.from).or_default().responded_at = self.now;
         }
     }
 
     /// Forgets silent followers and records which have caught up. Called on every tick.
     pub(super) fn check_followers(&mut self) {
-        let (is_leader, now, timeout) = (self.leads(), self.now, self.election_ticks as u64);
+        let (is_leader, now, timeout) = (self.is_leader(), self.now, self.election_ticks as u64);
         let Followers { by_id, caught_up_at } = &mut self.followers;
         let tracker = self.node.raft.prs();
         by_id.retain(|&id, follower| {
@@ -116,7 +116,7 @@ impl RaftEngine {
 
     /// Requests the next chunk of the WAL for each follower that needs one.
     pub(super) fn supply_followers(&mut self) {
-        if !self.leads() {
+        if !self.is_leader() {
             return;
         }
         let (log, tracker) = (self.node.store(), self.node.raft.prs());
@@ -153,7 +153,7 @@ impl RaftEngine {
         follower.is_reading = false;
         if entries.is_empty() {
             self.node.mut_store().compact_evicted(Index(u64::MAX), 0);
-        } else if self.leads() && self.node.raft.prs().get(peer.0).is_some() {
+        } else if self.is_leader() && self.node.raft.prs().get(peer.0).is_some() {
             self.node.mut_store().set_chunk(peer.0, entries);
             self.node.raft.send_append(peer.0);
         }

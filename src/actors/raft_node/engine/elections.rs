@@ -139,7 +139,7 @@ impl RaftEngine {
     /// longer count, and it is probed.
     pub(super) fn unreachable(&mut self, peer: MemberId) {
         self.node.report_unreachable(peer.0);
-        if self.leads()
+        if self.is_leader()
             && let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0)
         {
             progress.matched = 0;

@@ -30,7 +30,7 @@ impl RaftEngine {
             }
             return;
         }
-        if !self.leads() || self.node.raft.lead_transferee.is_some() {
+        if !self.is_leader() || self.node.raft.lead_transferee.is_some() {
             return; // they wait until the leadership transfer ends
         }
         let (mut ids, mut entries, mut later) = (Vec::new(), Vec::new(), Vec::new());
@@ -45,7 +45,7 @@ impl RaftEngine {
                 unsupported.or(is_too_early.then_some(ProposeError::LearnerNotReady))
             {
                 self.proposals.settle(id);
-                self.effects.push(RaftEffect::Refuse(id, error));
+                self.effects.push(RaftEffect::Reject(id, error));
                 continue;
             }
             ids.push(id);
@@ -79,8 +79,8 @@ impl RaftEngine {
     }
 
     /// Handles proposals that the leader rejected.
-    pub(super) fn refused(&mut self, refusal: &ForwardRejected) {
-        for (id, pending) in self.proposals.refused(refusal) {
+    pub(super) fn rejected(&mut self, rejection: &ForwardRejected) {
+        for (id, pending) in self.proposals.rejected(rejection) {
             let promotion = pending.members
                 && matches!(membership_change(&pending.data), Some(MemberChange::Promote { .. }));
             // A rejection carries no reason, so report the most likely one.
@@ -89,7 +89,7 @@ impl RaftEngine {
                 None if promotion => ProposeError::LearnerNotReady,
                 None => ProposeError::TooManyRequests,
             };
-            self.effects.push(RaftEffect::Refuse(id, error));
+            self.effects.push(RaftEffect::Reject(id, error));
         }
     }
 
@@ -106,7 +106,7 @@ impl RaftEngine {
         } else {
             for &id in ids {
                 self.proposals.settle(id);
-                self.effects.push(RaftEffect::Refuse(id, ProposeError::TooManyRequests));
+                self.effects.push(RaftEffect::Reject(id, ProposeError::TooManyRequests));
             }
         }
     }
@@ -123,34 +123,34 @@ impl RaftEngine {
     /// Appends a peer's proposals if this member is the leader of the term that the peer expects.
     /// During a leadership transfer they are dropped, and the peer resends them to the next leader.
     pub(super) fn forwarded(&mut self, checked: CheckedForward) {
-        if !self.leads() || self.node.raft.lead_transferee.is_some() {
+        if !self.is_leader() || self.node.raft.lead_transferee.is_some() {
             return;
         }
         let term = self.term();
         let from = checked.from();
         let new = self.forwarded.take(checked, term);
-        let mut refused = Vec::new();
+        let mut rejected = Vec::new();
         let (mut ids, mut entries) = (Vec::new(), Vec::new());
         for proposal in new {
             let busy = self.node.raft.has_pending_conf() || !entries.is_empty();
             let is_too_early =
                 proposal.members && (busy || self.promotes_too_early(&proposal.data));
             if is_too_early || self.missing_version(&proposal.data).is_some() {
-                refused.push(proposal.id);
+                rejected.push(proposal.id);
                 continue;
             }
             ids.push(proposal.id);
             entries.push(entry_of(proposal.data, proposal.members));
             if proposal.members && !self.propose(mem::take(&mut entries)) {
-                refused.append(&mut ids);
+                rejected.append(&mut ids);
             }
         }
         if !entries.is_empty() && !self.propose(entries) {
-            refused.append(&mut ids);
+            rejected.append(&mut ids);
         }
-        if !refused.is_empty() {
-            let refusal = ForwardRejected { term, ids: refused };
-            self.effects.push(RaftEffect::RefuseForward { to: from, refusal });
+        if !rejected.is_empty() {
+            let rejection = ForwardRejected { term, ids: rejected };
+            self.effects.push(RaftEffect::RejectForward { to: from, rejection });
         }
     }
 }

@@ -20,7 +20,7 @@ fn a_read_is_served_only_after_a_quorum_has_confirmed_the_leader() {
         effects.extend(settle(&mut role));
     }
     let is_ready = |effect: &RaftEffect| matches!(effect, RaftEffect::ReadReady(..));
-    assert!(role.leads() && !effects.iter().any(is_ready), "{effects:?}");
+    assert!(role.is_leader() && !effects.iter().any(is_ready), "{effects:?}");
 
     let request = sent(&effects).into_iter().rfind(|message| !message.context.is_empty());
     let mut confirmed = message(MessageType::MsgHeartbeatResponse, term, 0);

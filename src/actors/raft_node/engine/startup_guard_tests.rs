@@ -127,7 +127,7 @@ fn member_whose_voters_are_gone_reports_them_and_recovers() {
         reported.extend(effects.filter(|e| matches!(e, RaftEffect::StoppedWaitingFor(_))));
     }
     assert_eq!(reported, [8, 9].map(|id| RaftEffect::StoppedWaitingFor(MemberId(id))));
-    assert!(!engine.leads());
+    assert!(!engine.is_leader());
     engine
         .handle(RaftInput::Step(Message { from: 4, ..message(MessageType::MsgHeartbeat, 11, 0) }));
     assert_eq!(engine.leader(), Some(MemberId(4)));

@@ -214,8 +214,9 @@ impl Cluster {
     }
 
     pub fn leaders(&self) -> Vec<usize> {
-        let leads = |n: &usize| self.nodes[*n].engine.as_ref().is_some_and(RaftEngine::leads);
-        (0..self.nodes.len()).filter(leads).collect()
+        let is_leader =
+            |n: &usize| self.nodes[*n].engine.as_ref().is_some_and(RaftEngine::is_leader);
+        (0..self.nodes.len()).filter(is_leader).collect()
     }
 
     pub fn put(&mut self, times: usize) {

@@ -12,7 +12,7 @@ fn propose_new_command(engine: &mut RaftEngine, id: u64) -> Vec<RaftEffect> {
 }
 
 fn rejection(id: u64) -> RaftEffect {
-    RaftEffect::Refuse(ProposalId(id), ProposeError::Unsupported(REQUIRED))
+    RaftEffect::Reject(ProposalId(id), ProposeError::Unsupported(REQUIRED))
 }
 
 #[test]

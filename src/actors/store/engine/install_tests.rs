@@ -131,7 +131,7 @@ fn peer_state_and_snapshot() -> (State, State) {
 fn expire_leases(engine: &mut StoreEngine, ticks: u64) -> Vec<(u64, String)> {
     let mut expired = Vec::new();
     for tick in 1..=ticks {
-        for effect in engine.handle(StoreInput::Tick { leads: true, term: Term(1) }) {
+        for effect in engine.handle(StoreInput::Tick { is_leader: true, term: Term(1) }) {
             let StoreEffect::Propose(command) = effect else { continue };
             let (Command::Expire { leases }
             | Command::V3(V3Command { op: V3Op::LeaseExpire { leases, .. }, .. })) = &command
@@ -210,7 +210,7 @@ fn known_leases_do_not_restart_with_a_snapshot() {
         apply(&mut engine, change);
     }
     for _ in 0..100 {
-        engine.handle(StoreInput::Tick { leads: false, term: Term(1) });
+        engine.handle(StoreInput::Tick { is_leader: false, term: Term(1) });
     }
     engine.handle(StoreInput::Install(Box::new(snapshot)));
     let ticks: Vec<u64> =

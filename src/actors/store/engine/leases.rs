@@ -71,9 +71,9 @@ impl StoreEngine {
         self.v3_lessor.expiries().collect()
     }
 
-    /// Handles a tick for v3 leases. `leads` is the term in which this member is the leader.
-    pub(super) fn tick_leases(&mut self, leads: Option<Term>, effects: &mut Vec<StoreEffect>) {
-        match leads {
+    /// Handles a tick for v3 leases. `is_leader` is the term in which this member is the leader.
+    pub(super) fn tick_leases(&mut self, is_leader: Option<Term>, effects: &mut Vec<StoreEffect>) {
+        match is_leader {
             Some(term) => self.lead_leases(term),
             None => self.v3_lessor.follow(),
         }

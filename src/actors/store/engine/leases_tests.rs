@@ -50,7 +50,7 @@ impl Member {
     /// Returns the next proposal within the given number of ticks, and the ticks elapsed.
     fn next_proposal(&mut self, term: u64, ticks: u64) -> Option<(u64, Command)> {
         (1..=ticks).find_map(|tick| {
-            let effects = self.0.handle(StoreInput::Tick { leads: true, term: Term(term) });
+            let effects = self.0.handle(StoreInput::Tick { is_leader: true, term: Term(term) });
             let proposed = effects.into_iter().find_map(|effect| match effect {
                 StoreEffect::Propose(command) => Some(command),
                 _ => None,

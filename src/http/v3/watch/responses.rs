@@ -22,7 +22,7 @@ pub fn created(header: Header, watch_id: i64) -> WatchResponse {
 }
 
 /// Rejects a request to create a watch.
-pub fn refused(header: Header) -> WatchResponse {
+pub fn rejected(header: Header) -> WatchResponse {
     WatchResponse { canceled: true, ..created(header, NO_WATCH) }
 }
 

@@ -254,7 +254,7 @@ impl WatchStream {
         let (watch_id, permit) = match self.check_create(request, &keys) {
             Ok(accepted) => accepted,
             Err(error) => {
-                return self.sender.send_canceled(responses::refused(header), &error).await;
+                return self.sender.send_canceled(responses::rejected(header), &error).await;
             }
         };
         let mut start = Revision(request.start_revision.unsigned_abs());
@@ -307,7 +307,7 @@ impl WatchStream {
         let authorized =
             self.services.api.authorize_read(&self.caller, keys).map_err(RpcError::from);
         if let Err(error) = &authorized {
-            self.services.audit_refused_watch(&self.caller, error, || request.operation());
+            self.services.audit_rejected_watch(&self.caller, error, || request.operation());
         }
         authorized?;
         if request.start_revision < 0 {
@@ -393,7 +393,7 @@ impl WatchStream {
         };
         let operation = AuditedOperation::rejections_only("watch")
             .range(&watch.keys.key, &watch.keys.range_end);
-        self.services.audit_refused_watch(&self.caller, &error, || operation);
+        self.services.audit_rejected_watch(&self.caller, &error, || operation);
         let canceled = responses::canceled(self.services.header_now(), watch.watch_id);
         self.remove(tag);
         self.sender.send_canceled(canceled, &error).await?;

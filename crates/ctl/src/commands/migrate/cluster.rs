@@ -219,7 +219,7 @@ impl<'a> Cluster<'a> {
     async fn delete(&self, key: Bytes) -> Result<bool, RpcError> {
         match self.call(DeleteRangeRequest { key, ..DeleteRangeRequest::default() }).await {
             Ok(_) => Ok(true),
-            Err(error) if is_refused_as_read_only(&error) => Ok(false),
+            Err(error) if is_rejected_as_read_only(&error) => Ok(false),
             Err(error) => Err(error),
         }
     }
@@ -311,6 +311,6 @@ pub fn is_compacted(error: &RpcError) -> bool {
 }
 
 /// Whether a cluster rejected a write because of [`Cluster::set_read_only`].
-pub fn is_refused_as_read_only(error: &RpcError) -> bool {
+pub fn is_rejected_as_read_only(error: &RpcError) -> bool {
     error.is(ServerErrorKind::Corrupt)
 }

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tonic::Code;
 
 use super::{
-    cluster::{Cluster, is_refused_as_read_only, is_temporary},
+    cluster::{Cluster, is_rejected_as_read_only, is_temporary},
     status::Status,
 };
 use crate::rpc::{
@@ -117,7 +117,7 @@ impl<'a> LeaseMirror<'a> {
             match self.compare().await {
                 // Clients hold leases at the source while it rejects writes; these are granted
                 // later.
-                Err(error) if is_temporary(&error) || is_refused_as_read_only(&error) => {}
+                Err(error) if is_temporary(&error) || is_rejected_as_read_only(&error) => {}
                 result => result?,
             }
             if let Err(error) = self.renew().await {

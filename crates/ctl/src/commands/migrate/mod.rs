@@ -16,7 +16,7 @@ mod verification;
 use std::{cell::Cell, convert::Infallible, fmt::Write as _, path::PathBuf, time::Duration};
 
 use self::{
-    cluster::{Cluster, WriteAccess, is_compacted, is_refused_as_read_only, is_temporary},
+    cluster::{Cluster, WriteAccess, is_compacted, is_rejected_as_read_only, is_temporary},
     following::{Follower, WINDOW_MAX},
     leases::LeaseMirror,
     start::Start,
@@ -148,7 +148,7 @@ impl From<RpcError> for Interruption {
         match error {
             error if is_temporary(&error) => Interruption::Again,
             error if is_compacted(&error) => Interruption::Compacted,
-            error if is_refused_as_read_only(&error) => Interruption::ReadOnly,
+            error if is_rejected_as_read_only(&error) => Interruption::ReadOnly,
             error => Interruption::Failed(error.into()),
         }
     }

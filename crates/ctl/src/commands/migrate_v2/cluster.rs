@@ -49,14 +49,14 @@ pub struct Cluster {
 #[derive(Debug)]
 pub enum V2Error {
     /// The server rejected the request with an etcd error code. Nothing changed.
-    Refused {
+    Rejected {
         /// The code; 0 if there is none.
         code: i64,
         /// The message.
         message: String,
     },
     /// No member responded in time. The change may have been applied.
-    NoAnswer(String),
+    NoResponse(String),
 }
 
 /// The body of an error response.
@@ -72,15 +72,15 @@ struct ErrorBody {
 impl V2Error {
     /// Returns whether the server rejected the request with one of these codes.
     pub fn is(&self, codes: &[i64]) -> bool {
-        matches!(self, V2Error::Refused { code, .. } if codes.contains(code))
+        matches!(self, V2Error::Rejected { code, .. } if codes.contains(code))
     }
 }
 
 impl From<V2Error> for CommandError {
     fn from(error: V2Error) -> CommandError {
         match error {
-            V2Error::Refused { message, .. } => CommandError::failure(message),
-            V2Error::NoAnswer(message) => CommandError::new(ExitStatus::BadConnection, message),
+            V2Error::Rejected { message, .. } => CommandError::failure(message),
+            V2Error::NoResponse(message) => CommandError::new(ExitStatus::BadConnection, message),
         }
     }
 }
@@ -158,8 +158,9 @@ impl Cluster {
 
     async fn send(&self, action: &Action, limit: Duration) -> Result<Response, V2Error> {
         let response = self.client.send(action, Some(Instant::now() + limit)).await;
-        let no_answer = |error: ClientError| V2Error::NoAnswer(format!("{}: {error}", self.name));
-        let response = response.map_err(no_answer)?;
+        let no_response =
+            |error: ClientError| V2Error::NoResponse(format!("{}: {error}", self.name));
+        let response = response.map_err(no_response)?;
         if let Some(id) = response.headers().get("x-etcd-cluster-id") {
             *self.id.borrow_mut() = String::from_utf8_lossy(id.as_bytes()).into_owned();
         }
@@ -169,7 +170,7 @@ impl Cluster {
         if action.is_watch && response.body().is_empty() {
             return Ok(Response::default());
         }
-        let response = node::read_response(&response).map_err(no_answer)?;
+        let response = node::read_response(&response).map_err(no_response)?;
         self.index.set(self.index.get().max(response.index).max(response.node.modified_index));
         Ok(response)
     }
@@ -184,7 +185,7 @@ impl Cluster {
             (message, "") => format!("{}: {message}", self.name),
             (message, cause) => format!("{}: {message} ({cause})", self.name),
         };
-        V2Error::Refused { code, message }
+        V2Error::Rejected { code, message }
     }
 }
 

@@ -82,7 +82,7 @@ impl Migration<'_> {
             };
             match step {
                 Ok(()) => is_answering = true,
-                Err(V2Error::NoAnswer(message)) => {
+                Err(V2Error::NoResponse(message)) => {
                     if std::mem::take(&mut is_answering) {
                         context.note(format_args!("{message}: trying again"));
                     }

@@ -165,10 +165,10 @@ pub fn mailboxes(state: &ClusterState) -> MetricsTable {
             let only = Some(("mailbox", mailbox));
             changes.metrics.quantile("callboard_mailbox_queue_seconds", only, QUANTILE, 1.0)
         });
-        let refused = changes().filter_map(|changes| {
-            let refused =
+        let rejected = changes().filter_map(|changes| {
+            let rejected =
                 changes.metrics.labelled("callboard_mailbox_rejected_total", "mailbox", mailbox);
-            Some(refused? / changes.seconds)
+            Some(rejected? / changes.seconds)
         });
         vec![
             mailbox.into(),
@@ -176,7 +176,7 @@ pub fn mailboxes(state: &ClusterState) -> MetricsTable {
             Value::Number(depth),
             capacity.into(),
             waited.max_by(f64::total_cmp).into(),
-            refused.reduce(|a, b| a + b).into(),
+            rejected.reduce(|a, b| a + b).into(),
         ]
     });
     let note = "the fullest and the slowest of all members".to_owned();

@@ -144,7 +144,7 @@ mod tests {
     }
 
     #[test]
-    fn malformed_conditions_are_refused_in_the_words_of_etcdctl() {
+    fn malformed_conditions_are_rejected_in_the_words_of_etcdctl() {
         for (line, message) in [
             ("version", "malformed comparison: version"),
             ("version(a) = 7", r#"malformed comparison: version(a) = 7; got version("")  """#),

@@ -220,7 +220,7 @@ mod tests {
     }
 
     #[test]
-    fn invalid_commands_are_refused_with_the_cause() {
+    fn invalid_commands_are_rejected_with_the_cause() {
         for (line, message, hint) in [
             ("get", "invalid txn compare request: get", ""),
             ("watch a", "invalid txn request: watch a", "unrecognized subcommand 'watch'"),

@@ -119,34 +119,34 @@ impl Watch {
         variables: &Variables,
         has_separator: bool,
     ) -> Result<Watch, CommandError> {
-        let refused = |message, explanation: &str| {
+        let rejected = |message, explanation: &str| {
             let explanation = Some(explanation.to_owned());
             Err(CommandError { explanation, ..CommandError::arguments(message) })
         };
         if args.program.is_empty() && has_separator {
             let message = "bad number of arguments (found separator --, but no commands)";
-            return refused(message, "write the program that is to run for each change after --");
+            return rejected(message, "write the program that is to run for each change after --");
         }
         let has_end_and_prefix = args.has_end_and_prefix(variables);
         let keys: Vec<OsString> = match &variables.key {
             Some(_) if !args.keys.is_empty() => {
                 let message = "bad number of arguments (found conflicting environment key)";
-                return refused(message, "a key is given, and another one in ETCDCTL_WATCH_KEY");
+                return rejected(message, "a key is given, and another one in ETCDCTL_WATCH_KEY");
             }
             Some(key) => [key].into_iter().chain(&variables.range_end).cloned().collect(),
             None => args.keys,
         };
         if keys.is_empty() {
-            return refused("bad number of arguments", "name a key, or a folder like /app/");
+            return rejected("bad number of arguments", "name a key, or a folder like /app/");
         }
         if has_end_and_prefix {
-            return refused(
+            return rejected(
                 "`range_end` and `--prefix` are mutually exclusive",
                 "--prefix needs one key\nwrite -- before a program that is to run for each change",
             );
         }
         if keys.len() > 2 && context.output.is_for_person {
-            return refused(
+            return rejected(
                 "bad number of arguments",
                 "watch takes one key, or the start and the end of a range\n\
                  write -- before a program that is to run for each change",

@@ -91,7 +91,7 @@ impl From<SnapshotError> for UploadError {
     fn from(error: SnapshotError) -> UploadError {
         match error {
             SnapshotError::Disk(error) => UploadError::Disk(error),
-            damaged @ SnapshotError::Damaged { .. } => UploadError::Wrong(damaged.to_string()),
+            corrupt @ SnapshotError::Corrupt { .. } => UploadError::Wrong(corrupt.to_string()),
         }
     }
 }
@@ -330,5 +330,5 @@ fn are_same_members(a: &ConfState, b: &ConfState) -> bool {
 }
 
 #[cfg(test)]
-#[path = "receive_tests.rs"]
+#[path = "upload_tests.rs"]
 mod tests;

@@ -38,7 +38,7 @@ impl Modules<'_> {
 }
 
 /// Returns a line for each pair of folders that import each other.
-pub fn folder_cycles(files: &[File]) -> BTreeSet<String> {
+pub fn directory_cycles(files: &[File]) -> BTreeSet<String> {
     let imports = Modules::new(files).imports();
     let cycles = imports.iter().filter_map(|((from, to), example)| {
         let back = imports.get(&(to.clone(), from.clone()))?;
@@ -62,7 +62,7 @@ mod tests {
             File::new("src/c/mod.rs", "use self::z::h;"),
             File::new("src/c/z.rs", "use super::i;"),
         ];
-        let found: Vec<String> = folder_cycles(&files).into_iter().collect();
+        let found: Vec<String> = directory_cycles(&files).into_iter().collect();
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(
             found[0].starts_with("src/a and src/b import each other: src/a/mod.rs:1"),

@@ -16,7 +16,7 @@ const WINDOW: Duration = Duration::from_secs(10);
 
 /// Logs rejected connections, and the number suppressed by the rate limit.
 #[derive(Clone, Debug, Default)]
-pub struct Refusals(Arc<Mutex<Window>>);
+pub struct Rejections(Arc<Mutex<Window>>);
 
 /// The rejections in the current window.
 #[derive(Debug, Default)]
@@ -53,10 +53,10 @@ impl Window {
     }
 }
 
-impl Refusals {
+impl Rejections {
     /// Returns the shared instance for all client listeners of this process.
-    pub fn of_clients() -> &'static Refusals {
-        static CLIENTS: LazyLock<Refusals> = LazyLock::new(Refusals::default);
+    pub fn of_clients() -> &'static Rejections {
+        static CLIENTS: LazyLock<Rejections> = LazyLock::new(Rejections::default);
         &CLIENTS
     }
 
@@ -84,10 +84,10 @@ impl Refusals {
             Action::Log { unlogged } => return Some(unlogged),
             Action::Count { report_at: None } => {}
             Action::Count { report_at: Some(end) } => {
-                let refusals = self.clone();
+                let rejections = self.clone();
                 tokio::spawn(async move {
                     sleep_until(end).await;
-                    let unlogged = std::mem::take(&mut refusals.window().unlogged);
+                    let unlogged = std::mem::take(&mut rejections.window().unlogged);
                     if unlogged > 0 {
                         warn!(unlogged, "more connections were refused");
                     }

@@ -42,7 +42,7 @@ fn files(disk: &SimDisk, dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 
 /// Starts from the disk, which must either be refused or have everything acknowledged. Returns whether
 /// it was refused.
-fn is_refused_or_correct(member: &StorageMember, disk: &SimDisk, context: &str) -> bool {
+fn is_rejected_or_correct(member: &StorageMember, disk: &SimDisk, context: &str) -> bool {
     match recover(disk) {
         Err(error) => {
             let text = error.to_string();
@@ -99,8 +99,8 @@ fn a_torn_write_loses_only_itself() {
 }
 
 #[test]
-fn every_flipped_bit_is_refused_or_harmless() {
-    let (mut cases, mut refused) = (0, 0);
+fn every_flipped_bit_is_rejected_or_harmless() {
+    let (mut cases, mut rejected) = (0, 0);
     for seed in 0..4 * scale() {
         let member = member_after(seed, 25, seed % 2 == 0);
         for (path, bytes) in files(&member.disk, &wal_dir()) {
@@ -109,19 +109,19 @@ fn every_flipped_bit_is_refused_or_harmless() {
                     continue; // a sample is enough for zeros and unwritten space
                 }
                 let disk = member.disk.fork();
-                disk.damage(&path, |bytes| bytes[at] ^= 1 << ((at + seed as usize) % 8));
+                disk.corrupt(&path, |bytes| bytes[at] ^= 1 << ((at + seed as usize) % 8));
                 let context = format!("seed {seed}, byte {at} of {}", path.display());
-                refused += u32::from(is_refused_or_correct(&member, &disk, &context));
+                rejected += u32::from(is_rejected_or_correct(&member, &disk, &context));
                 cases += 1;
             }
         }
     }
-    eprintln!("{cases} cases, {refused} refused");
-    assert!(refused > cases / 5);
+    eprintln!("{cases} cases, {rejected} refused");
+    assert!(rejected > cases / 5);
 }
 
 #[test]
-fn a_flipped_bit_in_a_snapshot_falls_back_or_is_refused() {
+fn a_flipped_bit_in_a_snapshot_falls_back_or_is_rejected() {
     let mut member = member_after(7, 60, true);
     let snapshots = files(&member.disk, &snap_dir());
     assert!(snapshots.len() >= 2);
@@ -130,20 +130,20 @@ fn a_flipped_bit_in_a_snapshot_falls_back_or_is_refused() {
     for (path, bytes) in &snapshots {
         for at in (0..bytes.len()).step_by(7) {
             let disk = member.disk.fork();
-            disk.damage(path, |bytes| bytes[at] ^= 1 << (at % 8));
+            disk.corrupt(path, |bytes| bytes[at] ^= 1 << (at % 8));
             let name = path.file_name().and_then(|name| name.to_str()).unwrap();
             SnapshotName::parse(name).unwrap();
             assert!(SnapshotReader::verify(&disk, path).is_err(), "byte {at}");
             fallback_count +=
-                u32::from(!is_refused_or_correct(&member, &disk, &format!("byte {at}")));
+                u32::from(!is_rejected_or_correct(&member, &disk, &format!("byte {at}")));
         }
     }
     assert!(fallback_count > 0);
 }
 
 #[test]
-fn misplaced_and_lost_sectors_are_refused_or_harmless() {
-    let mut refused = 0;
+fn misplaced_and_lost_sectors_are_rejected_or_harmless() {
+    let mut rejected = 0;
     for seed in 0..400 * scale() {
         let member = member_after(seed % 64, 20, true);
         let mut random = Random(seed);
@@ -163,17 +163,17 @@ fn misplaced_and_lost_sectors_are_refused_or_harmless() {
             0 => vec![0; 512],
             _ => source[source_sector..source_sector + 512].to_vec(),
         };
-        disk.damage(path, |bytes| bytes[sector..sector + 512].copy_from_slice(&copy));
+        disk.corrupt(path, |bytes| bytes[sector..sector + 512].copy_from_slice(&copy));
         let context = format!("seed {seed}: {} {source_sector} to {sector}", from.display());
-        refused += u32::from(is_refused_or_correct(&member, &disk, &context));
+        rejected += u32::from(is_rejected_or_correct(&member, &disk, &context));
     }
-    eprintln!("{refused} refused");
-    assert!(refused > 50);
+    eprintln!("{rejected} refused");
+    assert!(rejected > 50);
 }
 
 /// A case that etcd's rule for torn tails gets wrong: a value of zeros, with damage beside it.
 #[test]
-fn damage_beside_a_value_of_zeros_is_not_a_torn_tail() {
+fn corruption_beside_a_value_of_zeros_is_not_a_torn_tail() {
     for offset in 0..40 {
         let mut member = StorageMember::new(SimDisk::new(), 1);
         member.start().unwrap();
@@ -187,8 +187,8 @@ fn damage_beside_a_value_of_zeros_is_not_a_torn_tail() {
         let written = bytes.iter().rposition(|byte| *byte != 0).unwrap();
         for at in [written - 600, written - 700, written - 1500] {
             let disk = member.disk.fork();
-            disk.damage(&path, |bytes| bytes[at] ^= 0x10);
-            assert!(is_refused_or_correct(&member, &disk, "zeros"), "offset {offset}, byte {at}");
+            disk.corrupt(&path, |bytes| bytes[at] ^= 0x10);
+            assert!(is_rejected_or_correct(&member, &disk, "zeros"), "offset {offset}, byte {at}");
         }
     }
 }
@@ -198,13 +198,13 @@ fn a_missing_segment_is_detected() {
     let member = member_after(5, 60, true);
     let segments = files(&member.disk, &wal_dir());
     assert!(segments.len() >= 2, "{}", segments.len());
-    let mut refused = 0;
+    let mut rejected = 0;
     for (path, _) in &segments {
         let disk = member.disk.fork();
         disk.remove(path).unwrap();
-        refused += u32::from(is_refused_or_correct(&member, &disk, &path.display().to_string()));
+        rejected += u32::from(is_rejected_or_correct(&member, &disk, &path.display().to_string()));
     }
-    assert!(refused > 0);
+    assert!(rejected > 0);
     let newest = segments.last().unwrap();
     member.disk.remove(&newest.0).unwrap();
     let error = recover(&member.disk).err().expect("the newest segment is gone").to_string();
@@ -256,7 +256,7 @@ proptest! {
     }
 
     #[test]
-    fn damaged_files_never_cause_a_panic(
+    fn corrupt_files_never_cause_a_panic(
         changes in prop::collection::vec((any::<prop::sample::Index>(), any::<u8>()), 1..8),
         cut in any::<prop::sample::Index>(),
     ) {
@@ -285,21 +285,21 @@ proptest! {
         // bytes.
         let header = u32::from_le_bytes([snapshot[4], snapshot[5], snapshot[6], snapshot[7]]);
         let after = header as usize + frame::HEADER_LEN;
-        let damage = |file: &mut Vec<u8>, salts: [Salt; 2], [offset_in_file, offset]: [usize; 2]| {
+        let corruption = |file: &mut Vec<u8>, salts: [Salt; 2], [offset_in_file, offset]: [usize; 2]| {
             for (offset_in_file, offset, salt) in [(0, 0, salts[0]), (offset_in_file, offset, salts[1])] {
-                let mut damaged = file.clone();
+                let mut corrupt = file.clone();
                 let mut framed = Vec::new();
                 let start = frame::begin(&mut framed);
                 framed.extend_from_slice(&payload);
                 frame::finish(&mut framed, start, kind, version, salt, offset as u64);
-                let end = (offset_in_file + framed.len()).min(damaged.len());
-                damaged[offset_in_file..end].copy_from_slice(&framed[..end - offset_in_file]);
-                *file = if offset_in_file == 0 { file.clone() } else { damaged.clone() };
-                read_as_log_and_snapshot(&damaged, &damaged);
+                let end = (offset_in_file + framed.len()).min(corrupt.len());
+                corrupt[offset_in_file..end].copy_from_slice(&framed[..end - offset_in_file]);
+                *file = if offset_in_file == 0 { file.clone() } else { corrupt.clone() };
+                read_as_log_and_snapshot(&corrupt, &corrupt);
             }
         };
-        damage(&mut segment, [Salt::new(&[0, 1]), Salt::new(&[42, 7, 0])], [512, 508]);
-        damage(&mut snapshot, [Salt::new(&[1, 9]), Salt::new(&[42, 1, 9])], [after, after]);
+        corruption(&mut segment, [Salt::new(&[0, 1]), Salt::new(&[42, 7, 0])], [512, 508]);
+        corruption(&mut snapshot, [Salt::new(&[1, 9]), Salt::new(&[42, 1, 9])], [after, after]);
         read_as_log_and_snapshot(&segment, &snapshot);
     }
 }
