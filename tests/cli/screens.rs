@@ -29,7 +29,7 @@ fn a_member_that_fails_is_shown_with_what_to_do() {
     let text = run(&server, &["status"]);
     let row = text.stdout.lines().find(|line| line.starts_with("n3 ")).unwrap_or_default();
     assert_eq!((text.status, row.contains(" down ")), (1, true), "{text:?}");
-    assert!(text.stdout.contains("\nn3 does not answer: Connection refused\n"), "{text:?}");
+    assert!(text.stdout.contains("\nn3 is not responding: Connection refused\n"), "{text:?}");
 
     let (status, diagnosis) = json(&server, &["doctor"]);
     let problem = &diagnosis["problems"][0];

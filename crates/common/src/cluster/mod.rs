@@ -96,25 +96,25 @@ pub struct MemberState {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProbeError {
     /// The deadline of the whole probe passed.
-    #[error("no response in time")]
+    #[error("timed out")]
     Deadline,
     /// The member did not respond within this time.
     #[error("no response within {0:?}")]
     Timeout(Duration),
     /// The member advertises no valid client URL.
-    #[error("it has no address for clients")]
+    #[error("it advertises no client URL")]
     NoClientUrl,
     /// The member has no valid peer URL.
     #[error("it has no peer URL")]
     NoPeerUrl,
     /// The metrics require credentials.
-    #[error("they need a user: --user root")]
+    #[error("authentication required; use --user root")]
     MetricsNeedUser,
     /// The client port does not serve metrics.
-    #[error("they are not at the address for clients")]
+    #[error("not served at its client URL")]
     NoMetricsOnClientPort,
     /// The peer port does not serve metrics.
-    #[error("it does not show its metrics to other members")]
+    #[error("not served to other members")]
     NoMetricsOnPeerPort,
     /// The request failed with this message from the transport or the member.
     #[error("{0}")]
@@ -200,9 +200,9 @@ pub struct Alarm {
 
 impl EndpointState {
     /// The error for an endpoint that reaches a member of a different cluster.
-    pub const OTHER_CLUSTER: &str = "this is another cluster";
+    pub const OTHER_CLUSTER: &str = "it belongs to a different cluster";
     /// The error for an endpoint that reaches a server that is not in the member list.
-    pub const NOT_A_MEMBER: &str = "this is no member of the cluster";
+    pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
 
     /// Whether no server responded at the endpoint.
     fn is_unreachable(&self) -> bool {
@@ -294,7 +294,7 @@ impl ClusterState {
         let status_errors =
             self.members.iter().map(|member| (member, member.status_error.as_ref()));
         let status_errors = status_errors.map(|(member, cause)| {
-            let cause = cause.map(|cause| format!("{cause}. Name a user with --user"));
+            let cause = cause.map(|cause| format!("{cause}. Authenticate with --user"));
             (member, "alarms and leases", cause)
         });
         let metrics = self.members.iter().filter(|member| member.is_up());

@@ -20,7 +20,7 @@ const REMEDIES: [Remedy; 7] = [
     },
     Remedy {
         error: "certificate required",
-        explanation: "The server wants a certificate from its clients",
+        explanation: "The server requires a client certificate",
         command: "status --cert FILE --key FILE",
     },
     Remedy {
@@ -40,12 +40,12 @@ const REMEDIES: [Remedy; 7] = [
     },
     Remedy {
         error: "frame with invalid size",
-        explanation: "The server uses TLS, or is no member",
+        explanation: "The server uses TLS, or is not a member",
         command: "status --endpoints https://ADDRESS:2379",
     },
     Remedy {
         error: " was rejected: ",
-        explanation: "The server needs another certificate. DIR is the CA directory",
+        explanation: "The server needs a different certificate. DIR is the CA directory",
         command: "cert member --dir DIR --name NAME --host ADDRESS --force",
     },
 ];
@@ -73,11 +73,14 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
         None => url.clone(),
     });
     let causes = causes.collect::<Vec<_>>().join("; ");
-    let problem = Problem::new(Severity::Error, "majority", format!("no member answers: {causes}"));
+    let problem =
+        Problem::new(Severity::Error, "majority", format!("no member is responding: {causes}"));
     match remedy(&causes) {
         Some(remedy) => remedy.add_to(problem, ""),
         None => problem
-            .because("Is a server running there, and is --endpoints right?")
+            .because(
+                "Check that a server is running at that address and that --endpoints is correct",
+            )
             .on([], "systemctl restart callboard"),
     }
 }

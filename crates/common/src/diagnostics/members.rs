@@ -27,13 +27,13 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
                 .because("Writes resume when the transfer is complete. To avoid this, add members as learners");
             return vec![problem.client("status")];
         }
-        let answer = if up == 1 { "answers" } else { "answer" };
+        let verb = if up == 1 { "is" } else { "are" };
         let message = format!(
-            "there is no majority: {up} of {} {answer}, and {needed} are needed",
+            "no quorum: {up} of {} {verb} responding, and {needed} are required",
             count(all, "member")
         );
         let problem = Problem::new(Severity::Error, "majority", message).because(format!(
-            "Down: {}. If they are lost for good, see \"Loss of quorum\" in troubleshooting.md",
+            "Down: {}. If they are permanently lost, see \"Loss of quorum\" in troubleshooting.md",
             reasons(&down)
         ));
         let command = format!("systemctl restart {}", service(&down));
@@ -42,7 +42,7 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
     if state.leader().is_some() || state.members.iter().any(|member| member.role == Role::Unknown) {
         return Vec::new();
     }
-    let problem = Problem::new(Severity::Error, "majority", "the members elect no leader").because(
+    let problem = Problem::new(Severity::Error, "majority", "the members cannot elect a leader").because(
         "They respond to this client but cannot reach each other. Check that their peer URLs are reachable",
     );
     let members: Vec<&MemberState> = state.voters().filter(|member| member.is_up()).collect();
@@ -63,25 +63,24 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
         down.partition(|member| is_seen_by_others(state, member));
     let mut problems = Vec::new();
     if !down.is_empty() {
-        let verb = if down.len() == 1 { "does" } else { "do" };
-        let message = format!("{} {verb} not answer: {}", names(&down), causes(&down));
+        let verb = if down.len() == 1 { "is" } else { "are" };
+        let message = format!("{} {verb} not responding: {}", names(&down), causes(&down));
         let is_last = up == all / 2 + 1 && down.iter().any(|member| !member.is_learner);
-        let danger = if is_last { "One more failure stops the cluster. " } else { "" };
+        let danger = if is_last { "One more failure causes a loss of quorum. " } else { "" };
         let problem = Problem::new(Severity::Error, "member-down", message);
         problems.push(match connections::remedy(&causes(&down)) {
             Some(remedy) => remedy.add_to(problem, danger),
             None => problem
-                .because(format!("{danger}If a machine or its data is lost, use the last command"))
+                .because(format!("{danger}Restart it, or replace it if its host or data is lost"))
                 .on(down.iter().copied(), format!("systemctl restart {}", service(&down)))
                 .client(format!("member replace {}", down[0].label())),
         });
     }
     for member in hidden {
         let (name, url) = (member.label(), member.endpoint());
-        let message =
-            format!("{name} works, but cannot be reached from here: {}", causes(&[member]));
+        let message = format!("{name} is running but unreachable from here: {}", causes(&[member]));
         let problem = Problem::new(Severity::Warning, "advertised-address", message).because(
-            format!("The other members are connected to it. It tells clients to use {url}"),
+            format!("The other members are connected to it. It advertises {url} to clients"),
         );
         let example = example_url(client_urls(member), 2379);
         problems.push(problem.setting([member], "advertise-client-urls", example));
@@ -109,7 +108,7 @@ pub fn snapshot_transfers(state: &ClusterState) -> Vec<Problem> {
             (Severity::Warning, ", and it cannot acknowledge writes. Do not stop other members")
         };
         let problem = Problem::new(severity, SNAPSHOT_CHECK, message).because(format!(
-            "It catches up by itself. Until then it may not respond to clients{risk}"
+            "It will catch up automatically. Until then, it may not respond to clients{risk}"
         ));
         Some(problem.client("status"))
     });
@@ -129,7 +128,7 @@ pub fn never_started(state: &ClusterState) -> Vec<Problem> {
         };
         Problem::new(severity, "never-started", message)
             .because(format!(
-                "{effect}Start it with the settings that `member add` printed, or remove it"
+                "{effect}Start it with the options that `member add` printed, or remove it"
             ))
             .client(format!("member remove {id}"))
     });
@@ -150,7 +149,7 @@ pub fn reads(state: &ClusterState) -> Vec<Problem> {
         .collect();
     let Some((_, cause)) = failed.first() else { return Vec::new() };
     let members: Vec<&MemberState> = failed.iter().map(|(member, _)| *member).collect();
-    let message = format!("reads from {} fail: {cause}", names(&members));
+    let message = format!("reads from {} are failing: {cause}", names(&members));
     let problem = Problem::new(Severity::Error, "reads", message)
         .because("A quorum must confirm each read. The peer network or a disk is too slow");
     vec![problem.client("top")]
@@ -162,9 +161,9 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
     if !state.members.is_empty() {
         for endpoint in &state.other_endpoints {
             let cause = endpoint.error.as_deref().unwrap_or_default();
-            let message = format!("the endpoint {} leads to no member: {cause}", endpoint.url);
+            let message = format!("the endpoint {} does not reach a member: {cause}", endpoint.url);
             let problem = Problem::new(Severity::Warning, "endpoint", message)
-                .because("Leave it out of --endpoints. These are the members");
+                .because("Remove it from --endpoints. This command lists the members");
             problems.push(problem.client("member list"));
         }
     }
@@ -173,9 +172,10 @@ pub fn endpoints(state: &ClusterState) -> Vec<Problem> {
         for endpoint in &member.endpoints {
             let Some(cause) = &endpoint.error else { continue };
             let name = member.label();
-            let message = format!("{name} tells clients to use {}: {cause}", endpoint.url);
+            let message =
+                format!("{name} advertises an unusable client URL, {}: {cause}", endpoint.url);
             let problem = Problem::new(Severity::Advice, "advertised-address", message)
-                .because("Clients that ask for the list of members cannot reach it there");
+                .because("Clients that discover endpoints from the member list cannot reach it");
             let example = example_url(client_urls(member), 2379);
             problems.push(problem.setting([member], "advertise-client-urls", example));
         }
@@ -199,7 +199,7 @@ pub fn peer_connections(state: &ClusterState) -> Vec<Problem> {
             };
             if is_cut(member, other) || is_cut(other, member) {
                 let message =
-                    format!("{} and {} do not reach each other", member.label(), other.label());
+                    format!("{} and {} cannot reach each other", member.label(), other.label());
                 let url = other.peer_urls.first().map_or("", String::as_str);
                 let problem = Problem::new(Severity::Warning, "peer-connection", message).because(
                     "Both respond to this client. Check that each can reach the other's peer URL",
@@ -219,15 +219,15 @@ pub fn lag(state: &ClusterState) -> Vec<Problem> {
         let is_loading =
             member.metrics.value("etcd_server_snapshot_apply_in_progress_total") == Some(1.0);
         Some(if is_loading {
-            let message = format!("{name} is receiving a snapshot: it has been away for long");
+            let message = format!("{name} is installing a snapshot after a long absence");
             Problem::new(Severity::Advice, "lag", message)
-                .because("Wait until it has all data")
+                .because("Wait until it has caught up")
                 .client("status")
         } else {
-            let message = format!("{name} is {lag} changes behind the others");
+            let message = format!("{name} is {lag} log entries behind");
             Problem::new(Severity::Warning, "lag", message)
                 .because(
-                    "It reads old data, and its disk, its processor or the network is too slow",
+                    "Its serializable reads are stale. Its disk, its CPU or the network is too slow",
                 )
                 .on([member], "iostat -x 1 3; uptime")
         })
@@ -244,9 +244,9 @@ pub fn learners(state: &ClusterState) -> Vec<Problem> {
     });
     let problems = learners.map(|member| {
         let name = member.label();
-        let message = format!("{name} has all data, but no vote");
+        let message = format!("{name} has caught up but is still a learner");
         Problem::new(Severity::Advice, "learner", message)
-            .because("A learner does not help when another member fails")
+            .because("A learner does not count toward the quorum")
             .client(format!("member promote {name}"))
     });
     problems.collect()
@@ -263,15 +263,16 @@ pub fn few_voters(state: &ClusterState) -> Vec<Problem> {
     let (message, effect) = match all {
         1 => (
             "the cluster has one member".to_owned(),
-            "Nobody is served while it is down".to_owned(),
+            "The cluster is unavailable while that member is down".to_owned(),
         ),
         2 => (
             "the cluster has two members".to_owned(),
-            "Nobody is served while one of them is down: that is worse than one member".to_owned(),
+            "The cluster is unavailable while either is down, which is worse than a single member"
+                .to_owned(),
         ),
         _ => (
             format!("the cluster has an even number of members: {all}"),
-            format!("It survives no more failures than one of {}", all - 1),
+            format!("It tolerates no more failures than a cluster of {}", all - 1),
         ),
     };
     let problem = Problem::new(Severity::Advice, "number-of-members", message).because(effect);
@@ -340,10 +341,8 @@ pub fn clocks(state: &ClusterState) -> Vec<Problem> {
     if !clocks.iter().any(|(_, clock)| clocks.iter().any(|(_, other)| differs(*clock, *other))) {
         let seconds = clocks[0].1.estimate().round();
         let direction = if seconds > 0.0 { "behind" } else { "ahead of" };
-        let message = format!(
-            "the clock of this machine is {} s {direction} those of the members",
-            seconds.abs()
-        );
+        let message =
+            format!("this host's clock is {} s {direction} the members' clocks", seconds.abs());
         let problem = Problem::new(Severity::Advice, "clocks", message)
             .because("Certificates and tokens depend on the time");
         return vec![problem.on([], "timedatectl set-ntp true")];
@@ -357,7 +356,7 @@ pub fn clocks(state: &ClusterState) -> Vec<Problem> {
         }
     });
     let texts = texts.collect::<Vec<_>>().join(", ");
-    let message = format!("clocks differ: compared with this machine, {texts}");
+    let message = format!("clocks are out of sync: compared with this host, {texts}");
     let problem = Problem::new(Severity::Warning, "clocks", message)
         .because("Certificates, tokens and the TTLs of v2 keys depend on the time");
     vec![problem.on(clocks.iter().map(|(member, _)| *member), "timedatectl set-ntp true")]

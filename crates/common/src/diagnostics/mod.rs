@@ -4,8 +4,12 @@
 //! Each check is a function of the cluster state. No two checks report the same cause.
 
 mod connections;
+mod events;
 mod load;
 mod members;
+pub mod overload;
+#[cfg(test)]
+mod overload_tests;
 mod security;
 #[cfg(test)]
 mod snapshot_tests;
@@ -62,7 +66,7 @@ pub const SNAPSHOT_CHECK: &str = "snapshot";
 type Check = fn(&ClusterState) -> Vec<Problem>;
 
 /// All checks. Those that explain the results of others come first.
-const CHECKS: [Check; 29] = [
+const CHECKS: &[Check] = &[
     members::quorum,
     members::members_down,
     members::snapshot_transfers,
@@ -81,8 +85,8 @@ const CHECKS: [Check; 29] = [
     storage::full_disk,
     storage::slow_disk,
     storage::backup,
-    load::full_mailboxes,
-    load::rejected_requests,
+    overload::full_mailboxes,
+    overload::rejected_requests,
     load::failed_proposals,
     load::leader_changes,
     load::open_files,

@@ -61,7 +61,7 @@ pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
             let message =
                 format!("{name} rejected the new certificate files and still uses the old ones");
             Problem::new(Severity::Warning, "refused-certificate", message)
-                .because("Its log says what is wrong with them")
+                .because("See its log for the reason")
                 .on([member], "journalctl -u callboard --grep certificate -n 5")
         })
     });
@@ -75,7 +75,7 @@ pub fn authentication(state: &ClusterState) -> Vec<Problem> {
         return Vec::new();
     }
     let address = public[0].endpoint();
-    let message = format!("everyone who reaches {address} can read and change all keys");
+    let message = format!("anyone who can reach {address} can read and change all keys");
     let problem = Problem::new(Severity::Warning, "authentication", message)
         .because("The address is public, and authentication is off")
         .client("user add root")

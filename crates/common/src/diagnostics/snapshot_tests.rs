@@ -109,7 +109,7 @@ fn no_other_check_blames_the_receiver() {
             "next to a member that is down",
             |state| state.members[1..].iter_mut().for_each(stop),
             &[
-                "error: there is no majority: 1 of 3 members answers, and 2 are needed; \
+                "error: no quorum: 1 of 3 members is responding, and 2 are required; \
                  n2: systemctl restart callboard",
                 &named,
             ],

@@ -34,16 +34,16 @@ pub fn alarms(state: &ClusterState) -> Vec<Problem> {
     if !raised_by("NOSPACE").is_empty() {
         let quota = state.members.iter().filter_map(|member| member.quota).min();
         let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
-        let message = format!("writes are refused: the quota{quota} is used up");
+        let message = format!("writes are rejected: the storage quota{quota} is exceeded");
         let problem = Problem::new(Severity::Error, "alarm-nospace", message).because(
-            "Free the space of history. If that is not enough, delete keys and begin again",
+            "Compact the history. If that does not free enough space, delete keys and compact again",
         );
         problems.push(free_space(problem, state).client("alarm disarm"));
     }
     for name in raised_by("CORRUPT") {
-        let message = format!("the data of {name} differs from that of the others");
+        let message = format!("the data on {name} has diverged from the other members");
         let problem = Problem::new(Severity::Error, "alarm-corrupt", message).because(
-            "Keep its data directory for a report, and clear the alarm after the replacement",
+            "Keep its data directory for a bug report, replace the member, and clear the alarm if it remains",
         );
         problems.push(problem.client(format!("member replace {name}")).client("alarm disarm"));
     }
@@ -63,7 +63,8 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
         return Vec::new();
     }
     let quota = member.quota.unwrap_or_default();
-    let message = format!("{:.0} % of the quota of {} are used", used * 100.0, format_size(quota));
+    let message =
+        format!("{:.0}% of the storage quota of {} is in use", used * 100.0, format_size(quota));
     let problem = Problem::new(Severity::Warning, "quota", message).because(
         "Writes are rejected once the quota is exceeded. Free space, or raise the quota on all members",
     );
@@ -97,9 +98,7 @@ pub fn compaction(state: &ClusterState) -> Vec<Problem> {
     }
     let message = format!("history has never been compacted: it has {} revisions", state.revision);
     let problem = Problem::new(Severity::Warning, "compaction", message)
-        .because(
-            "Each change takes space until a compaction. Let the members do that by themselves",
-        )
+        .because("Every revision uses space until it is compacted. Enable automatic compaction")
         .setting(members.iter().copied(), "auto-compaction-mode", "revision")
         .setting(members, "auto-compaction-retention", REVISIONS_MAX);
     vec![free_space(problem, state)]
@@ -112,7 +111,7 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     if members.is_empty() {
         return Vec::new();
     }
-    let message = format!("the disk of {} is full", names(&members));
+    let message = format!("the disk on {} is full", names(&members));
     let problem = Problem::new(Severity::Error, "disk-full", message)
         .because("It rejects writes until space is freed, then recovers automatically");
     vec![problem.on(members, "df -h /var/lib/callboard")]
@@ -128,10 +127,10 @@ pub fn backup(state: &ClusterState) -> Vec<Problem> {
     if lag <= BACKUP_LAG_MAX {
         return Vec::new();
     }
-    let message =
-        format!("the changes of the last {:.0} minutes are not in the backup", lag / 60.0);
-    let problem = Problem::new(Severity::Warning, "backup", message)
-        .because("They are lost if all members are lost. The log of the leader has the reason");
+    let message = format!("the backup is {:.0} minutes behind", lag / 60.0);
+    let problem = Problem::new(Severity::Warning, "backup", message).because(
+        "Recent changes would be lost if all members were lost. See the leader's log for the cause",
+    );
     vec![problem.on([member], "journalctl -u callboard --grep backup -n 20")]
 }
 
@@ -160,16 +159,16 @@ pub fn slow_disk(state: &ClusterState) -> Vec<Problem> {
     let names = names(&members);
     let (severity, message) = match worst {
         worst if worst > FAILING_DISK => {
-            (Severity::Error, format!("the disk of {names} is failing or overloaded"))
+            (Severity::Error, format!("the disk on {names} is failing or overloaded"))
         }
         worst if worst > VERY_SLOW_DISK => {
-            (Severity::Warning, format!("the disk of {names} is very slow"))
+            (Severity::Warning, format!("the disk on {names} is very slow"))
         }
-        _ => (Severity::Advice, format!("the disk of {names} is slow")),
+        _ => (Severity::Advice, format!("the disk on {names} is slow")),
     };
     let problem = Problem::new(severity, "slow-disk", message).because(format!(
-        "One of 100 writes to the log takes longer than: {times}. Good disks need less than 10 ms. \
-         See what else uses the disk, or give the log a disk of its own (wal-dir)"
+        "The p99 WAL fsync latency should be below 10 ms, but is: {times}. \
+         Check what else uses the disk, or put the WAL on a dedicated disk (wal-dir)"
     ));
     vec![problem.on(members, "iostat -x 1 3")]
 }

@@ -4,9 +4,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::cluster::{
-    Alarm, Certificate, ClockOffset, EndpointState, Metrics, MetricsDelta, ProbeError, Role,
-};
+use crate::cluster::{Alarm, Certificate, ClockOffset, EndpointState, Metrics, ProbeError, Role};
 
 const CALLBOARD: &str = include_str!("recorded/callboard.metrics");
 const ETCD: &str = include_str!("recorded/etcd.metrics");
@@ -107,7 +105,7 @@ fn a_healthy_cluster_has_no_problems() {
 }
 
 #[test]
-fn members_of_etcd_are_checked_too() {
+fn etcd_members_are_checked_too() {
     let mut etcd = MemberState {
         name: "e".to_owned(),
         role: Role::Leader,
@@ -121,19 +119,19 @@ fn members_of_etcd_are_checked_too() {
         [
             "advice: the cluster has one member; \
              callboard member add NAME --learner --peer-urls=http://ADDRESS:2380",
-            "advice: the disk of e is slow; e: iostat -x 1 3",
+            "advice: the disk on e is slow; e: iostat -x 1 3",
         ]
     );
 }
 
 #[test]
-fn members_that_do_not_answer_are_reported_once() {
+fn unresponsive_members_are_reported_once() {
     check(
         |state| {
             stop(&mut state.members[2]);
             disconnect(state, 2);
         },
-        &["error: n3 does not answer: Connection refused; n3: systemctl restart callboard; \
+        &["error: n3 is not responding: Connection refused; n3: systemctl restart callboard; \
            callboard member replace n3"],
     );
     check(
@@ -143,12 +141,12 @@ fn members_that_do_not_answer_are_reported_once() {
             state.members[0].role = Role::NoLeader;
             state.members[0].read = Some(Err(ProbeError::Deadline));
         },
-        &["error: there is no majority: 1 of 3 members answers, and 2 are needed; \
+        &["error: no quorum: 1 of 3 members is responding, and 2 are required; \
            n2,n3: systemctl restart callboard"],
     );
     check(
         |state| stop(&mut state.members[2]),
-        &["warning: n3 works, but cannot be reached from here: Connection refused; \
+        &["warning: n3 is running but unreachable from here: Connection refused; \
            n3: echo ETCD_ADVERTISE_CLIENT_URLS=http://ADDRESS:2379 >> /etc/default/callboard && \
            systemctl restart callboard"],
     );
@@ -159,7 +157,7 @@ fn members_that_do_not_answer_are_reported_once() {
             state.members.clear();
             state.other_endpoints.push(endpoint);
         },
-        &["error: no member answers: http://10.0.0.1:2379: Connection refused; \
+        &["error: no member is responding: http://10.0.0.1:2379: Connection refused; \
            systemctl restart callboard"],
     );
     check(
@@ -169,7 +167,7 @@ fn members_that_do_not_answer_are_reported_once() {
             let error = "remote error: tls: certificate required".to_owned();
             state.members[2].endpoints[0].error = Some(error);
         },
-        &["error: n3 does not answer: remote error: tls: certificate required; \
+        &["error: n3 is not responding: remote error: tls: certificate required; \
            callboard status --cert FILE --key FILE"],
     );
 }
@@ -179,8 +177,8 @@ fn members_that_do_not_reach_each_other_are_reported() {
     check(
         |state| disconnect(state, 1),
         &[
-            "warning: n1 and n2 do not reach each other; n1: curl -m 2 http://10.0.0.2:2380/version",
-            "warning: n2 and n3 do not reach each other; n2: curl -m 2 http://10.0.0.3:2380/version",
+            "warning: n1 and n2 cannot reach each other; n1: curl -m 2 http://10.0.0.2:2380/version",
+            "warning: n2 and n3 cannot reach each other; n2: curl -m 2 http://10.0.0.3:2380/version",
         ],
     );
     let urls = "curl -m 2 http://10.0.0.1:2380/version; curl -m 2 http://10.0.0.2:2380/version; \
@@ -191,22 +189,22 @@ fn members_that_do_not_reach_each_other_are_reported() {
                 (member.role, member.read) = (Role::NoLeader, None);
             }
         },
-        &[&format!("error: the members elect no leader; n1,n2,n3: {urls}")],
+        &[&format!("error: the members cannot elect a leader; n1,n2,n3: {urls}")],
     );
     check(
         |state| state.members[1].read = Some(Err(ProbeError::Deadline)),
-        &["error: reads from n2 fail: no response in time; callboard top"],
+        &["error: reads from n2 are failing: timed out; callboard top"],
     );
 }
 
 #[test]
-fn unfinished_changes_of_the_members_are_reported() {
+fn unfinished_membership_changes_are_reported() {
     check(
         |state| {
             state.members[2].is_learner = true;
             state.members[2].role = Role::Learner;
         },
-        &["advice: n3 has all data, but no vote; callboard member promote n3"],
+        &["advice: n3 has caught up but is still a learner; callboard member promote n3"],
     );
     check(
         |state| {
@@ -247,14 +245,14 @@ fn a_member_that_cannot_keep_up_is_reported() {
         state.members[0].applied_index = Some(20_000);
         state.members[2].applied_index = Some(20_000);
     };
-    check(lag, &["warning: n2 is 19591 changes behind the others; n2: iostat -x 1 3; uptime"]);
+    check(lag, &["warning: n2 is 19591 log entries behind; n2: iostat -x 1 3; uptime"]);
     check(
         |state| {
             lag(state);
             let line = "etcd_server_snapshot_apply_in_progress_total 1";
             state.members[1].metrics = changed(&recorded(1), &[line]);
         },
-        &["advice: n2 is receiving a snapshot: it has been away for long; callboard status"],
+        &["advice: n2 is installing a snapshot after a long absence; callboard status"],
     );
 }
 
@@ -264,32 +262,33 @@ fn clocks_that_differ_are_reported() {
     check(
         |state| state.members[1].clock = ahead,
         &[
-            "warning: clocks differ: compared with this machine, n1 agrees, n2 is 10 s ahead, n3 agrees; \
+            "warning: clocks are out of sync: compared with this host, n1 agrees, n2 is 10 s ahead, n3 agrees; \
            n1,n2,n3: timedatectl set-ntp true",
         ],
     );
     check(
         |state| state.members.iter_mut().for_each(|member| member.clock = ahead),
-        &["advice: the clock of this machine is 10 s behind those of the members; \
+        &["advice: this host's clock is 10 s behind the members' clocks; \
            timedatectl set-ntp true"],
     );
 }
 
 #[test]
-fn addresses_that_lead_elsewhere_are_reported() {
+fn misdirected_endpoints_are_reported() {
     let endpoint = |url: &str, error: &str| EndpointState {
         url: url.to_owned(),
         error: Some(error.to_owned()),
     };
     check(
         |state| {
-            state.other_endpoints.push(endpoint("a:1", "this is another cluster"));
-            let wrong = endpoint("http://localhost:2379", "another member answers here");
+            state.other_endpoints.push(endpoint("a:1", "it belongs to a different cluster"));
+            let wrong =
+                endpoint("http://localhost:2379", "a different member responds at this address");
             state.members[0].endpoints.push(wrong);
         },
         &[
-            "warning: the endpoint a:1 leads to no member: this is another cluster; callboard member list",
-            "advice: n1 tells clients to use http://localhost:2379: another member answers here; \
+            "warning: the endpoint a:1 does not reach a member: it belongs to a different cluster; callboard member list",
+            "advice: n1 advertises an unusable client URL, http://localhost:2379: a different member responds at this address; \
            n1: echo ETCD_ADVERTISE_CLIENT_URLS=http://ADDRESS:2379 >> /etc/default/callboard && \
            systemctl restart callboard",
         ],
@@ -308,13 +307,15 @@ fn alarms_and_quotas_are_reported_with_the_way_to_free_space() {
             state.alarms.push(alarm("NOSPACE"));
         },
         &[
-            "error: writes are refused: the quota of 2.1 GB is used up; callboard compaction 401; callboard alarm disarm",
+            "error: writes are rejected: the storage quota of 2.1 GB is exceeded; callboard compaction 401; callboard alarm disarm",
         ],
     );
     check(
         |state| state.alarms.push(alarm("CORRUPT")),
-        &["error: the data of n2 differs from that of the others; callboard member replace n2; \
-           callboard alarm disarm"],
+        &[
+            "error: the data on n2 has diverged from the other members; callboard member replace n2; \
+           callboard alarm disarm",
+        ],
     );
     check(
         |state| {
@@ -324,7 +325,7 @@ fn alarms_and_quotas_are_reported_with_the_way_to_free_space() {
                 .iter_mut()
                 .for_each(|member| member.version = Some("etcd 3.5.1".to_owned()));
         },
-        &["warning: 98 % of the quota of 2.1 GB are used; callboard compaction 401; \
+        &["warning: 98% of the storage quota of 2.1 GB is in use; callboard compaction 401; \
            callboard defrag --cluster; n1,n2,n3: echo ETCD_QUOTA_BACKEND_BYTES=4294967296 >> \
            /etc/default/etcd && systemctl restart etcd"],
     );
@@ -342,7 +343,7 @@ fn check_metrics(lines: &[&str], expected: &str) {
 }
 
 #[test]
-fn metrics_show_what_members_lack() {
+fn problems_are_detected_from_metrics() {
     for (lines, expected) in [
         (
             &["etcd_debugging_mvcc_current_revision 200000"][..],
@@ -353,76 +354,54 @@ fn metrics_show_what_members_lack() {
                 "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.032\"} 8000",
                 "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000",
             ],
-            "advice: the disk of n2 is slow",
+            "advice: the disk on n2 is slow",
         ),
         (
             &[
                 "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.256\"} 8000",
                 "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000",
             ],
-            "warning: the disk of n2 is very slow",
+            "warning: the disk on n2 is very slow",
         ),
         (
             &["etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000"],
-            "error: the disk of n2 is failing or overloaded",
+            "error: the disk on n2 is failing or overloaded",
         ),
         (
             &["callboard_mailbox_depth{mailbox=\"store\"} 4000"],
-            "warning: the mailbox store of n2 is nearly full",
+            "warning: the store mailbox is nearly full on n2; raise mailbox-store or reduce the load",
         ),
         (
             &["callboard_mailbox_rejected_total{mailbox=\"peer\"} 9"],
-            "advice: the mailbox peer of n2 was full: 9 requests refused",
+            "advice: the peer mailbox on n2 has rejected 9 messages; raise mailbox-peer or reduce \
+             the load",
         ),
         (
             &["callboard_requests_refused_total{class=\"writes\"} 5"],
-            "advice: n2 has refused 5 writes: there were more than max-requests-writes",
+            "advice: n2 has rejected 5 writes; raise max-requests-writes or reduce the load",
         ),
         (
             &["callboard_connections_refused_total{beyond=\"address\"} 5"],
-            "advice: n2 has refused 5 connections from one address: there were more than \
-             max-connections-per-address",
+            "advice: n2 has rejected 5 connections from one address; raise \
+             max-connections-per-address or reduce the load",
         ),
-        (&["etcd_server_proposals_failed_total 20"], "advice: 20 changes have failed at n2"),
+        (&["etcd_server_proposals_failed_total 20"], "advice: 20 proposals have failed on n2"),
         (
             &["etcd_server_leader_changes_seen_total 21"],
             "warning: the leader has changed 20 times in 1 hour",
         ),
         (
             &["process_open_fds 19000"],
-            "warning: n2 has nearly no open files left: 19000 of 20000 are open",
+            "warning: n2 is running out of file descriptors: 19000 of 20000 are open",
         ),
-        (&["process_max_fds 1024"], "advice: n2 may open only few files: 30 of 1024 are open"),
-        (&["callboard_audit_dropped_total 3"], "advice: the audit log of n2 has lost 3 lines"),
+        (&["process_max_fds 1024"], "advice: n2 has a low open file limit: 30 of 1024 are open"),
+        (&["callboard_audit_dropped_total 3"], "advice: the audit log on n2 has dropped 3 lines"),
         (
             &["callboard_tls_reload_failures_total{of=\"client\"} 1"],
             "warning: n2 rejected the new certificate files and still uses the old ones",
         ),
     ] {
         check_metrics(lines, expected);
-    }
-}
-
-#[test]
-fn what_grows_is_a_warning() {
-    for (line, message) in [
-        (
-            "callboard_mailbox_rejected_total{mailbox=\"store\"} 9",
-            "warning: the mailbox store of n2 is full; callboard top",
-        ),
-        (
-            "callboard_requests_refused_total{class=\"reads\"} 9",
-            "warning: n2 refuses reads: there are more than max-requests-reads; \
-             n2: echo ETCD_MAX_REQUESTS_READS=NUMBER >> /etc/default/callboard && \
-             systemctl restart callboard",
-        ),
-        ("etcd_server_proposals_failed_total 1", "warning: changes fail at n2; callboard top"),
-    ] {
-        let mut state = cluster(&[line]);
-        let member = &mut state.members[1];
-        let metrics = member.metrics.since(&Metrics::parse(CALLBOARD));
-        member.changes = Some(MetricsDelta { metrics, seconds: 1.0 });
-        assert_eq!(described(&state), [message]);
     }
 }
 
@@ -458,7 +437,7 @@ fn public_addresses_need_users_and_encryption() {
     let publish = |state: &mut ClusterState, ip: &str| {
         state.members[0].ip = Some(ip.parse().unwrap());
     };
-    let open = "warning: everyone who reaches http://10.0.0.1:2379 can read and change all keys; \
+    let open = "warning: anyone who can reach http://10.0.0.1:2379 can read and change all keys; \
                 callboard user add root; callboard user grant-role root root; callboard auth enable";
     for (ip, expected) in [
         ("8.8.8.8", &[open][..]),
@@ -523,12 +502,12 @@ fn a_full_disk_and_an_old_backup_are_reported() {
     let changed = |line: &str| described(&cluster(&[line]));
     assert_eq!(
         changed("callboard_disk_full 1"),
-        ["error: the disk of n2 is full; n2: df -h /var/lib/callboard"]
+        ["error: the disk on n2 is full; n2: df -h /var/lib/callboard"]
     );
     assert_eq!(changed("callboard_backup_lag_seconds 300"), [""; 0]);
     assert_eq!(
         changed("callboard_backup_lag_seconds 1200"),
-        ["warning: the changes of the last 20 minutes are not in the backup; \
+        ["warning: the backup is 20 minutes behind; \
           n2: journalctl -u callboard --grep backup -n 20"]
     );
 }

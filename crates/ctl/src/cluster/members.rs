@@ -28,7 +28,7 @@ pub async fn find_id(
         Some(member) => Ok(member.id),
         // Let the server report that the member does not exist.
         None => id.map_err(|_| {
-            let error = CommandError::arguments(format!("there is no member {argument:?}"));
+            let error = CommandError::arguments(format!("member {argument:?} not found"));
             error.with_hint(format!("members: {}", names(&members)))
         }),
     }

@@ -8,4 +8,4 @@ mod probe;
 mod reports;
 
 pub use metrics_client::MetricsClient;
-pub use probe::{Scope, probe_cluster, read_metrics};
+pub use probe::{Scope, measure_changes, probe_cluster, read_metrics};

@@ -121,6 +121,20 @@ pub async fn probe_cluster(
     Ok(state)
 }
 
+/// Reads the members' metrics again after a second, so that checks can tell which counters are
+/// growing.
+pub async fn measure_changes(state: &mut ClusterState, metrics: &MetricsClient) {
+    const INTERVAL: Duration = Duration::from_secs(1);
+    tokio::time::sleep(INTERVAL).await;
+    let mut later = read_metrics(state, metrics, INTERVAL).await;
+    later.compare(state);
+    for (member, later) in state.members.iter_mut().zip(later.members) {
+        if later.changes.is_some() {
+            (member.metrics, member.changes) = (later.metrics, later.changes);
+        }
+    }
+}
+
 /// Fetches the metrics of the members in `state` and derives their roles from them. Waits at most
 /// `limit`.
 pub async fn read_metrics(

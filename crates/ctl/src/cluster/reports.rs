@@ -145,7 +145,9 @@ pub(super) fn combine(
             };
             let Some(endpoint) = endpoints.find(same) else { continue };
             endpoint.error = match member {
-                Some(member) if member != index => Some("another member answers here".to_owned()),
+                Some(member) if member != index => {
+                    Some("a different member responds at this address".to_owned())
+                }
                 _ => error.clone(),
             };
             is_listed = true;
@@ -310,10 +312,10 @@ mod tests {
             described(&combine(Some(&list), &reports, address)),
             [
                 "4 not started",
-                "n1 leader http://localhost:1: another member answers here a:1",
+                "n1 leader http://localhost:1: a different member responds at this address a:1",
                 "n2 follower http://localhost:1",
                 "n3 down http://c:1: Connection refused",
-                "others d:1: this is another cluster e:1: this is no member of the cluster \
+                "others d:1: it belongs to a different cluster e:1: it is not a member of the cluster \
                  f:1: Connection refused",
             ]
         );

@@ -1,28 +1,23 @@
 //! `callboard doctor`: diagnoses current and impending cluster problems and suggests commands to
 //! fix them.
 
-use std::{fmt::Write as _, time::Duration};
+use std::fmt::Write as _;
 
 use callboard_common::diagnostics::{self, Problem, Severity, Step};
 use serde::Serialize;
-use tokio::time::sleep;
 
 use crate::{
-    cluster::{MetricsClient, Scope, probe_cluster, read_metrics},
+    cluster::{MetricsClient, Scope, measure_changes, probe_cluster},
     context::Context,
     error::CommandError,
     output::{Colour, Report, Table, Text, to_json},
 };
 
-/// The interval between two samples of the members' counters. An increase indicates an ongoing
-/// problem.
-const MEASUREMENT: Duration = Duration::from_secs(1);
-
 /// The line width for problem explanations.
 const EXPLANATION_WIDTH: usize = 90;
 
 const EXAMPLES: &str = "\
-Exit status: 1 if there are errors or warnings, else 0
+Exits with status 1 if there are errors or warnings, and 0 otherwise.
 
 Examples:
   callboard doctor
@@ -32,14 +27,14 @@ Examples:
 const JSON_FIELDS: &str = "\
 JSON:
   problems[]      the most urgent first
-    severity      error: clients notice it now; warning: they will; advice: the cluster works
-    check         the name of the check, which stays the same
-    message       what is wrong
-    explanation   why that matters, or where it comes from
-    steps[]       what to do
+    severity      error (clients are affected), warning (they will be) or advice
+    check         the stable name of the check
+    message       a summary of the problem
+    explanation   its impact or cause
+    steps[]       the steps that fix it
       command     the command
-      on[]        the members on whose machines it runs; empty: it runs here
-  not_known[]   what is not known, and why";
+      on[]        the members on whose hosts to run it; if empty, run it locally
+  not_known[]   unavailable information, with the reason";
 
 /// Diagnose cluster problems and suggest fixes
 #[derive(clap::Args, Debug)]
@@ -51,14 +46,7 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
     let metrics = MetricsClient::new(&context.global, context.client().await?)?;
     let mut state = probe_cluster(context, &metrics, Scope::All).await?;
     if state.members.iter().any(|member| !member.metrics.is_empty()) {
-        sleep(MEASUREMENT).await;
-        let mut later = read_metrics(&state, &metrics, MEASUREMENT).await;
-        later.compare(&state);
-        for (member, later) in state.members.iter_mut().zip(later.members) {
-            if later.changes.is_some() {
-                (member.metrics, member.changes) = (later.metrics, later.changes);
-            }
-        }
+        measure_changes(&mut state, &metrics).await;
     }
     let mut problems = diagnostics::find(&state);
     for step in problems.iter_mut().flat_map(|problem| &mut problem.steps) {
@@ -107,14 +95,14 @@ impl Report for Diagnosis {
                 format!("All {} members", self.members)
             };
             let verb = if self.members == 1 { "is" } else { "are" };
-            text.coloured(Colour::Green, &format!("{members} {verb} well."));
+            text.coloured(Colour::Green, &format!("{members} {verb} healthy."));
             text.line("");
         }
         if !self.not_known.is_empty() {
             text.line("");
         }
         for missing in &self.not_known {
-            text.label(format!("Not known: {missing}\n"));
+            text.label(format!("Unavailable: {missing}\n"));
         }
     }
 

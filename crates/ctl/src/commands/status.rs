@@ -9,15 +9,15 @@ use callboard_common::{
 };
 
 use crate::{
-    cluster::{MetricsClient, Scope, probe_cluster},
+    cluster::{MetricsClient, Scope, measure_changes, probe_cluster},
     context::Context,
     error::CommandError,
     output::{Colour, Report, Table, Text, to_json},
 };
 
 const EXAMPLES: &str = "\
-Exit status: 0 if all is well, 1 if there are problems.
-Members have 2 seconds to answer, or --command-timeout.
+Exits with status 0 if the cluster is healthy, and 1 if there are problems.
+Members must respond within 2 seconds, or within --command-timeout if it is set.
 
 Examples:
   callboard status
@@ -25,23 +25,23 @@ Examples:
   callboard status -w json | jq -r '.members[] | select(.role == \"down\") | .name'";
 
 const JSON_FIELDS: &str = "\
-JSON (a field is null if the member does not tell it to this user):
-  healthy                whether all is well
+JSON fields (null if the member does not report the value to this user):
+  healthy                whether there are no problems
   cluster_id, revision, leases, authentication
   members[]
     id, name, version
     role                 leader, follower, learner, no leader, unknown, down or not started
-    read_seconds         how long a read took that a majority confirmed
-    behind               changes that the member has still to apply
+    read_seconds         latency of a linearizable read
+    behind               log entries that the member has yet to apply
     size, quota          in bytes
-    endpoints[]          url, and error if it does not lead to the member
-    snapshot             only while the member receives one: phase (writing, sending or
+    endpoints[]          url, and error if it does not reach the member
+    snapshot             only during a snapshot transfer: phase (writing, sending or
                          loading), size and sent in bytes
-  other_endpoints[]      those of --endpoints that lead to no member: url, error
+  other_endpoints[]      entries of --endpoints that reach no member: url, error
   alarms[]               member, alarm
   certificates[]         place, expires (Unix time)
-  not_known[]            what is missing, and why
-  problems[]             what `callboard doctor` explains";
+  not_known[]            unavailable information, with the reason
+  problems[]             summaries; `callboard doctor` shows the details";
 
 /// What the role column shows during a snapshot transfer.
 const RECEIVING: &str = "receiving snapshot";
@@ -54,7 +54,10 @@ pub struct StatusArgs {}
 /// Runs the command.
 pub async fn run(context: &Context, _args: StatusArgs) -> Result<(), CommandError> {
     let metrics = MetricsClient::new(&context.global, context.client().await?)?;
-    let state = probe_cluster(context, &metrics, Scope::All).await?;
+    let mut state = probe_cluster(context, &metrics, Scope::All).await?;
+    if diagnostics::overload::has_rejections(&state) {
+        measure_changes(&mut state, &metrics).await;
+    }
     let report = Overview::new(&state);
     context.print(&report)?;
     if report.problems.is_empty() { Ok(()) } else { Err(CommandError::failure("")) }
@@ -79,7 +82,7 @@ impl Overview<'_> {
 
     fn members(&self) -> Table {
         let headings =
-            ["Member", "Role", "Latency", "Behind", "Version", "Size", "Of quota", "Endpoint"];
+            ["Member", "Role", "Latency", "Behind", "Version", "Size", "Quota used", "Endpoint"];
         let members = self.state.members.iter().map(|member| self.row(member));
         let others = self.state.other_endpoints.iter().map(|endpoint| {
             let mut row = vec![String::new(); headings.len()];
@@ -165,13 +168,13 @@ impl Report for Overview<'_> {
             text.line("");
         }
         for missing in self.state.missing() {
-            text.label(format!("not known: {missing}\n"));
+            text.label(format!("Unavailable: {missing}\n"));
         }
         if self.problems.is_empty() {
             if self.state.missing().is_empty() {
-                text.coloured(Colour::Green, "All is well.");
+                text.coloured(Colour::Green, "The cluster is healthy.");
             } else {
-                text.coloured(Colour::Yellow, "No problem is known.");
+                text.coloured(Colour::Yellow, "No problems found in the available information.");
             }
             text.line("");
             return;
@@ -184,7 +187,7 @@ impl Report for Overview<'_> {
             text.coloured(colour, &problem.message);
             text.line("");
         }
-        text.line("`callboard doctor` says what to do.");
+        text.line("Run `callboard doctor` for details and fixes.");
     }
 
     fn terminal(&self, text: &mut Text) {

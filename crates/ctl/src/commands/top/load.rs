@@ -3,7 +3,10 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use bytes::Bytes;
-use callboard_common::cluster::{ClusterState, MemberState, MetricsDelta};
+use callboard_common::{
+    cluster::{ClusterState, MemberState, MetricsDelta},
+    diagnostics::overload,
+};
 
 use super::{
     folders::Activity,
@@ -42,11 +45,13 @@ const FOLDERS: &[Column] = &[
 const MAILBOXES: &[Column] = &[
     column("Mailbox", "mailbox", Unit::Text),
     column("Member", "member", Unit::Text),
-    column("Waiting", "depth", Unit::Count),
-    column("At most", "capacity", Unit::Count),
-    column("Waited", "waited_seconds", Unit::Seconds),
-    column("Refused/s", "refused_per_second", Unit::Rate),
+    column("Depth", "depth", Unit::Count),
+    column("Capacity", "capacity", Unit::Count),
+    column("Queue time", "waited_seconds", Unit::Seconds),
+    column("Rejected/s", "refused_per_second", Unit::Rate),
 ];
+
+const PROBLEMS: &[Column] = &[column("Problem", "message", Unit::Text)];
 
 /// The latency quantile to report (p99).
 const QUANTILE: f64 = 0.99;
@@ -79,11 +84,11 @@ pub fn members(state: &ClusterState) -> MetricsTable {
         ]
     });
     let missing = state.members.iter().filter_map(|member| {
-        Some(format!("no metrics of {}: {}", member.label(), member.metrics_error.as_ref()?))
+        Some(format!("no metrics from {}: {}", member.label(), member.metrics_error.as_ref()?))
     });
     let missing = missing.collect::<Vec<_>>();
     let note = if missing.is_empty() {
-        "disk and peers: 99 of 100 took no longer".to_owned()
+        "disk and peer latencies are p99".to_owned()
     } else {
         missing.join("; ")
     };
@@ -107,12 +112,20 @@ pub fn requests(state: &ClusterState) -> MetricsTable {
         for ([method, _], count) in failed {
             kinds.entry(method.to_owned()).or_default().1 += count / seconds;
         }
-        let v2 = metrics.by_labels("callboard_http_v2_requests_total", ["kind", "code"]);
-        for ([kind, code], count) in v2.filter(|(_, count)| *count > 0.0) {
-            let entry = kinds.entry(format!("v2 {kind}")).or_default();
-            entry.0 += count / seconds;
-            if !code.starts_with('2') {
-                entry.1 += count / seconds;
+        let labels = ["kind", "code"];
+        let kv: BTreeMap<_, _> =
+            metrics.by_labels("callboard_http_kv_requests_total", labels).collect();
+        // This counter includes `/kv`. Members of 0.1.0 do not count `/kv` separately.
+        for ([kind, code], all) in metrics.by_labels("callboard_http_v2_requests_total", labels) {
+            let kv = kv.get(&[kind, code]).copied().unwrap_or_default();
+            for (api, count) in [("v2", all - kv), ("/kv", kv)] {
+                if count > 0.0 {
+                    let entry = kinds.entry(format!("{api} {kind}")).or_default();
+                    entry.0 += count / seconds;
+                    if !code.starts_with('2') {
+                        entry.1 += count / seconds;
+                    }
+                }
             }
         }
     }
@@ -137,13 +150,26 @@ pub fn folders(busy: Vec<(Bytes, Activity)>, time: Duration) -> MetricsTable {
         vec![Value::Text(name), rate(activity.changes), rate(activity.bytes)]
     });
     let rows: Vec<_> = rows.collect();
-    let note = if rows.is_empty() { "no changes in" } else { "from" };
+    let note = if rows.is_empty() { "no changes seen by" } else { "measured with" };
     MetricsTable { rows, ..no_folders(format!("{note} a watch of all keys")) }
 }
 
 /// Returns an empty table of folders, with a note that explains why.
 pub fn no_folders(note: String) -> MetricsTable {
     MetricsTable { name: "folders", title: "Folders", note, columns: FOLDERS, rows: Vec::new() }
+}
+
+/// Returns the load that members are rejecting, each case with its remedy.
+pub fn problems(state: &ClusterState) -> MetricsTable {
+    let problems = overload::current(state).into_iter();
+    let rows = problems.map(|problem| vec![Value::Text(problem.message)]).collect();
+    MetricsTable {
+        name: "problems",
+        title: "Overload",
+        note: String::new(),
+        columns: PROBLEMS,
+        rows,
+    }
 }
 
 /// Returns the mailboxes, each with the member that has the longest queue. etcd has no mailboxes.
@@ -179,7 +205,7 @@ pub fn mailboxes(state: &ClusterState) -> MetricsTable {
             rejected.reduce(|a, b| a + b).into(),
         ]
     });
-    let note = "the fullest and the slowest of all members".to_owned();
+    let note = "the highest depth and queue time of any member".to_owned();
     MetricsTable {
         name: "mailboxes",
         title: "Mailboxes",

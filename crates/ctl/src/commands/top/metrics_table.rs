@@ -33,6 +33,19 @@ pub struct Column {
     pub unit: Unit,
 }
 
+impl Column {
+    /// Returns the name in `--write-out=fields`, which scripts rely on.
+    pub fn fields_name(&self) -> &'static str {
+        match self.field {
+            "depth" => "Waiting",
+            "capacity" => "At most",
+            "waited_seconds" => "Waited",
+            "refused_per_second" => "Refused/s",
+            _ => self.heading,
+        }
+    }
+}
+
 /// The unit of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
@@ -101,9 +114,9 @@ impl MetricsTable {
         });
     }
 
-    /// Whether the table is shown. etcd members have no mailboxes.
+    /// Whether the table is shown. etcd members have no mailboxes, and problems are rare.
     pub fn is_shown(&self) -> bool {
-        !self.rows.is_empty() || self.name != "mailboxes"
+        !self.rows.is_empty() || !matches!(self.name, "mailboxes" | "problems")
     }
 
     /// Returns the table as text.

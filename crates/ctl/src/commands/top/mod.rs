@@ -43,7 +43,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 const LIST_INTERVAL: u32 = 10;
 
 const EXAMPLES: &str = "\
-Keys: q ends, ? explains the columns, Tab goes to the next table, 1 to 9 sort by a column.
+Keys: q quits, ? explains the columns, Tab selects the next table, 1 to 9 sort by a column.
 
 Examples:
   callboard top
@@ -52,14 +52,15 @@ Examples:
   callboard top --once -w json | jq '.members[] | {name, requests_per_second}'";
 
 const JSON_FIELDS: &str = "\
-JSON (durations: 99 of 100 were not longer; null: nothing was measured):
-  members[]      name, role, requests_per_second, changes_per_second, disk_seconds (one write to
-                 the log), peers_seconds (to other members and back), pending (changes),
-                 memory_bytes, cpu (1: one core)
+JSON fields (durations are p99; null means no measurement):
+  members[]      name, role, requests_per_second, changes_per_second, disk_seconds (WAL fsync),
+                 peers_seconds (round trip to peers), pending (proposals), memory_bytes,
+                 cpu (1 is one core)
+  problems[]     message: load that is being rejected, and the remedy
   requests[]     request, per_second, failed_per_second
   folders[]      folder, changes_per_second, bytes_per_second
   mailboxes[]    mailbox, member, depth, capacity, waited_seconds, refused_per_second
-  notes[]        what is missing, and why";
+  notes[]        missing information, with the reason";
 
 /// Monitor cluster load in real time
 #[derive(clap::Args, Debug)]
@@ -79,9 +80,9 @@ pub async fn run(context: &Context, args: TopArgs) -> Result<(), CommandError> {
     let metrics = MetricsClient::new(&context.global, client)?;
     let state = probe_cluster(context, &metrics, Scope::Members).await?;
     if !state.members.iter().any(MemberState::is_up) {
-        let message = format!("no member answers at {}", client.endpoints().join(", "));
+        let message = format!("no member is responding at {}", client.endpoints().join(", "));
         let error = CommandError::new(ExitStatus::BadConnection, message);
-        return Err(error.with_hint("`callboard doctor` says what to do"));
+        return Err(error.with_hint("run `callboard doctor` for details and fixes"));
     }
     context.is_quiet.set(true);
     let folders = Folders::new(context, client, !args.no_folders);
@@ -257,8 +258,8 @@ impl<'a> Folders<'a> {
         // A canceled watch carries a Go gRPC error message.
         let cause = cause.split_once(" desc = ").map_or(cause, |(_, cause)| cause);
         self.error = match cause {
-            "" => "the user may not watch all keys".to_owned(),
-            cause => format!("all keys cannot be watched: {cause}"),
+            "" => "no permission to watch all keys".to_owned(),
+            cause => format!("cannot watch all keys: {cause}"),
         };
     }
 
@@ -274,7 +275,13 @@ impl<'a> Folders<'a> {
 }
 
 fn tables(state: &ClusterState, folders: MetricsTable) -> Vec<MetricsTable> {
-    vec![load::members(state), load::requests(state), folders, load::mailboxes(state)]
+    vec![
+        load::members(state),
+        load::problems(state),
+        load::requests(state),
+        folders,
+        load::mailboxes(state),
+    ]
 }
 
 /// Members and mailboxes keep their order; requests and folders are sorted busiest first.
@@ -309,7 +316,7 @@ impl Report for Measurement {
         for table in &self.0 {
             for row in table.formatted().rows {
                 for (column, value) in table.columns.iter().zip(row) {
-                    text.quoted_field(column.heading, value.as_bytes());
+                    text.quoted_field(column.fields_name(), value.as_bytes());
                 }
                 _ = writeln!(text);
             }

@@ -14,21 +14,22 @@ use super::{
     metrics_table::{Column, MetricsTable, Order, Unit},
 };
 
-const KEYS: &str = "q end   ? help   Tab next table   1-9 sort by column";
+const KEYS: &str = "q quit   ? help   Tab next table   1-9 sort by column";
 
 const HELP: &str = "\
 Members
-  Requests/s  over gRPC and v2          Changes/s  keys changed in the cluster
-  Disk        one write to the log      Peers      to other members and back
-  Pending     changes not applied yet   CPU        100 %: one core
-  Disk and peers: 99 of 100 took no longer. Disk should need less than 10 ms.
+  Requests/s  gRPC, v2 and /kv          Changes/s  keys changed in the cluster
+  Disk        WAL fsync latency         Peers      round-trip time to peers
+  Pending     unapplied proposals       CPU        100% is one core
+  Latencies are p99. Disk should stay below 10 ms.
 
-Requests      by kind, from all members. Failed ones are also in the first number
-Folders       with the most changed keys, without the folders below that are listed
-Mailboxes     queues inside the members. A full one refuses requests
+Overload      load that is being rejected, and the remedy. Hidden if there is none
+Requests      by type, across all members. The rate includes failed requests
+Folders       with the most changes, excluding subfolders that are listed separately
+Mailboxes     the members' internal queues. A full mailbox rejects requests
 
-Tab  next table, which gets the free space       1-9  sort by a column; again: reverse
-q    end                                         ?    close this";
+Tab  select and expand the next table      1-9  sort by a column; repeat to reverse
+q    quit                                  ?    close this help";
 
 /// The spacing between columns.
 const SPACING: u16 = 2;
@@ -67,6 +68,9 @@ impl Screen {
     /// Shows new numbers.
     pub fn update(&mut self, tables: Vec<MetricsTable>) {
         self.tables = tables;
+        if !self.tables[self.selected].is_shown() {
+            self.selected = 0;
+        }
         self.sort();
     }
 
@@ -203,7 +207,8 @@ impl Screen {
                     _ => 6,
                 };
                 let width = cells(column).chain([heading.chars().count(), width_min]).max();
-                (heading, width.unwrap_or_default().min(usize::from(area.width) / 2) as u16)
+                let width_max = usize::from(area.width) / table.columns.len().min(2);
+                (heading, width.unwrap_or_default().min(width_max) as u16)
             });
             columns.unzip()
         };
@@ -238,9 +243,8 @@ impl Screen {
         let colour = match (field, text) {
             _ if !self.has_colours || matches!(text, "0" | "-") => return Style::new(),
             ("role", "leader") => Color::Green,
-            ("role", "down" | "no leader") | ("failed_per_second" | "refused_per_second", _) => {
-                Color::Red
-            }
+            ("role", "down" | "no leader")
+            | ("failed_per_second" | "refused_per_second" | "message", _) => Color::Red,
             _ => return Style::new(),
         };
         Style::new().fg(colour)
@@ -307,7 +311,7 @@ mod tests {
                 "",
             ]
         );
-        assert!(lines[12].starts_with("q end"));
+        assert!(lines[12].starts_with("q quit"));
         press(&mut screen, "2\t1");
         let lines = shown(&screen, 60, 15);
         assert_eq!(

@@ -1,0 +1,182 @@
+//! Overload checks: load that members reject because of a full mailbox or a limit, and the remedy.
+
+use super::{
+    Problem, Severity,
+    events::{all_members, describe, events, explained},
+    names,
+};
+use crate::cluster::{ClusterState, MemberState};
+
+const MAILBOX_REJECTIONS: &str = "callboard_mailbox_rejected_total";
+const REQUEST_REJECTIONS: &str = "callboard_requests_refused_total";
+const RESPONSE_REJECTIONS: &str = "callboard_responses_refused_total";
+const CONNECTION_REJECTIONS: &str = "callboard_connections_refused_total";
+
+/// The fraction of a mailbox at which action is needed.
+const USED_MAX: f64 = 0.8;
+
+/// The mean fsync latency, in seconds, from which the disk limits the write rate.
+const FSYNC_SECONDS_MAX: f64 = 0.1;
+
+/// The options whose limits are reached sooner when the disk is slow.
+const DISK_BOUND: [&str; 4] =
+    ["mailbox-raft-node", "mailbox-wal-writer", "max-requests-leases", "max-requests-writes"];
+
+/// The load on a member's disk during a measurement.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct DiskLoad {
+    /// Whether the WAL writer's mailbox was full at the end.
+    pub is_queue_full: bool,
+    /// The total duration of the WAL's fsyncs.
+    pub fsync_seconds: f64,
+    /// The number of those fsyncs.
+    pub fsyncs: f64,
+}
+
+impl DiskLoad {
+    fn of(member: &MemberState) -> DiskLoad {
+        let change = |name| member.changes.as_ref()?.metrics.value(name);
+        DiskLoad {
+            is_queue_full: usage(member, "wal-writer").is_some_and(|used| used >= 1.0),
+            fsync_seconds: change("etcd_disk_wal_fsync_duration_seconds_sum").unwrap_or_default(),
+            fsyncs: change("etcd_disk_wal_fsync_duration_seconds_count").unwrap_or_default(),
+        }
+    }
+
+    /// Whether the disk, rather than `option`, is what limits the member.
+    fn limits(self, option: &str) -> bool {
+        let is_slow = self.fsync_seconds > self.fsyncs * FSYNC_SECONDS_MAX;
+        DISK_BOUND.contains(&option) && (self.is_queue_full || is_slow)
+    }
+}
+
+/// Says what to do about load that was rejected because of `option`, as part of a sentence.
+pub fn remedy(option: &str, disk: DiskLoad) -> String {
+    if disk.limits(option) {
+        format!("the disk is the bottleneck, so raising {option} will not help")
+    } else {
+        format!("raise {option} or reduce the load")
+    }
+}
+
+/// Whether any member has rejected load since it started. Only then is a second measurement needed
+/// to tell whether it still does.
+pub fn has_rejections(state: &ClusterState) -> bool {
+    let counters = [
+        MAILBOX_REJECTIONS,
+        REQUEST_REJECTIONS,
+        RESPONSE_REJECTIONS,
+        CONNECTION_REJECTIONS,
+        "etcd_server_proposals_failed_total",
+    ];
+    counters.into_iter().any(|counter| !events(state, counter, None).is_empty())
+}
+
+/// Returns the overload that is happening now, according to the members' metric changes.
+pub fn current(state: &ClusterState) -> Vec<Problem> {
+    let problems = full_mailboxes(state).into_iter().chain(rejected_requests(state));
+    problems.filter(|problem| problem.severity != Severity::Advice).collect()
+}
+
+/// Requests queue in a member's mailboxes, and a full mailbox rejects them.
+pub(super) fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
+    let mut mailboxes: Vec<&str> = Vec::new();
+    for member in &state.members {
+        for (mailbox, _) in member.metrics.by_label("callboard_mailbox_capacity", "mailbox") {
+            if !mailboxes.contains(&mailbox) {
+                mailboxes.push(mailbox);
+            }
+        }
+    }
+    mailboxes.into_iter().filter_map(|mailbox| full_mailbox(state, mailbox)).collect()
+}
+
+fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
+    const CHECK: &str = "full-mailbox";
+    let mut events = events(state, MAILBOX_REJECTIONS, Some(("mailbox", mailbox)));
+    let is_nearly_full =
+        |member: &&MemberState| usage(member, mailbox).is_some_and(|used| used > USED_MAX);
+    let nearly_full: Vec<&MemberState> = state.members.iter().filter(is_nearly_full).collect();
+    let is_rejecting = events.iter().any(|events| events.new > 0.0);
+    let (problem, members) = if is_rejecting || nearly_full.is_empty() {
+        events.retain(|events| !is_rejecting || events.new > 0.0);
+        let problem = describe(
+            state,
+            CHECK,
+            &events,
+            |names| format!("the {mailbox} mailbox is full on {names}"),
+            |name, total| format!("the {mailbox} mailbox on {name} has rejected {total} messages"),
+        )?;
+        (problem, all_members(&events))
+    } else {
+        let message = format!("the {mailbox} mailbox is nearly full on {}", names(&nearly_full));
+        (Problem::new(Severity::Warning, CHECK, message), nearly_full)
+    };
+    let effect = match mailbox {
+        "peer" | "peer-inbox" => "While it is full, Raft messages are dropped and must be resent",
+        "wal-writer" => "While it is full, writes are delayed",
+        "snapshotter" => "While it is full, snapshots are delayed",
+        _ => "While it is full, client requests fail",
+    };
+    let capacities = members.iter().filter_map(|member| capacity(member, mailbox));
+    let doubled = capacities.fold(1.0, f64::max) * 2.0;
+    Some(with_remedy(explained(problem, effect), members, &format!("mailbox-{mailbox}"), doubled))
+}
+
+fn capacity(member: &MemberState, mailbox: &str) -> Option<f64> {
+    member.metrics.labelled("callboard_mailbox_capacity", "mailbox", mailbox)
+}
+
+/// Returns the fraction of a mailbox that is in use.
+fn usage(member: &MemberState, mailbox: &str) -> Option<f64> {
+    let depth = member.metrics.labelled("callboard_mailbox_depth", "mailbox", mailbox)?;
+    Some(depth / capacity(member, mailbox)?)
+}
+
+/// Members reject requests that exceed their limits.
+pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
+    let class = |class, what, option| (REQUEST_REJECTIONS, Some(("class", class)), what, option);
+    let beyond =
+        |limit, what, option| (CONNECTION_REJECTIONS, Some(("beyond", limit)), what, option);
+    let limits = [
+        class("leases", "lease requests", "max-requests-leases"),
+        class("writes", "writes", "max-requests-writes"),
+        class("reads", "reads", "max-requests-reads"),
+        class("large", "large reads", "max-requests-large"),
+        class("held", "watches", "max-requests-held"),
+        class("keep-alives", "keep-alive streams", "max-requests-held"),
+        (RESPONSE_REJECTIONS, None, "large responses", "max-response-bytes"),
+        beyond("listener", "connections", "max-connections"),
+        beyond("address", "connections from one address", "max-connections-per-address"),
+    ];
+    let problems = limits.into_iter().filter_map(|(metric, only, what, option)| {
+        let events = events(state, metric, only);
+        let problem = describe(
+            state,
+            "refused-requests",
+            &events,
+            |names| format!("{what} are being rejected on {names}"),
+            |name, total| format!("{name} has rejected {total} {what}"),
+        )?;
+        Some(with_remedy(problem, all_members(&events), option, "NUMBER"))
+    });
+    problems.collect()
+}
+
+/// Adds the remedy to the message, which is all that `status` shows, and the matching command.
+fn with_remedy(
+    mut problem: Problem,
+    members: Vec<&MemberState>,
+    option: &str,
+    value: impl std::fmt::Display,
+) -> Problem {
+    let slow_disk = members.iter().map(|member| DiskLoad::of(member)).find(|it| it.limits(option));
+    problem.message += "; ";
+    problem.message += &remedy(option, slow_disk.unwrap_or_default());
+    if slow_disk.is_some() {
+        return problem.on(members, "iostat -x 1 3");
+    }
+    let reload = "If the member uses a configuration file, change the option there and run \
+                  `systemctl reload callboard` instead of this command";
+    explained(problem, reload).setting(members, option, value)
+}

@@ -1,0 +1,51 @@
+//! Tests the checks that compare two measurements of a member.
+
+use super::{
+    overload::{current, has_rejections},
+    tests::{cluster, described, recorded},
+};
+use crate::cluster::{Metrics, MetricsDelta};
+
+#[test]
+fn a_growing_counter_is_a_warning_with_its_remedy() {
+    let writes = "callboard_requests_refused_total{class=\"writes\"} 9";
+    let disk_bound = "warning: writes are being rejected on n2; the disk is the bottleneck, so \
+                      raising max-requests-writes will not help; n2: iostat -x 1 3";
+    let slow_disk = "etcd_disk_wal_fsync_duration_seconds_sum 1000";
+    for (lines, expected) in [
+        (
+            &["callboard_mailbox_rejected_total{mailbox=\"store\"} 9", slow_disk][..],
+            "warning: the store mailbox is full on n2; raise mailbox-store or reduce the load; \
+             n2: echo ETCD_MAILBOX_STORE=8192 >> /etc/default/callboard && \
+             systemctl restart callboard",
+        ),
+        (
+            &[writes],
+            "warning: writes are being rejected on n2; raise max-requests-writes or reduce the \
+             load; n2: echo ETCD_MAX_REQUESTS_WRITES=NUMBER >> /etc/default/callboard && \
+             systemctl restart callboard",
+        ),
+        (&[writes, slow_disk], disk_bound),
+        (
+            &["etcd_server_proposals_failed_total 1"],
+            "warning: proposals are failing on n2; callboard top",
+        ),
+    ] {
+        let mut state = cluster(lines);
+        assert!(has_rejections(&state) && current(&state).is_empty(), "{lines:?}");
+        let member = &mut state.members[1];
+        let metrics = member.metrics.since(&Metrics::parse(&recorded(1)));
+        member.changes = Some(MetricsDelta { metrics, seconds: 1.0 });
+        assert_eq!(described(&state), [expected]);
+    }
+    assert!(!has_rejections(&cluster(&[])));
+}
+
+#[test]
+fn a_full_wal_mailbox_blames_the_disk() {
+    assert_eq!(
+        described(&cluster(&["callboard_mailbox_depth{mailbox=\"wal-writer\"} 64"])),
+        ["warning: the wal-writer mailbox is nearly full on n2; the disk is the bottleneck, so \
+          raising mailbox-wal-writer will not help; n2: iostat -x 1 3"]
+    );
+}
