@@ -398,7 +398,8 @@ mod tests {
                 time: UnixNanos(1),
                 command: Command::Expire { leases: Vec::new() },
             };
-            let encoded = rmp_serde::to_vec(&proposal).expect("plain data into memory");
+            let encoded =
+                rmp_serde::to_vec(&proposal).expect("encoding plain data into memory cannot fail");
             assert_eq!(proposer(&encoded), Some((proposal.id, proposal.member)));
             for len in 0..3 {
                 assert_eq!(proposer(&encoded[..len]), None, "cut to {len} bytes");

@@ -4,6 +4,8 @@
 //! published state are not duplicated here; `http/scrape.rs` adds them to `/metrics`.
 //! docs/metrics.md describes each metric.
 
+mod adder;
+mod http_requests;
 mod process;
 
 use std::{
@@ -16,18 +18,24 @@ use std::{
 
 use prometheus::{
     Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
-    core::Collector,
 };
 
-pub use self::process::ProcessCollector;
+use self::{
+    adder::{Adder, powers_of_two},
+    http_requests::HttpRequestCounters,
+};
+pub use self::{http_requests::V2RequestKind, process::ProcessCollector};
 
-/// The current metrics of a mailbox.
+/// A registered mailbox: its current metrics, and its capacity, which a reload can change.
 pub trait MailboxMetrics: std::fmt::Debug + Send + Sync {
     /// Returns the mailbox's name, as used in the `[mailbox]` configuration section.
     fn name(&self) -> &'static str;
 
     /// Returns the maximum number of queued requests.
     fn capacity(&self) -> usize;
+
+    /// Changes the capacity. Queued requests stay queued, even if they exceed it.
+    fn resize(&self, capacity: usize);
 
     /// Returns the number of queued requests.
     fn depth(&self) -> usize;
@@ -40,19 +48,6 @@ pub trait MailboxMetrics: std::fmt::Debug + Send + Sync {
 
     /// Returns the queue time histogram: the bucket counts, the sum and the number of requests.
     fn queue_time(&self) -> (Vec<u64>, Duration, u64);
-}
-
-/// The kind of a request to `/v2/keys`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum V2RequestKind {
-    /// A successful read.
-    Read,
-    /// A successful write.
-    Write,
-    /// A watch.
-    Watch,
-    /// Any rejected request.
-    Rejected,
 }
 
 /// All counters and histograms.
@@ -132,7 +127,7 @@ pub struct Metrics {
     pub backup: BackupMetrics,
     /// Request latency by class.
     pub request_seconds: RequestDurations,
-    requests: V2RequestCounters,
+    requests: HttpRequestCounters,
     registry: Registry,
     mailboxes: Mutex<Vec<Arc<dyn MailboxMetrics>>>,
 }
@@ -210,31 +205,13 @@ impl CompactionMetrics {
     }
 }
 
-/// `callboard_http_v2_requests_total`, with one counter for each pair of labels.
-#[derive(Debug)]
-struct V2RequestCounters {
-    reads: IntCounter,
-    writes: IntCounter,
-    created: IntCounter,
-    watches: IntCounter,
-    rejected_client: IntCounter,
-    rejected_server: IntCounter,
-}
-
 impl Metrics {
     /// Creates all metrics.
     pub fn new() -> Arc<Metrics> {
         let registry = Registry::new();
         let add = Adder(&registry);
-        let requests = |kind: &str, code: &str| {
-            let opts = Opts::new(
-                "callboard_http_v2_requests_total",
-                "Responses to requests for /v2/keys and /kv, by kind and class of status.",
-            );
-            add.counter(opts.const_label("kind", kind).const_label("code", code))
-        };
         let durations = |class: &str| {
-            let help = "How long requests waited for the other members and the disk.";
+            let help = "Time that requests waited for replication and the disk.";
             let opts = HistogramOpts::new("callboard_request_seconds", help);
             let buckets = powers_of_two(0.000_064, 16);
             add.histogram_with(opts.const_label("class", class).buckets(buckets))
@@ -247,7 +224,7 @@ impl Metrics {
                 ),
                 last_success: add.gauge(
                     "callboard_backup_last_success_seconds",
-                    "Unix time at which this member last had everything in the backup.",
+                    "Unix time at which this member last brought the backup up to date.",
                 ),
                 failures: add.counter(Opts::new(
                     "callboard_backup_failures_total",
@@ -255,7 +232,7 @@ impl Metrics {
                 )),
                 bytes: add.counter(Opts::new(
                     "callboard_backup_bytes_total",
-                    "Bytes sent to the backup.",
+                    "Bytes uploaded to the backup destination.",
                 )),
             },
             request_seconds: RequestDurations {
@@ -269,7 +246,7 @@ impl Metrics {
             ),
             disk_full: add.gauge(
                 "callboard_disk_full",
-                "1 while the disk of the WAL is full, and writes are refused.",
+                "1 while the WAL's disk is full.",
             ),
             wal_write_bytes: add.counter(Opts::new(
                 "etcd_disk_wal_write_bytes_total",
@@ -277,7 +254,7 @@ impl Metrics {
             )),
             wal_batch_entries: add.histogram(
                 "callboard_wal_batch_entries",
-                "Entries that shared one write and fsync of the WAL.",
+                "Entries per WAL write and fsync.",
                 powers_of_two(1.0, 12),
             ),
             backend_commit_seconds: add.disk_histogram(
@@ -344,7 +321,7 @@ impl Metrics {
                 "callboard_snapshot_bytes_total",
                 "Bytes of saved snapshots.",
             )),
-            watchers: IntGauge::new("watchers", "Part of a sum.").expect("a valid name"),
+            watchers: IntGauge::new("watchers", "Open v3 watches.").expect("a valid name"),
             watch_streams: add
                 .gauge("etcd_debugging_mvcc_watch_stream_total", "Total number of watch streams."),
             slow_watchers: add.gauge(
@@ -427,19 +404,12 @@ impl Metrics {
                 began: Mutex::default(),
                 is_running: AtomicBool::default(),
             },
-            scrapes: IntCounter::new("scrapes", "With labels elsewhere.").expect("a valid name"),
+            scrapes: IntCounter::new("scrapes", "Scrapes of /metrics.").expect("a valid name"),
             slow_read_indexes: add.counter(Opts::new(
                 "etcd_server_slow_read_indexes_total",
                 "The total number of pending read indexes not in sync with leader's or timed out read index requests.",
             )),
-            requests: V2RequestCounters {
-                reads: requests("read", "2xx"),
-                writes: requests("write", "200"),
-                created: requests("write", "201"),
-                watches: requests("watch", "2xx"),
-                rejected_client: requests("refused", "4xx"),
-                rejected_server: requests("refused", "5xx"),
-            },
+            requests: HttpRequestCounters::new(&add),
             mailboxes: Mutex::new(Vec::new()),
             registry: registry.clone(),
         };
@@ -471,22 +441,20 @@ impl Metrics {
         }
     }
 
-    /// Counts a response to a request for `/v2/keys` or `/kv`.
+    /// Counts a response to a request for `/v2/keys`.
     pub fn count_request(&self, kind: V2RequestKind, status: u16) {
-        let counter = match kind {
-            V2RequestKind::Read => &self.requests.reads,
-            V2RequestKind::Write if status == 201 => &self.requests.created,
-            V2RequestKind::Write => &self.requests.writes,
-            V2RequestKind::Watch => &self.requests.watches,
-            V2RequestKind::Rejected if status < 500 => &self.requests.rejected_client,
-            V2RequestKind::Rejected => &self.requests.rejected_server,
-        };
-        counter.inc();
+        self.requests.all.count(kind, status);
+    }
+
+    /// Counts a response to a request for `/kv`.
+    pub fn count_kv_request(&self, kind: V2RequestKind, status: u16) {
+        self.requests.all.count(kind, status);
+        self.requests.kv.count(kind, status);
     }
 
     /// Returns the number of v2 watches so far.
     pub fn v2_watches(&self) -> u64 {
-        self.requests.watches.get()
+        self.requests.all.watches().saturating_sub(self.requests.kv.watches())
     }
 
     /// Adds a mailbox to `/metrics`.
@@ -503,58 +471,9 @@ impl Metrics {
     pub fn text(&self) -> String {
         let mut out = String::new();
         if let Err(error) = TextEncoder::new().encode_utf8(&self.registry.gather(), &mut out) {
-            tracing::error!(%error, "metrics cannot be encoded");
+            tracing::error!(%error, "failed to encode metrics");
         }
         out
-    }
-}
-
-/// Returns etcd's buckets for disk operations: 1 ms to 8 s.
-fn disk_buckets() -> Vec<f64> {
-    powers_of_two(0.001, 14)
-}
-
-fn powers_of_two(from: f64, count: usize) -> Vec<f64> {
-    prometheus::exponential_buckets(from, 2.0, count).expect("positive start, factor and count")
-}
-
-struct Adder<'a>(&'a Registry);
-
-impl Adder<'_> {
-    fn collector(&self, collector: Box<dyn Collector>) {
-        self.0.register(collector).expect("each name and label is used once");
-    }
-
-    fn counter(&self, opts: Opts) -> IntCounter {
-        let counter = IntCounter::with_opts(opts).expect("a valid name");
-        self.collector(Box::new(counter.clone()));
-        counter
-    }
-
-    fn counters(&self, opts: Opts, label: &str) -> IntCounterVec {
-        let counters = IntCounterVec::new(opts, &[label]).expect("a valid name and label");
-        self.collector(Box::new(counters.clone()));
-        counters
-    }
-
-    fn gauge(&self, name: &str, help: &str) -> IntGauge {
-        let gauge = IntGauge::new(name, help).expect("a valid name");
-        self.collector(Box::new(gauge.clone()));
-        gauge
-    }
-
-    fn histogram(&self, name: &str, help: &str, buckets: Vec<f64>) -> Histogram {
-        self.histogram_with(HistogramOpts::new(name, help).buckets(buckets))
-    }
-
-    fn histogram_with(&self, opts: HistogramOpts) -> Histogram {
-        let histogram = Histogram::with_opts(opts).expect("a valid name and ascending buckets");
-        self.collector(Box::new(histogram.clone()));
-        histogram
-    }
-
-    fn disk_histogram(&self, name: &str, help: &str) -> Histogram {
-        self.histogram(name, help, disk_buckets())
     }
 }
 
@@ -564,7 +483,7 @@ mod tests {
 
     #[test]
     fn disk_histograms_have_etcds_buckets() {
-        let buckets = disk_buckets();
+        let buckets = adder::disk_buckets();
         assert_eq!((buckets.len(), buckets[0], buckets[13]), (14, 0.001, 8.192));
         let metrics = Metrics::new();
         metrics.observe_wal_group(Duration::from_millis(3), 2, true);
@@ -579,11 +498,13 @@ mod tests {
     fn requests_are_counted_by_kind() {
         let metrics = Metrics::new();
         metrics.count_request(V2RequestKind::Write, 201);
-        metrics.count_request(V2RequestKind::Rejected, 404);
+        metrics.count_kv_request(V2RequestKind::Rejected, 404);
         let text = metrics.text();
         for line in [
             r#"callboard_http_v2_requests_total{code="201",kind="write"} 1"#,
             r#"callboard_http_v2_requests_total{code="4xx",kind="refused"} 1"#,
+            r#"callboard_http_kv_requests_total{code="4xx",kind="refused"} 1"#,
+            r#"callboard_http_kv_requests_total{code="201",kind="write"} 0"#,
             r#"callboard_http_v2_requests_total{code="2xx",kind="read"} 0"#,
         ] {
             assert!(text.contains(line), "{line} is missing in {text}");

@@ -11,11 +11,13 @@ mod backup;
 mod boot;
 mod clocks;
 mod force_new_cluster;
+mod greeting;
 mod http_setup;
 mod leases;
 mod listening;
 mod peering;
 mod publish;
+mod reload;
 mod runtime;
 mod signals;
 mod timed_disk;
@@ -33,7 +35,7 @@ use crate::{
     actors::proposal::ProposeError,
     admission::{Admission, AdmissionError},
     bootstrap::{self, Bootstrap, BootstrapError, InitialMembership},
-    config::Config,
+    config::{Config, ConfigFile},
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
@@ -57,7 +59,7 @@ pub enum RunError {
     #[error(transparent)]
     Boot(#[from] BootError),
     /// A listener, or a file named in the configuration, could not be opened.
-    #[error("setting {setting}: value {url:?}: {error}")]
+    #[error("cannot use {url:?} for {setting}: {error}")]
     Listen {
         /// The name of the option.
         setting: &'static str,
@@ -81,13 +83,13 @@ pub enum RunError {
         error: std::io::Error,
     },
     /// The HTTP server stopped unexpectedly.
-    #[error("the HTTP server has ended")]
+    #[error("the HTTP server stopped unexpectedly")]
     ServerEnded,
     /// The member was removed from the cluster.
-    #[error("this member was removed from the cluster, and its id can never return")]
+    #[error("this member was removed from the cluster and its ID cannot be reused")]
     Removed,
     /// The member could not publish its name and URLs.
-    #[error("publishing this member: {0}")]
+    #[error("failed to publish this member's name and URLs: {0}")]
     Publish(ProposeError),
 }
 
@@ -101,17 +103,32 @@ pub enum RunOutcome {
     Proxy(Vec<String>),
 }
 
-/// Runs a member until it stops.
-pub fn run(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunError> {
+/// Checks that the certificates and keys named in `config` can be loaded. Writes nothing.
+pub fn check_files(config: &Config) -> Result<(), RunError> {
+    listening::check_certificates(config)?;
+    http_setup::authenticator(config)?;
+    Ok(())
+}
+
+/// Runs a member until it stops. SIGHUP reloads `file`, from which `config` was read.
+pub fn run(
+    config: &Config,
+    file: Option<ConfigFile>,
+    telemetry: Telemetry,
+) -> Result<RunOutcome, RunError> {
     boot::abort_on_panic();
     let system = actix::System::new();
-    let result = system.block_on(serve(config, telemetry));
+    let result = system.block_on(serve(config, file, telemetry));
     actix::System::current().stop();
     result
 }
 
-async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunError> {
-    let (mut signals, hangup) =
+async fn serve(
+    config: &Config,
+    file: Option<ConfigFile>,
+    telemetry: Telemetry,
+) -> Result<RunOutcome, RunError> {
+    let (mut signals, [hangup, config_hangup]) =
         signals::Signals::listen().map_err(system("listening for signals"))?;
     let (config, _ports) = listening::choose_ports(config)?;
     let config = &config;
@@ -141,7 +158,7 @@ async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunE
         let proxied = tokio::select! {
             proxied = bootstrap => proxied?,
             signal = signals.wait(|| {}) => {
-                tracing::info!(signal, "stopping before the other members were found");
+                tracing::info!(signal, "shutting down during bootstrap");
                 return Ok(RunOutcome::Stopped);
             }
         };
@@ -201,8 +218,10 @@ async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunE
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
     let start = http::server::Start { clients, http, probes, local };
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
+    actix::spawn(service::overload::log_rejections(Arc::clone(&api)));
+    actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
     if !is_ready {
-        tracing::warn!("no quorum: only requests that need none are served");
+        tracing::warn!("no quorum; serving only requests that do not need one");
     }
     let stop_reason = loop {
         if is_ready {
@@ -212,6 +231,7 @@ async fn serve(config: &Config, telemetry: Telemetry) -> Result<RunOutcome, RunE
                 cluster = format!("{:x}", identity.cluster_id),
                 "ready to serve client requests"
             );
+            api.telemetry.iter().for_each(|log| log.print_on_terminal(&greeting::text(config)));
             // This fails if the process does not run under systemd, which is fine.
             _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
             break runtime.wait_for_stop(&mut signals).await;

@@ -6,7 +6,7 @@
 
 use std::fmt::{self, Write as _};
 use std::fs::{File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::sync::Arc;
 
@@ -55,19 +55,42 @@ pub enum TelemetryError {
     Install(String),
 }
 
+/// How events are written.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum LineStyle {
+    Json,
+    Console,
+    /// The local time, the level, the message and `name=value` pairs.
+    Terminal,
+}
+
 /// A handle for changing the log level of this process.
 #[derive(Clone, Debug)]
 pub struct Telemetry {
     filter: reload::Handle<Targets, Registry>,
+    style: LineStyle,
 }
 
 impl Telemetry {
     /// Sets up logging for this process. Fails if called twice.
     pub fn init(config: &Config) -> Result<Telemetry, TelemetryError> {
         let outputs = Outputs::open(&config.log_outputs)?;
-        let (subscriber, telemetry) = subscriber(&config.log_level, config.log_format, outputs)?;
+        let is_terminal = config.log_outputs == [LogOutput::Stderr] && io::stderr().is_terminal();
+        let style = match config.log_format {
+            LogFormat::Auto if is_terminal => LineStyle::Terminal,
+            LogFormat::Auto | LogFormat::Json => LineStyle::Json,
+            LogFormat::Console => LineStyle::Console,
+        };
+        let (subscriber, telemetry) = subscriber(&config.log_level, style, outputs)?;
         subscriber.try_init().map_err(|error| TelemetryError::Install(error.to_string()))?;
         Ok(telemetry)
+    }
+
+    /// Prints `text` if the log is formatted for a person at a terminal.
+    pub fn print_on_terminal(&self, text: &str) {
+        if self.style == LineStyle::Terminal {
+            _ = io::stderr().write_all(text.as_bytes()); // the terminal may be gone
+        }
     }
 
     /// Changes the log level.
@@ -79,7 +102,7 @@ impl Telemetry {
 
 fn subscriber<W>(
     level: &str,
-    format: LogFormat,
+    style: LineStyle,
     outputs: W,
 ) -> Result<(impl Subscriber + Send + Sync + 'static, Telemetry), TelemetryError>
 where
@@ -87,10 +110,10 @@ where
 {
     let (filter, handle) = reload::Layer::new(targets(level)?);
     let lines = tracing_subscriber::fmt::layer()
-        .event_format(EtcdLines { format })
+        .event_format(LogLines { style })
         .with_writer(outputs)
         .with_filter(filter);
-    Ok((tracing_subscriber::registry().with(lines), Telemetry { filter: handle }))
+    Ok((tracing_subscriber::registry().with(lines), Telemetry { filter: handle, style }))
 }
 
 /// Parses one of etcd's level names, ignoring case. etcd has three levels above `error`, which
@@ -114,12 +137,12 @@ fn targets(level: &str) -> Result<Targets, TelemetryError> {
     Ok(QUIET_TARGETS.iter().fold(targets, |targets, target| targets.with_target(*target, quiet)))
 }
 
-/// Formats each event as one line in etcd's format.
-struct EtcdLines {
-    format: LogFormat,
+/// Formats each event as one line.
+struct LogLines {
+    style: LineStyle,
 }
 
-impl<S, N> FormatEvent<S, N> for EtcdLines
+impl<S, N> FormatEvent<S, N> for LogLines
 where
     S: Subscriber + for<'a> LookupSpan<'a>,
     N: for<'a> FormatFields<'a> + 'static,
@@ -139,8 +162,8 @@ where
             _ => None,
         };
         let msg = fields.msg();
-        match self.format {
-            LogFormat::Json => {
+        match self.style {
+            LineStyle::Json => {
                 write!(writer, "{{{}", member("level", &level_name(*metadata.level()).into()))?;
                 write!(writer, ",{}", member("ts", &ts.into()))?;
                 if let Some(caller) = caller {
@@ -152,7 +175,7 @@ where
                 }
                 writeln!(writer, "}}")
             }
-            LogFormat::Console => {
+            LineStyle::Console => {
                 let level = level_name(*metadata.level()).to_ascii_uppercase();
                 write!(writer, "{ts}\t{level}\t")?;
                 if let Some(caller) = caller {
@@ -164,6 +187,19 @@ where
                 let others: Vec<String> = fields.others().map(|(n, v)| member(n, v)).collect();
                 if !others.is_empty() {
                     write!(writer, "\t{{{}}}", others.join(", "))?;
+                }
+                writeln!(writer)
+            }
+            LineStyle::Terminal => {
+                let now = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::system());
+                let time = now.strftime("%H:%M:%S%.3f");
+                let level = level_name(*metadata.level()).to_ascii_uppercase();
+                write!(writer, "{time} {level:<5} {}", printable(&msg))?;
+                for (name, value) in fields.others() {
+                    let is_word = |text: &&str| !text.is_empty() && !text.contains([' ', '"']);
+                    let text = value.as_str().filter(is_word);
+                    let text = text.map_or_else(|| value.to_string(), str::to_owned);
+                    write!(writer, " {name}={}", printable(&text))?;
                 }
                 writeln!(writer)
             }
@@ -334,11 +370,11 @@ mod tests {
     use super::*;
 
     /// Returns the lines that `events` writes to an in-memory log.
-    fn logged(level: &str, format: LogFormat, events: impl FnOnce(&Telemetry)) -> Vec<String> {
+    fn logged(level: &str, style: LineStyle, events: impl FnOnce(&Telemetry)) -> Vec<String> {
         let lines = Arc::new(Mutex::new(Vec::new()));
         let sink = Arc::clone(&lines);
         let writer = move || Sink(Arc::clone(&sink));
-        let (subscriber, telemetry) = subscriber(level, format, writer).unwrap();
+        let (subscriber, telemetry) = subscriber(level, style, writer).unwrap();
         tracing::subscriber::with_default(subscriber, || events(&telemetry));
         let bytes = lines.lock().unwrap().clone();
         String::from_utf8(bytes).unwrap().lines().map(str::to_owned).collect()
@@ -358,7 +394,7 @@ mod tests {
 
     #[test]
     fn json_lines_use_the_etcd_format() {
-        let lines = logged("info", LogFormat::Json, |_| {
+        let lines = logged("info", LineStyle::Json, |_| {
             tracing::info!(term = 3, name = "n\"1", ok = true, "became leader");
             tracing::warn!(msg = "forged", level = "forged", "two\nlines");
         });
@@ -381,7 +417,7 @@ mod tests {
 
     #[test]
     fn console_lines_have_columns() {
-        let lines = logged("info", LogFormat::Console, |_| {
+        let lines = logged("info", LineStyle::Console, |_| {
             tracing::error!(index = 7, "torn\ttail\u{1b}[2J\nand more");
             tracing::info!("plain");
         });
@@ -394,8 +430,17 @@ mod tests {
     }
 
     #[test]
+    fn terminal_lines_are_short_and_printable() {
+        let lines = logged("info", LineStyle::Terminal, |_| {
+            tracing::warn!(index = 7, name = "n1", key = "a b\u{1b}", "slow\napply");
+        });
+        let (_time, rest) = lines[0].split_once(' ').unwrap();
+        assert_eq!(rest, r#"WARN  slow\napply index=7 name=n1 key="a b\u001b""#);
+    }
+
+    #[test]
     fn the_level_can_be_changed() {
-        let lines = logged("warn", LogFormat::Json, |telemetry| {
+        let lines = logged("warn", LineStyle::Json, |telemetry| {
             tracing::info!("hidden");
             tracing::error!(target: "actix_http::h1", "invalid request, hidden");
             telemetry.set_level("debug").unwrap();

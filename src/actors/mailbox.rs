@@ -5,6 +5,9 @@
 //! is never dropped: the caller gets either a response or an error saying that the actor has
 //! stopped.
 //!
+//! The permits are the only bound, so a mailbox can be resized while it is in use. A channel that
+//! carries permits must therefore be unbounded.
+//!
 //! [`thread_waker`] wakes threads that have no actix mailbox. [`wake_batch`] wakes many tasks with
 //! one message.
 
@@ -48,7 +51,7 @@ pub enum MailboxError {
 #[derive(Debug)]
 pub struct MailboxLimiter {
     name: &'static str,
-    capacity: usize,
+    capacity: AtomicUsize,
     depth: AtomicUsize,
     bytes_max: usize,
     bytes: AtomicUsize,
@@ -74,7 +77,7 @@ impl MailboxLimiter {
         assert!(capacity >= 1, "mailbox {name} needs a permit");
         Arc::new(MailboxLimiter {
             name,
-            capacity,
+            capacity: AtomicUsize::new(capacity),
             depth: AtomicUsize::new(0),
             bytes_max,
             bytes: AtomicUsize::new(0),
@@ -92,7 +95,7 @@ impl MailboxLimiter {
 
     /// Returns whether all permits are in use.
     pub fn is_full(&self) -> bool {
-        self.depth() >= self.capacity
+        self.depth() >= self.capacity()
     }
 
     /// Acquires a permit.
@@ -103,7 +106,15 @@ impl MailboxLimiter {
     /// Acquires a permit for an urgent request. These get an extra eighth of the capacity, so that
     /// a flood cannot lock them out.
     pub fn try_acquire_urgent(self: &Arc<Self>) -> Result<MailboxPermit, MailboxError> {
-        self.acquire(self.capacity + self.capacity / 8 + 1, 0)
+        let capacity = self.capacity();
+        self.acquire(capacity + capacity / 8 + 1, 0)
+    }
+
+    /// Acquires a permit regardless of the capacity. For a sole sender that has checked
+    /// [`Self::is_full`] and can no longer back out if the mailbox has shrunk since.
+    pub fn force_acquire(self: &Arc<Self>) -> MailboxPermit {
+        self.depth.fetch_add(1, Ordering::Relaxed);
+        MailboxPermit { limiter: Arc::clone(self), bytes: 0, since: now() }
     }
 
     /// Acquires a permit for a message of the given size. A message larger than the limit is
@@ -112,7 +123,7 @@ impl MailboxLimiter {
         self: &Arc<Self>,
         bytes: usize,
     ) -> Result<MailboxPermit, MailboxError> {
-        self.acquire(self.capacity, bytes)
+        self.acquire(self.capacity(), bytes)
     }
 
     fn acquire(
@@ -149,7 +160,12 @@ impl MailboxMetrics for MailboxLimiter {
     }
 
     fn capacity(&self) -> usize {
-        self.capacity
+        self.capacity.load(Ordering::Relaxed)
+    }
+
+    fn resize(&self, capacity: usize) {
+        assert!(capacity >= 1, "mailbox {} needs a permit", self.name);
+        self.capacity.store(capacity, Ordering::Relaxed);
     }
 
     fn depth(&self) -> usize {
@@ -380,6 +396,20 @@ mod tests {
         drop(first);
         assert!(limiter.try_acquire().is_ok());
         assert_eq!(limiter.queue_time().2, 3, "returned permits were timed");
+    }
+
+    #[test]
+    fn resizing_keeps_queued_messages_and_limits_new_ones() {
+        let limiter = MailboxLimiter::new("test", 3);
+        let mut queued: Vec<_> = (0..3).map(|_| limiter.try_acquire().unwrap()).collect();
+        limiter.resize(1);
+        assert_eq!(limiter.depth(), 3);
+        queued.truncate(1);
+        assert_eq!(limiter.try_acquire().unwrap_err(), MailboxError::Full);
+        queued.push(limiter.force_acquire());
+        limiter.resize(3);
+        queued.push(limiter.try_acquire().unwrap());
+        assert!(limiter.is_full());
     }
 
     #[test]

@@ -19,7 +19,7 @@ pub enum ProposeError {
     #[error("request is too large")]
     TooLarge,
     /// The disk is full. Nothing was proposed.
-    #[error("no space on the disk of the log")]
+    #[error("no space left on the WAL's disk")]
     NoSpace,
     /// The command was not applied in time, or the leader changed. It may still be applied later.
     #[error("request timed out")]

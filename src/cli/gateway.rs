@@ -155,7 +155,7 @@ fn unused_flags(matches: &ArgMatches, has_discovery: bool) -> Vec<String> {
     ];
     let is_set = |name| matches.value_source(name) == Some(parser::ValueSource::CommandLine);
     let unused = rules.into_iter().filter(|(name, is_unused, _)| *is_unused && is_set(name));
-    unused.map(|(name, _, why)| format!("setting --{name}: has no effect: {why}")).collect()
+    unused.map(|(name, _, why)| format!("option --{name} has no effect: {why}")).collect()
 }
 
 /// Returns a notice for each environment variable named after a flag. As in etcd, a gateway only
@@ -168,7 +168,7 @@ fn ignored_variables(
         let suffix = name.strip_prefix("CALLBOARD_").or_else(|| name.strip_prefix("ETCD_"))?;
         let flag = suffix.to_ascii_lowercase().replace('_', "-");
         let is_flag = flags().iter().any(|arg| arg.get_id().as_str() == flag);
-        is_flag.then(|| format!("variable {name}: has no effect: a gateway only reads --{flag}"))
+        is_flag.then(|| format!("variable {name} has no effect: a gateway only reads --{flag}"))
     })
 }
 
@@ -267,10 +267,7 @@ mod tests {
         ] {
             let (_, _, notices) = parse_args(args).unwrap().unwrap();
             assert_eq!(notices.len(), 1, "{args:?}");
-            assert!(
-                notices[0].starts_with(&format!("setting {name}: has no effect")),
-                "{notices:?}"
-            );
+            assert!(notices[0].starts_with(&format!("option {name} has no effect")), "{notices:?}");
         }
         let names = ["ETCD_ENDPOINTS", "CALLBOARD_LISTEN_ADDR", "ETCD_NAME", "HOME"];
         let environment = names.map(|name| (name.into(), "x".into()));
@@ -278,8 +275,8 @@ mod tests {
         assert_eq!(
             notices,
             [
-                "variable ETCD_ENDPOINTS: has no effect: a gateway only reads --endpoints",
-                "variable CALLBOARD_LISTEN_ADDR: has no effect: a gateway only reads --listen-addr",
+                "variable ETCD_ENDPOINTS has no effect: a gateway only reads --endpoints",
+                "variable CALLBOARD_LISTEN_ADDR has no effect: a gateway only reads --listen-addr",
             ]
         );
     }

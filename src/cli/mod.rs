@@ -7,6 +7,7 @@
 mod backup;
 mod cert;
 mod check_data_dir;
+mod data_owner;
 mod gateway;
 mod help;
 mod local_data;

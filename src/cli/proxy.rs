@@ -6,7 +6,7 @@
 
 use std::ffi::OsString;
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use super::StdStreams;
 use super::startup::{load_config, with_logging};
@@ -118,28 +118,6 @@ fn member_source(config: &Config, peer_urls: Vec<Url>) -> io::Result<MemberSourc
         tracing::info!(peer_urls = stored.join(","), "using the peer URLs in the cluster file");
     }
     Ok(MemberSource::Peers { urls, file })
-}
-
-/// The kind of process that a data directory belongs to.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum DataOwner {
-    None,
-    Member,
-    Proxy,
-    /// An error, because the user's intent is ambiguous.
-    Both,
-}
-
-impl DataOwner {
-    /// Determines the owner from the subdirectories of `data_dir`.
-    pub(super) fn of_dir(data_dir: &Path) -> DataOwner {
-        match (data_dir.join("member").exists(), data_dir.join("proxy").exists()) {
-            (false, false) => DataOwner::None,
-            (true, false) => DataOwner::Member,
-            (false, true) => DataOwner::Proxy,
-            (true, true) => DataOwner::Both,
-        }
-    }
 }
 
 /// The arguments of `callboard proxy`: its own flags, and those of `serve`.
@@ -281,17 +259,5 @@ mod tests {
             let error = parse(text).unwrap_err();
             assert!(error.contains("for --endpoints: expected"), "{error}");
         }
-    }
-
-    #[test]
-    fn subdirectories_determine_the_owner_of_a_data_directory() {
-        let dir = tempfile::tempdir().unwrap();
-        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::None);
-        std::fs::create_dir(dir.path().join("proxy")).unwrap();
-        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::Proxy);
-        std::fs::create_dir(dir.path().join("member")).unwrap();
-        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::Both);
-        std::fs::remove_dir(dir.path().join("proxy")).unwrap();
-        assert_eq!(DataOwner::of_dir(dir.path()), DataOwner::Member);
     }
 }

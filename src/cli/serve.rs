@@ -3,10 +3,11 @@
 
 use std::ffi::OsString;
 
-use super::proxy::{self, DataOwner, ProxyError};
+use super::data_owner::DataOwner;
+use super::proxy::{self, ProxyError};
 use super::startup::{load_config, with_logging};
 use super::{StdStreams, serve_help};
-use crate::config::{Config, ProxyMode, verify_bootstrap};
+use crate::config::{Config, ConfigFile, ProxyMode, verify_bootstrap};
 use crate::node::{self, RunOutcome};
 use crate::telemetry::Telemetry;
 
@@ -40,7 +41,7 @@ pub(super) fn run(
         }
         (DataOwner::Member, ProxyMode::On | ProxyMode::ReadOnly) => {
             loaded.notices.push(
-                "setting proxy: has no effect: the data directory belongs to a member".to_owned(),
+                "option proxy has no effect: the data directory belongs to a member".to_owned(),
             );
             loaded.config.proxy.mode = ProxyMode::Off;
         }
@@ -53,14 +54,19 @@ pub(super) fn run(
         }
         (DataOwner::None | DataOwner::Proxy, _) | (DataOwner::Member, ProxyMode::Off) => {}
     }
-    with_logging(loaded, streams, serve)
+    let file = loaded.file.take();
+    with_logging(loaded, streams, |config, telemetry| serve(config, file, telemetry))
 }
 
-fn serve(config: &Config, telemetry: Telemetry) -> Result<(), ServeError> {
+fn serve(
+    config: &Config,
+    file: Option<ConfigFile>,
+    telemetry: Telemetry,
+) -> Result<(), ServeError> {
     if config.proxy.mode != ProxyMode::Off {
         return Ok(proxy::run_for_members(config, telemetry)?);
     }
-    match node::run(config, telemetry).map_err(|error| ServeError::Member(Box::new(error)))? {
+    match node::run(config, file, telemetry).map_err(|error| ServeError::Member(Box::new(error)))? {
         RunOutcome::Stopped => Ok(()),
         RunOutcome::Proxy(urls) => Ok(proxy::run_for_full_cluster(config, &urls)?),
     }

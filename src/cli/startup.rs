@@ -4,15 +4,18 @@
 use std::ffi::OsString;
 use std::fmt::Display;
 
+use super::data_owner::DataOwner;
 use super::{StdStreams, version};
 use crate::config::env::Variables;
 use crate::config::flags::{self, ParsedArgs};
-use crate::config::{self, Config, ExitStatus, LoadedConfig};
+use crate::config::{self, Config, ExitStatus, LoadedConfig, ProxyMode};
+use crate::node;
 use crate::telemetry::Telemetry;
 
 /// Builds the configuration from the command line and the environment. After printing help, the
-/// version or an error, it returns the exit status as `Err`. `readonly` is set for
-/// `callboard proxy`: it makes the process a proxy and selects read-only mode.
+/// version, the result of `--check-config` or an error, it returns the exit status as `Err`.
+/// `readonly` is set for `callboard proxy`: it makes the process a proxy and selects read-only
+/// mode.
 pub(super) fn load_config(
     args: impl IntoIterator<Item = OsString>,
     environment: impl IntoIterator<Item = (OsString, OsString)>,
@@ -20,7 +23,7 @@ pub(super) fn load_config(
     readonly: Option<bool>,
     streams: &mut StdStreams<'_>,
 ) -> Result<LoadedConfig, u8> {
-    let mut notices = Vec::new();
+    let (mut notices, mut is_check) = (Vec::new(), false);
     let config = match flags::parse(args) {
         Ok(ParsedArgs::Help) => {
             streams.print(&help());
@@ -31,6 +34,7 @@ pub(super) fn load_config(
             return Err(0);
         }
         Ok(ParsedArgs::Run(mut flags)) => {
+            is_check = flags.is_check;
             if let Some(is_readonly) = readonly {
                 flags.set_proxy(is_readonly);
             }
@@ -40,12 +44,31 @@ pub(super) fn load_config(
         Err(error) => Err(error),
     };
     match config {
-        Ok(config) => Ok(LoadedConfig { config, notices }),
+        Ok((config, _)) if is_check => Err(check(&config, &notices, streams)),
+        Ok((config, file)) => Ok(LoadedConfig { config, notices, file }),
         Err(error) => {
             streams.print_error_with_notices(&notices, &error);
             Err(error.exit_status().code())
         }
     }
+}
+
+/// Checks what startup would check before it opens the data directory or a port, and prints the
+/// result. Returns the exit status.
+fn check(config: &Config, notices: &[String], streams: &mut StdStreams<'_>) -> u8 {
+    let is_new_member = config.proxy.mode == ProxyMode::Off
+        && DataOwner::of_dir(&config.data_dir) == DataOwner::None;
+    if is_new_member && let Err(error) = config::verify_bootstrap(config) {
+        streams.print_error_with_notices(notices, &error);
+        return error.exit_status().code();
+    }
+    if let Err(error) = node::check_files(config) {
+        streams.print_error_with_notices(notices, &error);
+        return ExitStatus::Failure.code();
+    }
+    let notices = notices.iter().map(|notice| format!("notice: {notice}\n"));
+    streams.print(&notices.chain(["The configuration is valid.\n".to_owned()]).collect::<String>());
+    0
 }
 
 /// Sets up logging, logs the notices and calls `run`. Returns the exit status.
@@ -54,7 +77,7 @@ pub(super) fn with_logging<E: Display>(
     streams: &mut StdStreams<'_>,
     run: impl FnOnce(&Config, Telemetry) -> Result<(), E>,
 ) -> u8 {
-    let LoadedConfig { config, notices } = loaded;
+    let LoadedConfig { config, notices, .. } = loaded;
     let telemetry = match Telemetry::init(&config) {
         Ok(telemetry) => telemetry,
         Err(error) => {

@@ -28,7 +28,7 @@ pub fn required_version(encoded: &[u8]) -> Option<Version> {
 /// A committed entry that this version cannot decode. Skipping it would make the member diverge.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "log entry {index} has a command that callboard {} does not support ({source}): install {}, \
+    "log entry {index} contains a command that callboard {} does not support ({source}): install {} \
      and start this member again",
     Version::CURRENT, version_to_install(*.required)
 )]

@@ -51,7 +51,7 @@ pub(super) fn read(raw: &RawSettings, notices: &mut Vec<String>) -> Result<AuthT
             part.split_once('=').ok_or_else(|| invalid(format!("{part:?} has no value")))?;
         let (key, value) = (key.trim_end(), value.trim_start());
         if !known.contains(&key) {
-            notices.push(format!("setting {NAME}: unknown option {key} is ignored"));
+            notices.push(format!("option {NAME}: ignoring unknown parameter {key}"));
         } else if options.insert(key, value).is_some() {
             return Err(invalid(format!("{key} is given twice")));
         }

@@ -138,6 +138,7 @@ pub(super) fn build(
         warning_unary_request_duration: raw.duration("warning-unary-request-duration")?,
         log_level: log_level(raw)?,
         log_format: match raw.text("log-format").as_str() {
+            "auto" => LogFormat::Auto,
             "json" => LogFormat::Json,
             _ => LogFormat::Console,
         },
@@ -186,7 +187,7 @@ fn bcrypt_cost(raw: &RawSettings, notices: &mut Vec<String>) -> Result<u32, Conf
     }
     let source = raw.effective(NAME).source;
     notices.push(format!(
-        "setting {source}: {cost} is outside the range 4 to 31; using {BCRYPT_COST_DEFAULT}"
+        "option {source}: {cost} is outside the range 4 to 31; using {BCRYPT_COST_DEFAULT}"
     ));
     Ok(BCRYPT_COST_DEFAULT)
 }
@@ -250,7 +251,7 @@ fn quota(raw: &RawSettings, notices: &mut Vec<String>) -> Result<Option<u64>, Co
     };
     if bytes.is_some_and(|bytes| bytes > QUOTA_WARN_BYTES) {
         notices.push(format!(
-            "setting {}: restarts and snapshots are slow above 8 GiB",
+            "option {}: restarts and snapshots are slow above 8 GiB",
             raw.effective("quota-backend-bytes").source
         ));
     }
@@ -276,7 +277,7 @@ fn auto_compaction(
         Some(value) => (value.text.clone(), value.source.clone()),
         None if mode.eq_ignore_ascii_case("periodic") => {
             notices.push(
-                "setting auto-compaction-mode: periodic has no effect without auto-compaction-retention; \
+                "option auto-compaction-mode: periodic has no effect without auto-compaction-retention; \
                  history grows until it is compacted or reaches history-bytes-max"
                     .to_owned(),
             );

@@ -27,7 +27,7 @@ pub(super) fn check_supported(
     for (setting, value) in raw.iter() {
         match setting.support {
             SettingSupport::Ignored(why) => {
-                notices.push(format!("setting {}: has no effect: {why}", value.source));
+                notices.push(format!("option {} has no effect: {why}", value.source));
             }
             SettingSupport::NotYet(feature) if !is_default(setting, &value.text) => {
                 let is_secret = setting.name.ends_with("password");
@@ -61,7 +61,7 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             .map(|(_, value)| value.source.to_string())
             .collect();
         if !unused.is_empty() {
-            notices.push(format!("a proxy does not use these settings: {}", unused.join(", ")));
+            notices.push(format!("a proxy does not use these options: {}", unused.join(", ")));
         }
         return;
     }
@@ -78,7 +78,7 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             | "proxy-read-timeout"
                 if !may_be_proxy =>
             {
-                notices.push(format!("setting {}: only a proxy uses it", value.source));
+                notices.push(format!("option {}: only a proxy uses it", value.source));
                 continue;
             }
             "discovery-fallback" | "discovery-proxy" if !is_set("discovery") => {
@@ -108,7 +108,7 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             }
             _ => continue,
         };
-        notices.push(format!("setting {}: has no effect: {reason}", value.source));
+        notices.push(format!("option {} has no effect: {reason}", value.source));
     }
 }
 

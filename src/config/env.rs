@@ -82,7 +82,7 @@ impl Variables {
             for (name, RawSetting { source, .. }) in from_prefix.by_name() {
                 if let Some(winner) = raw.get(name) {
                     let winner = &winner.source;
-                    notices.push(format!("setting {source}: has no effect: {winner} is set"));
+                    notices.push(format!("option {source} has no effect: {winner} is set"));
                 }
             }
             raw.fill_from(from_prefix);

@@ -81,7 +81,7 @@ pub(super) fn parse(
     notices: &mut Vec<String>,
 ) -> Result<(RawSettings, bool), ConfigError> {
     if text.trim().is_empty() {
-        notices.push(format!("{} is empty: all settings have their defaults", path.display()));
+        notices.push(format!("{} is empty: all options have their defaults", path.display()));
     }
     let (tree, notation) = tree(path, text, notices)?;
     let mut parser = FileParser { path, notation, notices, raw: RawSettings::default() };

@@ -32,12 +32,15 @@ pub struct Flags {
     pub(super) raw: RawSettings,
     /// The value of `--config-file`, if set.
     pub(super) config_file: Option<String>,
+    /// Whether `--check-config` was given.
+    pub is_check: bool,
     /// The value of `proxy` that the subcommand implies, if any.
     pub(super) proxy: Option<&'static str>,
 }
 
 // Flags that are not options.
 const CONFIG_FILE: &str = "config-file";
+const CHECK_CONFIG: &str = "check-config";
 const HELP: &str = "help";
 const VERSION: &str = "version";
 
@@ -58,6 +61,12 @@ pub fn command() -> Command {
                 .long(CONFIG_FILE)
                 .value_name("FILE")
                 .help("Read all options from this file (TOML, or etcd's YAML or JSON), ignoring other flags and environment variables."),
+        )
+        .arg(
+            Arg::new(CHECK_CONFIG)
+                .long(CHECK_CONFIG)
+                .action(ArgAction::SetTrue)
+                .help("Validate the configuration and the certificates and keys that it names, then exit."),
         )
         .arg(Arg::new(HELP).long(HELP).action(ArgAction::SetTrue).help("Print this help."))
         .arg(Arg::new(VERSION).long(VERSION).action(ArgAction::SetTrue).help("Print the version."));
@@ -90,6 +99,9 @@ fn argument(setting: &Setting, name: &'static str) -> Arg {
     if !setting.default.is_empty() {
         help.push(format!("[default: {}]", setting.default));
     }
+    if setting.is_reloadable() {
+        help.push("[reloadable]".to_owned());
+    }
     help.extend(match setting.support {
         SettingSupport::Used => None,
         SettingSupport::Ignored(_) => Some("[no effect]".to_owned()),
@@ -120,7 +132,7 @@ pub fn parse(args: impl IntoIterator<Item = OsString>) -> Result<ParsedArgs, Con
         return Ok(ParsedArgs::Help);
     }
 
-    let mut flags = Flags::default();
+    let mut flags = Flags { is_check: matches.get_flag(CHECK_CONFIG), ..Flags::default() };
     for setting in SETTINGS {
         for name in setting.names() {
             if let Some(text) = matches.get_one::<String>(name) {
@@ -161,7 +173,8 @@ fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigE
             None => (body, None),
         };
         let name = if name == "h" { HELP } else { name };
-        let is_bare = by_name(name).map_or(name == HELP || name == VERSION, Setting::is_bare_flag);
+        let is_switch = matches!(name, CHECK_CONFIG | HELP | VERSION);
+        let is_bare = by_name(name).map_or(is_switch, Setting::is_bare_flag);
         let is_known = is_bare || name == CONFIG_FILE || by_name(name).is_some();
         let value = match value {
             Some(value) => value.to_owned(),
@@ -177,8 +190,8 @@ fn canonical(args: Vec<String>) -> Result<(Vec<String>, Option<String>), ConfigE
         };
         match name {
             HELP => flags.push(format!("--{HELP}")), // Go ignores the value here
-            VERSION => match parse_bool(&value) {
-                Some(true) => flags.push(format!("--{VERSION}")),
+            CHECK_CONFIG | VERSION => match parse_bool(&value) {
+                Some(true) => flags.push(format!("--{name}")),
                 Some(false) => {}
                 None => return Err(ConfigError::FlagSyntax { arg: format!("--{name}={value}") }),
             },

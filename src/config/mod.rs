@@ -18,6 +18,7 @@ pub mod file;
 pub mod flags;
 mod members;
 mod raw;
+mod reload;
 mod rules;
 pub mod settings;
 #[cfg(test)]
@@ -32,6 +33,7 @@ use std::time::Duration;
 pub use self::auth_token::AuthToken;
 pub use self::error::{ConfigError, ExitStatus, ValueSource};
 pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse_members};
+pub use self::reload::{Change, ConfigFile, Reloaded};
 pub use self::rules::verify_bootstrap;
 pub use self::tls::{PeerTls, PortTls};
 pub use self::url::{Scheme, Url, UrlError};
@@ -328,6 +330,8 @@ pub enum MetricsDetail {
 /// The values of `log-format`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LogFormat {
+    /// Short lines for people if the only output is a terminal on stderr, otherwise JSON.
+    Auto,
     /// One JSON object per line.
     Json,
     /// Columns separated by tabs (`console` and `pretty`).
@@ -386,7 +390,7 @@ pub struct AuditFile {
 /// The capacity of each mailbox, in messages, at least 1.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MailboxCapacities {
-    /// Proposals, read requests and peers' messages queued for RaftNode.
+    /// Proposals and read requests queued for RaftNode.
     pub raft_node: usize,
     /// Batches queued for WalWriter.
     pub wal_writer: usize,
@@ -402,6 +406,22 @@ pub struct MailboxCapacities {
     pub watch: usize,
 }
 
+impl MailboxCapacities {
+    /// Returns the capacity of the mailbox with this key in the `[mailbox]` table.
+    pub fn by_name(&self, name: &str) -> Option<usize> {
+        Some(match name {
+            "raft-node" => self.raft_node,
+            "wal-writer" => self.wal_writer,
+            "store" => self.store,
+            "snapshotter" => self.snapshotter,
+            "peer" => self.peer,
+            "peer-inbox" => self.peer_inbox,
+            "watch" => self.watch,
+            _ => return None,
+        })
+    }
+}
+
 /// A valid configuration and the warnings that loading it produced.
 #[derive(Clone, Debug)]
 pub struct LoadedConfig {
@@ -409,14 +429,16 @@ pub struct LoadedConfig {
     pub config: Config,
     /// Warnings to log once logging is set up, such as ignored options and unknown variables.
     pub notices: Vec<String>,
+    /// The file that the configuration came from, if any.
+    pub file: Option<ConfigFile>,
 }
 
 /// Builds the configuration from flags and variables, or from the configuration file that one of
 /// them names. Checks all rules except those of [`verify_bootstrap`].
 pub fn load(flags: &flags::Flags, variables: &env::Variables) -> Result<LoadedConfig, ConfigError> {
     let mut notices = Vec::new();
-    let config = read(flags, variables, &mut notices)?;
-    Ok(LoadedConfig { config, notices })
+    let (config, file) = read(flags, variables, &mut notices)?;
+    Ok(LoadedConfig { config, notices, file })
 }
 
 /// Like [`load`], but appends the notices to a parameter so that they survive an error, which one
@@ -425,34 +447,35 @@ pub fn read(
     flags: &flags::Flags,
     variables: &env::Variables,
     notices: &mut Vec<String>,
-) -> Result<Config, ConfigError> {
-    let (mut raw, advertise_required) =
-        match flags.config_file.clone().or_else(|| variables.config_file()) {
-            None => {
-                let from_env = variables.settings(flags, notices)?;
-                let mut raw = flags.raw.clone();
-                raw.fill_from(from_env);
-                (raw, true)
-            }
-            Some(path) => {
-                let path = std::path::Path::new(&path);
-                let ignored_flags = flags.raw.by_name().map(|(_, value)| value.source.to_string());
-                let ignored: Vec<String> =
-                    ignored_flags.chain(variables.names_without_config_file()).collect();
-                if !ignored.is_empty() {
-                    notices.push(format!(
+) -> Result<(Config, Option<ConfigFile>), ConfigError> {
+    let path = flags.config_file.clone().or_else(|| variables.config_file());
+    let (mut raw, advertise_required) = match &path {
+        None => {
+            let from_env = variables.settings(flags, notices)?;
+            let mut raw = flags.raw.clone();
+            raw.fill_from(from_env);
+            (raw, true)
+        }
+        Some(path) => {
+            let path = std::path::Path::new(path);
+            let ignored_flags = flags.raw.by_name().map(|(_, value)| value.source.to_string());
+            let ignored: Vec<String> =
+                ignored_flags.chain(variables.names_without_config_file()).collect();
+            if !ignored.is_empty() {
+                notices.push(format!(
                     "configuration file {} is used; all other flags and variables are ignored: {}",
                     path.display(),
                     ignored.join(", ")
                 ));
-                }
-                file::read(path, notices)?
             }
-        };
+            file::read(path, notices)?
+        }
+    };
     if let Some(mode) = flags.proxy {
         raw.insert_proxy(mode);
     }
-    build::build(&raw, advertise_required, notices)
+    let config = build::build(&raw, advertise_required, notices)?;
+    Ok((config, path.map(|path| ConfigFile::new(path.into(), raw))))
 }
 
 /// Builds the configuration from `text`, the contents of the file `path`. For tests and fuzzing.
@@ -461,5 +484,5 @@ pub fn load_text(path: &std::path::Path, text: &str) -> Result<LoadedConfig, Con
     let mut notices = Vec::new();
     let (raw, is_toml) = file::parse(path, text, &mut notices)?;
     let config = build::build(&raw, is_toml, &mut notices)?;
-    Ok(LoadedConfig { config, notices })
+    Ok(LoadedConfig { config, notices, file: None })
 }

@@ -45,7 +45,7 @@ pub(super) fn validate(
     }
     if config.listen_peer_urls.iter().any(|url| url.port() == 0 && !url.scheme().is_unix()) {
         notices.push(
-            "setting listen-peer-urls: port 0 selects a new port at every startup, but other members know only the first one"
+            "option listen-peer-urls: port 0 selects a new port at every startup, but other members know only the first one"
                 .to_owned(),
         );
     }
@@ -63,7 +63,7 @@ pub(super) fn validate(
             ));
         }
         notices.push(
-            "setting advertise-client-urls: not set although listen-client-urls is; this member advertises http://localhost:2379"
+            "option advertise-client-urls: not set although listen-client-urls is; this member advertises http://localhost:2379"
                 .to_owned(),
         );
     }
@@ -74,26 +74,26 @@ pub(super) fn validate(
     ] {
         if has_https(advertised) && !has_https(listening) {
             notices.push(format!(
-                "setting {name}: has https URLs, but this member listens without TLS; a proxy in front of it must terminate TLS"
+                "option {name}: has https URLs, but this member listens without TLS; a proxy in front of it must terminate TLS"
             ));
         }
     }
     if peer_tls.is_self_signed() {
         notices.push(
-            "setting peer-auto-tls: connections between members are encrypted, but certificates are not verified"
+            "option peer-auto-tls: connections between members are encrypted, but certificates are not verified"
                 .to_owned(),
         );
     }
     let endpoint_tls = config.client_tls.outgoing();
     if !is_member && endpoint_tls.is_some_and(|tls| tls.insecure_skip_verify) {
         notices.push(
-            "setting auto-tls: connections to endpoints are encrypted, but certificates are not verified"
+            "option auto-tls: connections to endpoints are encrypted, but certificates are not verified"
                 .to_owned(),
         );
     }
     if config.unsafe_no_fsync {
         notices.push(
-            "setting unsafe-no-fsync: nothing is synced to disk; acknowledged writes may be lost"
+            "option unsafe-no-fsync: nothing is synced to disk; acknowledged writes may be lost"
                 .to_owned(),
         );
     }

@@ -107,7 +107,7 @@ pub(super) fn client_port(
         && !names.is_empty()
     {
         notices.push(format!(
-            "setting cipher-suites: ignoring suites that this build does not support: {}",
+            "option cipher-suites: ignoring suites that this build does not support: {}",
             names.join(", ")
         ));
     }
@@ -238,7 +238,7 @@ pub(super) fn check_https(
     }
     if secure < urls.len() && (has_certificate || tls.auto) {
         notices.push(format!(
-            "setting {name}: some URLs are http and served without TLS, although there is a certificate"
+            "option {name}: some URLs are http and served without TLS, although there is a certificate"
         ));
     }
     let tls = &tls.serving;
@@ -247,7 +247,7 @@ pub(super) fn check_https(
     // Metrics and health checks are not secret.
     if secure < urls.len() && requires_certificates && name != "listen-metrics-urls" {
         notices.push(format!(
-            "setting {name}: some URLs do not use TLS, so they do not require a client certificate"
+            "option {name}: some URLs do not use TLS, so they do not require a client certificate"
         ));
     }
     Ok(())

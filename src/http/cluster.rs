@@ -40,6 +40,8 @@ use crate::{
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// How long a result is cached before the members are queried again.
 const FRESH: Duration = Duration::from_secs(1);
+/// How old a result may be for the growth of counters since then to count as current.
+const RECENT: Duration = Duration::from_secs(15);
 
 #[derive(Serialize)]
 struct ResponseJson<'a> {
@@ -84,8 +86,12 @@ async fn respond(api: &ApiContext) -> ApiResponse {
     let mut last = api.cluster_state.lock().await;
     if last.as_ref().is_none_or(|(time, _)| time.elapsed() > FRESH) {
         let mut state = probe_cluster(api).await;
-        if let Some((_, earlier)) = &*last {
+        if let Some((_, earlier)) = last.as_ref().filter(|(time, _)| time.elapsed() < RECENT) {
             state.compare(earlier);
+        } else if diagnostics::overload::has_rejections(&state) {
+            tokio::time::sleep(FRESH).await;
+            let earlier = std::mem::replace(&mut state, probe_cluster(api).await);
+            state.compare(&earlier);
         }
         *last = Some((now(), state));
     }
@@ -172,7 +178,7 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
     described
 }
 
-#[allow(clippy::disallowed_methods, reason = "measures how long members take to answer")]
+#[allow(clippy::disallowed_methods, reason = "measures how long members take to respond")]
 fn now() -> Instant {
     Instant::now()
 }

@@ -39,19 +39,19 @@ pub fn handle(api: &Arc<ApiContext>, request: &mut Request) -> RouteOutcome {
         }
         match body {
             Ok(bytes) => change(&api, &bytes),
-            Err(_) => bad_request("the body must be JSON as {\"Level\":\"DEBUG\"}"),
+            Err(_) => bad_request("expected a JSON body such as {\"Level\":\"DEBUG\"}"),
         }
     })
 }
 
 fn change(api: &ApiContext, bytes: &[u8]) -> ApiResponse {
     let Ok(LevelRequest { level }) = serde_json::from_slice(bytes) else {
-        return bad_request("the body must be JSON as {\"Level\":\"DEBUG\"}");
+        return bad_request("expected a JSON body such as {\"Level\":\"DEBUG\"}");
     };
     let Some(telemetry) = &api.telemetry else { return response::not_found() };
     match telemetry.set_level(&level.to_ascii_lowercase()) {
         Ok(()) => {
-            tracing::warn!(level, "the level of the log was changed");
+            tracing::warn!(level, "changed the log level");
             response::empty(StatusCode::NO_CONTENT)
         }
         Err(error) => bad_request(&error.to_string()),

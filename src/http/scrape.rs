@@ -107,7 +107,7 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
     );
     page.gauge(
         "callboard_cors_any_origin",
-        "1 if the cors option allows web pages of every origin, 0 otherwise.",
+        "1 if the cors option allows all origins, 0 otherwise.",
         u64::from(Cors::new(&api.settings.cors).allows_any()),
     );
     apply_durations(page, api);
@@ -133,7 +133,7 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
         ),
         (
             "callboard_build_info",
-            "Which Callboard is running. 1 for 'version' label.",
+            "Always 1, with the Callboard version in the version label.",
             "version",
             env!("CARGO_PKG_VERSION"),
         ),
@@ -184,15 +184,12 @@ fn certificates(page: &mut PrometheusText, api: &ApiContext) {
             "gauge",
             |metrics| metrics.not_after.load(Ordering::Relaxed).max(0).unsigned_abs(),
         ),
-        (
-            "callboard_tls_reloads_total",
-            "How often changed certificates were loaded.",
-            "counter",
-            |metrics| metrics.reloads.load(Ordering::Relaxed),
-        ),
+        ("callboard_tls_reloads_total", "Successful certificate reloads.", "counter", |metrics| {
+            metrics.reloads.load(Ordering::Relaxed)
+        }),
         (
             "callboard_tls_reload_failures_total",
-            "How often changed certificates were invalid. The previous ones remain in use.",
+            "Failed certificate reloads. The previous certificates remain in use.",
             "counter",
             |metrics| metrics.reload_failures.load(Ordering::Relaxed),
         ),
@@ -206,25 +203,17 @@ fn certificates(page: &mut PrometheusText, api: &ApiContext) {
 }
 
 fn mailboxes(page: &mut PrometheusText, mailboxes: &[Arc<dyn MailboxMetrics>]) {
-    page.head("callboard_mailbox_depth", "Requests that wait in the mailbox.", "gauge");
+    page.head("callboard_mailbox_depth", "Messages queued in the mailbox.", "gauge");
     for mailbox in mailboxes {
         page.labelled("callboard_mailbox_depth", "mailbox", mailbox.name(), mailbox.depth() as u64);
     }
-    page.head(
-        "callboard_mailbox_capacity",
-        "The most requests that can wait in the mailbox.",
-        "gauge",
-    );
+    page.head("callboard_mailbox_capacity", "Capacity of the mailbox, in messages.", "gauge");
     for mailbox in mailboxes {
         let capacity = mailbox.capacity() as u64;
         page.labelled("callboard_mailbox_capacity", "mailbox", mailbox.name(), capacity);
     }
     let name = "callboard_mailbox_bytes";
-    page.head(
-        name,
-        "Bytes of the messages that wait in the mailbox, if it has a limit on them.",
-        "gauge",
-    );
+    page.head(name, "Bytes queued in the mailbox, for mailboxes with a byte limit.", "gauge");
     for mailbox in mailboxes {
         if let Some(bytes) = mailbox.bytes() {
             page.labelled(name, "mailbox", mailbox.name(), bytes as u64);
@@ -236,7 +225,7 @@ fn mailboxes(page: &mut PrometheusText, mailboxes: &[Arc<dyn MailboxMetrics>]) {
         page.labelled(name, "mailbox", mailbox.name(), mailbox.rejected());
     }
     let name = "callboard_mailbox_queue_seconds";
-    page.head(name, "Time that requests waited in the mailbox.", "histogram");
+    page.head(name, "Time that messages spent in the mailbox.", "histogram");
     for mailbox in mailboxes {
         let (buckets, sum, count) = mailbox.queue_time();
         let mut below = 0;
@@ -257,9 +246,9 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     let limits = &api.limits;
     let connections = &limits.connections;
     let open = connections.open.load(Ordering::Relaxed) as u64;
-    page.gauge("callboard_connections", "Client connections that are open.", open);
+    page.gauge("callboard_connections", "Open client connections.", open);
     let name = "callboard_connections_refused_total";
-    page.head(name, "Connections that were closed at once because of a limit.", "counter");
+    page.head(name, "Client connections rejected because of a limit.", "counter");
     for (label, value) in [
         ("listener", &connections.rejected_by_listener),
         ("address", &connections.rejected_by_address),
@@ -268,7 +257,7 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     }
     let classes = || RequestClass::ALL.into_iter().map(|class| (class.name(), limits.class(class)));
     let name = "callboard_requests_under_way";
-    page.head(name, "Requests in progress, by class.", "gauge");
+    page.head(name, "Requests in flight, by class.", "gauge");
     for (class, limiter) in classes() {
         page.labelled(name, "class", class, limiter.used() as u64);
     }
@@ -281,12 +270,12 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     let waiting = responses.used() as u64;
     page.gauge(
         "callboard_response_bytes",
-        "Bytes of long responses that wait for their clients.",
+        "Bytes of large responses that clients have not read yet.",
         waiting,
     );
     page.counter(
         "callboard_responses_refused_total",
-        "Long responses rejected because of the limit on their bytes.",
+        "Large responses rejected because of max-response-bytes.",
         responses.rejected(),
     );
 }
@@ -296,12 +285,8 @@ fn audit_log(page: &mut PrometheusText, api: &ApiContext) {
     let metrics = log.metrics();
     for (name, help, value) in [
         ("callboard_audit_lines_total", "Lines written to the audit log.", &metrics.written),
-        (
-            "callboard_audit_dropped_total",
-            "Lines that were not written to the audit log.",
-            &metrics.dropped,
-        ),
-        ("callboard_audit_errors_total", "Writes of the audit log that failed.", &metrics.errors),
+        ("callboard_audit_dropped_total", "Audit log lines that were dropped.", &metrics.dropped),
+        ("callboard_audit_errors_total", "Failed writes to the audit log.", &metrics.errors),
     ] {
         page.counter(name, help, value.load(Ordering::Relaxed));
     }
@@ -325,7 +310,7 @@ fn process(page: &mut PrometheusText) {
 fn scrapes(page: &mut PrometheusText, api: &ApiContext) {
     page.gauge(
         "promhttp_metric_handler_requests_in_flight",
-        "Current number of scrapes being served. Always 1: they are served one after the other.",
+        "Current number of scrapes being served. Always 1, because scrapes are served sequentially.",
         1,
     );
     let name = "promhttp_metric_handler_requests_total";

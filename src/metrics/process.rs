@@ -31,17 +31,17 @@ impl ProcessCollector {
         Ok(ProcessCollector {
             cpu_seconds: Counter::new(
                 "process_cpu_seconds_total",
-                "CPU time of the process, user and system, in seconds.",
+                "Total user and system CPU time, in seconds.",
             )?,
             open_files: gauge("process_open_fds", "Open file descriptors.")?,
-            open_files_max: gauge("process_max_fds", "The most open file descriptors.")?,
+            open_files_max: gauge("process_max_fds", "Maximum number of open file descriptors.")?,
             virtual_memory: gauge("process_virtual_memory_bytes", "Virtual memory in bytes.")?,
-            resident_memory: gauge("process_resident_memory_bytes", "Memory in use in bytes.")?,
+            resident_memory: gauge("process_resident_memory_bytes", "Resident memory in bytes.")?,
             start_time: gauge(
                 "process_start_time_seconds",
-                "The start of the process as Unix time in seconds.",
+                "Start time of the process, in seconds since the Unix epoch.",
             )?,
-            threads: gauge("process_threads", "Threads of the process.")?,
+            threads: gauge("process_threads", "Number of threads.")?,
         })
     }
 

@@ -27,7 +27,7 @@ pub fn force(recovered: &mut Recovered, wal: &mut Wal, own: MemberId) -> Result<
         member = format!("{own:x}"),
         removed = changes.iter().filter(|c| matches!(c, MemberChange::Remove { .. })).count(),
         uncommitted_entries_dropped = dropped,
-        "force-new-cluster: this member is now a cluster of its own"
+        "force-new-cluster: this member is now a single-member cluster"
     );
     let mut entries = Vec::with_capacity(changes.len());
     for (at, change) in changes.into_iter().enumerate() {
@@ -39,7 +39,8 @@ pub fn force(recovered: &mut Recovered, wal: &mut Wal, own: MemberId) -> Result<
         };
         let index = recovered.state.applied_index.next();
         recovered.state.apply(index, recovered.hard_state.term, Some(&proposal));
-        let encoded = rmp_serde::to_vec(&proposal).expect("plain data into memory");
+        let encoded =
+            rmp_serde::to_vec(&proposal).expect("encoding plain data into memory cannot fail");
         entries.push(wal_entry(entry_of(encoded.into(), true), index, recovered));
     }
     // With no other members, there are no lagging followers to retain entries for.

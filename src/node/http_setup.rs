@@ -19,7 +19,7 @@ use crate::{
             Authenticator, Tokens,
             jwt::{Jwt, KeyError},
         },
-        limits::{Limits, LimitsConfig},
+        limits::LimitsConfig,
     },
 };
 
@@ -63,11 +63,12 @@ pub(super) fn open_audit_log(config: &Config) -> Result<Option<AuditLog>, RunErr
     opened.map(Some).map_err(|error| RunError::Listen { setting: "audit-log", url, error })
 }
 
-/// Creates the limits on concurrent requests.
-pub(super) fn limits(config: &Config) -> Limits {
-    let ClientLimits { leases, writes, reads, large, held, response_bytes, .. } = config.limits;
-    let response_bytes = usize::try_from(response_bytes).unwrap_or(usize::MAX);
-    Limits::new(LimitsConfig { leases, writes, reads, large, held, response_bytes })
+/// Returns the limits on concurrent requests.
+pub(super) fn limits(config: &Config) -> LimitsConfig {
+    let ClientLimits { leases, writes, reads, large, held, watches, .. } = config.limits;
+    let response_bytes = usize::try_from(config.limits.response_bytes).unwrap_or(usize::MAX);
+    let watch_events = config.mailbox.watch;
+    LimitsConfig { leases, writes, reads, large, held, response_bytes, watches, watch_events }
 }
 
 /// Returns the HTTP server's options. With 0 `workers`, it has no dedicated threads.
@@ -86,7 +87,6 @@ pub(super) fn server_config(config: &Config, workers: usize) -> HttpServerConfig
 pub(super) fn api_config(config: &Config) -> ApiConfig {
     ApiConfig {
         max_request_bytes: config.max_request_bytes as usize,
-        watch_capacity: config.mailbox.watch,
         watch_progress_interval: config.watch_progress_notify_interval,
         cors: config.cors.clone(),
         enable_v2: config.enable_v2,
@@ -115,7 +115,6 @@ pub(super) fn api_config(config: &Config) -> ApiConfig {
         strict_reconfig_check: config.strict_reconfig_check,
         max_learners: config.max_learners as usize,
         stalled_timeout: config.limits.stalled_timeout,
-        max_watches: config.limits.watches,
         start_time: wall_clock(),
     }
 }

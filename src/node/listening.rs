@@ -128,6 +128,26 @@ impl Certificates {
     }
 }
 
+/// Loads the certificate files of each port that uses TLS, without generating any.
+pub fn check_certificates(config: &Config) -> Result<(), RunError> {
+    let http = config.listen_client_http_urls.iter().chain(&config.listen_metrics_urls);
+    let has_client_tls =
+        config.listen_client_urls.iter().chain(http).any(|url| url.scheme().is_tls());
+    let has_peer_tls = config.listen_peer_urls.iter().any(|url| url.scheme().is_tls());
+    for (is_used, tls) in
+        [(has_client_tls, &config.client_tls), (has_peer_tls, &config.peer_tls.port)]
+    {
+        if is_used && tls.serving.cert_file.is_some() {
+            port_certificates(tls.serving.clone(), None, CLIENT_PROTOCOLS)?;
+        }
+    }
+    let dialer = config.peer_tls.dialer()?;
+    if has_peer_tls {
+        dialer.prepare()?;
+    }
+    Ok(())
+}
+
 /// Loads the certificates for outgoing peer connections if a peer URL is `https`, so that errors in
 /// the files are logged at startup and later changes are detected.
 pub fn prepare(dialer: &Dialer, config: &Config) {
@@ -136,7 +156,7 @@ pub fn prepare(dialer: &Dialer, config: &Config) {
     if own.chain(others).any(|url| url.scheme().is_tls())
         && let Err(error) = dialer.prepare()
     {
-        tracing::warn!(%error, "cannot connect to other members by https");
+        tracing::warn!(%error, "failed to load certificates for outgoing peer connections");
     }
 }
 
@@ -200,7 +220,7 @@ fn listen_error(setting: &'static str, url: &Url, error: io::Error) -> RunError 
 }
 
 fn no_certificate(setting: &'static str, url: &Url) -> RunError {
-    listen_error(setting, url, io::Error::other("there is no certificate"))
+    listen_error(setting, url, io::Error::other("no certificate is configured"))
 }
 
 /// Replaces port 0 in the listen URLs with an ephemeral port, and port 0 in the advertised URLs

@@ -42,7 +42,7 @@ pub(super) fn publish(
                     return Err(RunError::Publish(ProposeError::Stopping));
                 }
                 Err(error) => {
-                    tracing::debug!(%error, "cannot publish this member yet; trying again");
+                    tracing::debug!(%error, "cannot publish this member's name and URLs yet; retrying");
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
             }

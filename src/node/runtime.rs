@@ -57,11 +57,11 @@ impl StopReason {
     pub(super) fn log(&self) {
         match self {
             StopReason::Signal(signal) => {
-                tracing::info!(signal, "stopping: no new requests are accepted, long polls end");
+                tracing::info!(signal, "shutting down");
             }
             StopReason::Removed => tracing::error!(
-                "this member was removed from the cluster, and its id can never return: stopping; to bring \
-                 it back, add it as a new member and start it with an empty data directory"
+                "this member was removed from the cluster and its ID cannot be reused; shutting \
+                 down. To rejoin, add it as a new member and start it with an empty data directory"
             ),
         }
     }
@@ -138,8 +138,8 @@ impl MemberRuntime {
             peering::PeerRuntime::new(config, received, &published, metrics, dialer, &arbiter);
         let store = Store::start_in_arbiter(&arbiter.handle(), move |_| Store::new(store_driver));
         let removed = Arc::new(Notify::new());
-        let (append, wal_control, inbox) = wal_writer::actor::channels(capacities.wal_writer);
-        let (snapshotter, commands) = crossbeam_channel::bounded(capacities.snapshotter);
+        let (append, wal_control, inbox) = wal_writer::actor::channels();
+        let (snapshotter, commands) = crossbeam_channel::unbounded();
         let raft_node = {
             let to_snapshotter = |command| {
                 snapshotter::sender_of(
@@ -186,7 +186,7 @@ impl MemberRuntime {
         let callbacks = wal_writer::driver::WalWriterCallbacks {
             persisted: Box::new(move |number| persisted.do_send(Persisted { number })),
             failed: Box::new(|error| {
-                tracing::error!(%error, "the WAL has failed: nothing more can be acknowledged; this process ends");
+                tracing::error!(%error, "WAL write failed; exiting");
                 std::process::exit(1);
             }),
             status: Arc::clone(&wal_status),
@@ -263,7 +263,7 @@ impl MemberRuntime {
                 Arc::clone(&self.raft_limiter),
             ),
             transfer: raft_node.recipient(),
-            limits: http_setup::limits(config),
+            limits: service::limits::Limits::new(http_setup::limits(config)),
             quota: service::quota::Quota::new(config.quota_auto_disarm),
             subscribe: Mailbox::<Subscribe>::new(
                 self.store.clone().recipient(),
@@ -336,7 +336,7 @@ impl MemberRuntime {
             }
         };
         if tokio::time::timeout(timeout, transferred).await.is_err() {
-            tracing::warn!("leadership could not be transferred to another member");
+            tracing::warn!("failed to transfer leadership");
         }
     }
 
@@ -348,7 +348,7 @@ impl MemberRuntime {
             self.snapshotter.try_send(snapshotter::QueuedCommand { command, permit }).is_ok()
         });
         if !is_sent {
-            tracing::warn!("the snapshotter is busy; no snapshot is taken");
+            tracing::warn!("snapshot skipped: the snapshotter is busy");
         }
     }
 
@@ -360,7 +360,7 @@ impl MemberRuntime {
         let (reply, applied) = ReplySender::channel();
         self.raft_node.do_send(StopAccepting(reply));
         if tokio::time::timeout(PROPOSALS_TIMEOUT, applied).await.is_err() {
-            tracing::warn!("stopping with proposals that are not committed");
+            tracing::warn!("shutting down with uncommitted proposals");
         }
         self.peering.stop().await;
         // Connections that are closing may still deliver entries, which need the WAL writer, so

@@ -1,5 +1,5 @@
 //! Signals: SIGTERM and SIGINT stop the member, SIGUSR1 takes a snapshot, SIGHUP reloads
-//! certificates.
+//! certificates and the configuration file.
 
 use std::io;
 
@@ -13,15 +13,15 @@ pub struct Signals {
 }
 
 impl Signals {
-    /// Installs handlers for all signals, so that they no longer terminate the process. The second
-    /// value receives SIGHUP.
-    pub fn listen() -> io::Result<(Signals, Signal)> {
+    /// Installs handlers for all signals, so that they no longer terminate the process. Each element
+    /// of the second value receives SIGHUP.
+    pub fn listen() -> io::Result<(Signals, [Signal; 2])> {
         let signals = Signals {
             terminate: signal(SignalKind::terminate())?,
             interrupt: signal(SignalKind::interrupt())?,
             snapshot: signal(SignalKind::user_defined1())?,
         };
-        Ok((signals, signal(SignalKind::hangup())?))
+        Ok((signals, [signal(SignalKind::hangup())?, signal(SignalKind::hangup())?]))
     }
 
     /// Waits for SIGTERM or SIGINT and returns its name. Calls `snapshot` on each SIGUSR1.

@@ -38,6 +38,11 @@ pub struct LimitsConfig {
     pub held: usize,
     /// `--max-response-bytes`: the total size of large responses buffered for clients.
     pub response_bytes: usize,
+    /// `--max-watches-per-connection`.
+    pub watches: usize,
+    /// `--mailbox-watch`: how many events may be queued for a watcher before it has to catch up
+    /// from history.
+    pub watch_events: usize,
 }
 
 impl Default for LimitsConfig {
@@ -49,7 +54,16 @@ impl Default for LimitsConfig {
             large: 64,
             held: 100_000,
             response_bytes: 512 << 20,
+            watches: 100_000,
+            watch_events: 128,
         }
+    }
+}
+
+impl LimitsConfig {
+    /// Returns the limit of each class, in the order of [`RequestClass::ALL`].
+    fn classes(&self) -> [usize; 6] {
+        [self.leases, self.writes, self.reads, self.large, self.held, self.held]
     }
 }
 
@@ -93,6 +107,17 @@ impl RequestClass {
         }
     }
 
+    /// Returns the name of the option that limits this class.
+    pub fn option(self) -> &'static str {
+        match self {
+            RequestClass::Leases => "max-requests-leases",
+            RequestClass::Writes => "max-requests-writes",
+            RequestClass::Reads => "max-requests-reads",
+            RequestClass::Large => "max-requests-large",
+            RequestClass::Held | RequestClass::KeepAlives => "max-requests-held",
+        }
+    }
+
     /// Returns the class of a proposal, or `None` if it is not limited. This applies to admin
     /// commands, which are rare and must succeed, and to commands that free resources.
     pub fn of(command: &Command) -> Option<RequestClass> {
@@ -122,7 +147,7 @@ pub struct LimitExceeded;
 #[derive(Debug)]
 #[repr(align(64))]
 pub struct Limiter {
-    max: usize,
+    max: AtomicUsize,
     in_use: AtomicUsize,
     rejected: AtomicU64,
 }
@@ -130,7 +155,7 @@ pub struct Limiter {
 impl Limiter {
     /// Creates a limiter for `max` permits.
     pub fn new(max: usize) -> Arc<Limiter> {
-        Arc::new(Limiter { max, in_use: AtomicUsize::new(0), rejected: AtomicU64::new(0) })
+        Arc::new(Limiter { max: max.into(), in_use: 0.into(), rejected: 0.into() })
     }
 
     /// Returns the number of permits in use.
@@ -140,7 +165,7 @@ impl Limiter {
 
     /// Returns the limit.
     pub fn max(&self) -> usize {
-        self.max
+        self.max.load(Ordering::Relaxed)
     }
 
     /// Returns the number of rejected acquisitions.
@@ -172,7 +197,7 @@ impl Limiter {
     fn count(&self, amount: usize) -> Result<(), LimitExceeded> {
         let used = self.in_use.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |used| {
             let sum = used.saturating_add(amount);
-            (used == 0 || sum <= self.max).then_some(sum)
+            (used == 0 || sum <= self.max()).then_some(sum)
         });
         if used.is_err() {
             self.rejected.fetch_add(1, Ordering::Relaxed);
@@ -210,6 +235,8 @@ impl Drop for ScopedPermit<'_> {
 pub struct Limits {
     classes: [Arc<Limiter>; 6],
     responses: Arc<Limiter>,
+    watches: AtomicUsize,
+    watch_events: AtomicUsize,
     /// Counts the connections on client listeners.
     pub connections: Arc<ConnectionMetrics>,
 }
@@ -223,12 +250,34 @@ impl Default for Limits {
 impl Limits {
     /// Creates the limiters with no permits in use.
     pub fn new(settings: LimitsConfig) -> Limits {
-        let LimitsConfig { leases, writes, reads, large, held, response_bytes } = settings;
         Limits {
-            classes: [leases, writes, reads, large, held, held].map(Limiter::new),
-            responses: Limiter::new(response_bytes),
+            classes: settings.classes().map(Limiter::new),
+            responses: Limiter::new(settings.response_bytes),
+            watches: settings.watches.into(),
+            watch_events: settings.watch_events.into(),
             connections: Arc::default(),
         }
+    }
+
+    /// Changes the limits. Requests in flight keep their permits, and open connections and watches
+    /// keep the watch limits that they started with.
+    pub fn reconfigure(&self, settings: LimitsConfig) {
+        for (limiter, max) in self.classes.iter().zip(settings.classes()) {
+            limiter.max.store(max, Ordering::Relaxed);
+        }
+        self.responses.max.store(settings.response_bytes, Ordering::Relaxed);
+        self.watches.store(settings.watches, Ordering::Relaxed);
+        self.watch_events.store(settings.watch_events, Ordering::Relaxed);
+    }
+
+    /// Returns the maximum number of v3 watches on a new connection.
+    pub fn watches_per_connection(&self) -> usize {
+        self.watches.load(Ordering::Relaxed)
+    }
+
+    /// Returns the capacity of a new watcher's event queue.
+    pub fn watch_capacity(&self) -> usize {
+        self.watch_events.load(Ordering::Relaxed)
     }
 
     /// Returns the limiter of a class.

@@ -40,6 +40,7 @@ pub mod drain;
 pub mod error;
 pub mod limits;
 pub mod membership;
+pub mod overload;
 pub mod quota;
 pub mod rpc_metrics;
 pub mod subscription;
@@ -112,9 +113,6 @@ impl ApiContext {
 pub struct ApiConfig {
     /// `--max-request-bytes`: the maximum request size.
     pub max_request_bytes: usize,
-    /// `--mailbox-watch`: how many events may be queued for a watcher before it has to catch up
-    /// from history.
-    pub watch_capacity: usize,
     /// `--watch-progress-notify-interval`.
     pub watch_progress_interval: Duration,
     /// `--cors`: the allowed origins. `*` allows all, an empty list none.
@@ -130,8 +128,6 @@ pub struct ApiConfig {
     /// `--stalled-client-timeout`: how long a client may stop reading a response before it is
     /// disconnected. Zero disables the timeout.
     pub stalled_timeout: Duration,
-    /// `--max-watches-per-connection`.
-    pub max_watches: usize,
     /// `--max-learners`.
     pub max_learners: usize,
     /// `--max-txn-ops`.

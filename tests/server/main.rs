@@ -10,11 +10,13 @@ mod etcd_v2;
 mod gateway;
 mod proxy;
 mod released_data_dirs;
+mod reload;
 mod restore_runbooks;
 mod server_lifecycle;
 mod settings_effects;
 #[path = "../support/mod.rs"]
 mod support;
+mod terminal_log;
 mod tls_client_port;
 mod tutorial;
 mod unix_socket;

@@ -68,7 +68,7 @@ fn the_log_level_can_be_changed_until_the_process_exits() {
         assert_eq!(send("PUT", body), 400, "{body}");
     }
     assert_eq!(send("PUT", r#"{"Level":"DEBUG"}"#), 204);
-    assert!(server.log().contains("the level of the log was changed"), "{}", server.log());
+    assert!(server.log().contains("changed the log level"), "{}", server.log());
 
     assert_eq!(send("PUT", r#"{"Level":"ERROR"}"#), 204);
     let before = server.log();

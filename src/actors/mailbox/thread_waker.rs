@@ -84,6 +84,12 @@ pub fn channel<T>(waker: &Arc<ThreadWaker>, capacity: usize) -> (WakingSender<T>
     (WakingSender { sender, waker: Arc::clone(waker) }, receiver)
 }
 
+/// Like [`channel`], for messages whose number is bounded by mailbox permits.
+pub fn unbounded<T>(waker: &Arc<ThreadWaker>) -> (WakingSender<T>, Receiver<T>) {
+    let (sender, receiver) = crossbeam_channel::unbounded();
+    (WakingSender { sender, waker: Arc::clone(waker) }, receiver)
+}
+
 #[cfg(test)]
 mod tests {
     use std::time::Instant;

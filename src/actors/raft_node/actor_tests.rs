@@ -74,7 +74,7 @@ fn start() -> (Addr<RaftNode>, WalWriterInbox, Arc<PublishedState>) {
     let store_config =
         StoreDriverConfig { published: Arc::clone(&published), stats: Arc::default(), timer };
     let store = Store::new(StoreDriver::new(store_engine, store_config)).start();
-    let (wal_writer, _, inbox) = channels(16);
+    let (wal_writer, _, inbox) = channels();
     let deps = RaftNodeDeps {
         store: store.clone(),
         wal_writer,

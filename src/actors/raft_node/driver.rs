@@ -255,14 +255,14 @@ impl RaftDriver {
                     .install(received.expect("the state came with the message that is installed"));
             }
             RaftEffect::Append { number, installed, entries, hard_state, must_sync } => {
-                let permit = self.config.wal_limiter.try_acquire();
+                let permit = self.config.wal_limiter.force_acquire();
                 output.append(Append {
                     number,
                     installed,
                     entries: entries.into_iter().map(to_wal).collect(),
                     hard_state: hard_state.as_ref().map(hard_state_to_wal),
                     must_sync,
-                    permit: permit.expect("a Ready is taken only if there is room"),
+                    permit,
                 });
             }
             RaftEffect::Apply(entries) => {

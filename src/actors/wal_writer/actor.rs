@@ -26,11 +26,11 @@ pub struct WalWriterInbox {
     waker: Arc<ThreadWaker>,
 }
 
-/// Creates the channels of a WAL writer that holds at most `capacity` batches.
-pub fn channels(capacity: usize) -> (WakingSender<Append>, WakingSender<Control>, WalWriterInbox) {
+/// Creates the channels of a WAL writer. Each batch holds a mailbox permit, which bounds the queue.
+pub fn channels() -> (WakingSender<Append>, WakingSender<Control>, WalWriterInbox) {
     const CONTROL_CAPACITY: usize = 16; // Snapshotter sends one occasionally
     let waker = Arc::new(ThreadWaker::default());
-    let (append_sender, append) = thread_waker::channel(&waker, capacity);
+    let (append_sender, append) = thread_waker::unbounded(&waker);
     let (control_sender, control) = thread_waker::channel(&waker, CONTROL_CAPACITY);
     (append_sender, control_sender, WalWriterInbox { append, control, waker })
 }

@@ -3,7 +3,7 @@
 mod table;
 
 pub use self::table::SETTINGS;
-use self::table::{DEFAULT_WHEN_EMPTY, VALUE_ALIASES};
+use self::table::{DEFAULT_WHEN_EMPTY, RELOADABLE, VALUE_ALIASES};
 use super::url::Url;
 use callboard_common::go_values::{parse_bool, parse_i64, parse_limit, parse_u64, unquoted};
 
@@ -147,6 +147,11 @@ impl Setting {
             }
             _ => text.to_owned(),
         }
+    }
+
+    /// Whether a running member applies a new value when it reloads its configuration file.
+    pub fn is_reloadable(&self) -> bool {
+        self.section == Section::Mailbox || RELOADABLE.contains(&self.name)
     }
 
     /// Whether an empty value means the default, as in etcd.

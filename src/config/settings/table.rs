@@ -61,6 +61,21 @@ pub(super) const DEFAULT_WHEN_EMPTY: [&str; 5] = [
     "metrics",
 ];
 
+/// Options that take effect on a reload, in addition to the mailbox sizes.
+pub(super) const RELOADABLE: [&str; 11] = [
+    "debug",
+    "log-level",
+    "max-connections",
+    "max-connections-per-address",
+    "max-requests-held",
+    "max-requests-large",
+    "max-requests-leases",
+    "max-requests-reads",
+    "max-requests-writes",
+    "max-response-bytes",
+    "max-watches-per-connection",
+];
+
 const NUMBER: Kind = Kind::Count(0, u64::MAX);
 const CAPACITY: Kind = Kind::Count(1, 16_777_216);
 
@@ -212,11 +227,11 @@ pub const SETTINGS: &[Setting] = &[
 
     // Mailboxes
     setting(Section::Mailbox, "mailbox-raft-node", CAPACITY, "4096",
-        "Queue capacity for writes, linearizable reads and peer messages waiting for Raft. When it is full, requests are rejected with 503.").not_in_etcd(),
+        "Queue capacity for writes and linearizable reads waiting for Raft. When it is full, requests are rejected.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-wal-writer", CAPACITY, "64",
         "Queue capacity for batches waiting to be written to the log.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-store", CAPACITY, "4096",
-        "Queue capacity for batches and requests waiting for the store.").not_in_etcd(),
+        "Queue capacity for watch subscriptions and lease requests waiting for the store. When it is full, requests are rejected.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-snapshotter", CAPACITY, "8",
         "Queue capacity for requests waiting for the snapshotter.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-peer", CAPACITY, "4096",
@@ -264,8 +279,8 @@ pub const SETTINGS: &[Setting] = &[
     setting(Section::Logging, "log-level",
         Kind::Choice(&["trace", "debug", "info", "warn", "error", "dpanic", "panic", "fatal"]), "info",
         "Minimum log level. dpanic, panic and fatal are treated as error."),
-    setting(Section::Logging, "log-format", Kind::Choice(&["json", "console", "pretty"]), "json",
-        "Log format: json, or the human-readable console. pretty is a synonym for console."),
+    setting(Section::Logging, "log-format", Kind::Choice(&["auto", "json", "console", "pretty"]), "auto",
+        "Log format: json, or console for tab-separated columns (pretty is a synonym). auto prints short, readable lines if the log goes only to a terminal on stderr, and json otherwise."),
     setting(Section::Logging, "log-outputs", Kind::List, "default",
         "Comma-separated log destinations: stderr, stdout or file paths. default and systemd/journal are synonyms for stderr.").aliases(&["log-output"]),
     setting(Section::Logging, "debug", Kind::Bool, "false",

@@ -342,20 +342,20 @@ fn listeners_that_require_no_client_certificate_are_reported() {
         });
         settings.collect()
     };
-    assert_eq!(reported(&[&client_auth]), ["setting listen-client-urls"]);
-    assert_eq!(reported(&[&["--ca-file=ca"]]), ["setting listen-client-urls"], "2.3's name");
+    assert_eq!(reported(&[&client_auth]), ["option listen-client-urls"]);
+    assert_eq!(reported(&[&["--ca-file=ca"]]), ["option listen-client-urls"], "2.3's name");
     assert_eq!(reported(&[&client_auth, &certificate, &https, &[metrics]]), [""; 0]);
     assert_eq!(
         reported(&[&client_auth, &certificate, &https, &[plain_http]]),
-        ["setting listen-client-http-urls"]
+        ["option listen-client-http-urls"]
     );
-    assert_eq!(reported(&[&["--peer-trusted-ca-file=ca"]]), ["setting listen-peer-urls"]);
+    assert_eq!(reported(&[&["--peer-trusted-ca-file=ca"]]), ["option listen-peer-urls"]);
     assert_eq!(reported(&[&certificate]), [""; 0], "clients need no certificate");
 }
 
 #[test]
 fn settings_without_effect_are_accepted_and_reported() {
-    let LoadedConfig { config, notices } = loaded(
+    let LoadedConfig { config, notices, .. } = loaded(
         &["--backend-batch-limit=-5", "--enable-pprof", "-v", "--snapshot=x"],
         &[("ETCD_FEATURE_GATES", "InitialCorruptCheck=true"), ("ETCD_SOCKET_REUSE_PORT", "1")],
     );
@@ -364,12 +364,12 @@ fn settings_without_effect_are_accepted_and_reported() {
     assert_eq!(
         starts,
         [
-            "setting --backend-batch-limit: has no",
-            "setting --enable-pprof: has no",
-            "setting ETCD_FEATURE_GATES: has no",
-            "setting --snapshot: has no",
-            "setting ETCD_SOCKET_REUSE_PORT: has no",
-            "setting --v: has no",
+            "option --backend-batch-limit has no",
+            "option --enable-pprof has no",
+            "option ETCD_FEATURE_GATES has no",
+            "option --snapshot has no",
+            "option ETCD_SOCKET_REUSE_PORT has no",
+            "option --v has no",
         ]
     );
     let (line, code) = rejected(&["--feature-gates=InitialCorruptCheck=true,Nonsense=true"], &[]);
@@ -417,9 +417,9 @@ fn auto_compaction_settings_mean_what_they_mean_in_etcd() {
 #[test]
 fn variables_set_the_same_settings_as_flags() {
     let env = [("ETCD_NAME", "etcd"), ("CALLBOARD_NAME", "ours"), ("ETCD_PRE_VOTE", "false")];
-    let LoadedConfig { config, notices } = loaded(&[], &env);
+    let LoadedConfig { config, notices, .. } = loaded(&[], &env);
     assert_eq!(config.name, "ours", "CALLBOARD_ takes precedence");
-    assert_eq!(notices, ["setting ETCD_NAME: has no effect: CALLBOARD_NAME is set"]);
+    assert_eq!(notices, ["option ETCD_NAME has no effect: CALLBOARD_NAME is set"]);
     assert!(!config.pre_vote);
     assert_eq!(loaded(&["--name=x"], &[("ETCD_NAME", "")]).config.name, "x", "empty means not set");
     assert_eq!(

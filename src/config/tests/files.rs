@@ -8,7 +8,7 @@ fn a_file_replaces_flags_and_variables() {
     let path = dir.path().join("x.toml");
     std::fs::write(&path, "name = \"from-file\"\n").unwrap();
     let path = path.to_str().unwrap();
-    let LoadedConfig { config, notices } = loaded(
+    let LoadedConfig { config, notices, .. } = loaded(
         &["--config-file", path, "--name=flag"],
         &[("ETCD_NAME", "x"), ("ETCD_PRE_VOTE", "0")],
     );
@@ -74,7 +74,7 @@ fn yaml_is_read_as_in_etcd() {
         text.lines().map(|line| line.strip_prefix("        ").unwrap_or(line)).collect();
     let text = unindented.join("\n");
     for name in ["x.yaml", "x.yml", "etcd.conf"] {
-        let LoadedConfig { config, notices } = from_file(name, &text).unwrap();
+        let LoadedConfig { config, notices, .. } = from_file(name, &text).unwrap();
         assert_eq!(config.name, "n1");
         assert_eq!((config.snapshot_count, config.heartbeat_interval_ms), (5000, 50));
         assert_eq!(config.quota_backend_bytes, None);
@@ -89,7 +89,7 @@ fn yaml_is_read_as_in_etcd() {
         for expected in [
             format!("ignoring unknown key nonsense in {name}"),
             format!("ignoring unknown key socket-options.odd in {name}"),
-            "setting advertise-client-urls: not set although listen-client-urls is; this member advertises http://localhost:2379".to_owned(),
+            "option advertise-client-urls: not set although listen-client-urls is; this member advertises http://localhost:2379".to_owned(),
         ] {
             assert!(notices.contains(&expected), "{expected}: {notices:#?}");
         }
@@ -111,7 +111,7 @@ fn json_toml_and_empty_files_are_read() {
     }
     for name in ["x.toml", "x.yaml", "x"] {
         for text in ["", "# nothing\n"] {
-            let LoadedConfig { config, notices } = from_file(name, text).unwrap();
+            let LoadedConfig { config, notices, .. } = from_file(name, text).unwrap();
             assert_eq!(config, Config::default(), "{name} {text:?}");
             assert_eq!(notices.len(), usize::from(text.is_empty()), "{notices:?}");
         }
@@ -215,7 +215,7 @@ fn the_last_of_repeated_yaml_keys_is_used() {
         ("x", "mailbox:\n  watch: 1\n  watch: 9\nname: b\n", &["mailbox.watch"]),
         ("x.yaml", "mailbox:\n  store: 1\nmailbox:\n  watch: 9\nname: b\n", &["mailbox"]),
     ] {
-        let LoadedConfig { config, notices } = from_file(name, text).unwrap();
+        let LoadedConfig { config, notices, .. } = from_file(name, text).unwrap();
         let default = Config::default().mailbox;
         let watch = if text.contains("watch") { 9 } else { default.watch };
         assert_eq!((config.name.as_str(), config.mailbox.watch), ("b", watch), "{text}");
@@ -281,7 +281,7 @@ fn yaml_numbers_are_read_in_every_notation() {
         line("initial-cluster-token: 1.10"),
         "invalid value \"1.1\" for key initial-cluster-token in x.yaml: expected a quoted string; an unquoted value is parsed as a number, which can alter it"
     );
-    let LoadedConfig { config, notices } =
+    let LoadedConfig { config, notices, .. } =
         from_file("x.toml", "grpc-keepalive-timeout = 20").unwrap();
     assert_eq!(config.grpc_keepalive_timeout, Duration::from_nanos(20));
     assert_eq!(
@@ -304,7 +304,7 @@ auth:
     let nested = plain.replace('\n', "\n  ").replace("token: T\n", "token: T\nclient:\n");
     for section in [plain, &nested] {
         let text = format!("discovery-config:\n  {}", section.trim_end().replace('\n', "\n  "));
-        let LoadedConfig { config, notices } = from_file("x.yaml", &text).unwrap();
+        let LoadedConfig { config, notices, .. } = from_file("x.yaml", &text).unwrap();
         let Discovery::Token { token, endpoints, tls, dial_timeout, .. } = config.discovery else {
             panic!("{text}");
         };
@@ -316,7 +316,7 @@ auth:
 
 #[test]
 fn only_the_first_yaml_document_is_used() {
-    let LoadedConfig { config, notices } =
+    let LoadedConfig { config, notices, .. } =
         from_file("x.yaml", "---\nname: a\n---\nname: b\n...\n").unwrap();
     assert_eq!(config.name, "a");
     assert_eq!(notices, ["x.yaml has 2 YAML documents; only the first one is used"]);

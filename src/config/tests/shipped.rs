@@ -135,7 +135,8 @@ fn the_etcd_style_example_loads() {
 #[test]
 fn the_single_member_example_loads_without_notices() {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/single-member.toml");
-    let LoadedConfig { config, notices } = loaded(&["--config-file", path.to_str().unwrap()], &[]);
+    let LoadedConfig { config, notices, .. } =
+        loaded(&["--config-file", path.to_str().unwrap()], &[]);
     assert_eq!((config.name.as_str(), notices.len()), ("callboard-1", 0), "{notices:?}");
     assert_eq!(config.auto_compaction, Config::default().auto_compaction);
     assert_eq!(config.cors, ["none"]);

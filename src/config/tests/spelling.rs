@@ -116,7 +116,7 @@ fn numbers_out_of_range_are_replaced_as_in_etcd() {
         assert_eq!(config(&[zero]), default, "{zero}");
     }
     for (cost, used) in [("3", 10), ("4", 4), ("31", 31), ("32", 10), ("99999999999", 10)] {
-        let LoadedConfig { config, notices } = loaded(&[&format!("--bcrypt-cost={cost}")], &[]);
+        let LoadedConfig { config, notices, .. } = loaded(&[&format!("--bcrypt-cost={cost}")], &[]);
         assert_eq!(config.bcrypt_cost, used, "{cost}");
         assert_eq!(notices.is_empty(), used.to_string() == cost, "{cost}: {notices:?}");
     }
@@ -152,7 +152,7 @@ fn quotes_around_variables_are_removed() {
         ("ETCD_WAL_DIR", "\"\""),
         ("ETCD_PRE_VOTE", " "),
     ];
-    let LoadedConfig { config, notices } = loaded(&[], &env);
+    let LoadedConfig { config, notices, .. } = loaded(&[], &env);
     assert_eq!((config.name.as_str(), config.data_dir.as_path()), ("n1", Path::new("/var/lib/x")));
     assert_eq!((config.snapshot_count, config.wal_dir.clone()), (5000, None));
     assert_eq!(verify_bootstrap(&config), Ok(()));
@@ -176,27 +176,27 @@ fn an_existing_path_is_not_normalized() {
 #[test]
 fn settings_overridden_by_others_are_reported() {
     for (args, line) in [
-        (&["--proxy-read-timeout=7"][..], "setting --proxy-read-timeout: only a proxy uses it"),
+        (&["--proxy-read-timeout=7"][..], "option --proxy-read-timeout: only a proxy uses it"),
         (
             &["--audit-log-max-files=7"],
-            "setting --audit-log-max-files: has no effect: audit-log is not set",
+            "option --audit-log-max-files has no effect: audit-log is not set",
         ),
-        (&["--debug", "--log-level=info"], "setting --debug: has no effect: log-level is set"),
+        (&["--debug", "--log-level=info"], "option --debug has no effect: log-level is set"),
         (
             &["--discovery-srv-name=x"],
-            "setting --discovery-srv-name: has no effect: discovery-srv is not set",
+            "option --discovery-srv-name has no effect: discovery-srv is not set",
         ),
         (
             &["--self-signed-cert-validity=3"],
-            "setting --self-signed-cert-validity: has no effect: neither auto-tls nor peer-auto-tls generates a certificate",
+            "option --self-signed-cert-validity has no effect: neither auto-tls nor peer-auto-tls generates a certificate",
         ),
         (
             &["--auth-token=jwt,pub-key=a,sign-method=RS256", "--auth-token-ttl=5"],
-            "setting --auth-token-ttl: has no effect: auth-token has its own ttl",
+            "option --auth-token-ttl has no effect: auth-token has its own ttl",
         ),
         (
             &["--proxy=on", "--name=p", "--quota-backend-bytes=5", "--enable-v2=false"],
-            "a proxy does not use these settings: --enable-v2, --quota-backend-bytes",
+            "a proxy does not use these options: --enable-v2, --quota-backend-bytes",
         ),
     ] {
         assert_eq!(loaded(args, &[]).notices, [line]);
@@ -224,8 +224,8 @@ fn the_proxy_command_overrides_the_setting_of_a_file() {
         panic!("the arguments are flags of `serve`");
     };
     flags.set_proxy(true);
-    let LoadedConfig { config, notices } = load(&flags, &Variables::new([]).unwrap()).unwrap();
+    let LoadedConfig { config, notices, .. } = load(&flags, &Variables::new([]).unwrap()).unwrap();
     assert_eq!(config.proxy.mode, ProxyMode::ReadOnly);
     let source = format!("key initial-cluster in {}", path.display());
-    assert_eq!(notices, [format!("a proxy does not use these settings: {source}")]);
+    assert_eq!(notices, [format!("a proxy does not use these options: {source}")]);
 }

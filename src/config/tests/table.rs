@@ -52,7 +52,7 @@ fn backup_copy_interval_is_a_hidden_alias() {
     assert_ne!(expected, config(&["--backup-to=b"]).backup);
     assert_eq!(config(&["--backup-to=b", "--backup-copy-interval=2h"]).backup, expected);
     for variable in ["ETCD_BACKUP_COPY_INTERVAL", "CALLBOARD_BACKUP_COPY_INTERVAL"] {
-        let LoadedConfig { config, notices } = loaded(&["--backup-to=b"], &[(variable, "2h")]);
+        let LoadedConfig { config, notices, .. } = loaded(&["--backup-to=b"], &[(variable, "2h")]);
         assert_eq!((&config.backup, notices.len()), (&expected, 0), "{variable}");
     }
     let file = from_file("x.toml", "backup-to = 'b'\nbackup-copy-interval = '2h'").unwrap();

@@ -99,7 +99,7 @@ async fn accept_requests<S>(
     let mut keepalive = Keepalive::new(connection.ping_pong(), Rc::clone(&activity), settings);
     let mut drained = pin!(context.drained());
     let mut is_draining = false;
-    from.watches = Some(Limiter::new(context.api.settings.max_watches));
+    from.watches = Some(Limiter::new(context.api.limits.watches_per_connection()));
     let mut client_version = None;
     poll_fn(|cx| {
         if !is_draining && drained.as_mut().poll(cx).is_ready() {

@@ -180,7 +180,7 @@ pub fn handle(
                 Ok(response) => (response, kind),
                 Err(error) => (error.to_response(), V2RequestKind::Rejected),
             };
-        metrics.metrics.count_request(kind, response.status().as_u16());
+        metrics.metrics.count_kv_request(kind, response.status().as_u16());
         response
     })
 }

@@ -8,10 +8,9 @@ const GAUGE: &str = "gauge";
 const COUNTER: &str = "counter";
 
 const NO_PAGES: &str =
-    "Always empty: there is no file of pages to rebalance. The WAL is the only write of a commit.";
-const NO_FRAGMENTS: &str =
-    "Always 0: memory that is freed is used again, so nothing is defragmented.";
-const NO_PROXY: &str = "Always 0: a member is no gRPC proxy.";
+    "Always empty: there is no page file to rebalance, and a commit writes only to the WAL.";
+const NO_FRAGMENTS: &str = "Always 0: freed memory is reused, so no defragmentation is needed.";
+const NO_PROXY: &str = "Always 0: a member is not a gRPC proxy.";
 
 /// Name, type and help text of each metric.
 const METRICS: [(&str, &str, &str); 13] = [
@@ -21,12 +20,12 @@ const METRICS: [(&str, &str, &str); 13] = [
     (
         "etcd_debugging_mvcc_db_compaction_pause_duration_milliseconds",
         HISTOGRAM,
-        "Always empty: a compaction frees a few revisions at a time and has no pauses between them.",
+        "Always empty: compaction is incremental and does not pause requests.",
     ),
     (
         "etcd_debugging_mvcc_index_compaction_pause_duration_milliseconds",
         HISTOGRAM,
-        "Always empty: there is no index apart from the keys that a compaction would lock.",
+        "Always empty: there is no separate index for compaction to lock.",
     ),
     (
         "etcd_debugging_snap_save_marshalling_duration_seconds",

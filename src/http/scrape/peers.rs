@@ -106,7 +106,7 @@ pub fn write(page: &mut PrometheusText, published: &PublishedState) {
 /// Writes the metrics of the peer port.
 pub fn write_port(page: &mut PrometheusText, metrics: &PeerPortMetrics) {
     let name = "callboard_peer_connections_refused_total";
-    let help = "Connections of the peer port that were closed because of a limit.";
+    let help = "Peer connections rejected because of a limit.";
     page.head(name, help, "counter");
     for (limit, value) in
         [("places", &metrics.rejected_connections), ("handshakes", &metrics.evicted_handshakes)]

@@ -34,7 +34,7 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
     // Short reads finish before they could be counted.
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",
-        "Reads of many keys that are in progress.",
+        "Large reads in flight.",
         api.limits.class(RequestClass::Large).used() as u64,
     );
     page.gauge(

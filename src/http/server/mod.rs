@@ -27,6 +27,8 @@ use actix_web::dev::{Server, ServerHandle, Service, ServiceFactory, fn_service};
 use tracing::{debug, info, warn};
 
 pub use self::accept::{Security, Tls};
+use self::connection_limits::ListenerLimiters;
+pub use self::connection_limits::SetConnectionLimits;
 use super::grpc::{self, GrpcContext};
 use crate::{
     http::{
@@ -45,9 +47,7 @@ use crate::{
     service::{
         ApiContext,
         auth::certificate::{ClientInfo, CommonName},
-        limits::connections::{
-            ConnectionLimiter, PROBES_MAX, PROBES_PER_ADDRESS, connections_per_listener,
-        },
+        limits::connections::{ConnectionLimiter, PROBES_MAX, connections_per_listener},
     },
     tls::MaybeTlsStream,
 };
@@ -55,6 +55,7 @@ use crate::{
 pub mod accept;
 mod audit;
 pub mod connection;
+mod connection_limits;
 pub mod framing;
 mod head;
 mod host_names;
@@ -68,6 +69,8 @@ pub mod unix;
 
 /// How long a client may take to send the head of its first request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
+/// The highest valid value of `max-connections`.
+const CONNECTIONS_MAX: usize = 1_000_000;
 /// How long closing a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -106,6 +109,7 @@ pub struct HttpServer {
     api: Arc<ApiContext>,
     settings: HttpServerConfig,
     running: Option<ConnectionWorkers>,
+    limiters: ListenerLimiters,
 }
 
 /// The threads that serve the connections.
@@ -117,7 +121,7 @@ enum ConnectionWorkers {
 impl HttpServer {
     /// Creates the actor. It does not serve until it receives [`Start`].
     pub fn new(api: Arc<ApiContext>, settings: HttpServerConfig) -> HttpServer {
-        HttpServer { api, settings, running: None }
+        HttpServer { api, settings, running: None, limiters: ListenerLimiters::default() }
     }
 }
 
@@ -203,9 +207,10 @@ impl Handler<Start> for HttpServer {
         let http_count = start.http.len() + count_unix(ListenerKind::Http);
         let clients_count = start.clients.len() + count_unix(ListenerKind::Clients) + http_count;
         let files = fit_connections(usize::MAX, files_max());
-        let per_listener =
-            connections_per_listener(connections_max, files, clients_count, probes_count);
-        let total = per_listener * clients_count + PROBES_MAX * probes_count;
+        // A reload may raise the limits, so the workers are sized for the highest possible ones.
+        let ceiling = connections_per_listener(CONNECTIONS_MAX, files, clients_count, probes_count);
+        self.limiters = ListenerLimiters::new(ceiling);
+        let total = ceiling * clients_count + PROBES_MAX * probes_count;
         // Connections above the limits are accepted, then closed.
         let total = total.saturating_add(PROBES_MAX);
         let apis = |port| match port {
@@ -214,15 +219,9 @@ impl Handler<Start> for HttpServer {
             ListenerKind::Http => ApiSet::Http,
             ListenerKind::Probes => ApiSet::Probes,
         };
-        let listener_config = |apis, security, per_address: Option<usize>| {
+        let mut listener_config = |apis, security, is_tcp| {
             let metrics = Arc::clone(&self.api.limits.connections);
-            let limiter = match apis {
-                ApiSet::Probes => {
-                    let per_address = per_address.map(|_| PROBES_PER_ADDRESS);
-                    ConnectionLimiter::new(PROBES_MAX, per_address, metrics)
-                }
-                _ => ConnectionLimiter::new(per_listener, per_address, metrics),
-            };
+            let limiter = self.limiters.add(matches!(apis, ApiSet::Probes), is_tcp, metrics);
             ListenerConfig { apis, idle_timeout, tls: security, limiter }
         };
         let clients =
@@ -238,15 +237,17 @@ impl Handler<Start> for HttpServer {
         for (BoundListener { socket, security }, apis) in clients.chain(http).chain(probes) {
             rustix::net::listen(&socket, backlog)?; // sets the length of the accept queue
             log(&socket.local_addr()?, &security);
-            listeners.push((socket, listener_config(apis, security, connections_per_address)));
+            listeners.push((socket, listener_config(apis, security, true)));
         }
         let mut unix_listeners = Vec::new();
         for (of, BoundUnixListener { socket, path, security }) in start.local {
             rustix::net::listen(&socket, backlog)?;
             log(&path.display(), &security);
             socket.set_nonblocking(true)?;
-            unix_listeners.push((socket, path, listener_config(apis(of), security, None)));
+            unix_listeners.push((socket, path, listener_config(apis(of), security, false)));
         }
+        let (max, per_address) = (connections_max, connections_per_address);
+        self.limiters.apply(SetConnectionLimits { max, per_address });
         if workers == 0 {
             let local_worker = LocalWorker::new(total);
             for (listener, config) in listeners {
@@ -284,6 +285,14 @@ impl Handler<Start> for HttpServer {
             }
         });
         Ok(())
+    }
+}
+
+impl Handler<SetConnectionLimits> for HttpServer {
+    type Result = ();
+
+    fn handle(&mut self, limits: SetConnectionLimits, _ctx: &mut Context<Self>) {
+        self.limiters.reload(limits);
     }
 }
 

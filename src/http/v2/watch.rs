@@ -254,7 +254,7 @@ impl V2WatchStream {
     async fn catch_up(&mut self) -> Result<(), V2Error> {
         self.history.read(SCAN_EVENTS_MAX).await?;
         if self.history.queued.is_empty() {
-            let capacity = self.history.api.settings.watch_capacity.max(1);
+            let capacity = self.history.api.limits.watch_capacity().max(1);
             let (sender, events) = mpsc::channel(capacity);
             let subscription = self.history.subscribe(EventSink::Stream(sender)).await?;
             self.live = Some(Live { events, subscription });

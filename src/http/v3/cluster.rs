@@ -34,7 +34,9 @@ impl Services {
         self.api.authorize_root(caller)?;
         let urls = membership::peer_urls(&request.peer_ur_ls).map_err(|_| MEMBER_BAD_URLS)?;
         let change = membership::addition(urls.clone(), request.is_learner);
-        let MemberChange::Add { id, .. } = change else { unreachable!("an addition adds") };
+        let MemberChange::Add { id, .. } = change else {
+            unreachable!("adding a member returns it")
+        };
         self.change_members(caller, change).await?;
         Ok(MemberAddResponse {
             header: self.header_without_revision(),

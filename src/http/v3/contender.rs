@@ -247,11 +247,11 @@ impl Services {
             match self.api.propose(Command::V3(V3Command { caller: None, op })).await {
                 Ok(_) => return,
                 Err(error) => {
-                    tracing::debug!(%error, "could not delete the key of a waiter that left");
+                    tracing::debug!(%error, "failed to delete the key of a canceled waiter");
                 }
             }
         }
-        tracing::warn!("the key of a waiter that left stays until its lease expires");
+        tracing::warn!("the key of a canceled waiter remains until its lease expires");
     }
 
     /// Deletes a contender's key, unless it has since been recreated. Returns the revision.

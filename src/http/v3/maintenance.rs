@@ -63,7 +63,7 @@ impl Services {
     }
 
     /// Returns the status of this member.
-    #[allow(clippy::unused_async, reason = "the table of RPCs calls all alike")]
+    #[allow(clippy::unused_async, reason = "the RPC table awaits all methods")]
     pub async fn status(
         &self,
         caller: &RequestContext,

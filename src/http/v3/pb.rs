@@ -5,7 +5,7 @@
     missing_docs,
     clippy::all,
     clippy::pedantic,
-    reason = "made by the build; the documentation is in proto/"
+    reason = "generated code; see proto/ for documentation"
 )]
 
 mod event;

@@ -10,7 +10,7 @@ use crate::{service::caller::RequestContext, storage::mvcc::State, types::Revisi
 /// Maximum number of revisions in a request.
 const REVISIONS_MAX: usize = 1000;
 const TOO_MANY: RpcError =
-    RpcError::new(Code::InvalidArgument, "callboard: at most 1000 revisions in a request");
+    RpcError::new(Code::InvalidArgument, "callboard: a request may name at most 1000 revisions");
 
 /// Returns the timestamps of the given revisions that are still in the history.
 fn times(state: &State, revisions: &[i64]) -> Vec<RevisionTime> {

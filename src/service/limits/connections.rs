@@ -25,15 +25,16 @@ pub struct ConnectionMetrics {
 /// Limits the connections of one listener.
 #[derive(Debug)]
 pub struct ConnectionLimiter {
-    max: usize,
-    /// The per-address limit. If `None`, only the listener's limit applies.
-    per_address: Option<usize>,
     open: Mutex<Open>,
     metrics: Arc<ConnectionMetrics>,
 }
 
+/// The open connections and their limits.
 #[derive(Debug, Default)]
 struct Open {
+    max: usize,
+    /// The per-address limit. If `None`, only the listener's limit applies.
+    per_address: Option<usize>,
     all: usize,
     by_address: BTreeMap<IpAddr, usize>,
 }
@@ -52,25 +53,30 @@ impl ConnectionLimiter {
         per_address: Option<usize>,
         metrics: Arc<ConnectionMetrics>,
     ) -> Arc<ConnectionLimiter> {
-        Arc::new(ConnectionLimiter { max, per_address, open: Mutex::default(), metrics })
+        let open = Mutex::new(Open { max, per_address, ..Open::default() });
+        Arc::new(ConnectionLimiter { open, metrics })
+    }
+
+    /// Changes the limits. Open connections stay open, even if they exceed them.
+    pub fn set_limits(&self, max: usize, per_address: Option<usize>) {
+        let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
+        (open.max, open.per_address) = (max, per_address);
     }
 
     /// Registers a connection. Returns `None` if a limit is reached.
     pub fn acquire(self: &Arc<Self>, address: IpAddr) -> Option<ConnectionPermit> {
         let address = limit_key(address);
         let mut open = self.open.lock().unwrap_or_else(PoisonError::into_inner);
-        if open.all >= self.max {
+        if open.all >= open.max {
             self.metrics.rejected_by_listener.fetch_add(1, Ordering::Relaxed);
             return None;
         }
-        if let Some(max) = self.per_address {
-            let address_count = open.by_address.entry(address).or_default();
-            if *address_count >= max {
-                self.metrics.rejected_by_address.fetch_add(1, Ordering::Relaxed);
-                return None;
-            }
-            *address_count += 1;
+        let address_count = open.by_address.get(&address).copied().unwrap_or_default();
+        if open.per_address.is_some_and(|max| address_count >= max) {
+            self.metrics.rejected_by_address.fetch_add(1, Ordering::Relaxed);
+            return None;
         }
+        open.by_address.insert(address, address_count + 1);
         open.all += 1;
         self.metrics.open.fetch_add(1, Ordering::Relaxed);
         Some(ConnectionPermit { limiter: Arc::clone(self), address })
@@ -79,13 +85,10 @@ impl ConnectionLimiter {
 
 impl Drop for ConnectionPermit {
     fn drop(&mut self) {
-        let ConnectionLimiter { open, metrics, per_address, .. } = &*self.limiter;
+        let ConnectionLimiter { open, metrics } = &*self.limiter;
         let mut open = open.lock().unwrap_or_else(PoisonError::into_inner);
         open.all -= 1;
         metrics.open.fetch_sub(1, Ordering::Relaxed);
-        if per_address.is_none() {
-            return;
-        }
         if let Some(address_count) = open.by_address.get_mut(&self.address) {
             *address_count -= 1;
             if *address_count == 0 {
@@ -153,6 +156,9 @@ mod tests {
         let free = ConnectionLimiter::new(3, None, Arc::default());
         let all: Vec<_> = (0..4).map(|_| free.acquire("::1".parse().unwrap())).collect();
         assert_eq!(all.iter().flatten().count(), 3);
+        free.set_limits(10, Some(3));
+        assert!(free.acquire("::1".parse().unwrap()).is_none(), "earlier connections count");
+        assert!(free.acquire("192.0.2.1".parse().unwrap()).is_some());
     }
 
     #[test]

@@ -73,7 +73,9 @@ impl Handler<Envelope<Propose>> for Log {
         self.last = self.last.next();
         let id = ProposalId(self.last.0);
         let proposal = Proposal { id, member: MemberId(0xa), time: NOW, command };
-        let data = rmp_serde::to_vec(&proposal).expect("plain data into memory").into();
+        let data = rmp_serde::to_vec(&proposal)
+            .expect("encoding plain data into memory cannot fail")
+            .into();
         let entries = vec![Committed { index: self.last, term: Term(1), data }];
         self.store.do_send(ApplyBatch { entries, waiting: AscendingMap::from_iter([(id, reply)]) });
     }
@@ -194,11 +196,15 @@ impl Member {
             stats,
             metrics,
             audit: None,
-            limits: callboard::service::limits::Limits::default(),
+            limits: callboard::service::limits::Limits::new(
+                callboard::service::limits::LimitsConfig {
+                    watch_events: limits.watch_capacity,
+                    ..Default::default()
+                },
+            ),
             authenticator: callboard::service::auth::Authenticator::default(),
             settings: ApiConfig {
                 max_request_bytes: limits.request_bytes,
-                watch_capacity: limits.watch_capacity,
                 watch_progress_interval: limits.watch_progress_interval,
                 cors: urls("*"),
                 enable_v2: true,
@@ -216,7 +222,6 @@ impl Member {
                 strict_reconfig_check: true,
                 max_learners: 1,
                 stalled_timeout: Duration::from_secs(60),
-                max_watches: 100_000,
                 start_time: NOW,
             },
             telemetry: None,

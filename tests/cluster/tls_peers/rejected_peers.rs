@@ -89,8 +89,7 @@ fn peers_without_a_valid_certificate_are_rejected() {
         let is_rejected = poll(SETTLE, || (rejections(&mut fixture) > before).then_some(()));
         assert!(is_rejected.is_some(), "{name}: the member is not refused");
         let alert = "remote error: tls: bad certificate";
-        let logged =
-            poll(SETTLE, || fixture.member(rejected).log().contains(alert).then_some(()));
+        let logged = poll(SETTLE, || fixture.member(rejected).log().contains(alert).then_some(()));
         assert!(logged.is_some(), "{name}: the member does not log the reason");
         let value = round.to_string();
         fixture.put(leader, "/goes-on", &value);

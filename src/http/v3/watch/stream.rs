@@ -117,7 +117,7 @@ impl WatchStream {
     pub fn new(services: Services, caller: RequestContext, sender: ResponseSender) -> WatchStream {
         let api = &services.api;
         let pending = api.metrics.pending_events.clone();
-        let (channel, receiver) = WatchChannel::new(api.settings.watch_capacity, pending);
+        let (channel, receiver) = WatchChannel::new(api.limits.watch_capacity(), pending);
         WatchStream {
             services,
             caller,

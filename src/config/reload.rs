@@ -1,0 +1,99 @@
+//! Rereads the configuration file of a running member and finds the options that have changed.
+
+use std::path::PathBuf;
+
+use super::{Config, ConfigError, build, file, raw::RawSettings, settings::SETTINGS};
+
+/// The configuration file of a running member.
+#[derive(Clone, Debug)]
+pub struct ConfigFile {
+    path: PathBuf,
+    /// The values at startup, which options that require a restart still have.
+    at_startup: RawSettings,
+    /// The values at the last successful reload.
+    latest: RawSettings,
+}
+
+/// The result of rereading a valid file.
+#[derive(Debug)]
+pub struct Reloaded {
+    /// The configuration in the file.
+    pub config: Config,
+    /// The reloadable options that have changed since the last reload.
+    pub changes: Vec<Change>,
+    /// The other options that differ from their values at startup. Their values are omitted because
+    /// some are secret.
+    pub needs_restart: Vec<&'static str>,
+    /// Warnings about the file, such as misspelled keys.
+    pub notices: Vec<String>,
+}
+
+/// A changed option.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Change {
+    /// The name of the option.
+    pub option: &'static str,
+    /// The previous value.
+    pub from: String,
+    /// The new value.
+    pub to: String,
+}
+
+impl ConfigFile {
+    pub(super) fn new(path: PathBuf, values: RawSettings) -> ConfigFile {
+        ConfigFile { path, at_startup: values.clone(), latest: values }
+    }
+
+    /// Reads and validates the file again. Blocks on file I/O. After an error, the next reload
+    /// still compares the file with the last valid one.
+    pub fn reload(&mut self) -> Result<Reloaded, ConfigError> {
+        let mut notices = Vec::new();
+        let (values, is_toml) = file::read(&self.path, &mut notices)?;
+        let config = build::build(&values, is_toml, &mut notices)?;
+        let (mut changes, mut needs_restart) = (Vec::new(), Vec::new());
+        for setting in SETTINGS {
+            let (option, to) = (setting.name, values.text(setting.name));
+            if setting.is_reloadable() {
+                let from = self.latest.text(option);
+                changes.extend((from != to).then_some(Change { option, from, to }));
+            } else if self.at_startup.text(option) != to {
+                needs_restart.push(option);
+            }
+        }
+        self.latest = values;
+        Ok(Reloaded { config, changes, needs_restart, notices })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{super::settings::Section, *};
+
+    #[test]
+    fn changes_are_relative_to_the_values_in_effect() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("callboard.toml");
+        let mut file = ConfigFile::new(path.clone(), RawSettings::default());
+        let mut reload = |text: &str| {
+            std::fs::write(&path, text).unwrap();
+            file.reload().map(|reloaded| (reloaded.changes, reloaded.needs_restart))
+        };
+        let store = |from: &str, to: &str| {
+            vec![Change { option: "mailbox-store", from: from.to_owned(), to: to.to_owned() }]
+        };
+        let text = "max-txn-ops = 5\n[mailbox]\nstore = 7\nwatch = 128\n";
+        assert_eq!(reload(text), Ok((store("4096", "7"), vec!["max-txn-ops"])));
+        assert_eq!(reload(text), Ok((vec![], vec!["max-txn-ops"])));
+        assert!(reload("[mailbox]\nstore = 9\nwatch = 0\n").is_err());
+        assert_eq!(reload("[mailbox]\n"), Ok((store("7", "4096"), vec![])));
+    }
+
+    #[test]
+    fn every_mailbox_has_a_capacity_by_name() {
+        let capacities = Config::default().mailbox;
+        for setting in SETTINGS.iter().filter(|setting| setting.section == Section::Mailbox) {
+            let name = setting.name.strip_prefix("mailbox-").unwrap();
+            assert_eq!(capacities.by_name(name), setting.default.parse().ok(), "{name}");
+        }
+    }
+}
