@@ -162,7 +162,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "the mailbox {{ $labels.mailbox }} of {{ $labels.instance }} is full or nearly full"
-          description: "An internal mailbox is full or nearly full. Clients receive 503, or peer messages are resent."
+          description: "An internal mailbox is full or nearly full. Client requests are rejected, or peer messages are resent."
           command: "callboard top"
       - alert: CallboardRequestsRefused
         expr: |
