@@ -7,5 +7,6 @@ pub mod diagnostics;
 pub mod dns;
 pub mod go_values;
 pub mod http1;
+pub mod services;
 pub mod sizes;
 pub mod tls;
