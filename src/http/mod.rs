@@ -17,6 +17,7 @@ pub mod gateway;
 pub mod grpc;
 pub mod json;
 pub mod log_level;
+pub mod long_poll;
 pub mod path;
 pub mod peer;
 pub mod probes;
