@@ -84,6 +84,15 @@ pub enum InstanceError {
     InvalidPort(String),
 }
 
+/// A key that `GET /services` reports as skipped.
+#[derive(Debug, Clone, PartialEq, Eq, serde::Deserialize)]
+pub struct SkippedKey {
+    /// The complete key.
+    pub key: String,
+    /// The reason why it is not an instance.
+    pub error: String,
+}
+
 /// A registered instance of a service: the parsed value of its key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Instance {

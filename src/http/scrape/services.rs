@@ -1,0 +1,43 @@
+//! The metrics of the service catalog and the DNS server.
+
+use std::sync::{Arc, atomic::Ordering};
+
+use super::text::PrometheusText;
+use crate::{actors::dns::RESPONSE_CODES, service::ApiContext};
+
+pub fn write(page: &mut PrometheusText, api: &ApiContext) {
+    let state = api.published.state.load_full();
+    let catalog = api.catalog.recent(Arc::clone(&state));
+    let keys = catalog.span(None);
+    page.gauge(
+        "callboard_services_instances",
+        "Registered instances of all services.",
+        catalog.instance_count() as u64,
+    );
+    page.gauge(
+        "callboard_services_skipped_keys",
+        "Keys under the services prefix that are not valid instances.",
+        catalog.skipped_count(&keys) as u64,
+    );
+    let Some(dns) = &api.dns else { return };
+    page.gauge(
+        "callboard_dns_authorized",
+        "0 if DNS refuses all queries because dns-user may not read any service, 1 otherwise.",
+        u64::from(!dns.user.readable_part(state.auth(), &keys).is_empty()),
+    );
+    let name = "callboard_dns_responses_total";
+    page.head(name, "DNS responses by response code.", "counter");
+    for ((_, code), count) in RESPONSE_CODES.iter().zip(&dns.responses) {
+        page.labelled(name, "code", code, count.load(Ordering::Relaxed));
+    }
+    page.counter(
+        "callboard_dns_truncated_total",
+        "DNS responses that did not have room for all answers.",
+        dns.truncated.load(Ordering::Relaxed),
+    );
+    page.counter(
+        "callboard_dns_connections_rejected_total",
+        "DNS connections that were closed because of a connection limit.",
+        dns.rejected_connections.load(Ordering::Relaxed),
+    );
+}

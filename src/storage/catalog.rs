@@ -1,0 +1,305 @@
+//! The service catalog: an index of the parsed instances under the services prefix.
+//!
+//! It is derived from the keyspace and is neither replicated nor stored. Each value is parsed once,
+//! and a lookup costs time proportional to the size of one service. Clones are cheap and immutable.
+
+use std::sync::Arc;
+
+use bytes::Bytes;
+use callboard_common::services::{Instance, InstanceError, normalize_prefix, split_key};
+
+use super::{
+    mvcc::{State, auth::KeySpan, record::KeyRecord},
+    tree::{Item, Tree, tag_of_bytes},
+};
+use crate::types::Revision;
+
+/// The instances of all services at one revision.
+#[derive(Clone, Debug)]
+pub struct Catalog {
+    prefix: Arc<str>,
+    revision: Revision,
+    instances: Tree<Arc<Registration>>,
+    skipped: Tree<Arc<SkippedKey>>,
+}
+
+/// An instance and the key under which it is registered.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Registration {
+    /// The position in the catalog.
+    sort_key: Bytes,
+    /// The complete key.
+    pub key: Bytes,
+    /// The name of the service.
+    pub service: Box<str>,
+    /// The instance ID.
+    pub id: Box<str>,
+    /// The parsed value.
+    pub instance: Instance,
+}
+
+/// A key under the services prefix that is not an instance.
+#[derive(Debug, PartialEq, Eq)]
+pub struct SkippedKey {
+    /// The complete key.
+    pub key: Bytes,
+    /// The reason.
+    pub error: InstanceError,
+}
+
+impl Catalog {
+    /// Creates an empty catalog that precedes every revision.
+    pub fn new(prefix: &str) -> Catalog {
+        let prefix = normalize_prefix(prefix).into();
+        Catalog { prefix, revision: Revision(0), instances: Tree::new(), skipped: Tree::new() }
+    }
+
+    /// Returns the services prefix, which ends with a slash.
+    pub fn prefix(&self) -> &str {
+        &self.prefix
+    }
+
+    /// Returns the revision that the catalog reflects.
+    pub fn revision(&self) -> Revision {
+        self.revision
+    }
+
+    /// Returns the key range of one service, or of all services.
+    pub fn span(&self, service: Option<&str>) -> KeySpan {
+        let service = service.map(|name| format!("{name}/")).unwrap_or_default();
+        KeySpan::of_prefix(format!("{}{service}", self.prefix).as_bytes())
+    }
+
+    /// Returns the instances of one service, or of all services, ordered by service and ID.
+    pub fn instances(&self, service: Option<&str>) -> impl Iterator<Item = &Registration> {
+        self.with_sort_prefix(&service.map(|name| sort_key(name, "")).unwrap_or_default())
+    }
+
+    /// Returns the instances of all services whose name equals `service`, ignoring ASCII case.
+    pub fn instances_ignoring_case<'a>(
+        &'a self,
+        service: &str,
+    ) -> impl Iterator<Item = &'a Registration> + use<'a> {
+        // A name with a slash would match the wrong part of the sort key.
+        let length = service.len();
+        self.with_sort_prefix(format!("{}/", service.to_ascii_lowercase()).as_bytes())
+            .take_while(move |found| found.service.len() == length)
+    }
+
+    fn with_sort_prefix<'a>(
+        &'a self,
+        prefix: &[u8],
+    ) -> impl Iterator<Item = &'a Registration> + use<'a> {
+        let span = KeySpan::of_prefix(prefix);
+        let (from, to) = span.bounds();
+        self.instances.range(from, to).map(|registration| &**registration)
+    }
+
+    /// Returns the number of instances of all services.
+    pub fn instance_count(&self) -> usize {
+        self.instances.len()
+    }
+
+    /// Returns the skipped keys in a range, in ascending order.
+    pub fn skipped_in<'a>(
+        &'a self,
+        span: &KeySpan,
+    ) -> impl Iterator<Item = &'a SkippedKey> + use<'a> {
+        let (from, to) = span.bounds();
+        self.skipped.range(from, to).map(|skipped| &**skipped)
+    }
+
+    /// Returns the number of skipped keys in a range.
+    pub fn skipped_count(&self, span: &KeySpan) -> usize {
+        let (from, to) = span.bounds();
+        self.skipped.count(from, to)
+    }
+
+    /// Whether [`Catalog::update`] would visit at most `work_max` keys.
+    pub fn is_update_within(&self, state: &State, work_max: usize) -> bool {
+        self.scan_cost(state) <= work_max || self.can_replay(state, work_max)
+    }
+
+    /// Advances the catalog to the revision of `state`, either by replaying the history or by
+    /// scanning the prefix, whichever visits fewer keys. An older state is ignored.
+    pub fn update(&mut self, state: &State) {
+        if state.revision <= self.revision {
+            return;
+        }
+        if self.can_replay(state, self.scan_cost(state)) {
+            let records = state.history_from(self.revision.next());
+            for change in records.flat_map(|record| &record.changes) {
+                self.set(change.key(), change.after.as_ref());
+            }
+        } else {
+            let before = self.clone();
+            let instances = before.instances.iter().map(|registration| &registration.key);
+            let keys = instances.chain(before.skipped.iter().map(|skipped| &skipped.key));
+            for key in keys.filter(|key| state.key(key).is_none()) {
+                self.set(key, None);
+            }
+            let records = state.keys_in(&self.span(None));
+            for record in records.filter(|record| record.mod_revision > before.revision) {
+                self.set(record.key(), Some(record));
+            }
+        }
+        self.revision = state.revision;
+    }
+
+    fn scan_cost(&self, state: &State) -> usize {
+        let span = self.span(None);
+        let (from, to) = span.bounds();
+        state.keys.count(from, to) + self.instances.len() + self.skipped.len()
+    }
+
+    /// Whether the history since the catalog's revision is complete and has at most `changes_max`
+    /// changes.
+    fn can_replay(&self, state: &State, changes_max: usize) -> bool {
+        let mut changes = 0;
+        self.revision > Revision(0)
+            && self.revision >= state.compacted
+            && state.history_from(self.revision.next()).all(|record| {
+                changes += record.changes.len().max(1);
+                changes <= changes_max
+            })
+    }
+
+    /// Records the new version of any key, or its deletion.
+    fn set(&mut self, key: &[u8], record: Option<&KeyRecord>) {
+        let Some(relative_key) = key.strip_prefix(self.prefix.as_bytes()) else { return };
+        let parts = split_key(relative_key);
+        self.skipped.remove(key);
+        if let Ok((service, id)) = parts {
+            self.instances.remove(&sort_key(service, id));
+        }
+        let Some(record) = record else { return };
+        let key = Bytes::copy_from_slice(key);
+        match parts.and_then(|parts| Ok((parts, Instance::parse(record.value())?))) {
+            Ok(((service, id), instance)) => {
+                let (sort_key, service, id) =
+                    (sort_key(service, id).into(), service.into(), id.into());
+                self.instances.insert(Arc::new(Registration {
+                    sort_key,
+                    key,
+                    service,
+                    id,
+                    instance,
+                }));
+            }
+            Err(error) => _ = self.skipped.insert(Arc::new(SkippedKey { key, error })),
+        }
+    }
+}
+
+/// Returns `name/Name/id`. This order keeps the instances of a service together, both for its exact
+/// name and for all of its spellings, which DNS cannot tell apart.
+fn sort_key(service: &str, id: &str) -> Vec<u8> {
+    format!("{}/{service}/{id}", service.to_ascii_lowercase()).into_bytes()
+}
+
+/// Whether `key` is in one of `spans`, which are ascending and disjoint.
+pub fn is_in_spans(spans: &[KeySpan], key: &[u8]) -> bool {
+    let before = &spans[..spans.partition_point(|span| &span.from[..] <= key)];
+    before.last().is_some_and(|span| span.to.as_ref().is_none_or(|to| key < &to[..]))
+}
+
+impl Item for Arc<Registration> {
+    type Key = [u8];
+    type Separator = Bytes;
+    fn key(&self) -> &[u8] {
+        &self.sort_key
+    }
+    fn separator(&self) -> Bytes {
+        self.sort_key.clone()
+    }
+    fn tag(key: &[u8]) -> u32 {
+        tag_of_bytes(key)
+    }
+}
+
+impl Item for Arc<SkippedKey> {
+    type Key = [u8];
+    type Separator = Bytes;
+    fn key(&self) -> &[u8] {
+        &self.key
+    }
+    fn separator(&self) -> Bytes {
+        self.key.clone()
+    }
+    fn tag(key: &[u8]) -> u32 {
+        tag_of_bytes(key)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use proptest::prelude::*;
+
+    use super::*;
+    use crate::storage::test_store::TestStore;
+
+    fn catalog_of(state: &State) -> Catalog {
+        let mut catalog = Catalog::new("/s");
+        catalog.update(state);
+        catalog
+    }
+
+    fn ids<'a>(instances: impl Iterator<Item = &'a Registration>) -> Vec<&'a str> {
+        instances.map(|registration| &*registration.id).collect()
+    }
+
+    #[test]
+    fn services_are_found_by_exact_name_or_in_any_case() {
+        let mut store = TestStore::new();
+        for key in ["/s/web/1", "/s/Web/2", "/s/web-2/3", "/s/web/a/4", "/s2/web/5", "/s/web"] {
+            store.put(key, "host:80");
+        }
+        store.put("/s/web/6", "host");
+        let catalog = catalog_of(&store.state);
+        assert_eq!(ids(catalog.instances(Some("web"))), ["1", "a/4"]);
+        assert_eq!(ids(catalog.instances_ignoring_case("WEB")), ["2", "1", "a/4"]);
+        assert_eq!(ids(catalog.instances_ignoring_case("web/web")), [""; 0]);
+        assert_eq!(catalog.instances(None).count(), 4);
+        assert_eq!(catalog.skipped_count(&catalog.span(None)), 2);
+        let skipped: Vec<_> = catalog.skipped_in(&catalog.span(Some("web"))).collect();
+        assert_eq!(
+            skipped,
+            [&SkippedKey { key: "/s/web/6".into(), error: InstanceError::MissingPort }]
+        );
+    }
+
+    #[test]
+    fn update_cost_is_the_smaller_of_replay_and_scan() {
+        let mut store = TestStore::new();
+        (0..50).for_each(|id| _ = store.put(&format!("/s/web/{id}"), "host:80"));
+        let catalog = catalog_of(&store.state);
+        store.put("/s/web/new", "host:80");
+        assert!(catalog.is_update_within(&store.state, 1));
+        (0..500).for_each(|_| _ = store.put("/other", "x"));
+        assert!(catalog.is_update_within(&store.state, 101));
+        assert!(!catalog.is_update_within(&store.state, 100));
+    }
+
+    proptest! {
+        #[test]
+        fn incremental_updates_match_a_rebuild(steps in prop::collection::vec((0..8u8, 0..3u8, 0..4u8), 0..80)) {
+            let (mut store, mut catalog) = (TestStore::new(), Catalog::new("/s"));
+            for (action, service, id) in steps {
+                let key = format!("/s/{service}/{id}");
+                match action {
+                    0 | 1 => _ = store.put(&key, &format!("host:{}", store.state.revision.0)),
+                    2 => _ = store.put(&key, "not an address"),
+                    3 => _ = store.delete(&key),
+                    4 => _ = store.delete(&format!("{key}../s/{service}0")),
+                    5 => _ = store.compact(store.state.revision.0 as i64),
+                    _ => {
+                        catalog.update(&store.state);
+                        let rebuilt = catalog_of(&store.state);
+                        prop_assert!(catalog.instances.iter().eq(rebuilt.instances.iter()));
+                        prop_assert!(catalog.skipped.iter().eq(rebuilt.skipped.iter()));
+                    }
+                }
+            }
+        }
+    }
+}
