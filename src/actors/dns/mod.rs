@@ -1,0 +1,98 @@
+//! The DNS actor answers queries for services from this member's applied state. It needs no quorum
+//! and sends no messages to other actors.
+//!
+//! [`engine`] turns a query into a response, [`actor`] owns the mailbox, and [`transport`] reads
+//! queries from UDP and TCP sockets. They share a dedicated thread, so that a flood of queries
+//! cannot delay consensus.
+
+pub mod actor;
+mod encode;
+pub mod engine;
+#[cfg(test)]
+mod engine_tests;
+pub mod transport;
+mod zone;
+
+use std::sync::atomic::AtomicU64;
+
+use hickory_proto::op::ResponseCode;
+
+use crate::{
+    actors::mailbox::ActorRequest,
+    storage::mvcc::auth::{AuthState, KeySpan},
+};
+
+/// A DNS message from a client. If the mailbox is full, the transport responds with SERVFAIL.
+#[derive(Debug)]
+pub struct DnsQuery {
+    /// The message, without TCP's length prefix.
+    pub message: Vec<u8>,
+    /// The protocol that carried it, which limits the size of the response.
+    pub protocol: Protocol,
+}
+
+impl ActorRequest for DnsQuery {
+    /// `None` if the message must be ignored.
+    type Response = Option<DnsResponse>;
+}
+
+/// The transport protocol of a query.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Protocol {
+    /// UDP.
+    Udp,
+    /// TCP.
+    Tcp,
+}
+
+/// An encoded response.
+#[derive(Debug)]
+pub struct DnsResponse {
+    /// The message, without TCP's length prefix.
+    pub message: Vec<u8>,
+    /// The response code.
+    pub code: ResponseCode,
+    /// Whether some answers did not fit.
+    pub is_truncated: bool,
+}
+
+/// The `dns-user` option, which determines the keys that DNS may reveal.
+#[derive(Clone, Debug, Default)]
+pub struct DnsUser(pub Option<String>);
+
+impl DnsUser {
+    /// Returns the part of `keys` that DNS may read. While authentication is enabled, this is empty
+    /// unless the user is configured and exists.
+    pub fn readable_part(&self, auth: &AuthState, keys: &KeySpan) -> Vec<KeySpan> {
+        if !auth.enabled() {
+            return vec![keys.clone()];
+        }
+        let permissions =
+            self.0.as_ref().and_then(|user| auth.permissions_of(user, auth.revision()));
+        permissions.map(|permissions| permissions.readable_part(keys)).unwrap_or_default()
+    }
+}
+
+/// The response codes that the server sends, with their values of the `code` metric label.
+pub const RESPONSE_CODES: [(ResponseCode, &str); 7] = [
+    (ResponseCode::NoError, "NOERROR"),
+    (ResponseCode::NXDomain, "NXDOMAIN"),
+    (ResponseCode::Refused, "REFUSED"),
+    (ResponseCode::ServFail, "SERVFAIL"),
+    (ResponseCode::FormErr, "FORMERR"),
+    (ResponseCode::NotImp, "NOTIMP"),
+    (ResponseCode::BADVERS, "BADVERS"),
+];
+
+/// The state of the DNS server, for `/metrics`.
+#[derive(Debug, Default)]
+pub struct DnsStatus {
+    /// The user as which DNS reads.
+    pub user: DnsUser,
+    /// Responses, in the order of [`RESPONSE_CODES`].
+    pub responses: [AtomicU64; RESPONSE_CODES.len()],
+    /// Responses that did not have room for all answers.
+    pub truncated: AtomicU64,
+    /// TCP connections that were closed because of a connection limit.
+    pub rejected_connections: AtomicU64,
+}

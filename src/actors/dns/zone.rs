@@ -1,0 +1,79 @@
+//! The names in the DNS zone, which follow Consul's.
+
+use core::net::IpAddr;
+
+use hickory_proto::rr::Name;
+
+/// The meaning of a name in the zone.
+#[derive(Debug, PartialEq, Eq)]
+pub enum ZoneName {
+    /// `DOMAIN` itself.
+    Apex,
+    /// A name that exists only because there are names below it. NXDOMAIN would make resolvers
+    /// that minimize their queries (RFC 9156) give up on those names.
+    Intermediate,
+    /// `[TAG.]NAME.service.DOMAIN` or `_NAME._PROTOCOL_OR_TAG.service.DOMAIN`.
+    Service {
+        /// The service name, in lowercase.
+        name: String,
+        /// The tag, in lowercase. It may contain dots.
+        tag: Option<String>,
+    },
+    /// `HEX.addr.DOMAIN`: the SRV target for an IP address.
+    Address(IpAddr),
+    /// Any other name.
+    Unknown,
+}
+
+impl ZoneName {
+    /// Interprets a name. Returns `None` if it is outside `domain`.
+    pub fn parse(name: &Name, domain: &Name) -> Option<ZoneName> {
+        if !domain.zone_of(name) {
+            return None;
+        }
+        let labels = name.iter().take(name.iter().count() - domain.iter().count());
+        let labels: Result<Vec<String>, _> =
+            labels.map(|label| String::from_utf8(label.to_ascii_lowercase())).collect();
+        let Ok(labels) = labels else { return Some(ZoneName::Unknown) };
+        let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
+        Some(match labels[..] {
+            [] => ZoneName::Apex,
+            ["service" | "addr"] => ZoneName::Intermediate,
+            [hex, "addr"] => parse_address(hex).map_or(ZoneName::Unknown, ZoneName::Address),
+            [tag, "service"] if tag.starts_with('_') => ZoneName::Intermediate,
+            [name, tag, "service"] if name.starts_with('_') && tag.starts_with('_') => {
+                let tag = Some(&tag[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
+                ZoneName::Service { name: name[1..].to_owned(), tag: tag.map(str::to_owned) }
+            }
+            [ref tag @ .., name, "service"] => ZoneName::Service {
+                name: name.to_owned(),
+                tag: (!tag.is_empty()).then(|| tag.join(".")),
+            },
+            _ => ZoneName::Unknown,
+        })
+    }
+}
+
+/// Returns the name that resolves to `ip`.
+pub fn address_name(ip: IpAddr, domain: &Name) -> Option<Name> {
+    let hex = match ip {
+        IpAddr::V4(ip) => format!("{:08x}", ip.to_bits()),
+        IpAddr::V6(ip) => format!("{:032x}", ip.to_bits()),
+    };
+    let name = Name::new().append_label(hex.as_bytes()).ok()?;
+    name.append_label(&b"addr"[..]).ok()?.append_name(domain).ok()
+}
+
+/// Converts a host name to a fully qualified DNS name.
+pub fn host_name(host: &str) -> Option<Name> {
+    Name::from_labels(host.split('.').map(str::as_bytes)).ok()
+}
+
+fn parse_address(hex: &str) -> Option<IpAddr> {
+    match hex.len() {
+        _ if !hex.bytes().all(|byte| byte.is_ascii_hexdigit()) => None,
+        8 => Some(IpAddr::V4(u32::from_str_radix(hex, 16).ok()?.into())),
+        32 => Some(IpAddr::V6(u128::from_str_radix(hex, 16).ok()?.into())),
+        _ => None,
+    }
+}

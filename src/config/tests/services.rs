@@ -1,0 +1,43 @@
+//! Tests of the options for service discovery.
+
+use super::*;
+
+#[test]
+fn dns_is_off_by_default() {
+    assert_eq!((config(&[]).dns, config(&[]).services_prefix), (None, "/services/".to_owned()));
+    let notices = loaded(&["--dns-user=dns"], &[]).notices;
+    assert!(notices[0].contains("listen-dns is not set"), "{notices:?}");
+}
+
+#[test]
+fn service_options_are_normalized() {
+    let config = config(&[
+        "--services-prefix=/sd",
+        "--listen-dns=Localhost:53, [::1]:53,,127.0.0.1:53,:8600",
+        "--dns-domain=SD.Example.",
+        "--dns-ttl=1m",
+    ]);
+    let dns = config.dns.unwrap();
+    assert_eq!(format!("{:?}", dns.addresses), "[127.0.0.1:53, [::1]:53, 0.0.0.0:8600]");
+    assert_eq!(
+        (&*config.services_prefix, &*dns.domain, dns.ttl_seconds),
+        ("/sd/", "sd.example", 60)
+    );
+}
+
+#[test]
+fn invalid_dns_options_are_rejected() {
+    for (name, value) in [
+        ("listen-dns", "127.0.0.1"),
+        ("listen-dns", "http://127.0.0.1:53"),
+        ("dns-domain", "."),
+        ("dns-domain", "a..b"),
+        ("dns-ttl", "500ms"),
+        ("dns-ttl", "25h"),
+    ] {
+        let listener = if name == "listen-dns" { "" } else { "listen-dns = ':53'" };
+        let text = format!("{listener}\n{name} = '{value}'");
+        let message = from_file("x.toml", &text).unwrap_err().to_string();
+        assert!(message.contains(name) && message.contains("expected"), "{message}");
+    }
+}
