@@ -161,6 +161,15 @@ impl Services {
         })))
     }
 
+    /// Renews or queries leases on the leader. The caller must have authorized the requests.
+    pub async fn lease_states(
+        &self,
+        requests: Vec<LeaseRequest>,
+    ) -> Result<Vec<LeaseState>, RpcError> {
+        let _permit = self.api.limits.acquire_scoped(RequestClass::Leases)?;
+        self.request_from_leader(requests, false).await
+    }
+
     /// Sends lease requests to the leader, retrying until it responds or the request times out.
     /// With `retry_when_full`, also retries after "too many requests".
     async fn request_from_leader(
@@ -206,7 +215,7 @@ impl Services {
     }
 
     /// Returns the minimum TTL in seconds, which is long enough to outlast an election.
-    pub(super) fn ttl_min(&self) -> i64 {
+    pub fn ttl_min(&self) -> i64 {
         let election = self.api.settings.election_timeout;
         (election * 3 / 2).as_millis().div_ceil(1000) as i64
     }
