@@ -31,7 +31,17 @@ paths:
         - { name: keys_only, in: query, allowEmptyValue: true, description: Lists the keys without their values., schema: { type: boolean } }
         - { name: folders, in: query, allowEmptyValue: true, description: "Lists what is directly below a folder.", schema: { type: boolean } }
         - { name: contains, in: query, description: "Lists only keys that contain this text. Needs `prefix` and `keys_only`.", schema: { type: string } }
-        - { name: wait, in: query, allowEmptyValue: true, description: Waits and responds when a key changes., schema: { type: boolean } }
+        - { name: preview, in: query, description: "Adds this many bytes of each value to a `folders` listing.", schema: { type: integer, minimum: 1, maximum: 256 } }
+        - { name: ttl, in: query, allowEmptyValue: true, description: "Adds the remaining TTL of keys that have one.", schema: { type: boolean } }
+        - { name: values, in: query, description: "The encoding of values in lists and events.", schema: { type: string, enum: [base64, text], default: base64 } }
+        - name: wait
+          in: query
+          allowEmptyValue: true
+          description: >
+            Waits for the next change. With `If-None-Match`, waits until the key's entity tag differs; the tag `"0"`
+            stands for a key that does not exist.
+          schema: { type: boolean }
+        - { $ref: "#/components/parameters/timeout" }
         - { name: since, in: query, description: Returns changes after this revision., schema: { type: integer, format: int64, minimum: 0 } }
         - { name: list, in: query, allowEmptyValue: true, description: "Begins an event stream with the existing keys.", schema: { type: boolean } }
         - { name: If-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
@@ -47,18 +57,21 @@ paths:
           description: The value, a list of keys, or changes.
           headers:
             ETag: { description: "The revision that last changed the key, in quotes.", schema: { type: string } }
-            Callboard-Revision: { description: The current revision of the store., schema: { type: integer, format: int64 } }
+            Callboard-Revision: { description: "The current revision of the store. For changes, their revision.", schema: { type: integer, format: int64 } }
             Callboard-Create-Revision: { schema: { type: integer, format: int64 } }
             Callboard-Version: { schema: { type: integer, format: int64 } }
             Callboard-Lease: { schema: { type: string } }
+            Callboard-Ttl: { description: "The remaining seconds, if requested with `ttl`.", schema: { type: integer, format: int64 } }
           content:
             application/octet-stream: { schema: { type: string, format: binary } }
             application/json:
               schema:
                 oneOf:
                   - { $ref: "#/components/schemas/Listing" }
+                  - { $ref: "#/components/schemas/Folder" }
                   - { $ref: "#/components/schemas/Changes" }
             text/event-stream: { schema: { type: string } }
+        "204": { $ref: "#/components/responses/timedOut" }
         "304": { description: The key has not changed since the revision in `If-None-Match`. }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
@@ -72,7 +85,13 @@ paths:
     put: &put
       summary: Sets a key.
       parameters:
-        - { name: lease, in: query, description: Attaches the key to this lease. The key is deleted when the lease ends., schema: { type: integer, format: int64 } }
+        - { name: lease, in: query, description: "Attaches the key to the lease with this decimal or hexadecimal ID. The key is deleted when the lease ends.", schema: { type: string } }
+        - name: ttl
+          in: query
+          description: >
+            Deletes the key after this time, given in seconds or with units. Repeating the request with the same value
+            and TTL is a heartbeat, which restarts the time and changes nothing else.
+          schema: { type: string, example: 10s }
         - { name: If-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
         - { name: If-None-Match, in: header, description: "Entity tags, or `*`.", schema: { type: string } }
       requestBody:
@@ -80,8 +99,14 @@ paths:
         content:
           application/octet-stream: { schema: { type: string, format: binary } }
       responses:
-        "200": { description: The value was changed. }
-        "201": { description: The key was created. }
+        "200":
+          description: The value was changed, or the TTL was renewed.
+          headers: &putHeaders
+            ETag: { description: "The revision that last changed the key, in quotes.", schema: { type: string } }
+            Callboard-Revision: { description: The current revision of the store., schema: { type: integer, format: int64 } }
+            Callboard-Lease: { description: "With `ttl`, the key's lease.", schema: { type: string } }
+            Callboard-Ttl: { description: "With `ttl`, the granted seconds.", schema: { type: integer, format: int64 } }
+        "201": { description: The key was created., headers: *putHeaders }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }
@@ -228,9 +253,18 @@ components:
       allowEmptyValue: true
       description: Applies the request to all keys that begin with `key`.
       schema: { type: boolean }
+    timeout:
+      name: timeout
+      in: query
+      description: The time limit of `wait`, in seconds or with units, from 1s to 10m.
+      schema: { type: string, example: 30s }
   responses:
+    timedOut:
+      description: Nothing changed before the timeout.
+      headers:
+        Callboard-Revision: { description: "There are no changes up to this revision. Use it as `since` in the next request.", schema: { type: integer, format: int64 } }
     rejected:
-      description: The reason for the error, in one line.
+      description: The reason for the error.
       content:
         text/plain: { schema: { type: string } }
   schemas:
@@ -242,12 +276,28 @@ components:
         mod_revision: { type: integer, format: int64 }
         version: { type: integer, format: int64 }
         lease: { type: string }
-        value: { type: string, format: byte }
+        ttl: { type: integer, format: int64, description: "The remaining seconds, if requested." }
+        value: { type: string, description: "In base64, or as text with `values=text`." }
+        value_base64: { type: string, format: byte, description: "With `values=text`, replaces `value` if that is not UTF-8." }
     Listing:
       type: object
       properties:
         revision: { type: integer, format: int64 }
         keys: { type: array, items: { $ref: "#/components/schemas/KeyValue" } }
+        next: { type: string, description: "The URL of the next page, if there is one." }
+    Folder:
+      type: object
+      properties:
+        revision: { type: integer, format: int64 }
+        keys: { type: integer, description: The number of keys at any depth below the folder. }
+        entries:
+          type: array
+          items:
+            oneOf:
+              - { type: object, required: [folder], properties: { folder: { type: string }, keys: { type: integer } } }
+              - allOf:
+                  - { $ref: "#/components/schemas/KeyValue" }
+                  - { type: object, required: [size], properties: { size: { type: integer }, preview: { type: string, format: byte } } }
         next: { type: string, description: "The URL of the next page, if there is one." }
     Changes:
       type: object

@@ -74,6 +74,19 @@ impl<'a> LongPoll<'a> {
         }
     }
 
+    /// Returns the result of `read`, even if it takes longer than the timeout. Otherwise like
+    /// [`LongPoll::wait`].
+    pub async fn complete<T>(
+        &self,
+        read: impl Future<Output = Result<T, RpcError>>,
+    ) -> Result<T, RpcError> {
+        let mut read = std::pin::pin!(read);
+        match self.wait(&mut read).await? {
+            Some(result) => Ok(result),
+            None => read.await,
+        }
+    }
+
     async fn expired(&self) -> Result<(), RpcError> {
         let Some(deadline) = self.deadline else { return std::future::pending().await };
         tokio::select! {

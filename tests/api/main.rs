@@ -20,6 +20,8 @@ mod maintenance_v3;
 mod openapi;
 mod request_limits;
 mod rest_api;
+mod rest_poll;
+mod rest_ttl;
 #[path = "../support/mod.rs"]
 mod support;
 mod v2_bad_input;

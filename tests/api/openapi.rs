@@ -108,14 +108,17 @@ fn keys_accept_exactly_the_documented_query_parameters() {
                 let value = match *name {
                     "wait" | "lease" => "0",
                     "key" => "/d/",
+                    "values" => "text",
                     _ => "1",
                 };
                 let target = if (path, *name) == ("/kv", "key") { "/kv?" } else { target };
-                // Some parameters apply only to listings, searches or event streams.
+                // Some parameters apply only to listings, searches, long polls or event streams.
                 let modes = [
                     ("", "*/*"),
                     ("prefix&", "*/*"),
                     ("prefix&keys_only&", "*/*"),
+                    ("folders&", "*/*"),
+                    ("wait&since=0&", "*/*"),
                     ("", "text/event-stream"),
                 ];
                 modes.iter().any(|(mode, accept)| {

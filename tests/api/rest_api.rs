@@ -195,6 +195,28 @@ fn folders_are_listed_and_keys_are_found_by_a_part() {
 }
 
 #[test]
+fn next_links_begin_with_the_prefix_of_a_proxy() {
+    let mut rest = RestClient::start(&[]);
+    rest.check("PUT /kv/a | = 1", (201, Some("\"2\""), ""));
+    rest.check("PUT /kv/b | = 1", (201, Some("\"3\""), ""));
+    for (prefix, expected) in [
+        ("/callboard", "/callboard"),
+        ("/callboard/", "/callboard"),
+        ("/ops, /callboard", "/ops/callboard"),
+        ("//host", "/host"),
+        ("/", ""),
+        ("/a\"b", ""),
+        ("/\\host", ""),
+    ] {
+        for query in ["prefix", "folders", "prefix&keys_only&contains=/"] {
+            let line = format!("GET /kv/?{query}&limit=1 | X-Forwarded-Prefix: {prefix}");
+            let text = rest.check(&line, (200, None, "{")).text();
+            assert!(text.contains(&format!(r#""next":"{expected}/kv?key="#)), "{line}: {text}");
+        }
+    }
+}
+
+#[test]
 fn invalid_requests_are_rejected_and_write_nothing() {
     let mut rest = RestClient::start(&["--max-request-bytes=1000"]);
     let long = "x".repeat(2000);
@@ -210,7 +232,20 @@ fn invalid_requests_are_rejected_and_write_nothing() {
         ("GET /kv/%zz", 400),
         ("GET /kv?key=%", 400),
         ("GET /kv?key=%zz", 400),
-        ("PUT /kv/a?ttl=5 | = x", 400),
+        ("PUT /kv/a?ttl | = x", 400),
+        ("PUT /kv/a?ttl=0 | = x", 400),
+        ("PUT /kv/a?ttl=-5 | = x", 400),
+        ("PUT /kv/a?ttl=1.5 | = x", 400),
+        ("PUT /kv/a?ttl=9100000000 | = x", 400),
+        ("PUT /kv/a?ttl=5&lease=7 | = x", 400),
+        ("GET /kv/a?ttl=5", 400),
+        ("GET /kv/a?timeout=5", 400),
+        ("GET /kv/a?wait&timeout=11m", 400),
+        ("GET /kv/a?values=text", 400),
+        ("GET /kv/a?prefix&keys_only&values=text", 400),
+        ("GET /kv/a?wait&since=1 | If-None-Match: \"1\"", 400),
+        ("GET /kv/a?wait&prefix | If-None-Match: \"1\"", 400),
+        ("GET /kv/a?wait | If-Match: \"1\"", 400),
         ("PUT /kv/a?rev=5 | = x", 400),
         ("PUT /kv/a?prefix | = x", 400),
         ("PUT /kv/a?lease=x | = x", 400),

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::{
     RestError, RestRequest,
     keys::set_revision_header,
-    listing::{percent_encoded, push_key_value},
+    listing::{percent_encoded, push_base64, push_key_value, push_ttl},
 };
 use crate::{
     http::{
@@ -25,10 +25,10 @@ impl RestRequest {
     /// Lists the direct children of a folder:
     /// `{"revision":…,"keys":…,"entries":[{"folder":…,"keys":…},{"key":…}]}`.
     pub(super) async fn list_folder(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["folders", "limit", "after", "serializable"])?;
+        self.params.allow_only(&["folders", "limit", "after", "serializable", "preview", "ttl"])?;
         self.reject_conditions()?;
         if !self.key.is_empty() && !self.key.ends_with(b"/") {
-            return Err(RestError::bad("the name of a folder ends with a slash"));
+            return Err(RestError::bad("a folder name must end with a slash"));
         }
         let span = KeySpan::of_prefix(&self.key);
         let (folder, after) = (self.key.clone(), self.params.after.clone());
@@ -44,6 +44,11 @@ impl RestRequest {
             },
         );
         let ((keys, page), header) = result.await?;
+        let leases = page.entries.iter().filter_map(|entry| match entry {
+            FolderEntry::Key(record) => Some(record.lease.0),
+            FolderEntry::Folder { .. } => None,
+        });
+        let ttls = self.remaining_ttls(leases).await?;
 
         let mut body = Self::begin(&header);
         body.extend_from_slice(format!(r#","keys":{keys},"entries":["#).as_bytes());
@@ -57,9 +62,16 @@ impl RestRequest {
                     );
                 }
                 FolderEntry::Key(record) => {
-                    let size = record.value().len();
-                    push_key_value(&mut body, &KeyValue::Stored(record).fields(), false);
+                    let record = KeyValue::Stored(record);
+                    let fields = record.fields();
+                    let size = fields.value.len();
+                    push_key_value(&mut body, &fields, None);
                     body.extend_from_slice(format!(r#","size":{size}"#).as_bytes());
+                    if self.params.preview > 0 {
+                        let preview = &fields.value[..size.min(self.params.preview)];
+                        push_base64(&mut body, "preview", preview);
+                    }
+                    push_ttl(&mut body, &ttls, fields.lease);
                 }
             }
             body.push(b'}');
@@ -74,7 +86,7 @@ impl RestRequest {
         self.params.allow_only(&NAMES)?;
         self.reject_conditions()?;
         if !self.params.prefix || !self.params.keys_only {
-            return Err(RestError::bad("contains needs the parameters prefix and keys_only"));
+            return Err(RestError::bad("parameter contains requires prefix and keys_only"));
         }
         let text = self.params.contains.clone().unwrap_or_default();
         let query = format!("prefix&keys_only&contains={}", percent_encoded(&text));
@@ -94,7 +106,7 @@ impl RestRequest {
         body.extend_from_slice(br#","keys":["#);
         for (at, record) in page.entries.into_iter().enumerate() {
             body.extend_from_slice(if at > 0 { b",{" } else { b"{" });
-            push_key_value(&mut body, &KeyValue::Stored(record).fields(), false);
+            push_key_value(&mut body, &KeyValue::Stored(record).fields(), None);
             body.push(b'}');
         }
         self.finish(body, &header, page.next_after, &query)
@@ -118,12 +130,11 @@ impl RestRequest {
         body.push(b']');
         if let Some(after) = next_after {
             let (key, after) = (percent_encoded(&self.key), percent_encoded(&after));
-            let limit = self.params.limit;
-            let next = format!(r#","next":"/kv?key={key}&{query}&after={after}&limit={limit}"#);
+            let (base, limit) = (&self.base_path, self.params.limit);
+            let next =
+                format!(r#","next":"{base}/kv?key={key}&{query}&after={after}&limit={limit}"#);
             body.extend_from_slice(next.as_bytes());
-            if self.params.serializable {
-                body.extend_from_slice(b"&serializable");
-            }
+            body.extend_from_slice(self.options_query().as_bytes());
             body.push(b'"');
         }
         body.extend_from_slice(b"}\n");

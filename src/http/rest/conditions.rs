@@ -11,6 +11,8 @@ use crate::http::v3::pb::etcdserverpb::{
 
 /// A revision that matches no key. Represents tags that are not revisions.
 const NEVER: i64 = -1;
+/// Represents the tag `"0"`, which matches no key either. A long poll reads it as "does not exist".
+const ABSENT: i64 = -2;
 /// Maximum number of tags in one header.
 const TAGS_MAX: usize = 32;
 
@@ -64,6 +66,25 @@ impl Conditions {
         self.if_none_match.as_ref().is_some_and(|tags| tags.matches(Some(revision)))
     }
 
+    /// Whether `If-None-Match` is the only condition.
+    pub fn is_only_none_match(&self) -> bool {
+        self.if_match.is_none() && self.if_none_match.is_some()
+    }
+
+    /// Whether `If-None-Match` describes the key's state. `None` means the key does not exist.
+    pub fn is_known_state(&self, revision: Option<i64>) -> bool {
+        match (revision, &self.if_none_match) {
+            (Some(revision), _) => self.is_not_modified(revision),
+            (None, Some(EntityTags::Revisions(tags))) => tags.contains(&ABSENT),
+            (None, _) => false,
+        }
+    }
+
+    /// Whether a key with this revision may be written. `None` means the key does not exist.
+    pub fn permit_write(&self, revision: Option<i64>) -> bool {
+        self.matches(revision) && !revision.is_some_and(|revision| self.is_not_modified(revision))
+    }
+
     /// Returns the newest revision in `If-Match`, if any.
     pub fn newest_match(&self) -> Option<i64> {
         match &self.if_match {
@@ -111,7 +132,8 @@ fn parse_tags(
     name: &HeaderName,
     allow_weak: bool,
 ) -> Result<Option<EntityTags>, RestError> {
-    let malformed = || RestError::bad(format!("{name} is not made of entity tags"));
+    let malformed =
+        || RestError::bad(format!("{name} must be * or entity tags in quotes, such as \"7\""));
     let mut revisions = Vec::new();
     let mut any = false;
     for value in headers.get_all(name) {
@@ -125,7 +147,7 @@ fn parse_tags(
         }
     }
     if revisions.len() > TAGS_MAX {
-        return Err(RestError::bad(format!("{name} holds more than {TAGS_MAX} entity tags")));
+        return Err(RestError::bad(format!("{name} has more than {TAGS_MAX} entity tags")));
     }
     Ok(match (any, revisions.is_empty()) {
         (true, true) => Some(EntityTags::Any),
@@ -162,10 +184,13 @@ fn next_tag<'a>(list: &mut &'a [u8]) -> Result<Option<Tag<'a>>, ()> {
     Ok(Some(Tag { is_weak: strong.is_some(), text: &quoted[..end] }))
 }
 
-/// Returns the revision in a tag, or `NEVER`.
+/// Returns the revision in a tag, `ABSENT` or `NEVER`.
 fn revision(tag: &[u8]) -> i64 {
-    let revision = std::str::from_utf8(tag).ok().and_then(|tag| tag.parse().ok());
-    revision.filter(|revision| *revision > 0).unwrap_or(NEVER)
+    match std::str::from_utf8(tag).ok().and_then(|tag| tag.parse().ok()) {
+        Some(0) => ABSENT,
+        Some(revision @ 1..) => revision,
+        _ => NEVER,
+    }
 }
 
 #[cfg(test)]
@@ -191,7 +216,7 @@ mod tests {
             (r#""7" , "8","#, vec![7, 8], vec![7, 8]),
             (r#""x""#, vec![NEVER], vec![NEVER]),
             (r#""-1""#, vec![NEVER], vec![NEVER]),
-            (r#""0""#, vec![NEVER], vec![NEVER]),
+            (r#""0""#, vec![ABSENT], vec![ABSENT]),
             (r#""99999999999999999999""#, vec![NEVER], vec![NEVER]),
             (r#""7,8""#, vec![NEVER], vec![NEVER]),
             (r#""a, b,c" ,, "7",W/"x,y""#, vec![NEVER, 7, NEVER], vec![NEVER, 7, NEVER]),

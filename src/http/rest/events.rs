@@ -1,6 +1,5 @@
-//! Key change notifications: either the next change (a long poll), or all changes as server-sent
-//! events, which browsers read with `EventSource`. Both start after a client-supplied revision, or
-//! at the current one.
+//! Key changes as server-sent events, which browsers read with `EventSource`. A stream starts after
+//! a client-supplied revision, or at the current one.
 //!
 //! The ID of a server-sent event is a revision up to which the client has received all changes. An
 //! ID is sent when a stream opens, with the last event of each revision, and periodically while
@@ -21,7 +20,7 @@ use tokio::{
     time::{Interval, MissedTickBehavior, interval},
 };
 
-use super::{RestError, RestRequest, listing::push_key_value};
+use super::{RestError, RestRequest, listing::push_key_value, params::ValueFormat};
 use crate::http::{
     json,
     response::{self, ApiBody, ApiResponse},
@@ -44,37 +43,23 @@ use crate::http::{
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(15);
 
 impl RestRequest {
-    /// Returns the changes of the next revision that has any:
-    /// `{"revision":…,"events":[{"type":"put",…}]}`.
-    pub(super) async fn wait(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "wait", "since"])?;
-        self.reject_conditions()?;
-        let since = self.params.since;
-        let (mut responses, _) = self.watch(since, false, long_poll_json)?;
-        let body = tokio::select! {
-            body = next_text(&mut responses) => body?,
-            () = self.api.drain.triggered() => return Err(STOPPED.into()),
-        };
-        Ok(response::json(StatusCode::OK, body))
-    }
-
     /// Streams all changes after a revision. With `list`, all existing keys are sent first,
     /// followed by a `synced` event.
     pub(super) async fn events(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "wait", "since", "list", "keys_only"])?;
+        self.params.allow_only(&["prefix", "wait", "since", "list", "keys_only", "values"])?;
         self.reject_conditions()?;
         let last_event_revision = match &self.last_event_id {
             None => None,
             Some(id) => {
                 let id = std::str::from_utf8(id).ok().and_then(|id| id.trim().parse().ok());
                 let id = id.filter(|id: &i64| *id >= 0);
-                Some(id.ok_or_else(|| RestError::bad("Last-Event-ID is no revision"))?)
+                Some(id.ok_or_else(|| RestError::bad("Last-Event-ID must be a revision number"))?)
             }
         };
         let mut since = last_event_revision.or(self.params.since);
         let mut list = self.params.list && last_event_revision.is_none();
         if list && since.is_some() {
-            return Err(RestError::bad("list and since exclude each other"));
+            return Err(RestError::bad("parameters list and since cannot be combined"));
         }
         let compacted = self.api.published.state.load().compacted.0 as i64;
         let is_compacted = since.is_some_and(|since| since.saturating_add(1) < compacted);
@@ -86,8 +71,8 @@ impl RestRequest {
         if is_reset {
             (since, list) = (None, true);
         }
-        let keys_only = self.params.keys_only;
-        let mut encoder = SseEncoder { since, list, is_reset, keys_only };
+        let values = self.params.value_format()?;
+        let mut encoder = SseEncoder { since, list, is_reset, values };
         let encode = move |response: &WatchResponse| encoder.encode(response);
         let (mut responses, requests) = self.watch(since, list, encode)?;
         let created = tokio::select! {
@@ -113,7 +98,7 @@ impl RestRequest {
 
     /// Whether the client has seen revisions that do not exist yet, which means the store was
     /// replaced by an older one.
-    async fn is_newer_than_store(&self, last_event_revision: Option<i64>) -> bool {
+    pub(super) async fn is_newer_than_store(&self, last_event_revision: Option<i64>) -> bool {
         let Some(last_event_revision) = last_event_revision else { return false };
         if last_event_revision <= self.api.published.state.load().revision.0 as i64 {
             return false;
@@ -132,7 +117,7 @@ impl RestRequest {
 
     /// Starts a watch. Returns its responses, encoded by `encode`, and a sender for further
     /// requests.
-    fn watch(
+    pub(super) fn watch(
         &self,
         since: Option<i64>,
         list: bool,
@@ -165,7 +150,9 @@ impl RestRequest {
 }
 
 /// Returns the next encoded response of a watch. End of stream is an error.
-async fn next_text(responses: &mut ResponseStream<EncodedMessages>) -> Result<Bytes, RpcError> {
+pub(super) async fn next_text(
+    responses: &mut ResponseStream<EncodedMessages>,
+) -> Result<Bytes, RpcError> {
     loop {
         let text = responses.next().await.ok_or(STOPPED)??.bytes;
         if !text.is_empty() {
@@ -192,10 +179,9 @@ impl SseStream {
             () = &mut self.shutdown => return None,
             text = next_text(responses) => text,
             _ = self.keep_alive.tick() => {
-                let progress = RequestUnion::ProgressRequest(WatchProgressRequest {});
                 // If the channel is full, the previous request is still pending until the watch has
                 // read its history.
-                _ = self.requests.try_send(WatchRequest { request_union: Some(progress) });
+                _ = self.requests.try_send(progress_request());
                 return Some(Bytes::from_static(b":\n\n"));
             }
         };
@@ -219,8 +205,8 @@ struct SseEncoder {
     list: bool,
     /// Whether the stream is restarting because the client's ID is unusable.
     is_reset: bool,
-    /// Whether values are omitted.
-    keys_only: bool,
+    /// `None` if values are omitted.
+    values: Option<ValueFormat>,
 }
 
 impl SseEncoder {
@@ -247,7 +233,7 @@ impl SseEncoder {
                 text.extend_from_slice(format!("id: {revision}\n").as_bytes());
             }
             text.extend_from_slice(b"data: {");
-            push_event(&mut text, event, !self.keys_only);
+            push_event(&mut text, event, self.values);
             text.extend_from_slice(b"}\n\n");
         }
         if response.initial_done {
@@ -260,36 +246,25 @@ impl SseEncoder {
     }
 }
 
-/// Encodes the first response with events as a long poll body; other responses encode as empty.
-fn long_poll_json(response: &WatchResponse) -> Bytes {
-    let Some(revision) = response.events.first().map(revision_of) else { return Bytes::new() };
-    let mut body = br#"{"revision":"#.to_vec();
-    json::push_i64(&mut body, revision);
-    body.extend_from_slice(br#","events":["#);
-    // The response may hold several revisions. The client requests the next one.
-    let events = response.events.iter().take_while(|event| revision_of(event) == revision);
-    for (at, event) in events.enumerate() {
-        let comma = if at > 0 { "," } else { "" };
-        body.extend_from_slice(format!(r#"{comma}{{"type":"{}","#, name_of(event)).as_bytes());
-        push_event(&mut body, event, true);
-        body.push(b'}');
-    }
-    body.extend_from_slice(b"]}\n");
-    Bytes::from(body)
+/// Returns a request for the revision up to which the watch has delivered all events.
+pub(super) fn progress_request() -> WatchRequest {
+    WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) }
 }
 
-fn revision_of(event: &Event) -> i64 {
+/// Returns the revision of an event.
+pub(super) fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.fields().mod_revision)
 }
 
-fn name_of(event: &Event) -> &'static str {
+/// Returns the name of an event's type.
+pub(super) fn name_of(event: &Event) -> &'static str {
     if event.is_delete() { "delete" } else { "put" }
 }
 
 /// Appends the members of an event's JSON object.
-fn push_event(out: &mut Vec<u8>, event: &Event, with_value: bool) {
+pub(super) fn push_event(out: &mut Vec<u8>, event: &Event, values: Option<ValueFormat>) {
     if let Some(kv) = &event.kv {
-        push_key_value(out, &kv.fields(), with_value && !event.is_delete());
+        push_key_value(out, &kv.fields(), values.filter(|_| !event.is_delete()));
     }
 }
 
@@ -303,7 +278,7 @@ mod tests {
     }
 
     fn encoder(list: bool) -> SseEncoder {
-        SseEncoder { since: None, list, is_reset: false, keys_only: false }
+        SseEncoder { since: None, list, is_reset: false, values: Some(ValueFormat::Base64) }
     }
 
     fn response(revision: i64) -> WatchResponse {
@@ -368,12 +343,6 @@ mod tests {
             "event: put\nid: 3\ndata: {\"key\":\"/c\",\"mod_revision\":3,\"value\":\"\"}\n\n";
         let text = encode(&mut encoder(false), &response);
         assert_eq!(text, format!("{put}{delete}{last}"));
-        let first = concat!(
-            r#"{"revision":2,"events":[{"type":"put","key":"/a","mod_revision":2,"value":""},"#,
-            r#"{"type":"delete","key":"/b","mod_revision":2}]}"#,
-            "\n",
-        );
-        assert_eq!(long_poll_json(&response), first, "only the first revision");
     }
 
     #[test]

@@ -6,37 +6,53 @@ use actix_http::{
 };
 use bytes::Bytes;
 
-use super::{RestError, RestRequest};
+use super::{RestError, RestRequest, ttl::TTL};
 use crate::http::{
+    long_poll::REVISION,
     response::{self, ApiResponse},
     v3::{
-        error::{PERMISSION_DENIED, RpcError},
+        error::{LEASE_NOT_FOUND, PERMISSION_DENIED, RpcError},
         pb::{
             Fields, KeyValue,
             etcdserverpb::{
-                DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, ResponseHeader,
-                ResponseOp, TxnRequest, TxnResponse, request_op::Request, response_op::Response,
+                Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp,
+                ResponseHeader, ResponseOp, TxnRequest, TxnResponse, request_op::Request,
+                response_op::Response,
             },
         },
     },
 };
 
-const REVISION: HeaderName = HeaderName::from_static("callboard-revision");
 const CREATE_REVISION: HeaderName = HeaderName::from_static("callboard-create-revision");
 const VERSION: HeaderName = HeaderName::from_static("callboard-version");
-const LEASE: HeaderName = HeaderName::from_static("callboard-lease");
+/// The header with a key's lease ID.
+pub(super) const LEASE: HeaderName = HeaderName::from_static("callboard-lease");
 
 impl RestRequest {
     /// Returns the value.
     pub(super) async fn get(self) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["prefix", "rev", "serializable", "wait"])?;
+        self.params.allow_only(&["prefix", "rev", "serializable", "wait", "ttl"])?;
+        self.params.shows_ttl()?;
+        let range = self.read_key(self.params.serializable).await?;
+        self.key_response(&range).await
+    }
+
+    /// Reads the key, at the revision in the `rev` parameter if there is one.
+    pub(super) async fn read_key(&self, serializable: bool) -> Result<RangeResponse, RpcError> {
         let request = RangeRequest {
-            key: self.key.into(),
+            key: Bytes::copy_from_slice(&self.key),
             revision: self.params.rev,
-            serializable: self.params.serializable,
+            serializable,
             ..RangeRequest::default()
         };
-        let range = self.services.range(&self.caller, request).await?.message;
+        Ok(self.services.range(&self.caller, request).await?.message)
+    }
+
+    /// Builds the response to a read of the key.
+    pub(super) async fn key_response(
+        &self,
+        range: &RangeResponse,
+    ) -> Result<ApiResponse, RestError> {
         let current = range.kvs.first().map(KeyValue::fields);
         let revision = current.as_ref().map(|current| current.mod_revision);
         if !self.conditions.matches(revision) {
@@ -50,19 +66,39 @@ impl RestRequest {
             response::whole(StatusCode::OK, "application/octet-stream", value)
         };
         set_key_headers(&mut response, &current);
+        if let Some(&ttl) = self.remaining_ttls([current.lease].into_iter()).await?.values().next()
+        {
+            response::set_number(&mut response, &TTL, ttl);
+        }
         set_revision_header(&mut response, range.header.as_ref());
         Ok(response)
     }
 
     /// Sets the value. The status is 201 if the key did not exist.
     pub(super) async fn put(mut self, value: Bytes) -> Result<ApiResponse, RestError> {
-        self.params.allow_only(&["lease"])?;
+        self.params.allow_only(&["lease", "ttl"])?;
+        if let Some(ttl) = self.params.ttl_seconds()? {
+            return Box::pin(self.put_with_ttl(value, ttl)).await;
+        }
         let key = Bytes::from(std::mem::take(&mut self.key));
-        let existing =
-            RangeRequest { key: key.clone(), count_only: true, ..RangeRequest::default() };
+        let old_lease = self.own_lease(&key);
         let put = PutRequest { key, value, lease: self.params.lease, ..PutRequest::default() };
+        let response = match (self.put_if(put.clone()).await, self.params.hex_lease) {
+            (Err(error), Some(lease)) if error == LEASE_NOT_FOUND => {
+                self.put_if(PutRequest { lease, ..put }).await?
+            }
+            (result, _) => result?,
+        };
+        self.revoke_if_unused(old_lease).await;
+        Ok(response)
+    }
+
+    /// Writes the key if it meets the conditions.
+    async fn put_if(&self, put: PutRequest) -> Result<ApiResponse, RpcError> {
+        let existing =
+            RangeRequest { key: put.key.clone(), count_only: true, ..RangeRequest::default() };
         let ops = vec![op(Request::RequestRange(existing)), op(Request::RequestPut(put.clone()))];
-        let txn = match self.write_if(&put.key, ops).await {
+        let txn = match self.write_if(&put.key, None, ops).await {
             Err(error) if error == PERMISSION_DENIED && self.conditions.is_empty() => {
                 // A client with write-only access to the key must not learn whether it existed.
                 let put = self.services.put(&self.caller, put).await?;
@@ -85,12 +121,20 @@ impl RestRequest {
     pub(super) async fn delete(mut self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix"])?;
         let key = Bytes::from(std::mem::take(&mut self.key));
+        let old_lease = self.own_lease(&key);
+        let response = self.delete_if(key).await?;
+        self.revoke_if_unused(old_lease).await;
+        Ok(response)
+    }
+
+    /// Deletes the key if it meets the conditions.
+    async fn delete_if(&self, key: Bytes) -> Result<ApiResponse, RpcError> {
         let delete = DeleteRangeRequest { key: key.clone(), ..DeleteRangeRequest::default() };
         if self.conditions.is_empty() {
             let deleted = self.services.delete_range(&self.caller, delete).await?;
             return Ok(delete_response(deleted.header.as_ref(), deleted.deleted));
         }
-        let txn = self.write_if(&key, vec![op(Request::RequestDeleteRange(delete))]).await?;
+        let txn = self.write_if(&key, None, vec![op(Request::RequestDeleteRange(delete))]).await?;
         if !txn.succeeded {
             return Ok(precondition_failed(txn.header.as_ref(), current_revision(&txn)));
         }
@@ -101,17 +145,21 @@ impl RestRequest {
         Ok(delete_response(txn.header.as_ref(), deleted))
     }
 
-    /// Proposes a transaction that runs the `success` operations if the key meets the conditions.
-    /// Otherwise the response has `succeeded` unset and contains the key without its value.
-    async fn write_if(
+    /// Proposes a transaction that runs the `success` operations if the key meets the conditions
+    /// and `guard`. Otherwise the response has `succeeded` unset and contains the key without its
+    /// value.
+    pub(super) async fn write_if(
         &self,
         key: &Bytes,
+        guard: Option<Compare>,
         success: Vec<RequestOp>,
     ) -> Result<TxnResponse, RpcError> {
         let mut expected = self.conditions.newest_match();
         loop {
+            let mut compare = self.conditions.compares(key, expected);
+            compare.extend(guard.clone());
             let txn = TxnRequest {
-                compare: self.conditions.compares(key, expected),
+                compare,
                 failure: vec![op(Request::RequestRange(keys_only(key)))],
                 success: success.clone(),
             };
@@ -131,7 +179,8 @@ impl RestRequest {
     }
 }
 
-fn op(request: Request) -> RequestOp {
+/// Wraps a request as an operation of a transaction.
+pub(super) fn op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }
 
@@ -141,13 +190,19 @@ fn keys_only(key: &Bytes) -> RangeRequest {
 }
 
 fn current_revision(txn: &TxnResponse) -> Option<i64> {
+    previous_key(txn).map(|key| key.mod_revision)
+}
+
+/// Returns the key that the first operation of a transaction has read.
+pub(super) fn previous_key(txn: &TxnResponse) -> Option<Fields<'_>> {
     match txn.responses.first()?.response.as_ref()? {
-        Response::ResponseRange(range) => Some(range.kvs.first()?.fields().mod_revision),
+        Response::ResponseRange(range) => Some(range.kvs.first()?.fields()),
         _ => None,
     }
 }
 
-fn write_response(status: StatusCode, header: Option<&ResponseHeader>) -> ApiResponse {
+/// Builds the response to a write, whose revision is the key's new tag.
+pub(super) fn write_response(status: StatusCode, header: Option<&ResponseHeader>) -> ApiResponse {
     let mut response = response::empty(status);
     set_etag(&mut response, header.map_or(0, |header| header.revision));
     set_revision_header(&mut response, header);
@@ -163,14 +218,18 @@ fn delete_response(header: Option<&ResponseHeader>, deleted: i64) -> ApiResponse
     response
 }
 
-fn not_found(header: Option<&ResponseHeader>) -> ApiResponse {
+/// Builds the response for a key that does not exist.
+pub(super) fn not_found(header: Option<&ResponseHeader>) -> ApiResponse {
     let mut response = response::error_text(StatusCode::NOT_FOUND, &b"there is no such key\n"[..]);
     set_revision_header(&mut response, header);
     response
 }
 
 /// Returns status 412, with the key's current tag if it exists.
-fn precondition_failed(header: Option<&ResponseHeader>, revision: Option<i64>) -> ApiResponse {
+pub(super) fn precondition_failed(
+    header: Option<&ResponseHeader>,
+    revision: Option<i64>,
+) -> ApiResponse {
     let text = match revision {
         Some(revision) => format!("the key is there, last changed at revision {revision}\n"),
         None => "there is no such key\n".to_owned(),
@@ -197,7 +256,8 @@ fn set_key_headers(response: &mut ApiResponse, key: &Fields<'_>) {
     headers.insert(header::CACHE_CONTROL, HeaderValue::from_static("no-cache"));
 }
 
-fn set_etag(response: &mut ApiResponse, revision: i64) {
+/// Sets the entity tag for a mod revision.
+pub(super) fn set_etag(response: &mut ApiResponse, revision: i64) {
     response::set_header(response, &header::ETAG, format!("\"{revision}\"").into_bytes());
 }
 

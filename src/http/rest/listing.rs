@@ -1,9 +1,11 @@
 //! Paginated JSON listing and deletion of keys by prefix.
 
+use std::collections::BTreeMap;
+
 use actix_http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
 
-use super::{RestError, RestRequest, keys::set_revision_header};
+use super::{RestError, RestRequest, keys::set_revision_header, params::ValueFormat};
 use crate::http::{
     json,
     response::{self, ApiResponse},
@@ -28,7 +30,10 @@ impl RestRequest {
             "rev",
             "serializable",
             "wait",
+            "values",
+            "ttl",
         ])?;
+        let values = self.params.value_format()?;
         self.reject_conditions()?;
         let (mut key, range_end) = self.range();
         if let Some(after) = &self.params.after {
@@ -49,6 +54,8 @@ impl RestRequest {
         let now = range.header.as_ref().map_or(0, |header| header.revision);
         let revision = if self.params.rev > 0 { self.params.rev } else { now };
 
+        let ttls = self.remaining_ttls(range.kvs.iter().map(|key| key.fields().lease)).await?;
+
         let mut body = br#"{"revision":"#.to_vec();
         json::push_i64(&mut body, revision);
         body.extend_from_slice(br#","keys":["#);
@@ -58,7 +65,9 @@ impl RestRequest {
                 body.push(b',');
             }
             body.push(b'{');
-            push_key_value(&mut body, &key_value.fields(), !self.params.keys_only);
+            let fields = key_value.fields();
+            push_key_value(&mut body, &fields, values);
+            push_ttl(&mut body, &ttls, fields.lease);
             body.push(b'}');
             written += 1;
             if body.len() >= PAGE_BYTES_MAX {
@@ -83,14 +92,26 @@ impl RestRequest {
     fn next_page(&self, last: &KeyValue, revision: i64) -> String {
         let (key, after) = (percent_encoded(&self.key), percent_encoded(last.key()));
         let limit = self.params.limit;
-        let mut next = format!("/kv?key={key}&prefix&after={after}&rev={revision}&limit={limit}");
+        let base = &self.base_path;
+        let mut next =
+            format!("{base}/kv?key={key}&prefix&after={after}&rev={revision}&limit={limit}");
         if self.params.keys_only {
             next.push_str("&keys_only");
         }
-        if self.params.serializable {
-            next.push_str("&serializable");
-        }
-        next
+        next + &self.options_query()
+    }
+
+    /// Returns the optional parameters that all pages of a listing share.
+    pub(super) fn options_query(&self) -> String {
+        let params = &self.params;
+        let preview = format!("&preview={}", params.preview);
+        let options = [
+            (params.serializable, "&serializable"),
+            (params.values == ValueFormat::Text, "&values=text"),
+            (params.shows_ttl() == Ok(true), "&ttl"),
+            (params.preview > 0, preview.as_str()),
+        ];
+        options.into_iter().filter_map(|(is_set, text)| is_set.then_some(text)).collect()
     }
 
     /// Deletes all keys with the prefix and returns the number deleted.
@@ -116,13 +137,17 @@ impl RestRequest {
         if self.conditions.is_empty() {
             return Ok(());
         }
-        Err(RestError::bad("If-Match and If-None-Match mean nothing here"))
+        Err(RestError::bad("If-Match and If-None-Match do not apply to this request"))
     }
 }
 
 /// Appends the members of a key's JSON object. The key is percent-encoded, as in a path. The lease
 /// ID is a string because it may exceed JavaScript's safe integer range.
-pub(super) fn push_key_value(out: &mut Vec<u8>, key_value: &Fields<'_>, with_value: bool) {
+pub(super) fn push_key_value(
+    out: &mut Vec<u8>,
+    key_value: &Fields<'_>,
+    values: Option<ValueFormat>,
+) {
     out.extend_from_slice(br#""key":"#);
     json::push_string(out, percent_encoded(key_value.key).as_bytes());
     for (name, number) in [
@@ -137,10 +162,31 @@ pub(super) fn push_key_value(out: &mut Vec<u8>, key_value: &Fields<'_>, with_val
     if key_value.lease != 0 {
         out.extend_from_slice(format!(",\"lease\":\"{}\"", key_value.lease).as_bytes());
     }
-    if with_value {
-        out.extend_from_slice(br#","value":""#);
-        out.extend_from_slice(STANDARD.encode(key_value.value).as_bytes());
-        out.push(b'"');
+    match values {
+        None => {}
+        Some(ValueFormat::Base64) => push_base64(out, "value", key_value.value),
+        Some(ValueFormat::Text) if std::str::from_utf8(key_value.value).is_ok() => {
+            out.extend_from_slice(br#","value":"#);
+            json::push_string(out, key_value.value);
+        }
+        Some(ValueFormat::Text) => push_base64(out, "value_base64", key_value.value),
+    }
+}
+
+/// Appends a member with base64-encoded bytes to a JSON object.
+pub(super) fn push_base64(out: &mut Vec<u8>, name: &str, bytes: &[u8]) {
+    out.extend_from_slice(b",\"");
+    out.extend_from_slice(name.as_bytes());
+    out.extend_from_slice(b"\":\"");
+    out.extend_from_slice(STANDARD.encode(bytes).as_bytes());
+    out.push(b'"');
+}
+
+/// Appends the member `ttl` to a key's JSON object, if `ttls` contains its lease.
+pub(super) fn push_ttl(out: &mut Vec<u8>, ttls: &BTreeMap<i64, u64>, lease: i64) {
+    if let Some(&ttl) = ttls.get(&lease) {
+        out.extend_from_slice(br#","ttl":"#);
+        json::push_u64(out, ttl);
     }
 }
 
@@ -173,14 +219,14 @@ mod tests {
             lease: i64::MAX,
         };
         let mut out = Vec::new();
-        push_key_value(&mut out, &key, true);
+        push_key_value(&mut out, &key, Some(ValueFormat::Base64));
         assert_eq!(
             String::from_utf8_lossy(&out),
             r#""key":"/a%20b%2B%FF%22","create_revision":2,"mod_revision":3,"version":2,"lease":"9223372036854775807","value":"AHg=""#,
         );
         out.clear();
         let deleted = Fields { create_revision: 0, version: 0, lease: 0, value: b"", ..key };
-        push_key_value(&mut out, &deleted, false);
+        push_key_value(&mut out, &deleted, None);
         assert_eq!(out, br#""key":"/a%20b%2B%FF%22","mod_revision":3"#);
     }
 }

@@ -4,8 +4,8 @@
 //!
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
-//! and searches, and [`events`] delivers changes. All of them call the v3 services, so the same
-//! checks apply.
+//! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
+//! streams changes. All of them call the v3 services, so the same checks apply.
 
 use std::{borrow::Cow, sync::Arc};
 
@@ -42,6 +42,8 @@ pub mod events;
 pub mod keys;
 pub mod listing;
 pub mod params;
+pub mod poll;
+pub mod ttl;
 
 /// The path prefix of this API.
 const PREFIX: &[u8] = b"/kv";
@@ -69,6 +71,15 @@ impl RestError {
     /// Returns the error for an invalid request.
     fn bad(text: impl Into<Cow<'static, str>>) -> RestError {
         RestError::new(StatusCode::BAD_REQUEST, text)
+    }
+
+    /// Adds what to do next, if this is a 410. The first line remains etcd's message.
+    fn with_listing_advice(mut self) -> RestError {
+        if self.status == StatusCode::GONE {
+            let advice = "list the keys again, and continue from the revision of that list";
+            self.text = format!("{}\n{advice}", self.text).into();
+        }
+        self
     }
 
     /// Builds the response.
@@ -109,9 +120,9 @@ impl From<BodyError> for RestError {
     fn from(error: BodyError) -> RestError {
         match error {
             BodyError::TooLarge => REQUEST_TOO_LARGE.into(),
-            BodyError::Broken => RestError::bad("the body was cut short"),
+            BodyError::Broken => RestError::bad("the request body is incomplete"),
             BodyError::Slow => {
-                RestError::new(StatusCode::REQUEST_TIMEOUT, "the body did not come in time")
+                RestError::new(StatusCode::REQUEST_TIMEOUT, "timed out reading the request body")
             }
         }
     }
@@ -128,6 +139,8 @@ struct RestRequest {
     /// `Accept: text/event-stream`.
     wants_events: bool,
     last_event_id: Option<Vec<u8>>,
+    /// The path under which a reverse proxy serves this member. Empty, or without a trailing slash.
+    base_path: String,
 }
 
 /// Describes a request for the audit log.
@@ -196,10 +209,12 @@ fn parse_request(
     let key = match params.key.take() {
         None => path_key.to_vec(),
         Some(key) if path_key.is_empty() => key,
-        Some(_) => return Err(RestError::bad("the key is in the path and in the query")),
+        Some(_) => {
+            return Err(RestError::bad("the key is specified in both the path and the query"));
+        }
     };
     if key.is_empty() && !params.prefix && !params.folders {
-        return Err(RestError::bad("a key is needed: /kv/a/b, or /kv?key=a"));
+        return Err(RestError::bad("a key is required, as in /kv/a/b or /kv?key=a"));
     }
     let headers = request.head().headers();
     let accept = headers.get(header::ACCEPT).and_then(|value| value.to_str().ok()).unwrap_or("");
@@ -212,7 +227,19 @@ fn parse_request(
         conditions: Conditions::parse(headers)?,
         wants_events: accept.contains("text/event-stream"),
         last_event_id: headers.get("last-event-id").map(|id| id.as_bytes().to_vec()),
+        base_path: headers.get("x-forwarded-prefix").and_then(base_path).unwrap_or_default(),
     })
+}
+
+/// Parses `X-Forwarded-Prefix`. Returns `None` unless it is a plain path, so that a link that begins
+/// with it stays on this host and needs no escaping.
+fn base_path(header: &HeaderValue) -> Option<String> {
+    let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~%:@".contains(&byte);
+    // Each proxy in a chain appends the prefix that it has removed.
+    let prefixes = header.to_str().ok()?.split(',');
+    let segments = prefixes.flat_map(|prefix| prefix.trim().split('/'));
+    let segments = segments.filter(|segment| !segment.is_empty());
+    segments.map(|segment| segment.bytes().all(is_plain).then(|| format!("/{segment}"))).collect()
 }
 
 impl RestRequest {
@@ -239,11 +266,19 @@ impl RestRequest {
         match verb {
             Verb::Delete if self.params.prefix => self.delete_all().await,
             Verb::Delete => self.delete().await,
-            _ if self.params.wait => self.wait().await,
-            _ if self.wants_events => self.events().await,
+            _ if self.params.wait
+                && !self.params.prefix
+                && self.conditions.is_only_none_match() =>
+            {
+                Box::pin(self.wait_for_state()).await
+            }
+            _ if self.params.wait => {
+                Box::pin(self.wait_for_events()).await.map_err(RestError::with_listing_advice)
+            }
+            _ if self.wants_events => self.events().await.map_err(RestError::with_listing_advice),
             _ if self.params.folders => self.list_folder().await,
             _ if self.params.contains.is_some() => self.search().await,
-            _ if self.params.prefix => self.list().await,
+            _ if self.params.prefix => self.list().await.map_err(RestError::with_listing_advice),
             _ => self.get().await,
         }
     }

@@ -1,18 +1,20 @@
 //! Query parameters of the plain HTTP API. Unknown parameters, and those that do not apply to the
 //! request, are rejected.
 
-use std::borrow::Cow;
+use std::{borrow::Cow, time::Duration};
 
 use super::RestError;
-use crate::http::path;
+use crate::http::{long_poll, path};
 
 /// Default number of keys per page of a listing.
 const LIMIT_DEFAULT: i64 = 1000;
 /// Maximum number of keys per page that a client can request.
 const LIMIT_MAX: i64 = 10_000;
+/// Maximum length of a value preview in bytes.
+const PREVIEW_BYTES_MAX: i64 = 256;
 
 /// All query parameters. A test compares them with `docs/openapi.yaml`.
-pub const PARAMETER_NAMES: [&str; 13] = [
+pub const PARAMETER_NAMES: [&str; 17] = [
     "after",
     "contains",
     "folders",
@@ -22,11 +24,24 @@ pub const PARAMETER_NAMES: [&str; 13] = [
     "limit",
     "list",
     "prefix",
+    "preview",
     "rev",
     "serializable",
     "since",
+    "timeout",
+    "ttl",
+    "values",
     "wait",
 ];
+
+/// The encoding of values in JSON.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ValueFormat {
+    /// Base64 in `value`.
+    Base64,
+    /// UTF-8 values as strings in `value`, others as base64 in `value_base64`.
+    Text,
+}
 
 /// The parameters of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -48,6 +63,17 @@ pub struct Params {
     pub serializable: bool,
     /// `lease`: the key is deleted when this lease expires; 0 for none.
     pub lease: i64,
+    /// The hexadecimal reading of `lease`, if it is also valid in the CLI's notation. It applies if
+    /// the decimal lease does not exist.
+    pub hex_lease: Option<i64>,
+    /// `ttl`: a duration for writes, a flag for reads.
+    ttl: Option<Vec<u8>>,
+    /// `timeout` of a long poll.
+    pub timeout: Option<Duration>,
+    /// `values`.
+    pub values: ValueFormat,
+    /// `preview`: a folder listing includes this many bytes of each value; 0 for none.
+    pub preview: usize,
     /// `wait`: return the next change.
     pub wait: bool,
     /// `since`: changes after this revision.
@@ -72,6 +98,11 @@ impl Default for Params {
             rev: 0,
             serializable: false,
             lease: 0,
+            hex_lease: None,
+            ttl: None,
+            timeout: None,
+            values: ValueFormat::Base64,
+            preview: 0,
             wait: false,
             since: None,
             list: false,
@@ -96,7 +127,7 @@ impl Params {
     }
 
     fn set(&mut self, name: &str, value: Option<Vec<u8>>) -> Result<(), RestError> {
-        let unknown = || RestError::bad(format!("there is no parameter {name:?}"));
+        let unknown = || RestError::bad(format!("unknown parameter {name:?}"));
         let name = PARAMETER_NAMES.into_iter().find(|known| *known == name).ok_or_else(unknown)?;
         match name {
             "key" => self.key = Some(value.unwrap_or_default()),
@@ -111,11 +142,18 @@ impl Params {
             "limit" => self.limit = number(name, value, 1)?.min(LIMIT_MAX),
             "rev" => self.rev = number(name, value, 0)?,
             "since" => self.since = Some(number(name, value, 0)?),
-            "lease" => self.lease = number(name, value, i64::MIN)?,
+            "lease" => (self.lease, self.hex_lease) = lease_id(&value.unwrap_or_default())?,
+            "ttl" => self.ttl = Some(value.unwrap_or_default()),
+            "timeout" => {
+                let timeout = long_poll::parse_timeout(&value.unwrap_or_default());
+                self.timeout = Some(timeout.map_err(|error| RestError::bad(error.to_string()))?);
+            }
+            "values" => self.values = value_format(&value.unwrap_or_default())?,
+            "preview" => self.preview = number(name, value, 1)?.min(PREVIEW_BYTES_MAX) as usize,
             _ => return Err(unknown()),
         }
         if self.given_names.contains(&name) {
-            return Err(RestError::bad(format!("parameter {name} is given twice")));
+            return Err(RestError::bad(format!("parameter {name} is specified twice")));
         }
         self.given_names.push(name);
         Ok(())
@@ -125,8 +163,39 @@ impl Params {
     pub fn allow_only(&self, names: &[&str]) -> Result<(), RestError> {
         match self.given_names.iter().find(|name| **name != "key" && !names.contains(name)) {
             None => Ok(()),
-            Some(name) => Err(RestError::bad(format!("parameter {name} means nothing here"))),
+            Some(name) => {
+                Err(RestError::bad(format!("parameter {name} does not apply to this request")))
+            }
         }
+    }
+
+    /// Returns the `ttl` of a write in seconds.
+    pub fn ttl_seconds(&self) -> Result<Option<i64>, RestError> {
+        let Some(text) = &self.ttl else { return Ok(None) };
+        if self.given_names.contains(&"lease") {
+            return Err(RestError::bad("parameters ttl and lease cannot be combined"));
+        }
+        match long_poll::parse_seconds_or_duration(text) {
+            Some(ttl) if !ttl.is_zero() && ttl.subsec_nanos() == 0 => {
+                Ok(Some(ttl.as_secs() as i64))
+            }
+            _ => Err(RestError::bad(
+                "parameter ttl must be a positive, whole number of seconds, such as ttl=10 or ttl=5m",
+            )),
+        }
+    }
+
+    /// Whether a read asks for remaining TTLs.
+    pub fn shows_ttl(&self) -> Result<bool, RestError> {
+        self.ttl.clone().map_or(Ok(false), |value| flag("ttl", Some(value)))
+    }
+
+    /// Returns the encoding of values, or `None` with `keys_only`.
+    pub fn value_format(&self) -> Result<Option<ValueFormat>, RestError> {
+        if self.keys_only && self.given_names.contains(&"values") {
+            return Err(RestError::bad("parameters keys_only and values cannot be combined"));
+        }
+        Ok((!self.keys_only).then_some(self.values))
     }
 }
 
@@ -138,23 +207,47 @@ fn decode(raw: &[u8]) -> Result<Vec<u8>, RestError> {
         Cow::Borrowed(raw)
     };
     let decoded = path::decode(&spaced).map(Cow::into_owned);
-    decoded.map_err(|_| RestError::bad("a % in the query has no two hex digits behind it"))
+    decoded.map_err(|_| RestError::bad("a % in the query must be followed by two hex digits"))
 }
 
 fn flag(name: &str, value: Option<Vec<u8>>) -> Result<bool, RestError> {
     match value.as_deref() {
         None | Some(b"" | b"true" | b"1") => Ok(true),
         Some(b"false" | b"0") => Ok(false),
-        Some(_) => Err(RestError::bad(format!("parameter {name} is true or false"))),
+        Some(_) => Err(RestError::bad(format!("parameter {name} must be true or false"))),
     }
 }
 
 fn number(name: &'static str, value: Option<Vec<u8>>, min: i64) -> Result<i64, RestError> {
     let text = value.unwrap_or_default();
     let number = std::str::from_utf8(&text).ok().and_then(|text| text.parse().ok());
-    number
-        .filter(|number| *number >= min)
-        .ok_or_else(|| RestError::bad(format!("parameter {name} is no number that it can be")))
+    number.filter(|number| *number >= min).ok_or_else(|| {
+        RestError::bad(format!("parameter {name} must be a whole number, at least {min}"))
+    })
+}
+
+fn value_format(value: &[u8]) -> Result<ValueFormat, RestError> {
+    match &value.to_ascii_lowercase()[..] {
+        b"base64" => Ok(ValueFormat::Base64),
+        b"text" => Ok(ValueFormat::Text),
+        _ => Err(RestError::bad("parameter values must be text or base64")),
+    }
+}
+
+/// Parses a lease ID: decimal, as in JSON responses, or else hexadecimal, as the CLI prints it. If
+/// the text is valid in both notations, the hexadecimal reading is returned second.
+fn lease_id(value: &[u8]) -> Result<(i64, Option<i64>), RestError> {
+    /// The CLI pads IDs to this many digits.
+    const HEX_DIGITS: usize = 16;
+    let text = String::from_utf8_lossy(value.trim_ascii()).to_ascii_lowercase();
+    let hex = i64::from_str_radix(text.strip_prefix("0x").unwrap_or(&text), 16).ok();
+    match (text.parse().ok(), hex) {
+        (Some(decimal), hex) => Ok((decimal, hex.filter(|_| text.len() == HEX_DIGITS))),
+        (None, Some(hex)) => Ok((hex, None)),
+        (None, None) => {
+            Err(RestError::bad("parameter lease must be a lease ID, in decimal or hexadecimal"))
+        }
+    }
 }
 
 #[cfg(test)]
@@ -195,7 +288,13 @@ mod tests {
             "rev=1.5",
             "rev=99999999999999999999",
             "since=",
-            "lease=0x7",
+            "lease=0x",
+            "lease=",
+            "timeout",
+            "timeout=0",
+            "values",
+            "values=hex",
+            "preview=0",
             "key=a&key=b",
             "wait&wait",
             "ke%79=a&key=a",

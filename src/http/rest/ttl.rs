@@ -1,0 +1,322 @@
+//! Keys with a time to live: `PUT ?ttl=`, heartbeats, and the remaining TTL in reads.
+//!
+//! A key that is written with a TTL gets an ordinary v3 lease of its own, so every member and every
+//! etcd client can handle it. The lease's ID contains a checksum of the key. That distinguishes it
+//! from a lease that a client granted, which this module must never renew or revoke, even if no
+//! other key is attached to it at the moment.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use actix_http::{StatusCode, header::HeaderName};
+use bytes::Bytes;
+use rand::Rng as _;
+
+use super::{
+    RestError, RestRequest,
+    keys::{LEASE, op, precondition_failed, previous_key, write_response},
+};
+use crate::{
+    clock::wall_clock,
+    command::{KeyRange, V3Op, V3Put},
+    http::{
+        long_poll::REVISION,
+        response::{self, ApiResponse},
+        v3::{
+            error::{CORRUPT, Code, LEASE_EXISTS, LEASE_NOT_FOUND, RpcError},
+            pb::etcdserverpb::{
+                Compare, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest,
+                ResponseHeader,
+                compare::{CompareResult, CompareTarget, TargetUnion},
+                request_op::Request,
+            },
+        },
+    },
+    types::LeaseId,
+    wire::{LeaseRequest, LeaseState, lease::LEASE_REQUESTS_MAX},
+};
+
+/// The header with a key's remaining TTL in seconds.
+pub(super) const TTL: HeaderName = HeaderName::from_static("callboard-ttl");
+
+/// Set in the IDs of keys' own leases. Generated v3 IDs are lower, and v2 IDs are higher.
+const OWN_LEASE_BIT: i64 = 1 << 61;
+/// The number of random bits below the key's 32-bit checksum.
+const RANDOM_BITS: u32 = 29;
+/// After this many lost races with other writers of the key, a write no longer checks for them.
+const GUARDED_ATTEMPTS_MAX: usize = 3;
+
+/// Returns the lowest ID that a lease of this key can have.
+fn first_own_lease(key: &[u8]) -> i64 {
+    OWN_LEASE_BIT | i64::from(crc32c::crc32c(key)) << RANDOM_BITS
+}
+
+/// Whether a lease was granted for this key by `PUT ?ttl=`.
+fn is_own_lease(key: &[u8], lease: i64) -> bool {
+    lease != 0 && lease >> RANDOM_BITS << RANDOM_BITS == first_own_lease(key)
+}
+
+/// A write of a key with a TTL.
+struct TtlPut {
+    key: Bytes,
+    value: Bytes,
+    /// In seconds, and at least the minimum TTL of a lease.
+    ttl: i64,
+    /// Whether the caller may read the key. Otherwise its writes cannot contain comparisons.
+    may_read: bool,
+    /// The lease that this request has granted. It is revoked if it stays unused.
+    granted: Option<i64>,
+}
+
+/// The outcome of a write of a key with a TTL.
+enum Outcome {
+    /// The key was written, or only its lease was renewed.
+    Stored { is_created: bool, lease: i64, mod_revision: i64, revision: i64 },
+    /// `If-Match` or `If-None-Match` was not satisfied.
+    PreconditionFailed { mod_revision: Option<i64>, revision: i64 },
+}
+
+impl RestRequest {
+    /// Sets the value and the TTL. If both are unchanged, this only renews the key's lease.
+    pub(super) async fn put_with_ttl(
+        &self,
+        value: Bytes,
+        ttl: i64,
+    ) -> Result<ApiResponse, RestError> {
+        let key = Bytes::copy_from_slice(&self.key);
+        let read_access = self.api.authorize_read(&self.caller, &KeyRange::one(key.clone()));
+        let may_read = read_access.is_ok();
+        if !self.conditions.is_empty() {
+            read_access.map_err(RpcError::from)?;
+        }
+        let ttl = ttl.max(self.services.ttl_min());
+        let mut put = TtlPut { key, value, ttl, may_read, granted: None };
+        self.authorize_put(&put.key, 0)?;
+        let mut attempts = 0;
+        let outcome = loop {
+            attempts += 1;
+            let is_guarded = may_read && attempts <= GUARDED_ATTEMPTS_MAX;
+            match self.try_put(&mut put, is_guarded).await {
+                Ok(Some(outcome)) => break Ok(outcome),
+                Ok(None) => {}
+                // The lease expired before the write was applied.
+                Err(error) if error == LEASE_NOT_FOUND && attempts <= GUARDED_ATTEMPTS_MAX => {
+                    put.granted = None;
+                }
+                Err(error) => break Err(error),
+            }
+        };
+        // A write that timed out may still be applied, and revoking its lease would delete the key.
+        let is_undecided = outcome.as_ref().is_err_and(|error| {
+            matches!(error.code, Code::Unavailable | Code::DeadlineExceeded | Code::Unknown)
+        });
+        let is_used =
+            matches!(outcome, Ok(Outcome::Stored { lease, .. }) if put.granted == Some(lease));
+        if !is_undecided && !is_used {
+            self.revoke_if_unused(put.granted).await;
+        }
+        Ok(put.response(&outcome?))
+    }
+
+    /// Makes one attempt. If `is_guarded`, returns `None` when another write of the key intervenes.
+    async fn try_put(
+        &self,
+        put: &mut TtlPut,
+        is_guarded: bool,
+    ) -> Result<Option<Outcome>, RpcError> {
+        self.api.read_index().await?;
+        let state = self.api.published.state.load_full();
+        if self.api.is_corrupt(&state) {
+            return Err(CORRUPT);
+        }
+        let revision = state.revision.0 as i64;
+        let current = state.key(&put.key);
+        let mod_revision = current.map(|record| record.mod_revision.0 as i64);
+        if !self.conditions.permit_write(mod_revision) {
+            return Ok(Some(Outcome::PreconditionFailed { mod_revision, revision }));
+        }
+        let old_lease = current.map_or(0, |record| record.lease.0);
+        let is_same_value = current.is_some_and(|record| put.value == record.value());
+        let is_reusable = is_own_lease(&put.key, old_lease)
+            && state.lease(LeaseId(old_lease)).is_some_and(|lease| lease.ttl as i64 == put.ttl)
+            && self.authorize_put(&put.key, old_lease).is_ok();
+        drop(state); // do not keep old versions alive while waiting
+
+        // Without the guard, another request could revoke the old lease while the key returns to it.
+        let is_renewed =
+            is_reusable && (is_same_value || is_guarded) && self.renew(old_lease).await?;
+        if let (true, true, Some(mod_revision)) = (is_renewed, is_same_value, mod_revision) {
+            let lease = old_lease;
+            return Ok(Some(Outcome::Stored { is_created: false, lease, mod_revision, revision }));
+        }
+        let lease = if is_renewed { old_lease } else { self.grant(put).await? };
+        self.write(put, lease, old_lease, is_guarded).await
+    }
+
+    /// Writes the key with `lease`, and revokes the own lease that this replaces. If `is_guarded`,
+    /// returns `None` unless the key still has `old_lease` and meets the conditions.
+    async fn write(
+        &self,
+        put: &TtlPut,
+        lease: i64,
+        old_lease: i64,
+        is_guarded: bool,
+    ) -> Result<Option<Outcome>, RpcError> {
+        let (key, value) = (put.key.clone(), put.value.clone());
+        let request = PutRequest { key: key.clone(), value, lease, ..PutRequest::default() };
+        let (header, previous_lease) = if put.may_read {
+            let previous = RangeRequest { key, keys_only: true, ..RangeRequest::default() };
+            let ops = vec![op(Request::RequestRange(previous)), op(Request::RequestPut(request))];
+            let guard = is_guarded.then(|| has_lease(&put.key, old_lease));
+            let txn = self.write_if(&put.key, guard, ops).await?;
+            let previous = previous_key(&txn);
+            if !txn.succeeded {
+                let mod_revision = previous.map(|previous| previous.mod_revision);
+                let revision = txn.header.map_or(0, |header| header.revision);
+                let failed = Outcome::PreconditionFailed { mod_revision, revision };
+                return Ok((!is_guarded).then_some(failed));
+            }
+            (txn.header, previous.map(|previous| previous.lease))
+        } else {
+            (self.services.put(&self.caller, request).await?.header, Some(old_lease))
+        };
+        self.revoke_if_unused(previous_lease.filter(|&old| is_own_lease(&put.key, old))).await;
+        let revision = header.map_or(0, |header| header.revision);
+        let is_created = previous_lease.is_none();
+        Ok(Some(Outcome::Stored { is_created, lease, mod_revision: revision, revision }))
+    }
+
+    /// Checks that the caller may write the key and all other keys of `lease`.
+    fn authorize_put(&self, key: &Bytes, lease: i64) -> Result<(), RpcError> {
+        let put = V3Put { key: key.clone(), lease: LeaseId(lease), ..V3Put::default() };
+        self.api.authorize(&self.caller, &V3Op::Put(put))?;
+        Ok(())
+    }
+
+    /// Renews a lease. Returns false if it has expired.
+    async fn renew(&self, lease: i64) -> Result<bool, RpcError> {
+        let states = self.services.lease_states(vec![LeaseRequest::Renew(LeaseId(lease))]).await?;
+        Ok(matches!(states[..], [LeaseState::Active { .. }]))
+    }
+
+    /// Returns a lease with the full TTL for the key: a new one, or that of an earlier attempt.
+    async fn grant(&self, put: &mut TtlPut) -> Result<i64, RpcError> {
+        if let Some(lease) = put.granted
+            && self.renew(lease).await?
+        {
+            return Ok(lease);
+        }
+        loop {
+            let id = first_own_lease(&put.key) | rand::rng().random_range(0..1_i64 << RANDOM_BITS);
+            let request = LeaseGrantRequest { ttl: put.ttl, id };
+            match self.services.lease_grant(&self.caller, request).await {
+                Ok(_) => return Ok(*put.granted.insert(id)),
+                Err(error) if error == LEASE_EXISTS => {}
+                Err(error) => return Err(error),
+            }
+        }
+    }
+
+    /// Returns the key's own lease according to this member's state, if it has one.
+    pub(super) fn own_lease(&self, key: &[u8]) -> Option<i64> {
+        let lease = self.api.published.state.load().key(key)?.lease.0;
+        is_own_lease(key, lease).then_some(lease)
+    }
+
+    /// Revokes a key's own lease if it has no keys. If that fails, the lease expires by itself.
+    pub(super) async fn revoke_if_unused(&self, lease: Option<i64>) {
+        let Some(id) = lease else { return };
+        let is_unused = {
+            let (state, lease) = (self.api.published.state.load(), LeaseId(id));
+            state.lease(lease).is_some() && state.keys_of_lease(lease).next().is_none()
+        };
+        if is_unused {
+            // Boxed because this path is rare and would enlarge the future of every write.
+            _ = Box::pin(self.services.lease_revoke(&self.caller, LeaseRevokeRequest { id })).await;
+        }
+    }
+
+    /// Returns the remaining seconds of leases, by ID, if the request has the `ttl` parameter.
+    /// Leases that have ended are omitted. The caller must be allowed to read a key of each lease.
+    pub(super) async fn remaining_ttls(
+        &self,
+        leases: impl Iterator<Item = i64>,
+    ) -> Result<BTreeMap<i64, u64>, RestError> {
+        let mut ttls = BTreeMap::new();
+        if !self.params.shows_ttl()? {
+            return Ok(ttls);
+        }
+        let leases: BTreeSet<i64> = leases.collect();
+        let state = self.api.published.state.load_full();
+        let mut on_leader = Vec::new();
+        for lease in leases.into_iter().filter_map(|id| state.lease(LeaseId(id))) {
+            if lease.is_v3() {
+                on_leader.push(lease.id);
+            } else {
+                let nanos = lease.expires.0.saturating_sub(wall_clock().0);
+                ttls.insert(lease.id.0, nanos.div_ceil(1_000_000_000));
+            }
+        }
+        drop(state);
+        for ids in on_leader.chunks(LEASE_REQUESTS_MAX) {
+            let requests = ids.iter().copied().map(LeaseRequest::TimeToLive).collect();
+            for (id, state) in ids.iter().zip(self.services.lease_states(requests).await?) {
+                if let LeaseState::Active { left, .. } = state {
+                    ttls.insert(id.0, left);
+                }
+            }
+        }
+        Ok(ttls)
+    }
+}
+
+impl TtlPut {
+    fn response(&self, outcome: &Outcome) -> ApiResponse {
+        let header = |revision| ResponseHeader { revision, ..ResponseHeader::default() };
+        match *outcome {
+            Outcome::PreconditionFailed { mod_revision, revision } => {
+                precondition_failed(Some(&header(revision)), mod_revision)
+            }
+            Outcome::Stored { is_created, lease, mod_revision, revision } => {
+                let status = if is_created { StatusCode::CREATED } else { StatusCode::OK };
+                // A caller without read access must not learn about the key's earlier state.
+                let mut response = response::empty(status);
+                if self.may_read {
+                    response = write_response(status, Some(&header(mod_revision)));
+                    response::set_number(&mut response, &LEASE, lease as u64);
+                }
+                response::set_number(&mut response, &REVISION, revision as u64);
+                response::set_number(&mut response, &TTL, self.ttl as u64);
+                response
+            }
+        }
+    }
+}
+
+/// Returns the comparison that a key is attached to `lease`. With 0, it has no lease or is absent.
+fn has_lease(key: &Bytes, lease: i64) -> Compare {
+    Compare {
+        result: CompareResult::Equal.into(),
+        target: CompareTarget::Lease.into(),
+        key: key.clone(),
+        target_union: Some(TargetUnion::Lease(lease)),
+        ..Compare::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Members of different versions must agree on these IDs.
+    #[test]
+    fn own_leases_are_recognized_by_their_ids() {
+        let key = b"123456789"; // its CRC-32C is 0xe3069283
+        let (first, last) = (0x3c60_d250_6000_0000, 0x3c60_d250_7fff_ffff);
+        assert_eq!(first_own_lease(key), first);
+        assert!(is_own_lease(key, first) && is_own_lease(key, last));
+        for lease in [0, 1, -1, first - 1, last + 1, first | 1 << 62, first | i64::MIN] {
+            assert!(!is_own_lease(key, lease), "{lease:x}");
+        }
+        assert!(!is_own_lease(b"other", first));
+    }
+}
