@@ -150,6 +150,40 @@ paths:
     head: *get
     put: *put
     delete: *delete
+  /services:
+    parameters:
+      - { name: tag, in: query, description: "Selects the instances that have all of these tags.", schema: { type: array, items: { type: string } } }
+      - { name: format, in: query, schema: { type: string, enum: [json, prometheus, traefik], default: json } }
+      - { name: serializable, in: query, allowEmptyValue: true, description: "Reads this member's state, which may be stale.", schema: { type: boolean } }
+      - { name: wait, in: query, allowEmptyValue: true, description: "Responds when the result has changed.", schema: { type: boolean } }
+      - { name: timeout, in: query, description: "How long to wait: seconds or a duration, from 1s to 10m.", schema: { type: string } }
+      - { name: since, in: query, description: "Changes after this revision end the wait.", schema: { type: integer, format: int64 } }
+      - { name: If-None-Match, in: header, description: "The ETag of an earlier response.", schema: { type: string } }
+    get: &services-operation
+      summary: Lists the services with their instance counts, or the instances of one service. See service-discovery.md.
+      responses:
+        "200":
+          description: The result in the requested format, with an ETag.
+          content: { application/json: { schema: {} } }
+        "204": { description: "A wait without If-None-Match has timed out. Callboard-Revision is the next `since`." }
+        "304": { description: "The result still matches If-None-Match." }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+        "503": { $ref: "#/components/responses/rejected" }
+    head: *services-operation
+  /services/{name}:
+    parameters:
+      - { name: name, in: path, required: true, schema: { type: string } }
+      - { $ref: "#/paths/~1services/parameters/0" }
+      - { $ref: "#/paths/~1services/parameters/1" }
+      - { $ref: "#/paths/~1services/parameters/2" }
+      - { $ref: "#/paths/~1services/parameters/3" }
+      - { $ref: "#/paths/~1services/parameters/4" }
+      - { $ref: "#/paths/~1services/parameters/5" }
+      - { $ref: "#/paths/~1services/parameters/6" }
+    get: *services-operation
+    head: *services-operation
   /cluster:
     get:
       summary: The state of all members, as this one finds it, and the problems with the commands that solve them.

@@ -10,6 +10,7 @@
 mod backup;
 mod boot;
 mod clocks;
+mod dns;
 mod force_new_cluster;
 mod greeting;
 mod http_setup;
@@ -175,6 +176,7 @@ async fn serve(
     let http = certificates.listen("listen-client-http-urls", &config.listen_client_http_urls)?;
     let probes = certificates.listen("listen-metrics-urls", &config.listen_metrics_urls)?;
     let (local, socket_files) = certificates.listen_local(config)?;
+    let dns = dns::BoundDns::bind(config)?;
     let metrics = Metrics::new();
     let peers = PeerTransport { listeners, dialer: Arc::clone(&dialer) };
     let runtime = MemberRuntime::start(config, &disk, opened, &metrics, peers)?;
@@ -184,6 +186,7 @@ async fn serve(
     let backup = config.backup.as_ref().map(|settings| runtime.start_backup(settings, &disk));
     let backup = backup.transpose().map_err(system("starting the backup"))?;
     let api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
+    let api = ApiContext { dns: dns.as_ref().map(|dns| Arc::clone(&dns.status)), ..api };
     let api =
         Arc::new(ApiContext { backup: backup.as_ref().map(BackupHandle::full_backups), ..api });
     if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
@@ -216,6 +219,10 @@ async fn serve(
         })
     };
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
+    let _dns = match dns {
+        Some(dns) => Some(dns.start(config, &api).await?),
+        None => None,
+    };
     let start = http::server::Start { clients, http, probes, local };
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
     actix::spawn(service::overload::log_rejections(Arc::clone(&api)));

@@ -14,6 +14,7 @@ use std::{
 use arc_swap::ArcSwap;
 use tokio::sync::{Notify, watch};
 
+pub use self::catalog::SharedCatalog;
 pub use self::sessions::{Sessions, TokenSession};
 
 use crate::{
@@ -21,6 +22,7 @@ use crate::{
     types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos},
 };
 
+mod catalog;
 mod sessions;
 
 /// The identity of this member. Fixed while the process runs.

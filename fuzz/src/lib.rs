@@ -7,6 +7,7 @@
 
 mod config;
 mod discovery;
+mod dns;
 mod etcd_v2;
 mod http;
 mod peer;
@@ -46,6 +47,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "tokens", run: tokens::run, seeds: tokens::seeds },
     Target { name: "config", run: config::run, seeds: config::seeds },
     Target { name: "discovery", run: discovery::run, seeds: discovery::seeds },
+    Target { name: "dns", run: dns::run, seeds: dns::seeds },
     Target { name: "x509", run: x509::run, seeds: x509::seeds },
 ];
 

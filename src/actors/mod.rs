@@ -5,6 +5,7 @@ pub mod ascending_map;
 pub mod background;
 pub mod backup_writer;
 pub mod corruption_check;
+pub mod dns;
 pub mod lease_keeper;
 pub mod mailbox;
 pub mod peer;

@@ -106,6 +106,8 @@ pub(super) fn build(
         enable_grpc_gateway: raw.bool("enable-grpc-gateway")?,
         enable_v2: raw.bool("enable-v2")?,
         backup: super::backup::read(raw)?,
+        services_prefix: super::services::prefix(raw),
+        dns: super::services::dns(raw)?,
         ui: match raw.text("ui-listeners").as_str() {
             _ if !raw.bool("ui")? => UiListeners::Off,
             "http" => UiListeners::Http,
@@ -152,6 +154,7 @@ pub(super) fn build(
             peer: raw.size("mailbox-peer")?,
             peer_inbox: raw.size("mailbox-peer-inbox")?,
             watch: raw.size("mailbox-watch")?,
+            dns: raw.size("mailbox-dns")?,
         },
         proxy: proxy(raw)?,
         name,

@@ -95,6 +95,9 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             "audit-log-max-bytes" | "audit-log-max-files" if config.audit_log.is_none() => {
                 "audit-log is not set"
             }
+            "dns-domain" | "dns-ttl" | "dns-user" | "mailbox-dns" if config.dns.is_none() => {
+                "listen-dns is not set"
+            }
             "self-signed-cert-validity" if !client_auto_tls && !peer_auto_tls => {
                 "neither auto-tls nor peer-auto-tls generates a certificate"
             }

@@ -20,6 +20,7 @@ mod members;
 mod raw;
 mod reload;
 mod rules;
+mod services;
 pub mod settings;
 #[cfg(test)]
 mod tests;
@@ -35,6 +36,7 @@ pub use self::error::{ConfigError, ExitStatus, ValueSource};
 pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse_members};
 pub use self::reload::{Change, ConfigFile, Reloaded};
 pub use self::rules::verify_bootstrap;
+pub use self::services::DnsSettings;
 pub use self::tls::{PeerTls, PortTls};
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
@@ -140,6 +142,10 @@ pub struct Config {
     pub enable_grpc_gateway: bool,
     /// Continuous backup, if enabled.
     pub backup: Option<BackupSettings>,
+    /// The prefix of the keys that are service instances. Ends with a slash.
+    pub services_prefix: String,
+    /// The DNS server, if enabled.
+    pub dns: Option<DnsSettings>,
     /// Where the dashboard is served.
     pub ui: UiListeners,
     /// Serve the v2 API under `/v2/`.
@@ -404,6 +410,8 @@ pub struct MailboxCapacities {
     pub peer_inbox: usize,
     /// Events queued for one watch. On overflow, the watch catches up from history.
     pub watch: usize,
+    /// Queries queued for the DNS server.
+    pub dns: usize,
 }
 
 impl MailboxCapacities {

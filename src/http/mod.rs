@@ -25,6 +25,7 @@ pub mod response;
 pub mod rest;
 pub mod scrape;
 pub mod server;
+mod services;
 mod ui;
 pub mod v2;
 pub mod v3;

@@ -7,6 +7,7 @@ use prometheus::core::Collector;
 
 mod always_zero;
 mod peers;
+mod services;
 mod store;
 mod text;
 
@@ -38,6 +39,7 @@ pub fn text(api: &ApiContext) -> String {
     peers::write(&mut page, &api.published);
     peers::write_port(&mut page, &api.published.peer_port);
     store::write(&mut page, api);
+    services::write(&mut page, api);
     mailboxes(&mut page, &api.metrics.mailboxes());
     certificates(&mut page, api);
     limits(&mut page, api);

@@ -14,6 +14,7 @@ use crossbeam_channel::Sender;
 use crate::{
     actors::{
         backup_writer::TakeFullBackup,
+        dns::DnsStatus,
         lease_keeper::LeaderLeaseRequest,
         mailbox::Mailbox,
         raft_node::{Propose, ReadIndex, TransferLeadership},
@@ -25,7 +26,7 @@ use crate::{
     audit_log::AuditLog,
     command::AlarmKind,
     metrics::Metrics,
-    published::PublishedState,
+    published::{PublishedState, SharedCatalog},
     storage::mvcc::State,
     storage::v2_tree::stats::V2Stats,
     telemetry::Telemetry,
@@ -68,6 +69,10 @@ pub struct ApiContext {
     pub lease_expiries: Mailbox<ListLeaseExpiries>,
     /// The applied state and status of this member.
     pub published: Arc<PublishedState>,
+    /// The instances under `--services-prefix`.
+    pub catalog: Arc<SharedCatalog>,
+    /// The state of the DNS server, if it is enabled.
+    pub dns: Option<Arc<DnsStatus>>,
     /// The statistics for `/v2/stats/store`.
     pub stats: Arc<V2Stats>,
     /// The counters for `/metrics`.

@@ -15,6 +15,7 @@
 pub mod apply;
 pub mod backup;
 pub mod bolt;
+pub mod catalog;
 pub mod check;
 pub mod data_dir;
 pub mod disk;

@@ -267,7 +267,7 @@ fn every_rpc_at_the_gateway_checks_access() {
 }
 
 /// Every route that is not an RPC: method, target, body, required access.
-const ROUTES: [(&str, &str, &str, Access); 61] = [
+const ROUTES: [(&str, &str, &str, Access); 63] = [
     ("GET", "/version", "", Access::Anyone),
     ("GET", "/health", "", Access::Anyone),
     ("GET", "/livez", "", Access::Anyone),
@@ -317,6 +317,8 @@ const ROUTES: [(&str, &str, &str, Access); 61] = [
     ("GET", "/", "", Access::Anyone),
     ("GET", "/ui/", "", Access::Anyone),
     ("GET", "/cluster", "", Access::Root), // with `metrics-auth`
+    ("GET", "/services", "", Access::Root),
+    ("GET", "/services/web?wait&since=99999999", "", Access::Root),
     ("PUT", "/kv/in/a", "v", Access::Bob),
     ("GET", "/kv/in/a", "", Access::Bob),
     ("HEAD", "/kv/in/a", "", Access::Bob),

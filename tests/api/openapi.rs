@@ -50,7 +50,9 @@ impl Spec {
         if let Some((_, target)) = KEY_PATHS.iter().find(|row| row.0 == path) {
             return vec![(*target).to_owned()];
         }
-        let Some(prefix) = path.strip_suffix("{check}") else { return vec![path.to_owned()] };
+        let Some(prefix) = path.strip_suffix("{check}") else {
+            return vec![path.replace("{name}", "web")];
+        };
         let checks = self.parameters(path, "GET", "path")[0]["schema"]["enum"].as_array().unwrap();
         checks.iter().map(|check| format!("{prefix}{}", check.as_str().unwrap())).collect()
     }

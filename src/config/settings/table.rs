@@ -212,7 +212,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(Section::Clients, "ui", Kind::Bool, "true",
         "Serve the dashboard at /ui/.").not_in_etcd(),
     setting(Section::Clients, "ui-listeners", Kind::Choice(&["clients", "http", "metrics"]), "clients",
-        "Where to serve the dashboard: on all client listeners (clients), only on listen-client-http-urls (http), or only on listen-metrics-urls (metrics), which then also serve /kv, /v3 and /cluster.").not_in_etcd(),
+        "Where to serve the dashboard: on all client listeners (clients), only on listen-client-http-urls (http), or only on listen-metrics-urls (metrics), which then also serve /kv, /services, /v3 and /cluster.").not_in_etcd(),
     setting(Section::Clients, "grpc-keepalive-min-time", Kind::Duration, "5s",
         "Minimum interval between client pings. A client that pings more often is disconnected."),
     setting(Section::Clients, "grpc-keepalive-interval", Kind::Duration, "2h",
@@ -224,6 +224,18 @@ pub const SETTINGS: &[Setting] = &[
         .aliases(&["experimental-watch-progress-notify-interval"]),
     setting(Section::Clients, "listen-client-http-urls", Kind::Urls, "",
         "URLs to listen on for HTTP client traffic. If set, listen-client-urls serve only gRPC; otherwise they serve both."),
+
+    // Service discovery
+    setting(Section::Services, "services-prefix", Kind::Text, callboard_common::services::DEFAULT_PREFIX,
+        "Prefix of the keys that /services and DNS serve. Each instance is a key PREFIX/NAME/ID.").not_in_etcd().cluster_wide(),
+    setting(Section::Services, "listen-dns", Kind::List, "",
+        "Comma-separated addresses on which to answer DNS queries for services over UDP and TCP, such as 127.0.0.1:8600. Empty disables DNS.").not_in_etcd(),
+    setting(Section::Services, "dns-domain", Kind::Text, "callboard",
+        "DNS zone of the services. A service is named NAME.service.DOMAIN.").not_in_etcd(),
+    setting(Section::Services, "dns-ttl", Kind::Duration, "0s",
+        "How long resolvers may cache DNS responses, including negative ones.").not_in_etcd(),
+    setting(Section::Services, "dns-user", Kind::Text, "",
+        "User whose read permissions apply to DNS queries. While authentication is enabled, DNS refuses all queries without one.").not_in_etcd(),
 
     // Mailboxes
     setting(Section::Mailbox, "mailbox-raft-node", CAPACITY, "4096",
@@ -240,6 +252,8 @@ pub const SETTINGS: &[Setting] = &[
         "Queue capacity for batches received from peers. When it is full, batches are dropped and the peer resends them.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-watch", CAPACITY, "128",
         "Queue capacity for the events of one watch. A watch that overflows it catches up from history.").not_in_etcd(),
+    setting(Section::Mailbox, "mailbox-dns", CAPACITY, "1024",
+        "Queue capacity for DNS queries. When it is full, queries are answered with SERVFAIL.").not_in_etcd(),
 
     // Monitoring
     setting(Section::Monitoring, "metrics", Kind::Choice(&["basic", "extensive"]), "basic",

@@ -23,7 +23,7 @@ use crate::{
         response::{self, ApiResponse, RouteOutcome},
         rest, scrape,
         server::{audit, host_names},
-        ui,
+        services, ui,
         v2::{self, members::unauthorized},
     },
     service::{ApiContext, Dashboard},
@@ -80,8 +80,9 @@ pub fn awaits_event(head: &RequestHead) -> bool {
         || form_urlencoded::parse(query).any(|(name, value)| name == "wait" && value != "false");
     let accept = || head.headers().get(header::ACCEPT).and_then(|value| value.to_str().ok());
     let streams = || accept().is_some_and(|accept| accept.contains("text/event-stream"));
-    (path.starts_with("/v2/keys") && waits())
-        || (rest::is_key(path.as_bytes()) && (waits() || streams()))
+    let is_long_poll_path =
+        path.starts_with("/v2/keys") || strip_route(path.as_bytes(), services::PATH).is_some();
+    (is_long_poll_path && waits()) || (rest::is_key(path.as_bytes()) && (waits() || streams()))
 }
 
 fn find_handler(api: &Arc<ApiContext>, apis: ApiSet, request: &mut Request) -> RouteOutcome {
@@ -152,6 +153,8 @@ pub enum Route {
     LogLevel,
     /// `/kv` and everything below it.
     Kv,
+    /// `/services` and everything below it.
+    Services,
     /// `/v3/…` and its aliases for older clients.
     Gateway,
     /// `/v3`
@@ -180,13 +183,14 @@ pub enum Route {
 
 impl Route {
     /// All routes, each with an example path.
-    pub const ALL: [(Route, &str); 18] = [
+    pub const ALL: [(Route, &str); 19] = [
         (Route::Metrics, "/metrics"),
         (Route::Version, "/version"),
         (Route::Health, "/health"),
         (Route::Checks, "/readyz"),
         (Route::LogLevel, "/config/local/log"),
         (Route::Kv, "/kv/a"),
+        (Route::Services, "/services"),
         (Route::Gateway, "/v3/kv/range"),
         (Route::GatewayRoot, "/v3"),
         (Route::Cluster, "/cluster"),
@@ -217,6 +221,7 @@ impl Route {
             b"/v2/stats/store" => Route::V2StatsStore,
             _ if strip_route(path, KEYS).is_some() => Route::V2Keys,
             _ if rest::is_key(path) => Route::Kv,
+            _ if strip_route(path, services::PATH).is_some() => Route::Services,
             _ if strip_route(path, b"/ui").is_some() => Route::Ui,
             _ if gateway::is_gateway(path) => Route::Gateway,
             _ if strip_route(path, MEMBERS).is_some() => Route::V2Members,
@@ -246,6 +251,7 @@ impl Route {
             | Route::Checks
             | Route::LogLevel
             | Route::Kv
+            | Route::Services
             | Route::Cluster
             | Route::Ui
             | Route::Root
@@ -264,7 +270,9 @@ impl Route {
         };
         match self {
             Route::Ui | Route::Root => has_dashboard,
-            Route::Kv | Route::Cluster | Route::Gateway => apis != ApiSet::Probes || has_dashboard,
+            Route::Kv | Route::Services | Route::Cluster | Route::Gateway => {
+                apis != ApiSet::Probes || has_dashboard
+            }
             _ => apis != ApiSet::Probes,
         }
     }
@@ -333,6 +341,7 @@ fn dispatch(
     RouteOutcome::Now(match route {
         Route::V2Keys => return v2::keys::handle(api, rest(KEYS), query, request),
         Route::Kv => return rest::handle(api, path, query, request),
+        Route::Services => return services::handle(api, rest(services::PATH), query, request),
         Route::Gateway => return gateway::handle(api, path, request),
         Route::GatewayRoot => redirect(b"/v3/", Some(query), request.method()),
         Route::V2Members => return v2::members::handle(api, rest(MEMBERS), request),
@@ -432,6 +441,8 @@ mod tests {
             ("/v2/stats", None),
             ("/kv", Some(Route::Kv)),
             ("/kvx", None),
+            ("/services/web", Some(Route::Services)),
+            ("/servicesx", None),
             ("/v3beta/kv/range", Some(Route::Gateway)),
             ("/livez/x", None),
             ("/metrics/", None),

@@ -193,6 +193,8 @@ impl Member {
             leases: Mailbox::new(keeper.recipient(), Arc::clone(&store_limiter)),
             lease_expiries: Mailbox::new(store.recipient(), Arc::clone(&store_limiter)),
             published,
+            catalog: callboard::published::SharedCatalog::new("/services/"),
+            dns: None,
             stats,
             metrics,
             audit: None,

@@ -41,6 +41,8 @@ pub struct ClusterState {
     pub has_client_certificate: bool,
     /// The certificates in use, earliest expiry first.
     pub certificates: Vec<Certificate>,
+    /// The invalid keys under the services prefix that the user may read. Only `doctor` asks.
+    pub skipped_services: Vec<crate::services::SkippedKey>,
 }
 
 /// The state of a member.

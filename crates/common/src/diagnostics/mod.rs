@@ -11,6 +11,7 @@ pub mod overload;
 #[cfg(test)]
 mod overload_tests;
 mod security;
+mod services;
 #[cfg(test)]
 mod snapshot_tests;
 mod storage;
@@ -91,6 +92,8 @@ const CHECKS: &[Check] = &[
     load::leader_changes,
     load::open_files,
     load::audit_log,
+    services::dns_user,
+    services::skipped_keys,
     security::certificates,
     security::rejected_certificates,
     security::authentication,

@@ -12,6 +12,7 @@ use bytes::Bytes;
 use callboard_common::{
     cluster::{ClockOffset, Metrics, ProbeError},
     http1::HttpClient,
+    services::SkippedKey,
     tls::{Destination, Dialer, PeerAddress},
 };
 use http::{Request, Response, StatusCode, header};
@@ -107,6 +108,19 @@ impl MetricsClient {
             StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => Err(ProbeError::MetricsNeedUser),
             _ => Err(ProbeError::NoMetricsOnClientPort),
         }
+    }
+
+    /// Fetches the invalid keys under the services prefix that the user may read.
+    pub async fn skipped_services(
+        &self,
+        endpoint: &str,
+        limit: Duration,
+    ) -> Option<Vec<SkippedKey>> {
+        let (address, authorization) = (self.address_of(endpoint)?, self.authorization.as_deref());
+        let response =
+            self.get(&address, "/services?serializable", authorization, limit).await.ok()?;
+        let mut body: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
+        serde_json::from_value(body.pointer_mut("/skipped/keys")?.take()).ok()
     }
 
     /// Fetches the member's product name, version and clock.

@@ -48,6 +48,13 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
     if state.members.iter().any(|member| !member.metrics.is_empty()) {
         measure_changes(&mut state, &metrics).await;
     }
+    if let Some(member) = state.members.iter().find(|member| {
+        member.metrics.value("callboard_services_skipped_keys").is_some_and(|keys| keys > 0.0)
+    }) {
+        let skipped =
+            metrics.skipped_services(member.endpoint(), context.global.dial_timeout).await;
+        state.skipped_services = skipped.unwrap_or_default();
+    }
     let mut problems = diagnostics::find(&state);
     for step in problems.iter_mut().flat_map(|problem| &mut problem.steps) {
         if let Some(command) = step.command.strip_prefix("callboard ").filter(|_| step.is_client) {

@@ -1,0 +1,288 @@
+//! Measures service discovery: the cost of heartbeats, DNS throughput compared with CoreDNS on
+//! etcd, and the effect of other services on the queries for one service.
+//!
+//! `cargo bench --bench discovery`, with these environment variables:
+//! - `BENCH_ONLY`: any of `heartbeats`, `dns` and `growth`, separated by commas
+//! - `BENCH_SECONDS`: how long each workload is measured (10)
+//! - `BENCH_ROUNDS`: the number of rounds of `dns` (3). The table shows medians.
+//! - `BENCH_INSTANCES`: the number of instances (10000). `growth` goes up to ten times as many.
+//! - `ETCD`, `COREDNS`: the binaries to compare with, by default those in `PATH`
+//! - `BENCH_PROGRAM`: the binary to measure, by default the one from this build
+//! - `BENCH_DIR`: the directory for the data, by default the target directory
+//!
+//! The results are in docs/performance.md.
+#![allow(clippy::print_stdout, reason = "a bench prints its results")]
+
+use std::{
+    net::{SocketAddr, TcpListener, UdpSocket},
+    ops::Range,
+    path::Path,
+    process::{Child, Command, Stdio},
+    time::Duration,
+};
+
+use futures_util::future::join_all;
+use hickory_proto::{
+    op::{Message, MessageType, OpCode, Query},
+    rr::{Name, RecordType},
+};
+use tokio::time::{Instant, sleep_until};
+
+mod support;
+
+use support::{
+    http::Connection,
+    is_wanted, now, pause, process,
+    server::{Program, Server},
+    setting,
+    stats::{median, print_heading, print_values},
+};
+
+const INSTANCES_PER_SERVICE: usize = 5;
+const CONNECTIONS: usize = 50;
+/// The number of DNS queries in flight.
+const WINDOW: usize = 32;
+const TTL: Duration = Duration::from_secs(10);
+
+fn main() {
+    if !support::is_bench() {
+        return;
+    }
+    let parent = std::env::var("BENCH_DIR");
+    let parent = Path::new(parent.as_deref().unwrap_or(env!("CARGO_TARGET_TMPDIR")));
+    let time = Duration::from_secs(setting("BENCH_SECONDS", 10));
+    let instances = setting("BENCH_INSTANCES", 10_000) as usize;
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    runtime.expect("a runtime").block_on(async {
+        if is_wanted("heartbeats") {
+            heartbeats(parent, instances, time).await;
+        }
+        if is_wanted("dns") {
+            compare_dns(parent, instances, time).await;
+        }
+        if is_wanted("growth") {
+            growth(parent, instances, time).await;
+        }
+    });
+}
+
+/// Renews each instance three times per TTL, evenly spread over time.
+async fn heartbeats(parent: &Path, instances: usize, time: Duration) {
+    let server = Server::start(&Program::callboard(), parent);
+    let request = |n| {
+        let (service, ttl) = (n / INSTANCES_PER_SERVICE, TTL.as_secs());
+        http_request("PUT", &format!("/kv/services/s{service}/{n}?ttl={ttl}"), &value(n))
+    };
+    send_all(server.address(), 0..instances, request).await;
+    let requests: Vec<Vec<u8>> = (0..instances).map(request).collect();
+    let interval = TTL / 3 / instances as u32;
+    let run = async |time: Duration| {
+        let (started, count) = (Instant::now(), time.div_duration_f64(interval) as usize);
+        let (requests, server) = (&requests, &server);
+        let clients = (0..CONNECTIONS).map(|client| async move {
+            let mut connection = Connection::open(server.address()).await.expect("a connection");
+            for n in (client..count).step_by(CONNECTIONS) {
+                sleep_until(started + interval * n as u32).await;
+                let response = connection.call(&requests[n % instances]).await.expect("a response");
+                assert_eq!(response.status, 200, "an instance has expired or was rejected");
+            }
+        });
+        join_all(clients).await;
+        (count as f64, started.elapsed().as_secs_f64())
+    };
+    run(TTL / 3).await; // also lets the last commit index reach the WAL
+    let wal_bytes = || server.metric("etcd_disk_wal_write_bytes_total");
+    let (wal_before, cpu_before) = (wal_bytes(), server.cpu());
+    let (count, seconds) = run(time).await;
+    let cpu_percent = 100.0 * (server.cpu() - cpu_before) / seconds;
+    print_heading("heartbeats, TTL 10 s", &["per second", "% of a core", "WAL bytes"]);
+    print_values(
+        &format!("{instances} instances"),
+        &[count / seconds, cpu_percent, wal_bytes() - wal_before],
+    );
+}
+
+/// Queries the A records of all services in turn, on Callboard and on CoreDNS.
+async fn compare_dns(parent: &Path, instances: usize, time: Duration) {
+    let services = instances / INSTANCES_PER_SERVICE;
+    let (server, address) = start_with_dns(parent);
+    fill(&server, "/services", 0..instances).await;
+    let coredns = CoreDns::start(parent, instances).await;
+    if coredns.is_none() {
+        println!("\nCoreDNS or etcd was not found; set COREDNS and ETCD to compare with them");
+    }
+    let (mut ours, mut theirs) = (Vec::new(), Vec::new());
+    for _ in 0..setting("BENCH_ROUNDS", 3) {
+        ours.push(query_dns(address, services, time, || server.cpu()));
+        if let Some(coredns) = &coredns {
+            let cpu = || coredns.etcd.cpu() + process::cpu(coredns.child.id());
+            theirs.push(query_dns(coredns.address, services, time, cpu));
+        }
+    }
+    let medians = |rounds: &[[f64; 2]]| {
+        [0, 1].map(|at| median(&rounds.iter().map(|round| round[at]).collect::<Vec<_>>()))
+    };
+    print_heading(&format!("DNS, {services} services"), &["queries/s", "CPU us/query"]);
+    print_values("callboard", &medians(&ours));
+    if coredns.is_some() {
+        let (ours, theirs) = (medians(&ours), medians(&theirs));
+        print_values("CoreDNS on etcd", &theirs);
+        print_values("ratio", &[ours[0] / theirs[0], ours[1] / theirs[1]]);
+    }
+}
+
+/// Queries one service while the number of other services grows.
+async fn growth(parent: &Path, instances: usize, time: Duration) {
+    let (server, address) = start_with_dns(parent);
+    let request = http_request("GET", "/services/s0", "");
+    print_heading("one service among", &["DNS/s", "CPU us/DNS", "HTTP/s", "CPU us/HTTP"]);
+    let mut registered = 0;
+    for total in [INSTANCES_PER_SERVICE, instances, 10 * instances] {
+        fill(&server, "/services", registered..total).await;
+        registered = total;
+        let [dns_rate, dns_cpu] = query_dns(address, 1, time, || server.cpu());
+        let (started, cpu_before) = (now(), server.cpu());
+        let clients = (0..CONNECTIONS).map(|_| async {
+            let mut connection = Connection::open(server.address()).await.expect("a connection");
+            let mut count = 0.0;
+            while started.elapsed() < time {
+                assert_eq!(connection.call(&request).await.expect("a response").status, 200);
+                count += 1.0;
+            }
+            count
+        });
+        let count: f64 = join_all(clients).await.into_iter().sum();
+        let http_cpu = 1e6 * (server.cpu() - cpu_before) / count;
+        let http_rate = count / started.elapsed().as_secs_f64();
+        print_values(
+            &format!("{} services", total / INSTANCES_PER_SERVICE),
+            &[dns_rate, dns_cpu, http_rate, http_cpu],
+        );
+    }
+}
+
+/// Keeps [`WINDOW`] queries in flight. Returns queries per second and CPU microseconds per query.
+fn query_dns(
+    server: SocketAddr,
+    services: usize,
+    time: Duration,
+    cpu: impl Fn() -> f64,
+) -> [f64; 2] {
+    let encode = |service| {
+        let name = Name::from_ascii(format!("s{service}.service.callboard.")).expect("a name");
+        let mut query = Message::new(service as u16, MessageType::Query, OpCode::Query);
+        query.add_query(Query::query(name, RecordType::A));
+        query.to_vec().expect("a query")
+    };
+    let queries: Vec<Vec<u8>> = (0..services).map(encode).collect();
+    let socket = UdpSocket::bind("127.0.0.1:0").expect("a socket");
+    socket.connect(server).expect("a destination");
+    socket.set_read_timeout(Some(Duration::from_secs(10))).expect("a timeout");
+    let mut queries = queries.iter().cycle();
+    let mut send = || _ = socket.send(queries.next().expect("a service")).expect("a sent query");
+    let receive = || {
+        let mut response = [0; 512];
+        socket.recv(&mut response).expect("a DNS response");
+        let (code, answers) = (response[3] & 0xf, usize::from(response[7]));
+        assert_eq!((code, answers), (0, INSTANCES_PER_SERVICE), "an incorrect DNS response");
+    };
+    send();
+    receive(); // the first query may have to index the instances
+    (0..WINDOW).for_each(|_| send());
+    let (started, cpu_before, mut count) = (now(), cpu(), 0.0);
+    while started.elapsed() < time {
+        receive();
+        send();
+        count += 1.0;
+    }
+    let result = [count / started.elapsed().as_secs_f64(), 1e6 * (cpu() - cpu_before) / count];
+    (0..WINDOW).for_each(|_| receive());
+    result
+}
+
+/// CoreDNS without a cache, and the etcd that it reads from. Both are killed when dropped.
+struct CoreDns {
+    child: Child,
+    address: SocketAddr,
+    etcd: Server,
+    _directory: tempfile::TempDir,
+}
+
+impl CoreDns {
+    async fn start(parent: &Path, instances: usize) -> Option<CoreDns> {
+        let etcd = Server::start(&Program::etcd()?, parent);
+        fill(&etcd, "/skydns/callboard/service", 0..instances).await;
+        let (address, directory) =
+            (free_address(), tempfile::tempdir_in(parent).expect("a directory"));
+        let (port, endpoint) = (address.port(), etcd.address());
+        let corefile = format!(
+            "callboard:{port} {{\nbind 127.0.0.1\netcd {{\nendpoint http://{endpoint}\n}}\n}}\n"
+        );
+        std::fs::write(directory.path().join("Corefile"), corefile).expect("a Corefile");
+        let binary = std::env::var_os("COREDNS").unwrap_or_else(|| "coredns".into());
+        let child = Command::new(binary)
+            .current_dir(directory.path())
+            .stdout(Stdio::null())
+            .spawn()
+            .ok()?;
+        let mut coredns = CoreDns { child, address, etcd, _directory: directory };
+        while std::net::TcpStream::connect(address).is_err() {
+            assert_eq!(coredns.child.try_wait().expect("a status"), None, "CoreDNS exited");
+            pause(Duration::from_millis(20));
+        }
+        Some(coredns)
+    }
+}
+
+impl Drop for CoreDns {
+    fn drop(&mut self) {
+        _ = self.child.kill();
+        _ = self.child.wait();
+    }
+}
+
+fn start_with_dns(parent: &Path) -> (Server, SocketAddr) {
+    let (mut server, address) = (Server::start(&Program::callboard(), parent), free_address());
+    server.kill();
+    server.restart(&[&format!("--listen-dns={address}")]);
+    (server, address)
+}
+
+/// Registers permanent instances through the JSON gateway, which etcd has too.
+async fn fill(server: &Server, prefix: &str, instances: Range<usize>) {
+    use base64::{Engine as _, prelude::BASE64_STANDARD};
+    let request = |n| {
+        let key = BASE64_STANDARD.encode(format!("{prefix}/s{}/{n}", n / INSTANCES_PER_SERVICE));
+        let body = format!(r#"{{"key":"{key}","value":"{}"}}"#, BASE64_STANDARD.encode(value(n)));
+        http_request("POST", "/v3/kv/put", &body)
+    };
+    send_all(server.address(), instances, request).await;
+}
+
+async fn send_all(server: SocketAddr, numbers: Range<usize>, request: impl Fn(usize) -> Vec<u8>) {
+    let (numbers, request) = (&numbers, &request);
+    let clients = (0..CONNECTIONS).map(|client| async move {
+        let mut connection = Connection::open(server).await.expect("a connection");
+        for n in numbers.clone().skip(client).step_by(CONNECTIONS) {
+            let response = connection.call(&request(n)).await.expect("a response");
+            assert!(matches!(response.status, 200 | 201), "status {}", response.status);
+        }
+    });
+    join_all(clients).await;
+}
+
+fn value(n: usize) -> String {
+    format!(r#"{{"host":"10.{}.{}.{}","port":8080}}"#, n >> 16, (n >> 8) & 0xff, n & 0xff)
+}
+
+fn http_request(method: &str, target: &str, body: &str) -> Vec<u8> {
+    let length = body.len();
+    format!(
+        "{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
+    )
+    .into_bytes()
+}
+
+fn free_address() -> SocketAddr {
+    TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port")
+}
