@@ -425,6 +425,7 @@ impl MailboxCapacities {
             "peer" => self.peer,
             "peer-inbox" => self.peer_inbox,
             "watch" => self.watch,
+            "dns" => self.dns,
             _ => return None,
         })
     }
