@@ -13,6 +13,7 @@ mod released_data_dirs;
 mod reload;
 mod restore_runbooks;
 mod server_lifecycle;
+mod services;
 mod settings_effects;
 #[path = "../support/mod.rs"]
 mod support;

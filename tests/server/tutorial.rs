@@ -16,10 +16,13 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::support::{clock::poll, process::free_addr};
+use crate::{
+    services::programs,
+    support::{clock::poll, process::free_addr},
+};
 
 const TUTORIAL_TIMEOUT: Duration = Duration::from_secs(300);
-const DEFAULT_PORTS: [&str; 6] = ["2379", "2380", "22379", "22380", "32379", "32380"];
+const DEFAULT_PORTS: [&str; 7] = ["8600", "2379", "2380", "22379", "22380", "32379", "32380"];
 /// Surrounds each command's exit status in the output.
 const SEPARATOR: char = '\u{1e}';
 
@@ -61,6 +64,12 @@ const RESULTS: &[(&str, &str)] = &[
     ("callboard txn", "SUCCESS"),
     ("watch --prefix /app/ --rev=2", "Hello Callboard"),
     ("callboard lock", "locked"),
+    ("/kv/app/mode?wait&timeout=30s", r#""value":"maintenance""#),
+    ("values=text&since=1", r#""value":"Hello Callboard""#),
+    ("2379/services/web", r#""host":"10.0.0.2""#),
+    ("+short web.service", "10.0.0.1"),
+    ("v2.web.service", "8080 0a000002.addr.callboard."),
+    ("/services/web?wait", r#""instances":[{"id":"b""#),
     ("ls -l /app/", "db-test"),
     ("history /app/db/", "5433"),
     ("export /app/db/", "10.0.0.7"),
@@ -223,11 +232,14 @@ fn matches_comment(command: &str, output: &str) -> bool {
 
 #[test]
 fn the_tutorial_works_as_written() {
-    let all = commands(&read("docs/tutorial.md"));
-    let (server, commands) = all.split_first().unwrap();
+    let mut all = commands(&read("docs/tutorial.md"));
     for (part, _) in RESULTS {
-        assert!(commands.iter().any(|command| command.contains(part)), "no command has {part:?}");
+        assert!(all.iter().any(|command| command.contains(part)), "no command has {part:?}");
     }
+    if programs::find("dig").is_none() {
+        all.retain(|command| !command.starts_with("dig "));
+    }
+    let (server, commands) = all.split_first().unwrap();
     let results = run(server, commands);
 
     let mut failures = Vec::new();

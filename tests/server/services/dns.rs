@@ -1,0 +1,214 @@
+//! The DNS server, queried with `dig` and through raw sockets.
+
+use std::{
+    io::{Read as _, Write as _},
+    net::{SocketAddr, TcpStream, UdpSocket},
+    process::Command,
+};
+
+use rustix::process::Signal;
+
+use super::{command, enable_auth, metric, programs::find, register, start_with_dns, try_command};
+use crate::support::{
+    clock::poll,
+    cluster::{Cluster, FAST, SETTLE},
+    http::{Request, TIMEOUT},
+    process::free_addr,
+    server::Server,
+};
+
+/// A query for the A records of `web.service.callboard`.
+const QUERY: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x09callboard\0\0\x01\0\x01";
+const NOERROR: u8 = 0;
+const SERVFAIL: u8 = 2;
+const REFUSED: u8 = 5;
+
+/// Runs `dig`, and returns its output with single spaces between fields.
+pub fn dig(server: SocketAddr, arguments: &str) -> String {
+    let output = Command::new(find("dig").unwrap())
+        .args(["-r", &format!("@{}", server.ip()), "-p", &server.port().to_string()])
+        .args(arguments.split(' '))
+        .output()
+        .unwrap();
+    let text = String::from_utf8_lossy(&output.stdout);
+    assert!(
+        output.status.success() && !text.contains("malformed") && !text.contains("extra bytes"),
+        "{text}"
+    );
+    text.lines().map(|line| line.split_whitespace().collect::<Vec<_>>().join(" ") + "\n").collect()
+}
+
+fn connect_udp(server: SocketAddr) -> UdpSocket {
+    let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
+    socket.connect(server).unwrap();
+    socket.set_read_timeout(Some(TIMEOUT)).unwrap();
+    socket
+}
+
+/// Returns the response code and the number of answers of the next response.
+fn receive(socket: &UdpSocket) -> (u8, u8) {
+    let mut response = [0; 512];
+    socket.recv(&mut response).unwrap();
+    (response[3] & 0xf, response[7])
+}
+
+fn resolve(server: SocketAddr) -> (u8, u8) {
+    let socket = connect_udp(server);
+    socket.send(QUERY).unwrap();
+    receive(&socket)
+}
+
+#[test]
+fn dig_resolves_services() {
+    let Some(_) = find("dig") else { return };
+    let (server, dns) = start_with_dns(&["--dns-domain=sd.test", "--dns-ttl=5s"]);
+    register(&server, "Web/a", r#"{"host":"10.0.0.1","port":80,"weight":2,"tags":["v2"]}"#);
+    register(&server, "Web/b", "[2001:db8::1]:81");
+    register(&server, "db/a", "db.example:5432");
+    let soa = "sd.test. 5 IN SOA ns.sd.test. hostmaster.sd.test. 4 3600 600 86400 5";
+    for (arguments, expected) in [
+        ("WEB.service.sd.test", &["flags: qr aa rd;", "WEB.service.sd.test. 5 IN A 10.0.0.1"][..]),
+        ("+tcp +noedns web.service.sd.test AAAA", &["IN AAAA 2001:db8::1"]),
+        (
+            "_web._tcp.service.sd.test SRV",
+            &[
+                "ANSWER: 2",
+                "SRV 1 2 80 0a000001.addr.sd.test.",
+                "0a000001.addr.sd.test. 5 IN A 10.0.0.1",
+            ],
+        ),
+        ("v2.web.service.sd.test SRV", &["ANSWER: 1"]),
+        ("0a000001.addr.sd.test", &["IN A 10.0.0.1"]),
+        ("db.service.sd.test", &["IN CNAME db.example."]),
+        ("web.service.sd.test MX", &["status: NOERROR", "ANSWER: 0", soa]),
+        ("mail.service.sd.test", &["status: NXDOMAIN", soa]),
+        ("web.service.other.test", &["status: REFUSED"]),
+        ("+edns=1 +noednsnegotiation web.service.sd.test", &["status: BADVERS"]),
+    ] {
+        let output = dig(dns, arguments);
+        for text in expected {
+            assert!(output.contains(text), "{text:?} is missing in:\n{output}");
+        }
+    }
+    assert_eq!(metric(&server, r#"callboard_dns_responses_total{code="NXDOMAIN"}"#), 1);
+}
+
+#[test]
+fn dig_retries_a_truncated_response_over_tcp() {
+    let Some(_) = find("dig") else { return };
+    let (server, dns) = start_with_dns(&["--unsafe-no-fsync"]);
+    (1..=100).for_each(|n| register(&server, &format!("web/{n}"), &format!("10.0.0.{n}:80")));
+    let truncated = dig(dns, "+ignore web.service.callboard SRV");
+    assert!(truncated.contains("flags: qr aa tc rd;") && truncated.contains("EDNS"), "{truncated}");
+    assert_eq!(metric(&server, "callboard_dns_truncated_total"), 1);
+    let complete = dig(dns, "web.service.callboard SRV");
+    assert!(
+        complete.contains("ANSWER: 100, AUTHORITY: 0, ADDITIONAL: 101")
+            && complete.contains("(TCP)"),
+        "{complete}"
+    );
+    let large = dig(dns, "+bufsize=4096 web.service.callboard");
+    assert!(large.contains("ANSWER: 100") && large.contains("(UDP)"), "{large}");
+}
+
+#[test]
+fn with_authentication_dns_reads_as_its_user() {
+    let (mut server, dns) = start_with_dns(&["--bcrypt-cost=4"]);
+    register(&server, "web/a", "10.0.0.1:80");
+    assert_eq!(resolve(dns), (NOERROR, 1));
+    enable_auth(&server);
+    assert_eq!(resolve(dns), (REFUSED, 0));
+    let (is_healthy, report) = try_command(&server, "--user=root:root doctor");
+    assert!(!is_healthy && report.contains("DNS on n1 refuses all queries"), "{report}");
+    for step in report.lines().filter_map(|line| line.split_once("$ callboard ")) {
+        let words = step.1.split(' ').skip_while(|word| !matches!(*word, "user" | "role"));
+        let words: Vec<&str> =
+            words.take_while(|word| !matches!(*word, "--endpoints" | "--user")).collect();
+        if words.contains(&"dns") {
+            command(&server, &format!("--user=root:root {}", words.join(" ")));
+        }
+    }
+
+    assert!(server.terminate().success());
+    server.spawn_with(&["--dns-user=dns"]);
+    server.wait_ready();
+    assert_eq!((resolve(dns), metric(&server, "callboard_dns_authorized")), ((NOERROR, 1), 1));
+    command(&server, "--user=root:root user delete dns");
+    assert_eq!(resolve(dns), (REFUSED, 0));
+}
+
+#[test]
+fn dns_answers_without_a_quorum() {
+    let (mut cluster, dns) = (Cluster::stopped(2, &FAST), free_addr());
+    cluster.member(0).spawn_with(&[&format!("--listen-dns={dns}")]);
+    cluster.member(1).spawn();
+    cluster.put(0, "/services/web/a", "10.0.0.1:80");
+    cluster.member(1).kill();
+    poll(SETTLE, || (metric(cluster.member(0), "etcd_server_has_leader") == 0).then_some(()))
+        .unwrap();
+    assert_eq!(resolve(dns), (NOERROR, 1));
+    let status = |target| cluster.client(0).send(&Request::new("GET", target)).unwrap().status();
+    assert_eq!(status("/services/web?serializable"), 200);
+    assert_eq!(status("/services/web?serializable&wait&timeout=10m"), 503);
+}
+
+#[test]
+fn a_full_mailbox_answers_servfail() {
+    let (server, dns) = start_with_dns(&["--mailbox-dns=1"]);
+    register(&server, "web/a", "10.0.0.1:80");
+    let socket = connect_udp(dns);
+    let codes = poll(TIMEOUT, || {
+        // Pausing the server makes the queries arrive as one burst.
+        server.signal(Signal::STOP);
+        (0..20).for_each(|_| _ = socket.send(QUERY).unwrap());
+        server.signal(Signal::CONT);
+        Some((0..20).map(|_| receive(&socket).0).collect::<Vec<_>>())
+            .filter(|codes| codes.contains(&SERVFAIL))
+    });
+    let codes = codes.unwrap();
+    let count = |wanted| codes.iter().fold(0, |count, code| count + u64::from(*code == wanted));
+    assert_eq!(count(NOERROR) + count(SERVFAIL), 20);
+    assert_eq!(
+        metric(&server, r#"callboard_mailbox_rejected_total{mailbox="dns"}"#),
+        count(SERVFAIL)
+    );
+    assert_eq!(resolve(dns), (NOERROR, 1));
+}
+
+#[test]
+fn tcp_connections_are_pipelined_and_limited() {
+    let (server, dns) = start_with_dns(&[]);
+    register(&server, "web/a", "10.0.0.1:80");
+    let connect = || {
+        let stream = TcpStream::connect(dns).unwrap();
+        stream.set_read_timeout(Some(SETTLE)).unwrap();
+        stream
+    };
+    let mut stream = connect();
+    let framed = [&[0, QUERY.len() as u8], QUERY].concat();
+    stream.write_all(&[&framed[..], &framed, &[0xff, 0xff]].concat()).unwrap();
+    let mut responses = Vec::new();
+    stream.read_to_end(&mut responses).unwrap(); // the oversized third query closes the connection
+    let (first, second) = responses.split_at(responses.len() / 2);
+    assert!(first == second && first.ends_with(&[10, 0, 0, 1]), "{responses:?}");
+
+    let mut idle: Vec<TcpStream> = (0..70).map(|_| connect()).collect();
+    let rejected = || metric(&server, "callboard_dns_connections_rejected_total");
+    poll(TIMEOUT, || (rejected() >= 6).then_some(())).unwrap();
+    assert_eq!(resolve(dns), (NOERROR, 1), "UDP is unaffected");
+    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "an idle connection is closed");
+}
+
+#[test]
+fn an_occupied_dns_port_prevents_startup() {
+    let address = free_addr();
+    let _occupied = UdpSocket::bind(address).unwrap();
+    let mut server = Server::prepare(&[&format!("--listen-dns={address}")]);
+    server.spawn();
+    assert!(!server.wait_exit().success());
+    assert!(
+        server.log().contains("listen-dns") && server.log().contains("in use"),
+        "{}",
+        server.log()
+    );
+}

@@ -1,0 +1,102 @@
+//! Runs third-party programs from `PATH`. If one is missing, a test fails when `CI` is set;
+//! otherwise the test is skipped with a message that plain `cargo test` shows.
+
+use std::{
+    env, fs,
+    io::{self, Write as _},
+    net::SocketAddr,
+    path::PathBuf,
+    process::{Child, Command, Stdio},
+    thread,
+    time::Duration,
+};
+
+use tempfile::TempDir;
+
+use crate::support::clock::poll;
+
+/// The limit for a program to start and to notice a change.
+pub const WAIT: Duration = Duration::from_secs(90);
+
+/// Returns the path of a program, or `None` if the test is to be skipped.
+pub fn find(name: &str) -> Option<PathBuf> {
+    let path = env::var_os("PATH").unwrap_or_default();
+    let directories = env::split_paths(&path).chain(["/usr/sbin".into()]);
+    let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
+    if found.is_none() {
+        let reason = format!("{name} is not in PATH");
+        assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
+        // The test harness captures `eprintln!`, but not direct writes to standard error.
+        let line = format!("SKIPPED {}: {reason}\n", thread::current().name().unwrap_or("a test"));
+        _ = io::stderr().write_all(line.as_bytes());
+    }
+    found
+}
+
+/// A single-process program that runs in a temporary directory. It is killed when dropped.
+pub struct Program {
+    child: Child,
+    directory: TempDir,
+}
+
+impl Program {
+    /// Writes a configuration file and starts the program. In `arguments`, `DIR` stands for its
+    /// directory. Returns `None` if the test is to be skipped.
+    pub fn start(
+        name: &str,
+        (file, contents): (&str, &str),
+        arguments: &[&str],
+    ) -> Option<Program> {
+        let binary = find(name)?;
+        let directory = tempfile::tempdir().unwrap();
+        fs::write(directory.path().join(file), contents).unwrap();
+        let log = fs::OpenOptions::new()
+            .create(true)
+            .append(true)
+            .open(directory.path().join("log"))
+            .unwrap();
+        let child = Command::new(binary)
+            .args(
+                arguments
+                    .iter()
+                    .map(|text| text.replace("DIR", directory.path().to_str().unwrap())),
+            )
+            .current_dir(directory.path())
+            .env_clear()
+            .stdin(Stdio::null())
+            .stdout(log.try_clone().unwrap())
+            .stderr(log)
+            .spawn()
+            .unwrap();
+        Some(Program { child, directory })
+    }
+
+    /// Waits until the program accepts connections.
+    pub fn wait_listening(&mut self, address: SocketAddr) {
+        let connected = poll(WAIT, || {
+            assert_eq!(self.child.try_wait().unwrap(), None, "the program exited");
+            std::net::TcpStream::connect(address).ok()
+        });
+        assert!(connected.is_some(), "the program does not listen on {address}");
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        _ = self.child.kill();
+        _ = self.child.wait();
+        if thread::panicking() {
+            let log = fs::read_to_string(self.directory.path().join("log")).unwrap_or_default();
+            eprintln!("--- log of the program ---\n{log}\n---");
+        }
+    }
+}
+
+/// Returns the contents of the first code block in docs/service-discovery.md that contains `text`,
+/// so that the tests run the documented configurations.
+pub fn documented(text: &str) -> String {
+    let mut blocks =
+        include_str!("../../../docs/service-discovery.md").split("```").skip(1).step_by(2);
+    let block = blocks.find(|block| block.contains(text)).expect(text);
+    block.split_once('\n').unwrap().1.to_owned()
+}
