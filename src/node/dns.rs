@@ -62,6 +62,12 @@ impl BoundDns {
         api: &ApiContext,
     ) -> Result<DnsHandle, RunError> {
         let BoundDns { sockets, engine, status } = self;
+        let keys = api.catalog.latest().span(None);
+        if status.user.readable_part(api.published.state.load().auth(), &keys).is_empty() {
+            tracing::warn!(
+                "DNS refuses all queries: authentication is enabled, and dns-user is not set or may not read any service"
+            );
+        }
         let limiter = MailboxLimiter::new("dns", config.mailbox.dns);
         api.metrics.register_mailbox(Arc::clone(&limiter));
         let server = DnsServer::new(engine, Arc::clone(&api.published), Arc::clone(&api.catalog));

@@ -135,6 +135,9 @@ fn with_authentication_dns_reads_as_its_user() {
     assert_eq!((resolve(dns), metric(&server, "callboard_dns_authorized")), ((NOERROR, 1), 1));
     command(&server, "--user=root:root user delete dns");
     assert_eq!(resolve(dns), (REFUSED, 0));
+    assert!(server.terminate().success());
+    server.spawn();
+    server.wait_for_log("DNS refuses all queries");
 }
 
 #[test]

@@ -37,7 +37,9 @@ pub fn skipped_keys(state: &ClusterState) -> Vec<Problem> {
     if shown.len() < total {
         explanation.push_str("GET /services names the skipped keys that the user may read. ");
     }
-    explanation.push_str("Correct or delete them. If they are not meant to be instances, set services-prefix to another prefix");
+    explanation.push_str(
+        "Correct or delete each key. If the prefix holds other data, change services-prefix",
+    );
     let message = format!(
         "service discovery skips {} under the services prefix",
         count(total, "invalid key")
@@ -65,7 +67,7 @@ pub fn dns_user(state: &ClusterState) -> Vec<Problem> {
     }
     let message = format!("DNS on {} refuses all queries", names(&members));
     let problem = Problem::new(Severity::Error, "dns-user", message)
-        .because("Authentication is enabled, and dns-user is not set, does not exist, or may not read anything under the services prefix")
+        .because("Authentication is enabled, and dns-user is not set, does not exist, or may not read anything under the services prefix. These commands assume the default prefix")
         .client("user add dns --no-password")
         .client("role add dns")
         .client("role grant-permission dns read /services/ --prefix")
