@@ -142,7 +142,7 @@ fn a_file_at_the_sockets_path_is_not_overwritten() {
     let mut server = prepare_member(dir.path(), &[]);
     server.spawn();
     assert_eq!(server.wait_exit().code(), Some(1));
-    assert!(server.log().contains("there is a file, and it is no socket"), "{}", server.log());
+    assert!(server.log().contains("the file exists and is not a socket"), "{}", server.log());
     assert_eq!(fs::read(plain_socket(dir.path())).unwrap(), b"foreign file");
 }
 
@@ -206,7 +206,7 @@ fn one_port_can_serve_http_and_https() {
         }
         assert_http2(TcpStream::connect(grpc).unwrap());
         assert_http2(certs::connect(&config, grpc).unwrap());
-        assert!(!server.log().contains("was refused"), "{}", server.log());
+        assert!(!server.log().contains("rejected a "), "{}", server.log());
     }
 }
 
@@ -240,9 +240,10 @@ fn rejected_connections_are_logged() {
     for address in [plain, secure, peers, secure_peers] {
         drop(TcpStream::connect(address).unwrap());
     }
-    for (message, address, secure_at) in
-        [("a client was refused", plain, secure), ("a peer was refused", peers, secure_peers)]
-    {
+    for (message, address, secure_at) in [
+        ("rejected a client connection", plain, secure),
+        ("rejected a peer connection", peers, secure_peers),
+    ] {
         let response = get_version(secure_at);
         let expected =
             "HTTP/1.0 400 Bad Request\r\n\r\nClient sent an HTTP request to an HTTPS server.\n";
@@ -253,8 +254,8 @@ fn rejected_connections_are_logged() {
             "a client that does not trust the certificate"
         );
         for reason in [
-            "a plain HTTP request to an https port",
-            "a TLS handshake at an http port",
+            "received a plaintext request on an https port",
+            "received a TLS handshake on an http port",
             "no TLS handshake: remote error: tls: ",
         ] {
             let find_line = || {
@@ -268,7 +269,7 @@ fn rejected_connections_are_logged() {
         }
     }
     let log = server.log();
-    assert_eq!(log.matches("was refused").count(), 6, "{log}");
+    assert_eq!(log.matches("rejected a ").count(), 6, "{log}");
 }
 
 /// Each added member receives the data that was written before it joined.

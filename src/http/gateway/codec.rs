@@ -17,7 +17,7 @@ use crate::http::{
 /// The error for a response that has no JSON representation, such as one with an unknown enum
 /// number.
 pub const NO_JSON_FORM: RpcError =
-    RpcError::new(Code::Internal, "the response cannot be written as JSON");
+    RpcError::new(Code::Internal, "failed to encode the response as JSON");
 
 /// The JSON codec for RPCs.
 #[derive(Clone, Copy, Debug)]
@@ -70,7 +70,7 @@ mod tests {
     use crate::http::v3::pb::etcdserverpb::{RangeResponse, ResponseHeader};
 
     #[test]
-    fn responses_have_the_form_of_etcds() {
+    fn responses_match_etcds_format() {
         let header =
             ResponseHeader { cluster_id: u64::MAX, member_id: 0, revision: 3, raft_term: 2 };
         let response = RangeResponse { header: Some(header), count: 1, ..RangeResponse::default() };

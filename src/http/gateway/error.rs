@@ -110,7 +110,7 @@ mod tests {
     }
 
     #[test]
-    fn the_last_line_of_a_stream() {
+    fn stream_errors_are_encoded_as_a_final_line() {
         assert_eq!(
             line(&NO_LEADER),
             r#"{"error":{"grpc_code":14,"http_code":503,"message":"etcdserver: no leader","http_status":"Service Unavailable","code":14}}"#

@@ -221,8 +221,8 @@ impl<'a> JsonReader<'a> {
             byte => format!("'{}'", char::from(byte)),
         };
         let hint = match self.text {
-            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => ": the body is in UTF-16, and must be in UTF-8",
-            [0x1f, 0x8b, ..] => ": the body is compressed, and must not be",
+            [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => ": the body is UTF-16, but must be UTF-8",
+            [0x1f, 0x8b, ..] => ": compressed bodies are not supported",
             _ => "",
         };
         invalid(format!("invalid character {character} {context}{hint}"))

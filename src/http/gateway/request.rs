@@ -67,7 +67,10 @@ impl RequestReader<'_> {
             }
             if let Some(oneof) = field.oneof {
                 if seen_oneofs & (1 << oneof) != 0 {
-                    let text = format!("field {:?} excludes one before it", field.json_name);
+                    let text = format!(
+                        "field {:?} conflicts with an earlier field of the same oneof",
+                        field.json_name
+                    );
                     return Err(self.error(begin, &text));
                 }
                 seen_oneofs |= 1 << oneof;
@@ -453,7 +456,7 @@ mod tests {
             (
                 TXN,
                 r#"{"success":[{"request_put":{},"request_range":{}}]}"#,
-                r#"proto: (line 1:47): field "requestRange" excludes one before it"#,
+                r#"proto: (line 1:47): field "requestRange" conflicts with an earlier field of the same oneof"#,
             ),
             (
                 "/etcdserverpb.Auth/UserAdd",

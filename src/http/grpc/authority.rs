@@ -210,7 +210,7 @@ mod tests {
     }
 
     #[test]
-    fn huffman_encoded_authorities_are_judged_as_plain_ones() {
+    fn huffman_encoded_authorities_are_validated_like_plain_ones() {
         for text in [
             "127.0.0.1:2379",
             "[::1]:2379",

@@ -137,7 +137,7 @@ mod tests {
             }
             let expected =
                 [(false, b"one".to_vec()), (true, vec![]), (false, vec![]), (false, vec![7; 40])];
-            assert_eq!(messages, expected, "in pieces of {size}");
+            assert_eq!(messages, expected, "in chunks of {size}");
             assert!(framing.is_between_messages());
         }
     }
@@ -147,7 +147,7 @@ mod tests {
         let chunk = Bytes::from(frame(0, b"message"));
         let mut framing = GrpcFrameDecoder::new(7);
         framing.push(chunk.clone());
-        let message = framing.take().expect("well framed").expect("it is whole");
+        let message = framing.take().expect("well framed").expect("a complete message");
         assert_eq!(message.bytes.as_ptr(), chunk[HEAD_BYTES..].as_ptr());
     }
 
@@ -165,14 +165,14 @@ mod tests {
                     framing.push(Bytes::copy_from_slice(chunk));
                     result = framing.take();
                 }
-                assert_eq!(result, Err(error), "{head:?} in pieces of {size}");
+                assert_eq!(result, Err(error), "{head:?} in chunks of {size}");
                 assert!(framing.partial.capacity() < 1024);
             }
         }
     }
 
     #[test]
-    fn an_incomplete_message_is_noticed() {
+    fn an_incomplete_message_is_detected() {
         let mut framing = GrpcFrameDecoder::new(40);
         framing.push(Bytes::from_static(&[0, 0, 0, 0, 9, 1]));
         assert_eq!(framing.take(), Ok(None));

@@ -132,7 +132,7 @@ mod tests {
         assert!(!play(&[0, 5, 10, 15, 20].map(busy)).contains(&true), "polite");
         assert!(!play(&[0, 1, 2, 8, 14].map(busy)).contains(&true), "two strikes");
         let idle = |at| (at, false, false);
-        assert!(play(&[0, 60, 120, 180].map(idle))[3], "too often for one that is idle");
+        assert!(play(&[0, 60, 120, 180].map(idle))[3], "too frequent for an idle client");
         assert!(!play(&[0, 7200, 14_400, 21_600].map(idle)).contains(&true));
         assert!(
             !play(&[busy(0), busy(1), busy(2), (3, true, true), busy(4), busy(5)]).contains(&true),
@@ -171,7 +171,7 @@ mod tests {
             for piece in input.chunks(size) {
                 frames.scan(piece, |frame, _| found.push(frame));
             }
-            assert_eq!(found, expected, "in pieces of {size}");
+            assert_eq!(found, expected, "in chunks of {size}");
             assert!(frames.is_between_frames());
         }
     }

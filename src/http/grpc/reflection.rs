@@ -40,12 +40,11 @@ fn response(request: ServerReflectionRequest) -> ServerReflectionResponse {
         Some(MessageRequest::ListServices(_)) => {
             MessageResponse::ListServicesResponse(ListServiceResponse { service: services() })
         }
-        Some(MessageRequest::FileContainingExtension(extension)) => error(
-            Code::NotFound,
-            format!("there are no extensions of {}", extension.containing_type),
-        ),
+        Some(MessageRequest::FileContainingExtension(extension)) => {
+            error(Code::NotFound, format!("no extensions found for {}", extension.containing_type))
+        }
         Some(MessageRequest::AllExtensionNumbersOfType(name)) => {
-            error(Code::NotFound, format!("there are no extensions of {name}"))
+            error(Code::NotFound, format!("no extensions found for {name}"))
         }
         None => error(Code::InvalidArgument, "the request is empty".to_owned()),
     };
@@ -122,7 +121,7 @@ mod tests {
     }
 
     #[test]
-    fn symbols_and_files() {
+    fn files_are_found_by_symbol_and_name() {
         for (request, found) in [
             (MessageRequest::FileByFilename("rpc.proto".to_owned()), true),
             (MessageRequest::FileByFilename("passwd".to_owned()), false),

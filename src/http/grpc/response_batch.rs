@@ -144,7 +144,9 @@ mod tests {
         let mut batcher = ResponseBatcher::new(Box::pin(stream::iter(frames)));
         let mut cx = Context::from_waker(Waker::noop());
         assert!(matches!(batcher.poll(&mut cx), Poll::Ready(ResponseBatch { messages: 1, .. })));
-        let Poll::Ready(batch) = batcher.poll(&mut cx) else { panic!("the long one is ready") };
+        let Poll::Ready(batch) = batcher.poll(&mut cx) else {
+            panic!("the long response is ready")
+        };
         assert_eq!(batch.bytes.as_ptr(), long.as_ptr());
     }
 

@@ -259,7 +259,7 @@ mod tests {
     }
 
     #[actix::test]
-    async fn writes_of_a_turn_are_joined_in_order() {
+    async fn writes_in_one_turn_are_coalesced_in_order() {
         const K: usize = 1024;
         for (lens, takes, expected) in [
             (vec![100, 200], usize::MAX, vec![100, 200]),
@@ -287,7 +287,7 @@ mod tests {
     }
 
     #[actix::test]
-    async fn chunks_of_h2_are_not_copied() {
+    async fn h2_chunks_are_not_copied() {
         let mut io = WriteBuffer::new(Writes(Vec::new(), Vec::new(), 15_000));
         let sender = io.clone();
         let bytes = Bytes::from((0..40_000).map(|n| (n % 251) as u8).collect::<Vec<_>>());
@@ -324,7 +324,7 @@ mod tests {
         let ending = actix::spawn(async move { io.shutdown().await });
         let mut read = Vec::new();
         client.read_to_end(&mut read).await.unwrap();
-        assert!(read == slice, "all of it is sent before the end");
+        assert!(read == slice, "all data is sent before shutdown");
         ending.await.unwrap().unwrap();
     }
 }

@@ -81,6 +81,6 @@ mod tests {
         assert!(last_chunk.keep(&piece[1..KEPT_BYTES_MIN]).is_none(), "too short");
         assert!(last_chunk.keep(&vec![7; 2 * KEPT_BYTES_MIN]).is_none(), "other memory");
         assert!(last_chunk.keep(&bytes[..2 * KEPT_BYTES_MIN]).is_none(), "begins before the chunk");
-        assert!(LastChunk::take().keep(piece).is_none(), "it was taken already");
+        assert!(LastChunk::take().keep(piece).is_none(), "the chunk was already taken");
     }
 }

@@ -78,25 +78,25 @@ pub enum SourceCheck {
 #[derive(Debug, thiserror::Error)]
 pub enum AcceptError {
     /// The connection closed or timed out before the first byte, as with a port probe.
-    #[error("nothing came")]
+    #[error("the client sent no data")]
     Silent,
     /// The TLS handshake failed.
     #[error("no TLS handshake: {}", handshake_failure(.0))]
     Handshake(io::Error),
     /// Plaintext on a TLS-only listener.
-    #[error("a plain HTTP request to an https port")]
+    #[error("received a plaintext request on an https port")]
     PlainText,
     /// TLS on a plaintext-only listener.
-    #[error("a TLS handshake at an http port")]
+    #[error("received a TLS handshake on an http port")]
     UnexpectedTls,
     /// The TLS handshake exceeded `HANDSHAKE_TIMEOUT`.
     #[error("no TLS handshake within {HANDSHAKE_TIMEOUT:?}")]
     Slow,
     /// The certificate is trusted but not valid for the connection's source address.
-    #[error("the certificate is not for {0}, from where the connection comes")]
+    #[error("the certificate is not valid for the source address {0}")]
     Origin(IpAddr),
     /// The host names of the address could not be resolved within `DNS_TIMEOUT`.
-    #[error("DNS did not say within {DNS_TIMEOUT:?} whose {0} is, from where the connection comes")]
+    #[error("the DNS lookup for the source address {0} timed out after {DNS_TIMEOUT:?}")]
     Dns(IpAddr),
 }
 

@@ -161,7 +161,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn operations_by_method_and_path() {
+    fn operations_are_derived_from_method_and_path() {
         for (path, method, expected) in [
             (&b"/v2/keys/a/b"[..], Method::PUT, AuditedOperation::of("put").key(b"/a/b")),
             (b"/v2/keys", Method::POST, AuditedOperation::of("create").key(b"/")),

@@ -19,7 +19,7 @@ use tokio::time::sleep;
 const GRACE: Duration = Duration::from_millis(500);
 
 /// The response to a client that half-closed the connection before its event occurred.
-pub const NO_EVENT: &str = "nothing happened before the client closed its side of the connection";
+pub const NO_EVENT: &str = "no event occurred before the client half-closed the connection";
 
 /// Ends a response of unknown length by closing the connection: HTTP/1.0 has no chunked encoding.
 pub fn end_with_connection(head: &mut ResponseHead) {

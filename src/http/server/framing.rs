@@ -43,7 +43,7 @@ enum ParserState {
     Lost,
 }
 
-/// What to do with the next bytes.
+/// The next step in processing the input.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
     /// Pass this many bytes to the parser unchanged.
@@ -276,7 +276,7 @@ mod tests {
                     Step::Replace(len, new_bytes) => (len, new_bytes),
                     Step::Skip(len) => (len, Vec::new()),
                     Step::Incomplete => break,
-                    Step::Wait => panic!("all are answered"),
+                    Step::Wait => panic!("all requests have been answered"),
                 };
                 held.drain(..consumed);
                 out.extend(new_bytes);
@@ -300,8 +300,8 @@ mod tests {
         let expected = [put, &chunked, &get, &get].concat();
         for size in 1..=input.len() {
             let (out, complete) = parser_input(input.as_bytes(), size);
-            assert_eq!(String::from_utf8_lossy(&out), expected, "in pieces of {size}");
-            assert_eq!(complete, Some(4), "in pieces of {size}");
+            assert_eq!(String::from_utf8_lossy(&out), expected, "in chunks of {size}");
+            assert_eq!(complete, Some(4), "in chunks of {size}");
         }
     }
 

@@ -39,7 +39,7 @@ impl LocalWorker {
         actix::spawn(async move {
             let factory = connections(&api, &config);
             let Ok(service) = factory.new_service(()).await else {
-                return warn!("no service for a listener");
+                return warn!("failed to create the HTTP service for a listener");
             };
             tokio::select! {
                 () = accept(listener, permits, Rc::new(service)) => {}
@@ -52,7 +52,7 @@ impl LocalWorker {
     pub async fn wait_until_closed(&self, timeout: Duration) {
         let all = self.permits.acquire_many(self.connections_max);
         if tokio::time::timeout(timeout, all).await.is_err() {
-            warn!("closing connections that did not end in time");
+            warn!("closing connections that are still open after the shutdown timeout");
         }
     }
 }
@@ -76,7 +76,7 @@ where
                 });
             }
             Err(error) => {
-                warn!(%error, "a connection was not accepted; accepting pauses");
+                warn!(%error, "failed to accept a connection; retrying after a delay");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }

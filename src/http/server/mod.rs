@@ -281,7 +281,7 @@ impl Handler<Start> for HttpServer {
         self.running = Some(ConnectionWorkers::Workers(server.handle()));
         actix::spawn(async move {
             if let Err(error) = server.await {
-                warn!(%error, "HTTP server has ended");
+                warn!(%error, "HTTP server failed");
             }
         });
         Ok(())
@@ -414,7 +414,7 @@ fn log_rejection(error: &AcceptError, peer: Option<SocketAddr>, grpc: &GrpcConte
         audit::handshake_rejected(log, peer, error);
     }
     match error {
-        AcceptError::Silent => debug!(?peer, "a connection was closed on which nothing came"),
+        AcceptError::Silent => debug!(?peer, "closed a connection that sent no data"),
         error => Rejections::of_clients().client(peer, &error.to_string()),
     }
 }
@@ -482,7 +482,7 @@ mod tests {
     use super::fit_connections;
 
     #[test]
-    fn some_files_are_reserved_for_the_member() {
+    fn file_descriptors_are_reserved_for_the_member() {
         for (connections, files, expected) in [
             (50_000, u64::MAX, 50_000),
             (50_000, 65_536, 50_000),

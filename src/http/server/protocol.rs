@@ -144,7 +144,8 @@ mod tests {
                     drop(client);
                 };
                 let reading = async {
-                    let (protocol, mut opened) = read(server).await.expect("it said something");
+                    let (protocol, mut opened) =
+                        read(server).await.expect("the client has sent data");
                     let mut all = Vec::new();
                     opened.read_to_end(&mut all).await.expect("it ends");
                     (protocol, all)

@@ -27,7 +27,7 @@ struct Window {
     unlogged: u64,
 }
 
-/// What to do about a rejection.
+/// The way in which a rejection is reported.
 #[derive(Debug, PartialEq)]
 enum Action {
     /// Log it, along with the number of earlier rejections that were suppressed.
@@ -64,14 +64,17 @@ impl Rejections {
     /// runtime, like [`peer`](Self::peer).
     pub fn client(&self, address: Option<SocketAddr>, reason: &str) {
         if let Some(unlogged) = self.count(address, reason) {
-            warn!(address = address_text(address), reason, unlogged, "a client was refused");
+            warn!(
+                address = address_text(address),
+                reason, unlogged, "rejected a client connection"
+            );
         }
     }
 
     /// Logs a rejected connection on the peer port.
     pub fn peer(&self, address: Option<SocketAddr>, reason: &str) {
         if let Some(unlogged) = self.count(address, reason) {
-            warn!(address = address_text(address), reason, unlogged, "a peer was refused");
+            warn!(address = address_text(address), reason, unlogged, "rejected a peer connection");
         }
     }
 
@@ -89,7 +92,7 @@ impl Rejections {
                     sleep_until(end).await;
                     let unlogged = std::mem::take(&mut rejections.window().unlogged);
                     if unlogged > 0 {
-                        warn!(unlogged, "more connections were refused");
+                        warn!(unlogged, "rejected more connections than were logged");
                     }
                 });
             }

@@ -427,7 +427,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn routes_of_paths() {
+    fn paths_map_to_routes() {
         for (route, path) in Route::ALL {
             assert_eq!(Route::of(path.as_bytes()), Some(route), "{path}");
         }

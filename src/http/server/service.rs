@@ -166,7 +166,7 @@ impl Future for ApiFuture {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         match &mut *self {
             ApiFuture::Now(response) => {
-                Poll::Ready(Ok(response.take().expect("a future is not polled after its end")))
+                Poll::Ready(Ok(response.take().expect("a future is not polled after completion")))
             }
             ApiFuture::Later(future, delivery) => {
                 future.as_mut().poll(cx).map(|response| Ok(delivery.finish(response)))

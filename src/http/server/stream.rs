@@ -333,7 +333,7 @@ mod tests {
     }
 
     #[actix_rt::test]
-    async fn the_end_is_reported_after_the_last_response() {
+    async fn eof_is_reported_after_the_last_response() {
         let (mut client, server) = duplex(1024);
         client.write_all(&PUT.repeat(2)).await.unwrap();
         client.write_all(b"PUT / HT").await.unwrap(); // incomplete, so it is ignored

@@ -52,8 +52,7 @@ impl SocketFile {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             found => {
                 if !found?.file_type().is_socket() {
-                    let text =
-                        format!("there is a file {}, and it is no socket", temporary.display());
+                    let text = format!("{} exists and is not a socket", temporary.display());
                     return Err(io::Error::new(io::ErrorKind::AddrInUse, text));
                 }
                 fs::remove_file(&temporary)?; // left by a process that stopped before the rename
@@ -87,7 +86,7 @@ fn obstacle(path: &Path) -> io::Result<Option<&'static str>> {
         Err(error) => return Err(error),
     };
     if !found.file_type().is_socket() {
-        return Ok(Some("there is a file, and it is no socket"));
+        return Ok(Some("the file exists and is not a socket"));
     }
     // CONNREFUSED means that the socket file is stale. Connect in non-blocking mode, because a
     // listener with a full backlog must not delay startup.
@@ -96,7 +95,7 @@ fn obstacle(path: &Path) -> io::Result<Option<&'static str>> {
     let client = socket_with(AddressFamily::UNIX, SocketType::STREAM, flags, None)?;
     match connect(&client, &address) {
         Err(Errno::CONNREFUSED) => Ok(None),
-        _ => Ok(Some("another process listens there")),
+        _ => Ok(Some("another process is listening on the socket")),
     }
 }
 
@@ -159,14 +158,14 @@ mod tests {
         assert_eq!(mode(), MODE);
         StdUnixStream::connect(&path).unwrap();
         let again = SocketFile::listen(&path).unwrap_err();
-        assert_eq!(again.to_string(), "another process listens there");
+        assert_eq!(again.to_string(), "another process is listening on the socket");
         drop(listener);
         drop(file);
         assert_eq!(fs::read_dir(dir.path()).unwrap().count(), 0, "nothing is left");
 
         fs::write(&path, "of somebody").unwrap();
         let rejected = SocketFile::listen(&path).unwrap_err();
-        assert_eq!(rejected.to_string(), "there is a file, and it is no socket");
+        assert_eq!(rejected.to_string(), "the file exists and is not a socket");
         assert_eq!(fs::read(&path).unwrap(), b"of somebody");
 
         fs::remove_file(&path).unwrap();
@@ -198,11 +197,11 @@ mod tests {
             waiting.push(client);
         }
         let again = SocketFile::listen(&path).unwrap_err();
-        assert_eq!(again.to_string(), "another process listens there");
+        assert_eq!(again.to_string(), "another process is listening on the socket");
     }
 
     #[test]
-    fn a_file_of_another_listener_is_not_deleted() {
+    fn another_listeners_socket_file_is_not_deleted() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("a.sock");
         let (listener, file) = SocketFile::listen(&path).unwrap();

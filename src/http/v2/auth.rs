@@ -265,7 +265,7 @@ async fn change(
         }
         AuthResource::User(name) => put_user(api, caller, name, parse(body)?).await,
         AuthResource::Role(name) => put_role(api, caller, name, parse(body)?).await,
-        AuthResource::Users | AuthResource::Roles => unreachable!("those are only read"),
+        AuthResource::Users | AuthResource::Roles => unreachable!("these resources are read-only"),
     }
 }
 
@@ -394,13 +394,13 @@ async fn apply(
         Applied::V3(V3Applied { result: Ok(V3Outcome::V2Auth(answer)), .. }) => {
             if enables {
                 tracing::warn!(
-                    "authentication enabled: v2 clients without credentials have the permissions of the role guest"
+                    "authentication enabled: v2 clients without credentials have the permissions of the guest role"
                 );
             }
             Ok(answer)
         }
         Applied::V3(V3Applied { result: Err(error), .. }) => Err(apply_error(&change, error)),
-        other => unreachable!("a change of users was applied as {other:?}"),
+        other => unreachable!("an auth command was applied as {other:?}"),
     }
 }
 

@@ -182,7 +182,7 @@ mod tests {
     use crate::{service::error::TimeoutCause, types::Revision};
 
     #[test]
-    fn every_row_of_the_table() {
+    fn each_error_has_etcds_code_message_and_status() {
         let store = |code| V2Error::from(V2StoreError { code, cause: vec![], index: Revision(7) });
         let request = |code| V2Error::Request { code, cause: String::new() };
         let raft = "Raft Internal Error";

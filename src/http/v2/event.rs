@@ -254,7 +254,9 @@ mod tests {
             ),
         ] {
             let now = UnixNanos(10 * SECOND);
-            let EncodedResponse::Whole(got) = node_json(node, now) else { panic!("it is short") };
+            let EncodedResponse::Whole(got) = node_json(node, now) else {
+                panic!("expected a whole response")
+            };
             let expected = format!("{{\"action\":\"get\",\"node\":{expected}}}\n");
             assert_eq!(String::from_utf8_lossy(&got), expected);
         }
@@ -269,7 +271,7 @@ mod tests {
         push_node(&mut expected, &node, UnixNanos(0));
         expected.extend_from_slice(b"}\n");
         let EncodedResponse::Chunked(chunks) = node_json(node, UnixNanos(0)) else {
-            panic!("it is long")
+            panic!("expected a chunked response")
         };
         assert_eq!(chunks.message_len, expected.len());
         assert!(chunks.collect::<Vec<_>>().concat() == expected);

@@ -205,7 +205,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_have_gos_words() {
+    fn error_messages_match_go() {
         for (text, expected) in [
             ("value=%zz", r#"invalid URL escape "%zz""#),
             ("value=%2", r#"invalid URL escape "%2""#),

@@ -273,7 +273,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn requests_are_judged_in_etcds_words() {
+    fn invalid_requests_get_etcds_error_messages() {
         for (body, expected) in [
             (r#"{"peerURLs":[]}"#, Err("no valid URLs given")),
             ("{}", Err("no valid URLs given")),

@@ -8,7 +8,7 @@ use super::{
 };
 
 /// The parameters of one request.
-#[allow(clippy::struct_excessive_bools, reason = "they are etcd's parameters, each its own switch")]
+#[allow(clippy::struct_excessive_bools, reason = "etcd's parameters are independent flags")]
 #[derive(Debug, Default, PartialEq)]
 pub struct Params<'a> {
     /// `value`; empty if it is missing.
@@ -163,12 +163,12 @@ mod tests {
         match Params::parse(query, body.as_bytes(), is_get) {
             Ok(_) => None,
             Err(V2Error::Request { code, cause }) => Some((code as u16, cause)),
-            Err(other) => panic!("not a refused request: {other:?}"),
+            Err(other) => panic!("not a rejected request: {other:?}"),
         }
     }
 
     #[test]
-    fn what_is_rejected_and_why() {
+    fn invalid_parameters_get_etcds_errors() {
         for (query, code, cause) in [
             ("recursive=", 209, r#"invalid value for "recursive""#),
             ("recursive=yes", 209, r#"invalid value for "recursive""#),
@@ -227,7 +227,8 @@ mod tests {
             ..Params::default()
         };
         assert_eq!(params, Ok(expected));
-        let refresh = Params::parse("refresh=1&ttl=0&value=", b"", false).expect("it is right");
+        let refresh =
+            Params::parse("refresh=1&ttl=0&value=", b"", false).expect("valid parameters");
         assert_eq!((refresh.refresh, refresh.ttl), (true, Some(0)));
     }
 }

@@ -125,7 +125,7 @@ mod tests {
     use crate::published::PeerStatus;
 
     #[test]
-    fn followers_in_milliseconds() {
+    fn follower_latencies_are_in_milliseconds() {
         assert_eq!(followers_json(MemberId(10), Vec::new()), r#"{"leader":"a","followers":{}}"#);
         let peer = PeerStatus::default();
         peer.record_round_trip(Duration::from_secs(3));
@@ -145,7 +145,7 @@ mod tests {
     }
 
     #[test]
-    fn members_in_etcds_order() {
+    fn json_fields_are_in_etcds_order() {
         let stats = V2Stats::default();
         stats.gets.count(true);
         stats.deletes.count(false);

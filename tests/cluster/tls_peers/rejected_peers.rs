@@ -76,7 +76,7 @@ fn peers_without_a_valid_certificate_are_rejected() {
     fixture.member(rejected).kill();
     for (round, name) in ["theirs", "expired", "other-name"].into_iter().enumerate() {
         let rejections = |fixture: &mut Fixture| {
-            fixture.member(leader).log().matches("a peer was refused").count()
+            fixture.member(leader).log().matches("rejected a peer connection").count()
         };
         let before = rejections(&mut fixture);
         let sign = match name {
