@@ -206,6 +206,7 @@ pub fn is_in_spans(spans: &[KeySpan], key: &[u8]) -> bool {
 impl Item for Arc<Registration> {
     type Key = [u8];
     type Separator = Bytes;
+    #[allow(clippy::misnamed_getters, reason = "the tree is ordered by the sort key")]
     fn key(&self) -> &[u8] {
         &self.sort_key
     }

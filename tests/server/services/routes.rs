@@ -139,7 +139,7 @@ fn a_poll_with_a_revision_misses_no_change() {
     let timed_out = get(&server, "/services/web?wait&timeout=1s&since=2");
     assert_eq!((timed_out.status(), timed_out.header("Callboard-Revision")), (204, Some("3")));
     let added = during_poll(&server, &Request::new("GET", "/services?wait"), || {
-        register(&server, "web/b", "10.0.0.2:80")
+        register(&server, "web/b", "10.0.0.2:80");
     });
     assert_eq!(json(&added)["services"][1], json!({"name": "web", "instances": 2}));
 
@@ -170,11 +170,11 @@ fn users_see_only_the_services_that_they_may_read() {
     let changed = during_poll(&server, &poll, || as_root("put /services/web/b 10.0.0.2:80"));
     assert_eq!(json(&changed)["services"], json!([{"name": "web", "instances": 2}]));
     let granted = during_poll(&server, &poll, || {
-        as_root("role grant-permission readers read /services/db/ --prefix")
+        as_root("role grant-permission readers read /services/db/ --prefix");
     });
     assert_eq!(json(&granted)["services"][0]["name"], "db");
     let revoked = during_poll(&server, &as_ann("/services/web?wait"), || {
-        as_root("user revoke-role ann readers")
+        as_root("user revoke-role ann readers");
     });
     assert_eq!(revoked.status(), 403);
 }
