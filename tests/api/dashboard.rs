@@ -62,9 +62,9 @@ fn other_requests_are_redirected_or_rejected() {
     let server = Server::start(&[]);
     let mut http = Client::new(server.client_addr());
     for (target, accept, status, location) in [
-        ("/", "text/html,*/*", 302, Some("/ui/")),
+        ("/", "text/html,*/*", 302, Some("ui/")),
         ("/", "*/*", 404, None),
-        ("/ui", "*/*", 302, Some("/ui/")),
+        ("/ui", "*/*", 302, Some("ui/")),
         ("/ui/no.js", "*/*", 404, None),
         ("/ui/views", "*/*", 404, None),
         ("/ui/views/", "*/*", 404, None),
