@@ -55,6 +55,7 @@ impl State {
         self.revision = Revision(raised);
         self.compacted = self.revision;
         self.compacted_record = None;
+        self.no_deletions_after = None;
         self.history = Tree::new();
         self.history_bytes = 0;
         Ok(())

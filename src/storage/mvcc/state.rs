@@ -32,6 +32,9 @@ pub struct State {
     /// that point. `None` if the data came from etcd or from a snapshot written by an early
     /// version.
     pub(crate) compacted_record: Option<Arc<RevisionRecord>>,
+    /// No key has been deleted after this revision. It is neither stored nor replicated, so it is
+    /// `None` from loading the state until the next write.
+    pub(crate) no_deletions_after: Option<Revision>,
     pub(crate) keys: Tree<KeyRecord>,
     pub(crate) dirs: Tree<Arc<DirRecord>>,
     pub(crate) leases: Tree<Arc<LeaseRecord>>,
@@ -59,6 +62,7 @@ impl State {
             revision: Revision(1),
             compacted: Revision(0),
             compacted_record: None,
+            no_deletions_after: None,
             keys: Tree::new(),
             dirs: Tree::new(),
             leases: Tree::new(),
@@ -233,6 +237,12 @@ impl State {
         self.compacted_record.as_ref()
     }
 
+    /// Returns whether a key may have been deleted after `revision`. Unlike the history, this
+    /// outlasts compaction.
+    pub fn may_have_deletions_after(&self, revision: Revision) -> bool {
+        revision < self.no_deletions_after.unwrap_or(self.revision)
+    }
+
     /// Frees up to `max` compacted revisions. Freeing them incrementally keeps pauses short,
     /// regardless of the size of the compaction.
     pub fn free_compacted(&mut self, max: usize) {
@@ -263,6 +273,10 @@ impl State {
     /// Adds the record of the next revision.
     pub(crate) fn commit(&mut self, record: Arc<RevisionRecord>) {
         assert!(record.revision == self.revision.next(), "revisions must be consecutive");
+        if record.changes.iter().any(|change| change.after.is_none()) {
+            self.no_deletions_after = Some(record.revision);
+        }
+        self.no_deletions_after.get_or_insert(self.revision);
         self.revision = record.revision;
         self.history_bytes += record.superseded_bytes() as u64;
         self.history.insert(record);
