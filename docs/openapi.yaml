@@ -61,6 +61,7 @@ paths:
             Callboard-Create-Revision: { schema: { type: integer, format: int64 } }
             Callboard-Version: { schema: { type: integer, format: int64 } }
             Callboard-Lease: { schema: { type: string } }
+            Callboard-User: { description: "With `folders`, the authenticated user's name, percent-encoded.", schema: { type: string } }
             Callboard-Ttl: { description: "The remaining seconds, if requested with `ttl`.", schema: { type: integer, format: int64 } }
           content:
             application/octet-stream: { schema: { type: string, format: binary } }

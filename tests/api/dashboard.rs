@@ -156,5 +156,7 @@ fn listings_are_filtered_by_permissions() {
         let response = get(&mut http, target, headers);
         assert_eq!(response.status(), status, "{target}: {}", response.text());
         assert!(response.text().contains(expected), "{target}: {}", response.text());
+        let is_folder = status == 200 && target.ends_with("folders");
+        assert_eq!(response.header("Callboard-User"), is_folder.then_some("ann"), "{target}");
     }
 }

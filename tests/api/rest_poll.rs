@@ -66,6 +66,30 @@ fn a_timeout_reports_a_revision_that_outlasts_compaction() {
 }
 
 #[test]
+fn a_timed_poll_skips_compacted_revisions_only_if_its_keys_are_unchanged() {
+    let mut server = Server::start(&[]);
+    let addr = server.client_addr();
+    let compact = || {
+        let revisions = ["1", "2"].map(|value| revision_of(&put(addr, "/kv/busy", value)));
+        rpc(addr, "kv/compaction", &json!({"revision": revisions[1]}));
+    };
+    let poll_since = |since| get(addr, &format!("/kv/quiet/?prefix&wait&since={since}&timeout=1"));
+    put(addr, "/kv/quiet/a", "1");
+    compact();
+    let skipped = poll_since(2);
+    assert_eq!((skipped.status(), revision_of(&skipped)), (204, 4));
+    assert_eq!(poll_since(1).status(), 410, "a put was missed");
+    send(addr, &Request::new("DELETE", "/kv/quiet/a"));
+    compact();
+    assert_eq!(poll_since(4).status(), 410, "a deletion was missed");
+    assert_eq!(poll_since(5).status(), 204);
+    server.terminate();
+    server.restart();
+    put(addr, "/kv/busy", "3");
+    assert_eq!(poll_since(4).status(), 410, "also after a restart");
+}
+
+#[test]
 fn a_loop_of_timed_polls_on_a_follower_receives_each_change_once() {
     let cluster = Cluster::start(3, &[]);
     let leader = cluster.leader();

@@ -1,7 +1,7 @@
 //! Folder listings and key search, for interactive browsing. Keys that the user may not read are
 //! omitted without an error.
 
-use actix_http::StatusCode;
+use actix_http::{StatusCode, header::HeaderName};
 use bytes::Bytes;
 
 use super::{
@@ -20,6 +20,10 @@ use crate::{
         v3::{FolderEntry, count_keys, list_folder, search_keys},
     },
 };
+
+/// The header with the authenticated user's name. A browser that presents a client certificate has
+/// no other way to learn it.
+const USER: HeaderName = HeaderName::from_static("callboard-user");
 
 impl RestRequest {
     /// Lists the direct children of a folder:
@@ -76,7 +80,11 @@ impl RestRequest {
             }
             body.push(b'}');
         }
-        self.finish(body, &header, page.next_after, "folders")
+        let mut response = self.finish(body, &header, page.next_after, "folders")?;
+        if let Ok(Some(user)) = self.api.user_of(&self.caller) {
+            response::set_header(&mut response, &USER, percent_encoded(user.as_bytes()).into());
+        }
+        Ok(response)
     }
 
     /// Returns the keys that contain a substring, without values.

@@ -122,7 +122,7 @@ impl RestRequest {
         since: Option<i64>,
         list: bool,
         mut encode: impl FnMut(&WatchResponse) -> Bytes + 'static,
-    ) -> Result<(ResponseStream<EncodedMessages>, mpsc::Sender<WatchRequest>), RestError> {
+    ) -> Result<(ResponseStream<EncodedMessages>, mpsc::Sender<WatchRequest>), RpcError> {
         let (key, range_end) = self.range();
         let create = WatchCreateRequest {
             key: key.into(),

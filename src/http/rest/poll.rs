@@ -12,11 +12,20 @@ use super::{
     keys::{not_found, set_etag, set_revision_header},
     params::ValueFormat,
 };
-use crate::http::{
-    json,
-    long_poll::{self, LongPoll, REVISION},
-    response::{self, ApiResponse},
-    v3::pb::{KeyValue, etcdserverpb::WatchResponse},
+use crate::{
+    http::{
+        json,
+        long_poll::{self, LongPoll, REVISION},
+        response::{self, ApiResponse},
+        v3::{
+            error::{COMPACTED, RpcError},
+            pb::{
+                KeyValue,
+                etcdserverpb::{RangeRequest, WatchResponse},
+            },
+        },
+    },
+    types::Revision,
 };
 
 /// The first response of a poll's watch, apart from the confirmation of its creation.
@@ -35,7 +44,7 @@ impl RestRequest {
     pub(super) async fn wait_for_events(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "wait", "since", "timeout", "values"])?;
         self.reject_conditions()?;
-        let (since, timeout, values) = (self.params.since, self.params.timeout, self.params.values);
+        let (mut since, timeout) = (self.params.since, self.params.timeout);
         let poll = LongPoll::start(&self.api, timeout);
         // Otherwise the client would get timeouts, and miss changes, until the store catches up.
         if timeout.is_some()
@@ -44,6 +53,44 @@ impl RestRequest {
             let text = "the revision is newer than the store, which may have been restored";
             return Err(RestError::new(StatusCode::GONE, text));
         }
+        loop {
+            match (self.next_events(poll, since).await, since) {
+                (Err(error), Some(compacted)) if error == COMPACTED && timeout.is_some() => {
+                    since = Some(self.unchanged_until(compacted).await?.ok_or(COMPACTED)?);
+                }
+                (result, _) => return Ok(result?),
+            }
+        }
+    }
+
+    /// Returns the current revision if the keys are known not to have changed after `since`. This
+    /// needs no history, so a client of quiet keys can continue although other keys have caused a
+    /// compaction.
+    async fn unchanged_until(&self, since: i64) -> Result<Option<i64>, RpcError> {
+        let (key, range_end) = self.range();
+        let request = RangeRequest {
+            key: key.into(),
+            range_end: range_end.into(),
+            min_mod_revision: since + 1,
+            limit: 1,
+            keys_only: true,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        let modified = self.services.range(&self.caller, request).await?.message;
+        let state = self.api.published.state.load();
+        let is_unchanged =
+            modified.kvs.is_empty() && !state.may_have_deletions_after(Revision(since as u64));
+        Ok(modified.header.filter(|_| is_unchanged).map(|header| header.revision))
+    }
+
+    /// Watches the keys until the first change after `since`, or the timeout.
+    async fn next_events(
+        &self,
+        poll: LongPoll<'_>,
+        since: Option<i64>,
+    ) -> Result<ApiResponse, RpcError> {
+        let values = self.params.values;
         let store_revision = || self.api.published.state.load().revision.0 as i64;
         let start = since.unwrap_or_else(store_revision);
         let first = Rc::new(OnceCell::new());
