@@ -27,7 +27,7 @@ fn read(grpc: &Grpc, token: &str) -> Result<pb::RangeResponse, Status> {
 fn login(grpc: &Grpc) -> String {
     let request = pb::AuthenticateRequest { name: "root".into(), password: "secret".into() };
     let response: pb::AuthenticateResponse =
-        grpc.unary("/etcdserverpb.Auth/Authenticate", &request).expect("the password is right");
+        grpc.unary("/etcdserverpb.Auth/Authenticate", &request).expect("the password is correct");
     response.token
 }
 

@@ -1,8 +1,8 @@
 //! Access control of every RPC, over gRPC and the gateway, and of every HTTP route.
 //!
-//! Each is called without credentials, with wrong ones, by users with and without permission, by root,
-//! and by clients that only show a certificate. The compiler reports an RPC that is missing in the
-//! tables; a test reports a missing HTTP route.
+//! Each is called without credentials, with wrong ones, by users with and without permission, by
+//! root, and by clients that only present a certificate. The compiler reports an RPC that is
+//! missing from the tables; a test reports a missing HTTP route.
 
 use std::{net::SocketAddr, time::Duration};
 
@@ -28,7 +28,7 @@ use prost::Message;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// The texts of all errors that mean missing credentials or permissions.
+/// The messages of all errors that indicate missing credentials or permissions.
 const REJECTIONS: [&str; 5] = [
     "etcdserver: user name is empty",
     "etcdserver: invalid auth token",
@@ -45,7 +45,7 @@ enum Caller {
     Eve,
     Bob,
     Root,
-    /// Shows only a certificate with this common name.
+    /// Presents only a certificate with this common name.
     Certificate(&'static str),
 }
 
@@ -75,8 +75,8 @@ impl Caller {
 }
 
 /// A server with a TLS and a plain-text listener, and its users: root, bob, who may read and write
-/// below `in/` and `/in/`, and eve, who has no permissions. Each has a certificate; one more has an
-/// unknown user name, another no name.
+/// below `in/` and `/in/`, and eve, who has no permissions. Each has a certificate; two more
+/// certificates have an unknown user name and no name.
 struct Fixture {
     server: Server,
     plain: SocketAddr,
@@ -183,8 +183,8 @@ fn all_rpcs() -> Vec<(&'static str, Option<&'static str>, bool)> {
     unary.chain(streaming).collect()
 }
 
-/// Returns the sample requests of an RPC: one that bob may make and, if it concerns keys, one that only
-/// root may make.
+/// Returns the sample requests of an RPC: one that bob may make and, if it concerns keys, one that
+/// only root may make.
 fn requests(rpc_index: usize, name: &str) -> Vec<SampleRequest> {
     let (allowed, forbidden) = if let Some(unary) = Unary::ALL.get(rpc_index) {
         (sample_request(unary.0, name), forbidden_request(unary.0, name))
@@ -231,7 +231,7 @@ fn every_rpc_over_grpc_checks_access() {
 }
 
 #[test]
-fn every_rpc_at_the_gateway_checks_access() {
+fn every_rpc_over_the_gateway_checks_access() {
     let fixture = Fixture::new();
     // so guests exist, but the gateway must not treat callers without a name as guests
     fixture.allow_guests();
@@ -333,8 +333,8 @@ const ROUTES: [(&str, &str, &str, Access); 63] = [
     ("DELETE", "/kv?prefix", "", Access::Root),
 ];
 
-/// Watches: target, whether as server-sent events, required access. The status of the response shows
-/// whether it was allowed.
+/// Watches: target, whether as server-sent events, required access. The status of the response
+/// shows whether it was allowed.
 const STREAMS: [(&str, bool, Access); 6] = [
     ("/v2/keys/in/a?wait=true", false, Access::Bob),
     ("/v2/keys/in/?wait=true&recursive=true&stream=true", false, Access::Bob),
@@ -348,8 +348,8 @@ fn basic(name: &str, password: &str) -> String {
     format!("Basic {}", STANDARD.encode(format!("{name}:{password}")))
 }
 
-/// Returns the `Authorization` header for name and password. A user name is locked for a while after
-/// some wrong passwords, so later attempts use other names.
+/// Returns the `Authorization` header for name and password. A user name is locked temporarily
+/// after several failed logins, so later attempts use other names.
 fn password(caller: Caller, at: usize) -> Option<String> {
     Some(match caller {
         Caller::Anonymous | Caller::Certificate(_) => return None,
@@ -452,7 +452,7 @@ fn tokens_are_accepted_by_all_routes_outside_v2() {
     }
 }
 
-/// A certificate only counts if the request itself names no user and was not forwarded by a proxy.
+/// A certificate is used only if the request itself names no user and was not forwarded by a proxy.
 #[test]
 fn a_certificate_is_ignored_when_the_request_has_other_credentials() {
     let fixture = Fixture::new();
@@ -473,7 +473,7 @@ fn a_certificate_is_ignored_when_the_request_has_other_credentials() {
             let expected = if target == "/kv?prefix" && value == eve { 403 } else { 401 };
             assert_eq!(status, expected, "{target} {value}");
         }
-        // A request that a proxy forwards must not get the rights of the proxy's certificate.
+        // A request that a proxy forwards must not get the permissions of the proxy's certificate.
         for (name, value) in [
             ("X-Forwarded-For", "192.0.2.1"),
             ("Forwarded", "for=192.0.2.1"),

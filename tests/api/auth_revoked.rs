@@ -1,6 +1,6 @@
 //! When a user loses a permission or is deleted, all its open streams end immediately: watches of
-//! every API, election observers, waiting lock requests. No test writes after the change, so no event
-//! can be the cause.
+//! every API, election observers, waiting lock requests. No test writes after the change, so no
+//! event can be the cause.
 
 use std::{
     io::{Read as _, Write as _},
@@ -144,7 +144,7 @@ impl OpenStreams {
         let line = self.gateway.next_line(TIMEOUT).unwrap().expect("a final message");
         let line = String::from_utf8(line).unwrap();
         assert!(line.contains(r#""canceled":true"#) && line.contains(reason), "{line}");
-        // These have sent their response head already: they end without an error message.
+        // These have already sent their headers, so they end without an error message.
         assert_eq!(self.poll.read_rest(TIMEOUT).unwrap(), b"");
         assert_eq!(self.stream.read_rest(TIMEOUT).unwrap(), b"");
         let rest = String::from_utf8(self.events.read_rest(TIMEOUT).unwrap()).unwrap();
@@ -226,7 +226,7 @@ fn open_streams_end_when_the_permission_or_the_user_is_removed() {
         let bob = login(&grpc, "bob");
         let open = OpenStreams::new(&server, &grpc, &bob);
         wait_until_open(&server, &grpc, &root);
-        // Changes that do not concern bob close nothing.
+        // Changes that do not affect bob close no stream.
         grant(&grpc, &root, "ann", "root");
         let take = pb::AuthUserRevokeRoleRequest { name: "ann".into(), role: "root".into() };
         auth(&grpc, &root, "UserRevokeRole", &take).unwrap();
@@ -240,8 +240,8 @@ fn open_streams_end_when_the_permission_or_the_user_is_removed() {
     }
 }
 
-/// To wait for a lock or election, a client must be allowed to read the keys of all contenders. Without
-/// that permission the request fails before it creates its own key.
+/// To wait for a lock or election, a client must be allowed to read the keys of all contenders.
+/// Without that permission the request fails before it creates its own key.
 #[test]
 fn contenders_need_permission_to_read_all_contenders() {
     let server = Server::start(&["--bcrypt-cost=4"]);
@@ -277,9 +277,9 @@ fn contenders_need_permission_to_read_all_contenders() {
     assert_eq!(keys.count, 0);
 }
 
-/// The permissions are checked when the body has arrived, not when the request began.
+/// Permissions are checked when the body has arrived, not when the request begins.
 #[test]
-fn permissions_are_checked_after_a_slow_body_arrived() {
+fn permissions_are_checked_after_a_slow_body_arrives() {
     let server = Server::start(&["--bcrypt-cost=4"]);
     let grpc = Grpc::connect(server.client_addr());
     enable(&grpc);
@@ -364,7 +364,7 @@ fn a_long_response_ends_when_the_permission_is_revoked() {
         assert!(reading.recv_bytes().unwrap().is_some());
         let revoke = pb::AuthUserRevokeRoleRequest { name: user.into(), role: role.into() };
         auth(&grpc, &root, "UserRevokeRole", &revoke).unwrap();
-        // The client has read only the first chunk, so little more than that can be on its way.
+        // The client has read only the first chunk, so little more than that can be in flight.
         let mut bytes = 0;
         let ended = loop {
             match reading.recv_bytes() {
@@ -380,7 +380,7 @@ fn a_long_response_ends_when_the_permission_is_revoked() {
 
 /// Followers learn of the change from the log and end watches too.
 #[test]
-fn a_watch_at_a_follower_ends_when_v2_revokes_its_permission() {
+fn a_watch_on_a_follower_ends_when_v2_revokes_its_permission() {
     let cluster = Cluster::start(3, &["--bcrypt-cost=4"]);
     let follower = (0..3).find(|&n| n != cluster.leader()).unwrap();
     let mut v2 = cluster.client(follower);

@@ -1,5 +1,5 @@
-//! The v2 and v3 APIs share one set of users and roles. The v2 role `guest` gives no rights in any
-//! other API.
+//! The v2 and v3 APIs share one set of users and roles. The v2 role `guest` grants no permissions
+//! in any other API.
 
 use std::time::Duration;
 
@@ -108,7 +108,7 @@ fn users_and_roles_created_by_v2_apply_to_v3() {
     }
     let body = format!(r#"{{"key":"{}"}}"#, STANDARD.encode("/g"));
     assert_eq!(fixture.send("POST", "/v3/kv/range", &body, None).0, 400);
-    // A deleted role is removed from its users, and a new role of the same name is not theirs.
+    // A deleted role is removed from its users, and recreating it does not restore it to them.
     assert_eq!(fixture.send("DELETE", "/v2/auth/roles/r", "", Some("root")).0, 200);
     assert_eq!(fixture.put_over_v3(Some(&ann), "/a/k").unwrap_err().message, DENIED);
     let body = r#"{"role":"r","permissions":{"kv":{"write":["*"]}}}"#;
@@ -199,7 +199,7 @@ fn users_and_roles_created_by_v3_are_shown_and_changed_by_v2() {
     assert_eq!(fixture.send("GET", "/v2/keys/kept", "", Some("by-certificate")).0, 404);
 }
 
-/// Permission on a key does not include the keys below it, nor the other way round. A path that ends
+/// Permission on a key does not include the keys below it, or vice versa. A path that ends
 /// with a slash is covered by the permission on what is below it.
 #[test]
 fn a_directory_and_its_children_need_separate_permissions() {
@@ -273,8 +273,8 @@ const PATHS: [(&str, Option<usize>); 7] = [
 ];
 
 /// What etcd 3.4.23 allows, for each of [`PATHS`], to a user with one pattern to read and write:
-/// nothing (`-`), all requests that are not recursive (`1`), or all (`*`). It does so for every method,
-/// and for files as for directories.
+/// nothing (`-`), all requests that are not recursive (`1`), or all (`*`). It does so for every
+/// method, and for files as for directories.
 const ETCD_ALLOWS: [(&str, &[u8; 7]); 11] = [
     ("/foo", b"1------"),
     ("/foo/", b"-1-----"),
@@ -289,8 +289,9 @@ const ETCD_ALLOWS: [(&str, &[u8; 7]); 11] = [
     ("foo/*", b"-------"),
 ];
 
-/// The rules are etcd's, except that permission on one key never opens a directory, because that shows
-/// or deletes the keys below it, and that a final slash in the requested path makes no difference.
+/// The rules are etcd's, except that permission on one key never opens a directory, because that
+/// shows or deletes the keys below it, and that a final slash in the requested path makes no
+/// difference.
 #[test]
 fn patterns_cover_the_same_paths_as_in_etcd() {
     let mut fixture = Fixture::new();
@@ -339,7 +340,7 @@ fn patterns_cover_the_same_paths_as_in_etcd() {
                 }
             }
             let double_slash = fixture.send("GET", "/v2/keys/foo//bar", "", Some("ann"));
-            assert_eq!(double_slash.0, 301, "a redirect for everybody, as in etcd");
+            assert_eq!(double_slash.0, 301, "a redirect for all callers, as in etcd");
             assert_eq!(fixture.send("DELETE", "/v2/auth/roles/r", "", Some("root")).0, 200);
         }
     }
@@ -381,7 +382,7 @@ fn a_password_longer_than_bcrypt_can_hash_is_rejected() {
     let body = r#"{"role":"r","permissions":{"kv":{"read":[""]}}}"#;
     let (status, text) = fixture.send("PUT", "/v2/auth/roles/r", body, None);
     assert_eq!((status, &text[..]), (400, r#"{"message":"auth: Empty key pattern"}"#));
-    // The same for a body that is too long to be read.
+    // The same applies to a body that is too large to read.
     let body = format!(r#"{{"user":"ann","password":"{}"}}"#, "x".repeat(3 << 20));
     assert_eq!(fixture.send("PUT", "/v2/auth/users/ann", &body, None).0, 400);
 }

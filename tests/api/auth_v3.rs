@@ -1,5 +1,5 @@
-//! Users, roles and tokens of the v3 API on real members: access to every RPC, restarts, and the same
-//! users in v2.
+//! Users, roles and tokens of the v3 API on real members: access to every RPC, restarts, and the
+//! same users in v2.
 
 use crate::support::cluster::Cluster;
 use crate::support::grpc::{Grpc, Status, frame};
@@ -70,7 +70,7 @@ fn enable(grpc: &Grpc) {
     auth(grpc, "", "AuthEnable", &pb::AuthEnableRequest {}).unwrap();
 }
 
-/// Returns whether the call failed with an error that ends with this text of etcd's.
+/// Returns whether the call failed with an error that ends with this etcd message.
 fn is_rejected(result: &Result<(), Status>, text: &str) -> bool {
     result.as_ref().is_err_and(|status| status.message.ends_with(text))
 }
@@ -179,8 +179,8 @@ fn a_transaction_needs_permission_for_every_key_in_it() {
     assert!(login(&grpc, "bob", "another").is_ok());
 }
 
-/// Reading previous values and using other users' leases needs permission on the keys concerned, also
-/// in transactions.
+/// Reading previous values and using other users' leases needs permission on the affected keys,
+/// including in transactions.
 #[test]
 fn prev_kv_and_leases_do_not_bypass_permissions() {
     use pb::request_op::Request as Op;
@@ -284,7 +284,7 @@ fn permissions_still_apply_during_a_space_alarm() {
         let nobody = call(&grpc, None, path, &message);
         assert_eq!(is_rejected(&nobody, NOBODY), access > Access::Anyone, "{path}: {nobody:?}");
         let by_eve = call(&grpc, Some(&eve), path, &message);
-        // These first grant a lease, which the full store refuses.
+        // These first grant a lease, which the full store rejects.
         let full = matches!(rpc, Unary::Lock | Unary::Campaign) && is_rejected(&by_eve, FULL);
         assert_eq!(
             is_rejected(&by_eve, DENIED) || full,
@@ -353,7 +353,7 @@ fn a_watch_ends_when_its_permission_is_revoked() {
     let put = || call(&grpc, Some(&root), "/etcdserverpb.KV/Put", &put).unwrap();
     put();
     assert_eq!(next(None).events.len(), 1);
-    // An unrelated change of roles does not end the watch.
+    // An unrelated role change does not end the watch.
     auth(&grpc, &root, "RoleAdd", &pb::AuthRoleAddRequest { name: "s".into() }).unwrap();
     put();
     assert_eq!(next(None).events.len(), 1);

@@ -130,7 +130,7 @@ fn every_origin_is_accepted_by_default_and_with_an_empty_list() {
 
 /// Authentication is off, so the certificate is the only access control.
 #[test]
-fn a_client_certificate_counts_only_for_origins_listed_by_name() {
+fn a_client_certificate_is_accepted_only_from_origins_listed_by_name() {
     let dir = tempfile::tempdir().unwrap();
     make_certificates(dir.path(), &["server", "root", "nameless"]);
     let file = |flag: &str, name: &str| format!("--{flag}={}", dir.path().join(name).display());
@@ -152,7 +152,7 @@ fn a_client_certificate_counts_only_for_origins_listed_by_name() {
 }
 
 #[test]
-fn basic_credentials_count_only_for_origins_listed_by_name() {
+fn basic_credentials_are_accepted_only_from_origins_listed_by_name() {
     let server = Server::start(&["--cors=*,https://page", "--bcrypt-cost=4"]);
     let addr = server.client_addr();
     let call = |path: &str, body: &str| {
@@ -168,7 +168,7 @@ fn basic_credentials_count_only_for_origins_listed_by_name() {
     assert_eq!(status(addr, append(), &[FOREIGN, &[ROOT]].concat()), 403);
     assert_eq!(status(addr, Request::new("GET", "/v2/keys/queue"), &[ROOT]), 404);
     assert_eq!(status(addr, append(), &[LISTED, &[ROOT]].concat()), 201);
-    // A browser never attaches a token by itself.
+    // A browser never attaches a token automatically.
     let login = call("/v3/auth/authenticate", root);
     let token = [FOREIGN, &[("authorization", login["token"].as_str().unwrap())]].concat();
     assert_eq!(status(addr, Request::new("POST", "/v3/kv/put").body(PUT_BODY), &token), 200);

@@ -1,6 +1,6 @@
 //! Runs the `etcd-client` crate against a real server. The calls are in a separate program
-//! (tests/etcd-client) because the crate needs protoc to build: a small replacement for protoc is built
-//! first. The program also passes against etcd 3.5.
+//! (tests/etcd-client) because the crate needs protoc to build: a small replacement for protoc is
+//! built first. The program also passes against etcd 3.5.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -11,7 +11,8 @@ use crate::support::server::Server;
 fn build(program: &str, protoc: Option<&Path>) -> PathBuf {
     let target = Path::new(env!("CARGO_TARGET_TMPDIR")).parent().unwrap();
     let mut cargo = Command::new(env!("CARGO"));
-    // The selection gives libraries the features that they have in `cargo test --workspace`, which has built them.
+    // The selection gives libraries the features that they have in `cargo test --workspace`, which
+    // has built them.
     cargo.args(["build", "--quiet", "--locked", "--workspace", "--bin", program]);
     cargo.arg("--target-dir").arg(target);
     if let Some(protoc) = protoc {

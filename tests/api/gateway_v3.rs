@@ -1,5 +1,5 @@
 //! The JSON gateway of a real server. The expected responses of `/v3/kv` are etcd's for the same
-//! requests, except for the messages about unreadable JSON.
+//! requests, except for the messages about invalid JSON.
 
 use std::fmt::Write as _;
 
@@ -67,7 +67,7 @@ impl Gateway {
 }
 
 #[test]
-fn kv_responses_are_the_same_as_etcds() {
+fn kv_responses_match_etcd() {
     let gateway = Gateway::start(&[]);
     for (path, body, status, expected) in [
         ("kv/put", r#"{"key":"Zm9v","value":"YmFy"}"#, 200, "{<2>}"),
@@ -213,7 +213,7 @@ fn invalid_json_is_rejected_and_writes_nothing() {
     assert_eq!(gateway.post("/v3/kv/range", all), (200, gateway.expected("{<1>}")));
 }
 
-/// Bodies as scripts really send them, and the error messages for common mistakes.
+/// Request bodies that real scripts send, and the error messages for common mistakes.
 #[test]
 fn unusual_bodies_are_accepted_or_get_a_helpful_error() {
     let gateway = Gateway::start(&[]);

@@ -1,5 +1,5 @@
-//! Malicious bytes sent to every port of a real process: request smuggling, connections that stall, and
-//! decompression bombs.
+//! Malicious bytes sent to every port of a real process: request smuggling, connections that stall,
+//! and decompression bombs.
 
 use std::{
     fs,
@@ -15,7 +15,7 @@ use crate::support::{
     server::{Server, free_addrs},
 };
 
-/// Longer than the longest limit of the server, on a busy machine.
+/// Exceeds the server's longest timeout, even on a busy machine.
 const TIMEOUT: Duration = Duration::from_secs(50);
 
 /// Sends bytes and reads until the server closes the connection or is silent for `silence`. Also
@@ -32,11 +32,11 @@ fn exchange(addr: SocketAddr, bytes: &[u8], silence: Duration) -> (Vec<u8>, bool
     (all, closed)
 }
 
-/// The peer port has a different HTTP/1.1 parser than the client port, so it is tested with the same
-/// requests. A request hidden in the body of another must never get a response, whichever headers give
-/// the length.
+/// The peer port has a different HTTP/1.1 parser than the client port, so it is tested with the
+/// same requests. A request hidden in the body of another must never get a response, whichever
+/// headers specify the length.
 #[test]
-fn a_request_hidden_in_a_body_is_never_processed_at_the_peer_port() {
+fn a_request_hidden_in_a_body_is_never_processed_on_the_peer_port() {
     let server = Server::start(&[]);
     let hidden = "GET /members HTTP/1.1\r\nHost: hidden\r\n\r\n";
     let both = format!("0\r\n\r\n{hidden}");
@@ -71,8 +71,8 @@ fn a_request_hidden_in_a_body_is_never_processed_at_the_peer_port() {
     assert!(response.starts_with(b"HTTP/1.1 200"), "the hidden request is valid by itself");
 }
 
-/// A connection that stalls at any step is closed: TLS handshakes and request heads from peers within
-/// 10 seconds, request heads from clients within 30.
+/// A connection that stalls at any step is closed: TLS handshakes and request heads from peers
+/// within 10 seconds, request heads from clients within 30.
 #[test]
 fn connections_that_stall_are_closed() {
     let [client, peer, tls] = free_addrs();
@@ -94,29 +94,29 @@ fn connections_that_stall_are_closed() {
     // The first bytes of a ClientHello; the rest is never sent.
     let hello = &[0x16, 3, 1, 2, 0, 1, 0, 1, 0xfc, 3, 3][..];
     let cases = [
-        ("silence for a handshake", tls, &b""[..], 10),
+        ("no TLS handshake", tls, &b""[..], 10),
         ("half a handshake", tls, hello, 10),
         ("silence", client, b"", 30),
         ("half a head", client, head, 30),
-        ("half a preface of HTTP/2", client, b"PRI * HTTP/2.0\r\n", 30),
-        ("half a head for a peer", peer, head, 10),
-        ("silence for a peer", peer, b"", 10),
+        ("partial HTTP/2 preface", client, b"PRI * HTTP/2.0\r\n", 30),
+        ("partial headers on the peer port", peer, head, 10),
+        ("silent peer", peer, b"", 10),
     ];
     thread::scope(|scope| {
         for (name, addr, bytes, seconds) in cases {
             scope.spawn(move || {
-                #[allow(clippy::disallowed_methods, reason = "how long it takes is the test")]
+                #[allow(clippy::disallowed_methods, reason = "the test measures a timeout")]
                 let started = Instant::now();
                 let (_, closed) = exchange(addr, bytes, TIMEOUT);
                 let elapsed = started.elapsed();
                 assert!(closed, "{name}: still open after {elapsed:?}");
                 assert!(
                     elapsed > Duration::from_secs(seconds / 2),
-                    "{name}: after {elapsed:?} already"
+                    "{name}: too early, after {elapsed:?}"
                 );
                 assert!(
                     elapsed < Duration::from_secs(seconds + 15),
-                    "{name}: only after {elapsed:?}"
+                    "{name}: too late, after {elapsed:?}"
                 );
             });
         }
@@ -143,7 +143,7 @@ fn bomb(runs: usize) -> Vec<u8> {
         put(0b1010_0011, 8); // repeat 258 bytes
         put(0, 5); // from one byte before
     }
-    put(0, 7 + 8); // end of block, then fill up the byte
+    put(0, 7 + 8); // end of block, then padding to a full byte
     let len = 1 + runs * 258;
     packed.extend(crc_of_zeros(len).to_le_bytes());
     packed.extend((len as u32).to_le_bytes());
@@ -167,8 +167,8 @@ fn peak_memory(pid: u32) -> u64 {
     kilobytes.parse::<u64>().unwrap() << 10
 }
 
-/// A body that would be 200 MiB when decompressed. No API decompresses more than the limit of a
-/// request.
+/// A body that would be 200 MiB when decompressed. No API decompresses more than the request size
+/// limit.
 #[test]
 fn a_decompression_bomb_uses_no_memory() {
     let server = Server::start(&[]);

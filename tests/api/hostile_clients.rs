@@ -38,7 +38,7 @@ fn metric(addr: SocketAddr, name: &str) -> u64 {
     line.unwrap_or_else(|| panic!("no {name} in\n{page}")).parse().unwrap()
 }
 
-/// Connects from a certain loopback address.
+/// Connects from a specific loopback address.
 fn connect_from(from: Ipv4Addr, to: SocketAddr) -> io::Result<TcpStream> {
     let socket = rustix::net::socket(AddressFamily::INET, SocketType::STREAM, None)?;
     rustix::net::bind(&socket, &SocketAddr::from((from, 0)))?;
@@ -127,8 +127,8 @@ fn idle_connections_cost_little() {
     drop(slow_client);
 }
 
-/// Heads and bodies that never end, silent connections and half an HTTP/2 preface: all are disconnected
-/// within 45 seconds, and other clients are not delayed.
+/// Heads and bodies that never end, silent connections and half an HTTP/2 preface: all are
+/// disconnected within 45 seconds, and other clients are not delayed.
 #[test]
 fn slow_and_silent_clients_are_disconnected() {
     let server = Server::start(&[]);
@@ -177,8 +177,8 @@ fn slow_and_silent_clients_are_disconnected() {
     assert_healthy(addr);
 }
 
-/// Connections beyond a limit are closed at once and counted; closed connections free their place. The
-/// metrics listener has a limit of its own.
+/// Connections beyond a limit are closed at once and counted; closed connections free their slot.
+/// The metrics listener has a limit of its own.
 #[test]
 fn connections_are_limited_per_listener_and_address() {
     let [metrics] = free_addrs();
@@ -243,8 +243,8 @@ fn unread_responses_use_bounded_memory() {
     assert_eq!(response.kvs.len(), 8);
     let before = resident_bytes(&server);
 
-    // 40 responses of 8 MiB each over HTTP/2, and 40 over HTTP/1.1, which the kernel's socket buffers
-    // partly take.
+    // 40 responses of 8 MiB each over HTTP/2, and 40 over HTTP/1.1, which the kernel's socket
+    // buffers partly take.
     let options = ClientOptions { window_bytes: 65_535, connection_window_bytes: 65_535 };
     let slow_client = Grpc::connect_with(addr, options);
     let mut calls: Vec<_> = (0..40).map(|_| slow_client.stream(RANGE)).collect();
@@ -266,15 +266,15 @@ fn unread_responses_use_bounded_memory() {
     let held_bytes = metric(addr, "callboard_response_bytes") as usize;
     assert!(held_bytes <= 32 * MIB, "{held_bytes}");
     let grown = resident_bytes(&server).saturating_sub(before);
-    // The clients have requested 640 MiB. Beside what is held, up to four responses may be built before their size is
-    // known and counted, and the allocator returns memory late.
+    // The clients have requested 640 MiB. Besides those that are held, up to four responses may be
+    // built before their size is known and counted, and the allocator returns memory late.
     assert!(grown < 192 * MIB, "{} MiB more", grown / MIB);
     assert_healthy(addr);
 
     let freed = poll(TIMEOUT, || (metric(addr, "callboard_response_bytes") == 0).then_some(()));
     assert!(freed.is_some(), "stalled clients are disconnected");
-    // Some of those requests may have waited until now, so this one may be refused too, and is
-    // repeated.
+    // Some of those requests may have waited until now, so this one may be rejected too, and is
+    // retried.
     let request = || grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/big/", "/big0")).ok();
     let response = poll(TIMEOUT, request).expect("large responses are possible again");
     assert_eq!(response.kvs.len(), 8);
@@ -283,8 +283,8 @@ fn unread_responses_use_bounded_memory() {
     drop(unread);
 }
 
-/// HTTP/1.1 has no flow control of its own, but a client that does not read is disconnected too, in the
-/// middle of its response.
+/// HTTP/1.1 has no flow control of its own, but a client that does not read is disconnected too, in
+/// the middle of its response.
 #[test]
 fn an_http1_client_that_stops_reading_is_disconnected() {
     let server = Server::start(&["--stalled-client-timeout=1s"]);
@@ -330,7 +330,7 @@ fn an_http1_client_that_stops_reading_is_disconnected() {
     }
 }
 
-/// Watches whose client does not read keep references to what the store has anyway, not copies.
+/// Watches whose client does not read hold references to the store's data, not copies.
 #[test]
 fn unread_watches_use_bounded_memory() {
     let server = Server::start(&[]);
@@ -353,8 +353,8 @@ fn unread_watches_use_bounded_memory() {
     for _ in 0..60 {
         grpc.unary::<_, pb::PutResponse>(PUT, &put("w", MIB)).unwrap();
     }
-    // The history keeps each value once, the log in memory once more, and each stream has one value in
-    // its send buffer.
+    // The history keeps each value once, the log in memory once more, and each stream has one value
+    // in its send buffer.
     let grown = resident_bytes(&server).saturating_sub(before);
     assert!(grown < 4 * written, "{} MiB more for {} MiB", grown / MIB, written / MIB);
     assert_healthy(addr);
@@ -364,7 +364,7 @@ fn unread_watches_use_bounded_memory() {
 /// Sends invalid data to the peer port: random bytes, HTTP/2, endless requests, and Protobuf and
 /// MessagePack from unknown senders.
 #[test]
-fn invalid_data_at_the_peer_port_does_no_harm() {
+fn invalid_data_on_the_peer_port_is_harmless() {
     let server = Server::start(&[]);
     let addr = server.peer_addr();
     let mut seed = 0x9e37_79b9_7f4a_7c15_u64;

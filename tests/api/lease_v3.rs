@@ -62,7 +62,7 @@ fn keep_alive(stream: &mut Call, id: i64) -> i64 {
     response.ttl
 }
 
-/// Starts an RPC whose response takes time.
+/// Starts an RPC that blocks.
 fn start<M: Message>(grpc: &Grpc, path: &str, request: &M) -> Call {
     let mut call = grpc.stream(path);
     call.send(request);
@@ -81,7 +81,7 @@ fn start_server() -> (Server, Grpc, Client) {
 }
 
 #[test]
-fn responses_are_the_same_as_etcds() {
+fn responses_match_etcd() {
     let (_server, grpc, mut client) = start_server();
     assert!(grant(&grpc, 7, 9_000_000_001).unwrap_err().is(11, "etcdserver: too large lease TTL"));
     let granted = grant(&grpc, 7, 100).unwrap();
@@ -95,7 +95,7 @@ fn responses_are_the_same_as_etcds() {
             grpc.unary("/etcdserverpb.Lease/LeaseLeases", &LeaseLeasesRequest {}).unwrap();
         list_ids.leases.iter().map(|lease| lease.id).collect()
     };
-    assert_eq!(list_ids(&grpc), [-5, chosen, second, third, 7], "sorted by time of expiry");
+    assert_eq!(list_ids(&grpc), [-5, chosen, second, third, 7], "sorted by expiry");
     assert_eq!(grant(&grpc, 8, -1).unwrap().ttl, 1, "the shortest TTL, longer than an election");
     assert!(revoke(&grpc, 1).unwrap_err().is(5, "etcdserver: requested lease not found"));
     let unknown_lease = time_to_live(&grpc, 1);
@@ -206,8 +206,8 @@ fn renewed_leases_survive_a_killed_leader_and_others_expire() {
     assert_eq!(keep_alive(&mut third.stream(KEEP_ALIVE), renewed), TTL);
 }
 
-/// Keep-alive streams that wait for a leader wait together and are not refused, however low the limit
-/// for lease requests is.
+/// Keep-alive streams that wait for a leader wait together and are not rejected, however low the
+/// limit for lease requests is.
 #[test]
 fn keep_alive_streams_survive_an_election() {
     let mut cluster = Cluster::start(3, &[FAST[0], FAST[1], "--max-requests-leases=1"]);

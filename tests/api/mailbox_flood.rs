@@ -1,6 +1,6 @@
-//! Floods a server whose mailboxes hold one request each. Refused requests get an error at once and
-//! change nothing, accepted ones are served, ticks are not lost, and afterwards the server works as
-//! before.
+//! Floods a server whose mailboxes hold one request each. Rejected requests get an error at once
+//! and change nothing, accepted ones are served, ticks are not lost, and afterwards the server
+//! works as before.
 
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
@@ -138,7 +138,7 @@ fn a_flood_through_mailboxes_of_size_one_loses_nothing() {
         let writers = (0..WRITERS).map(|n| scope.spawn(move || write(addr, n, stop)));
         let watchers = (0..WATCHERS).map(|n| scope.spawn(move || watch(addr, n, stop)));
         let clients: Vec<_> = writers.collect::<Vec<_>>().into_iter().chain(watchers).collect();
-        // The flood continues until the key with a TTL has expired: that needs ticks of the Store and a
+        // The flood continues until the key with a TTL has expired: that needs Store ticks and a
         // proposal of its own while all mailboxes are full. Meanwhile no mailbox exceeds its limit.
         let depths = scope.spawn(move || {
             let mut client = Client::new(addr);
@@ -185,5 +185,5 @@ fn a_flood_through_mailboxes_of_size_one_loses_nothing() {
     }
     server.restart();
     let response = Client::new(addr).get("/v2/keys/flood").unwrap();
-    assert_eq!(keys_in(&response), written, "after a restart too");
+    assert_eq!(keys_in(&response), written, "also after a restart");
 }

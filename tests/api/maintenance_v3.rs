@@ -186,7 +186,7 @@ fn a_full_store_rejects_writes_until_the_alarm_is_cleared() {
     assert_eq!(
         http.put("/kept", &refresh).unwrap().status(),
         200,
-        "a refresh of a TTL is still allowed"
+        "a TTL refresh is still allowed"
     );
 
     let unhealthy = http.get("/health").unwrap();
@@ -213,7 +213,7 @@ fn a_full_store_rejects_writes_until_the_alarm_is_cleared() {
     assert_eq!(http.put("/new", &[("value", "2")]).unwrap().status(), 201);
     assert_eq!(http.get("/health").unwrap().status(), 200);
     let log = server.log();
-    for message in ["more than 95 %", "the quota is used up"] {
+    for message in ["more than 95 %", "the quota is exhausted"] {
         assert_eq!(log.matches(message).count(), 1, "{message} in {log}");
     }
 }
@@ -231,7 +231,7 @@ fn an_alarm_is_cleared_when_there_is_space_again() {
     assert!(server.log().contains("there is room again"));
 }
 
-/// Alarm, health status and refused writes agree until there is room for the refused write.
+/// Alarm, health status and rejected writes agree until there is room for the rejected write.
 #[test]
 fn an_alarm_stays_while_writes_are_rejected() {
     let server = Server::start(&["--quota-backend-bytes=10000"]);

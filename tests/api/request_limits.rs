@@ -1,6 +1,6 @@
-//! Limits on concurrent requests and on response memory, for each class of requests, on a real process.
-//! Every request frees its permit when it ends, and a refused request gets an error in the format of
-//! its API; a write that was already applied always gets its response.
+//! Limits on concurrent requests and on response memory, for each class of requests, on a real
+//! process. Every request frees its permit when it ends, and a rejected request gets an error in
+//! the format of its API; a write that was already applied always gets its response.
 
 use std::net::SocketAddr;
 
@@ -112,8 +112,8 @@ fn start<M: Message>(grpc: &Grpc, path: &str, request: &M) -> Call {
     call
 }
 
-/// With a limit of one open request, each kind of stream takes the permit, is refused without it, and
-/// frees it at its end.
+/// With a limit of one open request, each kind of stream takes the permit, is rejected without it,
+/// and frees it at its end.
 #[test]
 fn every_kind_of_stream_is_limited_and_frees_its_permit() {
     let server = Server::start(&["--max-requests-held=1", "--stalled-client-timeout=10m"]);

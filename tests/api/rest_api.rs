@@ -22,8 +22,8 @@ impl RestClient {
         self.client.send(request).expect("a response")
     }
 
-    /// Sends a request and checks the response. `line` is method and target, then headers and `= body`,
-    /// separated by ` | `.
+    /// Sends a request and checks the response. `line` is method and target, then headers and `=
+    /// body`, separated by ` | `.
     fn check(&mut self, line: &str, expected: Expected<'_>) -> Response {
         let mut parts = line.split(" | ");
         let (method, target) = parts.next().expect("a request").split_once(' ').expect("a target");
@@ -167,7 +167,7 @@ fn many_keys_are_listed_in_pages_and_deleted() {
 }
 
 #[test]
-fn folders_are_listed_and_keys_are_found_by_a_part() {
+fn folders_are_listed_and_keys_are_found_by_substring() {
     let mut rest = RestClient::start(&[]);
     for (at, key) in ["/a", "/b/B%20c", "/b/d/e", "/b/d/f", "plain"].iter().enumerate() {
         let tag = format!("\"{}\"", at + 2);
@@ -349,7 +349,7 @@ fn conditions_may_list_several_tags() {
     }
 }
 
-/// Watches changes below `/app/` like an `EventSource`, with the last event id that it received.
+/// Watches changes below `/app/` like an `EventSource`, with the last event ID that it received.
 fn events(rest: &RestClient, last_id: Option<&str>) -> StreamingResponse {
     let mut request = Request::new("GET", "/kv/app/?prefix").header("Accept", "text/event-stream");
     if let Some(id) = last_id {
@@ -386,7 +386,7 @@ fn a_reconnected_event_source_misses_nothing() {
 }
 
 #[test]
-fn an_event_source_starts_again_when_its_history_was_compacted() {
+fn an_event_source_is_reset_when_its_history_was_compacted() {
     let mut rest = RestClient::start(&[]);
     rest.check("PUT /kv/app/a | = 1", (201, Some("\"2\""), ""));
     rest.check("PUT /kv/app/b | = 1", (201, Some("\"3\""), ""));
@@ -394,7 +394,7 @@ fn an_event_source_starts_again_when_its_history_was_compacted() {
     rest.check("PUT /kv/other | = 1", (201, Some("\"5\""), ""));
     let compact = Request::new("POST", "/v3/kv/compaction").body("{\"revision\":5}");
     assert_eq!(rest.send(&compact).status(), 200);
-    // An id that is too old, and one of a store that was replaced by an older one.
+    // An ID that is too old, and one from a store that was replaced by an older one.
     for (id, key, next) in [("3", "c", "6"), ("99", "d", "7")] {
         let mut stream = events(&rest, Some(id));
         expect_lines(&mut stream, &["event: reset", "data: {}", ""]);
@@ -409,7 +409,7 @@ fn an_event_source_starts_again_when_its_history_was_compacted() {
         let id = format!("id: {next}");
         expect_lines(&mut stream, &["event: put", &id, "data: {\"key\":\"/app/", ""]);
     }
-    // The compacted changes were of other keys, so nothing was missed.
+    // The compacted changes affected other keys, so nothing was missed.
     let mut stream = events(&rest, Some("4"));
     expect_lines(&mut stream, &["id: 4", "", "event: put", "id: 6"]);
 }

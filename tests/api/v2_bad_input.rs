@@ -1,8 +1,8 @@
 //! Malformed requests to the v2 API of a real server.
 //!
-//! Each must get the API's own error or another 4xx, or close the connection; it must store nothing,
-//! and the server must keep working. Where etcd's API defines the error, the test expects exactly that
-//! one; where only HTTP matters, any clean refusal.
+//! Each must get the API's own error or another 4xx, or close the connection; it must store
+//! nothing, and the server must keep working. Where etcd's API defines the error, the test expects
+//! exactly that one; where only HTTP matters, any clean rejection.
 //!
 //! `GOLDEN_ENDPOINT=http://host:port` tests that server instead of starting `callboard`.
 
@@ -27,14 +27,14 @@ enum Outcome {
     Status(u16),
     /// A 4xx or 501, or a closed connection without a response.
     Rejected,
-    /// The API's error, or any refusal because the request line is long: etcd closes the connection
-    /// without a response when it exceeds 4 KiB.
+    /// The API's error, or any rejection because the request line is long: etcd closes the
+    /// connection without a response when it exceeds 4 KiB.
     CodeOrRejected(u16),
-    /// Refused by Callboard. etcd 3.4, built with the Go of its time, accepts it.
+    /// Rejected by Callboard. etcd 3.4, built with an older Go, accepts it.
     OnlyCallboardRejects,
 }
 
-/// The tested server.
+/// The server under test.
 struct Target {
     _server: Option<Server>,
     addr: SocketAddr,
@@ -61,8 +61,8 @@ impl Target {
         response.header("X-Etcd-Index").unwrap().parse().unwrap()
     }
 
-    /// Sends each input on a new connection, and reports all that had a wrong outcome or changed the
-    /// index.
+    /// Sends each input on a new connection, and reports all that had a wrong outcome or changed
+    /// the index.
     fn check_all(&self, inputs: &[(&str, Vec<u8>, Outcome)]) {
         let mut failures = Vec::new();
         for (name, bytes, outcome) in inputs {
@@ -158,13 +158,13 @@ fn malformed_paths_are_rejected() {
         ("raw NUL", get(b"/v2/keys/a\0b"), Outcome::Rejected),
         ("raw control byte", get(b"/v2/keys/a\x01b"), Outcome::Rejected),
         ("raw delete byte", get(b"/v2/keys/a\x7fb"), Outcome::Rejected),
-        ("blank in the path", get("/v2/keys/a b"), Outcome::Rejected),
+        ("space in the path", get("/v2/keys/a b"), Outcome::Rejected),
         ("tab in the path", get("/v2/keys/a\tb"), Outcome::Rejected),
         ("no leading slash", get("v2/keys/a"), Outcome::Rejected),
         ("only a query", get("?recursive=true"), Outcome::Rejected),
         ("empty target", get(""), Outcome::Rejected),
         ("no target at all", b"GET HTTP/1.1\r\nHost: x\r\n\r\n".to_vec(), Outcome::Rejected),
-        ("port that is no number", get("http://a:b/v2/keys"), Outcome::Rejected),
+        ("non-numeric port", get("http://a:b/v2/keys"), Outcome::Rejected),
         ("climbing out", get("/v2/keys/../../../../etc/passwd"), Outcome::Status(301)),
         ("climbing out, escaped", get("/v2/keys/%2e%2e/%2e%2e/etc/passwd"), Outcome::Status(301)),
         ("backslashes, absent key", get("/v2/keys/..\\..\\x"), Outcome::Code(100)),
@@ -183,12 +183,12 @@ fn malformed_parameters_are_rejected() {
     let many = "a=b&".repeat(100_000) + "ttl=x";
     target.check_all(&[
         ("bad escape in the query", get("/v2/keys/k?recursive=%zz"), Outcome::Code(210)),
-        ("cut escape in the query", get("/v2/keys/k?x=%e"), Outcome::Code(210)),
+        ("truncated escape in the query", get("/v2/keys/k?x=%e"), Outcome::Code(210)),
         ("semicolon in the query", get("/v2/keys/k?a;b"), Outcome::Code(210)),
         ("bad escape in the form", put_form("value=%G1"), Outcome::Code(210)),
-        ("cut escape in the form", put_form("value=x&%"), Outcome::Code(210)),
+        ("truncated escape in the form", put_form("value=x&%"), Outcome::Code(210)),
         ("semicolon in the form", put_form("value=x;ttl=5"), Outcome::Code(210)),
-        ("boolean that is bytes", get("/v2/keys/k?recursive=%FF%FE"), Outcome::Code(209)),
+        ("binary boolean", get("/v2/keys/k?recursive=%FF%FE"), Outcome::Code(209)),
         ("boolean with NUL", get("/v2/keys/k?recursive=true%00"), Outcome::Code(209)),
         (
             "long boolean",
@@ -196,7 +196,7 @@ fn malformed_parameters_are_rejected() {
             Outcome::CodeOrRejected(209),
         ),
         ("number with NUL", put_form("value=x&prevIndex=1%00"), Outcome::Code(203)),
-        ("number in other digits", put_form("value=x&prevIndex=%D9%A1"), Outcome::Code(203)),
+        ("non-ASCII digits", put_form("value=x&prevIndex=%D9%A1"), Outcome::Code(203)),
         (
             "number too large",
             put_form("value=x&prevIndex=18446744073709551616"),
@@ -205,7 +205,7 @@ fn malformed_parameters_are_rejected() {
         ("long number", put_form(format!("prevIndex={}", "9".repeat(100_000))), Outcome::Code(203)),
         ("negative wait", get("/v2/keys/k?wait=true&waitIndex=-1"), Outcome::Code(203)),
         ("ttl too large", put_form("value=x&ttl=99999999999999999999"), Outcome::Code(202)),
-        ("ttl that is no number", put_form("value=x&ttl=NaN"), Outcome::Code(202)),
+        ("non-numeric ttl", put_form("value=x&ttl=NaN"), Outcome::Code(202)),
         ("ttl in hexadecimal", put_form("value=x&ttl=0x10"), Outcome::Code(202)),
         ("negative ttl", put_form("value=x&ttl=-9223372036854775808"), Outcome::Code(202)),
         ("many parameters", put_form(&many), Outcome::Code(202)),
@@ -222,7 +222,7 @@ fn wrong_content_types_are_rejected() {
     let put_with_type = |kind: &str| put(&format!("Content-Type: {kind}\r\n"), b"value=x");
     target.check_all(&[
         ("type without a slash", put_with_type("a b"), Outcome::Code(210)),
-        ("type of a slash", put_with_type("/"), Outcome::Code(210)),
+        ("type that is only a slash", put_with_type("/"), Outcome::Code(210)),
         (
             "bad parameter",
             put_with_type("application/x-www-form-urlencoded; ="),
@@ -290,7 +290,7 @@ fn other_protocols_are_rejected() {
             Outcome::Rejected,
         ),
         ("JSON", b"{\"action\":\"set\"}\r\n\r\n".to_vec(), Outcome::Rejected),
-        ("line without end, 2 MiB", vec![b'A'; 2 << 20], Outcome::Rejected),
+        ("unterminated line, 2 MiB", vec![b'A'; 2 << 20], Outcome::Rejected),
     ]);
     // An invalid HTTP/2 frame ends its own connection and nothing else.
     let before = target.index();
@@ -310,8 +310,8 @@ fn malformed_headers_are_rejected() {
         ("no host", with_headers(""), Outcome::Rejected),
         ("two hosts", with_headers("Host: x\r\nHost: y\r\n"), Outcome::Rejected),
         ("no colon", with_headers(format!("{host}Colon\r\n")), Outcome::Rejected),
-        ("blank in a name", with_headers(format!("{host}A B: c\r\n")), Outcome::Rejected),
-        ("blank before the colon", with_headers(format!("{host}A : c\r\n")), Outcome::Rejected),
+        ("space in a name", with_headers(format!("{host}A B: c\r\n")), Outcome::Rejected),
+        ("space before the colon", with_headers(format!("{host}A : c\r\n")), Outcome::Rejected),
         ("no name", with_headers(format!("{host}: c\r\n")), Outcome::OnlyCallboardRejects),
         ("NUL in a value", with_headers(format!("{host}A: b\0c\r\n")), Outcome::Rejected),
         ("bytes in a name", with_headers(b"Host: x\r\nA\xff: b\r\n"), Outcome::Rejected),
@@ -373,13 +373,9 @@ fn smuggled_requests_are_not_processed() {
             put(chunked, &format!("fffffffffffffffff\r\n{hidden}")),
             Outcome::Rejected,
         ),
+        ("non-numeric chunk size", put(chunked, &format!("zz\r\n{hidden}")), Outcome::Rejected),
         (
-            "chunk size that is no number",
-            put(chunked, &format!("zz\r\n{hidden}")),
-            Outcome::Rejected,
-        ),
-        (
-            "chunk without its end",
+            "unterminated chunk",
             put(chunked, &format!("1\r\nab\r\n0\r\n\r\n{hidden}")),
             Outcome::Rejected,
         ),
@@ -389,9 +385,9 @@ fn smuggled_requests_are_not_processed() {
             Outcome::Code(202),
         ),
     ]);
-    // If both headers are present, etcd uses the encoding and treats the rest as a second request. A
-    // proxy in front that uses the length has forwarded only one request, so Callboard processes none
-    // after it.
+    // If both headers are present, etcd uses the encoding and treats the rest as a second request.
+    // A proxy in front that uses the length has forwarded only one request, so Callboard processes
+    // none after it.
     let body = format!("0\r\n\r\n{hidden}");
     let headers = format!("Content-Length: {}\r\n{chunked}", body.len());
     target.check_all(&[(
@@ -418,7 +414,7 @@ fn huge_bodies_are_rejected() {
         ("name over 10 MiB", put_form(&large), Outcome::Code(210)),
         ("NUL in the query", get("/v2/keys/k?recursive=x\0"), Outcome::Rejected),
     ]);
-    // The announced length never arrives: no memory is reserved for it and nothing is stored.
+    // The declared length never arrives: no memory is reserved for it and nothing is stored.
     let before = target.index();
     let announced = format!(
         "PUT /v2/keys/k HTTP/1.1\r\nHost: x\r\n{form}Content-Length: 109951162777600\r\n\r\nvalue=x"

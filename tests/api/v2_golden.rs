@@ -37,7 +37,7 @@ fn v2_responses_match_the_golden_files() {
     let next = AtomicUsize::new(0);
     let failures = Mutex::new(Vec::new());
     let replay_files = || {
-        // etcd's v2 API accepts forms of this size whatever its own setting.
+        // etcd's v2 API accepts forms of this size regardless of its own limit.
         let flags = ["--max-request-bytes=10485760"];
         let mut server = endpoint.is_none().then(|| Server::start(&flags));
         let addr = match (&server, &endpoint) {
@@ -59,7 +59,8 @@ fn v2_responses_match_the_golden_files() {
         }
     };
     thread::scope(|scope| {
-        // Cases rely on nobody else changing the index, so an external server gets one file at a time.
+        // Cases rely on no other client changing the index, so an external server gets one file at
+        // a time.
         for _ in 0..if endpoint.is_some() { 1 } else { SERVERS } {
             scope.spawn(replay_files);
         }
@@ -109,7 +110,7 @@ fn resolve(endpoint: &str) -> SocketAddr {
     host.to_socket_addrs().unwrap().next().unwrap()
 }
 
-/// Reads the server's ids and URLs from its member list.
+/// Reads the server's IDs and URLs from its member list.
 fn read_server_names(addr: SocketAddr) -> ServerNames {
     let response = Client::new(addr).get("/v2/members").unwrap().text();
     let members = Json::parse(response.trim_end()).unwrap_or(Json::Array(Vec::new()));
@@ -239,7 +240,7 @@ impl<'a> CaseRunner<'a> {
         }
     }
 
-    /// Registers the id of a new member, which the golden files call `<added>`.
+    /// Registers the ID of a new member, which the golden files call `<added>`.
     fn register_added_member(&mut self, response: &Response) {
         let member = Json::parse(response.text().trim_end());
         let id = member.as_ref().and_then(|member| member.get("id")?.as_str());

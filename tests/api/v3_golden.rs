@@ -1,6 +1,7 @@
 //! Replays the conversations in `tests/golden/v3` through the JSON gateway of a real server.
 //!
-//! - `GOLDEN_ETCD=/path/to/etcd` replays them with that etcd and writes its responses into the files.
+//! - `GOLDEN_ETCD=/path/to/etcd` replays them with that etcd and writes its responses into the
+//!   files.
 //! - `GOLDEN_FILES=txn,lease` replays only these files.
 //!
 //! `tests/golden/README.md` describes the format.
@@ -86,8 +87,8 @@ impl Drop for Etcd {
     }
 }
 
-/// Replays every case of a file. Returns the file with the actual responses, and the differences. If `record` is set, the
-/// expected responses of newer versions are kept.
+/// Replays every case of a file. Returns the file with the actual responses, and the differences.
+/// If `record` is set, the expected responses of newer versions are kept.
 fn replay_file(addr: SocketAddr, file: &str, record: bool) -> (String, String) {
     let mut conversation = Conversation {
         addr,
@@ -123,8 +124,8 @@ struct Conversation {
 
 impl Conversation {
     /// Runs a step: `PATH JSON` sends a request, `@USER PATH JSON` sends it with the user's token,
-    /// `@USER = PATH JSON` requests and stores that token, `W = PATH JSON` opens a stream and `next W`
-    /// returns its next line.
+    /// `@USER = PATH JSON` requests and stores that token, `W = PATH JSON` opens a stream and `next
+    /// W` returns its next line.
     fn step(&mut self, line: &str) -> Result<String, String> {
         if let Some(name) = line.strip_prefix("next ") {
             let watch = self.watches.get_mut(name).ok_or("no such stream")?;
@@ -220,7 +221,7 @@ fn normalize_member(name: &str, value: Value) -> Option<Value> {
     }
 }
 
-/// Returns `2` for a header with revision 2 and all ids, `bare 2` for one with only a revision.
+/// Returns `2` for a header with revision 2 and all IDs, `bare 2` for one with only a revision.
 fn header_text(header: &Map<String, Value>) -> String {
     let set = |name: &str| header.get(name).and_then(Value::as_str).is_some_and(|id| id != "0");
     let ids = ["cluster_id", "member_id", "raft_term"].map(set);

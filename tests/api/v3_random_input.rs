@@ -1,6 +1,6 @@
 //! Sends messages of random bytes to every RPC, over gRPC and the gateway. Each gets a response,
-//! nothing panics, and the server still serves the next client. `CALLBOARD_GARBAGE=N` sends N messages
-//! to each RPC; a failure prints the seed that reproduces it.
+//! nothing panics, and the server still serves the next client. `CALLBOARD_GARBAGE=N` sends N
+//! messages to each RPC; a failure prints the seed that reproduces it.
 
 use std::{env, time::Duration};
 
@@ -20,7 +20,7 @@ use prost::Message as _;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Returns random bytes, or a valid message with a few bytes changed, cut or repeated.
+/// Returns random bytes, or a valid message with a few bytes changed, removed or repeated.
 fn message(random: &mut Random, valid: &[Vec<u8>]) -> Vec<u8> {
     if random.below(3) == 0 {
         return (0..random.below(64)).map(|_| random.next() as u8).collect();
@@ -77,7 +77,7 @@ fn assert_healthy(server: &mut Server) {
 }
 
 #[test]
-fn random_messages_over_grpc_do_no_harm() {
+fn random_messages_over_grpc_are_harmless() {
     let mut server = Server::start(&[]);
     let valid = valid_messages();
     let unary = Unary::ALL.iter().map(|row| row.1);
@@ -105,7 +105,7 @@ fn random_messages_over_grpc_do_no_harm() {
 }
 
 #[test]
-fn random_messages_over_the_gateway_do_no_harm() {
+fn random_messages_over_the_gateway_are_harmless() {
     const VALID: [&str; 5] = [
         r#"{"key":"YQ==","value":"Yg==","lease":"-1","limit":1e3,"revision":9223372036854775807}"#,
         r#"{"success":[{"requestPut":{"key":"YQ=="}}],"compare":[{"result":"EQUAL","target":3,"key":"YQ=="}]}"#,

@@ -106,7 +106,7 @@ fn watches_of_disconnected_clients_are_removed() {
 }
 
 #[test]
-fn a_stalled_stream_catches_up_without_gaps_or_repeats() {
+fn a_stalled_stream_catches_up_without_gaps_or_duplicates() {
     const WRITES: u64 = 400;
     // More than the sockets' buffers can hold.
     const VALUE_BYTES: usize = 64 << 10;

@@ -60,7 +60,7 @@ fn grpc_and_http1_share_one_port() {
     }
 }
 
-/// A message may arrive in any number of chunks, and the end of the stream together with it or later.
+/// A message may arrive in any number of chunks, and the stream may end with it or later.
 #[test]
 fn messages_may_arrive_in_chunks() {
     let server = Server::start(&[]);
@@ -133,7 +133,7 @@ fn malformed_calls_get_the_errors_of_grpc_go() {
             "grpc: received unexpected payload format 2",
         ),
         (
-            "compressed without saying how",
+            "compressed without an encoding",
             &[],
             RANGE,
             frame(1, b""),
@@ -141,7 +141,7 @@ fn malformed_calls_get_the_errors_of_grpc_go() {
             "grpc: compressed flag set with identity or empty encoding",
         ),
         (
-            "compressed in another way",
+            "unsupported compression",
             &[("grpc-encoding", "snappy")],
             RANGE,
             valid.clone(),
@@ -185,7 +185,7 @@ fn malformed_calls_get_the_errors_of_grpc_go() {
 }
 
 /// gzip is accepted, as by etcd. Messages that are too large after decompression, or invalid, are
-/// refused.
+/// rejected.
 #[test]
 fn gzip_messages_are_accepted_up_to_the_size_limit() {
     let server = Server::start(&[]);
@@ -248,7 +248,7 @@ fn calls_fail_at_their_deadline() {
 
 /// A stream with the metadata `hasleader` ends when the leader is lost; one without stays open.
 #[test]
-fn streams_that_need_a_leader_end_without_one() {
+fn streams_that_require_a_leader_end_without_one() {
     let mut cluster = Cluster::start(3, &FAST);
     let grpc = Grpc::connect(cluster.member(0).client_addr());
     let needs_leader = [("hasleader", "true")];
@@ -265,7 +265,7 @@ fn streams_that_need_a_leader_end_without_one() {
     cluster.member(2).kill();
     let status = with_leader.recv::<HealthCheckResponse>().unwrap_err();
     assert!(status.is(UNAVAILABLE, "etcdserver: no leader"), "{status:?}");
-    // As in etcd: a probe must not restart members only because a majority is missing.
+    // As in etcd: a probe must not restart members just because the quorum is lost.
     let path = "/grpc.health.v1.Health/Check";
     let health: HealthCheckResponse = grpc.unary(path, &HealthCheckRequest::default()).unwrap();
     assert_eq!(health.status, 1, "still serving");
@@ -276,7 +276,8 @@ fn streams_that_need_a_leader_end_without_one() {
     assert!(grpc.unary::<_, RangeResponse>(RANGE, &local).is_ok(), "needs no leader");
 }
 
-/// h2 resets a stream that the server drops before its request has ended, and closes the connection after 1024 of them.
+/// h2 resets a stream that the server drops before its request has ended, and closes the connection
+/// after 1024 of them.
 #[test]
 fn a_request_may_end_after_its_response() {
     let server = Server::start(&[]);

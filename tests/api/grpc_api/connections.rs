@@ -1,5 +1,5 @@
-//! gRPC connections: shutdown, plain HTTP over HTTP/2, health checks, reflection, separate listeners,
-//! metrics.
+//! gRPC connections: shutdown, plain HTTP over HTTP/2, health checks, reflection, separate
+//! listeners, metrics.
 
 use callboard::http::v3::pb::{
     etcdserverpb::{PutResponse, RangeResponse},
@@ -186,7 +186,7 @@ fn calls_are_counted_in_the_metrics() {
         r#"etcd_server_client_requests_total{client_api_version="unknown",type="unary"} 1"#
             .to_owned(),
     ] {
-        assert!(text.lines().any(|found| found == line), "{line} is missing in {text}");
+        assert!(text.lines().any(|found| found == line), "{line} is missing from {text}");
     }
     assert!(!text.contains("etcd_network_client_grpc_received_bytes_total 0\n"));
 }

@@ -1,4 +1,4 @@
-//! Malicious or broken gRPC and HTTP/2 clients: each only harms its own connection.
+//! Malicious or broken gRPC and HTTP/2 clients: each affects only its own connection.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, SocketAddr, TcpStream};
@@ -39,7 +39,7 @@ fn head(path: &str) -> Vec<u8> {
     head_to("x", path)
 }
 
-/// The same with another authority.
+/// Encodes the same headers with another authority.
 fn head_to(authority: &str, path: &str) -> Vec<u8> {
     let mut block = vec![0x83, 0x86]; // :method POST, :scheme http
     let mut literal = |index: u8, value: &str| {
@@ -56,8 +56,8 @@ fn head_to(authority: &str, path: &str) -> Vec<u8> {
     block
 }
 
-/// Sends bytes and reads until the server closes the connection or is silent for `wait`. Also returns
-/// whether it closed.
+/// Sends bytes and reads until the server closes the connection or is silent for `wait`. Also
+/// returns whether it closed.
 fn exchange(addr: SocketAddr, bytes: &[u8], wait: Duration) -> (Vec<u8>, bool) {
     let mut tcp = TcpStream::connect(addr).unwrap();
     let mut sender = tcp.try_clone().unwrap();
@@ -114,9 +114,9 @@ fn connections_with_protocol_errors_are_closed() {
     let cases = [
         ("nonsense", [PREFACE, &[0xff; 400]].concat()),
         ("HTTP/1.1", [PREFACE, b"GET / HTTP/1.1\r\n\r\n........................"].concat()),
-        ("a frame too long", [&preface[..], &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat()),
+        ("oversized frame", [&preface[..], &[0xff, 0xff, 0xff, 0, 0, 0, 0, 0, 1]].concat()),
         ("rapid resets", resets),
-        ("a head without end", endless),
+        ("endless headers", endless),
         ("an even stream", [&preface[..], &frame(HEADERS, 5, 2, &head(RANGE))].concat()),
         ("bad HPACK", [&preface[..], &frame(HEADERS, 5, 1, &[0xff; 20])].concat()),
     ];
@@ -146,10 +146,10 @@ fn a_path_without_a_slash_is_rejected() {
     assert_healthy(&server);
 }
 
-/// 20 bytes that announce a key, a stream or a field of 2^63 bytes or more: no memory is reserved for
-/// them.
+/// 20 bytes that declare a key, a stream or a field of 2^63 bytes or more: no memory is reserved
+/// for them.
 #[test]
-fn impossible_announced_lengths_are_rejected() {
+fn impossible_declared_lengths_are_rejected() {
     let server = Server::start(&[]);
     let grpc = Grpc::connect(server.client_addr());
     let huge: [&[u8]; 3] = [
@@ -210,14 +210,14 @@ fn a_dead_client_is_disconnected() {
     assert!(frames(&response).iter().any(|(kind, _)| *kind == PING), "a ping was sent");
     assert!(closed, "closed without a response to the ping");
 
-    let mut grpc = Grpc::connect(server.client_addr()); // this client responds to pings by itself
+    let mut grpc = Grpc::connect(server.client_addr()); // this client responds to pings automatically
     let mut idle = grpc.stream(PUT);
     assert!(idle.is_silent_for(Duration::from_millis(1500)));
     assert!(grpc.ping().is_ok());
 }
 
-/// A client that does not read its large responses delays no other client and no other connection, and
-/// gets all responses once it reads.
+/// A client that does not read its large responses delays no other client and no other connection,
+/// and gets all responses once it reads.
 #[test]
 fn a_slow_reader_does_not_delay_others() {
     let server = Server::start(&[]);
@@ -284,8 +284,8 @@ fn cancelled_calls_are_counted_and_dropped() {
     assert_healthy(&server);
 }
 
-/// Go's gRPC server accepts any authority. etcd's 3.4 clients, and all clients on Unix sockets, send
-/// unusual ones.
+/// Go's gRPC server accepts any authority. etcd's 3.4 clients, and all clients on Unix sockets,
+/// send unusual ones.
 #[test]
 fn unusual_authorities_are_accepted() {
     let server = Server::start(&[]);

@@ -28,8 +28,8 @@ fn next(call: &mut Call) -> Option<RangeResponse> {
     response.map(|response| response.range_response.expect("each message has a part of the range"))
 }
 
-/// 3 MB are returned in several messages. Together they equal the response of a Range at the revision
-/// at which the stream started, whatever is written meanwhile.
+/// 3 MB are returned in several messages. Together they equal the response of a Range at the
+/// revision at which the stream started, regardless of concurrent writes.
 #[test]
 fn a_range_stream_returns_one_revision_in_parts() {
     let server = Server::start(&[]);
@@ -62,7 +62,7 @@ fn a_range_stream_returns_one_revision_in_parts() {
     assert_eq!((part.kvs.len(), part.kvs[0].value().len()), (300, 0));
 }
 
-/// Unsupported requests are refused before any message is sent.
+/// Unsupported requests are rejected before any message is sent.
 #[test]
 fn unsupported_range_streams_are_rejected() {
     let server = Server::start(&[]);

@@ -11,8 +11,8 @@ fn assert_too_many(response: &Response) {
     assert!(response.text().contains("etcdserver: too many requests"), "{}", response.text());
 }
 
-/// With a limit of one concurrent write, most of a flood is refused, in the format of each API, while
-/// leases and reads still work.
+/// With a limit of one concurrent write, most of a flood is rejected, in the format of each API,
+/// while leases and reads still work.
 #[test]
 fn a_flood_of_writes_is_rejected_while_leases_still_work() {
     let server = Server::start(&["--max-requests-writes=1"]);
@@ -85,7 +85,7 @@ fn a_flood_of_large_ranges_is_rejected_while_writes_still_work() {
         let txn = pb::TxnRequest { success: puts.collect(), ..pb::TxnRequest::default() };
         grpc.unary::<_, pb::TxnResponse>("/etcdserverpb.KV/Txn", &txn).unwrap();
     }
-    // All clients repeat their request until each API has refused one.
+    // All clients repeat their request until each API has rejected one.
     let rejected: [AtomicUsize; 3] = Default::default();
     let (started, is_over) = (now(), AtomicBool::new(false));
     let flood = |api: usize, request: Request| {
@@ -148,7 +148,7 @@ fn long_polls_and_streams_are_limited() {
     drop(open_requests);
     poll(TIMEOUT, || (metric(addr, name) == 0).then_some(())).expect("no open requests");
 
-    // The limit of watches applies to a connection, however many streams it has.
+    // The watch limit applies per connection, however many streams it has.
     let create = |grpc: &Grpc, count: usize| {
         let mut stream = grpc.stream("/etcdserverpb.Watch/Watch");
         let mut rejected = 0;

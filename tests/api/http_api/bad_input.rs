@@ -58,8 +58,8 @@ async fn an_unexpected_body_does_not_close_the_connection() {
     assert_eq!(client.request("GET", "/v2/keys", "x").await.status, 200);
 }
 
-/// The handshake of a `WebSocket` has no end of body to wait for, so routes without `WebSocket` support
-/// must respond immediately.
+/// The handshake of a `WebSocket` has no end of body to wait for, so routes without `WebSocket`
+/// support must respond immediately.
 #[actix_rt::test]
 async fn a_websocket_handshake_elsewhere_gets_a_response_at_once() {
     let member = Member::start(Limits::default()).await;

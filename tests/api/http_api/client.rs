@@ -8,7 +8,7 @@ use tokio::{
     time::timeout,
 };
 
-/// Limit for every wait of these tests.
+/// The timeout for every wait in these tests.
 pub const TIMEOUT: Duration = Duration::from_secs(10);
 
 pub struct Client {

@@ -1,5 +1,5 @@
-//! HTTP/1 connections as different clients use them: every request gets a response, and a kept
-//! connection can be used again.
+//! HTTP/1 connections as different clients use them: every request gets a response, and a
+//! keep-alive connection can be reused.
 
 use std::time::Duration;
 
@@ -85,8 +85,8 @@ async fn a_half_closed_connection_gets_all_responses() {
     assert_eq!(writer.request("GET", "/v2/keys/1001", "").await.status, 200);
 }
 
-/// A half-closed connection looks like one whose client is gone, so requests that wait for events must
-/// end.
+/// A half-closed connection looks like one whose client is gone, so requests that wait for events
+/// must end.
 #[actix_rt::test]
 async fn watches_end_when_the_client_half_closes() {
     let member = Member::start(Limits::default()).await;
@@ -178,8 +178,8 @@ async fn streams_forbid_proxies_to_buffer_them() {
     }
 }
 
-/// Each request is sent twice on one connection. The statuses are those of etcd 3.4, except for empty
-/// lines before a request, which etcd accepts only sometimes.
+/// Each request is sent twice on one connection. The statuses are those of etcd 3.4, except for
+/// empty lines before a request, which etcd accepts only sometimes.
 #[actix_rt::test]
 async fn unusual_requests_get_a_response() {
     let member = Member::start(Limits::default()).await;
@@ -233,7 +233,7 @@ async fn different_requests_may_arrive_in_one_packet() {
     assert!(client.request("GET", "/v2/keys/a", "").await.body.contains(r#""value":"2""#));
 }
 
-/// An unused body is read only up to the size limit of a request.
+/// An unused body is read only up to the request size limit.
 #[actix_rt::test]
 async fn an_endless_body_closes_the_connection() {
     const MIB: usize = 1 << 20;

@@ -184,7 +184,7 @@ const CONVERSATION: &[Exchange] = &[
 ];
 
 #[actix_rt::test]
-async fn responses_are_the_same_as_etcds() {
+async fn responses_match_etcd() {
     let member = Member::start(Limits::default()).await;
     let mut client = Client::connect(member.clients).await;
     for &(method, path, form, status, index, body) in CONVERSATION {

@@ -49,8 +49,8 @@ use callboard::{
 /// 2026-01-01T00:00:00Z, the time of every proposal.
 pub const NOW: UnixNanos = UnixNanos(1_767_225_600_000_000_000);
 
-/// Replaces RaftNode: commits each proposal at once. While `hold` is set, it keeps proposals without a
-/// response.
+/// Replaces RaftNode: commits each proposal at once. While `hold` is set, it keeps proposals
+/// without a response.
 struct Log {
     store: Addr<Store>,
     hold: Arc<AtomicBool>,

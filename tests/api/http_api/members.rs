@@ -39,7 +39,7 @@ fn status_and_body(response: &Response) -> (u16, &str) {
     (response.status, &response.body)
 }
 
-/// Returns the id of the member that was added.
+/// Returns the ID of the member that was added.
 fn id_in(response: &Response) -> String {
     assert_eq!(response.status, 201, "{}", response.body);
     response.body.split('"').nth(3).expect("an id").to_owned()
@@ -78,8 +78,8 @@ async fn a_member_is_added_updated_and_removed() {
         |urls: &str| format!(r#"{{"id":"{id}","name":"","peerURLs":[{urls}],"clientURLs":[]}}"#);
     assert_eq!(added.body, shown(r#""http://127.0.0.1:1","http://127.0.0.1:2""#) + "\n");
     assert_eq!(added.header("X-Etcd-Cluster-Id"), Some("c0ffee"));
-    // Only one of two members has started, so a third would leave the cluster without a quorum. This is
-    // checked before anything else.
+    // Only one of two members has started, so a third would leave the cluster without a quorum.
+    // This is checked before anything else.
     let other = r#"{"peerURLs":["http://127.0.0.1:3"]}"#;
     for body in [urls, other] {
         let rejected = send_json(&member, "POST", "/v2/members", body).await;
@@ -271,7 +271,7 @@ async fn peers_appear_in_statistics_and_metrics() {
         r#"etcd_network_peer_round_trip_time_seconds_count{To="b"} 1"#,
         "etcd_server_is_learner 0",
     ] {
-        assert!(page.lines().any(|found| found == line), "{line} is missing in\n{page}");
+        assert!(page.lines().any(|found| found == line), "{line} is missing from\n{page}");
     }
     for line in page.lines().filter(|line| line.starts_with("# TYPE")) {
         let name = line.split(' ').nth(2).expect("a name");

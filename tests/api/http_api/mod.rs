@@ -1,5 +1,5 @@
-//! The HTTP APIs of a member that runs in the test process, tested byte by byte over real sockets. The
-//! expected responses come from etcd 3.4.23; only the numbers differ.
+//! The HTTP APIs of a member that runs in the test process, tested byte by byte over real sockets.
+//! The expected responses come from etcd 3.4.23; only the numbers differ.
 
 mod bad_input;
 mod client;

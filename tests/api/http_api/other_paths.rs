@@ -103,7 +103,7 @@ const EXCHANGES: &[Exchange] = &[
 ];
 
 #[actix_rt::test]
-async fn responses_are_the_same_as_etcds() {
+async fn responses_match_etcd() {
     let member = Member::start(Limits::default()).await;
     for &(method, path, status, body, (header, value)) in EXCHANGES {
         let mut client = Client::connect(member.clients).await;
@@ -141,7 +141,7 @@ async fn metrics_are_in_the_prometheus_text_format() {
         r#"callboard_mailbox_queue_seconds_count{mailbox="raft-node"} 1"#,
         r#"callboard_http_v2_requests_total{code="201",kind="write"} 1"#,
     ] {
-        assert!(page.lines().any(|found| found == line), "{line} is missing in\n{page}");
+        assert!(page.lines().any(|found| found == line), "{line} is missing from\n{page}");
     }
     for line in page.lines().filter(|line| !line.starts_with('#')) {
         let (_, value) = line.rsplit_once(' ').unwrap_or_else(|| panic!("no value: {line}"));

@@ -1,5 +1,5 @@
-//! Watches that are behind read history in chunks, and then become live again: no event is missed, or sent twice,
-//! where a chunk ends or where history does.
+//! Watches that are behind read history in chunks, and then become live again: no event is missed
+//! or duplicated at the end of a chunk or of the history.
 
 use super::{
     member::{Limits, Member},
@@ -8,14 +8,14 @@ use super::{
 
 /// A chunk of history ends after 256 KiB: with values of this size after three revisions.
 const VALUE_BYTES: usize = 100 << 10;
-/// Revisions from before the watches, with those that come while nobody reads, and with those that come while
-/// somebody does. The first is 2.
+/// The cumulative numbers of revisions written before the watches start, while the client is not
+/// reading, and while it is. The first revision is 2.
 const WRITTEN: [i64; 3] = [20, 40, 60];
-/// Keys, end of their range, first revision: all revisions, every third, and all from the middle of a chunk of the
-/// first watch on.
+/// The key, range end and start revision of each watch. They match all revisions, every third one,
+/// and all from the middle of one of the first watch's chunks.
 const WATCHES: [(&str, &str, i64); 3] = [("k", "l", 2), ("k1", "", 2), ("k", "l", 12)];
 
-/// Puts `k0`, `k1`, `k2`, `k0`, … until so many revisions are written.
+/// Puts `k0`, `k1`, `k2`, `k0`, … until this many revisions have been written.
 async fn write(client: &Client, written: &mut i64, until: i64) {
     let value = "v".repeat(VALUE_BYTES);
     while *written < until {
@@ -25,7 +25,7 @@ async fn write(client: &Client, written: &mut i64, until: i64) {
     }
 }
 
-/// The revisions that a watch is to see in the end.
+/// Returns the revisions that a watch must eventually receive.
 fn expected((key, range_end, first): (&str, &str, i64)) -> Vec<i64> {
     let revisions = first..WRITTEN[2] + 2;
     let is_seen =

@@ -1,4 +1,5 @@
-//! The v3 watch service, without a transport: its responses, and the order and completeness of events.
+//! The v3 watch service, without a transport: its responses, and the order and completeness of
+//! events.
 
 use std::{collections::BTreeMap, fmt::Write as _, time::Duration};
 
@@ -25,7 +26,8 @@ use tokio::sync::mpsc;
 
 use super::member::{Limits, Member};
 
-/// A client with one watch stream. At most one response waits in the channel until the client reads it.
+/// A client with one watch stream. At most one response waits in the channel until the client reads
+/// it.
 pub struct Client {
     pub services: Services,
     requests: Option<mpsc::UnboundedSender<WatchRequest>>,
@@ -156,7 +158,7 @@ pub fn watch_range_from(key: &str, range_end: &str, start_revision: i64) -> Watc
     WatchCreateRequest { start_revision, ..watch_range(key, range_end) }
 }
 
-/// Formats a response briefly: watch id, header revision, flags and events.
+/// Formats a response briefly: watch ID, header revision, flags and events.
 fn format_response(response: &WatchResponse) -> String {
     let header = response.header.as_ref().expect("each response has a header");
     assert_eq!((header.cluster_id, header.member_id, header.raft_term), (0x00c0_ffee, 0xa, 2));

@@ -1,5 +1,6 @@
-//! A model of the events that each watch of a stream must see, compared with the server after random
-//! steps and with small channels: no watch ever misses an event or gets one twice or out of order.
+//! A model of the events that each watch of a stream must see, compared with the server after
+//! random steps and with small channels: no watch ever misses an event or gets one twice or out of
+//! order.
 
 use std::{collections::BTreeMap, time::Duration};
 
@@ -108,8 +109,8 @@ impl Model {
                 self.delete(&KeyRange { key: name(key).into(), range_end: end_name(end).into() });
             }
             Step::Txn(puts, delete_from) => {
-                // The txn puts these keys, then deletes from a key on, which may include keys that it
-                // has just put.
+                // The txn puts these keys, then deletes from a key on, which may include keys that
+                // it has just put.
                 let put = |key: &u8| {
                     let (key, value) = (name(*key).into(), "t".into());
                     request_op::Request::RequestPut(PutRequest {
@@ -181,7 +182,7 @@ impl Model {
         }
     }
 
-    /// Records a response. Returns whether it is one to a progress request.
+    /// Records a response. Returns whether it is a progress response.
     fn read(&mut self, response: &WatchResponse) -> bool {
         let header = response.header.as_ref().unwrap();
         if response.watch_id == -1 {
@@ -219,7 +220,8 @@ impl Model {
         while self.watches.values().any(|watch| watch.start > self.revision) {
             self.step(Step::Put(0)).await;
         }
-        // Adds a watch, because without one there is no progress, and requests progress a last time.
+        // Adds a watch, because without one there is no progress, and requests progress one last
+        // time.
         self.client.watch(watch_range("zz", ""));
         let id = self.watches.len() as i64;
         let keys = KeyRange::one("zz");

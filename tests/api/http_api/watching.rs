@@ -39,7 +39,7 @@ async fn a_past_event_is_returned_at_once_until_it_is_compacted() {
     }
     let response = client.request("GET", "/v2/keys/a?wait=true&waitIndex=1", "").await;
     assert_eq!(response.body.trim(), EVENT_2);
-    assert_eq!(response.header("X-Etcd-Index"), Some("4"), "the index now, not the event's");
+    assert_eq!(response.header("X-Etcd-Index"), Some("4"), "the current index, not the event's");
     member.propose(Command::Compact { revision: Revision(2) }).await;
     let response = client.request("GET", "/v2/keys/a?wait=true&waitIndex=2", "").await;
     let cleared = r#"{"errorCode":401,"message":"The event in requested index is outdated and cleared","cause":"the requested history has been cleared [3/2]","index":4}"#;
@@ -80,8 +80,8 @@ async fn watches_of_disconnected_clients_are_removed() {
     member.wait_for_watchers(0).await;
 }
 
-/// The Store's reply and the disconnect of the client race. Whichever comes first, the watch must be
-/// removed.
+/// The Store's reply and the disconnect of the client race. Whichever comes first, the watch must
+/// be removed.
 #[actix_rt::test]
 async fn a_client_that_disconnects_before_the_head_leaves_no_watch() {
     let member = Member::start(Limits::default()).await;

@@ -79,7 +79,7 @@ impl Socket {
     async fn next_json(&mut self) -> Value {
         match self.next_frame().await {
             Frame::Text(text) => serde_json::from_slice(&text).unwrap(),
-            other => panic!("{other:?} is no text"),
+            other => panic!("{other:?} is not text"),
         }
     }
 }
@@ -165,7 +165,7 @@ async fn a_long_response_is_one_message_in_fragments() {
         match socket.next_frame().await {
             Frame::Continuation(Item::FirstText(part) | Item::Continue(part)) => text.extend(part),
             Frame::Continuation(Item::Last(part)) => break text.extend(part),
-            other => panic!("{other:?} is no fragment"),
+            other => panic!("{other:?} is not a fragment"),
         }
     }
     assert_eq!(serde_json::from_slice::<Value>(&text).unwrap()["kvs"][24]["value"], value);
