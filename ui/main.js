@@ -1,14 +1,15 @@
-// The dashboard's entry point: routes URLs to views, prompts for sign-in, and reports when the
-// member is unreachable.
+// The dashboard's entry point: routes URLs to views, prompts for sign-in, and reports connection
+// problems.
 //
 // A view is a module that exports `show(element, route)`, which renders into the element and
 // returns `{ update(route), close() }`. `update` is called when the route changes within the view,
 // and `close` before another view is shown.
 
-import { onReachabilityChange, onSignInRequired } from "./api/client.js";
+import { onSignInRequired } from "./api/client.js";
+import { onConnectionChange } from "./api/transport.js";
 import { promptSignIn, showAccount } from "./components/sign-in.js";
 import { openDialog } from "./components/widgets.js";
-import { fill, h } from "./util/dom.js";
+import { button, fill, h } from "./util/dom.js";
 import { formatTime } from "./util/format.js";
 import { displayKey, normalizeKey } from "./util/keys.js";
 import { routeTo } from "./util/routes.js";
@@ -18,6 +19,8 @@ import * as watch from "./views/watch/index.js";
 
 const VIEWS = { keys, watch, cluster };
 const TITLES = { keys: "Keys", watch: "Watch", cluster: "Cluster" };
+/** The views whose routes name a key. */
+const KEY_VIEWS = ["keys", "watch"];
 
 const SHORTCUTS = [
   ["/", "Search or filter"],
@@ -67,10 +70,11 @@ function navigate() {
  * preserves the key.
  */
 function showLocation({ view, key }) {
-  const keyTitle = view !== "cluster" && key !== "" && key !== "/" ? `${displayKey(key)} · ` : "";
+  const subject = view === "services" ? key.slice(1) : KEY_VIEWS.includes(view) ? key : "";
+  const keyTitle = subject !== "" && subject !== "/" ? `${displayKey(subject)} · ` : "";
   document.title = `${keyTitle}${TITLES[view]} · Callboard`;
-  for (const link of document.querySelectorAll("nav a")) {
-    if (link.dataset.view !== "cluster" && view !== "cluster") {
+  for (const link of document.querySelectorAll(".top nav a")) {
+    if (KEY_VIEWS.includes(link.dataset.view) && KEY_VIEWS.includes(view)) {
       link.href = routeTo(link.dataset.view, key);
     }
     if (link.dataset.view === view) link.setAttribute("aria-current", "page");
@@ -78,15 +82,28 @@ function showLocation({ view, key }) {
   }
 }
 
-let unreachableSince = null;
+let problemSince = null;
 
-function showReachability(isReachable) {
-  unreachableSince = isReachable ? null : (unreachableSince ?? new Date());
-  const text = isReachable
-    ? ""
-    : `${location.host} has been unreachable since ${formatTime(unreachableSince)}. Retrying…`;
+/** Shows or clears the banner for a connection problem. */
+function showConnection(problem) {
+  problemSince = problem && (problemSince ?? new Date());
+  const text = problem ? connectionText(problem) : "";
   const element = document.getElementById("connection");
-  if (element.textContent !== text) element.textContent = text;
+  if ((element.firstChild?.data ?? "") === text) return;
+  const reload = problem?.kind === "session" && button("Reload", () => location.reload());
+  fill(element, text || null, reload);
+}
+
+function connectionText({ kind, detail }) {
+  if (kind === "session") return "Your session with the proxy has expired. Reload to sign in. ";
+  if (kind === "stalled") {
+    return (
+      `Waiting for a response from ${location.host}. The member may be overloaded or frozen, ` +
+      "or other dashboard windows may be using all of the browser's connections to it."
+    );
+  }
+  const since = formatTime(problemSince);
+  return `${location.host} has been unreachable since ${since}${detail ? ` (${detail})` : ""}. Retrying…`;
 }
 
 function showHelp() {
@@ -108,7 +125,7 @@ function handleKey(event) {
 }
 
 onSignInRequired(promptSignIn);
-onReachabilityChange(showReachability);
+onConnectionChange(showConnection);
 showAccount();
 document.getElementById("help").addEventListener("click", showHelp);
 document.getElementById("skip").addEventListener("click", (event) => {
@@ -117,6 +134,7 @@ document.getElementById("skip").addEventListener("click", (event) => {
 });
 addEventListener("keydown", handleKey);
 addEventListener("hashchange", navigate);
+addEventListener("identified", () => showAccount());
 addEventListener("signedin", () => {
   current.view.close();
   current = null;

@@ -24,7 +24,12 @@ impl Dashboard {
     /// Starts a single member.
     pub fn start() -> Dashboard {
         let flags = ["--bcrypt-cost=4", &format!("--max-txn-ops={WRITES_MAX}")];
-        Dashboard { server: Server::start(&flags), token: None }
+        Dashboard::of(Server::start(&flags))
+    }
+
+    /// Wraps a running member.
+    pub fn of(server: Server) -> Dashboard {
+        Dashboard { server, token: None }
     }
 
     /// Returns the URL of a dashboard route such as `#/keys/app/`.

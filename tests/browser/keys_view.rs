@@ -1,6 +1,7 @@
 //! Tests the Keys view: browsing, editing, concurrent changes, keyboard access, HTML in keys and
-//! values, and recovery from a member restart.
+//! values, and recovery from connection problems.
 
+use rustix::process::Signal;
 use serde_json::json;
 
 use super::{
@@ -204,4 +205,40 @@ fn dashboard_recovers_after_member_restart() {
     dashboard.put("name", "after");
     page.wait_text("after");
     page.wait_gone(text("has been unreachable since"));
+}
+
+#[test]
+fn page_reports_requests_that_get_no_response() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    dashboard.put_all([("a", "first value"), ("b", "second value")]);
+    let page = browser.open(&dashboard.url("#/keys?key=a"));
+    page.wait_text("first value");
+    page.wait(entry("b"));
+    dashboard.server.signal(Signal::STOP);
+    page.click(entry("b"));
+    page.wait_text("Waiting for a response from");
+    dashboard.server.signal(Signal::CONT);
+    page.wait_text("second value");
+    page.wait_gone(text("Waiting for a response from"));
+}
+
+/// Each page holds a connection for its event stream, and the browser allows only six to a host.
+#[test]
+fn page_gets_a_connection_when_other_windows_hold_them_all() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    dashboard.put_all([("a", "first value"), ("b", "second value")]);
+    let page = browser.open(&dashboard.url("#/keys?key=a"));
+    let open = |_| {
+        let sibling = page.open_sibling(&dashboard.url("#/watch"));
+        sibling.wait_text("Live");
+        sibling
+    };
+    page.wait_text("first value");
+    dashboard.put("a", "changed value");
+    page.wait_text("changed value");
+    let _siblings: Vec<_> = (0..5).map(open).collect();
+    page.click(entry("b"));
+    page.wait_text("second value");
 }

@@ -1,17 +1,21 @@
-//! Tests the dashboard in Chromium, which `tests/browser/install` installs.
+//! Tests the dashboard in Chromium, and briefly in Firefox. `tests/browser/install` installs both.
 //!
-//! If Chromium is missing, the tests fail when `CI` is set, and are otherwise skipped with a notice
+//! If a program is missing, its tests fail when `CI` is set, and are otherwise skipped with a notice
 //! on stderr. Set `SCREENSHOTS` to a directory to save screenshots there.
 
 mod browser;
 mod dashboard;
 mod driver;
+mod firefox;
+mod folder_table;
 mod keyboard;
 mod keys_view;
 mod load;
 mod locator;
 mod page;
 mod problems;
+mod programs;
+mod reverse_proxy;
 mod sign_in;
 #[path = "../support/mod.rs"]
 mod support;

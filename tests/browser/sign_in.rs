@@ -6,6 +6,11 @@ use super::{
     locator::{button, field, link, role},
 };
 
+/// Lists the labels of the controls that are disabled for lack of permission.
+const DENIED_CONTROLS: &str = "[...document.querySelectorAll(':disabled, [aria-disabled]')]\
+    .filter(control => control.title.includes('permission'))\
+    .map(control => control.textContent).join()";
+
 #[test]
 fn permissions_limit_reads_and_writes() {
     let Some(browser) = Browser::shared() else { return };
@@ -28,21 +33,30 @@ fn permissions_limit_reads_and_writes() {
     page.wait(role("treeitem", "open/, 1 key"));
     page.wait(role("treeitem", "seen/, 1 key"));
     assert!(!page.text().contains("secret") && !page.text().contains("other"), "{}", page.text());
-    for (key, is_allowed) in [("app/open/a", true), ("app/seen/b", false)] {
+    page.eval("location.hash = '#/keys?key=app/open/a'");
+    page.click(button("Edit"));
+    page.fill(field("Value"), "new");
+    page.click(button("Save…"));
+    page.click(button("Save"));
+    page.wait_text("Saved as revision");
+    assert_eq!(dashboard.get("app/open/a").unwrap(), "new");
+    for (key, denied) in [
+        ("app/seen/b", "New key,Edit,Replace with file…,Delete"),
+        ("app/open/", ""),
+        ("app/seen/", "New key,Upload files…,Delete folder…"),
+        ("app/", "Delete folder…"),
+        ("app/&new", ""),
+    ] {
         page.eval(&format!("location.hash = '#/keys?key={key}'"));
-        page.wait_text(&format!("value of {key}"));
-        page.click(button("Edit"));
-        page.fill(field("Value"), "new");
-        page.click(button("Save…"));
-        page.click(button("Save"));
-        page.wait_text(if is_allowed {
-            "Saved as revision"
-        } else {
-            "Save failed: permission denied"
-        });
-        let expected = if is_allowed { "new".to_owned() } else { format!("value of {key}") };
-        assert_eq!(dashboard.get(key).unwrap(), expected);
+        page.wait_until(&format!("{DENIED_CONTROLS} === '{denied}'"));
     }
+    page.fill(field("Key"), "app/seen/new");
+    page.wait_text("You do not have permission to write this key.");
+    page.wait_until(&format!("{DENIED_CONTROLS} === 'Create'"));
+    page.screenshot("denied");
+    page.fill(field("Key"), "app/open/new");
+    page.click(button("Create"));
+    page.wait_text("app/open/new created");
     page.eval("location.hash = '#/keys?key=other'");
     page.wait_text("You do not have permission to read this key");
     page.eval("location.hash = '#/watch?key=app/'");

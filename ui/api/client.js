@@ -4,31 +4,27 @@
 // The auth token is held only in this module's memory, so it is lost when the page is unloaded.
 
 import { sleep } from "../util/wait.js";
+import { ApiError, fetchRoute, onConnectionChange } from "./transport.js";
 
-/** An error response. `status` is 0 if no response was received. */
-export class ApiError extends Error {
-  constructor(status, message, headers) {
-    super(message);
-    this.status = status;
-    this.headers = headers;
-  }
-}
+export { ApiError };
+
+/** A stream that is silent for this long is reopened. The member sends a comment every 15 s. */
+const SILENCE_MILLISECONDS = 40_000;
 
 let token = null;
 let userName = null;
 let promptSignIn = null; // set by `onSignInRequired`
 let pendingSignIn = null;
 let hasDeclined = false; // whether the user dismissed the sign-in dialog
-const listeners = new Set();
 
-/** Returns the name of the signed-in user, or `null`. */
+/** Returns the name of the current user, or `null`. */
 export function currentUser() {
   return userName;
 }
 
-/** Calls `listener(isReachable)` after each request to report whether the member responded. */
-export function onReachabilityChange(listener) {
-  listeners.add(listener);
+/** Returns whether the user signed in with a password, as opposed to a client certificate. */
+export function hasToken() {
+  return token !== null;
 }
 
 /**
@@ -95,13 +91,17 @@ export async function call(rpc, message, options = {}) {
 }
 
 /**
- * Returns the URL of a key, with `query` appended. A key that starts with a slash goes in the path,
- * and any other key in the query string. So does a key with a `.` or `..` segment, because browsers
- * remove those from paths.
+ * Returns the route of a key, with `query` appended. The key goes in the query string, because
+ * browsers and proxies remove empty, `.` and `..` segments from paths.
  */
 export function keyUrl(key, query = "") {
-  if (key.startsWith("/") && !/\/\.\.?(\/|$)/.test(key)) return `/kv${key}${query && "?" + query}`;
   return `/kv?key=${key}${query && "&" + query}`;
+}
+
+/** Returns the route of the page that follows a page of a listing, if there is one. */
+export function nextRoute({ next }) {
+  // The link may or may not begin with a proxy's prefix.
+  return next && `/kv${next.slice(next.indexOf("?"))}`;
 }
 
 /**
@@ -117,10 +117,14 @@ export async function watchKeys(prefix, { query = "", signal, handlers }) {
   for (let failures = 0; !signal.aborted;) {
     try {
       const headers = { Accept: "text/event-stream", ...(lastId && { "Last-Event-ID": lastId }) };
-      const response = await request(keyUrl(prefix, `prefix&${query}`), { headers, signal });
+      const stream = new AbortController();
+      const response = await request(keyUrl(prefix, `prefix&${query}`), {
+        headers,
+        signal: AbortSignal.any([signal, stream.signal]),
+      });
       failures = 0;
       handlers.open?.();
-      for await (const event of serverSentEvents(response.body)) {
+      for await (const event of eventsWhileHealthy(response, () => stream.abort())) {
         if (event.id) lastId = event.id;
         if (event.type === "error") throw new ApiError(400, JSON.parse(event.data).message);
         if (event.data) handlers[event.type]?.(JSON.parse(event.data), event.id);
@@ -152,37 +156,33 @@ function requiresSignIn(error) {
 
 async function send(path, options) {
   const headers = { ...options.headers, ...(token && { Authorization: token }) };
-  let response;
-  try {
-    // Omitting credentials suppresses the browser's login dialog and other services' cookies.
-    response = await fetch(path, {
-      cache: "no-store",
-      redirect: "error",
-      ...options,
-      headers,
-      credentials: "omit",
-    });
-  } catch (error) {
-    if (options.signal?.aborted) throw error;
-    reportReachability(false);
-    throw new ApiError(0, "the member is unreachable");
+  const response = await fetchRoute(path, { ...options, headers });
+  // A user who is identified by a client certificate does not sign in.
+  const name = response.headers.get("Callboard-User");
+  if (name && !token && userName !== decodeURIComponent(name)) {
+    userName = decodeURIComponent(name);
+    dispatchEvent(new Event("identified"));
   }
-  reportReachability(true);
-  if (response.ok || response.status === 304) return response;
-  throw new ApiError(response.status, await errorText(response), response.headers);
+  return response;
 }
 
-function reportReachability(isReachable) {
-  for (const listener of listeners) listener(isReachable);
-}
-
-async function errorText(response) {
-  const text = (await response.text().catch(() => "")).trim();
+/**
+ * Yields the events of a stream until it is silent for too long, or another request stalls. Browsers
+ * open only six HTTP/1 connections to a host for all their windows, so that request may be waiting
+ * for this connection.
+ */
+async function* eventsWhileHealthy(response, abort) {
+  let timer = setTimeout(abort, SILENCE_MILLISECONDS);
+  const stopListening = onConnectionChange((problem) => problem?.kind === "stalled" && abort());
   try {
-    const { message, error } = JSON.parse(text); // the gateway's error format
-    return message ?? error ?? text;
-  } catch {
-    return text || `status ${response.status}`;
+    for await (const event of serverSentEvents(response.body)) {
+      clearTimeout(timer);
+      timer = setTimeout(abort, SILENCE_MILLISECONDS);
+      yield event;
+    }
+  } finally {
+    clearTimeout(timer);
+    stopListening();
   }
 }
 

@@ -1,4 +1,4 @@
-// Reads, writes and deletes individual keys, and grants and inspects leases.
+// Reads, writes and deletes individual keys, and inspects leases.
 
 import { call, keyUrl, request } from "./client.js";
 
@@ -27,7 +27,8 @@ export async function readKey(key, { rev, isHead = false, cached = null, signal 
       lease: header("Callboard-Lease"),
     };
   } catch (error) {
-    if (error.status === 404) return null;
+    // A 404 without a revision is not about the key: the route may be missing.
+    if (error.status === 404 && error.headers.has("Callboard-Revision")) return null;
     throw error;
   }
 }
@@ -43,12 +44,13 @@ export async function readKeyAt(key, rev, isHead) {
 
 /**
  * Writes a key if its revision is still `expected`, or, when `expected` is `null`, if the key does
- * not exist. Returns the new revision, or `null` if the precondition fails.
+ * not exist. The key expires with `lease`, or after `ttl` seconds, if either is given. Returns the
+ * new revision, or `null` if the precondition fails.
  */
-export async function writeKey(key, body, expected, lease) {
+export async function writeKey(key, body, expected, lease, ttl) {
   const condition = expected === null ? { "If-None-Match": "*" } : { "If-Match": `"${expected}"` };
   return conditionalResult(
-    request(keyUrl(key, lease ? `lease=${lease}` : ""), {
+    request(keyUrl(key, lease ? `lease=${lease}` : ttl ? `ttl=${ttl}` : ""), {
       method: "PUT",
       body,
       headers: condition,
@@ -78,11 +80,6 @@ async function conditionalResult(response) {
 
 function revisionOf(headers) {
   return Number((headers.get("ETag") ?? "").replace(/\D/g, ""));
-}
-
-/** Grants a lease with a TTL in seconds, and returns its ID. */
-export async function grantLease(seconds) {
-  return (await call("lease/grant", { TTL: seconds })).ID;
 }
 
 /** Returns the remaining TTL of a lease in seconds, or `null` if it is unknown. */

@@ -1,6 +1,6 @@
 // The sign-in dialog and the account controls in the page header.
 
-import { call, currentUser, offerSignIn, signIn, signOut } from "../api/client.js";
+import { call, currentUser, hasToken, offerSignIn, signIn, signOut } from "../api/client.js";
 import { fill, h } from "../util/dom.js";
 import { notify, openDialog } from "./widgets.js";
 
@@ -87,7 +87,7 @@ export function showAccount(hasDeclined = false) {
     document.getElementById("account"),
     name && [
       h("span", { class: "user" }, name),
-      h("button", { class: "plain", onclick: handleSignOut }, "Sign out"),
+      hasToken() && h("button", { class: "plain", onclick: handleSignOut }, "Sign out"),
     ],
     hasDeclined && h("button", { class: "primary", onclick: handleSignIn }, "Sign in"),
   );

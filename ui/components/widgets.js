@@ -29,6 +29,15 @@ export function responsiveTable(titleId, headings, rows) {
   );
 }
 
+/** The explanation on a control that is disabled for lack of permission. */
+export const NO_WRITE_PERMISSION = "You do not have permission to make this change.";
+
+/** Enables a button if it is both available and permitted, and explains a lack of permission. */
+export function enable(element, isAvailable, isPermitted) {
+  element.disabled = !isAvailable || !isPermitted;
+  element.title = isPermitted ? "" : NO_WRITE_PERMISSION;
+}
+
 /**
  * Opens a modal dialog. Resolves to the value of the button that closed it, or `""` if it was
  * canceled. `content` is an element or an array of elements. The buttons are in a form, so Enter

@@ -95,7 +95,7 @@ export function showSummary(element, state) {
       "Authentication",
       state.authentication === null ? null : state.authentication ? "enabled" : "disabled",
     ),
-    state.certificates.length > 0 && fact("Certificates", certificates(state.certificates)),
+    state.certificates.length > 0 && fact("Certificate", certificates(state.certificates)),
   );
 }
 
@@ -110,7 +110,7 @@ function certificates(list) {
     const level = seconds < 7 * 86400 ? "bad" : seconds < 30 * 86400 ? "warning" : "";
     return [
       h("span", { class: level, title: formatTime(new Date(expires * 1000)) }, text),
-      h("span", { class: "muted" }, ` ${place}`),
+      h("span", { class: "muted" }, ` (${place})`),
     ];
   };
   if (list.length === 1) return line(list[0]);

@@ -1,6 +1,7 @@
 // The Copy menu, which copies a key, its value, or a shell command that reads it.
 
-import { currentUser } from "../../api/client.js";
+import { currentUser, hasToken } from "../../api/client.js";
+import { BASE_PATH } from "../../api/transport.js";
 import { copyText } from "../../components/clipboard.js";
 import { menuButton } from "../../components/widgets.js";
 import { decodeUtf8, displayBytes, keyToBytes } from "../../util/keys.js";
@@ -26,7 +27,7 @@ export function shellQuote(bytes) {
 /** Returns the `curl` command that reads a key or lists a folder. */
 export function curlCommand(key, isFolder) {
   const hasDots = /\/\.\.?(\/|$)/.test(key);
-  const url = `${location.origin}/kv${key.startsWith("/") ? key : `?key=${key}`}`;
+  const url = `${location.origin}${BASE_PATH}/kv${key.startsWith("/") ? key : `?key=${key}`}`;
   const query = isFolder ? `${url.includes("?") ? "&" : "?"}prefix` : "";
   const words = ["curl", hasDots && "--path-as-is", ...userOption("-u"), quoteText(url + query)];
   return words.filter(Boolean).join(" ");
@@ -40,7 +41,7 @@ export function callboardCommand(key, isFolder) {
   const words = [
     "callboard",
     command,
-    `--endpoints=${location.origin}`,
+    endpointsOption(),
     ...userOption("--user"),
     key.startsWith("-") && "--",
     key && name,
@@ -48,8 +49,13 @@ export function callboardCommand(key, isFolder) {
   return words.filter(Boolean).join(" ");
 }
 
+/** Returns the CLI's option for this member, or `null` under a sub-path, where gRPC cannot go. */
+export function endpointsOption() {
+  return BASE_PATH ? null : `--endpoints=${location.origin}`;
+}
+
 function userOption(option) {
-  return currentUser() ? [option, quoteText(currentUser())] : [];
+  return hasToken() ? [option, quoteText(currentUser())] : [];
 }
 
 function quoteText(text) {

@@ -1,14 +1,16 @@
-// The detail pane for a folder: its key count and its actions.
+// The detail pane for a folder: its contents and its actions.
 
 import { formatError, keyUrl, request } from "../../api/client.js";
+import { writeAccess } from "../../api/permissions.js";
 import { copyText } from "../../components/clipboard.js";
-import { confirmAction, notify } from "../../components/widgets.js";
+import { confirmAction, enable, notify } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
-import { displayKey, keyToBytes } from "../../util/keys.js";
-import { copyMenu, shellQuote } from "./copy-menu.js";
+import { ancestorsOf, displayKey, keyToBytes } from "../../util/keys.js";
+import { copyMenu, endpointsOption, shellQuote } from "./copy-menu.js";
 import { uploadFiles } from "./files.js";
-import { header } from "./header.js";
+import { FolderTable } from "./folder-table.js";
+import { TITLE_ID, header } from "./header.js";
 
 /** Deleting more keys than this requires typing their count as confirmation. */
 const TYPED_CONFIRMATION_THRESHOLD = 20;
@@ -21,13 +23,24 @@ export class FolderPane {
     this.count = h("p", { class: "muted" });
     this.note = h("div", { role: "status" });
     this.deleteButton = key !== "" && button("Delete folder…", () => this.delete(), "danger");
-    const actions = [
-      button("Upload files…", () => uploadFiles(key)),
-      copyMenu(key, true),
-      this.deleteButton,
-    ];
-    fill(element, header(key, true, actions), this.count, this.note);
+    this.uploadButton = button("Upload files…", () => uploadFiles(key));
+    this.table = new FolderTable(key, TITLE_ID);
+    this.access = null;
+    const actions = [this.uploadButton, copyMenu(key, true), this.deleteButton];
+    fill(element, header(key, true, actions), this.count, this.note, this.table.element);
     this.refresh();
+    this.loadAccess();
+  }
+
+  async loadAccess() {
+    this.access = await writeAccess();
+    this.refresh();
+  }
+
+  /** Reloads the pane after changes may have been missed. */
+  load() {
+    this.table.load();
+    this.loadAccess();
   }
 
   get keys() {
@@ -35,13 +48,18 @@ export class FolderPane {
   }
 
   refresh() {
-    if (this.tree.root.items === null) return;
-    this.count.textContent = this.keys > 0 ? formatCount(this.keys, "key") : "No keys.";
-    if (this.deleteButton) this.deleteButton.disabled = this.keys === 0;
+    const { access, key, keys } = this;
+    enable(this.uploadButton, true, access?.allowsAnyIn(key) ?? true);
+    if (this.deleteButton) enable(this.deleteButton, keys > 0, access?.allowsAllIn(key) ?? true);
+    // A folder that is missing from the tree is empty only if its ancestors could be listed.
+    const path = [...ancestorsOf(key), key].map((folder) => this.tree.folders.get(folder));
+    const isKnown = this.tree.root.items !== null && !path.some((folder) => folder?.error);
+    this.count.textContent = keys > 0 ? formatCount(keys, "key") : isKnown ? "No keys." : "";
   }
 
-  apply() {
+  apply(changes) {
     this.refresh();
+    if (changes.some(({ key }) => key.startsWith(this.key))) this.table.load();
   }
 
   async delete() {
@@ -50,8 +68,8 @@ export class FolderPane {
       const response = await request(keyUrl(this.key, "prefix"), { method: "DELETE" });
       const { revision, deleted } = await response.json();
       const name = shellQuote(keyToBytes(this.key));
-      const endpoints = `--endpoints=${location.origin}`;
-      const command = `callboard revert ${endpoints} ${name} --to ${revision - 1}`;
+      const words = ["callboard revert", endpointsOption(), name, `--to ${revision - 1}`];
+      const command = words.filter(Boolean).join(" ");
       const undo = name && [
         ` To restore ${deleted === 1 ? "it" : "them"}, run: `,
         h("code", null, command),
@@ -83,5 +101,7 @@ export class FolderPane {
     return confirmAction(title, content, "Delete", true);
   }
 
-  close() {}
+  close() {
+    this.table.close();
+  }
 }

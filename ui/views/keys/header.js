@@ -4,6 +4,9 @@ import { h } from "../../util/dom.js";
 import { ancestorsOf, displayKey, nameOf, parentOf } from "../../util/keys.js";
 import { folderRoute } from "../../util/routes.js";
 
+/** The ID of the heading. */
+export const TITLE_ID = "detail-title";
+
 /** Renders the header: breadcrumb links to the ancestors, the name, and the action buttons. */
 export function header(key, isFolder, actions) {
   const isFolderKey = !isFolder && key.endsWith("/"); // a key with the same name as its folder
@@ -19,7 +22,7 @@ export function header(key, isFolder, actions) {
     "header",
     null,
     h("a", { class: "back", href: back }, "‹ Keys"),
-    h("h1", { class: "path", title: displayKey(key) }, links, h("span", null, name)),
+    h("h1", { id: TITLE_ID, class: "path", title: displayKey(key) }, links, h("span", null, name)),
     h("div", { class: "actions" }, actions),
   );
 }

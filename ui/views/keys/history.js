@@ -2,9 +2,10 @@
 
 import { formatError, request } from "../../api/client.js";
 import { readKey, readKeyAt, writeKey } from "../../api/kv.js";
+import { writeAccess } from "../../api/permissions.js";
 import { revisionTimes } from "../../api/revisions.js";
 import { renderDiff } from "../../components/diff.js";
-import { confirmAction, notify } from "../../components/widgets.js";
+import { confirmAction, enable, notify } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatSize, formatTime } from "../../util/format.js";
 import { decodeBase64, keyToBytes } from "../../util/keys.js";
@@ -196,8 +197,10 @@ export class KeyHistory {
       const note =
         (before === undefined && "The previous value has been compacted.") ||
         (after === undefined && "This value has been compacted.");
+      const restore = button("Restore…", () => this.restore(after));
+      enable(restore, true, (await writeAccess()).allowsKey(this.key));
       const buttons = after && [
-        !change.isNewest && button("Restore…", () => this.restore(after)),
+        !change.isNewest && restore,
         button("Download", () => download(this.key, after.bytes)),
       ];
       const difference = renderDiff(before?.bytes ?? null, after?.bytes ?? null);

@@ -1,5 +1,7 @@
 // The Keys view: a tree of folders and keys next to a pane for the selected item.
 
+import { writeAccess } from "../../api/permissions.js";
+import { NO_WRITE_PERMISSION } from "../../components/widgets.js";
 import { fill, h } from "../../util/dom.js";
 import { parentOf } from "../../util/keys.js";
 import { folderRoute, keyRoute } from "../../util/routes.js";
@@ -28,11 +30,7 @@ export function show(element, route) {
       if (isBack && view.active) view.scrollTo(view.active, true);
     },
   });
-  const newKey = h(
-    "a",
-    { class: "button", title: "Create a key in the selected folder" },
-    "New key",
-  );
+  const newKey = h("a", { class: "button", role: "link" }, "New key");
   const details = h("a", { class: "button narrow-only" }, "Folder");
   const bar = h("div", { class: "keys-bar" }, search.element, newKey, details);
   fill(
@@ -66,11 +64,22 @@ export function show(element, route) {
     if (bar.offsetParent === null && !detail.contains(document.activeElement)) detail.focus();
     live?.moved();
     const folder = isFolder ? key : parentOf(key);
-    newKey.href = folderRoute(folder, "new");
+    linkNewKey();
     details.href = folderRoute(folder, "details");
     search.select(selectedRoute());
     await started;
     await reveal();
+  }
+
+  /** Points "New key" to the selected folder, or disables it if the user cannot write there. */
+  async function linkNewKey() {
+    const access = await writeAccess();
+    const folder = selected.isFolder ? selected.key : parentOf(selected.key);
+    const isPermitted = access.allowsAnyIn(folder);
+    if (isPermitted) newKey.href = folderRoute(folder, "new");
+    else newKey.removeAttribute("href");
+    newKey.ariaDisabled = isPermitted ? null : "true";
+    newKey.title = isPermitted ? "Create a key in the selected folder" : NO_WRITE_PERMISSION;
   }
 
   function selectedRoute() {
@@ -108,6 +117,7 @@ export function show(element, route) {
       isFirstLoad = false;
       start();
       pane.load?.();
+      linkNewKey();
       // Stop if sign-in is required: the view is recreated afterwards.
       return tree.root.error?.status === 401 ? null : revision;
     },

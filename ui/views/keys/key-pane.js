@@ -2,10 +2,11 @@
 
 import { ApiError, formatError } from "../../api/client.js";
 import { deleteKey, leaseSecondsLeft, readKey } from "../../api/kv.js";
+import { writeAccess } from "../../api/permissions.js";
 import { revisionTimes } from "../../api/revisions.js";
 import { highlightNewLines } from "../../components/diff.js";
 import { inspect, renderValue } from "../../components/value.js";
-import { confirmAction, notify } from "../../components/widgets.js";
+import { confirmAction, enable, notify } from "../../components/widgets.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatDuration, formatNumber, formatSize, formatTime } from "../../util/format.js";
 import { displayKey } from "../../util/keys.js";
@@ -24,6 +25,7 @@ export class KeyPane {
     this.key = key;
     this.current = undefined; // `undefined` until loaded; `null` if the key does not exist
     this.format = null;
+    this.isWritable = true;
     this.changedText = this.leaseText = "…";
     this.editor = null;
     this.stop = new AbortController();
@@ -82,7 +84,10 @@ export class KeyPane {
     do {
       this.isStale = false;
       try {
-        this.show(await readKey(this.key, { cached: this.current, signal: this.stop.signal }));
+        const value = await readKey(this.key, { cached: this.current, signal: this.stop.signal });
+        this.isWritable = (await writeAccess()).allowsKey(this.key);
+        this.show(value);
+        this.showButtons();
       } catch (error) {
         if (this.stop.signal.aborted) return;
         if (!(error instanceof ApiError)) throw error;
@@ -114,20 +119,15 @@ export class KeyPane {
 
   showButtons() {
     const value = this.current;
-    for (const element of [
-      this.editButton,
-      this.downloadButton,
-      this.replaceButton,
-      this.deleteButton,
-    ]) {
-      element.disabled = !value;
-    }
-    this.editButton.disabled = !value?.isText || this.editor !== null;
+    this.downloadButton.disabled = !value;
+    enable(this.replaceButton, value, this.isWritable);
+    enable(this.deleteButton, value, this.isWritable);
+    enable(this.editButton, value?.isText && this.editor === null, this.isWritable);
     this.editButton.hidden = this.history !== null;
-    this.editButton.title =
-      value && !value.isText
-        ? "Binary values cannot be edited. Replace the value with a file instead."
-        : "";
+    if (this.isWritable && value && !value.isText) {
+      this.editButton.title =
+        "Binary values cannot be edited. Replace the value with a file instead.";
+    }
   }
 
   showMissing(isChange) {
@@ -258,6 +258,9 @@ export class KeyPane {
       error.status === 403
         ? "You do not have permission to read this key."
         : `Failed to load: ${error.message}.`;
+    if (this.editor) return; // keep the draft visible; saving reports the error
+    this.current = undefined; // so that the next successful read replaces the error
+    this.showButtons();
     fill(this.facts);
     fill(
       this.body,

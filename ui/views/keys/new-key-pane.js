@@ -1,8 +1,9 @@
 // The detail pane for creating a key.
 
 import { formatError } from "../../api/client.js";
-import { grantLease, writeKey } from "../../api/kv.js";
-import { notify } from "../../components/widgets.js";
+import { writeKey } from "../../api/kv.js";
+import { writeAccess } from "../../api/permissions.js";
+import { enable, notify } from "../../components/widgets.js";
 import { fill, h } from "../../util/dom.js";
 import { displayKey, textToKey } from "../../util/keys.js";
 import { folderRoute, keyRoute } from "../../util/routes.js";
@@ -38,6 +39,8 @@ export class NewKeyPane {
       Object.keys(UNITS).map((unit) => h("option", { selected: unit === "minutes" }, unit)),
     );
     this.error = h("div", { role: "alert", class: "error" });
+    this.createButton = h("button", { class: "primary" }, "Create");
+    this.name.addEventListener("input", () => this.checkPermission());
     const form = h(
       "form",
       { class: "new-key", onsubmit: (event) => this.submit(event) },
@@ -54,7 +57,7 @@ export class NewKeyPane {
       h(
         "div",
         { class: "buttons" },
-        h("button", { class: "primary" }, "Create"),
+        this.createButton,
         h("a", { class: "button", href: folderRoute(folder) }, "Cancel"),
       ),
     );
@@ -63,14 +66,27 @@ export class NewKeyPane {
     this.name.setSelectionRange(this.name.value.length, this.name.value.length);
   }
 
+  get key() {
+    return this.prefix + textToKey(this.name.value);
+  }
+
+  /** Disables the form's button while the user may not write the key that is entered. */
+  async checkPermission() {
+    const access = await writeAccess();
+    const isPermitted = this.key === "" || access.allowsKey(this.key);
+    enable(this.createButton, true, isPermitted);
+    // Do not complain about a name that can still be completed to a permitted one.
+    const isHopeless = !access.allowsAnyIn(this.key);
+    fill(this.error, isHopeless && "You do not have permission to write this key.");
+  }
+
   async submit(event) {
     event.preventDefault();
-    const key = this.prefix + textToKey(this.name.value);
+    const { key } = this;
     const seconds = Math.round(Number(this.ttl.value) * UNITS[this.unit.value]);
     fill(this.error);
     try {
-      const lease = seconds > 0 ? await grantLease(seconds) : null;
-      const revision = await writeKey(key, this.value.value, null, lease);
+      const revision = await writeKey(key, this.value.value, null, null, seconds);
       if (revision === null) {
         fill(
           this.error,

@@ -1,7 +1,7 @@
 // Searches key names by substring. The member searches page by page, and results are displayed as
 // they arrive.
 
-import { formatError, getJson, keyUrl } from "../../api/client.js";
+import { formatError, getJson, keyUrl, nextRoute } from "../../api/client.js";
 import { button, fill, h } from "../../util/dom.js";
 import { formatCount } from "../../util/format.js";
 import { displayKey, textToKey } from "../../util/keys.js";
@@ -97,7 +97,7 @@ export class Search {
         if (this.stop !== stop) return;
         this.list.append(...page.keys.map(({ key }) => this.item(key, text)));
         this.found += page.keys.length;
-        next = page.next;
+        next = nextRoute(page);
         if (next) this.status.textContent = `${formatCount(this.found, "key")} found, searching…`;
       }
       this.status.textContent = next
