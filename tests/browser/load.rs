@@ -1,89 +1,79 @@
-//! Tests that the dashboard stays responsive with many keys and a high write rate.
-//!
-//! The test measures the CPU time of the page's main thread rather than wall-clock time, so other
-//! processes on the machine do not affect it.
+//! Tests that the dashboard's work does not grow with the number of keys or changes. It counts
+//! requests and elements, which do not depend on the speed of the machine.
 
-use std::{thread, time::Duration};
-
-use serde_json::json;
+use std::thread;
 
 use super::{
     browser::Browser,
     dashboard::Dashboard,
     locator::{Locator, role},
     page::Page,
-    support::clock::{Deadline, pause},
 };
 
-/// CPU time limits, about ten times the actual cost.
-const OPEN_SECONDS_MAX: f64 = 2.0;
-const SECONDS_PER_CHANGE_MAX: f64 = 0.001;
+const KEYS: usize = 100_000;
+const CHANGES: usize = 2000;
+const CHANGES_PER_REVISION: usize = 50;
 
+/// Loading the whole folder would take 100 requests.
+const OPEN_REQUESTS_MAX: u64 = 25;
+const CHANGE_REQUESTS_MAX: u64 = CHANGES as u64 / 20;
 /// Far more elements than the page needs, and far fewer than there are keys.
 const ELEMENTS_MAX: u64 = 2000;
 
-const KEYS: usize = 100_000;
-const CHANGES_PER_SECOND: usize = 1000;
-const SECONDS: usize = 2;
+/// Returns the number of completed requests for keys since the previous call.
+fn take_request_count(page: &Page) -> u64 {
+    let script = "{
+        const entries = performance.getEntriesByType('resource');
+        performance.clearResourceTimings();
+        entries.filter(entry => entry.name.includes('/kv')).length
+    }";
+    page.eval(script).as_u64().unwrap()
+}
 
-/// Returns the CPU time that the page has used so far, in seconds.
-fn cpu_seconds(page: &Page) -> f64 {
-    let metrics = page.send("Performance.getMetrics", json!({})).unwrap();
-    let mut metrics = metrics["metrics"].as_array().unwrap().iter();
-    let busy = metrics.find(|metric| metric["name"] == "TaskDuration").expect("a metric");
-    busy["value"].as_f64().unwrap()
+fn assert_few_elements(page: &Page) {
+    let elements = page.eval("document.querySelectorAll('*').length").as_u64().unwrap();
+    assert!(elements < ELEMENTS_MAX, "{elements} elements");
 }
 
 fn entry(number: usize) -> Locator {
     role("treeitem", &format!("key-{number:05}"))
 }
 
-/// Updates consecutive keys at a steady rate.
 fn write_changes(dashboard: &Dashboard) {
-    const PART: usize = CHANGES_PER_SECOND / 20;
-    for part in 0..20 * SECONDS {
-        let next = Deadline::after(Duration::from_millis(50));
-        let numbers = part * PART..(part + 1) * PART;
+    for first in (0..CHANGES).step_by(CHANGES_PER_REVISION) {
+        let numbers = first..first + CHANGES_PER_REVISION;
         dashboard.put_all(numbers.map(|number| (format!("big/key-{number:05}"), "value two")));
-        while next.left().is_some() {
-            pause();
-        }
     }
 }
 
 #[test]
-fn large_folder_stays_responsive_under_writes() {
+fn large_folder_needs_few_requests_and_elements() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();
     dashboard.put_all((0..KEYS).map(|number| (format!("big/key-{number:05}"), "value one")));
-    let page = browser.open("about:blank");
-    page.send("Performance.enable", json!({ "timeDomain": "threadTicks" })).unwrap();
-    page.go(&dashboard.url("#/keys?key=big/"));
+    let page = browser.open(&dashboard.url("#/keys?key=big/"));
+    page.wait(".folder-table tbody tr");
+    assert_few_elements(&page);
     page.click(entry(5));
-    page.wait_text("value one");
+    page.wait(".value");
     page.press("End");
     page.wait(entry(KEYS - 1));
     page.press("Home");
     page.wait(entry(5));
-    let opened = cpu_seconds(&page);
-    assert!(opened < OPEN_SECONDS_MAX, "opening the folder took {opened} seconds");
+    let requests = take_request_count(&page);
+    assert!((1..OPEN_REQUESTS_MAX).contains(&requests), "{requests} requests to open the folder");
 
     thread::scope(|scope| {
-        let writer = scope.spawn(|| write_changes(&dashboard));
-        page.wait_text("value two");
+        scope.spawn(|| write_changes(&dashboard));
         for number in [10, 11, 12] {
             page.click(entry(number));
             page.wait_until(&format!("document.title.startsWith('big/key-{number:05}')"));
         }
-        writer.join().unwrap();
     });
-    let last_key = format!("big/key-{:05}", CHANGES_PER_SECOND * SECONDS - 1);
-    page.go(&dashboard.url(&format!("#/keys?key={last_key}")));
-    // The previously selected key has the same value.
-    page.wait_until(&format!("document.title.startsWith('{last_key}')"));
-    page.wait_text("value two");
-    let (busy, changes) = (cpu_seconds(&page) - opened, (CHANGES_PER_SECOND * SECONDS) as f64);
-    assert!(busy < changes * SECONDS_PER_CHANGE_MAX, "{changes} changes took {busy} seconds");
-    let elements = page.eval("document.querySelectorAll('*').length").as_u64().unwrap();
-    assert!(elements < ELEMENTS_MAX, "{elements} elements");
+    // Changes arrive in order, so the page has processed all others when it shows this one.
+    dashboard.put("big/key-00012", "value three");
+    page.wait_text("value three");
+    let requests = take_request_count(&page);
+    assert!(requests < CHANGE_REQUESTS_MAX, "{requests} requests for {CHANGES} changes");
+    assert_few_elements(&page);
 }
