@@ -15,10 +15,11 @@ import { displayKey, normalizeKey } from "./util/keys.js";
 import { routeTo } from "./util/routes.js";
 import * as cluster from "./views/cluster/index.js";
 import * as keys from "./views/keys/index.js";
+import * as services from "./views/services/index.js";
 import * as watch from "./views/watch/index.js";
 
-const VIEWS = { keys, watch, cluster };
-const TITLES = { keys: "Keys", watch: "Watch", cluster: "Cluster" };
+const VIEWS = { keys, watch, services, cluster };
+const TITLES = { keys: "Keys", watch: "Watch", services: "Services", cluster: "Cluster" };
 /** The views whose routes name a key. */
 const KEY_VIEWS = ["keys", "watch"];
 

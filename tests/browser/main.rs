@@ -16,6 +16,7 @@ mod page;
 mod problems;
 mod programs;
 mod reverse_proxy;
+mod services_view;
 mod sign_in;
 #[path = "../support/mod.rs"]
 mod support;

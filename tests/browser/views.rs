@@ -60,7 +60,7 @@ fn cluster_view_shows_members_and_load() {
 
 /// Lists the scroll containers whose content overflows horizontally. Such overflow does not show in
 /// the width of the document.
-const OVERFLOWING: &str = "[...document.querySelectorAll('main, .tree, .keys-detail, .watch-list')]\
+const OVERFLOWING: &str = "[...document.querySelectorAll('main, .tree, .keys-detail, .watch-list, .service-detail')]\
     .filter(element => element.scrollWidth > element.clientWidth)\
     .map(element => element.className)";
 
@@ -72,11 +72,15 @@ fn views_fit_desktop_and_phone_screens() {
     let long = "word ".repeat(100);
     dashboard
         .put_all([("a/key", long.as_str()), (&"long-name".repeat(20), r#"{"a":[1,true,"x"]}"#)]);
+    let instance = r#"{"host":"web-1.eu-central.internal.example","port":8080,"tags":["v2"]}"#;
+    dashboard.put(&format!("/services/web/{}", "long-id".repeat(20)), instance);
     let page = browser.open(&dashboard.url(""));
     for (name, view, shown) in [
         ("keys", "#/keys", "long-name"),
         ("key", "#/keys?key=a/key", "word"),
-        ("watch", "#/watch?since=all", "2 changes"),
+        ("folder", "#/keys?key=&details", "Modified"),
+        ("services", "#/services", "web-1"),
+        ("watch", "#/watch?since=all", "3 changes"),
         ("cluster", "#/cluster", "leader"),
     ] {
         page.go(&dashboard.url(view));

@@ -1,0 +1,54 @@
+//! Tests the Services view.
+
+use super::{
+    browser::Browser,
+    dashboard::Dashboard,
+    locator::{field, link, role, text},
+};
+
+#[test]
+fn instances_appear_and_disappear_without_a_reload() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    let page = browser.open(&dashboard.url(""));
+    page.click(link("Services"));
+    page.wait_text("No services are registered");
+    page.screenshot("services-empty");
+    let described = r#"{"host":"::1","port":81,"tags":["canary"],"meta":{"zone":"<b>a</b>"}}"#;
+    dashboard.put_all([("/services/web/a", "10.0.0.1:80"), ("/services/web/b", described)]);
+    page.wait(link("web, 2 instances"));
+    for shown in ["10.0.0.1:80", "[::1]:81", "canary", "zone=<b>a</b>"] {
+        page.wait_text(shown);
+    }
+    dashboard.put("/services/web/a", "10.0.0.9:80");
+    page.wait_text("10.0.0.9:80");
+    dashboard.put_all([("/services/db/main", "db.example:5432"), ("/services/web/c", "no port")]);
+    page.wait_text("1 invalid registration skipped");
+    page.wait(link("/services/web/c"));
+    page.screenshot("services");
+    page.fill(role("searchbox", "Filter instances"), "CANARY");
+    page.wait_gone(text("10.0.0.9:80"));
+    dashboard.delete("/services/web/b");
+    page.wait_text("No instances.");
+    page.click(link("db, 1 instance"));
+    page.click(link("main"));
+    page.wait_until("location.hash === '#/keys/services/db/main'");
+}
+
+#[test]
+fn user_sees_only_readable_services() {
+    let Some(browser) = Browser::shared() else { return };
+    let mut dashboard = Dashboard::start();
+    dashboard.put_all([("/services/db/a", "10.0.0.2:5432"), ("/services/web/a", "10.0.0.1:80")]);
+    dashboard.enable_authentication(&[("READ", "/services/web/")]);
+    let page = browser.open(&dashboard.url("#/services/db"));
+    page.allow_problem("status of 401");
+    page.fill(field("Username"), "ann");
+    page.fill(field("Password"), "secret");
+    page.press("Enter");
+    page.wait_problem("status of 403");
+    page.wait_text("You do not have permission to read these services.");
+    page.click(link("web, 1 instance"));
+    page.wait_text("10.0.0.1:80");
+    assert!(!page.shows(link("db, 1 instance")));
+}

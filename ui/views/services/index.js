@@ -1,0 +1,214 @@
+// The Services view: the registered services next to the instances of the selected one.
+
+import { formatError } from "../../api/client.js";
+import { BASE_PATH } from "../../api/transport.js";
+import { responsiveTable } from "../../components/widgets.js";
+import { fill, h, update } from "../../util/dom.js";
+import { formatCount, formatNumber } from "../../util/format.js";
+import { displayKey, textToKey } from "../../util/keys.js";
+import { folderRoute, keyRoute, routeTo } from "../../util/routes.js";
+import { follow } from "./follow.js";
+
+/** The maximum number of services, and of instances, that are displayed. The filter finds others. */
+const ROWS_MAX = 200;
+const HEADINGS = ["Instance", "Address", "Weight", "Tags", "Metadata"];
+
+/** Renders the view into `element`. The route's key is a slash and the name of a service. */
+export function show(element, route) {
+  const view = new ServicesView(element);
+  view.update(route);
+  return view;
+}
+
+/** The latest response of a route, and the error if the latest request failed. */
+class LiveResult {
+  constructor(route, onChange) {
+    this.json = null;
+    this.error = null;
+    this.stop = new AbortController();
+    follow(route, this.stop.signal, {
+      onResult: (json) => {
+        [this.json, this.error] = [json, null];
+        onChange();
+      },
+      onError: (error) => {
+        // While the member is unreachable, the page's banner says so and the result stays visible.
+        if (error.status !== 0 || !this.json) [this.json, this.error] = [null, error];
+        onChange();
+      },
+    });
+  }
+
+  /** Renders what to show as long as there is no response. */
+  placeholder() {
+    if (!this.error) return h("p", { class: "muted late" }, "Loading…");
+    const reasons = {
+      401: "Sign in to view services.",
+      403: "You do not have permission to read these services.",
+    };
+    const text = reasons[this.error.status] ?? formatError("Failed to load", this.error);
+    return h("p", { class: "error", role: "alert" }, text);
+  }
+}
+
+class ServicesView {
+  constructor(element) {
+    this.name = null; // of the selected service, encoded like a key
+    this.instances = null;
+    this.serviceFilter = searchField("Filter services", () => this.drawServices());
+    this.instanceFilter = searchField("Filter instances", () => this.drawInstances());
+    this.list = h("nav", { class: "service-list", "aria-label": "Services" });
+    this.title = h("h1", { id: "service-title" });
+    this.summary = h("span", { class: "muted" });
+    this.header = h("header", null, this.title, this.summary, this.instanceFilter);
+    this.body = h("div");
+    fill(
+      element,
+      h("section", { class: "services-side" }, this.serviceFilter, this.list),
+      h("section", { class: "service-detail", "aria-label": "Instances" }, this.header, this.body),
+    );
+    this.services = new LiveResult("/services", () => this.draw());
+  }
+
+  update({ key }) {
+    this.select(key.slice(1) || null);
+    this.draw();
+  }
+
+  select(name) {
+    if (name === this.name) return;
+    this.name = name;
+    this.instanceFilter.value = "";
+    this.instances?.stop.abort();
+    this.instances = name && new LiveResult(`/services/${name}`, () => this.drawInstances());
+  }
+
+  draw() {
+    const first = this.services.json?.services[0];
+    if (this.name === null && first) this.select(textToKey(first.name));
+    this.drawServices();
+    this.drawInstances();
+  }
+
+  drawServices() {
+    const { json } = this.services;
+    if (!json) return update(this.list, this.services.placeholder());
+    const matches = filter(json.services, this.serviceFilter, ({ name }) => name);
+    const links = matches.slice(0, ROWS_MAX).map(({ name, instances }) =>
+      h(
+        "a",
+        {
+          href: routeTo("services", `/${textToKey(name)}`),
+          "aria-current": textToKey(name) === this.name && "true",
+          "aria-label": `${name}, ${formatCount(instances, "instance")}`,
+        },
+        h("span", { class: "name" }, displayText(name)),
+        h("span", { class: "count" }, formatNumber(instances)),
+      ),
+    );
+    update(this.list, links, countNote(matches.length, "services"));
+  }
+
+  drawInstances() {
+    const catalog = this.services.json;
+    this.header.hidden = this.name === null;
+    if (this.name === null) {
+      return update(this.body, catalog && [instructions(catalog.prefix), skippedKeys(catalog)]);
+    }
+    const { json } = this.instances;
+    const folder = catalog && `${textToKey(catalog.prefix)}${this.name}/`;
+    update(this.title, displayKey(this.name));
+    update(
+      this.summary,
+      json && formatCount(json.instances.length, "instance"),
+      json && folder && [" · ", h("a", { href: folderRoute(folder) }, "Show keys and TTLs")],
+    );
+    if (!json) return update(this.body, this.instances.placeholder());
+    const matches = filter(json.instances, this.instanceFilter, (instance) =>
+      [instance.id, addressOf(instance), ...instance.tags, ...metadataOf(instance)].join("\n"),
+    );
+    const rows = matches.slice(0, ROWS_MAX).map((instance) => instanceRow(instance, folder));
+    const table = rows.length > 0 && responsiveTable(this.title.id, HEADINGS, rows);
+    update(this.body, table, countNote(matches.length, "instances"), skippedKeys(catalog));
+  }
+
+  close() {
+    this.services.stop.abort();
+    this.instances?.stop.abort();
+  }
+}
+
+function searchField(label, oninput) {
+  return h("input", { type: "search", placeholder: label, "aria-label": label, oninput });
+}
+
+/** Returns the items whose text contains the text of a search field, ignoring case. */
+function filter(items, field, textOf) {
+  const part = field.value.trim().toLowerCase();
+  return part ? items.filter((item) => textOf(item).toLowerCase().includes(part)) : items;
+}
+
+/** Says so if a list is empty or truncated. */
+function countNote(count, noun) {
+  if (count > 0 && count <= ROWS_MAX) return null;
+  const text =
+    count === 0
+      ? `No ${noun}.`
+      : `Showing ${ROWS_MAX} of ${formatNumber(count)} ${noun}. Use the filter to find others.`;
+  return h("p", { class: "muted" }, text);
+}
+
+function instanceRow(instance, folder) {
+  const { id, weight, tags } = instance;
+  const labels = (texts) => texts.map((text) => h("span", { class: "tag" }, displayText(text)));
+  return [
+    h("a", { href: folder && keyRoute(folder + textToKey(id)) }, displayText(id)),
+    h("code", null, addressOf(instance)),
+    formatNumber(weight),
+    labels(tags),
+    labels(metadataOf(instance)),
+  ];
+}
+
+function addressOf({ scheme, host, port }) {
+  return `${scheme ? `${scheme}://` : ""}${host.includes(":") ? `[${host}]` : host}:${port}`;
+}
+
+function metadataOf({ meta }) {
+  return Object.entries(meta).map(([name, value]) => `${name}=${value}`);
+}
+
+/** Escapes control characters and invisible characters. */
+function displayText(text) {
+  return displayKey(textToKey(text));
+}
+
+/** Explains how to register the first instance. */
+function instructions(prefix) {
+  const key = `${textToKey(prefix)}web/a`;
+  const route = key.startsWith("/") ? `/kv${key}?ttl=60` : `/kv?key=${key}&ttl=60`;
+  return [
+    h("h1", null, "No services are registered"),
+    h("p", null, "This command registers an instance for 60 seconds. Repeat it as a heartbeat."),
+    h(
+      "pre",
+      { class: "value" },
+      `curl -X PUT -d 10.0.0.5:8080 '${location.origin}${BASE_PATH}${route}'`,
+    ),
+  ];
+}
+
+/** Lists the keys below the services prefix that do not describe an instance. */
+function skippedKeys(catalog) {
+  if (!catalog?.skipped) return null;
+  const { count, keys } = catalog.skipped;
+  const item = ({ key, error }) =>
+    h("li", null, h("a", { href: keyRoute(textToKey(key)) }, displayText(key)), `: ${error}`);
+  return h(
+    "section",
+    { class: "skipped-keys" },
+    h("h2", { class: "warning" }, `${formatCount(count, "invalid registration")} skipped`),
+    h("ul", null, keys.map(item)),
+    count > keys.length && h("p", { class: "muted" }, `Showing the first ${keys.length}.`),
+  );
+}
