@@ -9,7 +9,7 @@ import { displayKey, textToKey } from "../../util/keys.js";
 import { folderRoute, keyRoute, routeTo } from "../../util/routes.js";
 import { follow } from "./follow.js";
 
-/** The maximum number of services, and of instances, that are displayed. The filter finds others. */
+/** The maximum number of services or instances displayed. The filter finds the others. */
 const ROWS_MAX = 200;
 const HEADINGS = ["Instance", "Address", "Weight", "Tags", "Metadata"];
 
