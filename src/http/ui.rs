@@ -72,8 +72,8 @@ pub fn accepts_html(request: &Request) -> bool {
     accept.and_then(|accept| accept.to_str().ok()).is_some_and(|types| types.contains("text/html"))
 }
 
-/// Returns a redirect from `/` or `/ui` to the dashboard. The location is relative, so it also works
-/// behind a proxy that serves this member under a sub-path.
+/// Returns a redirect from `/` or `/ui` to the dashboard. The location is relative, so it also
+/// works behind a proxy that serves this member under a sub-path.
 pub fn redirect() -> ApiResponse {
     let mut response = response::empty(StatusCode::FOUND);
     response.headers_mut().insert(header::LOCATION, HeaderValue::from_static("ui/"));

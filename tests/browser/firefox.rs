@@ -1,5 +1,5 @@
 //! A smoke test in Firefox, which differs from Chromium in when it presents client certificates.
-//! Firefox is controlled through Marionette, its built-in WebDriver protocol.
+//! Firefox is controlled through Marionette, its built-in automation protocol.
 
 use std::{
     env, fs,
@@ -81,7 +81,7 @@ impl Firefox {
         serde_json::from_slice(&message).expect("JSON")
     }
 
-    /// Runs a WebDriver command, and returns its value or its error.
+    /// Runs a Marionette command, and returns its value or its error.
     fn send(&mut self, command: &str, parameters: &Value) -> Result<Value, Value> {
         let message = json!([0, 1, format!("WebDriver:{command}"), parameters]).to_string();
         let framed = format!("{}:{message}", message.len());
@@ -109,15 +109,15 @@ impl Firefox {
         assert!(shown.is_some(), "{part:?} is not in {:?}", self.text());
     }
 
-    /// Runs a command on the element that an XPath expression selects, as soon as that succeeds.
-    fn use_element(&mut self, path: &str, command: &str, text: &str) {
+    /// Runs a command on the element that `xpath` selects, as soon as that succeeds.
+    fn use_element(&mut self, xpath: &str, command: &str, text: &str) {
         let done = poll(TIMEOUT, || {
             let found =
-                self.send("FindElement", &json!({ "using": "xpath", "value": path })).ok()?;
+                self.send("FindElement", &json!({ "using": "xpath", "value": xpath })).ok()?;
             let id = found.as_object()?.values().next()?;
             self.send(command, &json!({ "id": id, "text": text })).ok()
         });
-        assert!(done.is_some(), "{command} fails for {path} in {:?}", self.text());
+        assert!(done.is_some(), "{command} fails for {xpath} in {:?}", self.text());
     }
 
     /// Clicks the enabled button or the link with this label.

@@ -167,9 +167,9 @@ async function send(path, options) {
 }
 
 /**
- * Yields the events of a stream until it is silent for too long, or another request stalls. Browsers
- * open only six HTTP/1 connections to a host for all their windows, so that request may be waiting
- * for this connection.
+ * Yields the events of a stream until it is silent for too long, or another request stalls.
+ * Browsers open only six HTTP/1 connections to a host for all their windows, so that request may be
+ * waiting for this connection.
  */
 async function* eventsWhileHealthy(response, abort) {
   let timer = setTimeout(abort, SILENCE_MILLISECONDS);

@@ -231,8 +231,8 @@ fn parse_request(
     })
 }
 
-/// Parses `X-Forwarded-Prefix`. Returns `None` unless it is a plain path, so that a link that begins
-/// with it stays on this host and needs no escaping.
+/// Parses `X-Forwarded-Prefix`. Returns `None` unless it is a plain path, so that a link that
+/// begins with it stays on this host and needs no escaping.
 fn base_path(header: &HeaderValue) -> Option<String> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.~%:@".contains(&byte);
     // Each proxy in a chain appends the prefix that it has removed.
