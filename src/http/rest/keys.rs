@@ -6,7 +6,7 @@ use actix_http::{
 };
 use bytes::Bytes;
 
-use super::{RestError, RestRequest, ttl::TTL};
+use super::{RestError, RestRequest};
 use crate::http::{
     long_poll::REVISION,
     response::{self, ApiResponse},
@@ -27,6 +27,8 @@ const CREATE_REVISION: HeaderName = HeaderName::from_static("callboard-create-re
 const VERSION: HeaderName = HeaderName::from_static("callboard-version");
 /// The header with a key's lease ID.
 pub(super) const LEASE: HeaderName = HeaderName::from_static("callboard-lease");
+/// The header with a key's remaining TTL in seconds.
+pub(super) const TTL: HeaderName = HeaderName::from_static("callboard-ttl");
 
 impl RestRequest {
     /// Returns the value.

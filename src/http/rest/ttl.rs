@@ -7,13 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use actix_http::{StatusCode, header::HeaderName};
+use actix_http::StatusCode;
 use bytes::Bytes;
 use rand::Rng as _;
 
 use super::{
     RestError, RestRequest,
-    keys::{LEASE, op, precondition_failed, previous_key, write_response},
+    keys::{LEASE, TTL, op, precondition_failed, previous_key, write_response},
 };
 use crate::{
     clock::wall_clock,
@@ -34,9 +34,6 @@ use crate::{
     types::LeaseId,
     wire::{LeaseRequest, LeaseState, lease::LEASE_REQUESTS_MAX},
 };
-
-/// The header with a key's remaining TTL in seconds.
-pub(super) const TTL: HeaderName = HeaderName::from_static("callboard-ttl");
 
 /// Set in the IDs of keys' own leases. Generated v3 IDs are lower, and v2 IDs are higher.
 const OWN_LEASE_BIT: i64 = 1 << 61;
