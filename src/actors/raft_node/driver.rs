@@ -18,6 +18,7 @@ use raft::eraftpb::{
     MessageType::{MsgAppend, MsgSnapshot},
 };
 
+pub use super::output::RaftOutput;
 use super::{
     ReadError,
     engine::{RaftEffect, RaftEngine, RaftInput, ReadId, RetentionLimits},
@@ -35,10 +36,7 @@ use crate::{
     },
     command::{AlarmKind, Command, MemberChange, Proposal, ProposalId},
     published::PublishedState,
-    storage::{
-        mvcc::{Membership, State},
-        wal::EntryRange,
-    },
+    storage::mvcc::State,
     types::{Index, MemberId, Term, UnixNanos},
     wire::StateHash,
 };
@@ -51,57 +49,6 @@ const TURN_BYTES_MAX: usize = 1024 * 1024;
 const WAL_RETENTION_PER_STATE: u64 = 4;
 /// The maximum retained size of the proposal encoding buffer.
 const BUFFER_BYTES_MAX: usize = 64 * 1024;
-
-/// Executes the driver's side effects. No method may block.
-pub trait RaftOutput {
-    /// Returns the time for new proposals.
-    fn wall_clock(&self) -> UnixNanos;
-
-    /// Calls `RaftDriver::end_turn` once the mailbox is empty, so that a burst of messages shares
-    /// one batch.
-    fn schedule_end_turn(&mut self);
-
-    /// Sends a batch to WalWriter. [`RaftInput::Persisted`] follows.
-    fn append(&mut self, batch: Append);
-
-    /// Sends committed entries to the Store, with the callers whose proposals are in this batch or
-    /// a later one. [`RaftInput::Applied`] follows.
-    fn apply(&mut self, entries: Vec<Committed>, callers: AscendingMap<ProposalId, ProposeReply>);
-
-    /// Reports a failed proposal to the Store, which holds its caller.
-    fn fail_proposal(&mut self, id: ProposalId, error: ProposeError);
-
-    /// Replaces the Store's state with that of a peer's snapshot. [`RaftInput::Applied`] follows.
-    fn install(&mut self, state: State);
-
-    /// Sends a message to a peer, or drops it.
-    fn send(&mut self, to: MemberId, message: OutboundMessage);
-
-    /// Connects to new members and disconnects from removed ones.
-    fn set_members(&mut self, membership: &Membership);
-
-    /// Requests a snapshot at or after this index, for a peer. [`RaftInput::SnapshotTaken`]
-    /// follows.
-    fn request_snapshot(&mut self, index: Index);
-
-    /// Requests verification of the snapshot at this index.
-    fn verify_snapshot(&mut self, index: Index);
-
-    /// Reads the beginning of `range` from the WAL for a peer. [`RaftInput::WalRead`] follows.
-    fn read_wal(&mut self, peer: MemberId, range: EntryRange);
-
-    /// Reports [`RaftEffect::StoppedWaitingFor`] to the operator.
-    fn stopped_waiting_for(&mut self, voter: MemberId);
-
-    /// Stops the process: this member was removed from the cluster.
-    fn removed(&mut self);
-
-    /// Reports [`RaftEffect::LacksCommitted`] to the operator.
-    fn lacks_committed(&mut self, last: Index, committed: Index);
-
-    /// Reports [`RaftEffect::Contradicts`] to the operator.
-    fn contradicts(&mut self, leader: MemberId, committed: Index);
-}
 
 /// What a driver shares with other parts of the member, and its limits.
 pub struct RaftDriverConfig {
@@ -300,6 +247,10 @@ impl RaftDriver {
             RaftEffect::StoppedWaitingFor(voter) => output.stopped_waiting_for(voter),
             RaftEffect::Membership(membership) => output.set_members(&membership),
             RaftEffect::Promote(id) => {
+                tracing::info!(
+                    member = format!("{id:x}"),
+                    "promoting a learner that has caught up"
+                );
                 let promote = Command::Members(MemberChange::Promote { id });
                 self.propose_within_turn(promote, output.wall_clock());
             }

@@ -10,7 +10,9 @@
 mod acknowledgements;
 mod batches;
 mod catch_up;
+mod committing;
 mod elections;
+mod promotion;
 mod proposing;
 mod startup_guard;
 mod transfers;
@@ -22,42 +24,37 @@ use std::{
 };
 
 use raft::{
-    Config, Error, GetEntriesContext, ProgressState, RawNode, ReadOnlyOption, Ready, StateRole,
-    Storage as _,
-    eraftpb::{Entry, EntryType, HardState, Message},
+    Config, Error, GetEntriesContext, RawNode, ReadOnlyOption, StateRole, Storage as _,
+    eraftpb::{Entry, HardState, Message},
 };
 
 pub use self::catch_up::RetentionLimits;
 use self::{
-    catch_up::Followers, elections::ElectionLimits, startup_guard::StartupGuard,
-    transfers::Transfers,
+    catch_up::Followers, elections::ElectionLimits, promotion::Promotions,
+    startup_guard::StartupGuard, transfers::Transfers,
 };
 pub use super::contract::{RaftEffect, RaftInput, RaftStartState, ReadId};
 use super::{
     ReadError,
-    conf_change::{conf_change, conf_state, membership_change},
+    conf_change::conf_state,
     log::LogStorage,
     proposals::{AbandonedProposal, ForwardDedup, Proposals},
     reads::PendingReads,
 };
 use crate::{
     actors::proposal::ProposeError,
-    command::proposer,
-    storage::{mvcc::Membership, wal::SnapshotMark},
+    storage::mvcc::Membership,
     types::{Index, MemberId, Term, Version},
     wire::check::{self, Verdict},
 };
 
 /// The Raft state machine of a member; see the module documentation.
-#[allow(clippy::struct_excessive_bools, reason = "they are independent")]
 pub struct RaftEngine {
     node: RawNode<LogStorage>,
     id: MemberId,
     seed: u64,
     election_ticks: usize,
-    promote_learners: bool,
-    /// The tick of the last [`RaftEffect::Promote`].
-    promoted_at: Option<u64>,
+    promotions: Promotions,
     proposal_ticks: u64,
     pending_bytes_max: u64,
     catch_up_entries: u64,
@@ -136,8 +133,7 @@ impl RaftEngine {
             id: boot.id,
             seed: boot.seed,
             election_ticks: boot.election_ticks,
-            promote_learners: boot.promote_learners,
-            promoted_at: None,
+            promotions: Promotions::new(boot.promote_learners),
             proposal_ticks: boot.proposal_ticks,
             pending_bytes_max: boot.uncommitted_bytes_max,
             catch_up_entries: boot.catch_up_entries,
@@ -207,6 +203,7 @@ impl RaftEngine {
             RaftInput::WalRead { peer, entries } => self.wal_read(peer, entries),
             RaftInput::PeerVersion(peer, version) => _ = self.peer_versions.insert(peer, version),
             RaftInput::Transfer(to) => self.transfer(to),
+            RaftInput::PromoteWhenCaughtUp(learner) => self.promotions.request(learner),
             RaftInput::Tick => self.tick(),
             RaftInput::Persisted { number } => self.persisted(number),
             RaftInput::Applied { index } => self.applied(index),
@@ -340,30 +337,6 @@ impl RaftEngine {
         self.unpersisted.iter().any(|&(_, written)| written)
     }
 
-    /// Promotes a learner that has 90% of the log and is receiving new entries. etcd applies the
-    /// same threshold to manual promotion.
-    fn promote_learner(&mut self) {
-        let timeout = self.election_ticks as u64;
-        let is_requested = self.promoted_at.is_some_and(|at| self.now - at < timeout);
-        if !self.promote_learners || !self.is_leader() || is_requested {
-            return;
-        }
-        let (prs, last) = (self.node.raft.prs(), self.last_index().0);
-        let caught_up = |id: &MemberId| {
-            prs.get(id.0).is_some_and(|progress| {
-                progress.recent_active
-                    && progress.state == ProgressState::Replicate
-                    && progress.matched >= last - last / 10
-            })
-        };
-        // Checked on every tick, because the crate resets `recent_active` once per election
-        // timeout.
-        if let Some(id) = self.membership.learners().find(caught_up) {
-            self.promoted_at = Some(self.now);
-            self.effects.push(RaftEffect::Promote(id));
-        }
-    }
-
     fn step(&mut self, mut message: Message) {
         if self.intercept_for_guard(&message) {
             return;
@@ -374,6 +347,7 @@ impl RaftEngine {
         }
         self.learn_committed(&message);
         self.note_response(&message);
+        self.note_learner_response(&message);
         if let Verdict::LostTail { commit } = verdict {
             return self.request_lost_tail(&message, commit);
         }
@@ -466,86 +440,6 @@ impl RaftEngine {
                 self.effects.push(RaftEffect::ReadReady(served, index));
             }
         }
-    }
-
-    /// Replaces state and log with the received snapshot of a Ready, if it has one.
-    fn install(&mut self, ready: &Ready) -> Option<SnapshotMark> {
-        if ready.snapshot().is_empty() {
-            return None;
-        }
-        let meta = ready.snapshot().get_metadata().clone();
-        self.installing = Some(ready.number());
-        self.node.mut_store().reset(&meta);
-        for id in self.proposals.skipped() {
-            self.effects.push(RaftEffect::Reject(id, ProposeError::TimedOut));
-        }
-        let mark =
-            SnapshotMark { index: Index(meta.index), term: Term(meta.term), installed: true };
-        let received = self.received_membership.take().filter(|(index, _)| *index == mark.index);
-        let (_, membership) = received.expect("the crate installs the last received snapshot");
-        self.membership = membership;
-        self.effects.push(RaftEffect::Install(meta));
-        self.membership_changed();
-        Some(mark)
-    }
-
-    fn committed(&mut self, entries: Vec<Entry>) {
-        for entry in &entries {
-            let changes_members = entry.get_entry_type() != EntryType::EntryNormal;
-            let proposal = if changes_members { &entry.context } else { &entry.data };
-            let proposer = proposer(proposal);
-            let own = proposer.filter(|&(_, member)| member == self.id).map(|(id, _)| id);
-            self.proposals.committed(Term(entry.term), own);
-            if changes_members {
-                self.change_members(entry);
-            }
-        }
-        self.effects.push(RaftEffect::Apply(entries));
-    }
-
-    /// Applies a committed membership change if it is valid. The Store uses the same rule.
-    fn change_members(&mut self, entry: &Entry) {
-        let Some(change) = membership_change(&entry.context) else { return };
-        if Arc::make_mut(&mut self.membership).apply(&change).is_err() {
-            return;
-        }
-        if let Some(conf_change) = conf_change(&change) {
-            match self.node.apply_conf_change(&conf_change) {
-                Ok(conf_state) => self.node.mut_store().set_conf_state(conf_state),
-                Err(error) => panic!("the crate refuses a valid membership change: {error}"),
-            }
-        }
-        self.membership_changed();
-    }
-
-    /// Publishes the new membership once it is on disk.
-    fn membership_changed(&mut self) {
-        // A removed member must step down, or the crate would still count its vote.
-        if self.is_leader() && self.is_removed() {
-            let term = self.node.raft.term;
-            self.node.raft.become_follower(term, raft::INVALID_ID);
-        }
-        self.membership_due = self.hold_messages_until.is_some();
-        if !self.membership_due {
-            self.publish_membership(Vec::new());
-        }
-    }
-
-    /// Publishes the membership and sends the messages held for it. A removed member stops only
-    /// afterwards, because without these messages the others may never learn that they no longer
-    /// need its vote.
-    fn publish_membership(&mut self, messages: Vec<Message>) {
-        self.effects.push(RaftEffect::Membership(Arc::clone(&self.membership)));
-        if !messages.is_empty() {
-            self.effects.push(RaftEffect::Send(messages));
-        }
-        if self.is_removed() {
-            self.effects.push(RaftEffect::Removed);
-        }
-    }
-
-    fn is_removed(&self) -> bool {
-        self.membership.removed().contains(&self.id)
     }
 
     /// Replaces the crate's random election timeout.

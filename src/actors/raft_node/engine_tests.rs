@@ -356,31 +356,6 @@ fn entries_follow_the_index_of_their_message() {
     }
 }
 
-/// The crate resets `recent_active` once per election timeout. A leader that checked it only at
-/// that point would never promote a learner or find a target for a leadership transfer.
-#[test]
-fn recent_activity_is_checked_with_every_tick() {
-    let mut membership = Membership::clone(&members(&[7]));
-    membership.apply(&add_learner()).unwrap();
-    let membership = Arc::new(membership);
-    let mut engine = start(RaftStartState { membership, promote_learners: true, ..boot() });
-    settle(&mut engine);
-    let mut promoted = 0;
-    for _ in 0..60 {
-        engine.handle(RaftInput::Tick);
-        promoted +=
-            settle(&mut engine).iter().filter(|e| matches!(e, RaftEffect::Promote(_))).count();
-        for kind in [MessageType::MsgAppendResponse, MessageType::MsgHeartbeatResponse] {
-            let (term, index) = (engine.term().0, engine.last_index().0);
-            let mut response = Message { from: 8, to: 7, term, index, ..Message::default() };
-            response.set_msg_type(kind);
-            engine.handle(RaftInput::Step(response));
-            settle(&mut engine);
-        }
-    }
-    assert!((3..=7).contains(&promoted), "{promoted} promotions in six election timeouts");
-}
-
 /// Grants member 8's votes until the engine becomes the leader.
 fn elect(engine: &mut RaftEngine) {
     while !engine.is_leader() {
@@ -580,6 +555,9 @@ mod cluster;
 
 #[path = "engine/elections_tests.rs"]
 mod elections;
+
+#[path = "engine/promotion_tests.rs"]
+mod promotion;
 
 #[path = "engine/reads_tests.rs"]
 mod reads;

@@ -15,6 +15,7 @@ pub mod driver;
 pub mod engine;
 mod evicted;
 pub mod log;
+mod output;
 mod proposals;
 mod reads;
 pub mod wal_entry;

@@ -73,9 +73,7 @@ impl RaftEngine {
     fn promotes_too_early(&self, proposal: &[u8]) -> bool {
         let Some(MemberChange::Promote { id }) = membership_change(proposal) else { return false };
         let is_learner = self.membership.learners().any(|learner| learner == id);
-        let last = self.last_index().0;
-        let matched = self.node.raft.prs().get(id.0).map_or(0, |progress| progress.matched);
-        is_learner && matched < last - last / 10
+        is_learner && !self.has_most_of_log(id)
     }
 
     /// Handles proposals that the leader rejected.

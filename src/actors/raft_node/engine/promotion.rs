@@ -1,0 +1,140 @@
+//! Promotes learners automatically once they keep up with the leader.
+//!
+//! A new voter raises the quorum, so one that is still loading a snapshot or working off a backlog
+//! can stall the cluster. A learner therefore reports its applied index in each heartbeat response,
+//! and the leader waits until that has stayed close to its own for [`STEADY_TIMEOUTS`] election
+//! timeouts.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use raft::{
+    ProgressState,
+    eraftpb::{Message, MessageType},
+};
+
+use super::{RaftEffect, RaftEngine};
+use crate::{
+    types::{Index, MemberId},
+    wire::check,
+};
+
+/// The maximum number of entries by which a learner may lag.
+const LAG_ENTRIES_MAX: u64 = 1000;
+/// The number of election timeouts for which a learner must keep up.
+const STEADY_TIMEOUTS: u64 = 3;
+
+/// What the leader knows about a learner.
+#[derive(Debug, Default)]
+struct Learner {
+    /// The applied index in its last heartbeat response.
+    applied: u64,
+    /// The tick of that response.
+    responded_at: u64,
+    /// The number of consecutive ticks at which it was keeping up.
+    steady_ticks: u64,
+}
+
+/// The state of automatic promotion.
+#[derive(Debug, Default)]
+pub(super) struct Promotions {
+    /// `--promote-learners`.
+    promotes_all: bool,
+    /// Learners that are promoted regardless of that option.
+    requested: BTreeSet<MemberId>,
+    learners: BTreeMap<MemberId, Learner>,
+    /// This member's applied index at the previous tick, when it sent the last heartbeat. Under
+    /// load, the current index would always be far ahead of the response to that heartbeat.
+    applied_before: Index,
+    /// The tick of the last [`RaftEffect::Promote`].
+    proposed_at: Option<u64>,
+}
+
+impl Promotions {
+    /// Creates the state. `promotes_all` is `--promote-learners`.
+    pub(super) fn new(promotes_all: bool) -> Promotions {
+        Promotions { promotes_all, ..Promotions::default() }
+    }
+
+    /// Enables automatic promotion for one learner.
+    pub(super) fn request(&mut self, learner: MemberId) {
+        self.requested.insert(learner);
+    }
+}
+
+impl RaftEngine {
+    /// Adds a learner's progress to the heartbeat responses that follow the first `queued`
+    /// messages. The value is the next index to apply, because 0 means that nothing was reported.
+    pub(super) fn report_applied(&mut self, queued: usize) {
+        let raft = &mut self.node.raft;
+        if raft.promotable() {
+            return;
+        }
+        let applied = if check::is_installing(&raft.raft_log) { Index(0) } else { self.applied };
+        for message in raft.msgs.iter_mut().skip(queued) {
+            if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
+                message.index = applied.next().0;
+            }
+        }
+    }
+
+    /// Records the progress in a learner's heartbeat response.
+    pub(super) fn note_learner_response(&mut self, message: &Message) {
+        let from = MemberId(message.from);
+        if message.get_msg_type() == MessageType::MsgHeartbeatResponse
+            && self.is_leader()
+            && message.term == self.node.raft.term
+            && self.membership.member(from).is_some_and(|member| member.learner)
+        {
+            let learner = self.promotions.learners.entry(from).or_default();
+            // Release 0.1.0 reports only its commit index.
+            learner.applied = message.index.checked_sub(1).unwrap_or(message.commit);
+            learner.responded_at = self.now;
+        }
+    }
+
+    /// Proposes to promote a learner that has kept up for long enough. Called on every tick.
+    pub(super) fn promote_learner(&mut self) {
+        self.track_learners();
+        let (promotions, timeout) = (&self.promotions, self.election_ticks as u64);
+        if promotions.proposed_at.is_some_and(|at| self.now - at < timeout) {
+            return;
+        }
+        let ready = promotions.learners.iter().find(|&(id, learner)| {
+            (promotions.promotes_all || promotions.requested.contains(id))
+                && learner.steady_ticks >= STEADY_TIMEOUTS * timeout
+                && self.has_most_of_log(*id)
+        });
+        if let Some((&id, _)) = ready {
+            self.promotions.proposed_at = Some(self.now);
+            self.effects.push(RaftEffect::Promote(id));
+        }
+    }
+
+    /// Counts for how long each learner has kept up, and forgets members that are no longer
+    /// learners.
+    fn track_learners(&mut self) {
+        let (is_leader, now) = (self.is_leader(), self.now);
+        let silence_max = (self.election_ticks as u64 / 2).max(2);
+        let Promotions { requested, learners, applied_before, .. } = &mut self.promotions;
+        let (membership, tracker) = (&self.membership, self.node.raft.prs());
+        let is_learner = |id: MemberId| membership.member(id).map(|member| member.learner);
+        requested.retain(|id| is_learner(*id).unwrap_or(!membership.removed().contains(id)));
+        learners.retain(|&id, _| is_leader && is_learner(id) == Some(true));
+        for (id, learner) in learners {
+            let is_replicating =
+                tracker.get(id.0).is_some_and(|it| it.state == ProgressState::Replicate);
+            let keeps_up = is_replicating
+                && learner.applied > 0
+                && learner.applied + LAG_ENTRIES_MAX >= applied_before.0
+                && now - learner.responded_at <= silence_max;
+            learner.steady_ticks = if keeps_up { learner.steady_ticks + 1 } else { 0 };
+        }
+        *applied_before = self.applied;
+    }
+
+    /// Returns whether a peer has 90% of the log, which etcd requires for any promotion.
+    pub(super) fn has_most_of_log(&self, peer: MemberId) -> bool {
+        let last = self.last_index().0;
+        self.node.raft.prs().get(peer.0).map_or(0, |progress| progress.matched) >= last - last / 10
+    }
+}

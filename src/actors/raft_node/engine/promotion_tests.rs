@@ -1,0 +1,82 @@
+//! Tests of automatic promotion.
+
+use super::{cluster::Cluster, *};
+
+const LEARNER: MemberId = MemberId(8);
+
+/// Returns a leader with 20,000 applied entries and one learner.
+fn leader(promote_learners: bool) -> RaftEngine {
+    let mut membership = Membership::clone(&members(&[7]));
+    membership.apply(&add_learner()).unwrap();
+    let mut engine = start(RaftStartState {
+        membership: Arc::new(membership),
+        promote_learners,
+        applied: Index(19_999),
+        before: (Index(19_999), Term(1)),
+        hard_state: HardState { term: 1, commit: 19_999, ..HardState::default() },
+        ..boot()
+    });
+    settle(&mut engine);
+    engine
+}
+
+/// Runs `ticks` ticks, before each of which the learner acknowledges the whole log and sends a
+/// heartbeat response with this index and commit index. Returns the ticks with a promotion.
+fn run(engine: &mut RaftEngine, ticks: u64, response: Option<(u64, u64)>) -> Vec<u64> {
+    let promotes = |_: &u64| {
+        if let Some((index, commit)) = response {
+            let (term, last) = (engine.term().0, engine.last_index().0);
+            engine.handle(RaftInput::Step(message(MessageType::MsgAppendResponse, term, last)));
+            let heartbeat = message(MessageType::MsgHeartbeatResponse, term, index);
+            engine.handle(RaftInput::Step(Message { commit, ..heartbeat }));
+        }
+        engine.handle(RaftInput::Tick);
+        settle(engine).contains(&RaftEffect::Promote(LEARNER))
+    };
+    (1..=ticks).filter(promotes).collect()
+}
+
+#[test]
+fn a_learner_is_promoted_only_within_1000_applied_entries() {
+    for (index, commit, expected, what) in [
+        (20_001, 20_000, &[30, 40][..], "up to date"),
+        (19_001, 20_000, &[30, 40], "1,000 behind"),
+        (19_000, 20_000, &[], "1,001 behind, although it has the whole log"),
+        (1, 20_000, &[], "installing its snapshot"),
+        (0, 19_000, &[30, 40], "release 0.1.0, 1,000 behind"),
+        (0, 18_999, &[], "release 0.1.0, 1,001 behind"),
+    ] {
+        assert_eq!(run(&mut leader(true), 45, Some((index, commit))), expected, "{what}");
+    }
+}
+
+#[test]
+fn lag_or_silence_restarts_the_wait() {
+    for (ticks, interruption) in [(1, Some((15_000, 20_000))), (5, None)] {
+        let mut engine = leader(true);
+        assert!(run(&mut engine, 24, Some((20_001, 20_000))).is_empty());
+        assert!(run(&mut engine, ticks, interruption).is_empty());
+        assert_eq!(run(&mut engine, 30, Some((20_001, 20_000))), [30], "{interruption:?}");
+    }
+}
+
+#[test]
+fn a_requested_promotion_does_not_need_the_option() {
+    let mut engine = leader(false);
+    engine.handle(RaftInput::PromoteWhenCaughtUp(MemberId(9)));
+    assert!(run(&mut engine, 50, Some((20_001, 20_000))).is_empty());
+    engine.handle(RaftInput::PromoteWhenCaughtUp(LEARNER));
+    assert_eq!(run(&mut engine, 1, Some((20_001, 20_000))), [1]);
+}
+
+#[test]
+fn a_learner_reports_its_applied_index() {
+    let mut cluster = Cluster::of(3, true, 100);
+    cluster.put(5);
+    let (from, term) = (cluster.leaders()[0] as u64 + 1, cluster.engine(2).term().0);
+    let applied = cluster.committed();
+    let heartbeat = Message { from, to: 3, ..message(MessageType::MsgHeartbeat, term, 0) };
+    cluster.engine(2).handle(RaftInput::Step(heartbeat));
+    let responses = sent(&settle(cluster.engine(2)));
+    assert_eq!(responses.iter().map(|it| it.index).collect::<Vec<_>>(), [applied.0 + 1]);
+}
