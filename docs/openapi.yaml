@@ -252,7 +252,7 @@ paths:
       - name: check
         in: path
         required: true
-        schema: { type: string, enum: [data_corruption, serializable_read, linearizable_read, non_learner, not_draining] }
+        schema: { type: string, enum: [data_corruption, serializable_read, linearizable_read, non_learner, not_draining, disk] }
     get:
       summary: Runs a single readiness check.
       security: [{}]

@@ -14,8 +14,11 @@ use std::{
 use arc_swap::ArcSwap;
 use tokio::sync::{Notify, watch};
 
-pub use self::catalog::SharedCatalog;
-pub use self::sessions::{Sessions, TokenSession};
+pub use self::{
+    catalog::SharedCatalog,
+    disk::DiskStatus,
+    sessions::{Sessions, TokenSession},
+};
 
 use crate::{
     storage::mvcc::State,
@@ -23,6 +26,7 @@ use crate::{
 };
 
 mod catalog;
+mod disk;
 mod sessions;
 
 /// The identity of this member. Fixed while the process runs.
@@ -49,6 +53,8 @@ pub struct PublishedState {
     pub auth_stamp: watch::Sender<u64>,
     /// The Raft status.
     pub raft: RaftStatus,
+    /// Whether this member can write to its disk.
+    pub disk: DiskStatus,
     /// Set by the first SIGTERM. No new requests are accepted after that.
     pub draining: AtomicBool,
     /// The status of the other members, as this one sees them.
@@ -69,6 +75,7 @@ impl PublishedState {
             auth_stamp: watch::Sender::new(state.auth().stamp()),
             state: ArcSwap::from_pointee(state),
             raft: RaftStatus::default(),
+            disk: DiskStatus::default(),
             draining: AtomicBool::new(false),
             peers: ArcSwap::default(),
             peer_port: PeerPortMetrics::default(),
@@ -96,6 +103,10 @@ pub struct RaftStatus {
     pub leader: AtomicU64,
     /// The number of leader changes seen.
     pub leader_changes: AtomicU64,
+    /// How often the leader appeared to have exited.
+    pub leaders_suspected: AtomicU64,
+    /// Leadership transfers that this member started because of its disk.
+    pub disk_transfers: AtomicU64,
     /// Proposals waiting to be applied.
     pub pending: AtomicU64,
     /// Failed proposals.

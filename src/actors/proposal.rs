@@ -18,9 +18,12 @@ pub enum ProposeError {
     /// The encoded command exceeds the limit. Nothing was proposed.
     #[error("request is too large")]
     TooLarge,
-    /// The disk is full. Nothing was proposed.
+    /// The disk of the only voter is full. Nothing was proposed.
     #[error("no space left on the WAL's disk")]
     NoSpace,
+    /// The disk is full or has stalled, and there are other voters. Nothing was proposed.
+    #[error("this member cannot write to its disk; use another member")]
+    Unwritable,
     /// The command was not applied in time, or the leader changed. It may still be applied later.
     #[error("request timed out")]
     TimedOut,

@@ -12,7 +12,11 @@ use super::{
     json,
     response::{self, ApiResponse},
 };
-use crate::{command::AlarmKind, http::response::RouteOutcome, service::ApiContext};
+use crate::{
+    command::AlarmKind,
+    http::response::RouteOutcome,
+    service::{ApiContext, error::RequestError},
+};
 
 /// The etcd version that this server is compatible with. Clients use it to select their protocol.
 pub const ETCD_VERSION: &str = "3.6.0";
@@ -33,9 +37,9 @@ pub fn version_json() -> String {
     )
 }
 
-/// `GET /health`: healthy if no alarm is active (except excluded ones), there is a leader, and a
-/// linearizable read succeeds. With `serializable=true` only alarms are checked. A corrupt member
-/// serves no reads, so it is unhealthy even if its alarm is excluded.
+/// `GET /health`: healthy if no alarm is active (except excluded ones), the disk is writable, there
+/// is a leader, and a linearizable read succeeds. With `serializable=true` only alarms are checked.
+/// A corrupt member serves no reads, so it is unhealthy even if its alarm is excluded.
 pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     if api.published.draining.load(Ordering::Acquire) {
         return RouteOutcome::Now(health_response(api, Some("SERVER STOPPING")));
@@ -54,6 +58,9 @@ pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     if parameters.find(|(name, _)| name == "serializable").is_some_and(|(_, value)| value == "true")
     {
         return RouteOutcome::Now(health_response(api, None));
+    }
+    if api.published.disk.is_unwritable() {
+        return RouteOutcome::Now(health_response(api, Some("DISK UNWRITABLE")));
     }
     if api.published.raft.leader().is_none() {
         return RouteOutcome::Now(health_response(api, Some("RAFT NO LEADER")));
@@ -105,6 +112,8 @@ pub enum Check {
     NonLearner,
     /// The member is not shutting down.
     NotDraining,
+    /// The member can write to its disk, or is the only voter.
+    Disk,
 }
 
 impl Check {
@@ -115,6 +124,7 @@ impl Check {
             Check::LinearizableRead => "linearizable_read",
             Check::NonLearner => "non_learner",
             Check::NotDraining => "not_draining",
+            Check::Disk => "disk",
         }
     }
 
@@ -138,6 +148,9 @@ impl Check {
                 Some(CORRUPT.to_owned())
             }
             Check::LinearizableRead => api.read_index().await.err().map(|e| e.to_string()),
+            Check::Disk => {
+                api.published.disk.is_unwritable().then(|| RequestError::Unwritable.to_string())
+            }
             Check::NotDraining => {
                 let draining = api.published.draining.load(Ordering::Acquire);
                 draining.then(|| "server is shutting down".to_owned())
@@ -153,6 +166,7 @@ const READYZ: &[Check] = &[
     Check::LinearizableRead,
     Check::NonLearner,
     Check::NotDraining,
+    Check::Disk,
 ];
 
 /// Returns the checks for a path: all checks of `/livez` or `/readyz`, or a single one such as
@@ -182,7 +196,8 @@ pub fn checks(api: &Arc<ApiContext>, checks: &'static [Check], query: &str) -> R
         for check in checks.iter().filter(|check| !excluded.iter().any(|name| name == check.name()))
         {
             match check.failure(&api).await {
-                None if *check == Check::NotDraining => {} // not listed, because etcd has no such check
+                // These are not listed, because etcd has no such checks.
+                None if matches!(check, Check::NotDraining | Check::Disk) => {}
                 None => _ = writeln!(lines, "[+]{} ok", check.name()),
                 Some(reason) => {
                     failed = true;

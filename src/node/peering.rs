@@ -16,14 +16,15 @@ use crate::{
         lease_keeper,
         mailbox::{Mailbox, MailboxLimiter},
         peer::{
-            WAITING_BYTES_MAX,
+            LinkEvent, WAITING_BYTES_MAX,
             engine::SessionTimeouts,
             peers::{Peers, PeersDeps},
             snapshot_sender::{self, SnapshotSender},
         },
         raft_node::ReadIndex,
         raft_node::actor::{
-            PeerVersion, RaftNode, SnapshotArrived, SnapshotSent, UnknownPeerConnected, Unreachable,
+            LinkChanged, PeerVersion, RaftNode, SnapshotArrived, SnapshotSent,
+            UnknownPeerConnected, Unreachable,
         },
         snapshotter::{
             receiver::{self, SnapshotReceiverHandle},
@@ -123,6 +124,12 @@ impl PeerRuntime {
             }
         };
         let to_raft = Arc::clone(&self.raft_node);
+        let refused = move |peer| {
+            if let Some(raft_node) = to_raft.get() {
+                raft_node.do_send(LinkChanged(peer, LinkEvent::Refused));
+            }
+        };
+        let to_raft = Arc::clone(&self.raft_node);
         let sent = move |to, outcome| {
             if let Some(raft_node) = to_raft.get() {
                 raft_node.do_send(SnapshotSent { to, outcome });
@@ -161,6 +168,7 @@ impl PeerRuntime {
             dialer: Arc::clone(&self.dialer),
             seed: wall_clock().0 ^ own.0,
             unreachable: Arc::new(unreachable),
+            refused: Arc::new(refused),
             rejected_as_removed: Arc::new(move |peer| {
                 tracing::error!(
                     peer = format!("{peer:x}"),
@@ -190,6 +198,7 @@ impl PeerRuntime {
         let known = Arc::new(Mutex::new(known_peers));
         let registry = PeerRegistry { known, read_index, advertised: Box::new(advertised) };
         let inbox = raft_node.clone().recipient();
+        let links = raft_node.clone();
         let (to_raft, raft_node_for_snapshots) = (raft_node.clone(), raft_node.clone());
         _ = self.raft_node.set(raft_node);
         let (receiver, thread) = self.receiver(raft_node_for_snapshots)?;
@@ -209,6 +218,7 @@ impl PeerRuntime {
             snapshot,
             registry,
             contact: Box::new(move |id, urls| to_raft.do_send(UnknownPeerConnected { id, urls })),
+            link_changed: Box::new(move |peer, event| links.do_send(LinkChanged(peer, event))),
             source_check: self.origin,
             drain: DrainSignal::default(),
             streams: Streams::default(),

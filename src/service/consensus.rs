@@ -100,6 +100,16 @@ impl ApiContext {
         self.published.raft.leader().is_none()
     }
 
+    /// Completes when watches must end because this member will apply no further changes for now.
+    /// Returns the error for their clients.
+    pub async fn watches_interrupted(&self) -> RequestError {
+        tokio::select! {
+            biased;
+            () = self.drain.triggered() => RequestError::Stopped,
+            () = self.published.disk.unwritable() => RequestError::Unwritable,
+        }
+    }
+
     /// Completes once there has been no leader for three election timeouts.
     pub async fn leader_lost(&self) {
         let mut leaderless_timeouts = 0;

@@ -25,9 +25,12 @@ pub enum RequestError {
     /// The proposal is larger than `--max-request-bytes` allows.
     #[error("etcdserver: request is too large")]
     TooLarge,
-    /// The disk is full.
+    /// The disk of the only voter is full.
     #[error("etcdserver: no space")]
     NoSpace,
+    /// This member's disk is full or has stalled, and there are other voters.
+    #[error("{}", ProposeError::Unwritable)]
+    Unwritable,
     /// The learner is too far behind to be promoted.
     #[error("etcdserver: can only promote a learner member which is in sync with leader")]
     LearnerNotReady,
@@ -84,6 +87,7 @@ impl From<ProposeError> for RequestError {
             ProposeError::Unsupported(version) => RequestError::Unsupported(version),
             ProposeError::TooLarge => RequestError::TooLarge,
             ProposeError::NoSpace => RequestError::NoSpace,
+            ProposeError::Unwritable => RequestError::Unwritable,
             ProposeError::LearnerNotReady => RequestError::LearnerNotReady,
             ProposeError::TimedOut => RequestError::TimedOut(TimeoutCause::Unknown),
             ProposeError::Stopping => RequestError::Stopped,
@@ -96,6 +100,7 @@ impl From<ReadError> for RequestError {
         match error {
             ReadError::NoLeader => RequestError::NoLeader,
             ReadError::TimedOut => RequestError::TimedOut(TimeoutCause::Unknown),
+            ReadError::Unwritable => RequestError::Unwritable,
             ReadError::Stopping => RequestError::Stopped,
         }
     }

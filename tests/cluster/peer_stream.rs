@@ -129,6 +129,7 @@ fn start_member(
             standing: Box::new(|_| PeerStanding::Unknown),
         },
         contact: Box::new(|_, _| {}),
+        link_changed: Box::new(|_, _| {}),
         source_check: SourceCheck::Any,
         drain: DrainSignal::default(),
         streams: Streams::default(),
@@ -148,6 +149,7 @@ fn start_member(
         dialer: Dialer::with_system_roots(),
         seed: id,
         unreachable: Arc::new(move |id| _ = unreachable.send(id)),
+        refused: Arc::new(|_| {}),
         rejected_as_removed: Arc::new(move |id| _ = rejected.send(id)),
         send_snapshot: {
             let uploads = Arc::clone(&transfers);

@@ -10,6 +10,7 @@ mod boot;
 mod bootstrap;
 pub mod client_operations;
 pub mod clients;
+mod connections;
 mod disk;
 mod end;
 mod faults;

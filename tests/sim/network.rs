@@ -118,6 +118,9 @@ impl World {
         let (lost, twice) = (self.links.lost, self.links.twice);
         let stream = self.links.stream(m, to);
         let (lost, twice) = (stream.per_mille(lost), stream.per_mille(twice));
+        if self.links.is_cut(m, to) {
+            self.reject_on_cut_link(m, to);
+        }
         if lost || self.links.is_cut(m, to) {
             return self.unreachable(m, to);
         }

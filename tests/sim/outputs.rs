@@ -5,7 +5,7 @@
 use callboard::actors::ascending_map::AscendingMap;
 use callboard::actors::mailbox::{MailboxError, ReplyReceiver, ReplySender};
 use callboard::actors::peer::OutboundMessage;
-use callboard::actors::raft_node::engine::RaftInput;
+use callboard::actors::raft_node::engine::{Notice, RaftInput};
 use callboard::actors::snapshotter::SnapshotterCommand;
 use callboard::actors::store::driver::StoreOutput;
 use callboard::actors::store::{LocalLeaseRequest, engine::Committed};
@@ -119,6 +119,16 @@ impl RaftOutput for Outputs<'_> {
         let m = self.m;
         self.world.trace.line(self.world.now, || format!("{} stops waiting for {voter}", m + 1));
         self.world.note_unheard_voter(m, voter);
+    }
+
+    fn notice(&mut self, notice: Notice) {
+        let kind = match notice {
+            Notice::LeaderDown(_) => "leader suspected",
+            Notice::SteppingAside { .. } => "leader stepped aside",
+        };
+        *self.world.stats.notices.entry(kind).or_default() += 1;
+        let m = self.m + 1;
+        self.world.trace.line(self.world.now, || format!("{m} reports {notice:?}"));
     }
 
     fn removed(&mut self) {

@@ -118,6 +118,9 @@ impl Stats {
         for (kind, more) in &other.faults {
             *self.faults.entry(kind).or_default() += more;
         }
+        for (kind, more) in &other.notices {
+            *self.notices.entry(kind).or_default() += more;
+        }
     }
 
     fn numbers(&mut self) -> [&mut u64; 26] {
@@ -195,6 +198,9 @@ impl Summary {
             _ = write!(text, " {kind} {many},");
         }
         text.pop();
+        for (kind, many) in &stats.notices {
+            _ = write!(text, "\n{kind}: {many}");
+        }
         _ = write!(text, "\n{} failures\n", self.failures.len());
         for failure in &self.failures {
             _ = write!(text, "\nseed {}: {}\n", failure.seed, failure.report);

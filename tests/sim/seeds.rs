@@ -24,6 +24,9 @@ fn no_seed_breaks_an_invariant() {
         let restored_disks = stats.faults.get("rolled-back disk").copied().unwrap_or(0);
         let rare =
             [stats.torn_logs, stats.auth_changes, stats.denied, restored_disks, stats.wal_reads];
+        for kind in ["leader suspected", "leader stepped aside"] {
+            assert!(stats.notices.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
+        }
         assert!(stats.wiped_rejected > 5, "too few wiped members: {}", summary.text());
         assert!(stats.exempt * 100 <= seeds, "too many runs are exempt: {}", summary.text());
         assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());

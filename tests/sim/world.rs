@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use callboard::actors::lease_keeper::engine::LeaseKeeperInput;
+use callboard::actors::peer::LinkEvent;
 use callboard::actors::snapshotter::SnapshotterCommand;
 use callboard::metrics::Metrics;
 use callboard::storage::mvcc::Member as MemberRecord;
@@ -13,6 +14,7 @@ use callboard::types::MemberId;
 
 use super::client_operations::Client;
 use super::clients::{Op, Response};
+use super::connections::Connections;
 use super::invariants::{Violation, elections::Elections, votes::Votes};
 use super::ledger::Ledger;
 use super::member::Member;
@@ -44,6 +46,7 @@ pub enum Event {
     ServeRead { m: usize, life: u64, op: usize, index: u64 },
     SnapshotReport { m: usize, life: u64, to: usize, ticket: u64, arrived: bool },
     Deliver { from: usize, to: usize, parcel: Box<Parcel> },
+    Link { m: usize, life: u64, peer: usize, event: LinkEvent },
     Client { c: usize },
     OpTimeout { op: usize },
     Response { op: usize, response: Response },
@@ -101,6 +104,8 @@ pub struct Stats {
     /// Runs that lost safety beyond the documented limit for rolled-back disks.
     pub exempt: u64,
     pub faults: BTreeMap<&'static str, u64>,
+    /// The recovery actions that members took on their own, by kind.
+    pub notices: BTreeMap<&'static str, u64>,
 }
 
 /// Everything in a run.
@@ -119,6 +124,7 @@ pub struct World {
     pub replies: Replies,
     pub metrics: Arc<Metrics>,
     pub links: Links,
+    pub connections: Connections,
     pub ledger: Ledger,
     pub clients: Vec<Client>,
     pub ops: Vec<Op>,
@@ -178,6 +184,7 @@ impl World {
             replies: Replies::default(),
             metrics: Metrics::new(),
             links: Links::new(options.seed),
+            connections: Connections::new(options.seed),
             ledger: Ledger::new(
                 founders,
                 settings.skew == 0 && settings.drift_percent == 0 && !settings.wall_jumps,
@@ -241,6 +248,7 @@ impl World {
                 break;
             }
             self.handle(event);
+            self.update_connections();
             self.take_replies();
         }
         self.stats.virtual_micros = self.now;
@@ -312,6 +320,7 @@ impl World {
                 self.snapshot_report(m, to, ticket, arrived);
             }
             Event::Deliver { from, to, parcel } => self.deliver(from, to, *parcel),
+            Event::Link { m, peer, event, .. } => self.link_changed(m, peer, event),
             Event::Client { c } => self.client(c),
             Event::OpTimeout { op } => self.op_timed_out(op),
             Event::Response { op, response } => self.responded(op, response),
@@ -361,6 +370,7 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
         Event::ServeRead { m, life, .. } => (10, Some((m, Some(life)))),
         Event::SnapshotReport { m, life, .. } => (23, Some((m, Some(life)))),
         Event::Deliver { to, .. } => (12, Some((to, None))),
+        Event::Link { m, life, .. } => (50, Some((m, Some(life)))),
         Event::Client { .. } => (13, None),
         Event::OpTimeout { .. } => (14, None),
         Event::Response { .. } => (15, None),

@@ -67,6 +67,7 @@ pub(super) struct PeerTask {
     pub(super) commands: UnboundedReceiver<PeerCommand>,
     pub(super) status: Arc<PeerStatus>,
     pub(super) unreachable: Box<dyn Fn(MemberId) + Send>,
+    pub(super) refused: Box<dyn Fn(MemberId) + Send>,
     pub(super) rejected_as_removed: Box<dyn Fn(MemberId) + Send>,
 }
 
@@ -157,6 +158,7 @@ impl PeerTask {
         for effect in effects {
             match effect {
                 PeerEffect::Unreachable => (self.unreachable)(self.id),
+                PeerEffect::Refused => (self.refused)(self.id),
                 PeerEffect::Ping { nonce } => wire::encode(&PeerFrame::Ping { nonce }, out),
                 PeerEffect::Close => close = true,
                 PeerEffect::Active(active) => {
@@ -170,7 +172,9 @@ impl PeerTask {
                     }
                 }
                 PeerEffect::RoundTrip(took) => self.status.record_round_trip(took),
-                PeerEffect::Warn(ConnectFailure::Unreachable(reason)) => {
+                PeerEffect::Warn(
+                    ConnectFailure::Unreachable(reason) | ConnectFailure::Refused(reason),
+                ) => {
                     warn!(peer = peer(), reason, "peer is not reachable");
                 }
                 PeerEffect::Warn(ConnectFailure::Rejected { status, text }) => {

@@ -1,6 +1,6 @@
 //! Connects to a peer: TCP, TLS if the URL requires it, and an HTTP/1.1 upgrade handshake.
 
-use std::error::Error;
+use std::{error::Error, io::ErrorKind};
 
 use bytes::Bytes;
 use callboard_common::http1::{Connection, upgraded_stream};
@@ -40,6 +40,9 @@ pub(super) async fn dial(
     let io = dialer.dial_peer(&address).await.map_err(|error| {
         if is_plain_text(&error) {
             return unreachable("plain HTTP is spoken there, not TLS".to_owned());
+        }
+        if error.kind() == ErrorKind::ConnectionRefused {
+            return ConnectFailure::Refused(format!("{url}: {}", text_with_sources(&error)));
         }
         failed(&error)
     })?;

@@ -5,6 +5,9 @@
 
 use std::time::Duration;
 
+/// The minimum delay between attempts right after a disconnect.
+const REDIAL_DELAY_MIN: Duration = Duration::from_millis(5);
+
 /// The intervals and timeouts of a session.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionTimeouts {
@@ -37,6 +40,8 @@ impl SessionTimeouts {
 pub enum ConnectFailure {
     /// The peer could not be reached, or the connection broke.
     Unreachable(String),
+    /// Nothing is listening at the peer's URL.
+    Refused(String),
     /// The peer rejected the connection.
     Rejected {
         /// The HTTP status.
@@ -71,6 +76,8 @@ pub enum PeerInput {
 pub enum PeerEffect {
     /// Report lost messages to RaftNode.
     Unreachable,
+    /// Report a refused connection to RaftNode.
+    Refused,
     /// Send a ping.
     Ping {
         /// Echoed in the response.
@@ -104,6 +111,12 @@ pub struct PeerSession {
     connection: Connection,
     /// Connection attempts since the peer last responded.
     attempts: u32,
+    /// Selects the URL. It stays the same for as long as that URL works.
+    url_turn: usize,
+    /// When the last connection was established.
+    connected_at: Duration,
+    /// When a stable connection broke, until the peer accepts or refuses another.
+    broke_at: Option<Duration>,
     /// Message loss has been reported to RaftNode.
     is_loss_reported: bool,
     /// The most recently logged failure.
@@ -121,6 +134,9 @@ impl PeerSession {
             random: seed,
             connection: Connection::Down { dial_at: Duration::ZERO },
             attempts: 0,
+            url_turn: 0,
+            connected_at: Duration::ZERO,
+            broke_at: None,
             is_loss_reported: false,
             reason: None,
             ping: None,
@@ -138,13 +154,13 @@ impl PeerSession {
 
     /// Returns which of the peer's `count` URLs to try next, in round-robin order.
     pub fn next_url(&self, count: usize) -> usize {
-        self.attempts as usize % count.max(1)
+        self.url_turn % count.max(1)
     }
 
     /// Makes the next attempt due immediately, because the peer's URLs changed or it connected to
     /// this member.
     pub fn retry_now(&mut self, now: Duration) {
-        self.attempts = 0;
+        (self.attempts, self.url_turn) = (0, 0);
         if let Connection::Down { dial_at } = &mut self.connection {
             *dial_at = now;
         }
@@ -155,6 +171,7 @@ impl PeerSession {
         match (input, self.connection) {
             (PeerInput::Connected, _) => {
                 self.connection = Connection::Up { heard: now, ping_at: now };
+                (self.connected_at, self.broke_at) = (now, None);
                 self.is_loss_reported = false;
                 self.ping = None;
                 self.tick(now)
@@ -205,14 +222,23 @@ impl PeerSession {
         before: Connection,
     ) -> Vec<PeerEffect> {
         let mut effects = Vec::new();
-        if matches!(before, Connection::Up { .. }) {
+        if let Connection::Up { heard, .. } = before {
+            let was_stable = heard >= self.connected_at + self.timeouts.ping_interval;
+            self.broke_at = was_stable.then_some(now);
             effects.push(PeerEffect::Active(false));
             self.is_loss_reported = false; // this is a new disconnect
         }
         effects.extend(self.report_loss());
-        let delay = self.retry_delay(&failure);
+        let delay = self.redial_delay(now, &failure, before).unwrap_or_else(|| {
+            let delay = self.retry_delay(&failure);
+            self.attempts = self.attempts.saturating_add(1);
+            self.url_turn = self.url_turn.wrapping_add(1);
+            delay
+        });
         self.connection = Connection::Down { dial_at: now + delay };
-        self.attempts = self.attempts.saturating_add(1);
+        if matches!(failure, ConnectFailure::Refused(_)) {
+            effects.push(PeerEffect::Refused);
+        }
         if matches!(failure, ConnectFailure::Rejected { status: 410, .. }) {
             effects.push(PeerEffect::RejectedAsRemoved);
         }
@@ -227,13 +253,36 @@ impl PeerSession {
         (!std::mem::replace(&mut self.is_loss_reported, true)).then_some(PeerEffect::Unreachable)
     }
 
+    /// Returns the delay before the next attempt if a stable connection has just broken. An
+    /// immediate attempt shows whether the peer has exited. It takes several, because an exiting
+    /// process may close its listener last.
+    fn redial_delay(
+        &mut self,
+        now: Duration,
+        failure: &ConnectFailure,
+        before: Connection,
+    ) -> Option<Duration> {
+        let elapsed = now.saturating_sub(self.broke_at?);
+        if elapsed >= self.timeouts.retry_min || !matches!(failure, ConnectFailure::Unreachable(_))
+        {
+            self.broke_at = None;
+            return None;
+        }
+        Some(match before {
+            Connection::Up { .. } => Duration::ZERO,
+            Connection::Down { .. } => elapsed.max(REDIAL_DELAY_MIN),
+        })
+    }
+
     /// Returns the delay before the next attempt, jittered to between half and all of the backoff
     /// step so that members that disconnected together do not redial in lockstep. A rejection gets
     /// the maximum delay.
     fn retry_delay(&mut self, failure: &ConnectFailure) -> Duration {
         let step = match failure {
             // 503: the peer is still bootstrapping.
-            ConnectFailure::Unreachable(_) | ConnectFailure::Rejected { status: 503, .. } => {
+            ConnectFailure::Unreachable(_)
+            | ConnectFailure::Refused(_)
+            | ConnectFailure::Rejected { status: 503, .. } => {
                 let doubled = self.timeouts.retry_min.saturating_mul(1 << self.attempts.min(16));
                 doubled.min(self.timeouts.retry_max)
             }
@@ -305,6 +354,38 @@ mod tests {
             session.handle(ms(0), PeerInput::Failed(lost()));
         }
         assert!(session.dial_at().unwrap() >= ms(2500));
+    }
+
+    /// Returns a session whose connection to its second URL broke at 1 s, after two pings.
+    fn after_stable_connection() -> PeerSession {
+        let mut session = PeerSession::new(TIMEOUTS, 7);
+        session.handle(ms(0), PeerInput::Failed(lost()));
+        session.handle(ms(100), PeerInput::Connected);
+        session.handle(ms(101), PeerInput::Pong { nonce: 1 });
+        session.handle(ms(600), PeerInput::Tick);
+        session.handle(ms(601), PeerInput::Pong { nonce: 2 });
+        session.handle(ms(1000), PeerInput::Failed(lost()));
+        session
+    }
+
+    #[test]
+    fn a_stable_connection_is_redialed_immediately_before_the_backoff_begins() {
+        let mut session = after_stable_connection();
+        for at in [1000, 1005, 1010, 1020, 1040, 1080, 1160] {
+            assert_eq!((session.dial_at(), session.next_url(2)), (Some(ms(at)), 1));
+            session.handle(ms(at), PeerInput::Failed(lost()));
+        }
+        assert!((ms(1210)..=ms(1260)).contains(&session.dial_at().unwrap()));
+        assert_eq!(session.next_url(2), 0);
+    }
+
+    #[test]
+    fn a_refused_connection_is_reported_and_starts_the_backoff() {
+        let mut session = after_stable_connection();
+        let refused = ConnectFailure::Refused("closed".to_owned());
+        let effects = session.handle(ms(1000), PeerInput::Failed(refused.clone()));
+        assert_eq!(effects, [PeerEffect::Refused, PeerEffect::Warn(refused)]);
+        assert!(session.dial_at().unwrap() >= ms(1050));
     }
 
     #[test]

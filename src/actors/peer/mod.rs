@@ -40,6 +40,17 @@ pub enum OutboundMessage {
     Snapshot(Message),
 }
 
+/// A change of the connections with a peer, from which RaftNode infers that its process has exited.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum LinkEvent {
+    /// The peer has opened a stream to this member.
+    Opened,
+    /// That stream has ended, and no other has replaced it. Its messages were delivered before.
+    Closed,
+    /// Nothing is listening at the peer's URL.
+    Refused,
+}
+
 /// The result of uploading a snapshot to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum UploadOutcome {

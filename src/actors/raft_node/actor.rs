@@ -8,13 +8,13 @@ use std::collections::BTreeMap;
 use actix::{Actor, ActorFutureExt as _, Addr, AsyncContext, Context, Handler, Message};
 
 pub use messages::{
-    PeerVersion, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken, StateHashed,
-    Stop, StopAccepting, Tick, UnknownPeerConnected, Unreachable,
+    LinkChanged, PeerVersion, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken,
+    StateHashed, Stop, StopAccepting, Tick, UnknownPeerConnected, Unreachable,
 };
 
 use super::{
     driver::{RaftDriver, RaftOutput},
-    engine::RaftInput,
+    engine::{Notice, RaftInput},
     wal_entry::to_raft,
 };
 use crate::{
@@ -165,6 +165,19 @@ impl RaftOutput for ActorOutput<'_> {
             peer = format!("{voter:x}"),
             "no longer waiting for this voter's log; taking part in elections without it"
         );
+    }
+
+    fn notice(&mut self, notice: Notice) {
+        match notice {
+            Notice::LeaderDown(leader) => tracing::warn!(
+                leader = format!("{leader:x}"),
+                "the leader appears to have exited; not waiting for the election timeout"
+            ),
+            Notice::SteppingAside { to, fault } => tracing::warn!(
+                peer = format!("{to:x}"), reason = %fault,
+                "transferring leadership to a member with a healthy disk"
+            ),
+        }
     }
 
     fn removed(&mut self) {

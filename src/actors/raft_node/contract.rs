@@ -7,7 +7,10 @@ use raft::eraftpb::{Entry, HardState, Message, SnapshotMetadata};
 
 use super::ReadError;
 use crate::{
-    actors::{peer::UploadOutcome, proposal::ProposeError},
+    actors::{
+        peer::{LinkEvent, UploadOutcome},
+        proposal::ProposeError,
+    },
     command::ProposalId,
     storage::{
         mvcc::Membership,
@@ -52,6 +55,8 @@ pub enum RaftInput {
     Rejected(ForwardRejected),
     /// A peer could not be reached, or messages to it were dropped.
     Unreachable(MemberId),
+    /// A connection with a peer has opened, closed or been refused.
+    Link(MemberId, LinkEvent),
     /// A local snapshot is on disk and may be sent to peers.
     SnapshotTaken(SnapshotMetadata),
     /// A snapshot upload has finished. Occurs once for each
@@ -177,8 +182,35 @@ pub enum RaftEffect {
         /// The last entry that is committed here.
         committed: Index,
     },
+    /// Report a recovery action to the operator.
+    Notice(Notice),
     /// Stop the process: this member was removed from the cluster, and the change is committed.
     Removed,
+}
+
+/// An action that a member takes on its own to keep the cluster available.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Notice {
+    /// This leader appears to have exited, so an election may begin before the timeout.
+    LeaderDown(MemberId),
+    /// This member transfers leadership because of its disk.
+    SteppingAside {
+        /// The successor.
+        to: MemberId,
+        /// The reason.
+        fault: DiskFault,
+    },
+}
+
+/// Why a member cannot write to its WAL.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum DiskFault {
+    /// WalWriter is waiting for space.
+    #[error("the disk is full")]
+    Full,
+    /// A write or sync has not returned.
+    #[error("a write to the disk has stalled")]
+    Stalled,
 }
 
 /// The engine's initial state and configuration.

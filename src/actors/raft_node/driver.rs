@@ -21,7 +21,7 @@ use raft::eraftpb::{
 pub use super::output::RaftOutput;
 use super::{
     ReadError,
-    engine::{RaftEffect, RaftEngine, RaftInput, ReadId, RetentionLimits},
+    engine::{Notice, RaftEffect, RaftEngine, RaftInput, ReadId, RetentionLimits},
     wal_entry::{hard_state_to_wal, to_wal},
 };
 use crate::{
@@ -155,8 +155,10 @@ impl RaftDriver {
 
     fn end_turn(&mut self, output: &mut impl RaftOutput) {
         (self.turn_inputs, self.turn_bytes, self.turn_time) = (0, 0, None);
+        self.update_disk_full();
         self.carry_out(output);
         self.publish(output);
+        self.publish_disk();
         if self.stopping.is_some() && self.engine.is_settled() {
             self.engine.flush();
             self.carry_out(output);
@@ -258,6 +260,14 @@ impl RaftDriver {
                 output.lacks_committed(last, committed);
             }
             RaftEffect::Contradicts { leader, committed } => output.contradicts(leader, committed),
+            RaftEffect::Notice(notice) => {
+                let counter = match notice {
+                    Notice::LeaderDown(_) => &status.leaders_suspected,
+                    Notice::SteppingAside { .. } => &status.disk_transfers,
+                };
+                counter.fetch_add(1, Ordering::Relaxed);
+                output.notice(notice);
+            }
             RaftEffect::Removed => output.removed(),
         }
     }
@@ -296,6 +306,25 @@ impl RaftDriver {
         status.leader_since.store(output.wall_clock().0, Ordering::Relaxed);
         let leader = MemberId(leader);
         tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");
+    }
+
+    /// Tells the engine whether the disk is full, and returns the same.
+    fn update_disk_full(&mut self) -> bool {
+        let is_full = self.config.wal_status.no_space.load(Ordering::Acquire);
+        self.engine.set_disk_full(is_full);
+        is_full
+    }
+
+    fn publish_disk(&self) {
+        let fault = self.engine.unwritable();
+        if !self.config.published.disk.set_unwritable(fault.is_some()) {
+            return;
+        }
+        if let Some(reason) = fault {
+            tracing::error!(%reason, "cannot write to the WAL; sending clients to other members");
+        } else {
+            tracing::info!("no longer sending clients to other members");
+        }
     }
 
     /// Proposes a command and returns the proposal ID. `caller` gets a response when it is applied
@@ -352,7 +381,7 @@ impl RaftDriver {
         if data.len() > self.config.proposal_bytes_max {
             return Err(ProposeError::TooLarge);
         }
-        if self.config.wal_status.no_space.load(Ordering::Acquire) {
+        if self.update_disk_full() && self.engine.unwritable().is_none() {
             return Err(ProposeError::NoSpace);
         }
         Ok((data.len(), RaftInput::Propose { id, data, members }))
@@ -378,6 +407,7 @@ impl RaftDriver {
     pub fn tick(&mut self, output: &mut impl RaftOutput) {
         self.check_for_corruption(output.wall_clock());
         self.track_catch_up();
+        self.update_disk_full();
         self.handle(RaftInput::Tick, output);
     }
 
@@ -437,7 +467,7 @@ impl RaftDriver {
                 self.handle(RaftInput::Forwarded(checked), output);
             }
             InboundMessage::Rejection(rejection) => {
-                self.handle(RaftInput::Rejected(rejection), output)
+                self.handle(RaftInput::Rejected(rejection), output);
             }
             InboundMessage::StateHash(StateHash { index, hash }) => {
                 self.config.corruption_checker.digested(from, index, hash);

@@ -11,7 +11,10 @@ mod acknowledgements;
 mod batches;
 mod catch_up;
 mod committing;
+mod disk_health;
 mod elections;
+mod failover;
+mod handover;
 mod promotion;
 mod proposing;
 mod startup_guard;
@@ -30,10 +33,10 @@ use raft::{
 
 pub use self::catch_up::RetentionLimits;
 use self::{
-    catch_up::Followers, elections::ElectionLimits, promotion::Promotions,
-    startup_guard::StartupGuard, transfers::Transfers,
+    catch_up::Followers, disk_health::DiskHealth, elections::ElectionLimits, failover::Failover,
+    promotion::Promotions, startup_guard::StartupGuard, transfers::Transfers,
 };
-pub use super::contract::{RaftEffect, RaftInput, RaftStartState, ReadId};
+pub use super::contract::{DiskFault, Notice, RaftEffect, RaftInput, RaftStartState, ReadId};
 use super::{
     ReadError,
     conf_change::conf_state,
@@ -95,6 +98,8 @@ pub struct RaftEngine {
     acknowledged: (u64, u64),
     limits: ElectionLimits,
     guard: StartupGuard,
+    failover: Failover,
+    disk: DiskHealth,
     transfers: Transfers,
     followers: Followers,
     retention: RetentionLimits,
@@ -159,6 +164,8 @@ impl RaftEngine {
             acknowledged: (0, 0),
             limits: ElectionLimits::default(),
             guard: StartupGuard::default(),
+            failover: Failover::default(),
+            disk: DiskHealth::default(),
             transfers: Transfers::new(),
             followers: Followers::default(),
             retention: RetentionLimits::default(),
@@ -181,10 +188,16 @@ impl RaftEngine {
                 // respond.
                 if let Some(version) = self.missing_version(&data) {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::Unsupported(version)));
+                } else if self.unwritable().is_some() {
+                    self.effects.push(RaftEffect::Reject(id, ProposeError::Unwritable));
                 } else if !self.proposals.add(id, data, members, self.now, self.pending_bytes_max) {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::TooManyRequests));
                 }
                 return; // the node takes it at the end of the turn
+            }
+            // A follower's request for a read index would wait for its disk.
+            RaftInput::Read { id } if !self.is_leader() && self.unwritable().is_some() => {
+                self.effects.push(RaftEffect::ReadFailed(vec![id], ReadError::Unwritable));
             }
             RaftInput::Read { id } => return self.reads.add(id, self.now),
             RaftInput::Step(message) => self.step(message),
@@ -198,6 +211,7 @@ impl RaftEngine {
             RaftInput::Forwarded(checked) => self.forwarded(checked),
             RaftInput::Rejected(rejection) => self.rejected(&rejection),
             RaftInput::Unreachable(peer) => self.unreachable(peer),
+            RaftInput::Link(peer, event) => self.link_changed(peer, event),
             RaftInput::SnapshotTaken(snapshot) => self.node.mut_store().offer(snapshot),
             RaftInput::SnapshotSent { to, outcome } => self.snapshot_sent(to, outcome),
             RaftInput::WalRead { peer, entries } => self.wal_read(peer, entries),
@@ -205,7 +219,10 @@ impl RaftEngine {
             RaftInput::Transfer(to) => self.transfer(to),
             RaftInput::PromoteWhenCaughtUp(learner) => self.promotions.request(learner),
             RaftInput::Tick => self.tick(),
-            RaftInput::Persisted { number } => self.persisted(number),
+            RaftInput::Persisted { number } => {
+                self.disk.persisted();
+                self.persisted(number);
+            }
             RaftInput::Applied { index } => self.applied(index),
         }
         self.set_election_timeout();
@@ -215,7 +232,8 @@ impl RaftEngine {
     /// takes one Ready.
     ///
     /// Must be called repeatedly until it returns nothing. If `may_append` is false because
-    /// WalWriter's queue is full, no Ready is taken and only reads make progress.
+    /// WalWriter's queue is full, no Ready is taken, and only reads and a leader's messages
+    /// make progress.
     pub fn end_turn(&mut self, may_append: bool) -> Vec<RaftEffect> {
         self.propose_waiting();
         self.start_read_round();
@@ -227,6 +245,9 @@ impl RaftEngine {
         }
         if may_append && mem::take(&mut self.hard_state_due) {
             self.write_hard_state();
+        }
+        if !may_append {
+            self.send_without_ready();
         }
         self.supply_followers();
         self.request_snapshot();
@@ -249,9 +270,10 @@ impl RaftEngine {
         Index(self.node.raft.raft_log.last_index())
     }
 
-    /// Returns the leader, if one is known.
+    /// Returns the leader, if one is known. One that is merely suspected to be down still counts.
     pub fn leader(&self) -> Option<MemberId> {
-        Some(self.node.raft.leader_id).filter(|&id| id != 0).map(MemberId)
+        let leader = Some(self.node.raft.leader_id).filter(|&id| id != 0).map(MemberId);
+        leader.or_else(|| self.suspected_leader())
     }
 
     /// Returns whether this member is the leader.
@@ -297,6 +319,9 @@ impl RaftEngine {
         if self.may_tick() {
             self.tick_node();
         }
+        self.tick_failover();
+        self.remind_successor();
+        self.check_disk();
         self.probe_voters();
         self.check_followers();
         self.release_transfers();
@@ -338,6 +363,7 @@ impl RaftEngine {
     }
 
     fn step(&mut self, mut message: Message) {
+        self.note_peer_message(&message);
         if self.intercept_for_guard(&message) {
             return;
         }
@@ -351,27 +377,13 @@ impl RaftEngine {
         if let Verdict::LostTail { commit } = verdict {
             return self.request_lost_tail(&message, commit);
         }
-        if !self.sends_lost_entries(&message) && self.limit_vote(&mut message) {
+        if !self.sends_lost_entries(&message)
+            && self.limit_vote(&mut message)
+            && self.admit_vote_request(&message)
+        {
             self.step_node(message);
         }
         self.check_candidacy();
-    }
-
-    fn transfer(&mut self, to: Option<MemberId>) {
-        if !self.is_leader() {
-            return;
-        }
-        let voters = &self.membership;
-        let others = self.node.raft.prs().iter().filter(|&(&id, _)| {
-            id != self.id.0 && voters.member(MemberId(id)).is_some_and(|member| !member.learner)
-        });
-        // Once per election timeout, no peer is `recent_active`. Fall back to the most up-to-date
-        // one.
-        let furthest =
-            others.max_by_key(|&(&id, progress)| (progress.recent_active, progress.matched, id));
-        if let Some(to) = to.map(|id| id.0).or(furthest.map(|(&id, _)| id)) {
-            self.node.transfer_leader(to);
-        }
     }
 
     fn applied(&mut self, index: Index) {

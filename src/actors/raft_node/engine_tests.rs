@@ -553,8 +553,14 @@ mod catch_up;
 #[path = "engine/test_cluster.rs"]
 mod cluster;
 
+#[path = "engine/disk_health_tests.rs"]
+mod disk_health;
+
 #[path = "engine/elections_tests.rs"]
 mod elections;
+
+#[path = "engine/failover_tests.rs"]
+mod failover;
 
 #[path = "engine/promotion_tests.rs"]
 mod promotion;

@@ -57,6 +57,9 @@ pub enum ReadError {
     /// No quorum responded in time.
     #[error("request timed out")]
     TimedOut,
+    /// The member cannot apply new entries, because it cannot write to its disk.
+    #[error("this member cannot write to its disk; use another member")]
+    Unwritable,
     /// The member is shutting down.
     #[error("server stopped")]
     Stopping,

@@ -1,6 +1,7 @@
 //! The interface through which RaftNode's driver reaches the log, the Store, the peers and the wall
 //! clock.
 
+use super::engine::Notice;
 #[cfg(doc)]
 use super::engine::{RaftEffect, RaftInput};
 use crate::{
@@ -59,6 +60,9 @@ pub trait RaftOutput {
 
     /// Reports [`RaftEffect::StoppedWaitingFor`] to the operator.
     fn stopped_waiting_for(&mut self, voter: MemberId);
+
+    /// Reports a recovery action to the operator.
+    fn notice(&mut self, notice: Notice);
 
     /// Stops the process: this member was removed from the cluster.
     fn removed(&mut self);

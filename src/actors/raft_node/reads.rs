@@ -8,7 +8,7 @@
 use std::{collections::BTreeMap, mem};
 
 use super::engine::ReadId;
-use crate::types::{Index, MemberId};
+use crate::types::{Index, MemberId, Term};
 
 /// This member's pending reads.
 #[derive(Debug)]
@@ -21,6 +21,8 @@ pub(super) struct PendingReads {
     /// Rounds without a response, each with the tick at which it began.
     rounds: BTreeMap<u64, (u64, Vec<(ReadId, u64)>)>,
     next_round: u64,
+    /// The term of the last committed entry.
+    committed_term: Term,
     /// Reads whose index is not applied yet.
     to_apply: BTreeMap<Index, Vec<ReadId>>,
 }
@@ -34,6 +36,7 @@ impl PendingReads {
             waiting: Vec::new(),
             rounds: BTreeMap::new(),
             next_round: 0,
+            committed_term: Term(0),
             to_apply: BTreeMap::new(),
         }
     }
@@ -76,6 +79,15 @@ impl PendingReads {
         let later = self.to_apply.split_off(&index.next());
         let served = mem::replace(&mut self.to_apply, later);
         served.into_iter().map(|(index, ids)| (ids, index)).collect()
+    }
+
+    /// Handles a committed entry. The first one of a term shows that a new leader can serve reads,
+    /// so the rounds that were sent before are retried.
+    pub fn committed(&mut self, term: Term) {
+        if mem::replace(&mut self.committed_term, term) < term {
+            self.waiting
+                .extend(mem::take(&mut self.rounds).into_values().flat_map(|round| round.1));
+        }
     }
 
     /// Retries rounds that have had no response for `round_timeout` ticks. Removes and returns the

@@ -30,7 +30,9 @@ use tokio::sync::{Mutex, Notify};
 
 pub use crate::http::server::rejections::Rejections;
 use crate::{
-    actors::{lease_keeper, mailbox::MailboxLimiter, raft_node::PeerMessageReceived},
+    actors::{
+        lease_keeper, mailbox::MailboxLimiter, peer::LinkEvent, raft_node::PeerMessageReceived,
+    },
     http::server::accept::SourceCheck,
     published::PublishedState,
     service::drain::DrainSignal,
@@ -62,6 +64,8 @@ pub struct PeerApiContext {
     /// Called with the ID and peer URLs of a peer that is not yet a known member. That peer may be
     /// the leader.
     pub contact: Box<dyn Fn(MemberId, Vec<String>) + Send + Sync>,
+    /// Called when a peer's stream opens or closes.
+    pub link_changed: Box<dyn Fn(MemberId, LinkEvent) + Send + Sync>,
     /// Whether a peer's certificate must match its address.
     pub source_check: SourceCheck,
     /// Closes all streams at shutdown.

@@ -22,7 +22,7 @@ use crate::{
     actors::{
         lease_keeper::{self, PeerLeaseMessage},
         mailbox::MailboxPermit,
-        peer::InboundMessage,
+        peer::{InboundMessage, LinkEvent},
         raft_node::PeerMessageReceived,
     },
     published::PeerStatus,
@@ -56,9 +56,14 @@ pub(super) async fn read(
     if let Some(status) = reader.status() {
         status.has_connected.notify_one();
     }
+    (api.link_changed)(from, LinkEvent::Opened);
     let reason = tokio::select! {
-        reason = reader.run(stream, buffered) => reason,
+        biased;
         () = replaced.notified() => Ok("a new stream has replaced it"),
+        reason = reader.run(stream, buffered) => {
+            (api.link_changed)(from, LinkEvent::Closed);
+            reason
+        }
     };
     api.streams.ended(from, &replaced).await;
     match reason {

@@ -126,6 +126,7 @@ impl V2Error {
                 RequestError::Unsupported(_) => (RAFT, StatusCode::NOT_IMPLEMENTED),
                 RequestError::MailboxFull
                 | RequestError::LearnerNotReady
+                | RequestError::Unwritable
                 | RequestError::Stopped => (RAFT, StatusCode::SERVICE_UNAVAILABLE),
                 RequestError::NoLeader | RequestError::TimedOut(_) | RequestError::NoSpace => {
                     (RAFT, StatusCode::INTERNAL_SERVER_ERROR)
@@ -167,7 +168,7 @@ impl V2Error {
             V2Error::Failed(RequestError::MailboxFull | RequestError::LimitExceeded) => {
                 response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
             }
-            V2Error::Failed(RequestError::Stopped) => {
+            V2Error::Failed(RequestError::Stopped | RequestError::Unwritable) => {
                 response.head_mut().set_connection_type(ConnectionType::Close);
             }
             _ => {}

@@ -136,6 +136,8 @@ errors! { new:
     LEADER_CHANGED = Unavailable "etcdserver: leader changed";
     /// The member is shutting down.
     STOPPED = Unavailable "etcdserver: server stopped";
+    /// The member's disk is full or has stalled.
+    UNWRITABLE = Unavailable "this member cannot write to its disk; use another member";
     /// The request timed out. It may or may not have been applied.
     TIMEOUT = Unavailable "etcdserver: request timed out";
     /// Like `TIMEOUT`, during an election.
@@ -239,6 +241,7 @@ impl From<RequestError> for RpcError {
             RequestError::TimedOut(TimeoutCause::ConnectionLost) => TIMEOUT_CONNECTION_LOST,
             RequestError::TooLarge => REQUEST_TOO_LARGE,
             RequestError::NoSpace => NO_SPACE,
+            RequestError::Unwritable => UNWRITABLE,
             RequestError::LearnerNotReady => LEARNER_NOT_READY,
             RequestError::Unsupported(_) => {
                 RpcError::with_text(Code::FailedPrecondition, error.to_string())

@@ -87,6 +87,7 @@ fn is_log_unavailable(error: RequestError) -> bool {
         RequestError::NoLeader
             | RequestError::TimedOut(_)
             | RequestError::NoSpace
+            | RequestError::Unwritable
             | RequestError::MailboxFull
     )
 }

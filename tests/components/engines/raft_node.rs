@@ -117,6 +117,7 @@ fn format_effect(effect: &RaftEffect) -> String {
         RaftEffect::Contradicts { leader, committed } => {
             format!("leader {leader} contradicts the log, which is committed up to {committed}")
         }
+        RaftEffect::Notice(notice) => format!("report {notice:?}"),
         RaftEffect::Removed => "removed".to_owned(),
         RaftEffect::Append { number, installed, entries, hard_state, must_sync } => {
             let mut line = format!("append #{number}");

@@ -15,7 +15,7 @@ use crate::{
     actors::{
         backup_writer::ReadLog,
         mailbox::{Envelope, ReplySender},
-        peer::{OutboundMessage, UploadOutcome},
+        peer::{LinkEvent, OutboundMessage, UploadOutcome},
         store::{AppliedUpTo, ProposeInternal},
     },
     storage::mvcc::State,
@@ -163,6 +163,19 @@ impl Handler<Unreachable> for RaftNode {
 
     fn handle(&mut self, Unreachable(peer): Unreachable, ctx: &mut Self::Context) {
         self.handle_input(RaftInput::Unreachable(peer), ctx);
+    }
+}
+
+/// A connection with a peer has opened, closed or been refused.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub struct LinkChanged(pub MemberId, pub LinkEvent);
+
+impl Handler<LinkChanged> for RaftNode {
+    type Result = ();
+
+    fn handle(&mut self, LinkChanged(peer, event): LinkChanged, ctx: &mut Self::Context) {
+        self.handle_input(RaftInput::Link(peer, event), ctx);
     }
 }
 

@@ -19,6 +19,7 @@ impl RaftEngine {
         let (commit, queued) = (self.commit(), self.node.raft.msgs.len());
         // An error means that the crate ignored the message, for example one from a removed member.
         _ = self.node.step(message);
+        self.drop_stalled_responses(queued);
         self.report_applied(queued);
         let is_commit_new = self.commit() > commit;
         let messages = &mut self.node.raft.msgs;

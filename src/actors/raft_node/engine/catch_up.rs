@@ -76,6 +76,11 @@ impl RaftEngine {
         }
     }
 
+    /// Returns the ticks since a follower's last response, or `None` if it is unreachable.
+    pub(super) fn silent_ticks(&self, peer: MemberId) -> Option<u64> {
+        self.followers.by_id.get(&peer.0).map(|follower| self.now - follower.responded_at)
+    }
+
     /// Forgets silent followers and records which have caught up. Called on every tick.
     pub(super) fn check_followers(&mut self) {
         let (is_leader, now, timeout) = (self.is_leader(), self.now, self.election_ticks as u64);

@@ -50,6 +50,9 @@ impl RaftEngine {
                 self.change_members(entry);
             }
         }
+        if let Some(last) = entries.last() {
+            self.reads.committed(Term(last.term));
+        }
         self.effects.push(RaftEffect::Apply(entries));
     }
 

@@ -109,6 +109,11 @@ impl RaftEngine {
         self.commit() >= self.limits.committed || self.limits.allows(self.log_end())
     }
 
+    /// Returns whether this member's log is complete enough for it to become the leader.
+    pub(super) fn may_campaign(&self) -> bool {
+        self.has_committed() && self.guard.allows(self.log_end())
+    }
+
     /// Ticks the crate. If that would start a campaign that is not allowed, resets the election
     /// timeout instead, leaving this member's vote available to another candidate.
     pub(super) fn tick_node(&mut self) {
@@ -119,7 +124,7 @@ impl RaftEngine {
         let is_due = raft.state != StateRole::Leader
             && raft.promotable()
             && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-        if !is_due || (self.has_committed() && self.guard.allows(self.log_end())) {
+        if !is_due || self.may_campaign() {
             self.node.tick();
             return;
         }

@@ -28,6 +28,12 @@ pub struct Cluster {
     pub lacking: usize,
     pub snapshots_taken: usize,
     pub wal_reads: usize,
+    pub reads_served: usize,
+    pub notices: Vec<Notice>,
+    /// The batches that are waiting for each stalled disk.
+    stalled: BTreeMap<usize, Vec<RaftEffect>>,
+    /// The capacity of WalWriter's queue.
+    pub wal_slots: usize,
     /// Returns whether a message is lost.
     pub is_lost: Box<dyn Fn(&Message) -> bool>,
     /// Requested snapshots, which are not complete while this is `Some`.
@@ -60,6 +66,10 @@ impl Cluster {
             lacking: 0,
             snapshots_taken: 0,
             wal_reads: 0,
+            reads_served: 0,
+            notices: Vec::new(),
+            stalled: BTreeMap::new(),
+            wal_slots: usize::MAX,
             is_lost: Box::new(|_| false),
             unfinished_snapshots: None,
         };
@@ -99,6 +109,18 @@ impl Cluster {
         self.start(n);
     }
 
+    /// Makes a member's disk hang until [`Self::resume`].
+    pub fn stall(&mut self, n: usize) {
+        self.stalled.insert(n, Vec::new());
+    }
+
+    /// Writes the batches that were waiting for a member's disk.
+    pub fn resume(&mut self, n: usize) {
+        for batch in self.stalled.remove(&n).unwrap_or_default() {
+            self.perform(n, batch, &mut Vec::new());
+        }
+    }
+
     pub fn run(&mut self, ticks: usize) {
         for _ in 0..ticks {
             for engine in self.nodes.iter_mut().filter_map(|node| node.engine.as_mut()) {
@@ -129,11 +151,15 @@ impl Cluster {
     }
 
     fn turn(&mut self, n: usize) -> Option<Vec<RaftEffect>> {
-        let effects = self.nodes[n].engine.as_mut()?.end_turn(true);
+        let may_append = self.stalled.get(&n).map_or(0, Vec::len) < self.wal_slots;
+        let effects = self.nodes[n].engine.as_mut()?.end_turn(may_append);
         Some(effects).filter(|effects| !effects.is_empty())
     }
 
     fn perform(&mut self, n: usize, effect: RaftEffect, mail: &mut Vec<Message>) {
+        if let (RaftEffect::Append { .. }, Some(waiting)) = (&effect, self.stalled.get_mut(&n)) {
+            return waiting.push(effect);
+        }
         let Node { disk, engine } = &mut self.nodes[n];
         let engine = engine.as_mut().unwrap();
         match effect {
@@ -178,6 +204,8 @@ impl Cluster {
                 engine.handle(RaftInput::WalRead { peer, entries });
             }
             RaftEffect::LacksCommitted { .. } => self.lacking += 1,
+            RaftEffect::ReadReady(ids, _) => self.reads_served += ids.len(),
+            RaftEffect::Notice(notice) => self.notices.push(notice),
             _ => {}
         }
     }
@@ -220,13 +248,17 @@ impl Cluster {
     }
 
     pub fn put(&mut self, times: usize) {
+        self.put_without_tick(times);
+        self.run(1);
+    }
+
+    pub fn put_without_tick(&mut self, times: usize) {
         for _ in 0..times {
             self.proposals += 1;
             let leader = self.leaders()[0];
             propose(self.nodes[leader].engine.as_mut().unwrap(), self.proposals, b"x");
             self.settle();
         }
-        self.run(1);
     }
 
     pub fn committed(&self) -> Index {

@@ -1,0 +1,134 @@
+//! Tests of members whose disk is full or has stalled.
+
+use super::{cluster::Cluster, *};
+
+/// Returns a cluster whose leader has three proposals waiting for its disk, and that leader.
+fn with_stalled_leader(size: u64, wal_slots: usize) -> (Cluster, usize) {
+    let mut cluster = Cluster::of(size, false, 100);
+    let leader = cluster.leaders()[0];
+    cluster.wal_slots = wal_slots;
+    cluster.stall(leader);
+    cluster.put_without_tick(3);
+    (cluster, leader)
+}
+
+#[test]
+fn a_leader_with_a_bad_disk_steps_aside() {
+    for (is_full, ticks) in [(false, 6), (true, 3)] {
+        for (size, wal_slots) in [(3, 64), (3, 1), (5, 1)] {
+            let what = format!("full: {is_full}, {size} members, {wal_slots} slots");
+            let (mut cluster, leader) = with_stalled_leader(size, wal_slots);
+            let last = cluster.engine(leader).last_index();
+            cluster.engine(leader).set_disk_full(is_full);
+            cluster.run(ticks - 1);
+            assert_eq!(cluster.leaders(), [leader], "{what}");
+            cluster.run(1);
+            assert!(matches!(cluster.leaders()[..], [next] if next != leader), "{what}");
+            assert!(cluster.committed() > last, "{what}");
+            cluster.engine(leader).set_disk_full(false);
+            cluster.resume(leader);
+            cluster.run(2);
+            cluster.check_whole(last, &what);
+        }
+    }
+}
+
+#[test]
+fn a_leader_stays_without_a_quorum_of_better_voters() {
+    for (size, others_stalled) in [(1, 0), (2, 0), (3, 1), (3, 2), (5, 2)] {
+        let (mut cluster, leader) = with_stalled_leader(size, 64);
+        (1..=others_stalled).for_each(|n| cluster.stall((leader + n) % size as usize));
+        cluster.put_without_tick(1);
+        cluster.engine(leader).set_disk_full(true);
+        cluster.run(9);
+        assert_eq!((cluster.leaders(), &cluster.notices[..]), (vec![leader], &[][..]), "{size}");
+    }
+}
+
+#[test]
+fn equally_slow_disks_cause_no_transfer() {
+    for offset in 0..7 {
+        let mut cluster = Cluster::of(3, false, 100);
+        let leader = cluster.leaders()[0];
+        for tick in 0..70 {
+            for n in (0..3).filter(|&n| tick % 7 == if n == leader { 0 } else { offset }) {
+                cluster.resume(n);
+                cluster.stall(n);
+            }
+            if tick >= 7 {
+                cluster.put(1);
+            }
+        }
+        assert_eq!((cluster.leaders(), &cluster.notices[..]), (vec![leader], &[][..]), "{offset}");
+    }
+}
+
+#[test]
+fn attempts_to_step_aside_are_rate_limited() {
+    let (mut cluster, leader) = with_stalled_leader(3, 64);
+    cluster.is_lost = Box::new(|message| message.get_msg_type() == MessageType::MsgTimeoutNow);
+    cluster.run(105);
+    assert_eq!((cluster.leaders(), cluster.notices.len()), (vec![leader], 1));
+    cluster.run(1);
+    assert_eq!(cluster.notices.len(), 2);
+    // The request is repeated for as long as the transfer lasts.
+    cluster.is_lost = Box::new(|_| false);
+    cluster.run(1);
+    assert!(matches!(cluster.leaders()[..], [next] if next != leader));
+}
+
+#[test]
+fn a_blocked_leader_that_cannot_transfer_is_replaced_by_an_election() {
+    let (mut cluster, leader) = with_stalled_leader(3, 1);
+    cluster.is_lost = Box::new(|message| message.get_msg_type() == MessageType::MsgTimeoutNow);
+    cluster.run(60);
+    assert!(matches!(cluster.leaders()[..], [next] if next != leader));
+}
+
+#[test]
+fn a_follower_that_cannot_write_rejects_requests_until_it_can() {
+    for (fault, ticks) in [(DiskFault::Full, 0), (DiskFault::Stalled, 24)] {
+        let mut cluster = Cluster::of(3, false, 100);
+        let follower = (cluster.leaders()[0] + 1) % 3;
+        cluster.stall(follower);
+        cluster.put_without_tick(1);
+        for _ in 0..ticks {
+            assert_eq!(cluster.engine(follower).unwritable(), None);
+            cluster.run(1);
+        }
+        let engine = cluster.engine(follower);
+        engine.set_disk_full(fault == DiskFault::Full);
+        assert_eq!(engine.unwritable(), Some(fault));
+        propose(engine, 1, b"a");
+        engine.handle(RaftInput::Read { id: ReadId(1) });
+        let expected = [
+            RaftEffect::Reject(ProposalId(1), ProposeError::Unwritable),
+            RaftEffect::ReadFailed(vec![ReadId(1)], ReadError::Unwritable),
+        ];
+        assert_eq!(engine.end_turn(true), expected);
+        engine.set_disk_full(false);
+        cluster.resume(follower);
+        assert_eq!(cluster.engine(follower).unwritable(), None);
+    }
+}
+
+#[test]
+fn the_only_voter_keeps_its_clients() {
+    let mut cluster = Cluster::of(2, true, 100);
+    (0..2).for_each(|n| cluster.engine(n).set_disk_full(true));
+    assert_eq!([0, 1].map(|n| cluster.engine(n).unwritable()), [None, Some(DiskFault::Full)]);
+}
+
+#[test]
+fn responses_do_not_pile_up_behind_a_stalled_disk() {
+    let mut cluster = Cluster::of(3, false, 100);
+    let follower = (cluster.leaders()[0] + 1) % 3;
+    cluster.stall(follower);
+    cluster.put(1);
+    let mut held_after = |ticks| {
+        cluster.run(ticks);
+        let held = cluster.engine(follower).held.iter();
+        held.map(|(_, messages)| messages.len()).sum::<usize>()
+    };
+    assert_eq!(held_after(80), held_after(80));
+}
