@@ -26,7 +26,7 @@ use crate::http::{
     response::{self, ApiBody, ApiResponse},
     v3::{
         ResponseStream,
-        error::{COMPACTED, RpcError, STOPPED},
+        error::{COMPACTED, RpcError, STOPPED, UNWRITABLE},
         methods::EncodedMessages,
         pb::{
             Event,
@@ -187,7 +187,7 @@ impl SseStream {
         };
         let Err(error) = text else { return text.ok() };
         self.responses = None;
-        if error == STOPPED {
+        if error == STOPPED || error == UNWRITABLE {
             return None; // the client reconnects, to this member or another
         }
         let mut text = b"event: error\ndata: {\"message\":".to_vec();

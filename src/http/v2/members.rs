@@ -217,7 +217,7 @@ fn error_response(change: &MemberChange, error: &MemberChangeError<V2AccessError
             response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
             return response;
         }
-        (MemberChangeError::Failed(RequestError::Stopped), _) => {
+        (MemberChangeError::Failed(RequestError::Stopped | RequestError::Unwritable), _) => {
             (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
         }
         _ => (StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error".to_owned()),

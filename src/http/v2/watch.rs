@@ -18,6 +18,7 @@ use crate::{
     http::response::{self, ApiBody, ApiResponse},
     service::{
         ApiContext,
+        error::RequestError,
         limits::{Permit, RequestClass},
         subscription::Subscription,
         v2_access::ReadGrant,
@@ -55,6 +56,9 @@ pub struct V2WatchRequest {
 
 /// Starts a watch. The response headers are returned immediately; the body delivers the events.
 pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<ApiResponse, V2Error> {
+    if api.published.disk.is_unwritable() {
+        return Err(RequestError::Unwritable.into());
+    }
     let permit = api.limits.acquire(RequestClass::Held)?;
     let state = api.published.state.load_full();
     let pattern = WatchPattern { path: request.key, recursive: request.recursive };
@@ -133,7 +137,7 @@ async fn long_poll(
                 event.map(|event| event::shared_event_json(&event))
             }
             () = grant.revoked(&api.published) => None,
-            () = api.drain.triggered() => None,
+            _ = api.watches_interrupted() => None,
         }
     }))))
 }
@@ -262,8 +266,8 @@ impl V2WatchStream {
         Ok(())
     }
 
-    /// Returns the next event. `None` ends the stream: the member is shutting down, the permission
-    /// was revoked, or the history was compacted.
+    /// Returns the next event. `None` ends the stream: the member is shutting down or cannot write,
+    /// the permission was revoked, or the history was compacted.
     async fn event(&mut self) -> Option<Arc<SharedEvent>> {
         loop {
             if let Some(event) = self.history.queued.pop_front() {
@@ -275,7 +279,7 @@ impl V2WatchStream {
                 tokio::select! {
                     biased;
                     caught_up = self.catch_up() => caught_up.ok()?,
-                    () = api.drain.triggered() => return None,
+                    _ = api.watches_interrupted() => return None,
                 }
                 continue;
             };
@@ -287,7 +291,7 @@ impl V2WatchStream {
                     self.grant.is_still_valid(&api.published.state.load()).then_some(())?;
                     continue;
                 }
-                () = api.drain.triggered() => return None,
+                _ = api.watches_interrupted() => return None,
             };
             if let Some(event) = event {
                 let HistoryReader { next, delivered, .. } = &mut self.history;

@@ -21,6 +21,7 @@ use crate::{
     service::{
         access::{Access, StreamAuthorization},
         caller::RequestContext,
+        error::RequestError,
     },
     storage::{
         mvcc::{State, record::KeyRecord},
@@ -36,7 +37,11 @@ const SESSION_TTL: i64 = 60;
 /// which loses the code. "Too many requests" keeps its code, because clients rely on it to retry.
 pub fn without_code(error: impl Into<RpcError>) -> RpcError {
     let error = error.into();
-    if error == TOO_MANY_REQUESTS { error } else { RpcError { code: Code::Unknown, ..error } }
+    if error == TOO_MANY_REQUESTS || error == error::UNWRITABLE {
+        error
+    } else {
+        RpcError { code: Code::Unknown, ..error }
+    }
 }
 
 /// The key of a contender.
@@ -183,6 +188,7 @@ impl Services {
             tokio::select! {
                 changed = self.await_change(&keys, state.revision) => changed?,
                 Ok(()) = auth_changes.changed() => {} // checked at the start of the loop
+                () = self.api.published.disk.unwritable() => return Err(error::UNWRITABLE),
             }
         }
         // The published state may be stale: the contender's key or permission may already be gone.
@@ -246,6 +252,8 @@ impl Services {
             let op = V3Op::ReleaseContender { key: key.clone(), created };
             match self.api.propose(Command::V3(V3Command { caller: None, op })).await {
                 Ok(_) => return,
+                // The waiter was sent to another member, where it may be using the same key.
+                Err(RequestError::Unwritable) => break,
                 Err(error) => {
                     tracing::debug!(%error, "failed to delete the key of a canceled waiter");
                 }

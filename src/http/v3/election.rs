@@ -13,7 +13,7 @@ use super::{
         ContenderKey, compare_created, contender_key, first_created, first_key, first_match, get,
         put, without_code,
     },
-    error::{Code, EMPTY_KEY, RpcError},
+    error::{Code, EMPTY_KEY, RpcError, UNWRITABLE},
     pb::{
         KeyValue,
         v3electionpb::{
@@ -210,6 +210,7 @@ impl Observer {
             let changed = tokio::select! {
                 changed = self.changes.changed() => changed,
                 changed = self.auth_changes.changed() => changed,
+                () = self.services.api.published.disk.unwritable() => return Err(UNWRITABLE),
             };
             changed.map_err(|_| CLOSED_EARLY)?;
         }

@@ -18,13 +18,13 @@ use crate::{
         v3::{RequestStream, error::RpcError, pb::etcdserverpb::WatchRequest},
         wake_tracker::WakeTracker,
     },
-    service::ApiContext,
+    service::{ApiContext, error::RequestError},
 };
 
 /// The sources of [`ExternalEvent`].
 pub struct ExternalEvents {
     wakes: WakeTracker,
-    shutdown: Pin<Box<dyn Future<Output = ()>>>,
+    interrupted: Pin<Box<dyn Future<Output = RequestError>>>,
     /// `None` after the client half-closes. Its watches continue.
     requests: Option<RequestStream<WatchRequest>>,
     timer: Interval,
@@ -36,8 +36,8 @@ pub enum ExternalEvent {
     Request(Result<WatchRequest, RpcError>),
     /// The progress interval has passed.
     Tick,
-    /// The member is shutting down.
-    ShuttingDown,
+    /// The member is shutting down, or cannot write to its disk.
+    Interrupted(RequestError),
 }
 
 impl ExternalEvents {
@@ -47,15 +47,20 @@ impl ExternalEvents {
         timer.set_missed_tick_behavior(MissedTickBehavior::Delay);
         timer.reset(); // without this the first tick fires at once
         let api = Arc::clone(api);
-        let shutdown = Box::pin(async move { api.drain.triggered().await });
-        ExternalEvents { wakes: WakeTracker::default(), shutdown, requests: Some(requests), timer }
+        let interrupted = Box::pin(async move { api.watches_interrupted().await });
+        ExternalEvents {
+            wakes: WakeTracker::default(),
+            interrupted,
+            requests: Some(requests),
+            timer,
+        }
     }
 
     /// Returns the next event. Ticks are returned only if `wants_ticks`.
     pub fn poll(&mut self, cx: &Context<'_>, wants_ticks: bool) -> Poll<ExternalEvent> {
         let Some(mut cx) = self.wakes.take_woken(cx) else { return Poll::Pending };
-        let event = if self.shutdown.as_mut().poll(&mut cx).is_ready() {
-            ExternalEvent::ShuttingDown
+        let event = if let Poll::Ready(error) = self.interrupted.as_mut().poll(&mut cx) {
+            ExternalEvent::Interrupted(error)
         } else if let Some(request) = poll_request(&mut self.requests, &mut cx) {
             ExternalEvent::Request(request)
         } else if wants_ticks && self.timer.poll_tick(&mut cx).is_ready() {

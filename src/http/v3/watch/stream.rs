@@ -29,7 +29,7 @@ use crate::{
     http::v3::{
         RequestStream, Services,
         audit::Auditable as _,
-        error::{COMPACTED, Code, RpcError, STOPPED, TOO_MANY_REQUESTS},
+        error::{COMPACTED, Code, RpcError, TOO_MANY_REQUESTS},
         pb::etcdserverpb::{
             ResponseHeader, WatchCreateRequest, WatchRequest, WatchResponse,
             watch_request::RequestUnion,
@@ -167,7 +167,7 @@ impl WatchStream {
                 Next::Message(WatchMessage::Recheck) => self.restart_overflowed(),
                 Next::External(ExternalEvent::Request(request)) => self.request(request?).await?,
                 Next::External(ExternalEvent::Tick) => self.progress.is_due = true,
-                Next::External(ExternalEvent::ShuttingDown) => return Err(STOPPED),
+                Next::External(ExternalEvent::Interrupted(error)) => return Err(error.into()),
                 Next::CatchUp => {
                     if let Some(tag) = self.catching_up.pop_front() {
                         self.catch_up(tag).await?;
