@@ -107,6 +107,21 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
         "The total number of leader heartbeat send failures (likely overloaded from slow disk).",
         load(&raft.late_heartbeats),
     );
+    page.counter(
+        "callboard_leader_exits_suspected_total",
+        "Times that the leader's stream closed and its peer port refused connections.",
+        load(&raft.leaders_suspected),
+    );
+    page.counter(
+        "callboard_disk_leader_transfers_total",
+        "Leadership transfers that this member started because its disk was full or stalled.",
+        load(&raft.disk_transfers),
+    );
+    page.gauge(
+        "callboard_disk_unwritable",
+        "1 while this member sends clients elsewhere because its disk is full or stalled.",
+        u64::from(published.disk.is_unwritable()),
+    );
     page.gauge(
         "callboard_cors_any_origin",
         "1 if the cors option allows all origins, 0 otherwise.",
