@@ -1,11 +1,14 @@
 //! Several real members: start, elections, failures, membership, and the connections between them.
 
+mod bad_disk;
 mod bootstrap;
 mod catch_up;
 mod cluster_failover;
 mod cluster_state;
 mod corruption;
 mod disaster;
+mod fast_failover;
+mod fixed_leader;
 mod lost_data;
 mod members_v3;
 mod no_quorum;

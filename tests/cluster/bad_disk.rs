@@ -1,0 +1,127 @@
+//! A member whose disk fills up gives up leadership and sends its clients to the other members.
+//!
+//! The member runs in its own mount namespace, with a small tmpfs as its data directory.
+
+use std::{
+    env, fs,
+    io::{self, Write as _},
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use crate::{
+    fixed_leader::{self, client, leader_among, wait_for_metric},
+    support::{
+        clock::poll,
+        cluster::{SETTLE, value_of},
+        http::{Request, StreamingResponse, TIMEOUT},
+        server::{Server, free_addrs},
+    },
+};
+
+const DISK_BYTES: usize = 16 << 20;
+const UNWRITABLE: &str = "this member cannot write to its disk";
+
+/// Returns the arguments of `unshare` that mount a tmpfs at `dir` and then run `program`.
+fn on_small_disk(dir: &Path, program: &str) -> Vec<String> {
+    let mount = format!("mount -t tmpfs -o size={DISK_BYTES},mode=700 tmpfs");
+    let script = format!(r#"mkdir -p "$0" && {mount} "$0" && exec "$@""#);
+    let args = ["--map-root-user", "--mount", "sh", "-c", &script, dir.to_str().unwrap(), program];
+    args.map(str::to_owned).into()
+}
+
+/// Returns whether this system allows the mount. If not, the test fails in CI and is skipped
+/// elsewhere.
+fn can_mount() -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let output = Command::new("unshare").args(on_small_disk(dir.path(), "true")).output();
+    if output.as_ref().is_ok_and(|output| output.status.success()) {
+        return true;
+    }
+    let reason = format!("cannot mount a tmpfs in a user namespace: {output:?}");
+    assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
+    // The test harness captures `eprintln!`, but not direct writes to standard error.
+    _ = writeln!(io::stderr(), "SKIPPED bad_disk: {reason}");
+    false
+}
+
+/// Fills a member's disk, and returns the file that takes up the space.
+fn fill_disk(member: &Server) -> PathBuf {
+    let filler = format!("/proc/{}/root{}/filler", member.pid(), member.data_dir().display());
+    let error = fs::write(&filler, vec![1; DISK_BYTES]).unwrap_err();
+    assert_eq!(error.kind(), io::ErrorKind::StorageFull);
+    filler.into()
+}
+
+fn post(path: &str, body: &str) -> Request {
+    Request::new("POST", path).body(body)
+}
+
+#[test]
+fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
+    if !can_mount() {
+        return;
+    }
+    let addresses: [[SocketAddr; 2]; 3] = [free_addrs(), free_addrs(), free_addrs()];
+    let mut members = [0, 1, 2].map(|n| {
+        fixed_leader::member(n, addresses[n], addresses.map(|[_, peer]| peer), |dir| {
+            if n == 0 { on_small_disk(dir, env!("CARGO_BIN_EXE_callboard")) } else { Vec::new() }
+        })
+    });
+    members[0].set_binary(Path::new("unshare"));
+    fixed_leader::start(&mut members);
+    let (full, healthy) = (&members[0], &members[1]);
+    let watch_requests = [
+        post("/v3/watch", r#"{"create_request":{"key":"L2s="}}"#),
+        Request::new("GET", "/v2/keys/k?wait=true"),
+        Request::new("GET", "/v2/keys/k?wait=true&stream=true"),
+        Request::new("GET", "/kv/k").header("Accept", "text/event-stream"),
+    ];
+    let open = |request| StreamingResponse::open(full.client_addr(), request, TIMEOUT).unwrap();
+    let mut watches = watch_requests.each_ref().map(open);
+    assert_eq!(watches.each_ref().map(|watch| watch.head.status), [200; 4]);
+    let lock = post("/v3/lock/lock", r#"{"name":"bA=="}"#);
+    assert_eq!(client(healthy).send(&lock).unwrap().status(), 200);
+    let mut waiter = client(full);
+    let waiter = std::thread::spawn(move || waiter.send(&lock).unwrap());
+    let contenders = post("/v3/kv/range", r#"{"key":"bA==","range_end":"bQ==","count_only":true}"#);
+    let is_waiting =
+        || client(full).send(&contenders).ok().filter(|it| it.text().contains(r#""count":"2""#));
+    assert!(poll(SETTLE, is_waiting).is_some(), "the second contender is not queued");
+
+    let filler = fill_disk(full);
+    let value = "x".repeat(256 << 10);
+    for _ in 0..12 {
+        let response = client(healthy).put("/large", &[("value", &value)]).unwrap();
+        assert!(response.status() < 300, "{}", response.text());
+    }
+    leader_among(&members, &[1, 2]);
+    wait_for_metric(full, "callboard_disk_leader_transfers_total 1");
+    wait_for_metric(full, "callboard_disk_unwritable 1");
+
+    let ends = watches.each_mut().map(|watch| watch.read_rest(TIMEOUT).expect("the watch ends"));
+    let ends = ends.map(|end| String::from_utf8(end).unwrap());
+    assert!(ends[0].contains(UNWRITABLE) && !ends[3].contains("event: error"), "{ends:?}");
+    let requests = [
+        post("/v3/kv/put", r#"{"key":"L2s="}"#),
+        post("/v3/kv/range", r#"{"key":"L2s="}"#),
+        Request::new("PUT", "/v2/keys/k").form(&[("value", "v")]),
+        Request::new("GET", "/v2/keys/k?wait=true"),
+        Request::new("PUT", "/kv/k").body("v"),
+        Request::new("GET", "/readyz/disk"),
+    ];
+    let responses = requests.iter().map(|request| client(full).send(request).unwrap());
+    for response in responses.chain([waiter.join().unwrap()]) {
+        assert!(response.status() == 503 && response.text().contains(UNWRITABLE), "{response:?}");
+    }
+    for (path, status) in [("/health", 503), ("/livez", 200), ("/v2/keys/", 200)] {
+        assert_eq!(client(full).get(path).unwrap().status(), status, "{path}");
+    }
+
+    fs::remove_file(filler).unwrap();
+    members[0].wait_ready();
+    assert_eq!(client(&members[0]).put("/k", &[("value", "v")]).unwrap().status(), 201);
+    let read = client(&members[2]).get("/v2/keys/k?quorum=true").unwrap();
+    assert_eq!(value_of(&read).as_deref(), Some("v"));
+}
