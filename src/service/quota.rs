@@ -154,7 +154,7 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
             used_bytes = api.published.state.load().size_bytes(),
             refused_bytes = bytes,
             quota_bytes = limit,
-            "the quota is used up: writes are refused, and the alarm NOSPACE is raised"
+            "storage quota exceeded; rejecting writes and raising the NOSPACE alarm"
         );
         let member = api.published.identity.member_id;
         let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: true };
@@ -235,7 +235,7 @@ pub async fn guard(api: Arc<ApiContext>) {
             tracing::warn!(
                 used_bytes = used,
                 quota_bytes = limit,
-                "more than {percent} % of the quota are used; delete or compact, or raise quota-backend-bytes"
+                "more than {percent} % of the storage quota is in use; delete or compact, or raise quota-backend-bytes"
             );
         }
         if !is_raised {
@@ -252,7 +252,7 @@ pub async fn guard(api: Arc<ApiContext>) {
                 tracing::info!(
                     used_bytes = used,
                     quota_bytes = limit,
-                    "there is room again: the alarm NOSPACE is cleared"
+                    "space is available again; cleared the NOSPACE alarm"
                 );
             }
         }

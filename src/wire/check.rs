@@ -36,7 +36,7 @@ pub const READS_MAX: usize = 4096;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum MessageError {
     /// The message type is for local use only. The crate would treat the message as its own.
-    #[error("message type {0} is not for messages between members")]
+    #[error("message type {0} is not allowed between members")]
     Type(u8),
     /// The sender or receiver is 0, or they are the same.
     #[error("message from {from:x} to {to:x}")]

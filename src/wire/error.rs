@@ -6,7 +6,7 @@ use super::pack::MsgpackError;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum WireError {
     /// The header does not match its checksum.
-    #[error("frame header checksum stored {stored:#010x}, computed {computed:#010x}")]
+    #[error("frame header checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Header {
         /// The checksum in the header.
         stored: u32,
@@ -14,7 +14,7 @@ pub enum WireError {
         computed: u32,
     },
     /// The payload does not match its checksum.
-    #[error("frame payload checksum stored {stored:#010x}, computed {computed:#010x}")]
+    #[error("frame payload checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Payload {
         /// The checksum in the header.
         stored: u32,
@@ -22,7 +22,7 @@ pub enum WireError {
         computed: u32,
     },
     /// The frame is longer than the limit.
-    #[error("frame of {len} bytes, at most {max}")]
+    #[error("frame of {len} bytes exceeds the limit of {max}")]
     TooLong {
         /// The length of the payload.
         len: usize,

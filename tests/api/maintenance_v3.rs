@@ -213,7 +213,7 @@ fn a_full_store_rejects_writes_until_the_alarm_is_cleared() {
     assert_eq!(http.put("/new", &[("value", "2")]).unwrap().status(), 201);
     assert_eq!(http.get("/health").unwrap().status(), 200);
     let log = server.log();
-    for message in ["more than 95 %", "the quota is used up"] {
+    for message in ["more than 95 %", "storage quota exceeded"] {
         assert_eq!(log.matches(message).count(), 1, "{message} in {log}");
     }
 }

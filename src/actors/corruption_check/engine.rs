@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_is_due_at_each_interval_on_the_leader_alone() {
+    fn a_checkpoint_is_due_at_each_interval_only_on_the_leader() {
         let mut checker = CorruptionChecker::new(100, 5);
         let due: Vec<u64> = (1..=250).filter(|_| checker.tick(true)).collect();
         assert_eq!(due.len(), 3, "{due:?}");

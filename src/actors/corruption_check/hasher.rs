@@ -39,7 +39,7 @@ impl StateHasher {
             done(state.applied_index, u64::from(hash));
         });
         if let Err(error) = spawned {
-            tracing::warn!(%error, "no thread could be started to hash the state");
+            tracing::warn!(%error, "cannot start a thread to hash the state");
             self.busy.store(false, Ordering::Release);
         }
     }

@@ -90,7 +90,7 @@ fn the_turn_is_ended_once_for_all_requests() {
 }
 
 #[test]
-fn a_leader_answers_all_requests_of_a_turn_together() {
+fn a_leader_serves_all_requests_of_a_turn_together() {
     let mut leader = fixture(Some(OWN));
     leader.request(1, &[10, 11]);
     leader.peer_request(OTHER, 99, &[12]);
@@ -106,7 +106,7 @@ fn a_leader_answers_all_requests_of_a_turn_together() {
 }
 
 #[test]
-fn renewals_are_answered_after_their_checkpoints() {
+fn renewals_complete_after_their_checkpoints() {
     let mut leader = fixture(Some(OWN));
     leader.request(1, &[10, 11]);
     leader.end_turn();
@@ -129,7 +129,7 @@ fn renewals_are_answered_after_their_checkpoints() {
 }
 
 #[test]
-fn a_leader_that_may_have_been_replaced_answers_nothing() {
+fn a_leader_that_may_have_been_replaced_serves_nothing() {
     let proposed = |succeeded| LeaseKeeperInput::Proposed { batch: 1, succeeded };
     let read_index = |succeeded| LeaseKeeperInput::ReadIndexDone { batch: 1, succeeded };
     let store = || {
@@ -165,7 +165,7 @@ fn a_leader_that_may_have_been_replaced_answers_nothing() {
 }
 
 #[test]
-fn a_member_that_does_not_lead_tells_its_peers() {
+fn a_follower_reports_that_it_is_not_the_leader() {
     let mut member = fixture(None);
     member.request(1, &[10]);
     member.peer_request(OTHER, 99, &[12]);
@@ -177,7 +177,7 @@ fn a_member_that_does_not_lead_tells_its_peers() {
 }
 
 #[test]
-fn a_follower_forwards_requests_and_accepts_responses_from_the_leader_alone() {
+fn a_follower_forwards_requests_and_accepts_only_the_leaders_responses() {
     let mut follower = fixture(Some(OTHER));
     follower.request(1, &[10]);
     follower.request(2, &[11, 12]);

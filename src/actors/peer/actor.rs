@@ -101,7 +101,7 @@ pub(super) async fn run(mut task: PeerTask, mut session: PeerSession) {
             let attempt = async move {
                 let attempt = dial::dial(&dialer, &url, &hello);
                 let timed_out =
-                    |_| Err(ConnectFailure::Unreachable(format!("{url}: no answer in time")));
+                    |_| Err(ConnectFailure::Unreachable(format!("{url}: connection timed out")));
                 tokio::time::timeout(DIAL_TIMEOUT, attempt).await.unwrap_or_else(timed_out)
             };
             tokio::pin!(attempt);
@@ -178,7 +178,7 @@ impl PeerTask {
                     warn!(peer = peer(), reason, "peer is not reachable");
                 }
                 PeerEffect::Warn(ConnectFailure::Rejected { status, text }) => {
-                    warn!(peer = peer(), status, reason = text, "peer refuses the stream");
+                    warn!(peer = peer(), status, reason = text, "peer rejected the stream");
                 }
                 PeerEffect::RejectedAsRemoved => (self.rejected_as_removed)(self.id),
             }
@@ -264,7 +264,7 @@ impl PeerTask {
                 _ = ticks.tick() => {
                     let effects = session.handle(start.elapsed(), PeerInput::Tick);
                     if self.perform(effects, &mut out.bytes) {
-                        return DisconnectReason::Failed("the peer does not respond".to_owned());
+                        return DisconnectReason::Failed("the peer is not responding".to_owned());
                     }
                 }
             }

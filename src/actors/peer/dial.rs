@@ -35,11 +35,11 @@ pub(super) async fn dial(
     let unreachable = |reason: String| ConnectFailure::Unreachable(format!("{url}: {reason}"));
     let failed = |error: &dyn Error| unreachable(text_with_sources(error));
     let address = PeerAddress::parse(url).ok_or_else(|| {
-        unreachable("no http://host:port, https://host:port or unix://path".into())
+        unreachable("expected http://host:port, https://host:port or unix://path".into())
     })?;
     let io = dialer.dial_peer(&address).await.map_err(|error| {
         if is_plain_text(&error) {
-            return unreachable("plain HTTP is spoken there, not TLS".to_owned());
+            return unreachable("the peer uses plain HTTP, not TLS".to_owned());
         }
         if error.kind() == ErrorKind::ConnectionRefused {
             return ConnectFailure::Refused(format!("{url}: {}", text_with_sources(&error)));

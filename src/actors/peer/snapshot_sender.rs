@@ -123,9 +123,9 @@ impl Drop for UploadGuard {
 enum SendError {
     #[error(transparent)]
     Disk(#[from] DiskError),
-    #[error("the file cannot be read: {0}")]
+    #[error("cannot read the file: {0}")]
     Read(String),
-    #[error("peer URL {0} cannot be used for this")]
+    #[error("cannot send a snapshot to peer URL {0}")]
     Url(String),
     #[error("{0}")]
     Io(#[from] io::Error),
@@ -133,11 +133,11 @@ enum SendError {
     Http(#[from] hyper::Error),
     #[error("{0}")]
     Request(#[from] hyper::http::Error),
-    #[error("nothing moved for too long")]
+    #[error("the transfer stalled")]
     Silence,
-    #[error("the peer answers {status}: {text}")]
+    #[error("the peer responded with {status}: {text}")]
     Rejected { status: StatusCode, text: String },
-    #[error("the peer has {0} bytes of a file of {1}")]
+    #[error("the peer reports {0} bytes received, but the file has only {1}")]
     Offset(u64, u64),
 }
 
@@ -187,7 +187,7 @@ impl SnapshotSender {
             let sending = send(&deps, to, &peer_urls, &message);
             let outcome = time::timeout(deps.config.deadline, sending).await;
             guard.set_outcome(outcome.unwrap_or_else(|_| {
-                tracing::warn!(peer = format!("{to:x}"), "sending a snapshot took too long");
+                tracing::warn!(peer = format!("{to:x}"), "snapshot transfer timed out");
                 UploadOutcome::Failed
             }));
         })
@@ -207,7 +207,7 @@ impl SnapshotSender {
             _ = &mut sending => {} // it reports its outcome
             _ = cancelled => {
                 sending.abort();
-                tracing::info!(peer = format!("{to:x}"), "the peer is no member any more: it is sent no snapshot");
+                tracing::info!(peer = format!("{to:x}"), "snapshot transfer cancelled: the peer is no longer a member");
             }
         }
     }
@@ -224,7 +224,7 @@ async fn send(
     let file = match UploadFile::open(deps, message).await {
         Ok(file) => file,
         Err(error) => {
-            tracing::warn!(%error, peer, "the snapshot for a peer cannot be read");
+            tracing::warn!(%error, peer, "cannot read the snapshot for a peer");
             return UploadOutcome::Invalid(index);
         }
     };
@@ -235,7 +235,7 @@ async fn send(
             tracing::info!(peer, %index, bytes = file.len, "sent snapshot");
             return UploadOutcome::Delivered;
         };
-        tracing::warn!(%error, peer, %index, "sending a snapshot");
+        tracing::warn!(%error, peer, %index, "snapshot transfer attempt failed");
         let is_rejected =
             matches!(error, SendError::Rejected { status: StatusCode::UNPROCESSABLE_ENTITY, .. });
         if is_rejected || file.has_failed.load(Ordering::Relaxed) {

@@ -106,7 +106,7 @@ impl RaftOutput for ActorOutput<'_> {
         // The channel has a slot for every permit, and WalWriter outlives this actor unless it has
         // failed, in which case the process is exiting.
         if self.deps.wal_writer.try_send(batch).is_err() {
-            tracing::error!("the WAL writer has gone; nothing more can be acknowledged");
+            tracing::error!("the WAL writer has stopped; aborting");
             std::process::abort();
         }
     }
@@ -187,18 +187,18 @@ impl RaftOutput for ActorOutput<'_> {
     fn lacks_committed(&mut self, last: Index, committed: Index) {
         tracing::error!(
             %last, %committed,
-            "no leader: entries were committed that this member does not have, and no member that has them answers; \
-             start the member with the newest data. Were data directories put back from older copies, what was \
-             acknowledged since is only there"
+            "no leader: entries were committed that this member lacks, and no member that has them \
+             is responding. Start the member with the newest data. If data directories were \
+             restored from older copies, only that member has the writes acknowledged since then"
         );
     }
 
     fn contradicts(&mut self, leader: MemberId, committed: Index) {
         tracing::error!(
             leader = format!("{leader:x}"), %committed,
-            "the leader's log contradicts what this member holds for committed: one of them started from an older copy \
-             of its data and went on without the rest. Remove the member whose data are not wanted, and add it again \
-             with an empty directory"
+            "the leader's log contradicts entries that this member has committed: one of the two \
+             started from an older copy of its data and continued without the rest. Remove the \
+             member whose data should be discarded, and add it again with an empty directory"
         );
     }
 }

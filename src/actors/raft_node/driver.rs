@@ -434,7 +434,7 @@ impl RaftDriver {
         for (index, member) in differing {
             tracing::error!(
                 member = format!("{member:x}"), %index,
-                "the state of this member differs from the others': it raises an alarm and serves no more"
+                "this member's state differs from the majority; raising the CORRUPT alarm"
             );
             let kind = AlarmKind::Corrupt;
             self.propose_within_turn(Command::Alarm { member, kind, raised: true }, now);

@@ -93,7 +93,7 @@ fn applied_data(effects: &[RaftEffect]) -> Vec<Vec<u8>> {
 }
 
 #[test]
-fn an_only_voter_leads_at_once() {
+fn a_sole_voter_becomes_the_leader_immediately() {
     let mut engine = start(boot());
     settle(&mut engine);
     assert_eq!(engine.leader(), Some(MemberId(7)));
@@ -131,7 +131,7 @@ fn nothing_is_applied_before_it_is_persisted() {
 }
 
 #[test]
-fn turns_go_on_while_the_disk_is_busy() {
+fn turns_continue_while_the_disk_is_busy() {
     let mut engine = start(boot());
     settle(&mut engine);
     let mut numbers = Vec::new();
@@ -276,7 +276,7 @@ fn the_same_inputs_give_the_same_effects() {
 }
 
 #[test]
-fn each_read_has_its_own_time_to_fail() {
+fn each_read_times_out_separately() {
     let membership = members(&[7, 8, 9]);
     let mut engine = start(RaftStartState { membership, ..boot() });
     engine.handle(RaftInput::Read { id: ReadId(1) });
@@ -316,7 +316,7 @@ fn sent(effects: &[RaftEffect]) -> Vec<Message> {
 
 /// If a crash lost the vote, this member would become the leader of the same term again.
 #[test]
-fn an_only_voter_sends_nothing_before_its_vote_is_on_disk() {
+fn a_sole_voter_sends_nothing_before_its_vote_is_on_disk() {
     let mut membership = Membership::clone(&members(&[7]));
     membership.apply(&add_learner()).unwrap();
     let mut engine = start(RaftStartState { membership: Arc::new(membership), ..boot() });

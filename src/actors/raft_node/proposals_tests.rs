@@ -90,7 +90,7 @@ fn expired_proposals_are_returned_in_order() {
 }
 
 #[test]
-fn a_rejection_counts_in_its_term_alone() {
+fn a_rejection_counts_only_in_its_term() {
     let mut proposals = with([1, 2]);
     proposals.forward(Term(3), 10, 1 << 20);
     let rejection =

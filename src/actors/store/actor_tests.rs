@@ -31,7 +31,7 @@ const REASONS: [ProposeError; 4] = [
 ];
 
 #[actix::test]
-async fn an_abandoned_proposal_is_answered_and_forgotten() {
+async fn an_abandoned_proposal_gets_a_response_and_is_forgotten() {
     let identity =
         MemberIdentity { cluster_id: ClusterId(9), member_id: MemberId(1), name: String::new() };
     let state = State::new(Vec::new());

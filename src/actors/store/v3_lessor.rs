@@ -294,7 +294,7 @@ mod tests {
     }
 
     #[test]
-    fn a_renewed_lease_has_its_whole_ttl_again() {
+    fn a_renewed_lease_has_its_full_ttl_again() {
         let mut lessor = leading(&[(ONE, 5, 5), (TWO, 5, 2)]);
         for _ in 0..50 {
             for _ in 0..20 {

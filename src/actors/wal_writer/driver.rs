@@ -155,9 +155,9 @@ impl WalWriterDriver {
         metrics.disk_full.set(i64::from(no_space));
         let was_full = status.no_space.swap(no_space, Ordering::AcqRel);
         if no_space && !was_full {
-            tracing::error!("no space left for the WAL: writes are refused until there is");
+            tracing::error!("no space left for the WAL: rejecting writes until space is freed");
         } else if was_full && !no_space {
-            tracing::warn!("there is space for the WAL again: writes are accepted");
+            tracing::warn!("the WAL has space again; accepting writes");
         }
         self.publish();
         if let Some(number) = persisted {

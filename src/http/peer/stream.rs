@@ -50,7 +50,7 @@ pub(super) async fn read(
 ) {
     let replaced = api.streams.replace(from).await;
     let peer = format!("{from:x}");
-    info!(peer, "a peer's stream has begun");
+    info!(peer, "peer stream opened");
     let mut reader =
         PeerStreamReader { api, from, address, raft: Vec::new(), responses: Vec::new() };
     if let Some(status) = reader.status() {
@@ -59,7 +59,7 @@ pub(super) async fn read(
     (api.link_changed)(from, LinkEvent::Opened);
     let reason = tokio::select! {
         biased;
-        () = replaced.notified() => Ok("a new stream has replaced it"),
+        () = replaced.notified() => Ok("replaced by a new stream"),
         reason = reader.run(stream, buffered) => {
             (api.link_changed)(from, LinkEvent::Closed);
             reason
@@ -67,12 +67,12 @@ pub(super) async fn read(
     };
     api.streams.ended(from, &replaced).await;
     match reason {
-        Ok(reason) => info!(peer, reason, "a peer's stream has ended"),
+        Ok(reason) => info!(peer, reason, "peer stream closed"),
         Err(reason) => {
             if let Some(status) = reader.status() {
                 status.received_failures.fetch_add(1, Ordering::Relaxed);
             }
-            warn!(peer, reason, "a peer's stream was closed");
+            warn!(peer, reason, "peer stream failed");
         }
     }
 }
@@ -126,7 +126,7 @@ impl PeerStreamReader<'_> {
                     received = io.read_buf(&mut buffer) => break received,
                     _ = idle_check.tick() => {
                         if !std::mem::take(&mut has_received) {
-                            return Err("nothing was received for too long".to_owned());
+                            return Err("idle timeout".to_owned());
                         }
                         if self.api.standing(self.from) == PeerStanding::Removed {
                             return Ok("the member was removed");
@@ -136,7 +136,7 @@ impl PeerStreamReader<'_> {
                 }
             };
             match received {
-                Ok(0) => return Ok("the peer has closed it"),
+                Ok(0) => return Ok("closed by the peer"),
                 Ok(count) => {
                     has_received = true;
                     if let Some(status) = &status {
@@ -175,7 +175,7 @@ impl PeerStreamReader<'_> {
                         // The peer may be running a newer version. The rest of its stream is still
                         // valid.
                         let reason =
-                            format!("{left_out} proposals of member {peer:x} cannot be read");
+                            format!("cannot decode {left_out} proposals from member {peer:x}");
                         self.api.rejections.peer(self.address, &reason);
                     }
                     self.send_when_possible(InboundMessage::Forward(checked)).await;
