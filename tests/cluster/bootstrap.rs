@@ -1,5 +1,5 @@
-//! How a member without data finds the other members of its cluster: from its flags, from peers, from
-//! discovery servers and by DNS. All servers are on loopback.
+//! How a member without data finds the other members of its cluster: from its flags, from peers,
+//! from discovery servers and by DNS. All servers are on loopback.
 
 use std::io::{BufRead, BufReader, Read, Write};
 use std::net::{Ipv4Addr, TcpListener, UdpSocket};
@@ -178,8 +178,8 @@ fn member_config(port: u16, discovery: &[&str]) -> Config {
     config(&[&[own[0].as_str(), own[1].as_str()], discovery].concat())
 }
 
-/// Three members find each other by discovery. Returns the result of a fourth, for which there is no
-/// room.
+/// Three members find each other by discovery. Returns the result of a fourth, for which there is
+/// no room.
 fn discover_three_members(discovery: &[&str]) -> Result<Bootstrap, BootstrapError> {
     let configs: Vec<Config> = [11, 12, 13].map(|port| member_config(port, discovery)).into();
     let result = run(futures_util::future::join_all(configs.iter().map(resolve)));
@@ -242,8 +242,8 @@ fn start_gateway(size: (Value, Value)) -> String {
             }
         } else {
             let is_range = request.get("range_end").is_some();
-            // The only range request is for the members: all keys except the size, which is the first
-            // one.
+            // The only range request is for the members: all keys except the size, which is the
+            // first one.
             let matches =
                 |key: &Value| if is_range { *key != keys[0].0 } else { *key == request["key"] };
             let kvs = keys.iter().enumerate().filter(|(_, (key, _))| matches(key));
@@ -326,8 +326,8 @@ fn slow_and_long_discovery_responses_are_abandoned() {
     assert!(matches!(run(client.get("ftp://127.0.0.1:1/")), Err(ClientError::Url(_))));
 }
 
-/// Starts a DNS server with these SRV records (owner, port, target), of several priorities and weights,
-/// and returns its port. Every target has the address 127.0.0.1.
+/// Starts a DNS server with these SRV records (owner, port, target), of several priorities and
+/// weights, and returns its port. Every target has the address 127.0.0.1.
 fn start_dns_server(records: &'static [(&str, u16, &str)]) -> u16 {
     let socket = UdpSocket::bind("127.0.0.1:0").unwrap();
     let port = socket.local_addr().unwrap().port();
@@ -458,7 +458,7 @@ fn srv_records_are_turned_into_members() {
     };
     assert_eq!(format_key("d.test", ""), ["0=http://one.d.test:21", "me=http://two.d.test:22"]);
     assert_eq!(format_key("d.test", "x"), ["0=http://one.d.test:23"]);
-    // A target with both kinds of records is one member. For the own member the advertised URL counts.
+    // A target with both kinds of records is one member. The local member uses its advertised URL.
     let with_two_records = find("tls.test", "").unwrap();
     let urls: Vec<String> =
         with_two_records.iter().flat_map(|m| &m.peer_urls).map(Url::to_string).collect();

@@ -1,5 +1,5 @@
-//! Clusters of real processes: what clients see when members are killed, stopped, isolated, replaced
-//! and restarted.
+//! Clusters of real processes: what clients see when members are killed, stopped, isolated,
+//! replaced and restarted.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -85,8 +85,8 @@ impl Writers {
         assert!(reached.is_some(), "no more writes succeed");
     }
 
-    /// Stops the writers and checks that each key has its last acknowledged value, or one that was sent
-    /// later.
+    /// Stops the writers and checks that each key has its last acknowledged value, or one that was
+    /// sent later.
     fn stop_and_check(self, cluster: &Cluster) {
         self.stop.store(true, Ordering::Release);
         for (writer, thread) in self.threads.into_iter().enumerate() {
@@ -107,7 +107,7 @@ fn no_write_is_lost_when_leaders_are_killed() {
 }
 
 #[test]
-fn no_write_is_lost_when_peers_and_clients_have_their_own_threads() {
+fn no_write_is_lost_with_separate_peer_and_client_threads() {
     kill_leaders_under_load("--http-workers=2");
 }
 
@@ -150,14 +150,15 @@ fn a_stopped_leader_is_replaced_and_comes_back_as_a_follower() {
     let others: Vec<usize> = (0..3).filter(|&n| n != leader).collect();
     let next = cluster.leader_among(&others);
     cluster.put(next, "/k", "after");
-    // The old leader may still believe that it leads, but its linearizable reads must see the new
-    // value.
+    // The old leader may still consider itself the leader, but its linearizable reads must see the
+    // new value.
     cluster.member(leader).signal(Signal::CONT);
     assert_eq!(cluster.get(leader, "/k").as_deref(), Some("after"));
     cluster.agree();
 }
 
-/// Even a local read, which may be stale, must not return less than the member had acknowledged before.
+/// Even a local read, which may be stale, must not return less than the member had acknowledged
+/// before.
 #[test]
 fn a_restarted_member_catches_up_before_it_responds() {
     let mut cluster = Cluster::start(3, &FAST);
@@ -230,8 +231,8 @@ fn a_removed_member_exits_and_logs_the_reason() {
     cluster.member(removed).wait_exit();
 }
 
-/// The member's new URL is replicated before the member moves, so the others must still use the old one
-/// until it works.
+/// The member's new URL is replicated before the member moves, so the others must still use the old
+/// one until it works.
 #[test]
 fn a_member_stays_reachable_after_its_url_was_changed() {
     let mut cluster = Cluster::start(3, &FAST);
@@ -365,7 +366,8 @@ fn only_one_of_two_simultaneous_learners_is_added() {
     for round in 0..5 {
         let add = |n: usize| {
             let mut client = cluster.client(n);
-            // The member id depends on the URL, and the id of a removed member cannot be used again.
+            // The member id depends on the URL, and the id of a removed member cannot be used
+            // again.
             let url = format!("http://127.0.0.1:{}", 10 * round + n);
             let body = format!(r#"{{"peerURLs":["{url}"],"isLearner":true}}"#);
             let request = Request::new("POST", "/v2/members")

@@ -1,5 +1,5 @@
-//! A member whose data differs from that of the others although all its checksums are right: comparing
-//! state hashes detects it, and the member stops serving while the others continue.
+//! Comparing state hashes detects a member whose data has diverged although its checksums are
+//! valid. That member stops serving, and the others continue.
 
 use std::path::Path;
 use std::sync::Arc;

@@ -216,8 +216,8 @@ fn assert_learner_serves_only_stale_reads(learner: &Grpc, only_voters: &str) {
     }
 }
 
-/// The members that respond must form a quorum even while the new member is absent: three of five do,
-/// three of six do not.
+/// The members that respond must form a quorum even while the new member is absent: three of five
+/// do, three of six do not.
 #[test]
 fn a_member_is_added_while_another_is_down() {
     let mut cluster = Cluster::start(4, &FAST);

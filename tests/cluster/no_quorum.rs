@@ -1,5 +1,5 @@
-//! A leader whose followers do not answer: it answers no linearizable read, on any API, and still answers reads
-//! that may be old.
+//! A leader whose followers do not respond serves no linearizable read on any API, but still serves
+//! serializable reads.
 
 use std::fs;
 use std::thread;
@@ -21,8 +21,8 @@ const MEMBER_LIST: &str = "/etcdserverpb.Cluster/MemberList";
 const UNKNOWN: u32 = 2;
 const UNAVAILABLE: u32 = 14;
 
-/// RPCs whose request in [`sample_request`] one member answers or refuses by what it knows. Every other RPC, and so every new
-/// one, is expected to fail without a quorum.
+/// RPCs whose [`sample_request`] a member serves or rejects from its local state. All other RPCs,
+/// including new ones, must fail without a quorum.
 const LOCAL: [Unary; 13] = [
     Unary::MemberAdd,
     Unary::MemberRemove,
@@ -88,7 +88,8 @@ fn more_reads() -> Vec<(&'static str, &'static str, Vec<u8>)> {
     ]
 }
 
-/// Whether etcd's code and text say that there was no quorum. Locks and elections have no codes of their own.
+/// Returns whether etcd's code and message indicate a missing quorum. Locks and elections have no
+/// specific codes.
 fn is_without_quorum(path: &str, status: &Status) -> bool {
     let is_lock_or_election = path.starts_with("/v3");
     let code = if is_lock_or_election { UNKNOWN } else { UNAVAILABLE };
@@ -116,7 +117,7 @@ fn stop(member: &Server) {
 }
 
 #[test]
-fn a_leader_without_followers_answers_only_reads_that_may_be_old() {
+fn a_leader_without_a_quorum_serves_only_serializable_reads() {
     let mut cluster = Cluster::start(3, &[&FAST[..], &["--bcrypt-cost=4"]].concat());
     let leader = cluster.leader();
     cluster.put(leader, "/k", "v");
@@ -133,7 +134,7 @@ fn a_leader_without_followers_answers_only_reads_that_may_be_old() {
     let rows = rows.map(|&(rpc, path, _)| (path, path, sample_request(rpc, "k").message));
     let calls: Vec<_> = more_reads().into_iter().chain(rows).collect();
     let (cluster, grpc) = (&cluster, &grpc);
-    // All at once: each of them takes its time to fail.
+    // Send them concurrently, because each fails only after a timeout.
     let wrong: Vec<String> = thread::scope(|scope| {
         let calls = calls.iter().map(|(name, path, message)| {
             scope.spawn(move || {

@@ -442,7 +442,7 @@ async fn a_full_inbox_drops_messages_but_keeps_reading() {
 }
 
 #[actix_rt::test]
-async fn a_peer_that_does_not_read_blocks_nobody() {
+async fn a_peer_that_does_not_read_does_not_block_others() {
     // Completes the handshake and then stops reading.
     let stalled_peer = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
     let own = listener(None);
@@ -537,7 +537,8 @@ async fn snapshots_to_a_removed_peer_are_cancelled() {
     assert_eq!(results.collect::<Vec<_>>(), [TryRecvError::Empty, TryRecvError::Closed]);
 }
 
-/// Messages that wait for a peer are limited in bytes as well as in number; further ones are dropped.
+/// Messages that wait for a peer are limited in bytes as well as in number; further ones are
+/// dropped.
 #[actix_rt::test]
 async fn waiting_messages_are_limited_in_bytes() {
     let unused_address = "127.0.0.1:9".parse().unwrap();

@@ -1,5 +1,5 @@
-//! A member that lags behind the start of the others' log gets a snapshot of the state. Afterwards it knows all that
-//! the others know: keys, TTLs, leases, users and roles of both APIs, alarms.
+//! A member that needs compacted entries receives a snapshot. Afterward it has the full state:
+//! keys, TTLs, leases, alarms, and the users and roles of both APIs.
 
 use crate::support::clock::poll;
 use crate::support::cluster::{Cluster, FAST, SETTLE};
@@ -40,7 +40,8 @@ const CHANGES: [(&str, &str, &str); 15] = [
     ("PUT", "/v2/auth/enable", ""),
 ];
 
-/// What is compared between members: method, target, body, the field of the response, and a part of its value.
+/// What is compared between members: method, target, body, the field of the response, and a part of
+/// its value.
 const FACTS: [(&str, &str, &str, &str, &str); 12] = [
     ("POST", "/v3/auth/status", "{}", "enabled", "true"),
     ("POST", "/v3/auth/status", "{}", "authRevision", ""),
@@ -56,7 +57,7 @@ const FACTS: [(&str, &str, &str, &str, &str); 12] = [
     ("POST", "/v3/maintenance/hash", "{}", "hash", ""), // of all that is replicated
 ];
 
-/// What a member answers to [`FACTS`]. Of a refusal it is the whole text.
+/// Returns a member's responses to [`FACTS`]. For an error, that is the full text.
 fn facts(cluster: &Cluster, n: usize, token: &str) -> Vec<String> {
     let mut client = cluster.client(n);
     let facts = FACTS.iter().map(|(method, target, body, field, _)| {

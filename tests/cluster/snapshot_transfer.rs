@@ -67,7 +67,8 @@ fn folder(dir: &tempfile::TempDir, name: &str) -> SnapshotDir {
     SnapshotDir::new(Arc::new(RealDisk), &path)
 }
 
-/// Writes a snapshot into the sender's directory. Returns the Raft message for it and the file length.
+/// Writes a snapshot into the sender's directory. Returns the Raft message for it and the file
+/// length.
 fn write_snapshot(dir: &tempfile::TempDir, state: &State, cluster: ClusterId) -> (Message, u64) {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let meta = state_file::meta_of(state, cluster, FROM);
@@ -109,8 +110,8 @@ fn start_upload_test(
         receiver,
         standing: Box::new(move |_| standing),
     });
-    // Each cut loses what the sockets hold. With large buffers a slow receiver would look like one that
-    // starts over.
+    // Each disconnect loses the data in the socket buffers. With large buffers, a slow receiver
+    // would appear to start over.
     let socket = TcpSocket::new_v4().unwrap();
     socket.set_recv_buffer_size(SOCKET_BYTES).unwrap();
     socket.bind("127.0.0.1:0".parse().unwrap()).unwrap();
@@ -335,7 +336,7 @@ fn a_missing_file_or_unreachable_peer_is_reported_once() {
 }
 
 #[test]
-fn several_uploads_at_once_are_all_reported() {
+fn concurrent_uploads_are_all_reported() {
     run(async {
         let mut upload = start_upload_test(upload_config(), PeerStanding::Member, CLUSTER);
         let (older, _) = write_snapshot(&upload.dir, &state(50), CLUSTER);
@@ -381,7 +382,7 @@ async fn start_stalled_peer() -> (String, Arc<Mutex<Vec<TcpStream>>>) {
 }
 
 #[test]
-fn a_cancelled_upload_stops_at_once() {
+fn a_cancelled_upload_stops_immediately() {
     run(async {
         let mut upload = start_upload_test(upload_config(), PeerStanding::Member, CLUSTER);
         let (message, _) = write_snapshot(&upload.dir, &state(500), CLUSTER);
@@ -396,8 +397,8 @@ fn a_cancelled_upload_stops_at_once() {
         }
         assert!(upload.sent.try_recv().is_err(), "the upload is still running");
         drop(cancel);
-        // The sender stops at once instead of waiting for `stall_timeout`, and the peer sees the connection
-        // end.
+        // The sender stops without waiting for `stall_timeout`, and the peer sees the connection
+        // close.
         let received = tokio::time::timeout(upload_config().stall_timeout / 2, upload.sent.recv());
         assert_eq!(received.await.expect("without delay"), Some((TO, UploadOutcome::Failed)));
         sending.await.unwrap();
@@ -407,8 +408,8 @@ fn a_cancelled_upload_stops_at_once() {
     });
 }
 
-/// For a peer that does not read, the sender reads only as much of the file as fits into the sockets
-/// and its few chunks.
+/// For a peer that does not read, the sender reads only as much of the file as fits into the
+/// sockets and its few chunks.
 #[test]
 fn an_upload_to_a_stalled_peer_uses_little_memory() {
     run(async {

@@ -1,4 +1,4 @@
-//! Draws the operations of clients: of both APIs, on the same few keys, and with what a client knows from earlier responses.
+//! Generates client operations for both APIs. They share a few keys and build on earlier responses.
 
 use std::collections::BTreeMap;
 

@@ -1,4 +1,5 @@
-//! Clients: each sends one operation at a time to some member, waits for the response up to a timeout, and remembers it.
+//! Clients: each sends one operation at a time to some member, waits for the response up to a
+//! timeout, and remembers it.
 
 use std::mem;
 
@@ -224,7 +225,8 @@ impl World {
         });
     }
 
-    /// Sends a lease request to LeaseKeeper. It is sent again after some time, because messages between members may be lost.
+    /// Sends a lease request to LeaseKeeper. It is sent again after some time, because messages
+    /// between members may be lost.
     pub fn request_lease(&mut self, op: usize, attempt: u64) {
         let Op { m, life, ended: None, attempts, .. } = self.ops[op] else { return };
         if attempts != attempt {

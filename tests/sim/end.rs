@@ -37,8 +37,8 @@ impl World {
         self.after(4 * SECOND + self.settings.election(), Event::End);
     }
 
-    /// Stops the clients once the cluster has recovered, and checks that there is a leader after ten
-    /// election timeouts at the latest. A membership change that succeeded meanwhile may have
+    /// Stops the clients once the cluster has recovered, and checks that there is a leader after
+    /// ten election timeouts at the latest. A membership change that succeeded meanwhile may have
     /// removed the leader, or added a voter that had not started; the deadline then restarts.
     pub fn end(&mut self) {
         let removed = self.ledger.state.membership().removed().len();
@@ -70,7 +70,8 @@ impl World {
         })
     }
 
-    /// Returns whether a member is still busy with commands of its own: comparing states, expiring leases.
+    /// Returns whether a member is still busy with internal commands, such as state comparisons and
+    /// lease expiry.
     pub fn is_settling(&mut self) -> bool {
         let last = self.ledger.last();
         let is_busy =

@@ -1,4 +1,5 @@
-//! The ledger knows all written entries, which of them are committed, and the state after each. Members are compared with it.
+//! The ledger knows all written entries, which of them are committed, and the state after each.
+//! Members are compared with it.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
@@ -28,7 +29,8 @@ struct Written {
 #[derive(Clone, Debug)]
 pub struct Fact {
     pub term: u64,
-    /// The term of the first member that knew it as committed. It was committed in this term or earlier.
+    /// The term of the first member that knew it as committed. It was committed in this term or
+    /// earlier.
     pub seen_in: u64,
     /// When it was first seen to be committed.
     pub at: u64,
@@ -46,7 +48,7 @@ pub struct Ledger {
     states: VecDeque<State>,
     digests: BTreeMap<u64, u32>,
     pub outcomes: BTreeMap<(MemberId, ProposalId), (Index, Applied)>,
-    /// Proposals that were refused, and must never be applied.
+    /// Rejected proposals, which must never be applied.
     rejected: BTreeSet<(MemberId, ProposalId)>,
     /// All revisions.
     pub history: Vec<Arc<RevisionRecord>>,
@@ -89,8 +91,8 @@ impl Ledger {
         self.facts.get(index.checked_sub(INITIAL_INDEX + 1)? as usize)
     }
 
-    /// Records that a member writes `entries` after an entry of term `before`. The same index and term must always be the same
-    /// entry.
+    /// Records that a member writes `entries` after an entry of term `before`. The same index and
+    /// term must always be the same entry.
     pub fn write(
         &mut self,
         mut before: Option<Term>,
@@ -226,7 +228,7 @@ impl Ledger {
         Ok(())
     }
 
-    /// Records that a proposal was refused. It must never be applied.
+    /// Records that a proposal was rejected. It must never be applied.
     pub fn reject(&mut self, member: MemberId, id: ProposalId) -> Result<(), Violation> {
         self.rejected.insert((member, id));
         match self.outcomes.get(&(member, id)) {

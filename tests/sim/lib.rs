@@ -1,9 +1,10 @@
 //! The simulator: a whole cluster in one thread, on virtual time, from one seed.
 //!
-//! `world` holds everything and runs the events. `member` has the actors' drivers, which are the product's; `boot`
-//! starts and stops them, `disk` decides when those with a thread run, `outputs` carries their messages, and `replies`
-//! waits for theirs. `network`, `clients`, `watchers`, `streams`, `operator`, `faults`, `bootstrap` and `older_disk` surround them.
-//! `ledger` is the truth that `invariants` compare with. docs/simulation.md tells how to use it.
+//! `world` holds all state and runs the events. `member` contains the production drivers; `boot`
+//! starts and stops them, `disk` schedules those that have a thread, `outputs` carries their
+//! messages, and `replies` waits for their responses. Their environment consists of `network`,
+//! `connections`, `clients`, `watchers`, `streams`, `operator`, `faults`, `bootstrap` and
+//! `older_disk`. `ledger` is the reference for the `invariants`. See docs/simulation.md for usage.
 #![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
 
 mod boot;

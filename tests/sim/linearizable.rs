@@ -1,6 +1,8 @@
-//! Searches an order of operations that explains all responses, in which each takes effect between its beginning and its end.
+//! Searches for an order of operations that explains all responses, in which each takes effect
+//! between its start and its end.
 //!
-//! This is the search of Wing and Gong with Lowe's cache of earlier attempts. A model knows the effect of an operation.
+//! This is the search of Wing and Gong with Lowe's cache of earlier attempts. A model knows the
+//! effect of an operation.
 
 use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -62,8 +64,8 @@ impl Open {
         self.previous[next] = at;
     }
 
-    /// Returns the calls that begin before any other remaining call ends, by rank. Calls without an end come last if their
-    /// rank has passed: they seem to have had no effect.
+    /// Returns the calls that begin before any other remaining call ends, by rank. Calls without an
+    /// end come last if their rank has passed: they seem to have had no effect.
     fn candidates<C>(&self, calls: &[Call<C>], reached: u64) -> Vec<usize> {
         let mut found = Vec::new();
         let mut first_end = u64::MAX;
@@ -81,8 +83,8 @@ impl Open {
     }
 }
 
-/// Searches an order. `step` returns the state after a call if its outcome fits or, without an end, if it has an effect. Gives
-/// up after `steps_max` steps.
+/// Searches for an order. `step` returns the state after a call if its outcome matches or, for a
+/// call that never ended, if it has an effect. Gives up after `steps_max` steps.
 pub fn check<C, M: Hash>(
     mut calls: Vec<Call<C>>,
     start: M,

@@ -1,4 +1,5 @@
-//! A member: its disk and, while its process runs, the product's drivers of its actors with their mailboxes.
+//! A member: its disk and, while its process runs, the product's drivers of its actors with their
+//! mailboxes.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
@@ -40,7 +41,7 @@ pub type StoreMessage = Box<dyn FnOnce(&mut StoreDriver, &mut Outputs<'_>)>;
 /// A client that waits for LeaseKeeper's response.
 pub type LeaseCaller = ReplySender<Result<Vec<LeaseState>, LeaseRequestError>>;
 
-/// The mailboxes of a process. Each `is_due` tells that the actor's next turn is planned.
+/// The mailboxes of a process. Each `is_due` flag means that the actor's next turn is scheduled.
 pub struct Mailboxes {
     pub raft: VecDeque<RaftMessage>,
     pub is_raft_due: bool,

@@ -1,6 +1,7 @@
 //! A model of the keys under `/k/`, for the search for an order that explains all responses.
 //!
-//! It follows what the APIs promise, and shares no code with the product. It knows only what responses show.
+//! It follows what the APIs promise, and shares no code with the product. It knows only what
+//! responses show.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,7 +47,8 @@ pub enum What<'a> {
     Expires(LeaseId),
 }
 
-/// Returns the state after an event if its outcome fits. Without an outcome, the event must have an effect.
+/// Returns the state after an event if its outcome fits. Without an outcome, the event must have an
+/// effect.
 pub fn step(model: &Model, what: &What<'_>) -> Option<Model> {
     match *what {
         What::Expires(id) => {
@@ -88,8 +90,8 @@ impl Model {
         self.keys.get(key)
     }
 
-    /// Returns the state with the revision of a response, if that is possible. Without a response, something must have been
-    /// written.
+    /// Returns the state with the revision of a response, if that is possible. Without a response,
+    /// something must have been written.
     fn at_revision(&self, wrote: bool, response: Option<u64>) -> Option<Model> {
         let revision = match response {
             Some(response) if response > self.revision || !wrote && response == self.revision => {
@@ -116,7 +118,8 @@ impl Model {
         found.next().is_none()
     }
 
-    /// Returns the error with which v2 must refuse an operation. `unsure` is the result of comparing an unknown revision.
+    /// Returns the error with which v2 must reject an operation. `unsure` is the result of
+    /// comparing an unknown revision.
     fn v2_rejects(&self, key: &str, kind: &Kind, unsure: bool) -> Option<V2Code> {
         let entry = self.entry(key.as_bytes());
         let compares = |previous: &str, index: u64| {
@@ -318,7 +321,8 @@ impl Model {
         }
     }
 
-    /// Applies the operations of a branch. Returns whether it wrote something, if the responses fit.
+    /// Applies the operations of a branch. Returns whether it wrote something, if the responses
+    /// fit.
     fn branch(
         &mut self,
         ops: &[V3RequestOp],

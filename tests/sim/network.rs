@@ -1,5 +1,5 @@
-//! The network between members: delay, loss, repetition, other order, and links that are down in one or both
-//! directions. Snapshots travel as files, by connections of their own.
+//! The network between members, with delay, loss, duplication, reordering, and links that are down
+//! in one or both directions. Snapshots are sent as files over separate connections.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
@@ -260,7 +260,7 @@ impl World {
         }
     }
 
-    /// Receives a snapshot, or a part of it: the next upload of the same file goes on from there.
+    /// Receives all or part of a snapshot. The next upload of the same file resumes from there.
     fn receive_snapshot(&mut self, m: usize, message: Message, file: &[u8]) -> bool {
         let breaks = self.members[m].random.per_mille(200);
         let chunks_max = if breaks { self.members[m].random.below(4) as usize } else { usize::MAX };
@@ -282,7 +282,8 @@ fn name_of(message: &Message) -> SnapshotName {
     SnapshotName { index: Index(meta.index), term: Term(meta.term) }
 }
 
-/// Uploads a file from where the last upload of it broke off. Returns the state in it, unless that is applied already.
+/// Uploads a file, resuming an interrupted upload. Returns its state, unless that is already
+/// applied.
 fn upload(
     uploads: &mut SnapshotUpload,
     message: &Message,

@@ -1,4 +1,5 @@
-//! Carries the messages of RaftNode, the Store and LeaseKeeper to each other, to the disk and to the network.
+//! Carries the messages of RaftNode, the Store and LeaseKeeper to each other, to the disk and to
+//! the network.
 //!
 //! On the way they are compared with the ledger, and planted bugs change them.
 

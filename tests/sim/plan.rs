@@ -77,7 +77,7 @@ pub enum Fault {
         stop: Stop,
         down: u64,
     },
-    /// The member that sends the next vote stops at once.
+    /// The member that sends the next vote stops immediately afterward.
     CrashAfterVote {
         stop: Stop,
         down: u64,
@@ -289,7 +289,8 @@ fn draw(kind: usize, r: &mut Random, settings: &Settings) -> Fault {
     }
 }
 
-/// Adds the loss or damage of at most one member. Then no other member is removed. Returns whether there is one.
+/// Adds the loss or corruption of at most one member, in which case no other member is removed.
+/// Returns whether it added one.
 fn add_loss(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) -> bool {
     if settings.members < 3 || !r.per_mille(350) {
         return false;

@@ -1,4 +1,5 @@
-//! Random numbers: one stream for each purpose, all from the seed. So leaving out a fault changes no other draw.
+//! Random numbers: one stream for each purpose, all from the seed. So leaving out a fault changes
+//! no other draw.
 
 #[path = "../support/random.rs"]
 #[allow(dead_code, reason = "the other tests use the rest")]

@@ -34,8 +34,8 @@ impl Wake for TaskWaker {
 }
 
 impl World {
-    /// Makes an event of a reply, `delay` microseconds after it is sent. Of an actor that has stopped, the reply is an
-    /// error.
+    /// Turns a reply into an event `delay` microseconds after it is sent. A stopped actor replies
+    /// with an error.
     pub fn on_reply<T: 'static>(
         &mut self,
         reply: ReplyReceiver<T>,

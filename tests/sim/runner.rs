@@ -68,8 +68,8 @@ pub struct Summary {
     pub failures: Vec<Failure>,
 }
 
-/// Runs `many` seeds from `first` on. Reduces the first `shrinks` failures, and calls `note` for each seed with whether it
-/// failed.
+/// Runs `many` seeds from `first` on. Reduces the first `shrinks` failures, and calls `note` for
+/// each seed with whether it failed.
 pub fn run_all(
     first: u64,
     many: u64,

@@ -1,5 +1,5 @@
-//! Tests that run the simulator: many seeds, the same seed twice, bugs planted on purpose, and the linearizability
-//! checker.
+//! Tests that run the simulator: many seeds, the same seed twice, bugs planted on purpose, and the
+//! linearizability checker.
 
 mod checker;
 

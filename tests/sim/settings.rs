@@ -1,4 +1,5 @@
-//! The settings of a run, drawn from its seed: the cluster, its limits, its clients, and its clocks, disks and network.
+//! The settings of a run, drawn from its seed: the cluster, its limits, its clients, and its
+//! clocks, disks and network.
 //!
 //! Each is drawn by itself, so rare combinations are common.
 
@@ -24,7 +25,7 @@ pub enum Planted {
     ComparedAtPropose,
     /// Every member expires v3 leases by its own clock, which knows of no renewals.
     EveryoneExpiresLeases,
-    /// A leader answers lease requests without a read index.
+    /// A leader serves lease requests without a read index.
     LeasesWithoutReadIndex,
     /// A member whose disk was wiped joins under its old ID.
     WipedMemberRejoins,
@@ -156,8 +157,8 @@ impl Settings {
             streams: r.between(0, 3),
             log_memory_bytes: r.pick(&[0, 4 << 10, 64 << 20]),
         };
-        // Raft requires that messages are much faster than elections. If a response took as long as a leader waits for
-        // it, one leader after the other would step down.
+        // Raft requires messages to be much faster than elections. If responses took as long as a
+        // leader waits for them, every leader would step down.
         let one_way = settings.net_delay + settings.net_jitter + 2 * settings.turn_delay;
         let round_trip = 2 * (one_way + settings.disk_latency);
         let least = (2 * round_trip).div_ceil(HEARTBEAT) as usize;

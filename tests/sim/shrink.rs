@@ -52,7 +52,8 @@ pub fn shrink(options: &Options, ran: &Ran) -> Options {
     best
 }
 
-/// Describes a failure: the invariant, the command that repeats it, and the smallest plan with its last events.
+/// Describes a failure: the invariant, the command that repeats it, and the smallest plan with its
+/// last events.
 pub fn report(options: &Options, ran: &Ran) -> String {
     let Some(broken) = &ran.broken else { return String::new() };
     let small = shrink(options, ran);

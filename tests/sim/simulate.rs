@@ -30,16 +30,16 @@ struct Arguments {
     /// How many runs at a time
     #[arg(long, default_value_t = 2)]
     threads: usize,
-    /// For how many failed runs to look for the shortest failing one and print it; of the others only
-    /// the first line is printed
+    /// The number of failures to shrink and print in full; only the first line of the others is
+    /// printed
     #[arg(long, default_value_t = 3)]
     shrink: usize,
 }
 
 fn main() -> ExitCode {
     let arguments = Arguments::parse();
-    // Panics are collected by the runner and reported as failures. A build that aborts on panic prints
-    // at least the seed here.
+    // Panics are collected by the runner and reported as failures. A build that aborts on panic
+    // prints at least the seed here.
     std::panic::set_hook(Box::new(|info| {
         if cfg!(panic = "abort") {
             print(&format!("seed {}: {info}", runner::SEED.get()));

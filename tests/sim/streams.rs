@@ -1,5 +1,6 @@
-//! v3 watch streams: several watches with one channel at some member. When that stops, and now and then without a reason, they
-//! continue at another member, each after the last revision that it saw.
+//! v3 watch streams, each with several watches on one member. When that member stops, and
+//! occasionally at random, each watch resumes on another member after the last revision that it
+//! saw.
 
 use std::sync::Arc;
 
@@ -188,7 +189,8 @@ impl World {
                 WatchMessage::Record { tags, record } => {
                     for &tag in tags.iter() {
                         let watch = &self.streams[s].watches[tag as usize];
-                        // Revisions that were read from history may come again, from before the watch fell behind.
+                        // Revisions that were read from history may come again, from before the
+                        // watch fell behind.
                         if record.record.revision >= watch.next {
                             self.saw(s, tag as usize, &record.record);
                         }
@@ -228,7 +230,8 @@ impl World {
         }
     }
 
-    /// Reads one chunk of history for each watch without a subscription. Subscribes the first that has caught up.
+    /// Reads one chunk of history for each watch without a subscription. Subscribes the first that
+    /// has caught up.
     fn catch_up(&mut self, s: usize) {
         for tag in 0..self.streams[s].watches.len() {
             let Some((m, _)) = self.streams[s].at else { return };

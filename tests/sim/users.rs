@@ -1,4 +1,5 @@
-//! Users and roles: on whose behalf clients write and read, and how an administrator changes what they may do.
+//! Users and roles: the users that clients act as, and the administrator's changes to their
+//! permissions.
 
 use callboard::command::{
     AuthChange, AuthInfo, Command, KeyRange, PasswordHash, Permission, V2AuthInfo,
@@ -24,7 +25,7 @@ pub fn first_changes() -> Vec<AuthChange> {
     changes
 }
 
-/// Draws a change. Many of them are refused, depending on those before.
+/// Generates a change. Many are rejected, depending on earlier ones.
 pub fn draw_change(r: &mut Random) -> AuthChange {
     let (user, role) = (r.pick(&USERS[1..]), r.pick(&ROLES));
     let keys = if r.per_mille(300) { KeyRange::one("/k/0") } else { everything() };
@@ -63,7 +64,8 @@ fn permit(role: &str, keys: KeyRange, write: bool) -> AuthChange {
     AuthChange::RoleGrantPermission { name: role.to_owned(), permission }
 }
 
-/// Returns the user of a client as a member authenticates it; `None` while that member needs no authentication.
+/// Returns the user of a client as a member authenticates it; `None` while that member needs no
+/// authentication.
 fn authenticate(state: &State, client: Option<usize>) -> Option<AuthInfo> {
     let auth = state.auth();
     let user = USERS[client.unwrap_or(0) % USERS.len()].to_owned();

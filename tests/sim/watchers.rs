@@ -15,7 +15,7 @@ use super::replies::try_reply;
 use super::settings::MS;
 use super::world::{Event, World, id_of};
 
-/// Events that are read from history at once.
+/// The number of events read from history at a time.
 const CATCH_UP: usize = 1000;
 
 /// A watcher with its subscription at some member.
@@ -53,7 +53,8 @@ impl Watcher {
         }
     }
 
-    /// Takes the events that have arrived. The subscription ends with its member, or because the watcher was slow.
+    /// Takes the events that have arrived. The subscription ends with its member, or because the
+    /// watcher was slow.
     fn take_events(&mut self) -> Vec<Arc<SharedEvent>> {
         let mut arrived = Vec::new();
         let Some(Subscription { reply, events, .. }) = &mut self.subscription else {
@@ -98,8 +99,8 @@ impl World {
         self.after(wait, Event::Watcher { w });
     }
 
-    /// Catches up from the published state of some member, then subscribes there. At the end of a run it must be a member of the
-    /// cluster.
+    /// Catches up from the published state of some member, then subscribes there. At the end of a
+    /// run it must be a member of the cluster.
     fn subscribe(&mut self, w: usize) {
         let mut up = self.up();
         if self.ending {

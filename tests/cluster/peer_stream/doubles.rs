@@ -20,7 +20,8 @@ use callboard::{
 };
 use tokio::sync::mpsc::UnboundedSender;
 
-/// Replaces RaftNode. With `keeps_permits` it never frees the permits of received messages, like a slow actor.
+/// Replaces RaftNode. With `keeps_permits` it never frees the permits of received messages, like a
+/// slow actor.
 pub struct Recorder {
     pub received: UnboundedSender<(MemberId, InboundMessage)>,
     pub keeps_permits: bool,

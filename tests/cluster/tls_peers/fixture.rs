@@ -165,7 +165,8 @@ impl Fixture {
         line.rsplit(' ').next()?.parse::<f64>().ok().map(|value| value as u64)
     }
 
-    /// Changes certificate files, and waits until all members have reloaded them for both directions.
+    /// Changes certificate files, and waits until all members have reloaded them for both
+    /// directions.
     pub fn change_certificates(&self, change_files: impl FnOnce()) {
         const DIRECTIONS: [&str; 2] = ["peer", "peer-calls"];
         let reloads = |(n, direction): (usize, &str)| {

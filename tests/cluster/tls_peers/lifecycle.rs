@@ -1,4 +1,5 @@
-//! Clusters whose members use TLS: killed leaders, snapshots, certificate changes, migration from http.
+//! Clusters whose members use TLS: killed leaders, snapshots, certificate changes, migration from
+//! http.
 
 use std::{
     net::{SocketAddr, TcpStream},
@@ -75,8 +76,8 @@ fn rotations() -> usize {
     std::env::var("CALLBOARD_ROTATIONS").ok().and_then(|text| text.parse().ok()).unwrap_or(3)
 }
 
-/// Replaces the authority under load without a restart: first all members trust both, then all get new
-/// certificates, then only the new authority is trusted.
+/// Rotates the CA under load without a restart: all members first trust both CAs, then get new
+/// certificates, and finally trust only the new CA.
 #[test]
 fn certificates_can_be_replaced_under_load() {
     let mut fixture = Fixture::start(Peers::Mutual, &[]);
@@ -106,8 +107,7 @@ fn certificates_can_be_replaced_under_load() {
         (0..3).for_each(|n| new_authority.sign(&dir, &format!("n{n}"), VALID));
     });
     fixture.change_certificates(|| set_trusted(&new_authority.pem));
-    // A member started now has known only the new authority. It must connect to the others and they to
-    // it.
+    // A member that starts now knows only the new CA. Connections must work in both directions.
     fixture.member(restarted).restart();
     fixture.put(leader, "/after", "all");
     fixture.wait_for_value(restarted, "/after", "all");
@@ -151,8 +151,8 @@ fn auto_tls_certificates_are_generated_once() {
     assert_eq!(bytes(&fixture.own_certificate(0)), before, "the certificate is kept");
 }
 
-/// Follows the documentation: first both http and https on each member, then the new URLs, then https
-/// only.
+/// Follows the documentation: first both http and https on each member, then the new URLs, then
+/// https only.
 #[test]
 fn a_cluster_can_migrate_from_http_to_https() {
     let dir = tempfile::Builder::new().prefix("callboard-test-").tempdir().unwrap();

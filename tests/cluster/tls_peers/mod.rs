@@ -1,5 +1,5 @@
-//! TLS between real member processes: clusters that use it, rejected peers, certificate changes, and
-//! other connections by https.
+//! TLS between real member processes: clusters that use it, rejected peers, certificate changes,
+//! and other connections by https.
 
 mod calls;
 mod fixture;

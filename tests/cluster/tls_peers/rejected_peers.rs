@@ -1,4 +1,5 @@
-//! Connections that the peer port rejects, and how a cluster handles a member with a bad certificate.
+//! Connections that the peer port rejects, and how a cluster handles a member with a bad
+//! certificate.
 
 use std::{
     io::{Read as _, Write as _},

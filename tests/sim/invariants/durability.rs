@@ -1,4 +1,5 @@
-//! Durability: what a member reported to have on disk is there after any crash, and its responses are true.
+//! Durability: what a member reported to have on disk is there after any crash, and its responses
+//! are true.
 
 use std::collections::{BTreeMap, VecDeque};
 
@@ -55,7 +56,8 @@ impl World {
             log.terms.split_off(&first.index);
             let before = log.terms.get(&Index(first.index.0 - 1)).copied();
             log.terms.extend(batch.entries.iter().map(|entry| (entry.index, entry.term)));
-            // An only voter appends before its vote is on disk. Nobody sees that, and a crash takes both.
+            // A sole voter appends before its vote is durable. No peer sees either, and a crash
+            // loses both.
             if last.term.0 > log.persisted.term {
                 log.unseen.push((before, batch.entries.clone()));
             } else {

@@ -39,8 +39,8 @@ impl World {
     }
 }
 
-/// Checks that a new leader has the newest entry that was committed in an earlier term. By log matching, it then has all
-/// earlier ones.
+/// Checks that a new leader has the newest entry that was committed in an earlier term. By log
+/// matching, it then has all earlier ones.
 fn is_complete(ledger: &Ledger, m: usize, run: &Running) -> Result<(), Violation> {
     let raft = run.raft.engine();
     let term = raft.term().0;

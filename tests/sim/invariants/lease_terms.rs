@@ -1,5 +1,5 @@
-//! v3 leases: none expires before the time that a response promised, none is renewed after its end, and its keys are deleted
-//! with it in one revision.
+//! v3 leases: none expires before the time that a response promised, none is renewed after its end,
+//! and its keys are deleted with it in one revision.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

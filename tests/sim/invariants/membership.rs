@@ -1,4 +1,5 @@
-//! The membership is the same in RaftNode, in the state and in the `raft` crate, and removed members stay out.
+//! The membership is the same in RaftNode, in the state and in the `raft` crate, and removed
+//! members stay out.
 
 use callboard::storage::mvcc::Membership;
 
@@ -29,8 +30,8 @@ impl World {
             return Err(Invariant::Membership.broken(format!("removed member {back} is back")));
         }
         if run.raft.engine().has_snapshot_to_install() {
-            // The crate uses the snapshot's members already. RaftNode follows once WalWriter has room. Until then this
-            // member begins no election.
+            // The crate uses the snapshot's members already. RaftNode follows once WalWriter has
+            // room. Until then this member begins no election.
             return Ok(());
         }
         let conf = run.raft.engine().node().raft.prs().conf().to_conf_state();

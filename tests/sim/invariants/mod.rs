@@ -55,7 +55,8 @@ impl Invariant {
 }
 
 impl Violation {
-    /// Returns whether another run broke the same invariant. Panics must have the same text, apart from numbers.
+    /// Returns whether another run broke the same invariant. Panics must have the same text, apart
+    /// from numbers.
     pub fn is_like(&self, other: &Violation) -> bool {
         let words = |broken: &Violation| -> String {
             broken.what.chars().filter(|c| !c.is_ascii_digit()).take(24).collect()

@@ -1,5 +1,5 @@
-//! Watches of ranges get every revision that changes one of their keys once, complete and in order, on whatever members.
-//! Compaction is reported only where it is true, and progress not too early.
+//! Range watches receive each revision that affects their keys exactly once, in full and in order,
+//! even across members. Compaction and progress are never reported early.
 
 use std::sync::Arc;
 

@@ -1,5 +1,5 @@
-//! A linearizable read sees all writes that were acknowledged before it began. A serializable read sees some past state, and
-//! never an older one than before on the same member.
+//! A linearizable read sees all writes that were acknowledged before it began. A serializable read
+//! sees some past state, and never an older one than before on the same member.
 
 use callboard::command::{KeyRange, V3Range};
 use callboard::storage::mvcc::{State, record::KeyRecord};
@@ -32,7 +32,8 @@ pub fn range(state: &State, keys: &KeyRange, revision: i64) -> Result<Seen, V3Er
     Ok(Seen { revision: answer.revision, keys: answer.keys })
 }
 
-/// Checks that a read agrees with the state after `applied`, as of `revision`. Revision 0 is the current one.
+/// Checks that a read agrees with the state after `applied`, as of `revision`. Revision 0 is the
+/// current one.
 pub fn is_past(
     ledger: &Ledger,
     keys: &KeyRange,

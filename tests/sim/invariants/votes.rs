@@ -1,4 +1,5 @@
-//! What a member promises to others: one vote in each term, over all its starts, and nothing that its disk could lose.
+//! A member votes at most once per term, even across restarts, and promises nothing that is not
+//! durable.
 
 use std::collections::BTreeMap;
 

@@ -11,7 +11,8 @@ use super::{Invariant, Violation};
 /// The first revision that is written.
 const FIRST: u64 = 2;
 
-/// The progress of a watcher: it has seen all events before a revision, and so many events of that revision.
+/// The progress of a watcher: it has seen all events before a revision, and so many events of that
+/// revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Progress {
     pub revision: Revision,
