@@ -5,6 +5,7 @@
 //! docs/metrics.md describes each metric.
 
 mod adder;
+mod healing;
 mod http_requests;
 mod process;
 
@@ -24,7 +25,11 @@ use self::{
     adder::{Adder, powers_of_two},
     http_requests::HttpRequestCounters,
 };
-pub use self::{http_requests::V2RequestKind, process::ProcessCollector};
+pub use self::{
+    healing::{REJOIN_STEPS, RejoinEvent, RejoinMetrics, ScrubMetrics},
+    http_requests::V2RequestKind,
+    process::ProcessCollector,
+};
 
 /// A registered mailbox: its current metrics, and its capacity, which a reload can change.
 pub trait MailboxMetrics: std::fmt::Debug + Send + Sync {
@@ -125,6 +130,10 @@ pub struct Metrics {
     pub scrapes: IntCounter,
     /// The state of the backup.
     pub backup: BackupMetrics,
+    /// The steps of automatic rejoins.
+    pub rejoin: RejoinMetrics,
+    /// The progress and the findings of scrubbing.
+    pub scrub: ScrubMetrics,
     /// Request latency by class.
     pub request_seconds: RequestDurations,
     requests: HttpRequestCounters,
@@ -235,6 +244,8 @@ impl Metrics {
                     "Bytes uploaded to the backup destination.",
                 )),
             },
+            rejoin: RejoinMetrics::new(&registry),
+            scrub: ScrubMetrics::new(&registry),
             request_seconds: RequestDurations {
                 leases: durations("leases"),
                 writes: durations("writes"),
