@@ -85,6 +85,8 @@ pub struct Config {
     pub max_learners: u64,
     /// Promote learners automatically once they have caught up.
     pub promote_learners: bool,
+    /// Ask the leader for a replacement if this member's data is lost or corrupt.
+    pub auto_rejoin: bool,
     /// Start a new single-member cluster from this member's data.
     pub force_new_cluster: bool,
     /// How the initial members find each other. Used only at bootstrap.
@@ -180,6 +182,8 @@ pub struct Config {
     pub metrics: MetricsDetail,
     /// The threshold for logging a slow apply.
     pub warning_apply_duration: Duration,
+    /// The interval between scrubbing passes. Zero disables them.
+    pub scrub_interval: Duration,
     /// The interval between corruption checks. Zero disables them.
     pub corrupt_check_time: Duration,
     /// The threshold for logging a slow request.

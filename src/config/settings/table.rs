@@ -115,6 +115,8 @@ pub const SETTINGS: &[Setting] = &[
         "Enable Raft's pre-vote phase, which keeps a member that was partitioned from disrupting the cluster when it rejoins.").cluster_wide(),
 
     // Storage
+    setting(Section::Storage, "scrub-interval", Kind::Duration, "24h",
+        "Interval at which the newest snapshot and the WAL are reread from the disk. Corrupt files are rewritten from memory. 0 disables scrubbing.").not_in_etcd(),
     setting(Section::Storage, "snapshot-count", NUMBER, "10000",
         "Number of log entries after which a snapshot is taken, provided that the log is also large enough (see snapshot-wal-*). 0 selects the default."),
     setting(Section::Storage, "snapshot-catchup-entries", NUMBER, "5000",
@@ -169,6 +171,8 @@ pub const SETTINGS: &[Setting] = &[
         "Maximum number of learners in the cluster.").aliases(&["experimental-max-learners"]).cluster_wide(),
     setting(Section::Clustering, "promote-learners", Kind::Bool, "false",
         "Promote learners to voting members as soon as they have caught up.").not_in_etcd().cluster_wide(),
+    setting(Section::Clustering, "auto-rejoin", Kind::Bool, "false",
+        "If this member's data is lost or corrupt at startup, ask the leader to replace it under a new ID. Needs at least three voting members.").not_in_etcd(),
 
     // Clients
     setting(Section::Clients, "enable-v2", Kind::Bool, "true",
