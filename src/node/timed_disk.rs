@@ -96,6 +96,10 @@ impl Disk for TimedDisk {
         self.inner.open_read_only(path)
     }
 
+    fn open_uncached(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
+        self.inner.open_uncached(path)
+    }
+
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
         self.inner.rename(from, to)
     }

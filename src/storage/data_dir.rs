@@ -8,6 +8,7 @@
 //! <data-dir>/member/snap     the snapshots
 //! <data-dir>/member/peers    a file for each peer that has connected
 //! <data-dir>/member/founded  empty; created together with the first log
+//! <data-dir>/member/rejoin   the record of the last automatic rejoin
 //! ```
 //!
 //! Other files, such as certificates, are ignored. A directory is rejected, before anything in it
@@ -34,6 +35,10 @@ const FORMAT_TEMPORARY: &str = "format.tmp";
 const LOCK_FILE: &str = "lock";
 const PEERS_DIR: &str = "peers";
 const LOG_MARKER_FILE: &str = "founded";
+const REJOIN_FILE: &str = "rejoin";
+const REJOIN_TEMPORARY: &str = "rejoin.tmp";
+/// The subdirectory of the WAL and snapshot directories that holds the files of a replaced member.
+pub(super) const CORRUPT_DIR: &str = "corrupt";
 /// The directory for `BackupWriter`'s temporary files.
 const BACKUP_DIR: &str = "backup";
 /// An upper bound on the size of a format file.
@@ -219,6 +224,16 @@ impl DataDir {
         &self.root
     }
 
+    /// Returns the path of the `member` directory.
+    pub(super) fn member(&self) -> PathBuf {
+        self.root.join("member")
+    }
+
+    /// Returns the path of the record of the last automatic rejoin.
+    pub(super) fn rejoin_record(&self) -> PathBuf {
+        self.member().join(REJOIN_FILE)
+    }
+
     /// Returns the path of the WAL directory.
     pub fn wal(&self) -> &Path {
         &self.wal
@@ -259,6 +274,14 @@ impl DataDir {
         disk.sync_dir(&member)
     }
 
+    /// Records durably that a new log may be created.
+    pub(super) fn remove_log_marker(&self, disk: &dyn Disk) -> Result<(), DiskError> {
+        if self.has_log_marker(disk)? {
+            disk.remove(&self.member().join(LOG_MARKER_FILE))?;
+        }
+        disk.sync_dir(&self.member())
+    }
+
     /// Returns the warnings for the operator.
     pub fn warnings(&self) -> &[DataDirWarning] {
         &self.warnings
@@ -273,11 +296,15 @@ impl DataDir {
             }),
             (self.root.join("member"), |name| {
                 ["wal", "snap", PEERS_DIR, BACKUP_DIR, FORMAT_FILE, LOG_MARKER_FILE].contains(&name)
+                    || [REJOIN_FILE, REJOIN_TEMPORARY].contains(&name)
             }),
             (self.wal.clone(), |name| {
-                has_extension(name, &["wal", "spare", "tmp"]) || name == LOCK_FILE
+                has_extension(name, &["wal", "spare", "tmp"])
+                    || [LOCK_FILE, CORRUPT_DIR].contains(&name)
             }),
-            (self.snap.clone(), |name| has_extension(name, &["snap", "tmp", "broken"])),
+            (self.snap.clone(), |name| {
+                has_extension(name, &["snap", "tmp", "broken"]) || name == CORRUPT_DIR
+            }),
         ];
         for (index, (dir, _)) in dirs.iter().enumerate() {
             if !disk.exists(dir)? {
@@ -359,16 +386,31 @@ fn check_format(disk: &dyn Disk, dir: &Path) -> Result<bool, DataDirError> {
     }
 }
 
-/// Returns whether Callboard wrote `root/member`: it has a snapshot with a valid header, which
-/// every member writes before its log, and no etcd log.
+/// Returns whether `path` is a Callboard data directory, or the `member` directory of one.
+pub(super) fn is_callboard_dir(disk: &dyn Disk, path: &Path) -> Result<bool, DiskError> {
+    for member in [path.join("member"), path.to_owned()] {
+        if disk.exists(&member.join(LOG_MARKER_FILE))? || is_callboard_member(disk, &member)? {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
+
+/// Returns whether Callboard wrote `root/member`.
 fn has_callboard_member(disk: &dyn Disk, root: &Path) -> Result<bool, DiskError> {
-    let segment = find_file(disk, &root.join("member/wal"), "wal")?;
+    is_callboard_member(disk, &root.join("member"))
+}
+
+/// Returns whether Callboard wrote `member`: it has a snapshot with a valid header, which
+/// every member writes before its log, and no etcd log.
+fn is_callboard_member(disk: &dyn Disk, member: &Path) -> Result<bool, DiskError> {
+    let segment = find_file(disk, &member.join("wal"), "wal")?;
     if let Some(segment) = segment
         && is_etcd_segment(&read_start(disk, &segment)?)
     {
         return Ok(false);
     }
-    let dir = root.join("member/snap");
+    let dir = member.join("snap");
     for name in list_if_exists(disk, &dir)?.iter().filter_map(|name| SnapshotName::parse(name)) {
         match SnapshotReader::open(disk, &name.path(&dir)) {
             Ok(_) => return Ok(true),

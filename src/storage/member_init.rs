@@ -13,16 +13,17 @@ use std::{
 
 use super::{
     bolt::Database,
-    data_dir::{DataDir, DataDirError},
+    data_dir::{self, DataDir, DataDirError},
     disk::{Disk, DiskError},
     etcd_db::{self, EtcdDbError, ImportedDatabase},
     etcd_v2::{self, EtcdV2Error},
     mvcc::{Member, Membership, RaiseRevisionError, State},
+    rejoin_record::RejoinRecord,
     snapshot::{SnapshotDir, SnapshotError, SnapshotName, SnapshotReader},
     state_file::{self, StateFileError},
     wal::{Wal, WalError, WalMeta, WalOptions},
 };
-use crate::types::{ClusterId, MemberId, UnixNanos};
+use crate::types::{ClusterId, Index, MemberId, UnixNanos};
 
 /// An error from writing a member's initial files.
 #[derive(Debug, thiserror::Error)]
@@ -72,6 +73,24 @@ pub enum MemberInitError {
     NotEmpty(PathBuf),
 }
 
+/// Fails if a data directory without a log once had one. An interrupted first startup may have left
+/// a snapshot up to `initial_index`.
+pub fn check_never_had_log(
+    disk: &Arc<dyn Disk>,
+    data_dir: &DataDir,
+    initial_index: Index,
+) -> Result<(), MemberInitError> {
+    let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
+    let has_newer = snapshots.list()?.iter().any(|name| name.index > initial_index);
+    if has_newer || data_dir.has_log_marker(&**disk)? {
+        return Err(MemberInitError::LogMissing {
+            snapshots: data_dir.snap().to_owned(),
+            wal: data_dir.wal().to_owned(),
+        });
+    }
+    Ok(())
+}
+
 /// Writes a new member's initial files to an open data directory that has no log.
 pub fn init_member(
     disk: &Arc<dyn Disk>,
@@ -80,15 +99,7 @@ pub fn init_member(
     state: &State,
     options: WalOptions,
 ) -> Result<(), MemberInitError> {
-    let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
-    // An interrupted startup may have left the snapshot of `state` itself.
-    let has_newer = snapshots.list()?.iter().any(|name| name.index > state.applied_index);
-    if has_newer || data_dir.has_log_marker(&**disk)? {
-        return Err(MemberInitError::LogMissing {
-            snapshots: data_dir.snap().to_owned(),
-            wal: data_dir.wal().to_owned(),
-        });
-    }
+    check_never_had_log(disk, data_dir, state.applied_index)?;
     let snapshot_meta = state_file::meta_of(state, meta.cluster_id, meta.member_id);
     state_file::save(disk, data_dir.snap(), &snapshot_meta, state)?;
     Wal::create(Arc::clone(disk), data_dir.wal(), meta, options)?;
@@ -129,6 +140,8 @@ pub fn restore(
     if Wal::exists(&**disk, data_dir.wal())? || !snapshots.list()?.is_empty() {
         return Err(MemberInitError::NotEmpty(root.to_owned()));
     }
+    // An unfinished rejoin would otherwise resume, and move the restored files aside.
+    RejoinRecord::remove(&**disk, &data_dir)?;
     let wal_meta = WalMeta {
         cluster_id: cluster.id,
         member_id: own_id,
@@ -163,6 +176,9 @@ pub fn load(
     time: UnixNanos,
 ) -> Result<ImportedDatabase, MemberInitError> {
     if etcd_v2::is_directory(disk, source) {
+        if data_dir::is_callboard_dir(disk, source)? {
+            return Err(EtcdV2Error::CallboardDirectory.into());
+        }
         return Ok(etcd_v2::load(disk, source, time)?);
     }
     let name = source.file_name().and_then(|name| name.to_str());

@@ -26,6 +26,7 @@ pub mod known_peers;
 pub mod member_init;
 pub mod mvcc;
 pub mod recovery;
+pub mod rejoin_record;
 pub mod sim_disk;
 pub mod snapshot;
 pub mod state_file;

@@ -14,7 +14,7 @@ use std::{
 
 use super::{
     disk::{Disk, DiskError, read_ahead},
-    mvcc::State,
+    mvcc::{Member, State},
     snapshot::{InvalidSnapshot, SnapshotDir, SnapshotError, SnapshotMeta},
     state_file::{self, StateFileError},
     wal::{
@@ -71,6 +71,18 @@ pub enum RecoveryError {
     /// The entry is intact, but this version cannot read its command.
     #[error(transparent)]
     Entry(#[from] UnsupportedCommand),
+}
+
+impl RecoveryError {
+    /// Returns whether the member's files are corrupt, as opposed to inaccessible, mismatched or
+    /// written by a newer version.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            RecoveryError::Wal(error) => error.is_corruption(),
+            RecoveryError::NoValidSnapshot { .. } => true,
+            _ => false,
+        }
+    }
 }
 
 /// The progress of a recovery.
@@ -238,6 +250,12 @@ fn read_and_open(
         replayed: applied.0 - base_index.0,
     };
     Ok((recovered, replay, applier.in_replaced_log))
+}
+
+/// Returns the cluster and the members in the newest snapshot that can still be loaded.
+pub fn last_known_members(snapshots: &SnapshotDir) -> Option<(ClusterId, Vec<Member>)> {
+    let (state, meta) = load_newest(snapshots, |_, _| {}).ok()?.0?;
+    Some((meta.cluster_id, state.members().to_vec()))
 }
 
 /// A state, with the metadata of its file.

@@ -122,13 +122,20 @@ impl SimDisk {
         Some(state.files.get(&id)?.current.clone())
     }
 
+    /// Returns whether a file exists and has no unsynced changes.
+    pub fn is_synced(&self, path: &Path) -> bool {
+        let state = self.state();
+        let id = state.entries.get(path).and_then(|node| node.file());
+        id.and_then(|id| state.files.get(&id)).is_some_and(|file| file.pending.is_empty())
+    }
+
     /// Modifies a synced file to simulate bit rot and stale or misdirected sectors.
     pub fn corrupt(&self, path: &Path, change: impl FnOnce(&mut [u8])) {
         let mut state = self.state();
         let id = state.entries.get(path).and_then(|node| node.file());
         let file = id.and_then(|id| state.files.get_mut(&id));
-        let file = file.expect("the caller damages a file that exists");
-        assert!(file.pending.is_empty(), "only synced files can be damaged");
+        let file = file.expect("the caller corrupts a file that exists");
+        assert!(file.pending.is_empty(), "only synced files can be corrupted");
         change(&mut file.durable);
         file.current.clone_from(&file.durable);
     }

@@ -80,3 +80,20 @@ fn snapshot_restore_explains_an_invalid_member_list() {
         assert!(!dir.join("default.etcd").exists());
     }
 }
+
+#[test]
+fn restore_recognizes_a_callboard_directory_without_its_format_file() {
+    let mut server = Server::start(&[]);
+    server.kill();
+    let data = server.data_dir();
+    fs::remove_file(data.join("format")).unwrap();
+    for source in [data.join("member"), data.clone()] {
+        let mut restore = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        let output = restore.arg("restore").args([source, data.join("new")]).output().unwrap();
+        let error = String::from_utf8_lossy(&output.stderr);
+        assert!(
+            !output.status.success() && error.contains("a Callboard data directory"),
+            "{error}"
+        );
+    }
+}

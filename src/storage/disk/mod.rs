@@ -131,6 +131,10 @@ pub trait Disk: Send + Sync + 'static {
     fn open(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError>;
     /// Opens an existing file for reading.
     fn open_read_only(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError>;
+    /// Opens an existing file for reads that come from the device rather than the page cache.
+    fn open_uncached(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
+        self.open_read_only(path)
+    }
     /// Renames a file, replacing any existing file at `to`. Durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
     /// Removes a file. Durable after [`Disk::sync_dir`].

@@ -10,6 +10,11 @@ use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, fadvise, falloc
 
 use super::{DIR_MODE, Disk, DiskError, DiskFile, DiskLock, FILE_MODE, LockError, Operation};
 
+/// The alignment of the offset, length and memory of a direct read.
+const DIRECT_ALIGNMENT: usize = 4096;
+/// The maximum size of a direct read. A WAL sync may have to wait for one.
+const DIRECT_READ_BYTES_MAX: usize = 128 << 10;
+
 /// The operating system's file system.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
@@ -19,6 +24,8 @@ struct RealFile {
     /// A handle that bypasses the page cache. `None` if the file system does not support direct
     /// I/O.
     direct: Option<File>,
+    /// Whether reads bypass the page cache too.
+    is_uncached: bool,
     path: PathBuf,
 }
 
@@ -29,13 +36,13 @@ struct RealLock {
 impl DiskLock for RealLock {}
 
 impl RealDisk {
-    fn open_file(path: &Path, write: bool) -> Result<Box<dyn DiskFile>, DiskError> {
+    fn open_file(path: &Path, write: bool) -> Result<RealFile, DiskError> {
         let file = OpenOptions::new()
             .read(true)
             .write(write)
             .open(path)
             .map_err(|e| DiskError::new(Operation::Open, path, e))?;
-        Ok(Box::new(RealFile { file, direct: None, path: path.to_owned() }))
+        Ok(RealFile::new(file, path))
     }
 }
 
@@ -89,15 +96,23 @@ impl Disk for RealDisk {
             .mode(FILE_MODE)
             .open(path)
             .map_err(|e| DiskError::new(Operation::Create, path, e))?;
-        Ok(Box::new(RealFile { file, direct: None, path: path.to_owned() }))
+        Ok(Box::new(RealFile::new(file, path)))
     }
 
     fn open(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
-        RealDisk::open_file(path, true)
+        Ok(Box::new(RealDisk::open_file(path, true)?))
     }
 
     fn open_read_only(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
-        RealDisk::open_file(path, false)
+        Ok(Box::new(RealDisk::open_file(path, false)?))
+    }
+
+    fn open_uncached(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
+        let file = RealDisk::open_file(path, false)?;
+        let flags = OFlags::DIRECT.bits().cast_signed();
+        let direct = OpenOptions::new().read(true).custom_flags(flags).open(path).ok();
+        file.forget_reads(); // for file systems without direct I/O
+        Ok(Box::new(RealFile { direct, is_uncached: true, ..file }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
@@ -143,13 +158,46 @@ impl Disk for RealDisk {
 }
 
 impl RealFile {
+    fn new(file: File, path: &Path) -> RealFile {
+        RealFile { file, direct: None, is_uncached: false, path: path.to_owned() }
+    }
+
     fn failed(&self, operation: Operation) -> impl FnOnce(io::Error) -> DiskError {
         move |e| DiskError::new(operation, &self.path, e)
     }
 }
 
+/// Reads at any offset from a file that was opened for direct I/O. Returns the number of bytes.
+fn read_direct(file: &File, buffer: &mut [u8], offset: u64) -> io::Result<usize> {
+    let mut memory = vec![0; DIRECT_READ_BYTES_MAX + DIRECT_ALIGNMENT];
+    let start = memory.as_ptr().align_offset(DIRECT_ALIGNMENT).min(DIRECT_ALIGNMENT);
+    let mut done = 0;
+    while done < buffer.len() {
+        let at = offset + done as u64;
+        let (skipped, wanted) = ((at % DIRECT_ALIGNMENT as u64) as usize, buffer.len() - done);
+        let len = (skipped + wanted).next_multiple_of(DIRECT_ALIGNMENT).min(DIRECT_READ_BYTES_MAX);
+        let blocks = &mut memory[start..start + len];
+        let useful = match file.read_at(blocks, at - skipped as u64) {
+            Ok(read) if read <= skipped => break,
+            Ok(read) => (read - skipped).min(wanted),
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => 0,
+            Err(error) => return Err(error),
+        };
+        buffer[done..done + useful].copy_from_slice(&blocks[skipped..skipped + useful]);
+        done += useful;
+    }
+    Ok(done)
+}
+
 impl DiskFile for RealFile {
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> Result<usize, DiskError> {
+        if let Some(direct) = self.direct.as_ref().filter(|_| self.is_uncached) {
+            match read_direct(direct, buffer, offset) {
+                // The device needs a larger alignment. Fall back to buffered I/O.
+                Err(error) if error.kind() == io::ErrorKind::InvalidInput => {}
+                result => return result.map_err(self.failed(Operation::Read)),
+            }
+        }
         let mut done = 0;
         while done < buffer.len() {
             match self.file.read_at(&mut buffer[done..], offset + done as u64) {
@@ -217,5 +265,27 @@ impl DiskFile for RealFile {
 
     fn forget_reads(&self) {
         _ = fadvise(&self.file, 0, None, Advice::DontNeed); // a hint: file systems may ignore it
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn uncached_reads_work_at_any_offset_and_length() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
+        let bytes: Vec<u8> = (0..300_001_u32).map(|at| (at % 251) as u8).collect();
+        RealDisk.create(&path).unwrap().write_at(&bytes, 0).unwrap();
+        let file = RealDisk.open_uncached(&path).unwrap();
+        for offset in [0, 1, 4095, 4096, 131_073, 300_000, 300_001, 400_000] {
+            for len in [0, 1, 4096, 131_072, 400_000] {
+                let mut buffer = vec![0; len];
+                let read = file.read_at(&mut buffer, offset as u64).unwrap();
+                let rest = bytes.get(offset..).unwrap_or_default();
+                assert!(buffer[..read] == rest[..len.min(rest.len())], "{len} bytes at {offset}");
+            }
+        }
     }
 }

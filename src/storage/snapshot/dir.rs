@@ -91,6 +91,12 @@ impl SnapshotDir {
         SnapshotReader::open(&*self.disk, &name.path(&self.dir))
     }
 
+    /// Opens a snapshot for reads that bypass the page cache.
+    pub fn open_uncached(&self, name: SnapshotName) -> Result<SnapshotReader, SnapshotError> {
+        let path = name.path(&self.dir);
+        SnapshotReader::of_file(self.disk.open_uncached(&path)?, &path, name)
+    }
+
     /// Returns whether the snapshot exists. Its contents are not verified.
     pub fn has(&self, name: SnapshotName) -> Result<bool, DiskError> {
         self.disk.exists(&name.path(&self.dir))

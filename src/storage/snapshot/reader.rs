@@ -72,7 +72,15 @@ impl SnapshotReader {
         path: &Path,
         name: SnapshotName,
     ) -> Result<SnapshotReader, SnapshotError> {
-        let file = disk.open_read_only(path)?;
+        SnapshotReader::of_file(disk.open_read_only(path)?, path, name)
+    }
+
+    /// Reads the header of `file`, which was opened at `path`.
+    pub(super) fn of_file(
+        file: Box<dyn DiskFile>,
+        path: &Path,
+        name: SnapshotName,
+    ) -> Result<SnapshotReader, SnapshotError> {
         let mut reader = SnapshotReader {
             file_len: file.len()?,
             file,
@@ -110,6 +118,18 @@ impl SnapshotReader {
     pub(super) fn verify_rest(mut self) -> Result<(SnapshotMeta, SnapshotFooter), SnapshotError> {
         while self.next()?.is_some() {}
         Ok((self.meta, self.totals))
+    }
+
+    /// Verifies and skips about `bytes_max` bytes. Returns their number, or `None` if the whole file
+    /// has already been verified.
+    pub fn verify_some(&mut self, bytes_max: u64) -> Result<Option<u64>, SnapshotError> {
+        if self.done {
+            return Ok(None);
+        }
+        let start = self.offset;
+        while self.next_chunk()? && self.offset - start < bytes_max {}
+        self.unread = 0..0;
+        Ok(Some(self.offset - start))
     }
 
     /// Returns the snapshot's header.

@@ -74,9 +74,9 @@ pub enum WalError {
     },
 }
 
-pub(super) const REMEDY: &str = "the member must not start from this data: examine it with `callboard \
-    check-data-dir`, then restore the data directory from a backup, or remove this member from the \
-    cluster and add it again with an empty one";
+pub(super) const REMEDY: &str = "the member must not start from this data: examine it with \
+    `callboard check-data-dir`, then restore the data directory from a backup, or replace this \
+    member with `callboard member replace`";
 
 /// A corrupt frame in a segment, and its position.
 #[derive(Debug, thiserror::Error)]
@@ -134,6 +134,25 @@ impl WalError {
             WalError::Disk(error) => error.is_no_space(),
             _ => false,
         }
+    }
+
+    /// Returns whether data is corrupt or missing, as opposed to inaccessible or written by a newer
+    /// version.
+    pub fn is_corruption(&self) -> bool {
+        match self {
+            WalError::Corrupt(corruption) => {
+                !matches!(corruption.kind, CorruptionKind::Record(RecordError::Unknown { .. }))
+            }
+            WalError::StartsTooLate { .. }
+            | WalError::MissingSegment { .. }
+            | WalError::NeedsSnapshot { .. } => true,
+            _ => false,
+        }
+    }
+
+    /// Returns the message without the advice for a member that cannot start.
+    pub fn without_remedy(&self) -> String {
+        self.to_string().replace(&format!("; {REMEDY}"), "")
     }
 
     /// Returns a [`Corruption`] error. `at` is a log offset and is converted to a file position.

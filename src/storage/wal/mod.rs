@@ -28,6 +28,7 @@ mod segment;
 mod segment_end;
 mod snapshot_mark;
 mod stats;
+mod verify;
 mod writer;
 
 pub use entry::{Entry, EntryType, UnknownEntryType};
@@ -40,7 +41,17 @@ pub use reader::{RecoveryReport, ReplayProgress, TornTail, WalReplay};
 pub use record::{Record, RecordError};
 pub use snapshot_mark::SnapshotMark;
 pub use stats::WalStats;
+pub use verify::{DiscardProgress, WalVerifier};
 pub use writer::{Wal, WalBatch};
+
+/// A position in a WAL.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct WalPosition {
+    /// The sequence number of a segment.
+    pub sequence: u64,
+    /// The offset in that segment, in log bytes.
+    pub offset: u64,
+}
 
 /// Options for writing a WAL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

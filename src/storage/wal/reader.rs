@@ -100,26 +100,7 @@ impl WalReplay {
         from_term: Term,
     ) -> Result<WalReplay, WalError> {
         let mut names = segment::list(&*disk, dir)?;
-        let Some(first) = names.first() else { return Err(WalError::Empty(dir.to_owned())) };
-        // Segments before a gap are obsolete. A gap appears when a power failure undoes the removal
-        // of one segment but not of later ones.
-        let gap = names.windows(2).rposition(|pair| pair[1].sequence != pair[0].sequence + 1);
-        let after_gap = gap.map_or(0, |before| before + 1);
-        // Start with the segment that contains the entry at `from`, if any. That entry shows
-        // whether the log and the snapshot agree.
-        let consecutive = &names[after_gap..];
-        let start = (consecutive.iter().rposition(|name| name.first_index <= from))
-            .or_else(|| consecutive.iter().rposition(|name| name.first_index == from.next()));
-        let Some(start) = start else {
-            let (dir, first) = (dir.to_owned(), first.first_index);
-            return Err(match gap {
-                Some(before) => {
-                    WalError::MissingSegment { dir, sequence: names[before].sequence + 1 }
-                }
-                None => WalError::StartsTooLate { dir, needed: from.next(), first },
-            });
-        };
-        let read = names.split_off(after_gap + start);
+        let read = names.split_off(segment::replay_start(&names, dir, from)?);
         if let Some(last) = read.last() {
             // After a failed fsync the page cache holds data that the disk does not. If an earlier
             // startup failed while it cleared a torn tail, the cache would show a clean end, and

@@ -7,7 +7,7 @@ use super::record;
 use super::scan::SegmentReader;
 use super::sectors::{self, SectorFile};
 use super::{CorruptionKind, WalError, WalOptions};
-use crate::storage::disk::{Disk, DiskError};
+use crate::storage::disk::{Disk, DiskError, DiskFile};
 use crate::storage::frame::Salt;
 use crate::types::Index;
 
@@ -57,6 +57,31 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<SegmentName>, Disk
     Ok(names)
 }
 
+/// Returns the position in `names` of the first segment to replay after a snapshot at `from`.
+pub(super) fn replay_start(
+    names: &[SegmentName],
+    dir: &Path,
+    from: Index,
+) -> Result<usize, WalError> {
+    let Some(first) = names.first() else { return Err(WalError::Empty(dir.to_owned())) };
+    // Segments before a gap are obsolete. A gap appears when a power failure undoes the removal of
+    // one segment but not of later ones.
+    let gap = names.windows(2).rposition(|pair| pair[1].sequence != pair[0].sequence + 1);
+    let after_gap = gap.map_or(0, |before| before + 1);
+    // Start with the segment that contains the entry at `from`, if any. That entry shows whether
+    // the log and the snapshot agree.
+    let consecutive = &names[after_gap..];
+    let start = (consecutive.iter().rposition(|name| name.first_index <= from))
+        .or_else(|| consecutive.iter().rposition(|name| name.first_index == from.next()));
+    start.map(|start| after_gap + start).ok_or_else(|| {
+        let (dir, first) = (dir.to_owned(), first.first_index);
+        match gap {
+            Some(before) => WalError::MissingSegment { dir, sequence: names[before].sequence + 1 },
+            None => WalError::StartsTooLate { dir, needed: from.next(), first },
+        }
+    })
+}
+
 /// Removes files that are not part of the log: a partially created segment, and spare segments,
 /// which an earlier process may have started to overwrite.
 pub(super) fn remove_leftovers(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
@@ -84,10 +109,30 @@ impl Segment {
         name: SegmentName,
     ) -> Result<Segment, WalError> {
         let path = name.path(dir);
-        let corrupt = |kind| WalError::corrupt(&path, 0, kind);
+        Ok(Segment::read_header(disk.open_read_only(&path)?, &path, name)?.0)
+    }
+
+    /// Verifies a segment's header, and returns a reader that is positioned at the first batch and
+    /// bypasses the page cache.
+    pub(super) fn uncached_reader(
+        disk: &dyn Disk,
+        dir: &Path,
+        name: SegmentName,
+    ) -> Result<SegmentReader, WalError> {
+        let path = name.path(dir);
+        let (segment, mut reader) = Segment::read_header(disk.open_uncached(&path)?, &path, name)?;
+        (reader.salt, reader.offset) = (segment.salt, segment.header_end);
+        Ok(reader)
+    }
+
+    fn read_header(
+        file: Box<dyn DiskFile>,
+        path: &Path,
+        name: SegmentName,
+    ) -> Result<(Segment, SegmentReader), WalError> {
+        let corrupt = |kind| WalError::corrupt(path, 0, kind);
         let salt = name_salt(name.sequence, name.first_index);
-        let file = disk.open_read_only(&path)?;
-        let mut reader = SegmentReader::new(file, path.clone(), name.sequence, salt)?;
+        let mut reader = SegmentReader::new(file, path.to_owned(), name.sequence, salt)?;
         let frame = reader.frame(0)?.map_err(|error| corrupt(error.into()))?;
         let header_end = sectors::next_sector_start(frame.len as u64);
         let metadata: Metadata = record::decode(frame.kind, frame.version, frame.payload)
@@ -99,7 +144,7 @@ impl Segment {
             return Err(corrupt(CorruptionKind::Foreign("the file's name")));
         }
         let salt = segment_salt(&metadata.meta, name.sequence);
-        Ok(Segment { name, metadata, salt, header_end, len: reader.len })
+        Ok((Segment { name, metadata, salt, header_end, len: reader.len }, reader))
     }
 
     /// Returns a reader positioned at the first batch.

@@ -13,7 +13,7 @@ use super::sectors::{self, SECTOR_DATA, SectorFile};
 use super::segment::{self, NewSegment, SegmentName};
 use super::segment_end::SegmentEnd;
 use super::stats::{ByteMarks, WalStats};
-use super::{Entry, HardState, SnapshotMark, WalError, WalOptions};
+use super::{Entry, HardState, SnapshotMark, WalError, WalOptions, WalPosition};
 use crate::storage::disk::{Disk, DiskError};
 use crate::storage::frame::Salt;
 use crate::types::Index;
@@ -294,7 +294,11 @@ impl Wal {
         if self.end + self.buffer.len() as u64 + needed <= self.size {
             return Ok(());
         }
-        match self.cut(needed) {
+        self.cut_or_poison(needed)
+    }
+
+    fn cut_or_poison(&mut self, len: u64) -> Result<(), WalError> {
+        match self.cut(len) {
             Err(error) if !matches!(error, WalError::NoSpace(_)) => {
                 self.poisoned = true;
                 Err(error)
@@ -334,6 +338,37 @@ impl Wal {
         }
         self.marks.release(up_to);
         Ok(())
+    }
+
+    /// Gets rid of the segments up to `sequence`, which may be corrupt. Continues in a new segment
+    /// if necessary, and removes the old ones if the durable snapshot at `snapshot` covers them.
+    /// Otherwise it must be called again after a later snapshot.
+    pub fn discard_through(&mut self, sequence: u64, snapshot: Index) -> Result<(), WalError> {
+        self.check_poison()?;
+        let can_start = |name: &SegmentName, after: Index| {
+            name.sequence > sequence && name.first_index <= after.next()
+        };
+        // If the log was truncated, the later segments may start beyond its end.
+        if !self.segments.iter().any(|name| can_start(name, self.last_index)) {
+            self.cut_or_poison(0)?;
+        }
+        let start = self.segments.iter().position(|name| can_start(name, snapshot));
+        for _ in 0..start.unwrap_or(0) {
+            // The files are not kept as spares, because their blocks may be bad.
+            let path = self.segments.remove(0).path(&self.dir);
+            if self.disk.exists(&path)? {
+                let file_len = self.disk.open_read_only(&path)?.len()?;
+                self.stats.segment_bytes = self.stats.segment_bytes.saturating_sub(file_len);
+                self.disk.remove(&path)?;
+            }
+        }
+        Ok(self.disk.sync_dir(&self.dir)?)
+    }
+
+    /// Returns the position up to which the log is durable.
+    pub fn synced_position(&self) -> WalPosition {
+        let sequence = self.segments[self.segments.len() - 1].sequence;
+        WalPosition { sequence, offset: self.synced }
     }
 
     /// Returns the cluster and member to which the WAL belongs.

@@ -1,0 +1,246 @@
+//! The durable record of an automatic rejoin, and the removal of the old member's files.
+//!
+//! A member writes the record once the leader has agreed to replace it, and before its old ID is
+//! removed. After a crash on either side, the record is what distinguishes that removal from one by
+//! an operator.
+//!
+//! The old files are moved into a `corrupt` subdirectory of the WAL and snapshot directories, so
+//! that they stay on their file systems.
+
+use std::path::{Path, PathBuf};
+
+use serde::{Deserialize, Serialize};
+
+use super::data_dir::{CORRUPT_DIR, DataDir};
+use super::disk::{Disk, DiskError};
+use crate::types::{ClusterId, MemberId, UnixNanos};
+
+/// The version of the record's encoding.
+const VERSION: u32 = 1;
+/// An upper bound on the size of a record.
+const BYTES_MAX: u64 = 8 << 20;
+
+/// How far a rejoin has got.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum RejoinStage {
+    /// The leader has agreed. The old files are untouched.
+    Agreed,
+    /// The successor has been added, and the old files are being moved aside.
+    Moving,
+    /// The old files are out of the way. Any files in their place belong to the successor.
+    Moved,
+}
+
+/// The most recent rejoin of this member.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RejoinRecord {
+    /// How far it has got.
+    pub stage: RejoinStage,
+    /// The ID of the cluster.
+    pub cluster: ClusterId,
+    /// The old ID.
+    pub member: MemberId,
+    /// The new ID.
+    pub successor: MemberId,
+    /// The peer URLs of the other members, which the configuration may not list.
+    pub peers: Vec<String>,
+    /// When the corruption was found. `None` if the data directory was empty.
+    pub corrupt_at: Option<UnixNanos>,
+}
+
+/// Why a record cannot be read.
+#[derive(Debug, thiserror::Error)]
+pub enum RejoinRecordError {
+    /// A disk operation failed.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The checksum or the version does not match.
+    #[error("{} is corrupt or was written by a newer version", .0.display())]
+    Invalid(PathBuf),
+}
+
+impl RejoinRecord {
+    /// Reads the record of a data directory, if it has one.
+    pub fn load(disk: &dyn Disk, dir: &DataDir) -> Result<Option<Self>, RejoinRecordError> {
+        let path = dir.rejoin_record();
+        if !disk.exists(&path)? {
+            return Ok(None);
+        }
+        let file = disk.open_read_only(&path)?;
+        let mut bytes = vec![0; file.len()?.min(BYTES_MAX) as usize];
+        file.read_at(&mut bytes, 0)?;
+        // An earlier process may have been killed between renaming the file and syncing its name.
+        disk.sync_dir(&dir.member())?;
+        RejoinRecord::decode(&bytes).map(Some).ok_or(RejoinRecordError::Invalid(path))
+    }
+
+    /// Writes the record durably, replacing any earlier one.
+    pub fn save(&self, disk: &dyn Disk, dir: &DataDir) -> Result<(), DiskError> {
+        let path = dir.rejoin_record();
+        let temporary = path.with_extension("tmp");
+        if disk.exists(&temporary)? {
+            disk.remove(&temporary)?;
+        }
+        let mut file = disk.create(&temporary)?;
+        file.write_at(self.encode().as_bytes(), 0)?;
+        file.sync_data()?;
+        disk.rename(&temporary, &path)?;
+        disk.sync_dir(&dir.member())
+    }
+
+    /// Removes the record of a data directory, if it has one.
+    pub fn remove(disk: &dyn Disk, dir: &DataDir) -> Result<(), DiskError> {
+        if disk.exists(&dir.rejoin_record())? {
+            disk.remove(&dir.rejoin_record())?;
+            disk.sync_dir(&dir.member())?;
+        }
+        Ok(())
+    }
+
+    /// Moves the old member's files aside, in place of any earlier copy, or finishes doing so.
+    /// Returns the number of files that this call has moved.
+    pub fn move_files_aside(&mut self, disk: &dyn Disk, dir: &DataDir) -> Result<usize, DiskError> {
+        let places = [(dir.wal(), &[".wal"][..]), (dir.snap(), &[".snap", ".snap.broken"])];
+        if self.stage == RejoinStage::Agreed {
+            for (place, _) in places {
+                clear(disk, &place.join(CORRUPT_DIR))?;
+            }
+            self.advance(disk, dir, RejoinStage::Moving)?;
+        }
+        let mut moved = 0;
+        if self.stage == RejoinStage::Moving {
+            // The log goes first: a log without its snapshots is taken for another member's.
+            for (place, suffixes) in places {
+                moved += move_aside(disk, place, suffixes)?;
+            }
+            dir.remove_log_marker(disk)?;
+            self.advance(disk, dir, RejoinStage::Moved)?;
+        }
+        Ok(moved)
+    }
+
+    fn advance(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &DataDir,
+        stage: RejoinStage,
+    ) -> Result<(), DiskError> {
+        RejoinRecord { stage, ..self.clone() }.save(disk, dir)?;
+        self.stage = stage;
+        Ok(())
+    }
+
+    fn encode(&self) -> String {
+        let json = serde_json::to_string(self).expect("plain data is encoded into memory");
+        format!("{}\n{json}\n", header(&json))
+    }
+
+    fn decode(bytes: &[u8]) -> Option<RejoinRecord> {
+        let (first, json) = str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split_once('\n')?;
+        (first == header(json)).then(|| serde_json::from_str(json).ok())?
+    }
+}
+
+fn header(json: &str) -> String {
+    format!("callboard rejoin record, version {VERSION}, {:08x}", crc32c::crc32c(json.as_bytes()))
+}
+
+/// Removes the files in `dir`, if it exists.
+fn clear(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    if !disk.exists(dir)? {
+        return Ok(());
+    }
+    disk.list(dir)?.iter().try_for_each(|name| disk.remove(&dir.join(name)))?;
+    disk.sync_dir(dir)
+}
+
+/// Moves the files with these suffixes into the subdirectory. Returns their number.
+fn move_aside(disk: &dyn Disk, dir: &Path, suffixes: &[&str]) -> Result<usize, DiskError> {
+    let aside = dir.join(CORRUPT_DIR);
+    let mut names = disk.list(dir)?;
+    names.retain(|name| suffixes.iter().any(|suffix| name.ends_with(suffix)));
+    if !names.is_empty() {
+        disk.create_dir(&aside)?;
+        disk.sync_dir(dir)?;
+    }
+    for name in &names {
+        disk.rename(&dir.join(name), &aside.join(name))?;
+    }
+    if disk.exists(&aside)? {
+        disk.sync_dir(&aside)?;
+    }
+    disk.sync_dir(dir)?;
+    Ok(names.len())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::sim_disk::{Crash, SimDisk};
+
+    const GOLDEN: &str = "callboard rejoin record, version 1, 02a2c3e1\n\
+        {\"stage\":\"agreed\",\"cluster\":9,\"member\":1,\"successor\":7,\
+        \"peers\":[\"http://b:2380\"],\"corrupt_at\":5}\n";
+
+    fn record() -> RejoinRecord {
+        RejoinRecord {
+            stage: RejoinStage::Agreed,
+            cluster: ClusterId(9),
+            member: MemberId(1),
+            successor: MemberId(7),
+            peers: vec!["http://b:2380".to_owned()],
+            corrupt_at: Some(UnixNanos(5)),
+        }
+    }
+
+    #[test]
+    fn stored_bytes_are_stable() {
+        assert_eq!(record().encode(), GOLDEN);
+        assert_eq!(RejoinRecord::decode(GOLDEN.as_bytes()), Some(record()));
+    }
+
+    #[test]
+    fn every_truncation_and_flipped_bit_is_detected() {
+        for at in 0..GOLDEN.len() {
+            assert_eq!(RejoinRecord::decode(&GOLDEN.as_bytes()[..at]), None, "{at} bytes");
+            for bit in 0..8 {
+                let mut bytes = GOLDEN.as_bytes().to_vec();
+                bytes[at] ^= 1 << bit;
+                assert_eq!(RejoinRecord::decode(&bytes), None, "bit {bit} of byte {at}");
+            }
+        }
+    }
+
+    #[test]
+    fn exactly_one_complete_copy_is_kept_after_a_crash_at_any_step() {
+        let crashes = [Crash::Process, Crash::LoseAll, Crash::KeepAll];
+        let crashes = crashes.into_iter().chain((0..4).map(|seed| Crash::Random { seed }));
+        for (crash, step) in crashes.flat_map(|crash| (0..32).map(move |step| (crash, step))) {
+            let sim = SimDisk::new();
+            let open = || DataDir::open(&sim, Path::new("/data"), Some(Path::new("/wal"))).unwrap();
+            let dir = open();
+            let files = ["/wal/1.wal", "/wal/2.wal", "/data/member/snap/1.snap"].map(Path::new);
+            for path in files.into_iter().chain([Path::new("/wal/corrupt/earlier.wal")]) {
+                sim.put(path, b"old");
+            }
+            dir.create_log_marker(&sim).unwrap();
+            record().save(&sim, &dir).unwrap();
+            sim.stop_at(sim.steps() + step);
+            let is_interrupted = record().move_files_aside(&sim, &dir).is_err();
+            assert!(step < 31 || !is_interrupted, "the test does not reach the last step");
+            sim.crash(crash);
+
+            let dir = open();
+            let mut record = RejoinRecord::load(&sim, &dir).unwrap().unwrap();
+            record.move_files_aside(&sim, &dir).unwrap();
+            sim.crash(Crash::LoseAll);
+            let list = |path: &str| sim.list(Path::new(path)).unwrap();
+            assert_eq!(list("/wal/corrupt"), ["1.wal", "2.wal"], "{crash:?} at step {step}");
+            assert_eq!(list("/data/member/snap/corrupt"), ["1.snap"]);
+            assert!(files.iter().all(|path| !sim.exists(path).unwrap()));
+            assert!(!dir.has_log_marker(&sim).unwrap());
+            assert_eq!(open().warnings(), []);
+        }
+    }
+}
