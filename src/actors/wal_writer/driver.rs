@@ -4,7 +4,7 @@
 //! The thread and the simulator share this driver and only decide when it runs.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::{Duration, Instant},
 };
 
@@ -78,6 +78,10 @@ impl WalWriterDriver {
             Ok(Control::Snapshotted { mark, release }) => {
                 self.engine.snapshotted(mark, release)?;
                 self.is_marked = false;
+                self.publish();
+            }
+            Ok(Control::Discard(sequence)) => {
+                self.engine.discard_through(sequence)?;
                 self.publish();
             }
             Err(TryRecvError::Empty) => {}
@@ -182,6 +186,8 @@ impl WalWriterDriver {
         status.snapshot_index.store(self.engine.snapshot().0, Ordering::Release);
         let before = status.bytes_appended.swap(stats.bytes_appended, Ordering::Relaxed);
         self.callbacks.metrics.wal_write_bytes.inc_by(stats.bytes_appended - before);
+        *status.synced.lock().unwrap_or_else(PoisonError::into_inner) =
+            self.engine.wal().synced_position();
         status.syncs.store(stats.syncs, Ordering::Relaxed);
         status.segments.store(stats.segments, Ordering::Relaxed);
         status.segment_bytes.store(stats.segment_bytes, Ordering::Relaxed);

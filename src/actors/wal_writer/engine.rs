@@ -120,6 +120,14 @@ impl WalWriterEngine {
         self.release()
     }
 
+    /// Gets rid of the segments up to `sequence`, as far as the newest snapshot allows.
+    pub fn discard_through(&mut self, sequence: u64) -> Result<(), WalError> {
+        match self.wal.discard_through(sequence, self.snapshot) {
+            Err(WalError::NoSpace(_)) => Ok(()), // the command is repeated
+            result => result,
+        }
+    }
+
     /// Keeps the segments with entries from `first` on, and releases those that were kept for an
     /// earlier call.
     pub fn retain_from(&mut self, first: Option<Index>) -> Result<(), WalError> {

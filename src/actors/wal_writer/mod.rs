@@ -10,11 +10,14 @@ pub mod actor;
 pub mod driver;
 pub mod engine;
 
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::{
+    Mutex,
+    atomic::{AtomicBool, AtomicU64},
+};
 
 use crate::{
     actors::mailbox::MailboxPermit,
-    storage::wal::{Entry, HardState, SnapshotMark},
+    storage::wal::{Entry, HardState, SnapshotMark, WalPosition},
     types::Index,
 };
 
@@ -47,6 +50,9 @@ pub enum Control {
         /// The oldest retained snapshot.
         release: Index,
     },
+    /// The segments up to this one may be corrupt: see [`crate::storage::wal::Wal::discard_through`].
+    /// Snapshotter repeats this until they are gone.
+    Discard(u64),
     /// Write and sync the remaining batches, then stop the thread. RaftNode must already have
     /// stopped.
     Stop,
@@ -68,6 +74,8 @@ pub struct WalStatus {
     pub bytes_appended: AtomicU64,
     /// Syncs since startup.
     pub syncs: AtomicU64,
+    /// The position up to which the log is durable.
+    pub synced: Mutex<WalPosition>,
     /// Segments on disk.
     pub segments: AtomicU64,
     /// The size of all segments.
