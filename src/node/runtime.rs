@@ -205,6 +205,10 @@ impl MemberRuntime {
                 bytes_min: config.snapshot_wal_bytes_min,
                 entries: config.snapshot_count,
             },
+            scrub: snapshotter::engine::scrub::ScrubConfig {
+                interval: config.scrub_interval,
+                wal_dir: data_dir.wal().to_owned(),
+            },
             published: Arc::clone(&published),
             wal: Arc::clone(&wal_status),
             wal_writer: wal_control.clone(),

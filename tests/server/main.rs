@@ -12,6 +12,7 @@ mod proxy;
 mod released_data_dirs;
 mod reload;
 mod restore_runbooks;
+mod scrubbing;
 mod server_lifecycle;
 mod services;
 mod settings_effects;

@@ -263,6 +263,7 @@ impl World {
                 entries: settings.snapshot_entries,
             },
             published: Arc::clone(&published),
+            scrub: callboard::actors::snapshotter::engine::scrub::ScrubConfig::default(),
             wal: wal_status,
             wal_writer: wal_commands,
             taken: Box::new(move |snapshot| _ = tell_taken.send(snapshot)),

@@ -5,7 +5,7 @@
 //! each snapshot and then removes the log that no retained snapshot needs.
 
 use std::{
-    sync::{Arc, atomic::Ordering},
+    sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
@@ -13,7 +13,10 @@ use raft::eraftpb::{ConfState, SnapshotMetadata};
 
 use super::{
     SnapshotterCommand,
-    engine::{Growth, Policy},
+    engine::{
+        Growth, Policy,
+        scrub::{ScrubConfig, ScrubEffect, ScrubInput, ScrubbedFile, Scrubber},
+    },
 };
 use crate::{
     actors::{
@@ -24,7 +27,7 @@ use crate::{
     published::PublishedState,
     storage::{
         disk::Disk,
-        snapshot::{SnapshotDir, SnapshotError, SnapshotMeta, SnapshotReader},
+        snapshot::{SnapshotDir, SnapshotError, SnapshotMeta, SnapshotName, SnapshotReader},
         state_file,
         wal::SnapshotMark,
     },
@@ -44,6 +47,8 @@ pub struct SnapshotterDeps {
     pub keep: usize,
     /// Decides when a snapshot is due.
     pub policy: Policy,
+    /// What to scrub, and how often.
+    pub scrub: ScrubConfig,
     /// The state to save.
     pub published: Arc<PublishedState>,
     /// The size of the log.
@@ -67,6 +72,8 @@ pub struct SnapshotterDriver {
     /// The index of the newest snapshot that was either taken locally or received and installed.
     last: Index,
     failed_at: Option<Duration>,
+    scrubber: Scrubber,
+    clean_scrubs: u64,
 }
 
 impl SnapshotterDriver {
@@ -78,7 +85,11 @@ impl SnapshotterDriver {
     ) -> SnapshotterDriver {
         let last = Index(deps.wal.snapshot_index.load(Ordering::Acquire));
         let (clock, on_record) = (Box::new(clock), Box::new(on_record));
-        let driver = SnapshotterDriver { deps, clock, on_record, last, failed_at: None };
+        let scrubber =
+            Scrubber::new(deps.scrub.clone(), Arc::clone(&deps.disk), deps.dir.clone(), clock());
+        let (failed_at, clean_scrubs) = (None, 0);
+        let driver =
+            SnapshotterDriver { deps, clock, on_record, last, failed_at, scrubber, clean_scrubs };
         driver.offer_newest(Index(0));
         driver
     }
@@ -105,9 +116,61 @@ impl SnapshotterDriver {
                 if self.is_due() && !self.has_just_failed() {
                     self.take_or_log();
                 }
+                self.scrub();
             }
         }
         true
+    }
+
+    /// Returns the number of scrubbing passes that have found all files intact.
+    pub fn clean_scrubs(&self) -> u64 {
+        self.clean_scrubs
+    }
+
+    /// Performs the next step of scrubbing, if one is due.
+    fn scrub(&mut self) {
+        let input = ScrubInput {
+            now: (self.clock)(),
+            snapshot: self.last,
+            applied: self.deps.published.state.load().applied_index,
+            synced: *self.deps.wal.synced.lock().unwrap_or_else(PoisonError::into_inner),
+        };
+        let Some(effect) = self.scrubber.step(input) else { return };
+        let metrics = self.deps.metrics.scrub.clone();
+        match effect {
+            ScrubEffect::Verified(bytes) => metrics.bytes.inc_by(bytes),
+            ScrubEffect::Corrupt(file, error) => {
+                tracing::error!(error, "scrubbing found a corrupt file; rewriting it from memory");
+                metrics.repair_pending.set(1);
+                match file {
+                    ScrubbedFile::Snapshot => metrics.corrupt_snapshots.inc(),
+                    ScrubbedFile::Wal => metrics.corrupt_segments.inc(),
+                }
+            }
+            ScrubEffect::ReplaceSnapshot(name) => {
+                if self.replace(name) {
+                    self.scrubber.snapshot_replaced();
+                    metrics.repair_pending.set(0);
+                    tracing::warn!("repaired the snapshot; check this member's disk");
+                }
+            }
+            // If the queue is full, the scrubber repeats the request.
+            ScrubEffect::DiscardWal(sequence) => {
+                _ = self.deps.wal_writer.try_send(Control::Discard(sequence));
+            }
+            ScrubEffect::TakeSnapshot => _ = self.replace(None),
+            ScrubEffect::WalRepaired(sequence) => {
+                _ = self.deps.wal_writer.try_send(Control::Discard(sequence));
+                metrics.repair_pending.set(0);
+                tracing::warn!("repaired the WAL; check this member's disk");
+            }
+            ScrubEffect::Completed => {
+                self.clean_scrubs += 1;
+                metrics.clean_passes.inc();
+                tracing::info!("scrubbing found the snapshot and the WAL intact");
+            }
+            ScrubEffect::Failed(error) => tracing::warn!(error, "scrubbing failed; retrying later"),
+        }
     }
 
     fn has_new_entries(&self) -> bool {
@@ -131,17 +194,23 @@ impl SnapshotterDriver {
         let Some(name) = names.into_iter().find(|name| name.index == index) else { return };
         let Err(error) = SnapshotReader::verify(&**disk, &name.path(dir.path())) else { return };
         tracing::error!(%error, "a snapshot file is corrupt; taking a new snapshot");
+        self.replace(Some(name));
+    }
+
+    /// Takes a snapshot, and sets the `corrupt` one aside. Returns whether a snapshot was taken.
+    fn replace(&mut self, corrupt: Option<SnapshotName>) -> bool {
         if self.has_just_failed() || !self.take_or_log() {
-            return;
+            return false;
         }
         // The new snapshot may have overwritten the file, or retention may have removed it.
         let dir = &self.deps.dir;
-        if self.last != index
+        if let Some(name) = corrupt.filter(|name| name.index != self.last)
             && dir.has(name).unwrap_or(true)
             && let Err(error) = dir.set_aside(name)
         {
             tracing::warn!(%error, "cannot rename the corrupt snapshot");
         }
+        true
     }
 
     fn has_just_failed(&self) -> bool {
@@ -256,3 +325,7 @@ pub fn metadata_of(meta: &SnapshotMeta) -> SnapshotMetadata {
 #[cfg(test)]
 #[path = "driver_tests.rs"]
 mod tests;
+
+#[cfg(test)]
+#[path = "scrub_tests.rs"]
+mod scrub_tests;

@@ -40,6 +40,7 @@ impl Fixture {
             disk,
             keep,
             policy: Policy { ratio_percent: 0, bytes_min: 0, entries: 0 },
+            scrub: ScrubConfig::default(),
             published: PublishedState::new(identity, State::new(Vec::new())),
             wal: Arc::new(WalStatus::default()),
             wal_writer,

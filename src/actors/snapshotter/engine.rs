@@ -4,6 +4,8 @@
 //! the state's size. This bounds both write amplification and the amount of log replayed on
 //! restart.
 
+pub mod scrub;
+
 /// The conditions under which a snapshot is due.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Policy {

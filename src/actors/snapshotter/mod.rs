@@ -2,7 +2,8 @@
 //! and removes old snapshots.
 //!
 //! It then tells WalWriter which part of the log is no longer needed. It saves an immutable view of
-//! the state, so it never blocks the Store.
+//! the state, so it never blocks the Store. Between snapshots, it scrubs the member's files
+//! ([`engine::scrub`]).
 //!
 //! It runs on a dedicated thread. A second thread ([`receiver`]) receives snapshots from peers, so
 //! that neither blocks the other. They share only the directory.
@@ -25,8 +26,8 @@ use crate::{
 /// A command to Snapshotter.
 #[derive(Debug)]
 pub enum SnapshotterCommand {
-    /// Take a snapshot if one is due. Sent with every tick; may be dropped when the mailbox is
-    /// full.
+    /// Take a snapshot if one is due, and continue scrubbing. Sent with every tick; may be dropped
+    /// when the mailbox is full.
     CheckDue,
     /// Take a snapshot now.
     Take,
