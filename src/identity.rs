@@ -2,6 +2,8 @@
 //!
 //! The same configuration yields the same IDs as in etcd (`membership/member.go` and `cluster.go`).
 
+use std::collections::BTreeSet;
+
 use sha1::{Digest, Sha1};
 
 use crate::types::{ClusterId, MemberId};
@@ -18,6 +20,18 @@ pub fn member_id(peer_urls: &[String], token: &str) -> MemberId {
 /// and the time.
 pub fn added_member_id(peer_urls: &[String], unix_seconds: u64) -> MemberId {
     member_id(peer_urls, &unix_seconds.to_string())
+}
+
+/// Returns the ID of the learner that automatically replaces `member`. `is_voter` specifies whether
+/// it is to be promoted, which [`replaces_voter`] can then derive from the membership alone.
+pub fn successor_id(member: MemberId, is_voter: bool) -> MemberId {
+    let role: &[u8] = if is_voter { b"voter" } else { b"learner" };
+    MemberId(hash(&[&member.0.to_be_bytes()[..], role].concat()))
+}
+
+/// Returns whether `id` automatically replaces a voter, given the IDs of the removed members.
+pub fn replaces_voter(id: MemberId, removed: &BTreeSet<MemberId>) -> bool {
+    removed.iter().any(|&member| successor_id(member, true) == id)
 }
 
 /// Returns a cluster's ID, derived from the IDs of its initial members (in any order).
@@ -38,6 +52,14 @@ fn hash(bytes: &[u8]) -> u64 {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    /// Leaders of all releases must recognize each other's replacements.
+    #[test]
+    fn successor_ids_are_stable() {
+        let ids = [true, false].map(|is_voter| successor_id(MemberId(1), is_voter));
+        assert_eq!(ids.map(|id| format!("{id:x}")), ["490581c751a4b3b7", "8752393030cac0ed"]);
+        assert_eq!(ids.map(|id| replaces_voter(id, &[MemberId(1)].into())), [true, false]);
+    }
 
     #[test]
     fn ids_are_the_same_as_in_etcd() {

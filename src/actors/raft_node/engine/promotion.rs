@@ -14,6 +14,7 @@ use raft::{
 
 use super::{RaftEffect, RaftEngine};
 use crate::{
+    identity::replaces_voter,
     types::{Index, MemberId},
     wire::check,
 };
@@ -100,7 +101,9 @@ impl RaftEngine {
             return;
         }
         let ready = promotions.learners.iter().find(|&(id, learner)| {
-            (promotions.promotes_all || promotions.requested.contains(id))
+            (promotions.promotes_all
+                || promotions.requested.contains(id)
+                || replaces_voter(*id, self.membership.removed()))
                 && learner.steady_ticks >= STEADY_TIMEOUTS * timeout
                 && self.has_most_of_log(*id)
         });
