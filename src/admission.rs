@@ -6,7 +6,12 @@
 //! from the ID, and the member waits until they have. A learner has no vote, so one linearizable
 //! report is enough for it.
 //!
-//! This is a pure engine: `crate::bootstrap` and the simulator collect the reports.
+//! This is a pure engine: `crate::bootstrap` and the simulator collect the reports. With
+//! `--auto-rejoin`, a member that has lost its data obtains a new ID: see [`rejoin`] for its side
+//! and [`replacement`] for the leader's.
+
+pub mod rejoin;
+pub mod replacement;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,7 +57,8 @@ pub enum AdmissionError {
     /// The member has started before, so it has lost its data.
     #[error(
         "member {id:x} ({name:?}) has already been bootstrapped: it has lost its data and cannot \
-         start under its old ID; replace it with `callboard member replace`, then start it again"
+         start under its old ID; replace it with `callboard member replace` and start it again, or \
+         start it with --auto-rejoin"
     )]
     AlreadyBootstrapped {
         /// Its ID.
@@ -139,6 +145,12 @@ impl Admission {
         let reported = self.views().flat_map(|(_, view)| &view.members);
         let urls = self.applicant.initial.iter().chain(reported).flat_map(|peer| &peer.peer_urls);
         urls.filter(|url| !self.applicant.own.peer_urls.contains(url)).cloned().collect()
+    }
+
+    /// Returns the ID of the cluster that lists `member`, if a peer has reported one.
+    pub fn cluster_of(&self, member: MemberId) -> Option<ClusterId> {
+        let mut views = self.views().map(|(_, view)| view);
+        views.find(|view| view.members.iter().any(|it| it.id == member)).map(|view| view.cluster)
     }
 
     /// Records the report from a peer URL.

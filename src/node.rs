@@ -14,6 +14,7 @@ mod dns;
 mod force_new_cluster;
 mod greeting;
 mod http_setup;
+mod joining;
 mod leases;
 mod listening;
 mod peering;
@@ -29,20 +30,18 @@ use actix::Actor;
 
 use self::{
     backup::BackupHandle,
-    listening::{Certificates, PeerListeners},
     runtime::{MemberRuntime, PeerTransport},
 };
 use crate::{
     actors::proposal::ProposeError,
-    admission::{Admission, AdmissionError},
-    bootstrap::{self, Bootstrap, BootstrapError, InitialMembership},
+    admission::AdmissionError,
+    bootstrap::BootstrapError,
     config::{Config, ConfigFile},
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
     storage::disk::{Disk, RealDisk},
     telemetry::Telemetry,
-    tls::Dialer,
 };
 
 pub use boot::BootError;
@@ -87,7 +86,11 @@ pub enum RunError {
     #[error("the HTTP server stopped unexpectedly")]
     ServerEnded,
     /// The member was removed from the cluster.
-    #[error("this member was removed from the cluster and its ID cannot be reused")]
+    #[error(
+        "this member was removed from the cluster or replaced, so its ID and this data directory \
+         can never be used again; start it with the replacement's data directory, or add it as a \
+         new member with an empty one"
+    )]
     Removed,
     /// The member could not publish its name and URLs.
     #[error("failed to publish this member's name and URLs: {0}")]
@@ -135,49 +138,27 @@ async fn serve(
     let config = &config;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let dialer = config.peer_tls.dialer()?;
-    let mut open_peer_port = {
-        let (mut hangup, dialer) = (Some(hangup), Arc::clone(&dialer));
-        move || -> Result<_, RunError> {
-            let certificates = Certificates::read(config)?;
-            listening::prepare(&dialer, config);
-            let listeners = certificates.listen_for_peers(config)?;
-            _ = hangup.take().map(|hangup| certificates.watch(&dialer, hangup));
-            Ok((certificates, listeners))
+    let metrics = Metrics::new();
+    let mut startup = joining::Startup::new(config, &disk, &dialer, &metrics, hangup);
+    let opened = tokio::select! {
+        opened = startup.open_storage() => match opened? {
+            joining::Opened::Member(opened) => *opened,
+            joining::Opened::Proxy(urls) => return Ok(RunOutcome::Proxy(urls)),
+        },
+        signal = signals.wait(|| {}) => {
+            tracing::info!(signal, "shutting down during bootstrap");
+            return Ok(RunOutcome::Stopped);
         }
     };
-    let (mut initial, mut peer_port) = (None, None);
-    if !boot::has_member(&disk, config)? {
-        let bootstrap = async {
-            let applicant = match bootstrap::resolve(config).await? {
-                Bootstrap::Member(applicant) => applicant,
-                Bootstrap::Proxy { members } => return Ok(Some(members)),
-            };
-            let (_, listeners) = peer_port.insert(open_peer_port()?);
-            initial = Some(admit(Admission::new(applicant), config, listeners, &dialer).await?);
-            Ok::<_, RunError>(None)
-        };
-        let proxied = tokio::select! {
-            proxied = bootstrap => proxied?,
-            signal = signals.wait(|| {}) => {
-                tracing::info!(signal, "shutting down during bootstrap");
-                return Ok(RunOutcome::Stopped);
-            }
-        };
-        if let Some(members) = proxied {
-            return Ok(RunOutcome::Proxy(members.into_iter().flat_map(|m| m.peer_urls).collect()));
-        }
-    }
-    let opened = boot::open(&disk, config, initial)?;
     if opened.recovered.state.membership().removed().contains(&opened.identity.member_id) {
         return Err(RunError::Removed);
     }
-    let (certificates, listeners) = peer_port.map_or_else(open_peer_port, Ok)?;
+    let joining::EarlyPorts { certificates, peers: listeners, probes, mut probe_server } =
+        startup.into_ports()?;
     let clients = certificates.listen("listen-client-urls", &config.listen_client_urls)?;
     let http = certificates.listen("listen-client-http-urls", &config.listen_client_http_urls)?;
-    let probes = certificates.listen("listen-metrics-urls", &config.listen_metrics_urls)?;
     let (local, socket_files) = certificates.listen_local(config)?;
     let dns = dns::BoundDns::bind(config)?;
-    let metrics = Metrics::new();
     let peers = PeerTransport { listeners, dialer: Arc::clone(&dialer) };
     let runtime = MemberRuntime::start(config, &disk, opened, &metrics, peers)?;
     let authenticator = http_setup::authenticator(config)?;
@@ -193,6 +174,8 @@ async fn serve(
         let api = Arc::clone(&api);
         runtime.peering.show_metrics(Box::new(move || http::scrape::text(&api)));
     }
+    runtime.peering.accept_rejoins(&api);
+    actix::spawn(joining::report_promotion(Arc::clone(&api)));
     let raft_node = runtime.raft_node.clone();
     let publishing = publish::publish(config, &runtime.published, raft_node, &runtime.raft_limiter);
     tokio::pin!(publishing);
@@ -205,7 +188,10 @@ async fn serve(
         reason = runtime.wait_for_stop(&mut signals) => {
             reason.log();
             runtime.stop().await;
-            return Ok(RunOutcome::Stopped);
+            return match reason {
+                runtime::StopReason::Removed => Err(RunError::Removed),
+                runtime::StopReason::Signal(_) => Ok(RunOutcome::Stopped),
+            };
         }
     };
     // With one worker, HTTP shares the thread of RaftNode and Store, so the server needs no
@@ -223,6 +209,7 @@ async fn serve(
         Some(dns) => Some(dns.start(config, &api).await?),
         None => None,
     };
+    probe_server.shutdown().await;
     let start = http::server::Start { clients, http, probes, local };
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
     actix::spawn(service::overload::log_rejections(Arc::clone(&api)));
@@ -262,23 +249,6 @@ async fn serve(
     }
     tracing::info!("stopped");
     Ok(RunOutcome::Stopped)
-}
-
-/// Waits until a member without data may start. Meanwhile, its peer port reports to other members
-/// that it has no data.
-async fn admit(
-    admission: Admission,
-    config: &Config,
-    listeners: &PeerListeners,
-    dialer: &Arc<Dialer>,
-) -> Result<InitialMembership, RunError> {
-    let (report, source_check) = (admission.own_report(), peering::source_check(config));
-    let mut responder =
-        http::peer::bootstrap::serve(report, source_check, &listeners.tcp, &listeners.local)
-            .map_err(system("serving peers"))?;
-    let admitted = bootstrap::admit(admission, Arc::clone(dialer)).await;
-    responder.shutdown().await;
-    Ok(admitted?)
 }
 
 fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> RunError {

@@ -38,14 +38,14 @@ pub struct InitialMembership {
 
 /// Waits until the peers' reports show that this member may start, or that it must not.
 pub async fn admit(
-    mut admission: Admission,
+    admission: &mut Admission,
     dialer: Arc<Dialer>,
 ) -> Result<InitialMembership, AdmissionError> {
     let client = Client { dialer, ..Client::new(CONNECT_TIMEOUT, QUERY_TIMEOUT) };
     let mut peers = Peers { client, addresses: Addresses::default(), problems: BTreeMap::new() };
     let (mut delay, mut log_at) = (RETRY_DELAY_MIN, Instant::now() + FIRST_LOG_DELAY);
     loop {
-        peers.query(&mut admission).await;
+        peers.query(admission).await;
         let applicant = admission.applicant();
         match admission.decide(&|one, other| peers.addresses.are_same(one, other))? {
             Decision::Found => {

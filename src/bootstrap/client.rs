@@ -72,13 +72,19 @@ impl Client {
         url: &str,
         path: &str,
     ) -> Result<Response<Bytes>, ClientError> {
-        let text = format!("{url}{path}");
-        if text.parse::<Uri>().is_ok_and(|uri| Destination::from_uri(&uri).is_some()) {
-            return self.get(&text).await;
-        }
-        let address = PeerAddress::parse(url).ok_or_else(|| ClientError::Url(text))?;
-        let request = Request::get(format!("http://{}{path}", address.host_header()));
-        self.send(request.extension(address).body(Full::<Bytes>::default())?).await
+        self.send(peer_request(url, path)?.body(Full::<Bytes>::default())?).await
+    }
+
+    /// Sends a `POST` request with a JSON body, like [`Client::get_from_peer`].
+    pub async fn post_to_peer(
+        &self,
+        url: &str,
+        path: &str,
+        json: Vec<u8>,
+    ) -> Result<Response<Bytes>, ClientError> {
+        let request = peer_request(url, path)?.method(Method::POST);
+        let request = request.header(header::CONTENT_TYPE, "application/json");
+        self.send(request.body(Full::new(Bytes::from(json)))?).await
     }
 
     /// Sends a request with a text body.
@@ -156,6 +162,16 @@ impl Client {
         let body = body.map_err(|error| ClientError::Body(server.clone(), error))?.to_bytes();
         Ok(Response::from_parts(head, body))
     }
+}
+
+/// Starts a `GET` request for `path` at a member's peer URL.
+fn peer_request(url: &str, path: &str) -> Result<hyper::http::request::Builder, ClientError> {
+    let text = format!("{url}{path}");
+    if text.parse::<Uri>().is_ok_and(|uri| Destination::from_uri(&uri).is_some()) {
+        return Ok(Request::get(text));
+    }
+    let address = PeerAddress::parse(url).ok_or_else(|| ClientError::Url(text))?;
+    Ok(Request::get(format!("http://{}{path}", address.host_header())).extension(address))
 }
 
 /// Sends `CONNECT` to a proxy and returns the resulting tunnel to `destination`.

@@ -31,7 +31,8 @@ pub enum BootstrapError {
     },
     /// This member is already registered under the discovery token.
     #[error(
-        "discovery token {token}: member {id:x} is registered already; each new cluster needs a new token"
+        "discovery token {token}: member {id:x} is registered already; each new cluster needs a new \
+         token, and a member that has lost its data needs --auto-rejoin or `callboard member replace`"
     )]
     Duplicate {
         /// The token.

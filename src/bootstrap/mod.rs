@@ -2,7 +2,8 @@
 //!
 //! [`resolve`] finds the initial members, either in the configuration or through discovery (a token
 //! on a v2 or v3 server, or DNS). [`admit`] then queries them to decide whether this member may
-//! start. The data directory is initialized with the result, so later startups skip both steps.
+//! start. The data directory is initialized with the result, so later startups skip both steps. A
+//! member that has lost its data asks for a new ID through [`RejoinClient`].
 
 mod admit;
 pub mod client;
@@ -10,6 +11,7 @@ mod dns;
 mod error;
 #[doc(hidden)]
 pub mod parsers;
+mod rejoin;
 mod remote;
 mod v2_discovery;
 mod v3_discovery;
@@ -19,6 +21,7 @@ use hickory_resolver::TokioResolver;
 pub use self::admit::{InitialMembership, admit};
 pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
+pub use self::rejoin::RejoinClient;
 
 use self::client::Client;
 use crate::admission::Applicant;
@@ -69,7 +72,7 @@ pub async fn resolve_with(
         Discovery::Url { url, proxy, fallback } => {
             let own = member_id(&own_urls, url);
             let token = v2_discovery::Token::new(url, proxy.clone());
-            match token.join(own, &entry(&config.name, &own_urls)).await {
+            match token.join(own, &entry(&config.name, &own_urls), config.auto_rejoin).await {
                 Ok(entries) => assign_member_ids(&entries_to_members(&entries, url)?, url),
                 Err(BootstrapError::Full { entries, .. })
                     if *fallback == DiscoveryFallback::Proxy =>
@@ -102,6 +105,37 @@ pub async fn resolve_with(
         is_new: config.initial_cluster_state == ClusterState::New,
         accepts_quorum: config.unsafe_quorum_bootstrap,
     }))
+}
+
+/// Returns this member as its name, peer URLs and cluster token describe it.
+pub fn configured_member(config: &Config) -> Member {
+    let urls = config.initial_advertise_peer_urls.iter();
+    let mut peer_urls: Vec<String> = urls.map(|url| url.as_str().to_owned()).collect();
+    peer_urls.sort();
+    let id = member_id(&peer_urls, &config.initial_cluster_token);
+    Member { id, name: config.name.clone(), peer_urls, ..Member::default() }
+}
+
+/// Returns the applicant for a member whose files are unusable. Its configuration need not list the
+/// other members, so those that it `last_knew` are queried too.
+pub async fn former_member(
+    config: &Config,
+    last_knew: Vec<Member>,
+) -> Result<Applicant, BootstrapError> {
+    let own = configured_member(config);
+    let mut initial = assign_member_ids(&config.initial_cluster, &config.initial_cluster_token);
+    if last_knew.is_empty()
+        && !matches!(config.discovery, Discovery::Off)
+        && let Bootstrap::Member(discovered) = resolve(config).await?
+    {
+        initial = discovered.initial;
+    }
+    initial.extend(last_knew);
+    initial.retain(|member| member.name != own.name && member.peer_urls != own.peer_urls);
+    initial.push(own.clone());
+    initial.sort_by(|one, other| one.peer_urls.cmp(&other.peer_urls));
+    initial.dedup_by(|one, other| one.peer_urls == other.peer_urls);
+    Ok(Applicant { own, initial, is_new: true, accepts_quorum: false })
 }
 
 /// Returns the members with IDs derived from their peer URLs and the cluster token.

@@ -3,12 +3,18 @@
 use hickory_resolver::proto::op::Message;
 
 use super::{dns, entries_to_members, remote, v2_discovery, v3_discovery};
-use crate::wire::report::PeerReport;
+use crate::wire::{
+    rejoin::{RejoinRequest, RejoinResponse},
+    report::PeerReport,
+};
 
-/// Parses another member's report, or its `/members` response and cluster ID header. Returns
-/// whether it is valid.
+/// Parses another member's report, its rejoin request or response, or its `/members` response and
+/// cluster ID header. Returns whether it is valid.
 pub fn members(id: Option<&str>, body: &[u8]) -> bool {
-    serde_json::from_slice::<PeerReport>(body).is_ok() || remote::parse_members(id, body).is_ok()
+    serde_json::from_slice::<PeerReport>(body).is_ok()
+        || serde_json::from_slice::<RejoinRequest>(body).is_ok()
+        || serde_json::from_slice::<RejoinResponse>(body).is_ok()
+        || remote::parse_members(id, body).is_ok()
 }
 
 /// Parses the directory of a token on a v2 server. Returns whether it is valid.

@@ -66,15 +66,18 @@ impl Token {
     }
 
     /// Registers this member and waits until all members have registered. Returns their values in
-    /// registration order.
+    /// registration order. With `may_rejoin`, this member may be part of a complete cluster already.
     pub(super) async fn join(
         &self,
         own: MemberId,
         entry: &str,
+        may_rejoin: bool,
     ) -> Result<Vec<String>, BootstrapError> {
         let own_key = format!("{own:x}");
-        self.check_not_full(&own_key, self.list().await?)?;
-        self.register(own, entry).await?;
+        let registered = self.check_not_full(&own_key, self.list().await?)?;
+        if !may_rejoin || registered.entries.len() < registered.size {
+            self.register(own, entry).await?;
+        }
         loop {
             let registrations = self.check_not_full(&own_key, self.list().await?)?;
             if registrations.entries.len() >= registrations.size {

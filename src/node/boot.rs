@@ -45,7 +45,8 @@ use crate::{
         v2_tree::stats::V2Stats,
         wal::{Wal, WalError, WalMeta, WalOptions},
     },
-    types::MemberId,
+    types::{Index, MemberId},
+    wire::rejoin::RejoinRejection,
 };
 
 /// How long startup waits for another process to release the data directory, and how often it
@@ -74,17 +75,47 @@ pub enum BootError {
     /// The WAL disappeared during startup.
     #[error("{} holds no member, and its log is gone", .0.display())]
     NoMember(PathBuf),
+    /// The member's files are corrupt or incomplete, and it was not replaced automatically.
+    #[error("{cause}; {advice}")]
+    Unusable {
+        /// The problem with the files.
+        cause: Box<BootError>,
+        /// Why it was not replaced, or how it could be.
+        advice: String,
+    },
+    /// The member has lost its data, and the leader will not replace it.
+    #[error(
+        "this member has lost its data and cannot rejoin automatically: {0}; correct its \
+         configuration, or replace it with `callboard member replace`"
+    )]
+    NotReplaced(RejoinRejection),
 }
 
 /// Returns whether the data directory contains a member's data. If so, the `initial-` options are
 /// ignored.
 pub fn has_member(disk: &Arc<dyn Disk>, config: &Config) -> Result<bool, BootError> {
-    DataDir::check(&**disk, &config.data_dir, config.wal_dir.as_deref())?;
-    if !config.data_dir.join("member").exists() {
-        return Ok(false); // do not create the directory before bootstrap has succeeded
-    }
-    let data_dir = open_data_dir(disk, config)?;
+    let Some(data_dir) = open_existing_data_dir(disk, config)? else { return Ok(false) };
     Ok(Wal::exists(&**disk, data_dir.wal())?)
+}
+
+/// Returns the error for a data directory without a log, if it once had one.
+pub fn missing_log(disk: &Arc<dyn Disk>, config: &Config) -> Result<Option<BootError>, BootError> {
+    let Some(data_dir) = open_existing_data_dir(disk, config)? else { return Ok(None) };
+    match member_init::check_never_had_log(disk, &data_dir, Index(1)) {
+        Err(error @ MemberInitError::LogMissing { .. }) => Ok(Some(error.into())),
+        result => Ok(result.map(|()| None)?),
+    }
+}
+
+/// Opens the data directory if a member has used it. It is not created before bootstrap has
+/// succeeded.
+pub fn open_existing_data_dir(
+    disk: &Arc<dyn Disk>,
+    config: &Config,
+) -> Result<Option<DataDir>, BootError> {
+    DataDir::check(&**disk, &config.data_dir, config.wal_dir.as_deref())?;
+    let exists = config.data_dir.join("member").exists();
+    Ok(exists.then(|| open_data_dir(disk, config)).transpose()?)
 }
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock: a process that was
@@ -93,7 +124,7 @@ pub fn has_member(disk: &Arc<dyn Disk>, config: &Config) -> Result<bool, BootErr
     clippy::disallowed_methods,
     reason = "nothing else runs yet, and the release of the lock causes no event"
 )]
-fn open_data_dir(disk: &Arc<dyn Disk>, config: &Config) -> Result<DataDir, DataDirError> {
+pub fn open_data_dir(disk: &Arc<dyn Disk>, config: &Config) -> Result<DataDir, DataDirError> {
     let started = Instant::now();
     loop {
         let opened = DataDir::open(&**disk, &config.data_dir, config.wal_dir.as_deref());

@@ -35,14 +35,14 @@ use crate::{
     config::Config,
     http::{
         peer::{
-            MetricsPage, PeerApiContext, Rejections, Streams, registry::PeerRegistry, server,
-            snapshot::UploadContext, standing,
+            MetricsPage, PeerApiContext, Rejections, Streams, registry::PeerRegistry,
+            rejoin::RejoinHandler, server, snapshot::UploadContext, standing,
         },
         server::{accept::SourceCheck, unix::SocketFile},
     },
     metrics::Metrics,
     published::PublishedState,
-    service::drain::DrainSignal,
+    service::{ApiContext, drain::DrainSignal},
     storage::{known_peers::KnownPeers, snapshot::SnapshotDir},
     tls::Dialer,
     types::MemberId,
@@ -172,7 +172,8 @@ impl PeerRuntime {
             rejected_as_removed: Arc::new(move |peer| {
                 tracing::error!(
                     peer = format!("{peer:x}"),
-                    "a peer reports that this member was removed from the cluster"
+                    "a peer reports that this member was removed from the cluster; if it was \
+                     replaced, this is its old data directory, which can never be used again"
                 );
                 removed.notify_one();
             }),
@@ -224,6 +225,7 @@ impl PeerRuntime {
             streams: Streams::default(),
             rejections: Rejections::default(),
             metrics_page: OnceLock::new(),
+            rejoin: OnceLock::new(),
         });
         let PeerListeners { tcp, local, files } = listeners;
         let log_error = |result: io::Result<()>| {
@@ -250,6 +252,13 @@ impl PeerRuntime {
     pub(super) fn show_metrics(&self, page: MetricsPage) {
         if let Some(api) = self.api.get() {
             _ = api.metrics_page.set(page);
+        }
+    }
+
+    /// Lets members that have lost their data request a replacement.
+    pub(super) fn accept_rejoins(&self, client_api: &Arc<ApiContext>) {
+        if let Some(api) = self.api.get() {
+            _ = api.rejoin.set(Arc::new(RejoinHandler::new(Arc::clone(client_api))));
         }
     }
 

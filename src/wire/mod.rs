@@ -14,6 +14,7 @@ pub mod lease;
 pub mod message;
 pub mod pack;
 pub mod peer_frame;
+pub mod rejoin;
 pub mod report;
 pub mod snapshot_chunk;
 

@@ -51,7 +51,7 @@ fn applicant(bootstrap: Result<Bootstrap, BootstrapError>) -> Applicant {
 }
 
 fn apply(applicant: Applicant) -> Result<InitialMembership, AdmissionError> {
-    run(admit(Admission::new(applicant), Dialer::with_system_roots()))
+    run(admit(&mut Admission::new(applicant), Dialer::with_system_roots()))
 }
 
 /// Starts an HTTP server that calls `respond` with target and body of each request, and returns its

@@ -15,6 +15,7 @@ mod no_quorum;
 mod operator_access;
 mod packaging;
 mod peer_stream;
+mod rejoin;
 mod snapshot_state;
 mod snapshot_transfer;
 #[path = "../support/mod.rs"]

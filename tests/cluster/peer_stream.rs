@@ -134,6 +134,7 @@ fn start_member(
         drain: DrainSignal::default(),
         streams: Streams::default(),
         rejections: Rejections::default(),
+        rejoin: std::sync::OnceLock::new(),
         metrics_page: std::sync::OnceLock::new(),
     });
     server::serve(&api, callboard::http::server::BoundListener::plain(listener)).unwrap();

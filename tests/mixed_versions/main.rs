@@ -163,3 +163,28 @@ fn this_build_joins_the_previous_release_but_not_under_a_used_id() {
     assert!(!cluster.member(added).wait_exit().success());
     assert!(cluster.member(added).log().contains("has already been bootstrapped"));
 }
+
+#[test]
+fn rejoin_waits_for_a_leader_of_this_build_and_works_with_an_older_follower() {
+    let mut cluster = start_cluster(&[0]);
+    let load = Load::start(&mut cluster);
+    move_leader(&mut cluster, 0);
+    let old_id = cluster.id(2);
+    cluster.member(2).kill();
+    fs::remove_dir_all(cluster.member(2).data_dir()).unwrap();
+    cluster.member(2).spawn_with(&["--auto-rejoin"]);
+    cluster.member(2).wait_for_log("the leader runs a release without automatic rejoin");
+    assert!(cluster.id(2) == old_id && !cluster.member(2).data_dir().exists());
+
+    let target = u64::from_str_radix(&cluster.id(1), 16).unwrap();
+    let transfer = Request::new("POST", "/v3/maintenance/transfer-leadership");
+    _ = cluster.client(0).send(&transfer.body(format!(r#"{{"targetID":"{target}"}}"#)));
+    cluster.member(2).wait_ready();
+    assert_ne!(cluster.id(2), old_id);
+    // The previous release has applied the replacement, and can lead the new member.
+    move_leader(&mut cluster, 0);
+    cluster.member(1).kill();
+    load.wait_for(50);
+    cluster.member(1).restart();
+    load.stop_and_check(&cluster);
+}

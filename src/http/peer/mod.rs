@@ -5,13 +5,14 @@
 //! after its HTTP handshake, leaving no HTTP layer between the socket and the frames.
 //!
 //! [`server`] accepts connections and routes requests. [`stream`] decodes and validates a stream's
-//! frames and sends them to RaftNode. [`snapshot`] receives uploads, and [`pages`] handles
-//! everything else.
+//! frames and sends them to RaftNode. [`snapshot`] receives uploads, [`rejoin`] replaces members
+//! that have lost their data, and [`pages`] handles everything else.
 
 pub mod bootstrap;
 pub mod handshakes;
 pub mod pages;
 pub mod registry;
+pub mod rejoin;
 pub mod server;
 pub mod snapshot;
 pub mod stream;
@@ -76,6 +77,8 @@ pub struct PeerApiContext {
     pub rejections: Rejections,
     /// Renders the metrics. Unset during startup, or if the peer port must not expose them.
     pub metrics_page: OnceLock<MetricsPage>,
+    /// Handles `/raft/rejoin`. Unset during startup.
+    pub rejoin: OnceLock<Arc<rejoin::RejoinHandler>>,
 }
 
 /// Renders the body of `/metrics`.
@@ -136,6 +139,14 @@ impl Streams {
 /// Builds a plain-text response.
 pub fn text(status: StatusCode, body: impl Into<Bytes>) -> PeerResponse {
     whole(status, "text/plain; charset=utf-8", body)
+}
+
+/// Builds a JSON response.
+fn json(value: &impl serde::Serialize) -> PeerResponse {
+    match serde_json::to_vec(value) {
+        Ok(body) => whole(StatusCode::OK, "application/json", body),
+        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
+    }
 }
 
 fn whole(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> PeerResponse {

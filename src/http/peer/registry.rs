@@ -1,14 +1,14 @@
 //! Records the peers that connect, and reports them to members without data.
 
 use std::{
+    collections::BTreeSet,
     sync::{Arc, Mutex, PoisonError},
     time::Duration,
 };
 
-use hyper::StatusCode;
 use tokio::{task::spawn_blocking, time::timeout};
 
-use super::{PeerResponse, text, whole};
+use super::{PeerResponse, json};
 use crate::{
     actors::{mailbox::Mailbox, raft_node::ReadIndex},
     published::PublishedState,
@@ -55,10 +55,15 @@ impl PeerRegistry {
                 Ok(reply) => matches!(timeout(READ_INDEX_TIMEOUT, reply).await, Ok(Ok(Ok(_)))),
                 Err(_) => false,
             };
-        let connected = self.with_known(|known| known.versions().clone()).await.into_keys();
+        let connected = self.connected().await.into_iter();
         let (identity, state) = (&published.identity, published.state.load());
         let view = ClusterView::new(identity.cluster_id, identity.member_id, &state, connected);
-        report_response(&PeerReport::Running(ClusterView { is_linearizable, ..view }))
+        json(&PeerReport::Running(ClusterView { is_linearizable, ..view }))
+    }
+
+    /// Returns the peers that have ever connected.
+    pub(super) async fn connected(&self) -> BTreeSet<MemberId> {
+        self.with_known(|known| known.versions().keys().copied().collect()).await
     }
 
     async fn with_known<T: Send + 'static>(
@@ -71,13 +76,5 @@ impl PeerRegistry {
             Ok(result) => result,
             Err(_) => std::future::pending().await, // the runtime is shutting down
         }
-    }
-}
-
-/// Encodes a report.
-pub(super) fn report_response(report: &PeerReport) -> PeerResponse {
-    match serde_json::to_vec(report) {
-        Ok(body) => whole(StatusCode::OK, "application/json", body),
-        Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
 }

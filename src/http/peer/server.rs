@@ -27,7 +27,7 @@ use tracing::{info, warn};
 use super::{
     PeerApiContext, PeerResponse,
     handshakes::{HandshakePermit, PendingHandshakes},
-    pages, snapshot, stream, text,
+    pages, rejoin, snapshot, stream, text,
 };
 use crate::{
     http::server::{
@@ -40,6 +40,7 @@ use crate::{
     wire::{
         Hello, HelloError,
         hello::{PROOF, STREAM_PATH, UPGRADE},
+        rejoin::REJOIN_PATH,
         report::REPORT_PATH,
     },
 };
@@ -216,6 +217,7 @@ async fn route(
             pages::method_not_allowed("GET")
         }
         REPORT_PATH => api.registry.report(&api.published).await,
+        REJOIN_PATH => rejoin::handle(api, address, request).await,
         STREAM_PATH => match accepted(api, request.headers()).await {
             Ok(hello) => {
                 *accepted_upgrade.borrow_mut() = Some((hello, hyper::upgrade::on(&mut request)));

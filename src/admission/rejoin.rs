@@ -1,0 +1,210 @@
+//! The member's side of an automatic rejoin: asks the leader for a new ID, and prepares the data
+//! directory for it.
+//!
+//! 1. The leader agrees, and the member stores a [`RejoinRecord`].
+//! 2. The member repeats its request. The leader removes the old ID and adds the successor.
+//! 3. The member moves any old files aside, and starts as the successor.
+//!
+//! After a crash, [`Rejoin::resume`] continues from the record. `crate::bootstrap` and the
+//! simulator send the requests.
+
+use std::collections::BTreeSet;
+
+use super::{Admission, AdmissionError};
+use crate::{
+    storage::{
+        data_dir::DataDir,
+        disk::{Disk, DiskError},
+        mvcc::Member,
+        rejoin_record::{RejoinRecord, RejoinStage},
+        wal::Wal,
+    },
+    types::{MemberId, UnixNanos},
+    wire::rejoin::{RejoinRejection, RejoinRequest, RejoinResponse},
+};
+
+/// A second corruption within this many nanoseconds means that the disk is failing.
+const FAILING_DISK_NANOS: u64 = 24 * 60 * 60 * 1_000_000_000;
+/// The maximum number of peer URLs that are learned from responses.
+const PEERS_MAX: usize = 64;
+
+/// What a peer has replied to a request.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Reply {
+    /// A response.
+    Response(RejoinResponse),
+    /// The peer runs release 0.1.0, which cannot replace members.
+    Unsupported,
+}
+
+/// Why a member keeps waiting for its replacement.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum WaitReason {
+    /// The most informative rejection.
+    #[error("{0}")]
+    Rejected(RejoinRejection),
+    /// The leader, if there is one, does not understand the request.
+    #[error(
+        "there is no leader, or the leader runs a release without automatic rejoin; upgrade it, \
+         transfer leadership, or use `callboard member replace`"
+    )]
+    OldRelease,
+}
+
+/// What a member does after a round of requests.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejoinStep {
+    /// Call [`Rejoin::record_agreement`] with this ID, and send the request again.
+    Record(MemberId),
+    /// Call [`Rejoin::prepare_directory`], and start with this ID.
+    Join(MemberId),
+    /// Send the request again after a delay.
+    Wait(WaitReason),
+    /// Call [`Rejoin::abandon`]: this replacement will never happen.
+    Abandon(RejoinRejection),
+}
+
+/// A rejoin in progress.
+#[derive(Debug)]
+pub struct Rejoin {
+    request: RejoinRequest,
+    peers: BTreeSet<String>,
+    corrupt_at: Option<UnixNanos>,
+    /// The record on disk, once the leader has agreed.
+    record: Option<RejoinRecord>,
+}
+
+/// Returns whether corruption found at `now` is the second within a day. `last` is the record of
+/// the previous rejoin.
+pub fn is_disk_failing(last: Option<&RejoinRecord>, now: UnixNanos) -> bool {
+    let corrupt_at = last.and_then(|record| record.corrupt_at);
+    corrupt_at.is_some_and(|at| now.0.abs_diff(at.0) < FAILING_DISK_NANOS)
+}
+
+impl Rejoin {
+    /// Begins a rejoin after `admission` has failed with `error`. `corrupt_at` is the current time
+    /// if the data directory has unusable files. Returns `None` unless the error is that of a
+    /// member that has lost its data.
+    pub fn begin(
+        admission: &Admission,
+        error: &AdmissionError,
+        corrupt_at: Option<UnixNanos>,
+    ) -> Option<Rejoin> {
+        let &AdmissionError::AlreadyBootstrapped { id: member, .. } = error else { return None };
+        let Member { name, peer_urls, .. } = admission.applicant().own.clone();
+        let cluster = admission.cluster_of(member)?;
+        let request = RejoinRequest { cluster, member, name, peer_urls, successor: None };
+        Some(Rejoin { request, peers: admission.peer_urls(), corrupt_at, record: None })
+    }
+
+    /// Continues the rejoin that `record` describes, for the member with the name and peer URLs of
+    /// `own`. Returns `None` if it has finished, or if it has not touched any file and `is_enabled`
+    /// is false.
+    pub fn resume(
+        disk: &dyn Disk,
+        dir: &DataDir,
+        mut record: RejoinRecord,
+        own: &Member,
+        is_enabled: bool,
+    ) -> Result<Option<Rejoin>, DiskError> {
+        match record.stage {
+            RejoinStage::Agreed if is_enabled => {}
+            RejoinStage::Agreed => return RejoinRecord::remove(disk, dir).map(|()| None),
+            RejoinStage::Moving => _ = record.move_files_aside(disk, dir)?,
+            RejoinStage::Moved => {
+                if dir.has_log_marker(disk)? || Wal::exists(disk, dir.wal())? {
+                    return Ok(None);
+                }
+            }
+        }
+        let request = RejoinRequest {
+            cluster: record.cluster,
+            member: record.member,
+            name: own.name.clone(),
+            peer_urls: own.peer_urls.clone(),
+            successor: Some(record.successor),
+        };
+        let (peers, corrupt_at) = (record.peers.iter().cloned().collect(), record.corrupt_at);
+        Ok(Some(Rejoin { request, peers, corrupt_at, record: Some(record) }))
+    }
+
+    /// Returns the request to send to all peers.
+    pub fn request(&self) -> &RejoinRequest {
+        &self.request
+    }
+
+    /// Returns the URLs of the peers.
+    pub fn peer_urls(&self) -> &BTreeSet<String> {
+        &self.peers
+    }
+
+    /// Returns the next step, given the replies to one round of requests.
+    pub fn decide(&mut self, replies: Vec<Reply>) -> RejoinStep {
+        let (mut step, mut rejection, mut has_old_peer) = (None, None, false);
+        for reply in replies {
+            match reply {
+                Reply::Response(RejoinResponse::Added) => {
+                    step = self.request.successor.map(RejoinStep::Join).or(step);
+                }
+                Reply::Response(RejoinResponse::Agreed { successor }) => {
+                    step = step.or(Some(RejoinStep::Record(successor)));
+                }
+                Reply::Response(RejoinResponse::Rejected { reason, peers }) => {
+                    rejection = rejection.max(Some(reason));
+                    let room = PEERS_MAX.saturating_sub(self.peers.len());
+                    let is_new = |url: &String| {
+                        !self.peers.contains(url) && !self.request.peer_urls.contains(url)
+                    };
+                    let new: Vec<String> = peers.into_iter().filter(is_new).take(room).collect();
+                    self.peers.extend(new);
+                }
+                Reply::Unsupported => has_old_peer = true,
+            }
+        }
+        step.unwrap_or(match rejection.unwrap_or(RejoinRejection::NotLeader) {
+            reason @ (RejoinRejection::Mismatch | RejoinRejection::Superseded) => {
+                RejoinStep::Abandon(reason)
+            }
+            RejoinRejection::NotLeader if has_old_peer => RejoinStep::Wait(WaitReason::OldRelease),
+            reason => RejoinStep::Wait(WaitReason::Rejected(reason)),
+        })
+    }
+
+    /// Stores the leader's agreement durably. Later requests allow the leader to act on it.
+    pub fn record_agreement(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &DataDir,
+        successor: MemberId,
+    ) -> Result<(), DiskError> {
+        let record = RejoinRecord {
+            stage: RejoinStage::Agreed,
+            cluster: self.request.cluster,
+            member: self.request.member,
+            successor,
+            peers: self.peers.iter().cloned().collect(),
+            corrupt_at: self.corrupt_at,
+        };
+        record.save(disk, dir)?;
+        (self.request.successor, self.record) = (Some(successor), Some(record));
+        Ok(())
+    }
+
+    /// Moves the old member's files aside. Returns their number.
+    pub fn prepare_directory(
+        &mut self,
+        disk: &dyn Disk,
+        dir: &DataDir,
+    ) -> Result<usize, DiskError> {
+        self.record.as_mut().map_or(Ok(0), |record| record.move_files_aside(disk, dir))
+    }
+
+    /// Removes the record of this rejoin, if it has one.
+    pub fn abandon(self, disk: &dyn Disk, dir: &DataDir) -> Result<(), DiskError> {
+        self.record.map_or(Ok(()), |_| RejoinRecord::remove(disk, dir))
+    }
+}
+
+#[cfg(test)]
+#[path = "rejoin_tests.rs"]
+mod tests;
