@@ -1,6 +1,6 @@
 # If a member loses its volume, do not edit this StatefulSet: the rolling update would restart
-# healthy members while that one is down, and lose quorum. Run `callboard member replace` from a
-# healthy pod instead. See "Replacing a member on Kubernetes" in docs/clustering.md.
+# healthy members while that one is down, and lose quorum. Given an empty volume, the pod rejoins by
+# itself. See "Replacing a member on Kubernetes" in docs/clustering.md.
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -76,8 +76,10 @@ spec:
             # A rescheduled pod has a new IP address, which may not be in DNS yet.
             - {name: ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION, value: "true"}
 
-            # Used only with an empty volume. Leave this at "new": after `callboard member replace`,
-            # the empty pod joins the running cluster by itself.
+            # A pod whose volume is empty or corrupt asks the leader to replace its member.
+            - {name: ETCD_AUTO_REJOIN, value: "true"}
+            # Used only with an empty volume. Leave this at "new": an empty pod detects a running
+            # cluster by itself.
             - {name: ETCD_INITIAL_CLUSTER_STATE, value: new}
             - {name: ETCD_INITIAL_CLUSTER_TOKEN, value: callboard}
             - name: ETCD_INITIAL_CLUSTER

@@ -1,5 +1,5 @@
-//! The documented recovery of a pod whose volume is lost: `callboard member replace` from a healthy
-//! pod. It must work for every ordinal without restarting a healthy member.
+//! The documented recoveries of a pod whose volume is lost: automatic rejoin, and `callboard member
+//! replace` from a healthy pod. They must work without restarting a healthy member.
 
 use std::{
     fs,
@@ -14,14 +14,27 @@ use crate::support::{certs, clock::poll, cluster::SETTLE};
 /// Membership changes are rejected until all members have been connected for several seconds.
 const REPLACE_TIMEOUT: Duration = Duration::from_secs(90);
 
-/// The empty pod keeps the flags of the manifest, and is restarted whenever it exits, as the
-/// kubelet does. It must not take its old ID at any point during the replacement.
+/// Selects the manual procedure.
+const MANUAL: &str = "--auto-rejoin=false";
+
+#[test]
+fn an_empty_pod_rejoins_by_itself() {
+    let mut pods = Pods::start();
+    put(&pods, 0, "initial");
+    pods.processes[0].kill();
+    fs::remove_dir_all(pods.processes[0].data_dir()).unwrap();
+    pods.processes[0].restart();
+    send_until_ok(&pods, 0, "GET", "/v2/keys/initial?quorum=true", "");
+}
+
+/// The empty pod keeps its flags, and is restarted whenever it exits, as the kubelet does. It must
+/// not take its old ID at any point during the replacement.
 #[test]
 fn a_crash_looping_pod_rejoins_without_a_change_to_the_stateful_set() {
     replace_every_pod(|pods, lost, healthy| {
-        pods.processes[lost].spawn();
+        pods.processes[lost].spawn_with(&[MANUAL]);
         assert!(!pods.processes[lost].wait_exit().success(), "an empty pod must not start");
-        pods.processes[lost].spawn();
+        pods.processes[lost].spawn_with(&[MANUAL]);
         start_replacement(pods, lost, healthy)
     });
 }
@@ -63,7 +76,7 @@ fn replace_every_pod(recover: impl Fn(&mut Pods, usize, usize) -> Child) {
             let pod = &mut pods.processes[lost];
             if pod.exited().is_some() {
                 pod.kill(); // resets the handle
-                pod.spawn();
+                pod.spawn_with(&[MANUAL]);
             }
             replacement.try_wait().unwrap()
         });
