@@ -12,7 +12,9 @@ use callboard::actors::raft_node::driver::{RaftDriver, RaftDriverConfig};
 use callboard::actors::raft_node::engine::{RaftEngine, RaftStartState};
 use callboard::actors::raft_node::wal_entry::to_raft;
 use callboard::actors::snapshotter::driver::{SnapshotterDeps, SnapshotterDriver};
-use callboard::actors::snapshotter::{engine::Policy, upload::SnapshotUpload};
+use callboard::actors::snapshotter::{
+    engine::Policy, engine::scrub::ScrubConfig, upload::SnapshotUpload,
+};
 use callboard::actors::store::apply_timer::ApplyTimer;
 use callboard::actors::store::compactor::{Compactor, Retention};
 use callboard::actors::store::driver::{StoreDriver, StoreDriverConfig};
@@ -44,6 +46,8 @@ use super::settings::{HEARTBEAT, MS, SECOND};
 use super::world::{Event, World, founder, id_of};
 
 const ROOT: &str = "/data";
+/// Marks a startup error that the product classifies as corruption.
+const CORRUPT: &str = "corrupt: ";
 
 /// What a start finds on the disk.
 struct Opened {
@@ -72,6 +76,7 @@ impl World {
         member.admission = None;
         member.commits.clear();
         member.disk.crash(crash);
+        self.stop_rejoin(m);
         if run.is_some() {
             self.stats.crashes += 1;
             self.trace.note(&[100, m as u64, stop as u64]);
@@ -86,6 +91,9 @@ impl World {
         if self.members[m].down_until > self.now {
             let wait = self.members[m].down_until - self.now;
             return self.after(wait, Event::Boot { m });
+        }
+        if self.resume_rejoin(m) {
+            return;
         }
         let Some(admitted) = self.members[m].admitted else { return self.begin_bootstrap(m) };
         match self.open(m, admitted) {
@@ -107,8 +115,8 @@ impl World {
         } else if full || faulty {
             self.members[m].disk.crash(Crash::Process);
             self.after(500 * MS, Event::Boot { m });
-        } else if self.members[m].corrupt {
-            self.members[m].gone = true; // it reports the damage, and its operator replaces it
+        } else if self.members[m].corrupt && error.starts_with(CORRUPT) {
+            self.found_corruption(m);
         } else {
             let what = format!("member {} does not start: {error}", m + 1);
             self.check(Err(Invariant::Recovery.broken(what)));
@@ -138,7 +146,8 @@ impl World {
         let snapshots = SnapshotDir::new(Arc::clone(&disk), data_dir.snap());
         let genesis = |_: &WalMeta| State::new(Vec::new());
         let found = recovery::recover(&disk, data_dir.wal(), &snapshots, options, genesis, |_| {});
-        let (recovered, wal) = found.map_err(|e| text(&e))?;
+        let (recovered, wal) =
+            found.map_err(|e| format!("{}{e}", if e.is_corruption() { CORRUPT } else { "" }))?;
         let known_peers = KnownPeers::open(&disk, &data_dir).map_err(|e| text(&e))?;
         Ok(Opened { data_dir, snapshots, recovered, wal, known_peers })
     }
@@ -262,8 +271,11 @@ impl World {
                 bytes_min: u64::MAX,
                 entries: settings.snapshot_entries,
             },
+            scrub: ScrubConfig {
+                interval: self.healing.scrub_interval,
+                wal_dir: data_dir.wal().to_owned(),
+            },
             published: Arc::clone(&published),
-            scrub: callboard::actors::snapshotter::engine::scrub::ScrubConfig::default(),
             wal: wal_status,
             wal_writer: wal_commands,
             taken: Box::new(move |snapshot| _ = tell_taken.send(snapshot)),

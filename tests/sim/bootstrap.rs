@@ -66,6 +66,9 @@ impl World {
         if self.options.planted == Some(Planted::WipedMemberRejoins) && self.members[m].life > 0 {
             decision = Ok(Decision::Join { own: id_of(m), cluster: self.cluster_id() });
         }
+        if self.rejoin_after(m, &admission, &decision) {
+            return;
+        }
         let admitted = match decision {
             Ok(Decision::Found) => {
                 Admitted { cluster: admission.new_cluster_id(), is_founder: true }
@@ -84,10 +87,11 @@ impl World {
     }
 
     fn wait_for_peers(&mut self, m: usize, mut admission: Admission, awaited: &[MemberRecord]) {
-        // If the awaited member is gone for good, the operator resorts to the unsafe option, but
+        // If the awaited member has lost its data, the operator resorts to the unsafe option, but
         // only for a member that has never started.
         let is_gone = |other: &MemberRecord| {
-            self.members.get(number_of(other.id)).is_some_and(|other| other.gone)
+            let other = number_of(other.id);
+            self.members.get(other).is_some_and(|other| other.gone) || self.is_rejoining(other)
         };
         let is_stuck = self.healed_at.is_some() && awaited.iter().any(is_gone);
         if is_stuck && self.members[m].life == 0 && !admission.applicant().accepts_quorum {
@@ -112,17 +116,24 @@ impl World {
         }
     }
 
+    /// Returns the member at `url`, if member `m` can reach its machine.
+    pub fn reachable_at(&self, m: usize, url: &str) -> Option<usize> {
+        let host = url.strip_prefix("http://m")?.split(['.', ':']).next()?;
+        let other = self.on_machine_of(number_of(MemberId(host.parse().ok()?)));
+        self.can_talk(m, other).then_some(other)
+    }
+
+    /// Returns whether member `other` responds to member `m`, provided that it is running.
+    pub fn can_talk(&self, m: usize, other: usize) -> bool {
+        let is_cut = self.links.is_cut(m, other) || self.links.is_cut(other, m);
+        !is_cut && self.members[other].paused_until <= self.now
+    }
+
     /// Returns the response of the process at `url` to member `m`, if there is one.
     fn report_at(&self, m: usize, url: &str) -> Option<PeerReport> {
-        let host = url.strip_prefix("http://m")?.split(['.', ':']).next()?;
-        let other = host.parse::<usize>().ok()? - 1;
-        let peer = &self.members[other];
-        let is_cut = self.links.is_cut(m, other) || self.links.is_cut(other, m);
-        if is_cut || peer.paused_until > self.now {
-            return None;
-        }
+        let peer = &self.members[self.reachable_at(m, url)?];
         let Some(run) = &peer.run else {
-            return peer.admission.as_ref().map(Admission::own_report);
+            return peer.admission.as_ref().filter(|_| !peer.corrupt).map(Admission::own_report);
         };
         let (state, cluster) = (run.state(), run.published.identity.cluster_id);
         let connected = run.known_peers.versions().keys().copied();
@@ -134,7 +145,7 @@ impl World {
 
     /// Checks that no earlier process has used the ID of a member that starts without data. An
     /// unpublished learner does not count, because it has never had a vote.
-    fn check_id_is_unused(&mut self, m: usize) {
+    pub fn check_id_is_unused(&mut self, m: usize) {
         let record = self.ledger.state.membership().member(id_of(m));
         let counts = record.is_some_and(|record| !record.learner || !record.client_urls.is_empty());
         if counts && self.members[m].was_heard {

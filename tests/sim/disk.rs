@@ -124,6 +124,7 @@ impl World {
             self.stats.snapshots += 1;
             self.tell_raft_input(m, RaftInput::SnapshotTaken(snapshot));
         }
+        self.check_scrubbing(m);
         self.stop_if_planned(m);
     }
 

@@ -94,6 +94,7 @@ impl World {
             let what = format!("no answer to {:?} {} of {:?}", op.kind, op.key, op.client);
             return self.check(Err(Invariant::Liveness.broken(what)));
         }
+        self.check_healed();
         self.all_agree();
         self.watchers_are_drained();
         if self.options.planted.is_none() || self.broken.is_none() {

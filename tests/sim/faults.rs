@@ -11,7 +11,8 @@ use super::world::{Event, World, id_of};
 
 impl World {
     pub fn fault(&mut self, number: usize) {
-        let fault = self.plan.0[number].fault.clone();
+        let mut fault = self.plan.0[number].fault.clone();
+        self.redirect(&mut fault);
         if self.is_spared(&fault) {
             return;
         }
@@ -83,6 +84,7 @@ impl World {
                 self.stop(member, Stop::Lose);
                 self.members[member].gone = true;
                 self.lost = Some(member);
+                self.excuse_lost_member();
             }
             Fault::WallJump { member, seconds } => {
                 self.members[member].wall_offset += seconds * 1_000_000_000;
@@ -130,8 +132,12 @@ impl World {
         }
     }
 
-    /// Marks the log as synced, stops the member, and flips a bit on its disk.
+    /// Flips a bit on a member's disk, either while it runs or after marking the log as synced and
+    /// stopping it.
     fn flip_bit(&mut self, m: usize, down: u64) {
+        if self.flip_bit_while_running(m) {
+            return;
+        }
         let Some(run) = &mut self.members[m].run else { return };
         // It prepares space first, and then marks the log as synced.
         let is_busy = !run.wal.is_idle() || run.wal.engine().is_waiting();

@@ -15,6 +15,7 @@ mod connections;
 mod disk;
 mod end;
 mod faults;
+mod healing;
 mod histories;
 pub mod invariants;
 mod ledger;

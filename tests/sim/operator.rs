@@ -106,6 +106,9 @@ impl World {
     }
 
     fn choose(&mut self, change: Change) -> Option<MemberChange> {
+        if change == Change::RemoveLost && !self.operator_steps_in(self.lost?) {
+            return None;
+        }
         let membership = self.ledger.state.membership();
         let voters: Vec<MemberId> = membership.voters().collect();
         let learners: Vec<MemberId> = membership.learners().collect();

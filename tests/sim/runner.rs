@@ -123,7 +123,7 @@ impl Stats {
         }
     }
 
-    fn numbers(&mut self) -> [&mut u64; 26] {
+    fn numbers(&mut self) -> [&mut u64; 28] {
         [
             &mut self.virtual_micros,
             &mut self.events,
@@ -150,6 +150,8 @@ impl Stats {
             &mut self.wal_reads,
             &mut self.wiped_rejected,
             &mut self.readmitted,
+            &mut self.rejoined,
+            &mut self.scrubbed,
             &mut self.exempt,
         ]
     }
@@ -165,7 +167,8 @@ impl Summary {
              {} changes of users and roles, {} operations denied, \
              {} leases ran out, {} renewals, {} of them with a checkpoint, {} events watched, {} streams moved, \
              {} watches compacted, {} searches without an end\n{} chunks read back from a WAL, \
-             {} wiped members rejected, {} readmitted, {} runs exempt\nfaults:",
+             {} wiped members rejected, {} readmitted, {} members rejoined, {} corrupt files scrubbed, \
+             {} runs exempt\nfaults:",
             self.seeds,
             stats.virtual_micros as f64 / 3.6e9,
             stats.events,
@@ -192,6 +195,8 @@ impl Summary {
             stats.wal_reads,
             stats.wiped_rejected,
             stats.readmitted,
+            stats.rejoined,
+            stats.scrubbed,
             stats.exempt,
         );
         for (kind, many) in &stats.faults {

@@ -28,6 +28,7 @@ fn no_seed_breaks_an_invariant() {
             assert!(stats.notices.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
         }
         assert!(stats.wiped_rejected > 5, "too few wiped members: {}", summary.text());
+        assert!(stats.rejoined > 5 && stats.scrubbed > 0, "too few heal: {}", summary.text());
         assert!(stats.exempt * 100 <= seeds, "too many runs are exempt: {}", summary.text());
         assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());
     }

@@ -15,6 +15,7 @@ use callboard::types::MemberId;
 use super::client_operations::Client;
 use super::clients::{Op, Response};
 use super::connections::Connections;
+use super::healing::{Healing, HealingEvent, SUCCESSOR};
 use super::invariants::{Violation, elections::Elections, votes::Votes};
 use super::ledger::Ledger;
 use super::member::Member;
@@ -33,6 +34,7 @@ use super::watchers::Watcher;
 pub enum Event {
     Boot { m: usize },
     Bootstrap { m: usize },
+    Healing(Box<HealingEvent>),
     ReadWal { m: usize, life: u64, peer: MemberId, range: EntryRange },
     Tick { m: usize, life: u64 },
     StoreTick { m: usize, life: u64 },
@@ -101,6 +103,10 @@ pub struct Stats {
     pub wiped_rejected: u64,
     /// Wiped members that started again, because no peer had heard from them.
     pub readmitted: u64,
+    /// Wiped or corrupt members that rejoined under a new ID.
+    pub rejoined: u64,
+    /// Corrupt files that scrubbing found.
+    pub scrubbed: u64,
     /// Runs that lost safety beyond the documented limit for rolled-back disks.
     pub exempt: u64,
     pub faults: BTreeMap<&'static str, u64>,
@@ -153,6 +159,7 @@ pub struct World {
     pub crash_after_vote: Option<(Stop, u64)>,
     /// The member that was lost or damaged.
     pub lost: Option<usize>,
+    pub healing: Healing,
     pub older_disks: OlderDisks,
     /// The highest index in a response. Later operations must see it.
     pub acknowledged: u64,
@@ -160,6 +167,7 @@ pub struct World {
 
 impl World {
     pub fn new(options: Options) -> World {
+        let healing = Healing::new(options.seed);
         let settings = Settings::draw(&options);
         let plan = options.plan.clone().unwrap_or_else(|| Plan::draw(options.seed, &settings));
         let founders: Vec<MemberRecord> = (0..settings.members as usize).map(founder).collect();
@@ -208,6 +216,7 @@ impl World {
             cuts: BTreeMap::new(),
             crash_after_vote: None,
             lost: None,
+            healing,
             older_disks: OlderDisks::default(),
             acknowledged: 0,
             options,
@@ -296,6 +305,7 @@ impl World {
         match event {
             Event::Boot { m } => self.boot(m),
             Event::Bootstrap { m } => self.bootstrap(m),
+            Event::Healing(event) => self.healing_event(*event),
             Event::ReadWal { m, peer, range, .. } => self.read_wal(m, peer, range),
             Event::Tick { m, life } => {
                 self.tell_raft(m, |raft, outputs| raft.tick(outputs));
@@ -383,6 +393,7 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
         Event::Undo { .. } => (19, None),
         Event::RestoreDisk(_) => (27, None),
         Event::Bootstrap { m } => (29, Some((m, None))),
+        Event::Healing(_) => (50, None),
         Event::ReadWal { m, life, .. } => (30, Some((m, Some(life)))),
         Event::Crash { m, life, .. } => (28, Some((m, Some(life)))),
         Event::Heal => (20, None),
@@ -393,12 +404,12 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
 
 /// Returns the id of member `m`.
 pub fn id_of(m: usize) -> MemberId {
-    MemberId(m as u64 + 1)
+    SUCCESSOR.get().filter(|it| it.0 == m).map_or(MemberId(m as u64 + 1), |it| it.1)
 }
 
 /// Returns the number of a member.
 pub fn number_of(id: MemberId) -> usize {
-    id.0 as usize - 1
+    SUCCESSOR.get().filter(|it| it.1 == id).map_or(id.0 as usize - 1, |it| it.0)
 }
 
 /// Returns a first member as the cluster knows it.

@@ -1,0 +1,466 @@
+//! Members that heal without an operator: automatic rejoin after a wiped or corrupt disk, and
+//! scrubbing.
+//!
+//! The simulator numbers members by ID. A machine that rejoins therefore continues as a new member,
+//! which takes over its disk and its planned faults.
+
+use std::cell::Cell;
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use callboard::actors::mailbox::ReplySender;
+use callboard::admission::rejoin::{Rejoin, RejoinStep, Reply};
+use callboard::admission::replacement::{LocalView, Replacements, Role, Verdict};
+use callboard::admission::{Admission, AdmissionError, Decision};
+use callboard::command::{Command, MemberChange};
+use callboard::storage::data_dir::DataDir;
+use callboard::storage::disk::{Disk, DiskError};
+use callboard::storage::mvcc::State;
+use callboard::storage::recovery;
+use callboard::storage::rejoin_record::RejoinRecord;
+use callboard::storage::sim_disk::{Crash, SimDisk};
+use callboard::storage::snapshot::SnapshotDir;
+use callboard::storage::wal::WalOptions;
+use callboard::types::MemberId;
+use callboard::wire::rejoin::{RejoinRejection, RejoinRequest, RejoinResponse};
+
+use super::bootstrap::Admitted;
+use super::invariants::Invariant;
+use super::member::Member;
+use super::plan::{Fault, Shape, Stop};
+use super::random::Random;
+use super::settings::{HEARTBEAT, MS, SECOND};
+use super::world::{Event, World, id_of};
+
+const ROOT: &str = "/data";
+const WAL_DIR: &str = "/data/member/wal";
+const SNAPSHOT_DIR: &str = "/data/member/snap";
+/// The delay between two rounds of requests.
+const RETRY_DELAY: u64 = 250 * MS;
+
+thread_local! {
+    /// The number and the ID of the successor in this thread's run. Unlike all other IDs, the
+    /// product chooses this one.
+    pub static SUCCESSOR: Cell<Option<(usize, MemberId)>> = const { Cell::new(None) };
+}
+
+/// An event of a rejoin. `process` identifies the process of the member that is rejoining.
+pub enum HealingEvent {
+    /// The member acts on the replies so far, and sends its request again.
+    Round { process: u64 },
+    /// Member `m` decides on a request.
+    Request { m: usize, life: u64, process: u64, request: RejoinRequest, role: Role },
+}
+
+/// The configuration and the state of self-healing. A run loses the data of at most one member.
+#[expect(clippy::struct_excessive_bools, reason = "independent properties")]
+pub struct Healing {
+    random: Random,
+    /// `--auto-rejoin`.
+    is_enabled: bool,
+    /// `--scrub-interval`.
+    pub scrub_interval: Duration,
+    /// The operator removes the lost member although it would heal.
+    has_eager_operator: bool,
+    /// The lost member need not heal.
+    is_excused: bool,
+    /// The lost member's rejoin, while its process is running one.
+    rejoin: Option<Rejoin>,
+    process: u64,
+    replies: Vec<Reply>,
+    /// The leader's engine of each member and life.
+    engines: BTreeMap<(usize, u64), Replacements>,
+    /// The member as which the lost one continues.
+    moved_to: Option<usize>,
+    has_flipped_bit: bool,
+    /// The life of the corrupt member, and the number of clean passes after which its files must be
+    /// intact.
+    intact_after: Option<(u64, u64)>,
+}
+
+impl Healing {
+    pub fn new(seed: u64) -> Healing {
+        SUCCESSOR.set(None);
+        let mut random = Random::of(seed, "healing", 0);
+        Healing {
+            is_enabled: random.per_mille(800),
+            scrub_interval: Duration::from_micros(random.pick(&[300 * MS, SECOND, 5 * SECOND])),
+            has_eager_operator: random.per_mille(200),
+            is_excused: false,
+            rejoin: None,
+            process: 0,
+            replies: Vec::new(),
+            engines: BTreeMap::new(),
+            moved_to: None,
+            has_flipped_bit: false,
+            intact_after: None,
+            random,
+        }
+    }
+}
+
+impl World {
+    /// Returns the member that currently runs on the machine of member `m`.
+    pub fn on_machine_of(&self, m: usize) -> usize {
+        self.healing.moved_to.filter(|_| self.lost == Some(m)).unwrap_or(m)
+    }
+
+    /// Directs a fault at the member that currently runs on the affected machine.
+    pub fn redirect(&self, fault: &mut Fault) {
+        if let Fault::Crash { member, .. }
+        | Fault::CrashAtStep { member, .. }
+        | Fault::TornWrite { member, .. }
+        | Fault::Pause { member, .. }
+        | Fault::DiskError { member, .. }
+        | Fault::Partition { shape: Shape::Isolate(member), .. } = fault
+        {
+            *member = self.on_machine_of(*member);
+        }
+    }
+
+    /// Returns whether member `m` is asking to be replaced.
+    pub fn is_rejoining(&self, m: usize) -> bool {
+        self.lost == Some(m) && self.healing.rejoin.is_some()
+    }
+
+    /// Returns whether the operator removes the lost member `m`.
+    pub fn operator_steps_in(&mut self, m: usize) -> bool {
+        let is_dead = self.members[m].gone && self.healing.moved_to.is_none();
+        let healing = &mut self.healing;
+        let steps_in = !healing.is_enabled || healing.has_eager_operator || is_dead;
+        healing.is_excused |= steps_in;
+        steps_in
+    }
+
+    /// Notes that the lost member cannot heal, for a reason that is documented.
+    pub fn excuse_lost_member(&mut self) {
+        self.healing.is_excused = true;
+    }
+
+    /// Handles a member that cannot start from its corrupt files.
+    pub fn found_corruption(&mut self, m: usize) {
+        if self.healing.is_enabled {
+            self.begin_bootstrap(m);
+        } else {
+            self.members[m].gone = true; // it reports the corruption, and its operator replaces it
+        }
+    }
+
+    /// Acts on a bootstrap decision, if the member rejoins or has corrupt files. Returns whether it
+    /// has.
+    pub fn rejoin_after(
+        &mut self,
+        m: usize,
+        admission: &Admission,
+        decision: &Result<Decision, AdmissionError>,
+    ) -> bool {
+        let member = &self.members[m];
+        if !self.healing.is_enabled || member.life == 0 || matches!(decision, Ok(Decision::Wait(_)))
+        {
+            return false;
+        }
+        let corrupt_at = member.corrupt.then(|| member.wall_clock(self.now));
+        let error = decision.as_ref().err();
+        if let Some(rejoin) = error.and_then(|error| Rejoin::begin(admission, error, corrupt_at)) {
+            self.stats.wiped_rejected += u64::from(corrupt_at.is_none());
+            self.start_rejoin(rejoin);
+            return true;
+        }
+        self.healing.is_excused |= !member.was_heard;
+        self.members[m].gone |= corrupt_at.is_some();
+        corrupt_at.is_some()
+    }
+
+    /// Continues an interrupted rejoin at startup. Returns whether there is one.
+    pub fn resume_rejoin(&mut self, m: usize) -> bool {
+        let member = &self.members[m];
+        let has_record = member.disk.exists(Path::new("/data/member/rejoin")).unwrap_or(false);
+        if self.is_rejoining(m) || self.lost != Some(m) || !has_record {
+            return self.is_rejoining(m);
+        }
+        let own = member.applicant.clone().expect("it has bootstrapped").own;
+        let resumed = self.use_disk(m, |disk, dir| {
+            let Ok(record) = RejoinRecord::load(disk, dir) else { return Ok(None) };
+            Rejoin::resume(disk, dir, record.expect("it exists"), &own, true)
+        });
+        match resumed {
+            Some(Some(rejoin)) => self.start_rejoin(rejoin),
+            Some(None) => self.after(RETRY_DELAY, Event::Boot { m }), // the disk has failed
+            None => {}
+        }
+        true
+    }
+
+    /// Ends the rejoin of a process that has stopped.
+    pub fn stop_rejoin(&mut self, m: usize) {
+        if self.lost == Some(m) {
+            self.healing.rejoin = None;
+        }
+    }
+
+    fn start_rejoin(&mut self, rejoin: Rejoin) {
+        let healing = &mut self.healing;
+        healing.process += 1;
+        healing.replies.clear();
+        healing.rejoin = Some(rejoin);
+        let process = healing.process;
+        self.after(MS, Event::Healing(Box::new(HealingEvent::Round { process })));
+    }
+
+    pub fn healing_event(&mut self, event: HealingEvent) {
+        match event {
+            HealingEvent::Round { process } if process == self.healing.process => self.round(),
+            HealingEvent::Round { .. } => {}
+            HealingEvent::Request { m, life, process, request, role } => {
+                if self.members[m].life == life && self.members[m].paused_until <= self.now {
+                    self.decide_request(m, process, request, role);
+                }
+            }
+        }
+    }
+
+    fn round(&mut self) {
+        let (Some(m), Some(mut rejoin)) = (self.lost, self.healing.rejoin.take()) else { return };
+        let step = rejoin.decide(std::mem::take(&mut self.healing.replies));
+        self.trace.line(self.now, || format!("{} rejoins: {step:?}", m + 1));
+        match step {
+            RejoinStep::Wait(_) => {}
+            RejoinStep::Record(id) => {
+                if self.use_disk(m, |disk, dir| rejoin.record_agreement(disk, dir, id)).is_none() {
+                    return;
+                }
+            }
+            RejoinStep::Join(id) => {
+                if self.use_disk(m, |disk, dir| rejoin.prepare_directory(disk, dir)).is_some() {
+                    self.continue_as(m, id, rejoin.request());
+                }
+                return;
+            }
+            RejoinStep::Abandon(reason) => {
+                if reason == RejoinRejection::Mismatch {
+                    self.correct_peer_urls(m);
+                }
+                if self.use_disk(m, |disk, dir| rejoin.abandon(disk, dir)).is_some() {
+                    self.after(RETRY_DELAY, Event::Boot { m });
+                }
+                return;
+            }
+        }
+        let process = self.healing.process;
+        for url in rejoin.peer_urls() {
+            if let Some(to) = self.reachable_at(m, url) {
+                self.receive_request(to, process, rejoin.request().clone());
+            }
+        }
+        self.healing.rejoin = Some(rejoin);
+        self.after(RETRY_DELAY, Event::Healing(Box::new(HealingEvent::Round { process })));
+    }
+
+    /// Updates the configuration of a member that the operator has moved. A removal that was in
+    /// flight meanwhile then counts as the operator's.
+    fn correct_peer_urls(&mut self, m: usize) {
+        let record = self.ledger.state.membership().member(id_of(m));
+        if let Some((applicant, record)) = self.members[m].applicant.as_mut().zip(record) {
+            applicant.own.peer_urls.clone_from(&record.peer_urls);
+        }
+        self.healing.is_excused = true;
+    }
+
+    /// Runs `work` on the data directory, which sometimes crashes partway. Returns `None` if the
+    /// process has ended; it restarts later.
+    fn use_disk<T>(
+        &mut self,
+        m: usize,
+        work: impl FnOnce(&SimDisk, &DataDir) -> Result<T, DiskError>,
+    ) -> Option<T> {
+        let (disk, random) = (self.members[m].disk.clone(), &mut self.healing.random);
+        let stop = random.pick(&[Stop::Process, Stop::Lose, Stop::Some, Stop::Torn]);
+        if random.per_mille(400) && self.healed_at.is_none() {
+            disk.stop_at(disk.steps() + random.below(30));
+        }
+        let dir = DataDir::open(&disk, Path::new(ROOT), None).ok();
+        let result = dir.and_then(|dir| work(&disk, &dir).ok());
+        disk.stop_at(u64::MAX);
+        if result.is_none() {
+            self.crash(m, stop, RETRY_DELAY);
+        }
+        result
+    }
+
+    /// Starts the successor on the machine of member `m`.
+    fn continue_as(&mut self, m: usize, id: MemberId, request: &RejoinRequest) {
+        let (new, added) = SUCCESSOR.get().expect("a leader has added it");
+        assert_eq!(id, added, "a member takes an ID that was not added for it");
+        self.trace.line(self.now, || format!("{} continues as {} with ID {id}", m + 1, new + 1));
+        self.stats.rejoined += 1;
+        (self.healing.moved_to, self.members[m].gone) = (Some(new), true);
+        let disk = self.members[m].disk.clone();
+        let successor = &mut self.members[new];
+        (successor.disk, successor.gone) = (disk, false);
+        successor.admitted = Some(Admitted { cluster: request.cluster, is_founder: false });
+        self.check_id_is_unused(new);
+        self.boot(new);
+    }
+
+    /// Obtains a read index if member `m` is the leader, as the peer port does.
+    fn receive_request(&mut self, m: usize, process: u64, request: RejoinRequest) {
+        let Some(run) = &self.members[m].run else { return };
+        if !run.published.is_leader() {
+            return self.decide_request(m, process, request, Role::Follower);
+        }
+        let (published, life) = (Arc::clone(&run.published), self.members[m].life);
+        let term = published.raft.term();
+        let (caller, reply) = ReplySender::channel();
+        self.tell_raft(m, |raft, outputs| raft.read_index(caller, outputs));
+        self.on_reply(reply, self.settings.turn_delay, move |reply| {
+            let is_confirmed = matches!(reply, Ok(Ok(_)))
+                && published.is_leader()
+                && published.raft.term() == term;
+            let role = if is_confirmed { Role::Leader } else { Role::UnconfirmedLeader };
+            Event::Healing(Box::new(HealingEvent::Request { m, life, process, request, role }))
+        });
+    }
+
+    fn decide_request(&mut self, m: usize, process: u64, request: RejoinRequest, role: Role) {
+        let Some(run) = &self.members[m].run else { return };
+        let life = self.members[m].life;
+        let active = self.up().into_iter().filter(|&other| self.can_talk(m, other));
+        let view = LocalView {
+            cluster: run.published.identity.cluster_id,
+            role,
+            state: &run.state(),
+            active: active.map(id_of).collect(),
+            connected: run.known_peers.versions().keys().copied().collect(),
+            now: Duration::from_micros(self.now),
+        };
+        let silence = Duration::from_micros(self.settings.election_ticks as u64 * HEARTBEAT);
+        let engine =
+            self.healing.engines.entry((m, life)).or_insert_with(|| Replacements::new(silence));
+        match engine.decide(&request, &view) {
+            Verdict::Respond(response) => self.respond(m, process, &request, response),
+            Verdict::Propose(change) => self.propose_step(m, process, request, change),
+        }
+    }
+
+    fn respond(&mut self, m: usize, process: u64, to: &RejoinRequest, response: RejoinResponse) {
+        let is_awaited = self.healing.process == process
+            && self.healing.rejoin.as_ref().is_some_and(|rejoin| rejoin.request() == to);
+        if is_awaited && self.lost.is_some_and(|lost| self.can_talk(m, lost)) {
+            self.healing.replies.push(Reply::Response(response));
+        }
+    }
+
+    /// Proposes a step of a replacement. The leader sometimes crashes right afterward.
+    fn propose_step(
+        &mut self,
+        m: usize,
+        process: u64,
+        request: RejoinRequest,
+        change: MemberChange,
+    ) {
+        self.trace.line(self.now, || format!("{} proposes {change:?}", m + 1));
+        if let MemberChange::Add { id, .. } = change
+            && SUCCESSOR.get().is_none()
+        {
+            let new = self.members.len();
+            SUCCESSOR.set(Some((new, id)));
+            let successor = Member::new(&self.options, &self.settings, new, false);
+            self.members.push(Member { gone: true, ..successor }); // until it has a machine
+        }
+        let life = self.members[m].life;
+        let (caller, reply) = ReplySender::channel();
+        self.tell_raft(m, move |raft, outputs| {
+            raft.propose(Command::Members(change), Some(caller), outputs);
+        });
+        self.on_reply(reply, self.settings.turn_delay, move |reply| {
+            let role =
+                if matches!(reply, Ok(Ok(_))) { Role::Leader } else { Role::UnconfirmedLeader };
+            Event::Healing(Box::new(HealingEvent::Request { m, life, process, request, role }))
+        });
+        let random = &mut self.healing.random;
+        if random.per_mille(150) && self.healed_at.is_none() {
+            let (delay, stop) = (random.below(100 * MS), random.pick(&[Stop::Process, Stop::Lose]));
+            self.after(delay, Event::Crash { m, life, stop, down: 500 * MS });
+        }
+    }
+
+    /// Sometimes flips a bit in the files of a running member. Returns false if the fault is to
+    /// stop the member first.
+    pub fn flip_bit_while_running(&mut self, m: usize) -> bool {
+        self.healing.has_flipped_bit = true;
+        let (member, random) = (&mut self.members[m], &mut self.healing.random);
+        let Some(run) = member.run.as_ref().filter(|_| random.per_mille(500)) else { return false };
+        let (wal, newest) = (run.wal.engine().wal(), run.wal.engine().snapshot());
+        let last_of = |dir: &str, suffix: &str| {
+            let names = member.disk.list(Path::new(dir)).unwrap_or_default();
+            names.iter().rfind(|name| name.ends_with(suffix)).map(|name| Path::new(dir).join(name))
+        };
+        let segment = last_of(WAL_DIR, ".wal").map(|path| (path, wal.synced_position().offset));
+        let snapshot = last_of(SNAPSHOT_DIR, &format!("{:016x}.snap", newest.0));
+        let files = [segment, snapshot.map(|path| (path, u64::MAX))].into_iter().flatten();
+        for (path, end) in files.filter(|(path, _)| member.disk.is_synced(path)) {
+            if random.per_mille(700) {
+                member.disk.corrupt(&path, |bytes| {
+                    let at = random.below(end.min(bytes.len() as u64)) as usize;
+                    // Not in a sector's stamp, which matters only once the file is recycled.
+                    bytes[if at % 512 < 508 { at } else { at - 4 }] ^= 1 << random.below(8);
+                });
+                self.trace.line(self.now, || format!("a bit flips in {}", path.display()));
+            }
+        }
+        // The pass in progress may have missed it.
+        self.healing.intact_after = Some((member.life, run.snapshotter.clean_scrubs() + 2));
+        (member.corrupt, self.lost) = (true, Some(m));
+        true
+    }
+
+    /// Checks that scrubbing raises no false alarm, and that a member can restart once it has
+    /// reported its files as intact.
+    pub fn check_scrubbing(&mut self, m: usize) {
+        let found = &self.metrics.scrub;
+        self.stats.scrubbed = found.corrupt_segments.get() + found.corrupt_snapshots.get();
+        if self.stats.scrubbed > 0 && !self.healing.has_flipped_bit {
+            let what = format!("scrubbing reports an intact file of member {} as corrupt", m + 1);
+            return self.check(Err(Invariant::Recovery.broken(what)));
+        }
+        let member = &mut self.members[m];
+        let Some((life, passes)) = self.healing.intact_after.filter(|_| self.lost == Some(m))
+        else {
+            return;
+        };
+        let passes = if life == member.life { passes } else { 1 };
+        if member.run.as_ref().is_none_or(|run| run.snapshotter.clean_scrubs() < passes) {
+            return;
+        }
+        (member.corrupt, self.healing.intact_after) = (false, None);
+        let copy = member.disk.fork();
+        copy.crash(Crash::LoseAll);
+        let disk: Arc<dyn Disk> = Arc::new(copy);
+        let snapshots = SnapshotDir::new(Arc::clone(&disk), Path::new(SNAPSHOT_DIR));
+        let (wal, options) = (Path::new(WAL_DIR), WalOptions::default());
+        let read =
+            recovery::read(&disk, wal, &snapshots, options, |_| State::new(Vec::new()), drop);
+        if let Err(error) = read {
+            let what = format!("member {} would not start after scrubbing: {error}", m + 1);
+            self.check(Err(Invariant::Recovery.broken(what)));
+        }
+    }
+
+    /// Checks at the end of a run that the lost member is a voter with intact files again.
+    pub fn check_healed(&mut self) {
+        let Some(lost) = self.lost else { return };
+        let (healing, m) = (&self.healing, self.on_machine_of(lost));
+        let is_running = self.members[m].run.is_some();
+        let is_voter = self.ledger.state.membership().voters().any(|id| id == id_of(m));
+        let problem = if m == lost && is_running && is_voter && healing.intact_after.is_some() {
+            "has not been repaired by scrubbing"
+        } else if healing.is_enabled && !healing.is_excused && !(is_running && is_voter) {
+            "has not rejoined as a voter"
+        } else {
+            return;
+        };
+        self.check(Err(Invariant::Liveness.broken(format!("member {} {problem}", lost + 1))));
+    }
+}
