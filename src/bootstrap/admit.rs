@@ -130,7 +130,7 @@ impl Peers {
             tracing::warn!(
                 url,
                 reason,
-                "cannot ask a member whether the cluster is already running"
+                "cannot query a peer to find out whether the cluster is already running"
             );
             self.problems.insert(url, reason);
         }

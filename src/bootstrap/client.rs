@@ -28,13 +28,13 @@ pub enum ClientError {
     #[error("cannot connect to {0}: {1}")]
     Connect(String, std::io::Error),
     /// `total_timeout` has elapsed.
-    #[error("{0} did not answer in time")]
+    #[error("request to {0} timed out")]
     Timeout(String),
     /// The connection was lost, or the response is not HTTP.
     #[error("request to {0} failed: {1}")]
     Http(String, hyper::Error),
     /// The response body is too large or incomplete.
-    #[error("cannot read the response of {0}: {1}")]
+    #[error("cannot read the response from {0}: {1}")]
     Body(String, Box<dyn std::error::Error + Send + Sync>),
 }
 
@@ -188,7 +188,7 @@ async fn open_tunnel(tcp: TcpStream, destination: &Destination) -> io::Result<Tc
     let response = connection.send(request).await.map_err(io::Error::other)?;
     if !response.status().is_success() {
         return Err(io::Error::other(format!(
-            "the proxy answers {} to CONNECT",
+            "the proxy responded to CONNECT with {}",
             response.status()
         )));
     }

@@ -22,7 +22,7 @@ pub enum BootstrapError {
         reason: &'static str,
     },
     /// The discovery token's cluster is full and does not include this member.
-    #[error("discovery token {token}: cluster is full: it has its {} members", entries.len())]
+    #[error("discovery token {token}: cluster is full: all {} members have registered", entries.len())]
     Full {
         /// The token.
         token: String,
@@ -31,7 +31,7 @@ pub enum BootstrapError {
     },
     /// This member is already registered under the discovery token.
     #[error(
-        "discovery token {token}: member {id:x} is registered already; each new cluster needs a new \
+        "discovery token {token}: member {id:x} is already registered; each new cluster needs a new \
          token, and a member that has lost its data needs --auto-rejoin or `callboard member replace`"
     )]
     Duplicate {
@@ -51,7 +51,7 @@ pub enum BootstrapError {
         reason: &'static str,
     },
     /// The discovery server rejected a request with a permanent error.
-    #[error("discovery token {token}: the server answers {status}: {body}")]
+    #[error("discovery token {token}: the server responded with {status}: {body}")]
     Rejected {
         /// The token.
         token: String,

@@ -78,7 +78,7 @@ pub async fn resolve_with(
                     if *fallback == DiscoveryFallback::Proxy =>
                 {
                     tracing::info!(
-                        "the cluster of the discovery token is complete; running as a proxy"
+                        "the discovery token's cluster is already full; running as a proxy"
                     );
                     let members = assign_member_ids(&entries_to_members(&entries, url)?, url);
                     return Ok(Bootstrap::Proxy { members });
@@ -117,20 +117,20 @@ pub fn configured_member(config: &Config) -> Member {
 }
 
 /// Returns the applicant for a member whose files are unusable. Its configuration need not list the
-/// other members, so those that it `last_knew` are queried too.
+/// other members, so those that it last knew (`known`) are queried too.
 pub async fn former_member(
     config: &Config,
-    last_knew: Vec<Member>,
+    known: Vec<Member>,
 ) -> Result<Applicant, BootstrapError> {
     let own = configured_member(config);
     let mut initial = assign_member_ids(&config.initial_cluster, &config.initial_cluster_token);
-    if last_knew.is_empty()
+    if known.is_empty()
         && !matches!(config.discovery, Discovery::Off)
         && let Bootstrap::Member(discovered) = resolve(config).await?
     {
         initial = discovered.initial;
     }
-    initial.extend(last_knew);
+    initial.extend(known);
     initial.retain(|member| member.name != own.name && member.peer_urls != own.peer_urls);
     initial.push(own.clone());
     initial.sort_by(|one, other| one.peer_urls.cmp(&other.peer_urls));

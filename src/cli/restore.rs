@@ -39,19 +39,20 @@ pub(super) fn command() -> Command {
     Command::new("restore")
         .about("Restore a snapshot as the first member of a new cluster")
         .after_help(
-            "The new cluster has the keys, revisions, leases, users and roles of the snapshot. Cluster and member \
-             get new ids, so that they cannot be confused with the old ones. Other members join as new members.",
+            "The new cluster has the keys, revisions, leases, users and roles of the snapshot. The cluster and \
+             the member get new IDs, so that they cannot be confused with the old ones. Add further members with \
+             `callboard member add`.",
         )
         .disable_version_flag(true)
         .arg(Arg::new("FILE").required(true).value_parser(path()).help(
-            "A .snap file, a file of `etcdctl snapshot save` from Callboard or etcd, a copy of etcd's \
-             member/snap/db, or for the v2 store the data directory of an etcd member or of `etcdctl backup`",
+            "A .snap file, the output of `snapshot save` from Callboard or etcd, or a copy of etcd's \
+             member/snap/db. For a v2 store, an etcd data directory or the output of `etcdctl backup`",
         ))
         .arg(
             Arg::new("DIR")
                 .required(true)
                 .value_parser(path())
-                .help("The new data directory, which must not have the data of a member"),
+                .help("New data directory, which must not contain a member's data"),
         )
         .args(cluster_args())
 }
@@ -61,36 +62,36 @@ pub(super) fn cluster_args() -> Vec<Arg> {
     vec![
         super::wal_dir_arg(),
         Arg::new(NAME).long(NAME).value_name("NAME").help(
-            "The name of the member [default: as in the snapshot; from etcd: default]",
+            "Member name [default: as in the snapshot; from etcd: default]",
         ),
         Arg::new(PEER_URLS)
             .long(PEER_URLS)
             .value_name("URLS")
             .value_parser(|text: &str| Url::parse_list(text))
             .help(
-                "The member's peer URLs [default: as in the snapshot; from etcd: http://localhost:2380]",
+                "Member peer URLs [default: as in the snapshot; from etcd: http://localhost:2380]",
             ),
         Arg::new(TOKEN)
             .long(TOKEN)
             .value_name("TOKEN")
             .default_value("etcd-cluster")
-            .help("Used for the new ids, together with the time"),
+            .help("Token from which the new IDs are derived, together with the current time"),
         Arg::new(BUMP_REVISION)
                 .long(BUMP_REVISION)
                 .value_name("N")
                 .value_parser(value_parser!(u64).range(1..))
                 .requires(MARK_COMPACTED)
                 .help(
-                    "Raise the revision by N, more than the number of changes since the snapshot, so that no revision \
-                     is used twice",
+                    "Increase the revision by N. Choose N greater than the number of changes since the snapshot, \
+                     so that no revision is reused",
                 ),
         Arg::new(MARK_COMPACTED)
                 .long(MARK_COMPACTED)
                 .action(ArgAction::SetTrue)
                 .requires(BUMP_REVISION)
                 .help(
-                    "Compact everything up to the raised revision, so that watches from before end with an error \
-                     instead of missing changes",
+                    "Compact everything up to the new revision, so that existing watches fail instead of \
+                     silently missing changes",
                 ),
     ]
 }
@@ -112,13 +113,13 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
         }
     };
     let path = |name| matches.get_one::<PathBuf>(name);
-    let (Some(file), Some(folder)) = (path("FILE"), path("DIR")) else {
+    let (Some(file), Some(dir)) = (path("FILE"), path("DIR")) else {
         return ExitStatus::Usage.code();
     };
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let loaded = member_init::load(&*disk, file, clock::wall_clock());
     let loaded = loaded.map_err(RestoreError::from);
-    let restored = loaded.and_then(|loaded| restore_state(&matches, &disk, loaded, folder));
+    let restored = loaded.and_then(|loaded| restore_state(&matches, &disk, loaded, dir));
     match restored {
         Ok(summary) => {
             streams.print(&summary);
@@ -136,7 +137,7 @@ pub(super) fn restore_state(
     matches: &ArgMatches,
     disk: &Arc<dyn Disk>,
     mut loaded: ImportedDatabase,
-    folder: &Path,
+    dir: &Path,
 ) -> Result<String, RestoreError> {
     if let Some(&by) = matches.get_one::<u64>(BUMP_REVISION) {
         loaded.state.raise_revision(by)?;
@@ -147,7 +148,7 @@ pub(super) fn restore_state(
     let wal_dir = matches.get_one::<PathBuf>("wal-dir").map(PathBuf::as_path);
     let (id, member) = new_member.clone();
     let cluster = RestoredCluster { id, own_id: member.id, members: vec![member] };
-    let state = member_init::restore(disk, loaded, cluster, folder, wal_dir)?;
+    let state = member_init::restore(disk, loaded, cluster, dir, wal_dir)?;
     Ok(notices + &summary(source, &state, &new_member))
 }
 

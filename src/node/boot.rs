@@ -73,7 +73,7 @@ pub enum BootError {
     #[error(transparent)]
     Wal(#[from] WalError),
     /// The WAL disappeared during startup.
-    #[error("{} holds no member, and its log is gone", .0.display())]
+    #[error("the WAL of {} disappeared during startup", .0.display())]
     NoMember(PathBuf),
     /// The member's files are corrupt or incomplete, and it was not replaced automatically.
     #[error("{cause}; {advice}")]
@@ -178,7 +178,7 @@ pub fn open(
             data_dir = %config.data_dir.display(),
             member = format!("{own:x}"), cluster = format!("{cluster:x}"),
             founders = founders.len(),
-            "starting with empty data"
+            "initializing an empty data directory"
         );
         let state = match founders.len() {
             0 => State::new(founders),
@@ -189,7 +189,7 @@ pub fn open(
     // Repeated at every startup, because release 0.1.0 did not do it and an earlier startup may
     // have been interrupted. The disk may be full, so a failure is left to the next startup.
     if let Err(error) = data_dir.create_log_marker(&**disk) {
-        tracing::warn!(%error, "cannot mark the data directory as initialized; the next start tries again");
+        tracing::warn!(%error, "cannot mark the data directory as initialized; will retry at the next startup");
     }
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
     let mut progress = ProgressLog::default();
@@ -225,13 +225,13 @@ fn log_recovery(recovered: &Recovered, wal_dir: &Path) {
     for invalid in &recovered.invalid {
         tracing::warn!(
             snapshot = invalid.name.file_name(), error = %invalid.error,
-            "the snapshot is damaged; it was renamed, and an older one is used"
+            "the snapshot is corrupt; renamed it and fell back to an older one"
         );
     }
     if let Some(torn) = &recovered.report.torn {
         tracing::warn!(
             file = %torn.path.display(), offset = torn.offset, bytes = torn.len, error = %torn.error,
-            "the last write of the WAL was cut short; it was never acknowledged and has been removed"
+            "discarded a torn write at the end of the WAL; it was never acknowledged"
         );
     }
     tracing::info!(
@@ -349,7 +349,7 @@ fn raft_logger() -> slog::Logger {
 pub fn abort_on_panic() {
     let default = std::panic::take_hook();
     std::panic::set_hook(Box::new(move |info| {
-        tracing::error!(panic = %info, "internal error: the process ends");
+        tracing::error!(panic = %info, "internal error; aborting");
         default(info);
         std::process::abort();
     }));

@@ -54,7 +54,7 @@ pub async fn change<E: Display>(
 ) -> Result<(), MemberChangeError<E>> {
     let outcome = try_change(api, &change, authorize).await;
     if let Err(why) = &outcome {
-        tracing::warn!(%why, ?change, "the membership was not changed");
+        tracing::warn!(%why, ?change, "membership change failed");
         if matches!(change, MemberChange::Promote { .. }) {
             api.metrics.promotions_rejected.with_label_values(&[&why.to_string()]).inc();
         }

@@ -26,13 +26,13 @@ pub enum CheckError {
     #[error(transparent)]
     Disk(#[from] DiskError),
     /// A member would fail to start from this directory.
-    #[error("a member would not start from it: {0}")]
+    #[error("a member would fail to start from this directory: {0}")]
     Recovery(#[from] RecoveryError),
     /// A member would start, but not from the newest snapshot.
-    #[error("{0} of the snapshots are damaged")]
+    #[error("corrupt snapshots: {0}")]
     Snapshots(usize),
     /// The report could not be written.
-    #[error("writing the report: {0}")]
+    #[error("cannot write the report: {0}")]
     Report(#[from] io::Error),
 }
 
@@ -81,8 +81,8 @@ pub fn check_data_dir(
     if let Some(torn) = &report.torn {
         writeln!(
             out,
-            "log       {} ends in a write that was cut short ({} bytes at {}): never acknowledged, \
-             a start cuts it off",
+            "log       {} ends in a torn write ({} bytes at {}); it was never acknowledged, and is \
+             discarded at startup",
             torn.path.display(),
             torn.len,
             torn.offset

@@ -21,13 +21,13 @@ pub enum FrameError {
     #[error("no frame")]
     End,
     /// The frame is truncated.
-    #[error("frame of {needed} bytes is cut short")]
+    #[error("frame of {needed} bytes is truncated")]
     Cut {
         /// Length in bytes of the whole frame, or of the header if that is incomplete.
         needed: usize,
     },
     /// The header does not match its checksum, or belongs to another file or offset.
-    #[error("header checksum stored {stored:#010x}, computed {computed:#010x}")]
+    #[error("header checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Header {
         /// The checksum in the header.
         stored: u32,
@@ -35,7 +35,7 @@ pub enum FrameError {
         computed: u32,
     },
     /// The payload does not match its checksum.
-    #[error("payload checksum stored {stored:#010x}, computed {computed:#010x}")]
+    #[error("payload checksum mismatch: stored {stored:#010x}, computed {computed:#010x}")]
     Payload {
         /// The checksum in the header.
         stored: u32,

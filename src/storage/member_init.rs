@@ -57,9 +57,9 @@ pub enum MemberInitError {
     Wal(#[from] WalError),
     /// The member has snapshots but no log.
     #[error(
-        "{} holds snapshots, but {} holds no log: what was written after the newest snapshot would be \
-         lost; check that wal-dir is right and mounted, or restore the snapshot with `callboard restore` \
-         into an empty directory",
+        "{} holds snapshots, but {} holds no log, so all writes after the newest snapshot would \
+         be lost; check that wal-dir is correct and mounted, or restore the snapshot into an empty \
+         directory with `callboard restore`",
         .snapshots.display(), .wal.display()
     )]
     LogMissing {
@@ -69,7 +69,7 @@ pub enum MemberInitError {
         wal: PathBuf,
     },
     /// The target directory already contains member data.
-    #[error("{} holds a member's data already; restore into an empty directory", .0.display())]
+    #[error("{} already contains a member's data; restore into an empty directory", .0.display())]
     NotEmpty(PathBuf),
 }
 

@@ -51,8 +51,8 @@ pub enum RecoveryError {
     },
     /// The newest snapshot and the log belong to different clusters.
     #[error(
-        "the log in {} is of cluster {log:x}, the snapshots in {} are of cluster {snapshots:x}: data-dir and \
-         wal-dir do not belong together",
+        "the log in {} belongs to cluster {log:x}, but the snapshots in {} belong to cluster \
+         {snapshots:x}: data-dir and wal-dir do not belong together",
         .wal_dir.display(), .snapshot_dir.display()
     )]
     OtherCluster {

@@ -32,7 +32,7 @@ pub enum StateFileError {
     },
     /// The file was written by a newer version of Callboard.
     #[error(
-        "snapshot {name} has records of version {found}, this program reads version {STATE_VERSION}"
+        "snapshot {name} has records of version {found}; this binary reads only version {STATE_VERSION}"
     )]
     Version {
         /// The file's name.

@@ -32,7 +32,7 @@ fn a_snapshot_makes_a_cluster_of_several_members() {
     assert_eq!(accepted.status, 0, "{}", accepted.stderr);
     let again = run(&server, &["snapshot", "restore", "a.db", "--data-dir", "n1.etcd"]);
     assert_eq!(again.status, 1);
-    assert!(again.stderr.contains("n1.etcd holds a member's data already"), "{}", again.stderr);
+    assert!(again.stderr.contains("n1.etcd already contains a member's data"), "{}", again.stderr);
 }
 
 /// Clients that saw later revisions than the restored one must notice that they missed changes.

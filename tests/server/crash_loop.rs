@@ -266,7 +266,7 @@ fn acknowledged_writes_survive_kills() {
         "{kills} kills, {} acknowledged writes, {} snapshots, {} torn tails, log begins with {first_segment}",
         indexes.len(),
         count("saved snapshot"),
-        count("cut short"),
+        count("torn write"),
     );
     if kills >= KILLS {
         assert!(count("saved snapshot") > 0, "no snapshot was taken");

@@ -246,7 +246,7 @@ impl SnapshotterDriver {
                 }
             }
             Err(error) => {
-                tracing::warn!(%error, "old snapshots were not removed; tried again with the next");
+                tracing::warn!(%error, "cannot remove old snapshots; will retry after the next one");
             }
         }
     }
@@ -279,7 +279,7 @@ impl SnapshotterDriver {
         let release = match self.deps.dir.retain(keep) {
             Ok(oldest) => oldest.map_or(mark.index, |name| name.index.min(mark.index)),
             Err(error) => {
-                tracing::warn!(%error, "old snapshots were not removed; tried again with the next");
+                tracing::warn!(%error, "cannot remove old snapshots; will retry after the next one");
                 Index(0)
             }
         };

@@ -63,7 +63,7 @@ pub enum UploadError {
     #[error("a newer snapshot is being received")]
     Busy,
     /// Another body has replaced this one, or the upload was abandoned.
-    #[error("the transfer was taken over or given up")]
+    #[error("the transfer was superseded or abandoned")]
     Superseded,
     /// The chunk is not at the expected offset.
     #[error("bytes from {found} on were sent, those from {expected} on come next")]
@@ -75,15 +75,15 @@ pub enum UploadError {
     },
     /// The file is complete but invalid. It was removed.
     #[error("{0}")]
-    Wrong(String),
+    Invalid(String),
     /// The disk failed. The file was removed.
     #[error(transparent)]
     Disk(DiskError),
     /// There are too many concurrent requests.
-    #[error("the receiver of snapshots is busy")]
+    #[error("the snapshot receiver is busy")]
     Full,
     /// The member is shutting down.
-    #[error("the member is stopping")]
+    #[error("the member is shutting down")]
     Stopping,
 }
 
@@ -91,7 +91,7 @@ impl From<SnapshotError> for UploadError {
     fn from(error: SnapshotError) -> UploadError {
         match error {
             SnapshotError::Disk(error) => UploadError::Disk(error),
-            corrupt @ SnapshotError::Corrupt { .. } => UploadError::Wrong(corrupt.to_string()),
+            corrupt @ SnapshotError::Corrupt { .. } => UploadError::Invalid(corrupt.to_string()),
         }
     }
 }
@@ -100,7 +100,7 @@ impl From<StateFileError> for UploadError {
     fn from(error: StateFileError) -> UploadError {
         match error {
             StateFileError::Snapshot(error) => error.into(),
-            error => UploadError::Wrong(error.to_string()),
+            error => UploadError::Invalid(error.to_string()),
         }
     }
 }
@@ -216,7 +216,9 @@ impl SnapshotUpload {
         };
         if expected + bytes.len() as u64 > partial.id.len {
             self.partial = None;
-            return Err(UploadError::Wrong("more bytes than the file has".to_owned()));
+            return Err(UploadError::Invalid(
+                "the upload exceeds the declared file size".to_owned(),
+            ));
         }
         let written = receiver.write(bytes);
         if written.is_err() {
@@ -269,7 +271,7 @@ impl SnapshotUpload {
             Ok(state)
         };
         let loaded = load();
-        if let Err(UploadError::Wrong(_)) = loaded {
+        if let Err(UploadError::Invalid(_)) = loaded {
             self.dir.set_aside(name).map_err(UploadError::Disk)?;
         }
         loaded
@@ -279,7 +281,7 @@ impl SnapshotUpload {
     pub fn forget_abandoned(&mut self, now: Duration) {
         let abandoned = |partial: &mut Partial| now.saturating_sub(partial.active) >= ABANDONED;
         if self.partial.take_if(abandoned).is_some() {
-            tracing::info!("a snapshot that a peer began to send was given up");
+            tracing::info!("discarded an incomplete snapshot upload from a peer");
         }
     }
 
@@ -291,13 +293,18 @@ impl SnapshotUpload {
     /// Checks that the file header matches the message.
     fn check_meta(&self, meta: &SnapshotMeta, message: &Message) -> Result<(), UploadError> {
         if meta.cluster_id != self.cluster {
-            return Err(UploadError::Wrong(format!("a snapshot of cluster {:x}", meta.cluster_id)));
+            return Err(UploadError::Invalid(format!(
+                "the snapshot belongs to cluster {:x}",
+                meta.cluster_id
+            )));
         }
         let (expected, found) = (message.get_snapshot().get_metadata(), metadata_of(meta));
         if (expected.index, expected.term) != (found.index, found.term)
             || !are_same_members(expected.get_conf_state(), found.get_conf_state())
         {
-            return Err(UploadError::Wrong("the message speaks of another snapshot".to_owned()));
+            return Err(UploadError::Invalid(
+                "the message refers to a different snapshot".to_owned(),
+            ));
         }
         Ok(())
     }
@@ -312,7 +319,7 @@ fn check_state(state: &State, message: &Message) -> Result<(), UploadError> {
     {
         return Ok(());
     }
-    Err(UploadError::Wrong("the state is not that of the snapshot's head".to_owned()))
+    Err(UploadError::Invalid("the state does not match the snapshot's header".to_owned()))
 }
 
 /// Returns whether the voters and learners are the same, in any order.

@@ -158,14 +158,14 @@ fn invalid_files_are_removed() {
         let body = begin(&mut uploads, id, 0);
         write(&mut uploads, body, bytes, 0, bytes.len());
         let ended = uploads.end(body, message, NONE).map(|_| ());
-        assert!(matches!(ended, Err(UploadError::Wrong(_))), "{what}: {ended:?}");
+        assert!(matches!(ended, Err(UploadError::Invalid(_))), "{what}: {ended:?}");
         assert_eq!(names(&sim), [""; 0], "{what}");
         assert_eq!(uploads.progress(id, NONE).unwrap(), UploadProgress::Bytes(0), "{what}");
     }
     let (sim, mut uploads) = uploads();
     let body = begin(&mut uploads, SnapshotFileId { len: 10, ..id }, 0);
     let long = uploads.chunk(body, 0, &Bytes::from_static(b"eleven byte"), NOW);
-    assert!(matches!(long, Err(UploadError::Wrong(_))), "{long:?}");
+    assert!(matches!(long, Err(UploadError::Invalid(_))), "{long:?}");
     assert_eq!(names(&sim), [""; 0]);
 }
 

@@ -120,7 +120,7 @@ async fn accept_all<L: Listener>(listener: &L, security: &Security, api: &Arc<Pe
                 });
             }
             Err(error) => {
-                warn!(%error, "a peer's connection was not accepted; accepting pauses");
+                warn!(%error, "cannot accept a peer connection; retrying shortly");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -144,7 +144,7 @@ async fn serve_connection<S: Socket>(
         biased;
         accepted = accept(socket, security, api.source_check) => accepted,
         () = handshake_permit.evicted() => {
-            return reject(&metrics.evicted_handshakes, "too many open handshakes");
+            return reject(&metrics.evicted_handshakes, "too many pending handshakes");
         }
     };
     drop(handshake_permit);

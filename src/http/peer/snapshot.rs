@@ -154,11 +154,11 @@ where
     let mut decoder = ChunkDecoder::default();
     loop {
         let received = tokio::time::timeout(SILENCE_MAX, body.frame()).await;
-        let received = received.map_err(|_| invalid(&"no more of the body arrived"))?;
+        let received = received.map_err(|_| invalid(&"timed out reading the body"))?;
         let received =
             received.ok_or_else(|| invalid(&"the body ended before its final message"))?;
         let frame = received.map_err(|error| invalid(&error))?;
-        decoder.feed(frame.data_ref().ok_or_else(|| invalid(&"a body with trailers"))?);
+        decoder.feed(frame.data_ref().ok_or_else(|| invalid(&"trailers are not allowed"))?);
         while let Some(upload_frame) = decoder.next().map_err(|error| invalid(&error))? {
             match upload_frame {
                 UploadFrame::Chunk { offset, bytes } => {
@@ -170,7 +170,7 @@ where
                     let Hello { from, to, .. } = upload.hello;
                     if (message.from, message.to) != (from.0, to.0) || !message.has_snapshot() {
                         return Err(invalid(
-                            &"the final message has another sender or no snapshot",
+                            &"the final message has a different sender or no snapshot",
                         ));
                     }
                     let rest = tokio::time::timeout(SILENCE_MAX, body.frame()).await;
@@ -200,7 +200,7 @@ fn error_response(error: &UploadError) -> PeerResponse {
         UploadError::Busy | UploadError::Superseded | UploadError::Offset { .. } => {
             StatusCode::CONFLICT
         }
-        UploadError::Wrong(_) => StatusCode::UNPROCESSABLE_ENTITY,
+        UploadError::Invalid(_) => StatusCode::UNPROCESSABLE_ENTITY,
         UploadError::Disk(_) => StatusCode::INSUFFICIENT_STORAGE,
         UploadError::Full | UploadError::Stopping => StatusCode::SERVICE_UNAVAILABLE,
     };

@@ -20,21 +20,21 @@ pub enum WalError {
     #[error("no space for another WAL segment: {0}")]
     NoSpace(#[source] DiskError),
     /// An earlier write or sync failed. The on-disk state is unknown until the next restart.
-    #[error("the WAL failed earlier and refuses all operations until a restart")]
+    #[error("the WAL failed earlier and rejects all operations until a restart")]
     Poisoned,
     /// Required data is corrupt.
     #[error(transparent)]
     Corrupt(#[from] Box<Corruption>),
     /// The directory contains no segments.
-    #[error("{} holds no WAL segment", .0.display())]
+    #[error("{} contains no WAL segment", .0.display())]
     Empty(PathBuf),
     /// The WAL cannot be created because the directory already contains one.
-    #[error("{} already holds a WAL", .0.display())]
+    #[error("{} already contains a WAL", .0.display())]
     AlreadyExists(PathBuf),
     /// The log starts after the first required index.
     #[error(
-        "{}: the log is needed from index {needed} on but begins at {first}: the snapshot it \
-         continues is missing; {REMEDY}",
+        "{}: the log starts at index {first}, but index {needed} is needed: the snapshot that \
+         precedes it is missing; {REMEDY}",
         .dir.display()
     )]
     StartsTooLate {
@@ -63,7 +63,7 @@ pub enum WalError {
     },
     /// The log is based on a newer snapshot than the one that was loaded.
     #[error(
-        "{}: the log continues the snapshot at index {index}, which could not be loaded; {REMEDY}",
+        "{}: the log depends on the snapshot at index {index}, which could not be loaded; {REMEDY}",
         .dir.display()
     )]
     NeedsSnapshot {
@@ -97,7 +97,9 @@ pub enum CorruptionKind {
     #[error("{0}")]
     Frame(#[from] FrameError),
     /// The frame has a checksum mismatch, although a later frame shows that it had been synced.
-    #[error("{error}, though the frame at byte {witness} says that it was synced up to {synced}")]
+    #[error(
+        "{error}, although the frame at byte {witness} shows that it was synced up to {synced}"
+    )]
     Synced {
         /// The frame error.
         error: FrameError,

@@ -207,7 +207,7 @@ fn unfinished_handshakes_do_not_block_members() {
     };
     assert!(rejected("handshakes") >= 600 - 128, "{}", rejected("handshakes"));
     assert_eq!(rejected("places"), 0);
-    assert!(server.log().contains("too many open handshakes"));
+    assert!(server.log().contains("too many pending handshakes"));
     drop(silent);
 
     // Without TLS there is no handshake, so only the limit of connections per address applies.
@@ -247,6 +247,6 @@ fn a_stalled_tls_handshake_times_out() {
         ]
     });
     server.spawn();
-    let timed_out = || server.log().contains("cannot ask a member").then_some(());
+    let timed_out = || server.log().contains("cannot query a peer").then_some(());
     assert!(poll(SETTLE, timed_out).is_some(), "the connection attempt does not time out");
 }
