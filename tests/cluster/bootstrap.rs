@@ -297,7 +297,7 @@ fn sighup_does_not_end_discovery() {
     member.signal(Signal::HUP); // SIGHUP arrives first, in whatever order the signals are awaited
     let status = member.terminate();
     assert!(status.success(), "{status}: {}", member.log());
-    assert!(member.log().contains("stopping before the other members were found"));
+    assert!(member.log().contains("shutting down during bootstrap"));
 }
 
 #[test]
