@@ -79,9 +79,6 @@ pub enum RaftInput {
     /// Transfer leadership to this voter, or to the most up-to-date one. Does nothing if this
     /// member is not the leader or no other member is eligible.
     Transfer(Option<MemberId>),
-    /// Promote this learner once it has caught up, even if [`RaftStartState::promote_learners`] is
-    /// off. The request is not replicated, so it must be repeated to each new leader.
-    PromoteWhenCaughtUp(MemberId),
     /// A heartbeat interval has passed.
     Tick,
     /// A batch and all earlier ones are on disk.

@@ -217,7 +217,6 @@ impl RaftEngine {
             RaftInput::WalRead { peer, entries } => self.wal_read(peer, entries),
             RaftInput::PeerVersion(peer, version) => _ = self.peer_versions.insert(peer, version),
             RaftInput::Transfer(to) => self.transfer(to),
-            RaftInput::PromoteWhenCaughtUp(learner) => self.promotions.request(learner),
             RaftInput::Tick => self.tick(),
             RaftInput::Persisted { number } => {
                 self.disk.persisted();

@@ -5,7 +5,7 @@
 //! and the leader waits until that has stayed close to its own for [`STEADY_TIMEOUTS`] election
 //! timeouts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use raft::{
     ProgressState,
@@ -38,10 +38,8 @@ struct Learner {
 /// The state of automatic promotion.
 #[derive(Debug, Default)]
 pub(super) struct Promotions {
-    /// `--promote-learners`.
+    /// `--promote-learners`. A learner that replaces a voter is promoted regardless.
     promotes_all: bool,
-    /// Learners that are promoted regardless of that option.
-    requested: BTreeSet<MemberId>,
     learners: BTreeMap<MemberId, Learner>,
     /// This member's applied index at the previous tick, when it sent the last heartbeat. Under
     /// load, the current index would always be far ahead of the response to that heartbeat.
@@ -54,11 +52,6 @@ impl Promotions {
     /// Creates the state. `promotes_all` is `--promote-learners`.
     pub(super) fn new(promotes_all: bool) -> Promotions {
         Promotions { promotes_all, ..Promotions::default() }
-    }
-
-    /// Enables automatic promotion for one learner.
-    pub(super) fn request(&mut self, learner: MemberId) {
-        self.requested.insert(learner);
     }
 }
 
@@ -101,9 +94,7 @@ impl RaftEngine {
             return;
         }
         let ready = promotions.learners.iter().find(|&(id, learner)| {
-            (promotions.promotes_all
-                || promotions.requested.contains(id)
-                || replaces_voter(*id, self.membership.removed()))
+            (promotions.promotes_all || replaces_voter(*id, self.membership.removed()))
                 && learner.steady_ticks >= STEADY_TIMEOUTS * timeout
                 && self.has_most_of_log(*id)
         });
@@ -118,10 +109,9 @@ impl RaftEngine {
     fn track_learners(&mut self) {
         let (is_leader, now) = (self.is_leader(), self.now);
         let silence_max = (self.election_ticks as u64 / 2).max(2);
-        let Promotions { requested, learners, applied_before, .. } = &mut self.promotions;
+        let Promotions { learners, applied_before, .. } = &mut self.promotions;
         let (membership, tracker) = (&self.membership, self.node.raft.prs());
         let is_learner = |id: MemberId| membership.member(id).map(|member| member.learner);
-        requested.retain(|id| is_learner(*id).unwrap_or(!membership.removed().contains(id)));
         learners.retain(|&id, _| is_leader && is_learner(id) == Some(true));
         for (id, learner) in learners {
             let is_replicating =

@@ -61,12 +61,28 @@ fn lag_or_silence_restarts_the_wait() {
 }
 
 #[test]
-fn a_requested_promotion_does_not_need_the_option() {
-    let mut engine = leader(false);
-    engine.handle(RaftInput::PromoteWhenCaughtUp(MemberId(9)));
-    assert!(run(&mut engine, 50, Some((20_001, 20_000))).is_empty());
-    engine.handle(RaftInput::PromoteWhenCaughtUp(LEARNER));
-    assert_eq!(run(&mut engine, 1, Some((20_001, 20_000))), [1]);
+fn only_the_successor_of_a_voter_is_promoted_without_the_option() {
+    for is_voter in [true, false] {
+        let id = crate::identity::successor_id(MemberId(1), is_voter);
+        let mut all = members(&[7]).members().to_vec();
+        all.push(crate::storage::mvcc::Member { id, learner: true, ..Default::default() });
+        let membership = Arc::new(Membership::restore(all, [MemberId(1)].into()));
+        let mut engine = start(RaftStartState { membership, ..boot() });
+        settle(&mut engine);
+        let is_promoted = (0..50).any(|_| {
+            let (term, last) = (engine.term().0, engine.last_index().0);
+            for (kind, index) in [
+                (MessageType::MsgAppendResponse, last),
+                (MessageType::MsgHeartbeatResponse, last + 1),
+            ] {
+                engine
+                    .handle(RaftInput::Step(Message { from: id.0, ..message(kind, term, index) }));
+            }
+            engine.handle(RaftInput::Tick);
+            settle(&mut engine).contains(&RaftEffect::Promote(id))
+        });
+        assert_eq!(is_promoted, is_voter);
+    }
 }
 
 #[test]
