@@ -5,6 +5,7 @@
 //! docs/metrics.md describes each metric.
 
 mod adder;
+pub mod backup;
 mod healing;
 mod http_requests;
 mod process;
@@ -129,7 +130,7 @@ pub struct Metrics {
     /// Requests for `/metrics`.
     pub scrapes: IntCounter,
     /// The state of the backup.
-    pub backup: BackupMetrics,
+    pub backup: backup::BackupMetrics,
     /// The steps of automatic rejoins.
     pub rejoin: RejoinMetrics,
     /// The progress and the findings of scrubbing.
@@ -139,19 +140,6 @@ pub struct Metrics {
     requests: HttpRequestCounters,
     registry: Registry,
     mailboxes: Mutex<Vec<Arc<dyn MailboxMetrics>>>,
-}
-
-/// The state of the backup configured with `--backup-to`. Only the leader writes the backup.
-#[derive(Debug)]
-pub struct BackupMetrics {
-    /// The age of the oldest change that is not yet in the backup.
-    pub lag_seconds: IntGauge,
-    /// The Unix time of the last successful step.
-    pub last_success: IntGauge,
-    /// Failed steps.
-    pub failures: IntCounter,
-    /// Bytes uploaded.
-    pub bytes: IntCounter,
 }
 
 /// `callboard_request_seconds`, with one histogram per request class.
@@ -226,24 +214,7 @@ impl Metrics {
             add.histogram_with(opts.const_label("class", class).buckets(buckets))
         };
         let metrics = Metrics {
-            backup: BackupMetrics {
-                lag_seconds: add.gauge(
-                    "callboard_backup_lag_seconds",
-                    "Age of the oldest change that is not in the backup.",
-                ),
-                last_success: add.gauge(
-                    "callboard_backup_last_success_seconds",
-                    "Unix time at which this member last brought the backup up to date.",
-                ),
-                failures: add.counter(Opts::new(
-                    "callboard_backup_failures_total",
-                    "Failed attempts to write or verify the backup.",
-                )),
-                bytes: add.counter(Opts::new(
-                    "callboard_backup_bytes_total",
-                    "Bytes uploaded to the backup destination.",
-                )),
-            },
+            backup: backup::BackupMetrics::new(&add),
             rejoin: RejoinMetrics::new(&registry),
             scrub: ScrubMetrics::new(&registry),
             request_seconds: RequestDurations {

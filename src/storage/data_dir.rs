@@ -41,6 +41,8 @@ const REJOIN_TEMPORARY: &str = "rejoin.tmp";
 pub(super) const CORRUPT_DIR: &str = "corrupt";
 /// The directory for `BackupWriter`'s temporary files.
 const BACKUP_DIR: &str = "backup";
+/// The file in that directory that records the mount point of the backup destination.
+pub const BACKUP_MOUNT_FILE: &str = "mount-point";
 /// An upper bound on the size of a format file.
 const FORMAT_BYTES_MAX: usize = 256;
 /// The mode bits that give access to other users. Setgid is not one of them: directories inherit it
@@ -249,11 +251,11 @@ impl DataDir {
         self.root.join("member").join(PEERS_DIR)
     }
 
-    /// Returns an empty directory for `BackupWriter`'s temporary files.
+    /// Returns the directory for `BackupWriter`'s temporary files, after removing old ones.
     pub fn backup_scratch(&self, disk: &dyn Disk) -> Result<PathBuf, DiskError> {
         let path = self.root.join("member").join(BACKUP_DIR);
         disk.create_dir(&path)?;
-        for name in disk.list(&path)? {
+        for name in disk.list(&path)?.into_iter().filter(|name| name != BACKUP_MOUNT_FILE) {
             disk.remove(&path.join(name))?; // left by an interrupted backup
         }
         Ok(path)
