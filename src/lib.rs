@@ -7,7 +7,7 @@
 pub mod actors;
 pub mod admission;
 pub mod audit_log;
-mod backup_target;
+pub mod backup_target;
 pub mod bootstrap;
 pub mod cli;
 pub mod clock;

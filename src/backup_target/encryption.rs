@@ -1,13 +1,16 @@
 //! Encrypts backup files with a user-supplied key.
 //!
-//! A file consists of the line `callboard encrypted 1`, a random 32-byte salt, and the content in
-//! 64 KiB chunks, each sealed with AES-256-GCM and followed by its 16-byte tag. The file key is
-//! derived from the user's key and the salt with HKDF-SHA-256. A chunk's nonce is its number (11
-//! bytes, big-endian) followed by a byte that is 1 for the last chunk, so chunks cannot be
-//! reordered, repeated or dropped.
+//! A file consists of the line `callboard encrypted 1`, a 32-byte salt, and the content in 64 KiB
+//! chunks, each sealed with AES-256-GCM and followed by its 16-byte tag. The file key is derived
+//! from the user's key and the salt with HKDF-SHA-256. A chunk's nonce is its number (11 bytes,
+//! big-endian) followed by a byte that is 1 for the last chunk, so chunks cannot be reordered,
+//! repeated or dropped.
+//!
+//! The salt begins with the ID of the key. Version 0.1.0 treats the salt as opaque, so it can read
+//! these files, and its own salts are entirely random.
 
 use std::{
-    fs,
+    fmt, fs,
     io::{self, Read},
     path::Path,
 };
@@ -22,9 +25,63 @@ use base64::{Engine as _, engine::general_purpose::STANDARD};
 use crate::storage::backup::{BackupTarget, archive::ENCRYPTED as HEADER};
 
 const SALT_LEN: usize = 32;
+/// The start of a salt that contains a key ID.
+const KEY_ID_TAG: &[u8] = b"kid1";
+const KEY_ID_LEN: usize = 8;
 const KEY_LEN: usize = 32;
 const CHUNK_LEN: usize = 64 << 10;
 const TAG_LEN: usize = 16;
+
+/// Identifies a key without revealing it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct KeyId([u8; KEY_ID_LEN]);
+
+impl fmt::Display for KeyId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{:016x}", u64::from_be_bytes(self.0))
+    }
+}
+
+/// How a file is encrypted, according to its header.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Encryption {
+    /// The file is not encrypted.
+    None,
+    /// The file is encrypted with this key.
+    Key(KeyId),
+    /// The file was encrypted by version 0.1.0, which does not record the key.
+    UnidentifiedKey,
+}
+
+impl Encryption {
+    /// Reads the header of a stored file. `target` must not decrypt it.
+    pub fn of(target: &mut dyn BackupTarget, name: &str) -> io::Result<Encryption> {
+        Ok(Encryption::of_header(&read_header(&mut target.get(name)?)?))
+    }
+
+    fn of_header(header: &[u8]) -> Encryption {
+        let Some(salt) = header.strip_prefix(HEADER) else { return Encryption::None };
+        let id = salt.strip_prefix(KEY_ID_TAG).and_then(<[u8]>::first_chunk);
+        id.map_or(Encryption::UnidentifiedKey, |id| Encryption::Key(KeyId(*id)))
+    }
+}
+
+impl fmt::Display for Encryption {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Encryption::None => f.write_str("not encrypted"),
+            Encryption::Key(id) => write!(f, "encrypted with key {id}"),
+            Encryption::UnidentifiedKey => f.write_str("encrypted"),
+        }
+    }
+}
+
+/// Reads as many bytes as the header line and the salt of an encrypted file have.
+fn read_header(file: &mut dyn Read) -> io::Result<Vec<u8>> {
+    let mut header = Vec::new();
+    file.take((HEADER.len() + SALT_LEN) as u64).read_to_end(&mut header)?;
+    Ok(header)
+}
 
 /// The user-supplied encryption key.
 #[derive(Clone)]
@@ -33,15 +90,15 @@ pub struct BackupKey([u8; KEY_LEN]);
 impl BackupKey {
     /// Reads a 32-byte key, in hexadecimal or base64, from a file.
     pub fn read(path: &Path) -> io::Result<BackupKey> {
-        let text = fs::read_to_string(path)?;
-        BackupKey::parse(&text).ok_or_else(|| {
+        BackupKey::parse(&String::from_utf8_lossy(&fs::read(path)?)).ok_or_else(|| {
             let text = "invalid key: expected 64 hexadecimal digits (32 bytes); generate one with \
                         `openssl rand -hex 32`";
             io::Error::new(io::ErrorKind::InvalidInput, text)
         })
     }
 
-    fn parse(text: &str) -> Option<BackupKey> {
+    /// Parses a 32-byte key in hexadecimal or base64.
+    pub fn parse(text: &str) -> Option<BackupKey> {
         let text = text.trim_start_matches('\u{feff}').trim();
         let bytes = if text.len() == 2 * KEY_LEN && text.bytes().all(|b| b.is_ascii_hexdigit()) {
             let digits = (0..KEY_LEN).map(|at| u8::from_str_radix(&text[2 * at..2 * at + 2], 16));
@@ -52,60 +109,131 @@ impl BackupKey {
         Some(BackupKey(bytes.try_into().ok()?))
     }
 
+    /// Returns the ID of the key.
+    pub fn id(&self) -> KeyId {
+        KeyId(self.derive(&[], b"callboard backup key id"))
+    }
+
     /// Derives the key for the file with this salt.
     fn file_key(&self, salt: &[u8]) -> io::Result<LessSafeKey> {
-        struct Len;
+        let key: [u8; KEY_LEN] = self.derive(salt, b"callboard backup");
+        Ok(LessSafeKey::new(UnboundKey::new(&AES_256_GCM, &key).map_err(io::Error::other)?))
+    }
+
+    fn derive<const N: usize>(&self, salt: &[u8], info: &[u8]) -> [u8; N] {
+        struct Len(usize);
         impl KeyType for Len {
             fn len(&self) -> usize {
-                KEY_LEN
+                self.0
             }
         }
-        let mut key = [0; KEY_LEN];
-        let derived = Salt::new(HKDF_SHA256, salt).extract(&self.0);
-        let filled = derived.expand(&[b"callboard backup"], Len).and_then(|okm| okm.fill(&mut key));
-        filled.map_err(io::Error::other)?;
-        let key = UnboundKey::new(&AES_256_GCM, &key).map_err(io::Error::other)?;
-        Ok(LessSafeKey::new(key))
+        let mut output = [0; N];
+        let secret = Salt::new(HKDF_SHA256, salt).extract(&self.0);
+        let filled = secret.expand(&[info], Len(N)).and_then(|okm| okm.fill(&mut output));
+        filled.expect("the output is within HKDF's length limit");
+        output
     }
 }
 
-/// A target that encrypts file contents. File names are not encrypted.
-pub struct EncryptedTarget {
-    /// Stores the encrypted files.
-    pub inner: Box<dyn BackupTarget>,
-    /// The encryption key.
-    pub key: BackupKey,
+/// The keys with which files are read. The first one, if any, also encrypts new files.
+#[derive(Clone, Default)]
+pub struct Keyring {
+    /// The keys.
+    pub keys: Vec<BackupKey>,
+    /// Whether to read unencrypted files even if there are keys. Anyone who can write to the
+    /// destination can forge such files.
+    pub allows_unencrypted: bool,
+}
+
+impl Keyring {
+    /// Returns a target that encrypts and decrypts the contents of the files in `inner`.
+    pub fn wrap(self, inner: Box<dyn BackupTarget>) -> Box<dyn BackupTarget> {
+        Box::new(EncryptedTarget { inner, keyring: self })
+    }
+
+    /// Returns a reader for the plaintext of a stored file. A missing key is reported as
+    /// `InvalidData`, like corruption.
+    pub fn decrypt<'a>(&self, mut file: impl Read + 'a) -> io::Result<Box<dyn Read + 'a>> {
+        let header = read_header(&mut file)?;
+        let encryption = Encryption::of_header(&header);
+        match (encryption, self.keys.is_empty()) {
+            (Encryption::None, false) if !self.allows_unencrypted => {
+                return Err(corrupt("file is not encrypted; omit the key"));
+            }
+            (Encryption::None, _) => return Ok(Box::new(io::Cursor::new(header).chain(file))),
+            (Encryption::Key(id), true) => {
+                let text = format!("file is encrypted; specify the key (ID {id}) with --key-file");
+                return Err(corrupt(&text));
+            }
+            (_, true) => return Err(corrupt("file is encrypted; specify the key with --key-file")),
+            (_, false) => {}
+        }
+        let mut chunks = Chunks { content: file, next: None, number: 0 };
+        if let Some((first, nonce)) = chunks.next(CHUNK_LEN + TAG_LEN)? {
+            for key in &self.keys {
+                let key = key.file_key(&header[HEADER.len()..])?;
+                if let Some(ready) = open_chunk(&key, first.clone(), nonce) {
+                    return Ok(Box::new(DecryptingReader { chunks, key, ready, read: 0 }));
+                }
+            }
+        }
+        let given: Vec<String> = self.keys.iter().map(|key| key.id().to_string()).collect();
+        Err(match encryption {
+            Encryption::Key(id) if !given.contains(&id.to_string()) => {
+                corrupt(&format!("wrong key: file is {encryption}, not {}", given.join(" or ")))
+            }
+            Encryption::Key(_) => corrupt(CORRUPT_CHUNK),
+            _ => corrupt("decryption failed: wrong key or corrupt file"),
+        })
+    }
+}
+
+/// A target that encrypts file contents if it has a key. File names are not encrypted.
+struct EncryptedTarget {
+    inner: Box<dyn BackupTarget>,
+    keyring: Keyring,
 }
 
 impl BackupTarget for EncryptedTarget {
-    fn list(&mut self) -> io::Result<Vec<String>> {
-        self.inner.list()
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+        self.inner.list(prefix, after)
+    }
+
+    fn exists(&mut self, name: &str) -> io::Result<bool> {
+        self.inner.exists(name)
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
-        let mut salt = [0; SALT_LEN];
-        rand::fill(&mut salt).map_err(io::Error::other)?;
-        let chunks = Chunks { content, key: self.key.file_key(&salt)?, next: None, number: 0 };
-        let mut sealed = EncryptingReader { chunks, ready: [HEADER, &salt].concat(), read: 0 };
-        self.inner.put(name, &mut sealed)
+        let Some(key) = self.keyring.keys.first() else { return self.inner.put(name, content) };
+        let mut random = [0; SALT_LEN - KEY_ID_TAG.len() - KEY_ID_LEN];
+        rand::fill(&mut random).map_err(io::Error::other)?;
+        let salt = [KEY_ID_TAG, &key.id().0, &random].concat();
+        let chunks = Chunks { content, next: None, number: 0 };
+        let (key, ready) = (key.file_key(&salt)?, [HEADER, &salt].concat());
+        self.inner.put(name, &mut EncryptingReader { chunks, key, ready, read: 0 })
     }
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
-        let mut content = self.inner.get(name)?;
-        let mut header = Vec::new();
-        let len = HEADER.len() + SALT_LEN;
-        let is_complete = content.by_ref().take(len as u64).read_to_end(&mut header)? == len;
-        if !is_complete || !header.starts_with(HEADER) {
-            return Err(corrupt("file is not encrypted; omit the key"));
-        }
-        let key = self.key.file_key(&header[HEADER.len()..])?;
-        let chunks = Chunks { content, key, next: None, number: 0 };
-        Ok(Box::new(DecryptingReader { chunks, ready: Vec::new(), read: 0 }))
+        self.keyring.decrypt(self.inner.get(name)?)
+    }
+
+    fn prefetch(&mut self, names: Vec<String>) {
+        self.inner.prefetch(names);
     }
 
     fn delete(&mut self, name: &str) -> io::Result<()> {
         self.inner.delete(name)
     }
+}
+
+const CORRUPT_CHUNK: &str = "decryption failed: corrupt file";
+
+/// Decrypts a chunk. Returns `None` if it fails authentication.
+fn open_chunk(key: &LessSafeKey, mut chunk: Vec<u8>, nonce: [u8; NONCE_LEN]) -> Option<Vec<u8>> {
+    let nonce = Nonce::assume_unique_for_key(nonce);
+    let len = key.open_in_place(nonce, Aad::empty(), &mut chunk).ok()?.len();
+    chunk.truncate(len);
+    Some(chunk)
 }
 
 fn corrupt(text: &str) -> io::Error {
@@ -115,7 +243,6 @@ fn corrupt(text: &str) -> io::Error {
 /// Splits a file into chunks. Reads one chunk ahead to recognize the last one.
 struct Chunks<R> {
     content: R,
-    key: LessSafeKey,
     next: Option<Vec<u8>>,
     number: u64,
 }
@@ -123,7 +250,7 @@ struct Chunks<R> {
 impl<R: Read> Chunks<R> {
     /// Returns the next chunk and its nonce, or `None` at the end. Only the last chunk can be
     /// shorter than `len`. Every file has at least one chunk.
-    fn next(&mut self, len: usize) -> io::Result<Option<(Vec<u8>, Nonce)>> {
+    fn next(&mut self, len: usize) -> io::Result<Option<(Vec<u8>, [u8; NONCE_LEN])>> {
         let mut read = || -> io::Result<Vec<u8>> {
             let mut chunk = Vec::with_capacity(len);
             self.content.by_ref().take(len as u64).read_to_end(&mut chunk)?;
@@ -143,13 +270,14 @@ impl<R: Read> Chunks<R> {
         nonce[11] = u8::from(next.is_empty());
         self.number += 1;
         self.next = Some(next);
-        Ok(Some((chunk, Nonce::assume_unique_for_key(nonce))))
+        Ok(Some((chunk, nonce)))
     }
 }
 
 /// A reader that encrypts its input.
 struct EncryptingReader<R> {
     chunks: Chunks<R>,
+    key: LessSafeKey,
     ready: Vec<u8>,
     read: usize,
 }
@@ -158,8 +286,9 @@ impl<R: Read> Read for EncryptingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.read == self.ready.len() {
             let Some((mut chunk, nonce)) = self.chunks.next(CHUNK_LEN)? else { return Ok(0) };
-            let key = &self.chunks.key;
-            key.seal_in_place_append_tag(nonce, Aad::empty(), &mut chunk)
+            let nonce = Nonce::assume_unique_for_key(nonce);
+            self.key
+                .seal_in_place_append_tag(nonce, Aad::empty(), &mut chunk)
                 .map_err(io::Error::other)?;
             (self.ready, self.read) = (chunk, 0);
         }
@@ -170,6 +299,7 @@ impl<R: Read> Read for EncryptingReader<R> {
 /// A reader that decrypts its input.
 struct DecryptingReader<R> {
     chunks: Chunks<R>,
+    key: LessSafeKey,
     ready: Vec<u8>,
     read: usize,
 }
@@ -177,13 +307,11 @@ struct DecryptingReader<R> {
 impl<R: Read> Read for DecryptingReader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
         while self.read == self.ready.len() {
-            let Some((mut chunk, nonce)) = self.chunks.next(CHUNK_LEN + TAG_LEN)? else {
+            let Some((chunk, nonce)) = self.chunks.next(CHUNK_LEN + TAG_LEN)? else {
                 return Ok(0);
             };
-            let opened = self.chunks.key.open_in_place(nonce, Aad::empty(), &mut chunk);
-            let len =
-                opened.map_err(|_| corrupt("decryption failed: wrong key or corrupt file"))?.len();
-            chunk.truncate(len);
+            let chunk =
+                open_chunk(&self.key, chunk, nonce).ok_or_else(|| corrupt(CORRUPT_CHUNK))?;
             (self.ready, self.read) = (chunk, 0);
         }
         Ok(copy(&self.ready, &mut self.read, buffer))
@@ -211,7 +339,7 @@ mod tests {
     struct Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
 
     impl BackupTarget for Memory {
-        fn list(&mut self) -> io::Result<Vec<String>> {
+        fn list(&mut self, _: &str, _: &str) -> io::Result<Vec<String>> {
             Ok(self.0.lock().unwrap().keys().cloned().collect())
         }
 
@@ -237,11 +365,38 @@ mod tests {
         Ok(content)
     }
 
+    fn keyring(keys: &[u8]) -> Keyring {
+        let keys = keys.iter().map(|&byte| BackupKey([byte; KEY_LEN])).collect();
+        Keyring { keys, allows_unencrypted: false }
+    }
+
+    #[test]
+    fn files_identify_their_key() {
+        let mut memory = Memory::default();
+        keyring(&[1]).wrap(Box::new(memory.clone())).put("a", &mut &b"text"[..]).unwrap();
+        let [one, two] = [1, 2].map(|byte| BackupKey([byte; KEY_LEN]).id());
+        assert_eq!(one.to_string(), "5543c696c54019e4");
+        assert_eq!(Encryption::of(&mut memory, "a").unwrap(), Encryption::Key(one));
+        let read_with = |keyring| {
+            let mut target = EncryptedTarget { inner: Box::new(memory.clone()), keyring };
+            read(&mut target).map_err(|error| error.to_string())
+        };
+        assert_eq!(read_with(keyring(&[2, 1])).unwrap(), b"text");
+        let wrong = format!("wrong key: file is encrypted with key {one}, not {two}");
+        assert_eq!(read_with(keyring(&[2])), Err(wrong));
+        assert!(read_with(keyring(&[])).unwrap_err().contains(&one.to_string()));
+
+        memory.clone().put("a", &mut &b"plain"[..]).unwrap();
+        assert!(read_with(keyring(&[1])).unwrap_err().contains("not encrypted"));
+        let lenient = Keyring { allows_unencrypted: true, ..keyring(&[1]) };
+        assert_eq!(read_with(lenient).unwrap(), b"plain");
+    }
+
     #[test]
     fn files_are_encrypted_and_tampering_is_detected() {
-        let key = |byte| BackupKey([byte; KEY_LEN]);
         let memory = Memory::default();
-        let mut target = EncryptedTarget { inner: Box::new(memory.clone()), key: key(1) };
+        let mut target =
+            EncryptedTarget { inner: Box::new(memory.clone()), keyring: keyring(&[1]) };
         for len in [0, 1, CHUNK_LEN - 1, CHUNK_LEN, CHUNK_LEN + 1, 3 * CHUNK_LEN] {
             let content: Vec<u8> = (0..len).map(|at| (at % 251) as u8).collect();
             target.put("a", &mut &content[..]).unwrap();
@@ -262,9 +417,9 @@ mod tests {
                 assert!(read(&mut target).is_err(), "{len} bytes, changed at {at}");
             }
             memory.0.lock().unwrap().insert("a".to_owned(), file);
-            target.key = key(2);
+            target.keyring = keyring(&[2]);
             assert!(read(&mut target).is_err(), "wrong key");
-            target.key = key(1);
+            target.keyring = keyring(&[1]);
         }
     }
 

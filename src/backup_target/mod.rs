@@ -1,70 +1,96 @@
 //! Opens a backup destination: a directory, or a bucket on S3 or an S3-compatible service.
 
-mod credentials;
+mod aws_profile;
 mod encryption;
+mod mount;
+mod prefetch;
 mod s3;
+mod s3_transport;
 mod shared_disk;
 
-use std::{io, path::Path, sync::Arc};
+use std::{io, path::PathBuf, sync::Arc};
 
-pub use self::encryption::BackupKey;
-use self::{encryption::EncryptedTarget, s3::Bucket, shared_disk::SharedDisk};
+pub use self::{
+    encryption::{BackupKey, Encryption, KeyId, Keyring},
+    mount::MountGuard,
+};
+use self::{prefetch::PrefetchingTarget, s3::Bucket, shared_disk::SharedDisk};
 use crate::{
-    storage::backup::{BackupTarget, DirectoryTarget},
+    storage::{
+        backup::{BackupTarget, DirectoryTarget},
+        disk::RealDisk,
+    },
     types::MemberId,
 };
 
-const BUCKET_SCHEME: &str = "s3://";
-
-/// An error opening a backup destination.
+/// A URL whose scheme is neither `s3` nor `file`.
 #[derive(Debug, thiserror::Error)]
-pub enum TargetError {
-    /// The URL scheme is neither `s3` nor `file`.
-    #[error("{location}: {scheme}:// is not supported; use a directory or s3://BUCKET")]
-    UnsupportedScheme {
-        /// The destination, as configured.
-        location: String,
-        /// Its URL scheme.
-        scheme: String,
-    },
-    /// The S3 client cannot be created.
-    #[error("{location}: {error}")]
-    Bucket {
-        /// The destination, as configured.
-        location: String,
-        /// The underlying error.
-        error: io::Error,
-    },
+#[error("{location}: {scheme}:// is not supported; use a directory or s3://BUCKET")]
+pub struct UnsupportedScheme {
+    location: String,
+    scheme: String,
 }
 
-/// Opens a backup destination, whose files are encrypted if a key is given. `writer` is the ID of
-/// the member that writes to it, or 0 for a reader.
-pub fn open(
-    location: &str,
-    key: Option<BackupKey>,
-    writer: MemberId,
-) -> Result<Box<dyn BackupTarget>, TargetError> {
-    let inner = open_plain(location, writer)?;
-    Ok(match key {
-        Some(key) => Box::new(EncryptedTarget { inner, key }),
-        None => inner,
-    })
+/// A backup destination. Its targets access the stored bytes; see [`Keyring::wrap`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Destination {
+    /// A directory.
+    Directory(PathBuf),
+    /// `BUCKET` or `BUCKET/PREFIX`.
+    Bucket(String),
 }
 
-fn open_plain(location: &str, writer: MemberId) -> Result<Box<dyn BackupTarget>, TargetError> {
-    if let Some(rest) = location.strip_prefix(BUCKET_SCHEME) {
-        let bucket = Bucket::open(rest)
-            .map_err(|error| TargetError::Bucket { location: location.to_owned(), error })?;
-        return Ok(Box::new(bucket));
+impl Destination {
+    /// Parses a path, a `file://` URL or an `s3://` URL.
+    pub fn parse(location: &str) -> Result<Destination, UnsupportedScheme> {
+        let Some((scheme, rest)) = location.split_once("://") else {
+            return Ok(Destination::Directory(location.into()));
+        };
+        match scheme.to_ascii_lowercase().as_str() {
+            "s3" => Ok(Destination::Bucket(rest.to_owned())),
+            "file" => Ok(Destination::Directory(rest.into())),
+            _ => {
+                Err(UnsupportedScheme { location: location.to_owned(), scheme: scheme.to_owned() })
+            }
+        }
     }
-    if let Some((scheme, _)) = location.split_once("://")
-        && scheme != "file"
-    {
-        let (location, scheme) = (location.to_owned(), scheme.to_owned());
-        return Err(TargetError::UnsupportedScheme { location, scheme });
+
+    /// Opens the destination for reading, with concurrent downloads.
+    pub fn open_reader(&self) -> io::Result<Box<dyn BackupTarget>> {
+        let destination = self.clone();
+        let open = move || -> io::Result<Box<dyn BackupTarget>> {
+            Ok(match &destination {
+                Destination::Bucket(bucket) => Box::new(Bucket::open(bucket)?),
+                Destination::Directory(dir) => {
+                    Box::new(DirectoryTarget::new(Arc::new(RealDisk), dir, MemberId(0)))
+                }
+            })
+        };
+        Ok(Box::new(PrefetchingTarget::new(open()?, Arc::new(open))))
     }
-    let dir = Path::new(location.strip_prefix("file://").unwrap_or(location));
-    Ok(Box::new(DirectoryTarget::new(Arc::new(SharedDisk::new(dir)), dir, writer)))
+
+    /// Returns a guard for the mount of a directory, or `None` for a bucket.
+    /// `record` is the file that records the mount point across restarts.
+    pub fn mount_guard(&self, record: PathBuf) -> Option<Arc<MountGuard>> {
+        match self {
+            Destination::Directory(dir) => Some(Arc::new(MountGuard::new(dir, record))),
+            Destination::Bucket(_) => None,
+        }
+    }
+
+    /// Opens the destination for a member. `guard` is the result of [`Self::mount_guard`].
+    pub fn open_writer(
+        &self,
+        member: MemberId,
+        guard: Option<Arc<MountGuard>>,
+    ) -> io::Result<Box<dyn BackupTarget>> {
+        Ok(match self {
+            Destination::Bucket(bucket) => Box::new(Bucket::open(bucket)?),
+            Destination::Directory(dir) => {
+                Box::new(DirectoryTarget::new(Arc::new(SharedDisk(guard)), dir, member))
+            }
+        })
+    }
 }
 
 #[cfg(test)]
@@ -72,11 +98,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn unsupported_schemes_are_rejected() {
-        let error =
-            open("ftp://host/backup", None, MemberId(0)).err().map(|error| error.to_string());
+    fn locations_are_parsed() {
+        let parse = |location| Destination::parse(location).map_err(|error| error.to_string());
+        assert_eq!(parse("/mnt/b"), Ok(Destination::Directory("/mnt/b".into())));
+        assert_eq!(parse("file:///mnt/b"), parse("/mnt/b"));
+        assert_eq!(parse("S3://b/p"), Ok(Destination::Bucket("b/p".into())));
         let expected = "ftp://host/backup: ftp:// is not supported; use a directory or s3://BUCKET";
-        assert_eq!(error.as_deref(), Some(expected));
-        assert!(open("/mnt/backup", None, MemberId(0)).is_ok());
+        assert_eq!(parse("ftp://host/backup"), Err(expected.to_owned()));
     }
 }

@@ -2,49 +2,48 @@
 //!
 //! The standard environment variables configure it: `AWS_ACCESS_KEY_ID`, `AWS_SECRET_ACCESS_KEY`,
 //! `AWS_REGION`, `AWS_ENDPOINT_URL` and so on. If they provide no credentials, these are read from
-//! `~/.aws/credentials`.
+//! `~/.aws/credentials`. The region and the CA bundle can also come from `~/.aws/config`.
 
 use std::{
     env,
     io::{self, Read},
+    sync::Arc,
+    time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, TryStreamExt as _, stream::BoxStream};
+use futures_util::{StreamExt as _, stream::BoxStream};
 use object_store::{
-    ClientConfigKey, ObjectStore as _, ObjectStoreExt as _, WriteMultipart,
+    ObjectStoreExt as _, RetryConfig, WriteMultipart,
     aws::{AmazonS3, AmazonS3Builder, AmazonS3ConfigKey, Checksum},
+    list::{PaginatedListOptions, PaginatedListStore as _},
     path::Path as ObjectPath,
 };
 use tokio::runtime::Runtime;
 
-use super::credentials::{AwsCredentials, credentials_from_file};
+use super::{
+    aws_profile::{self, FileCredentials},
+    s3_transport::Connector,
+};
 use crate::storage::backup::BackupTarget;
 
 /// The part size for multipart uploads. S3 allows 10,000 parts, which limits a file to 80 GB.
 const PART_BYTES: usize = 8 << 20;
 /// The number of parts uploaded concurrently.
 const CONCURRENT_PARTS: usize = 3;
-/// The largest upload that counts as a small request.
-const SMALL_BYTES: usize = 256 << 10;
-/// How long a download or a small request may go without receiving data.
-const STALL_TIMEOUT: &str = "30s";
-/// How long one large upload request may take. The HTTP client does not report upload progress, so
-/// this allows a part to be sent at 10 kB/s.
-const UPLOAD_TIMEOUT: &str = "15m";
-/// Replaces the client's limit on the total duration of a request.
-const UNLIMITED: &str = "30d";
+/// How long a request may go without progress.
+const STALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// How often a failed request is retried. The backoff adds up to a few seconds, after which the
+/// error is reported.
+const RETRIES_MAX: usize = 4;
 
 /// An S3 bucket, or a prefix within one.
 pub(super) struct Bucket {
     runtime: Runtime,
     name: String,
-    /// The credentials that the clients use, if they came from the credentials file.
-    credentials: Option<AwsCredentials>,
-    /// The client for downloads and small requests.
     store: AmazonS3,
-    /// The client for large uploads.
-    uploads: AmazonS3,
+    /// Whether the client reads its credentials from the credentials file.
+    has_file_credentials: bool,
     prefix: String,
 }
 
@@ -52,24 +51,26 @@ impl Bucket {
     /// Opens `BUCKET` or `BUCKET/PREFIX`.
     pub(super) fn open(location: &str) -> io::Result<Bucket> {
         let (name, prefix) = location.split_once('/').unwrap_or((location, ""));
-        let credentials = file_credentials();
+        if name.is_empty() {
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, "the bucket name is missing"));
+        }
+        let credentials = FileCredentials::find();
         Ok(Bucket {
             runtime: tokio::runtime::Builder::new_current_thread().enable_all().build()?,
-            store: client(name, credentials.as_ref(), STALL_TIMEOUT)?,
-            uploads: client(name, credentials.as_ref(), UPLOAD_TIMEOUT)?,
+            has_file_credentials: credentials.is_some(),
+            store: client(name, credentials)?,
             name: name.to_owned(),
-            credentials,
             prefix: prefix.trim_matches('/').to_owned(),
         })
     }
 
-    /// Switches to new credentials if the credentials file has changed.
-    fn reload_credentials(&mut self) -> io::Result<()> {
-        let credentials = file_credentials();
-        if credentials.is_some() && credentials != self.credentials {
-            self.store = client(&self.name, credentials.as_ref(), STALL_TIMEOUT)?;
-            self.uploads = client(&self.name, credentials.as_ref(), UPLOAD_TIMEOUT)?;
-            self.credentials = credentials;
+    /// Switches to the credentials file if it has appeared since the bucket was opened.
+    fn find_credentials(&mut self) -> io::Result<()> {
+        if !self.has_file_credentials
+            && let Some(credentials) = FileCredentials::find()
+        {
+            self.store = client(&self.name, Some(credentials))?;
+            self.has_file_credentials = true;
         }
         Ok(())
     }
@@ -79,69 +80,85 @@ impl Bucket {
     }
 }
 
-/// Reads the credentials file, unless the environment provides credentials.
-fn file_credentials() -> Option<AwsCredentials> {
-    env::var_os("AWS_ACCESS_KEY_ID").is_none().then(credentials_from_file).flatten()
-}
-
-/// Creates a client whose requests fail after `read_timeout` without any response data.
-fn client(
-    bucket: &str,
-    credentials: Option<&AwsCredentials>,
-    read_timeout: &str,
-) -> io::Result<AmazonS3> {
+fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<AmazonS3> {
+    let connector = Connector {
+        stall_timeout: STALL_TIMEOUT,
+        has_total_timeout: env::var_os("AWS_TIMEOUT").is_some(),
+        certificates: aws_profile::ca_certificates()?,
+    };
+    // The timeout counts from the first attempt, and slow transfers must be retried too.
+    let retry = RetryConfig {
+        max_retries: RETRIES_MAX,
+        retry_timeout: Duration::from_hours(1),
+        ..RetryConfig::default()
+    };
     let mut builder = AmazonS3Builder::from_env()
         .with_bucket_name(bucket)
         .with_checksum_algorithm(Checksum::SHA256) // Object Lock requires a checksum
         .with_disable_bulk_delete(true) // not every service implements it
-        .with_config(AmazonS3ConfigKey::Client(ClientConfigKey::ReadTimeout), read_timeout);
-    if env::var_os("AWS_TIMEOUT").is_none() {
-        builder =
-            builder.with_config(AmazonS3ConfigKey::Client(ClientConfigKey::Timeout), UNLIMITED);
+        .with_retry(retry)
+        .with_http_connector(connector);
+    if builder.get_config_value(&AmazonS3ConfigKey::Region).is_none_or(|region| region.is_empty())
+        && let Some(region) = aws_profile::setting("region")
+    {
+        builder = builder.with_region(region);
     }
     if let Some(endpoint) = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"]
         .into_iter()
         .find_map(|name| env::var(name).ok())
     {
+        // The client panics on an endpoint that it cannot parse.
+        let is_valid = url::Url::parse(&endpoint).is_ok_and(|url| url.has_host())
+            && endpoint.parse::<http::Uri>().is_ok();
+        if !is_valid {
+            let text = "invalid AWS_ENDPOINT_URL: expected a URL such as https://s3.example.com";
+            return Err(io::Error::new(io::ErrorKind::InvalidInput, text));
+        }
         builder = builder.with_allow_http(endpoint.starts_with("http://")).with_endpoint(endpoint);
     }
-    if let Some(AwsCredentials { id, secret, token }) = credentials {
-        builder = builder.with_access_key_id(id).with_secret_access_key(secret);
-        if let Some(token) = token {
-            builder = builder.with_token(token);
-        }
+    if let Some(credentials) = credentials {
+        builder = builder.with_credentials(Arc::new(credentials));
     }
-    Ok(builder.build()?)
+    builder.build().map_err(redact_s3_error)
 }
 
 impl BackupTarget for Bucket {
-    fn list(&mut self) -> io::Result<Vec<String>> {
-        self.reload_credentials()?;
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+        self.find_credentials()?;
         // Object keys contain the prefix in this percent-encoded form.
-        let prefix = ObjectPath::from(self.prefix.as_str());
-        let files = self.store.list(Some(&prefix).filter(|_| !self.prefix.is_empty()));
-        let files: Vec<_> = self.runtime.block_on(files.try_collect()).map_err(redact_s3_error)?;
-        let prefix = prefix.to_string();
-        let names = files.into_iter().filter_map(|file| {
-            let path = file.location.to_string();
-            let name = path.strip_prefix(&prefix)?.trim_start_matches('/');
-            Some(name.to_owned())
-        });
-        Ok(names.collect())
+        let mut root = ObjectPath::from(self.prefix.as_str()).to_string();
+        if !root.is_empty() {
+            root.push('/');
+        }
+        let start = Some(format!("{root}{prefix}")).filter(|start| !start.is_empty());
+        let offset = (!after.is_empty()).then(|| format!("{root}{after}"));
+        let mut options = PaginatedListOptions { offset, ..PaginatedListOptions::default() };
+        let mut names = Vec::new();
+        loop {
+            let page = self.store.list_paginated(start.as_deref(), options.clone());
+            let page = self.runtime.block_on(page).map_err(redact_s3_error)?;
+            let listed = page.result.objects.iter();
+            let listed = listed.filter_map(|file| file.location.as_ref().strip_prefix(&root));
+            let listed = listed.filter(|name| name.starts_with(prefix) && *name > after);
+            names.extend(listed.map(str::to_owned));
+            options.page_token = page.page_token.filter(|token| !token.is_empty());
+            if options.page_token.is_none() {
+                return Ok(names);
+            }
+        }
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
-        self.reload_credentials()?;
+        self.find_credentials()?;
         let path = self.path(name);
         let mut first = Vec::new();
         content.take(PART_BYTES as u64).read_to_end(&mut first)?;
         self.runtime.block_on(async {
             if first.len() < PART_BYTES {
-                let client = if first.len() <= SMALL_BYTES { &self.store } else { &self.uploads };
-                client.put(&path, first.into()).await.map_err(redact_s3_error)?;
+                self.store.put(&path, first.into()).await.map_err(redact_s3_error)?;
                 return Ok(());
             }
-            let upload = self.uploads.put_multipart(&path).await.map_err(redact_s3_error)?;
+            let upload = self.store.put_multipart(&path).await.map_err(redact_s3_error)?;
             let mut writer = WriteMultipart::new_with_chunk_size(upload, PART_BYTES);
             if let Err(error) = send_parts(&mut writer, first, content).await {
                 _ = writer.abort().await; // otherwise the parts remain and are billed
@@ -153,7 +170,7 @@ impl BackupTarget for Bucket {
     }
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
-        self.reload_credentials()?;
+        self.find_credentials()?;
         let path = self.path(name);
         let file = self.runtime.block_on(self.store.get(&path)).map_err(redact_s3_error)?;
         let stream = file.into_stream();
@@ -161,7 +178,7 @@ impl BackupTarget for Bucket {
     }
 
     fn delete(&mut self, name: &str) -> io::Result<()> {
-        self.reload_credentials()?;
+        self.find_credentials()?;
         let path = self.path(name);
         match self.runtime.block_on(self.store.delete(&path)) {
             Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -183,7 +200,7 @@ fn redact_s3_error(error: object_store::Error) -> io::Error {
     let element = |name: &str| Some(text.split_once(name)?.1.split_once('<')?.0);
     let details: Vec<&str> = ["<Code>", "<Message>"].into_iter().filter_map(element).collect();
     let start = text.split('<').next().unwrap_or_default();
-    io::Error::other(format!("{start}{}", details.join(": ")))
+    io::Error::other(format!("{start}{}", details.join(": ")).trim_end().to_owned())
 }
 
 /// Uploads `part`, followed by the rest of the content.

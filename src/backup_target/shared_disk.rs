@@ -2,45 +2,24 @@
 
 use std::{
     fs, io,
-    os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _},
-    path::{Path, PathBuf},
+    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
+    path::Path,
+    sync::Arc,
 };
 
+use super::mount::MountGuard;
 use crate::storage::disk::{Disk, DiskError, DiskFile, DiskLock, LockError, Operation, RealDisk};
 
 /// A disk that gives the group as much access as the umask allows, so that members with different
 /// user IDs can take over from each other. It fails while the directory's file system is unmounted,
 /// because the backup would otherwise continue unnoticed on the local disk.
-pub(super) struct SharedDisk {
-    /// The mount point that the directory was under when it was opened, unless that is `/`.
-    mount_point: Option<PathBuf>,
-}
+pub(super) struct SharedDisk(pub Option<Arc<MountGuard>>);
 
 impl SharedDisk {
-    /// Returns the disk for `dir`, which does not have to exist yet.
-    pub(super) fn new(dir: &Path) -> SharedDisk {
-        let dir = std::path::absolute(dir).unwrap_or_else(|_| dir.to_owned());
-        let existing =
-            dir.ancestors().find_map(|path| path.canonicalize().ok()).unwrap_or(dir.clone());
-        let mount_point = existing.ancestors().find(|path| is_mount_point(path).unwrap_or(false));
-        SharedDisk { mount_point: mount_point.map(Path::to_owned) }
-    }
-
-    /// Returns the underlying disk if the file system is still mounted.
+    /// Returns the underlying disk if the file system is mounted.
     fn mounted(&self) -> Result<RealDisk, DiskError> {
-        let Some(path) = &self.mount_point else { return Ok(RealDisk) };
-        let source = match is_mount_point(path) {
-            Ok(true) => return Ok(RealDisk),
-            Ok(false) => io::Error::other("the backup's file system is no longer mounted"),
-            Err(error) => error,
-        };
-        Err(failed(Operation::Open, path, source))
+        self.0.as_ref().map_or(Ok(()), |guard| guard.check()).map(|()| RealDisk)
     }
-}
-
-fn is_mount_point(path: &Path) -> io::Result<bool> {
-    // The trailing `.` triggers an automount.
-    Ok(fs::metadata(path.join("."))?.dev() != fs::metadata(path.join(".."))?.dev())
 }
 
 fn failed(operation: Operation, path: &Path, source: io::Error) -> DiskError {
@@ -96,20 +75,5 @@ impl Disk for SharedDisk {
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
         RealDisk.lock(path)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn nothing_is_written_to_a_bare_mount_point() {
-        let dir = tempfile::tempdir().unwrap();
-        let disk = SharedDisk { mount_point: Some(dir.path().to_owned()) };
-        let error = disk.create_dir(&dir.path().join("cluster")).unwrap_err();
-        assert!(error.to_string().contains("no longer mounted"), "{error}");
-        assert!(disk.list(dir.path()).is_err());
-        assert!(RealDisk.list(dir.path()).unwrap().is_empty());
     }
 }

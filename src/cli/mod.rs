@@ -110,11 +110,7 @@ fn run_with(
         Some("cert") => cert::run(args, &mut streams),
         Some("check-data-dir") => check_data_dir::run(args, &mut streams),
         Some("restore") => restore::run(args, &mut streams),
-        Some("backup") if args.peek().is_some_and(|arg| arg == "now") => {
-            let args = std::iter::once("backup-now".into()).chain(args.skip(1)).collect();
-            run_client(Program::Callboard, args, environment)
-        }
-        Some("backup") => backup::run(args, environment, &mut streams),
+        Some("backup") => backup::run(args, &environment, &mut streams),
         Some("version" | "--version" | "-version" | "-V") => {
             streams.print(&version());
             0
@@ -128,8 +124,11 @@ fn run_with(
                 streams.print_error(error);
                 return 2;
             }
-            let args = std::iter::once(first).chain(args).collect();
-            run_client(Program::Callboard, args, environment)
+            let args: Vec<OsString> = std::iter::once(first).chain(args).collect();
+            match backup::after_client_options(&args) {
+                Some(args) => backup::run(args, &environment, &mut streams),
+                None => run_client(Program::Callboard, args, environment),
+            }
         }
     }
 }

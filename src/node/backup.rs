@@ -9,45 +9,44 @@ use std::{
 };
 
 use actix::Addr;
-use crossbeam_channel::{Receiver, Sender};
+use crossbeam_channel::Sender;
 
 use crate::{
     actors::{
         backup_writer::{
-            ArchiveLog, ArchivedLog, LeaderState, ReadLog, TakeFullBackup, actor,
-            full_backup::{FullBackupDeps, FullBackupWriter, VerifyError},
-            lag::{BackupStatus, LagTimer},
-            log_archiver::{LogArchiver, LogArchiverDeps, LogReader},
+            FlushBackup, TakeFullBackup,
+            actor::{BackupWriter, ConfigCheck},
+            driver::BackupDriver,
+            engine::contract::{BackupOptions, Problem},
+            jobs::{JobRunner, ReadBarrier},
         },
-        raft_node::actor::RaftNode,
+        mailbox::{Mailbox, MailboxLimiter, ReplySender},
+        raft_node::{ReadIndex, actor::RaftNode},
     },
-    backup_target::{self, BackupKey},
-    clock::wall_clock,
+    backup_target::{BackupKey, Destination, KeyId, Keyring, MountGuard},
     config::BackupSettings,
     metrics::Metrics,
     published::PublishedState,
     storage::{
-        backup::{FileName, retention::Retention},
-        data_dir::DataDir,
+        backup::{BackupError, FileName, retention::Retention},
+        data_dir::{BACKUP_MOUNT_FILE, DataDir},
         disk::Disk,
-        wal::Entry,
     },
-    types::Index,
 };
 
-/// How long to wait for RaftNode to return a batch of log entries.
-const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long shutdown waits for the last changes to be uploaded.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The longest delay between attempts at a full backup.
+const BACKOFF_MAX: Duration = Duration::from_mins(10);
 
 /// A handle to the running BackupWriter.
 pub(super) struct BackupHandle {
-    log: Sender<ArchiveLog>,
     full_backups: Sender<TakeFullBackup>,
+    flushes: Sender<FlushBackup>,
 }
 
 impl BackupHandle {
-    /// Starts both backup threads and the task that measures the lag.
+    /// Starts BackupWriter. Does not access the destination.
     pub(super) fn start(
         settings: &BackupSettings,
         disk: &Arc<dyn Disk>,
@@ -56,55 +55,53 @@ impl BackupHandle {
         published: &Arc<PublishedState>,
         metrics: &Arc<Metrics>,
     ) -> io::Result<BackupHandle> {
-        let identity = &published.identity;
-        let open = || {
-            let key = settings.key_file.as_deref().map(|path| {
-                BackupKey::read(path)
-                    .map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
-            });
-            let target = backup_target::open(&settings.to, key.transpose()?, identity.member_id);
-            target.map_err(io::Error::other)
-        };
-        let status = BackupStatus::default();
-        let archiver = LogArchiver::new(LogArchiverDeps {
-            cluster: identity.cluster_id,
-            target: open()?,
-            state: leader_state(published),
-            log: log_reader(raft_node),
-            status: status.clone(),
-            metrics: Arc::clone(metrics),
-        });
-        let (log, log_inbox) = crossbeam_channel::bounded(8);
+        let (cluster, member) = (published.identity.cluster_id, published.identity.member_id);
+        let destination = Destination::parse(&settings.to).map_err(io::Error::other)?;
+        let key = settings.key_file.as_deref().map(read_key).transpose()?;
+        let key_id = key.as_ref().map(BackupKey::id);
+        let keyring = Keyring { keys: key.into_iter().collect(), allows_unencrypted: false };
         let scratch = data_dir.backup_scratch(&**disk).map_err(io::Error::other)?;
-        let full_backups = FullBackupWriter::new(FullBackupDeps {
-            cluster: identity.cluster_id,
-            member: identity.member_id,
-            target: open()?,
-            state: leader_state(published),
-            flush_log: Box::new({
-                let log = log.clone();
-                move |up_to| flush_log(&log, up_to)?.recv().ok()?
-            }),
-            verify: Box::new({
-                let (settings, scratch) = (settings.clone(), scratch.clone());
-                move |backup| verify(&settings, &scratch, backup)
-            }),
-            disk: Arc::clone(disk),
-            scratch,
-            full_interval: settings.full_interval,
-            status: status.clone(),
-            retention: Retention {
-                recovery_window: settings.recovery_window,
-                full_backups: settings.tiers.clone(),
-            },
-            metrics: Arc::clone(metrics),
-        });
-        actor::spawn_log_archiver(archiver, log_inbox, settings.interval, wall_clock)?;
-        let (full_backup_requests, full_backup_inbox) = crossbeam_channel::bounded(8);
-        actor::spawn_full_backups(full_backups, full_backup_inbox, settings.interval, wall_clock)?;
-        let timer = LagTimer::new(settings.interval);
-        tokio::spawn(measure_lag(timer, status, leader_state(published), Arc::clone(metrics)));
-        Ok(BackupHandle { log, full_backups: full_backup_requests })
+        let mount = destination.mount_guard(scratch.join(BACKUP_MOUNT_FILE));
+        let runner = || -> io::Result<JobRunner> {
+            let target = destination.open_writer(member, mount.clone());
+            let target =
+                target.map_err(|error| io::Error::other(format!("{}: {error}", settings.to)))?;
+            Ok(JobRunner {
+                cluster,
+                member,
+                target: keyring.clone().wrap(target),
+                verify: Box::new({
+                    let (settings, scratch) = (settings.clone(), scratch.clone());
+                    move |backup| verify(&settings, &scratch, backup)
+                }),
+                read_barrier: read_barrier(raft_node.clone()),
+                disk: Arc::clone(disk),
+                scratch: scratch.clone(),
+                full_interval: settings.full_interval,
+                retention: Retention {
+                    recovery_window: settings.recovery_window,
+                    full_backups: settings.tiers.clone(),
+                },
+                sent_bytes: metrics.backup.bytes.clone(),
+            })
+        };
+        let (interval, full_interval) = (settings.interval, settings.full_interval);
+        let options = BackupOptions { cluster, interval, full_interval, backoff_max: BACKOFF_MAX };
+        let writer = BackupWriter {
+            driver: BackupDriver::new(options, Arc::clone(metrics)),
+            log_lane: runner()?,
+            full_lane: runner()?,
+            raft_node: raft_node.recipient(),
+            published: Arc::clone(published),
+            check_config: config_check(settings, key_id, mount),
+        };
+        let key_label = key_id.map_or_else(|| "none".to_owned(), |id| id.to_string());
+        metrics.backup.key.with_label_values(&[key_label]).set(1);
+        metrics.backup.enabled.set(1);
+        let (full_backups, requests) = crossbeam_channel::bounded(8);
+        let (flushes, flush_requests) = crossbeam_channel::bounded(1);
+        writer.spawn(requests, flush_requests)?;
+        Ok(BackupHandle { full_backups, flushes })
     }
 
     /// Returns a sender for full backup requests.
@@ -114,75 +111,64 @@ impl BackupHandle {
 
     /// Uploads the last changes. If that exceeds `STOP_TIMEOUT`, they are left to the next leader.
     pub(super) async fn stop(&self) {
-        let Some(stored) = flush_log(&self.log, Index(u64::MAX)) else { return };
-        let wait = tokio::task::spawn_blocking(move || stored.recv_timeout(STOP_TIMEOUT).is_ok());
-        if !wait.await.unwrap_or_default() {
+        let (reply, is_stored) = ReplySender::channel();
+        _ = self.flushes.try_send(FlushBackup(reply)); // a dropped request ends the wait
+        if !matches!(tokio::time::timeout(STOP_TIMEOUT, is_stored).await, Ok(Ok(true))) {
             tracing::warn!("shutting down before the latest changes were backed up");
         }
     }
 }
 
-/// Updates the lag metric every second.
-async fn measure_lag(
-    mut timer: LagTimer,
-    status: BackupStatus,
-    state: LeaderState,
-    metrics: Arc<Metrics>,
-) {
-    let mut seconds = tokio::time::interval(Duration::from_secs(1));
-    loop {
-        seconds.tick().await;
-        let lag = timer.tick(state().map(|state| state.applied_index), status.restorable());
-        metrics.backup.lag_seconds.set(lag as i64);
-    }
+fn read_key(path: &Path) -> io::Result<BackupKey> {
+    BackupKey::read(path).map_err(|error| io::Error::other(format!("{}: {error}", path.display())))
 }
 
-/// Returns a provider of the leader's state. A new leader only counts once it has applied an entry
-/// of its own term, and therefore all entries of earlier leaders.
-fn leader_state(published: &Arc<PublishedState>) -> LeaderState {
-    let published = Arc::clone(published);
+fn config_check(
+    settings: &BackupSettings,
+    key_id: Option<KeyId>,
+    mount: Option<Arc<MountGuard>>,
+) -> ConfigCheck {
+    let key_file = settings.key_file.clone();
     Box::new(move || {
-        let state = published.state.load_full();
-        (published.is_leader() && state.applied_term == published.raft.term()).then_some(state)
+        let key_error = key_file.as_deref().and_then(|path| match read_key(path) {
+            Ok(key) if Some(key.id()) == key_id => None,
+            Ok(_) => Some(format!(
+                "{} has changed, but the old key remains in use until the member restarts",
+                path.display()
+            )),
+            Err(error) => Some(error.to_string()),
+        });
+        let is_local = mount.as_ref().is_some_and(|mount| mount.is_local());
+        vec![(Problem::KeyFile, key_error), (Problem::LocalDisk, is_local.then(String::new))]
     })
 }
 
-/// Sends a request to the log archiver's thread. Returns `None` if the thread has exited.
-fn flush_log(log: &Sender<ArchiveLog>, up_to: Index) -> Option<Receiver<Option<ArchivedLog>>> {
-    let (response, stored) = crossbeam_channel::bounded(1);
-    log.send(ArchiveLog { up_to, response }).ok()?;
-    Some(stored)
-}
-
-fn log_reader(raft_node: Addr<RaftNode>) -> LogReader {
-    Box::new(move |from, to| {
-        let mut entries: Vec<Entry> = Vec::new();
-        let mut next = from;
-        while next <= to {
-            let (response, part) = crossbeam_channel::bounded(1);
-            raft_node.do_send(ReadLog { from: next, to, response });
-            let part = part.recv_timeout(LOG_TIMEOUT).ok()??;
-            next = part.last()?.index.next();
-            entries.extend(part);
-        }
-        Some(entries)
+fn read_barrier(raft_node: Addr<RaftNode>) -> ReadBarrier {
+    let mailbox = Mailbox::new(raft_node.recipient(), MailboxLimiter::new("backup", 1));
+    let runtime = tokio::runtime::Handle::current();
+    Box::new(move || {
+        let Ok(response) = mailbox.send(ReadIndex) else { return false };
+        let (sender, outcome) = crossbeam_channel::bounded(1);
+        runtime.spawn(async move { sender.send(matches!(response.await, Ok(Ok(_)))) });
+        outcome.recv().unwrap_or(false)
     })
 }
 
 /// Runs `callboard backup verify` in a separate process, so that its memory use is not added to the
 /// server's. Its temporary files go into `scratch`, because `/tmp` may not be writable.
-fn verify(settings: &BackupSettings, scratch: &Path, backup: &FileName) -> Result<(), VerifyError> {
+fn verify(settings: &BackupSettings, scratch: &Path, backup: &FileName) -> Result<(), BackupError> {
     let mut command = Command::new("/proc/self/exe");
-    command.args(["backup", "verify", "--from", &settings.to, "--copy", &backup.to_string()]);
-    command.arg("--scratch-dir").arg(scratch);
-    if let Some(path) = &settings.key_file {
-        command.arg("--key-file").arg(path);
-    }
-    let output = command.stdin(Stdio::null()).output()?;
-    if output.status.success() {
-        return Ok(());
-    }
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let message = errors.lines().last().map_or_else(|| output.status.to_string(), str::to_owned);
-    Err(VerifyError::Failed(message))
+    command.args(["backup", "verify", &format!("--from={}", settings.to)]);
+    command.args(["--copy", &backup.to_string()]).arg("--scratch-dir").arg(scratch);
+    // An empty value overrides the environment.
+    command.arg("--key-file").arg(settings.key_file.clone().unwrap_or_default());
+    let message = match command.stdin(Stdio::null()).output() {
+        Ok(output) if output.status.success() => return Ok(()),
+        Ok(output) => match String::from_utf8_lossy(&output.stderr).lines().last() {
+            Some(line) => line.trim_start_matches("callboard: ").to_owned(),
+            None => output.status.to_string(),
+        },
+        Err(error) => format!("cannot start the verifier: {error}"),
+    };
+    Err(BackupError::Unverified(backup.to_string(), message))
 }

@@ -1,5 +1,8 @@
 //! Tests continuous backup on a real member, and the `callboard backup` commands.
 
+mod buckets;
+mod destinations;
+
 use std::{
     path::Path,
     process::{Command, Output},
@@ -7,18 +10,28 @@ use std::{
 };
 
 use crate::support::{
-    bucket::Bucket,
     clock::poll,
     http::{Client, Request},
-    server::Server,
+    process::free_addr,
+    server::{Server, free_addrs},
 };
 
-const WAIT: Duration = Duration::from_secs(30);
+const WAIT: Duration = Duration::from_mins(1);
+const GOLDEN: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/backup-0.1.0");
+
+/// Runs `callboard`. Unless the arguments name endpoints, it finds no cluster.
+fn callboard(args: &[&str], variables: &[(&str, String)]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    command.env("CALLBOARD_ENDPOINTS", free_addr().to_string());
+    command.args(args).envs(variables.iter().map(|(name, value)| (name, value))).output().unwrap()
+}
 
 fn backup(args: &[&str], variables: &[(&str, String)]) -> Output {
-    let program = env!("CARGO_BIN_EXE_callboard");
-    let variables = variables.iter().map(|(name, value)| (name, value));
-    Command::new(program).arg("backup").args(args).envs(variables).output().unwrap()
+    callboard(&[&["backup"], args].concat(), variables)
+}
+
+fn endpoint(server: &Server) -> String {
+    format!("--endpoints=http://{}", server.client_addr())
 }
 
 /// Adds `--key-file` to a command line.
@@ -119,41 +132,31 @@ fn any_revision_can_be_restored_from_a_directory() {
     }
 }
 
-fn lag_seconds(server: &Server) -> u64 {
+/// Returns the value of a series.
+fn metric(server: &Server, series: &str) -> Option<u64> {
     let metrics = Client::new(server.client_addr()).get("/metrics").unwrap().text();
-    let lag = metrics.lines().find_map(|line| line.strip_prefix("callboard_backup_lag_seconds "));
-    lag.unwrap().parse().unwrap()
+    metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())
+}
+
+fn wait_for_problem(server: &Server, reason: &str) {
+    let series = format!("callboard_backup_problem{{reason=\"{reason}\"}}");
+    let is_reported = || (metric(server, &series) == Some(1)).then_some(());
+    poll(WAIT, is_reported).unwrap_or_else(|| panic!("the problem {reason} is not reported"));
+}
+
+/// Waits until a leader has a verified backup and reports no lag.
+fn wait_for_no_lag(server: &Server) {
+    let is_current = || {
+        let has_backup = metric(server, "callboard_backup_last_success_seconds") > Some(0);
+        (has_backup && metric(server, "callboard_backup_lag_seconds") == Some(0)).then_some(())
+    };
+    poll(WAIT, is_current).expect("the lag returns to 0");
 }
 
 fn wait_for_any(target: &str) {
     let listed =
         || text(&backup(&["list", "--from", target], &[])).contains("revision").then_some(());
     poll(WAIT, listed).expect("there is a backup");
-}
-
-#[test]
-fn bucket_outage_loses_no_changes() {
-    let bucket = Bucket::new();
-    let variables = bucket.variables();
-    let mut server = Server::prepare(&["--backup-to=s3://b/backups", "--backup-interval=100ms"]);
-    server.spawn_with_variables(&variables);
-    server.wait_ready();
-    put(&server, "a", "1");
-    let is_verified = || bucket.names().into_iter().find(|name| name.ends_with(".verified"));
-    poll(WAIT, is_verified).expect("a verified full backup");
-    bucket.set_failing(true);
-    for value in 2..30 {
-        put(&server, "a", &value.to_string());
-    }
-    // The lag grows while the member is still retrying its first request to the bucket.
-    poll(WAIT, || (lag_seconds(&server) > 0).then_some(())).expect("the lag grows");
-    bucket.set_failing(false);
-    wait_for("s3://b/backups", &variables, 30);
-    poll(WAIT, || (lag_seconds(&server) == 0).then_some(())).expect("the lag returns to 0");
-    let output = backup(&["verify", "--from", "s3://b/backups", "--to", "17"], &variables);
-    assert!(output.status.success(), "{}", text(&output));
-    assert!(text(&output).contains("revision 17"), "{}", text(&output));
-    assert!(bucket.names().iter().all(|name| name.starts_with("backups/")));
 }
 
 fn succeed(args: &[&str]) -> String {
@@ -164,11 +167,12 @@ fn succeed(args: &[&str]) -> String {
 
 #[test]
 fn backups_written_by_0_1_0_can_be_restored() {
-    let golden = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/backup-0.1.0");
-    let key = format!("{golden}/key");
+    let key = format!("{GOLDEN}/key");
     for (kind, flags) in [("plain", &[][..]), ("encrypted", &["--key-file", &key])] {
         let dir = tempfile::tempdir().unwrap();
-        let (from, data) = (format!("{golden}/{kind}"), dir.path().join("data"));
+        let (from, data) = (format!("{GOLDEN}/{kind}"), dir.path().join("data"));
+        // This also rebuilds the second full backup from the first one and the log.
+        assert!(succeed(&[&["verify", "--from", &from], flags].concat()).contains("revision 5 "));
         let args = ["restore", "--from", &from, "--data-dir", data.to_str().unwrap()];
         succeed(&[&args[..], flags].concat());
         assert_eq!(get(&start_restored(&data), "app/a"), "3");
@@ -195,7 +199,18 @@ fn changing_the_key_starts_a_new_full_backup() {
         };
         poll(WAIT, is_restorable).expect("the change can be restored with the current key");
         succeed(&["now", "--endpoints", &format!("http://{}", server.client_addr())]);
+        std::fs::rename(&key, path(digit)).unwrap();
+        wait_for_problem(&server, "key_file");
         server.terminate();
+    }
+    let (old, new) = (format!("--key-file={}", path("1")), format!("--key-file={}", path("2")));
+    let listed = succeed(&["list", "--from", &target, &new]);
+    assert_eq!(listed.matches("encrypted with key").count(), 2, "{listed}");
+    assert_eq!(listed.matches("cannot be read with the given keys").count(), 1, "{listed}");
+    assert!(!succeed(&["list", "--from", &target, &new, &old]).contains("cannot be read"));
+    assert!(text(&backup(&["verify", "--from", &target, &old], &[])).contains("wrong key"));
+    for keys in [[&*old, &*new], [&*new, &*old]] {
+        succeed(&[&["verify", "--from", &target], &keys[..]].concat());
     }
 }
 
@@ -232,15 +247,95 @@ fn restoring_a_prefix_makes_no_expiring_key_permanent() {
 }
 
 #[test]
-fn bucket_prefix_may_contain_characters_that_are_escaped() {
-    let (bucket, target) = (Bucket::new(), "s3://b/etcd~prod");
-    let variables = bucket.variables();
-    let mut server = Server::prepare(&[&format!("--backup-to={target}"), "--backup-interval=1h"]);
-    server.spawn_with_variables(&variables);
-    server.wait_ready();
-    // The first full backup does not wait for the interval.
-    let is_verified = || bucket.names().into_iter().find(|name| name.ends_with(".verified"));
-    poll(WAIT, is_verified).expect("a verified full backup");
-    let output = backup(&["verify", "--from", target], &variables);
+fn restoring_a_prefix_keeps_keys_that_became_permanent_and_recreates_empty_directories() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().display().to_string();
+    let server = Server::start(&[&format!("--backup-to={target}"), "--backup-interval=100ms"]);
+    let endpoint = endpoint(&server);
+    let v2 = |method, path: &str| {
+        let request = Request::new(method, &format!("/v2/keys/app/{path}"));
+        Client::new(server.client_addr()).send(&request).unwrap().status()
+    };
+    wait_for_any(&target);
+    for path in ["lock?value=old&ttl=600", "a%20b/empty?dir=true", "brief?dir=true&ttl=600"] {
+        assert_eq!(v2("PUT", path), 201);
+    }
+    v2("PUT", "lock?value=new"); // revision 5
+    v2("PUT", "added?value=new");
+    v2("DELETE", "a%20b?recursive=true");
+    v2("DELETE", "brief?dir=true");
+    for args in [
+        &["user", "add", "root:secret"][..],
+        &["user", "grant-role", "root", "root"],
+        &["auth", "enable"],
+    ] {
+        assert!(callboard(&[args, &[&endpoint]].concat(), &[]).status.success(), "{args:?}");
+    }
+    wait_for(&target, &[], 8);
+
+    let args = [&endpoint, "--user", "root:secret", "backup", "restore", "--from", &target];
+    let args = [&args[..], &["--revision=4", "--only=/app"]].concat();
+    let output = callboard(&[&args[..], &["--dry-run"]].concat(), &[]);
+    assert_eq!(output.status.code(), Some(2), "{}", text(&output));
+    assert!(text(&output).contains("+ /app/a b/empty/ (empty directory)"), "{}", text(&output));
+    let output = callboard(&args, &[]);
     assert!(output.status.success(), "{}", text(&output));
+    assert!(text(&callboard(&args, &[])).contains("no differences"));
+    assert!(callboard(&[&endpoint, "--user=root:secret", "auth", "disable"], &[]).status.success());
+    assert_eq!(get(&server, "app/lock"), "new");
+    assert_eq!(["a%20b/empty", "brief", "added"].map(|path| v2("GET", path)), [200, 404, 404]);
+}
+
+#[test]
+fn verify_reports_how_far_the_backup_is_behind() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().display().to_string();
+    let mut server = Server::start(&[&format!("--backup-to={target}"), "--backup-interval=1h"]);
+    let endpoint = endpoint(&server);
+    put(&server, "a", "1");
+    assert!(callboard(&[&endpoint, "backup", "now"], &[]).status.success());
+    let verify = ["verify", "--from", &target];
+    let said = succeed(&[&[&*endpoint], &verify[..]].concat());
+    assert!(said.contains("up to date"), "{said}");
+    server.terminate();
+    assert!(succeed(&verify).contains("not compared with the cluster"));
+    server.spawn_with(&["--backup-to="]);
+    server.wait_ready();
+    put(&server, "a", "2");
+    put(&server, "a", "3");
+    let said = succeed(&[&verify[..], &[&endpoint]].concat());
+    assert!(said.contains("2 revisions behind the cluster, which is at 4"), "{said}");
+}
+
+#[test]
+fn three_members_are_restored_with_one_command_each() {
+    let from = format!("--from={GOLDEN}/plain");
+    let addresses: [[_; 2]; 3] = std::array::from_fn(|_| free_addrs());
+    let members = addresses.iter().enumerate().map(|(n, [_, peer])| format!("n{n}=http://{peer}"));
+    let initial_cluster = format!("--initial-cluster={}", members.collect::<Vec<_>>().join(","));
+    let mut servers = Vec::new();
+    for (n, [client, peer]) in addresses.into_iter().enumerate() {
+        let mut server = Server::of_flags(client, peer, |dir| {
+            let (name, dir) = (format!("--name=n{n}"), format!("--data-dir={}", dir.display()));
+            let output = backup(&["restore", &from, &dir, "--name=n9", &initial_cluster], &[]);
+            assert!(text(&output).contains("no member is named \"n9\""), "{}", text(&output));
+            succeed(&["restore", &from, &dir, &name, &initial_cluster]);
+            vec![
+                "serve".to_owned(),
+                name,
+                dir,
+                format!("--listen-client-urls=http://{client}"),
+                format!("--advertise-client-urls=http://{client}"),
+                format!("--listen-peer-urls=http://{peer}"),
+                format!("--initial-advertise-peer-urls=http://{peer}"),
+            ]
+        });
+        server.spawn();
+        servers.push(server);
+    }
+    servers.iter_mut().for_each(Server::wait_ready);
+    put(&servers[0], "new", "x");
+    for server in &servers {
+        assert_eq!([get(server, "app/a"), get(server, "new")], ["3", "x"]);
+    }
 }

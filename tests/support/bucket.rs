@@ -1,4 +1,7 @@
-//! An in-memory mock of an S3 bucket. It does not verify signatures.
+//! An in-memory mock of an S3 bucket, for faults that a real server does not produce on demand.
+//!
+//! It does not verify signatures. Like the strictest services, it requires a checksum with every
+//! upload, as Object Lock does, and has no bulk deletion. Listings have three objects per page.
 
 use std::{
     collections::BTreeMap,
@@ -14,12 +17,16 @@ use std::{
 
 use super::fake::ReceivedRequest;
 
+const PAGE_LEN: usize = 3;
+
 /// The mock bucket. Clones share the same contents.
 #[derive(Clone, Debug)]
 pub struct Bucket {
     addr: SocketAddr,
     files: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
     is_failing: Arc<AtomicBool>,
+    /// The session token that requests must carry, if any.
+    token: Arc<Mutex<Option<String>>>,
 }
 
 impl Bucket {
@@ -27,7 +34,12 @@ impl Bucket {
     pub fn new() -> Bucket {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = listener.local_addr().unwrap();
-        let bucket = Bucket { addr, files: Arc::default(), is_failing: Arc::default() };
+        let bucket = Bucket {
+            addr,
+            files: Arc::default(),
+            is_failing: Arc::default(),
+            token: Arc::default(),
+        };
         let serving = bucket.clone();
         thread::spawn(move || {
             for stream in listener.incoming().flatten() {
@@ -57,6 +69,16 @@ impl Bucket {
         self.is_failing.store(is_failing, Ordering::Release);
     }
 
+    /// Rejects all requests that do not carry this session token.
+    pub fn require_token(&self, token: &str) {
+        *self.token.lock().unwrap() = Some(token.to_owned());
+    }
+
+    /// Adds an empty object. `name` must be escaped for XML.
+    pub fn insert(&self, name: &str) {
+        self.files.lock().unwrap().insert(name.to_owned(), Vec::new());
+    }
+
     /// Returns the names of all objects.
     pub fn names(&self) -> Vec<String> {
         self.files.lock().unwrap().keys().cloned().collect()
@@ -66,6 +88,10 @@ impl Bucket {
         if self.is_failing.load(Ordering::Acquire) {
             return request.respond("503 Service Unavailable", "");
         }
+        let token = self.token.lock().unwrap().clone();
+        if token.is_some() && request.header("x-amz-security-token") != token.as_deref() {
+            return request.respond("400 Bad Request", "<Error><Code>ExpiredToken</Code></Error>");
+        }
         let line = request.line().to_owned();
         let (method, target) = line.split_once(' ').unwrap();
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
@@ -73,6 +99,9 @@ impl Bucket {
         let name = &*name.replace("%25", "%");
         let mut files = self.files.lock().unwrap();
         match (method, query) {
+            ("PUT", _) if request.header("x-amz-checksum-sha256").is_none() => {
+                respond(request, "400 Bad Request", b"<Error><Code>InvalidRequest</Code></Error>");
+            }
             ("PUT", _) => {
                 files.insert(name.to_owned(), request.body.clone());
                 respond(request, "200 OK", b"");
@@ -83,7 +112,18 @@ impl Bucket {
             },
             ("GET", _) => {
                 let mut xml = "<ListBucketResult>".to_owned();
-                for (name, content) in &*files {
+                let query: BTreeMap<_, _> = form_urlencoded::parse(query.as_bytes()).collect();
+                let parameter = |name: &str| query.get(name).map_or("", |value| &**value);
+                let listed = files.iter().filter(|(name, _)| {
+                    name.starts_with(parameter("prefix"))
+                        && name.as_str() > parameter("start-after")
+                });
+                let skipped = parameter("continuation-token").parse().unwrap_or(0);
+                if listed.clone().count() > skipped + PAGE_LEN {
+                    let next = skipped + PAGE_LEN;
+                    _ = write!(xml, "<NextContinuationToken>{next}</NextContinuationToken>");
+                }
+                for (name, content) in listed.skip(skipped).take(PAGE_LEN) {
                     let size = content.len();
                     _ = write!(
                         xml,

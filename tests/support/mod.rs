@@ -17,6 +17,7 @@ pub mod grpc;
 pub mod http;
 pub mod json;
 pub mod links;
+pub mod minio;
 pub mod normal;
 pub mod permissions;
 pub mod process;

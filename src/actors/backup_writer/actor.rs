@@ -1,87 +1,133 @@
-//! The two BackupWriter threads.
+//! BackupWriter's threads: one for the driver, and one for each lane of jobs.
 
-use std::{io, thread, time::Duration};
+use std::{
+    io,
+    sync::Arc,
+    thread,
+    time::{Duration, Instant},
+};
 
-use crossbeam_channel::{Receiver, RecvTimeoutError};
+use actix::Recipient;
+use crossbeam_channel::{Receiver, Sender, bounded, select};
 
-use super::{ArchiveLog, TakeFullBackup, full_backup::FullBackupWriter, log_archiver::LogArchiver};
-use crate::{actors::background, storage::backup::BackupError, types::UnixNanos};
+use super::{
+    FlushBackup, ReadLog, TakeFullBackup,
+    driver::{BackupDriver, BackupOutput, observe},
+    engine::contract::{BackupInput, Job, JobOutcome, Lane, Problem},
+    jobs::JobRunner,
+};
+use crate::{
+    actors::background, clock::wall_clock, published::PublishedState, storage::wal::Entry,
+    types::Index,
+};
 
-/// How often new log entries are collected.
-const COLLECT_INTERVAL: Duration = Duration::from_millis(100);
-/// How often a follower checks whether it has become the leader.
-const LEADER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// How often new log entries are collected, so that RaftNode does not have to keep them.
+const TICK: Duration = Duration::from_millis(100);
+/// How often the configuration is checked.
+const CONFIG_CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// How long to wait for RaftNode to return a batch of log entries.
+const LOG_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// Starts the thread that archives the log. It uploads once per `interval`, or earlier if a file
-/// fills up.
-pub fn spawn_log_archiver(
-    writer: LogArchiver,
-    inbox: Receiver<ArchiveLog>,
-    interval: Duration,
-    clock: fn() -> UnixNanos,
-) -> io::Result<()> {
-    spawn("backup-log", move || {
-        let (mut writer, mut failures) = (writer, FailureLog::default());
-        let poll_interval = interval.min(COLLECT_INTERVAL);
-        let mut waited = Duration::ZERO;
-        loop {
-            let request = match inbox.recv_timeout(poll_interval) {
-                Ok(request) => Some(request),
-                Err(RecvTimeoutError::Timeout) => {
-                    waited += poll_interval;
-                    None
-                }
-                Err(RecvTimeoutError::Disconnected) => return,
-            };
-            let is_due = match &request {
-                Some(ArchiveLog { up_to, .. }) => {
-                    writer.stored().is_none_or(|stored| stored.last < *up_to)
-                }
-                None => waited >= interval || writer.is_file_full(),
-            };
-            if is_due {
-                waited = Duration::ZERO;
-                _ = failures.record(writer.flush(clock()));
-            } else {
-                writer.collect(clock());
-            }
-            if let Some(ArchiveLog { response, .. }) = request {
-                // The requester may have timed out during shutdown.
-                _ = response.send(writer.stored());
-            }
-        }
-    })
+/// Checks the member's configuration without accessing the destination. Returns each possible
+/// problem, with a description if it is present.
+pub type ConfigCheck = Box<dyn Fn() -> Vec<(Problem, Option<String>)> + Send>;
+
+/// Everything that BackupWriter needs to run.
+pub struct BackupWriter {
+    /// The driver.
+    pub driver: BackupDriver,
+    /// Runs the jobs of [`Lane::Log`].
+    pub log_lane: JobRunner,
+    /// Runs the jobs of [`Lane::Full`].
+    pub full_lane: JobRunner,
+    /// Provides log entries.
+    pub raft_node: Recipient<ReadLog>,
+    /// Provides this member's role and state.
+    pub published: Arc<PublishedState>,
+    /// Checks the configuration.
+    pub check_config: ConfigCheck,
 }
 
-/// Starts the thread that takes full backups. It checks for pending work once per `interval`.
-pub fn spawn_full_backups(
-    writer: FullBackupWriter,
-    inbox: Receiver<TakeFullBackup>,
-    interval: Duration,
-    clock: fn() -> UnixNanos,
-) -> io::Result<()> {
-    spawn("backup-copies", move || {
-        let (mut writer, mut failures) = (writer, FailureLog::default());
-        let mut is_follower = true;
-        loop {
-            let delay = if is_follower {
-                interval.min(LEADER_POLL_INTERVAL)
-            } else {
-                writer.delay(interval)
-            };
-            match inbox.recv_timeout(delay) {
-                Err(RecvTimeoutError::Timeout) => {
-                    is_follower = matches!(failures.record(writer.step(clock, false)), Ok(None));
+impl BackupWriter {
+    /// Starts the threads. They exit when either channel is closed.
+    #[allow(clippy::disallowed_methods, reason = "the actor supplies the engine's clock")]
+    pub fn spawn(
+        self,
+        requests: Receiver<TakeFullBackup>,
+        flushes: Receiver<FlushBackup>,
+    ) -> io::Result<()> {
+        let BackupWriter { mut driver, log_lane, full_lane, raft_node, published, check_config } =
+            self;
+        let (finished, outcomes) = bounded(2);
+        let mut output = Output {
+            raft_node,
+            log_lane: spawn_lane("backup-log", log_lane, finished.clone())?,
+            full_lane: spawn_lane("backup-full", full_lane, finished)?,
+        };
+        spawn("backup", move || {
+            let started = Instant::now();
+            let now = || observe(&published, started.elapsed(), wall_clock());
+            let config_checks = crossbeam_channel::tick(CONFIG_CHECK_INTERVAL);
+            loop {
+                select! {
+                    recv(requests) -> request => {
+                        let Ok(request) = request else { return };
+                        driver.take_full_backup(&now(), request, &mut output);
+                    }
+                    recv(flushes) -> request => {
+                        let Ok(request) = request else { return };
+                        driver.flush(&now(), request, &mut output);
+                    }
+                    recv(outcomes) -> outcome => {
+                        let Ok(outcome) = outcome else { return };
+                        driver.handle(&now(), BackupInput::Finished(outcome), &mut output);
+                    }
+                    recv(config_checks) -> _ => {
+                        for (problem, error) in check_config() {
+                            driver.handle(&now(), BackupInput::Checked(problem, error), &mut output);
+                        }
+                    }
+                    default(TICK) => driver.handle(&now(), BackupInput::Tick, &mut output),
                 }
-                Ok(TakeFullBackup(response)) => {
-                    let backup = failures.record(writer.step(clock, true));
-                    let name = backup.and_then(|name| name.ok_or(BackupError::NotLeader));
-                    _ = response.send(name.map(|name| name.to_string()));
-                }
-                Err(RecvTimeoutError::Disconnected) => return,
             }
+        })
+    }
+}
+
+struct Output {
+    raft_node: Recipient<ReadLog>,
+    log_lane: Sender<Job>,
+    full_lane: Sender<Job>,
+}
+
+impl BackupOutput for Output {
+    fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>> {
+        let (response, entries) = bounded(1);
+        self.raft_node.do_send(ReadLog { from, to, response });
+        entries.recv_timeout(LOG_TIMEOUT).ok()?
+    }
+
+    fn start(&mut self, job: Job) {
+        let lane = match job.lane() {
+            Lane::Log => &self.log_lane,
+            Lane::Full => &self.full_lane,
+        };
+        lane.try_send(job).expect("the engine starts a job only on an idle lane");
+    }
+}
+
+fn spawn_lane(
+    name: &str,
+    mut runner: JobRunner,
+    finished: Sender<JobOutcome>,
+) -> io::Result<Sender<Job>> {
+    let (lane, jobs) = bounded(1);
+    spawn(name, move || {
+        for job in jobs {
+            _ = finished.send(runner.run(job)); // the driver's thread may have exited
         }
-    })
+    })?;
+    Ok(lane)
 }
 
 fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
@@ -90,26 +136,4 @@ fn spawn(name: &str, run: impl FnOnce() + Send + 'static) -> io::Result<()> {
         run();
     };
     thread::Builder::new().name(name.to_owned()).spawn(run).map(drop)
-}
-
-/// Logs the first error in a series of failures, and the recovery.
-#[derive(Default)]
-struct FailureLog {
-    has_failed: bool,
-}
-
-impl FailureLog {
-    fn record<T>(&mut self, result: Result<T, BackupError>) -> Result<T, BackupError> {
-        let had_failed = std::mem::replace(&mut self.has_failed, result.is_err());
-        match &result {
-            Ok(_) if had_failed => tracing::info!("backup recovered"),
-            // The log archiver's thread logs the cause of `LogNotArchived`.
-            Ok(_) | Err(BackupError::LogNotArchived) => {}
-            Err(error) if !had_failed => {
-                tracing::error!(%error, "backup failed; retrying");
-            }
-            Err(_) => {}
-        }
-        result
-    }
 }

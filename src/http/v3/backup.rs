@@ -12,7 +12,7 @@ use crate::{
 };
 
 const NO_BACKUP: RpcError =
-    RpcError::new(Code::FailedPrecondition, "callboard: no backup is made: backup-to is not set");
+    RpcError::new(Code::FailedPrecondition, "callboard: backup-to is not set");
 
 impl Services {
     /// Takes a full backup and returns once it is stored.

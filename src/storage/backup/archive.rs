@@ -77,10 +77,10 @@ impl LogEncoder {
     pub fn add(&mut self, entry: &Entry) {
         self.buffer.clear();
         self.buffer.extend_from_slice(&[0; 4]);
-        rmp_serde::encode::write(&mut self.buffer, entry).expect("plain data into memory");
-        let len = u32::try_from(self.buffer.len() - 4).expect("proposals are much shorter");
+        rmp_serde::encode::write(&mut self.buffer, entry).expect("writing to memory cannot fail");
+        let len = u32::try_from(self.buffer.len() - 4).expect("an entry is smaller than 4 GiB");
         self.buffer[..4].copy_from_slice(&len.to_le_bytes());
-        self.frame.write_all(&self.buffer).expect("plain data into memory");
+        self.frame.write_all(&self.buffer).expect("writing to memory cannot fail");
     }
 
     /// Returns the compressed size so far.
@@ -90,7 +90,7 @@ impl LogEncoder {
 
     /// Returns the finished file.
     pub fn finish(self) -> Vec<u8> {
-        let mut file = self.frame.finish().expect("plain data into memory");
+        let mut file = self.frame.finish().expect("writing to memory cannot fail");
         let hash = Sha256::digest(&file);
         file.extend_from_slice(&hash);
         file

@@ -64,20 +64,27 @@ impl DirectoryTarget {
 }
 
 impl BackupTarget for DirectoryTarget {
-    fn list(&mut self) -> io::Result<Vec<String>> {
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
         if !self.disk.exists(&self.root).map_err(to_io)? {
             return Ok(Vec::new());
         }
         let mut names = Vec::new();
         for dir in self.disk.list(&self.root).map_err(to_io)? {
-            if dir.len() != 16 || u64::from_str_radix(&dir, 16).is_err() {
-                continue; // not a cluster ID
+            let is_cluster = dir.len() == 16 && u64::from_str_radix(&dir, 16).is_ok();
+            // The directories of other clusters may not be readable.
+            if !is_cluster || !(prefix.starts_with(&dir) || dir.starts_with(prefix)) {
+                continue;
             }
             let files = self.disk.list(&self.root.join(&dir)).map_err(to_io)?;
             let files = files.into_iter().filter(|file| !file.starts_with(TEMPORARY_PREFIX));
             names.extend(files.map(|file| format!("{dir}/{file}")));
         }
+        names.retain(|name| name.starts_with(prefix) && name.as_str() > after);
         Ok(names)
+    }
+
+    fn exists(&mut self, name: &str) -> io::Result<bool> {
+        self.disk.exists(&self.root.join(name)).map_err(to_io)
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {

@@ -6,12 +6,14 @@
 //! restore without reading a file. Successive leaders may archive the same entries twice, which is
 //! harmless because committed entries never change.
 //!
-//! [`archive`] defines the file format, [`restore()`] reads the files, and [`retention`] decides
-//! which ones are still needed.
+//! [`archive`] defines the file format, [`restore()`] reads the files, [`retention`] decides which
+//! ones are still needed, and [`lineage`] decides whether a cluster may continue a backup.
 
 pub mod archive;
 pub mod catalog;
 mod directory;
+pub mod lineage;
+mod listing;
 mod name;
 pub mod restore;
 pub mod retention;
@@ -21,6 +23,7 @@ use std::io::{self, Read};
 pub use self::{
     catalog::{Catalog, Chain, RestorePoint},
     directory::{DirectoryTarget, FileReader},
+    listing::Listing,
     name::FileName,
     restore::{Restored, restore},
 };
@@ -31,14 +34,24 @@ use crate::types::{Index, Revision};
 
 /// A backup destination: a directory or a bucket. File names have the form `CLUSTER/FILE`.
 pub trait BackupTarget: Send {
-    /// Returns the names of all complete files, in any order.
-    fn list(&mut self) -> io::Result<Vec<String>>;
+    /// Returns the names of the complete files that begin with `prefix` and sort after `after`, in
+    /// any order.
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>>;
+
+    /// Returns whether a file exists.
+    fn exists(&mut self, name: &str) -> io::Result<bool> {
+        Ok(self.list(name, "")?.iter().any(|listed| listed == name))
+    }
 
     /// Stores a file atomically and durably. Reads `content` to the end.
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()>;
 
     /// Opens a file for reading.
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>>;
+
+    /// Announces the files that will be read next, in order, so that the target can fetch them
+    /// ahead of time.
+    fn prefetch(&mut self, _names: Vec<String>) {}
 
     /// Deletes a file. Succeeds if the file does not exist.
     fn delete(&mut self, name: &str) -> io::Result<()>;
@@ -94,12 +107,9 @@ pub enum BackupError {
         /// The index of the entry.
         index: Index,
     },
-    /// The log that precedes a full backup could not be archived.
-    #[error("cannot archive the latest changes; see the member's log for the cause")]
-    LogNotArchived,
-    /// A full backup was requested from a member that is not the leader.
-    #[error("this member is not the leader; send the request to the leader")]
-    NotLeader,
+    /// The process that verifies a full backup failed, with this message.
+    #[error("{0} failed verification: {1}")]
+    Unverified(String, String),
     /// The restored state differs from the one that was backed up.
     #[error("restored data differs from the cluster's data at revision {0}")]
     Differs(Revision),

@@ -75,6 +75,12 @@ impl FileName {
         format!("{self}.verified")
     }
 
+    /// Returns the name of the empty marker file that records that a cluster with a different
+    /// history tried to continue the backup after this file.
+    pub fn conflict_marker(&self) -> String {
+        format!("{self}.conflict")
+    }
+
     /// Returns the name of the snapshot inside a full backup.
     pub fn snapshot(&self) -> SnapshotName {
         SnapshotName { index: self.last, term: self.term }

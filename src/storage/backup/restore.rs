@@ -55,6 +55,9 @@ pub fn restore(
     };
     let mut replay = Replay { state, point, last_change: None, is_done: false };
     replay.is_done = replay.is_after(Revision(replay.state.revision.0 + 1), None);
+    if !replay.is_done {
+        prefetch(target, chain, |log| replay.is_after(log.revision, Some(log.time)));
+    }
     for log in &chain.logs {
         if replay.is_done {
             break;
@@ -64,16 +67,21 @@ pub fn restore(
     Ok(Restored { state: replay.state, meta, last_change: replay.last_change })
 }
 
+/// Announces a chain's log files up to the first one for which `is_last` is true.
+fn prefetch(target: &mut dyn BackupTarget, chain: &Chain, is_last: impl Fn(&FileName) -> bool) {
+    let count = chain.logs.iter().position(is_last).map_or(chain.logs.len(), |last| last + 1);
+    target.prefetch(chain.logs[..count].iter().map(FileName::to_string).collect());
+}
+
 /// Verifies a full backup by rebuilding its state from the preceding files and comparing the two.
 /// If no chain leads to it, only checks that it can be loaded.
 pub fn verify_full_backup(
     target: &mut dyn BackupTarget,
+    catalog: &Catalog,
     backup: &FileName,
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<(), BackupError> {
-    let names = target.list().map_err(BackupError::of("listing backup files"))?;
-    let catalog = Catalog::by_cluster(names).remove(&backup.cluster).unwrap_or_default();
     match catalog.chains.iter().rfind(|chain| chain.leads_to(backup)) {
         Some(chain) => verify(target, chain, backup, disk, scratch),
         None => load_full(target, backup, disk, scratch).map(drop),
@@ -94,6 +102,7 @@ fn verify(
     let (state, _) = load_full(target, &chain.full, disk, scratch)?;
     let point = RestorePoint::Latest;
     let mut replay = Replay { state, point, last_change: None, is_done: false };
+    prefetch(target, chain, |log| log.last >= expected.last);
     for log in &chain.logs {
         if replay.state.applied_index == expected.last {
             break;
@@ -109,7 +118,7 @@ fn verify(
 }
 
 /// Loads a full backup.
-fn load_full(
+pub(super) fn load_full(
     target: &mut dyn BackupTarget,
     name: &FileName,
     disk: &Arc<dyn Disk>,

@@ -8,7 +8,7 @@ use crate::{
     rpc::api::{callboardpb::StoreCopyRequest, etcdserverpb::StatusRequest},
 };
 
-/// Store a full copy in the backup that the members make
+/// Take a full backup now
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:\n  callboard backup now")]
 pub struct BackupNowArgs {}
@@ -26,14 +26,14 @@ pub async fn run(context: &Context, _args: BackupNowArgs) -> Result<(), CommandE
         };
         if status.header.is_some_and(|header| header.member_id == status.leader) {
             let request = StoreCopyRequest {};
-            let response = client.call_endpoint(endpoint, request, COPY_TIMEOUT).await?;
+            let response = client.call_endpoint(endpoint, request, FULL_BACKUP_TIMEOUT).await?;
             let message = format!("stored {}", response.name);
             return context.print(&Confirmation { message, header: None, response });
         }
     }
-    let error = CommandError::failure("the leader does not answer");
-    Err(error.with_hint("`callboard status` shows which members do"))
+    let error = CommandError::failure("cannot reach the leader");
+    Err(error.with_hint("`callboard status` shows which members are reachable"))
 }
 
 /// A large backup can take a long time.
-const COPY_TIMEOUT: std::time::Duration = std::time::Duration::from_hours(6);
+const FULL_BACKUP_TIMEOUT: std::time::Duration = std::time::Duration::from_hours(6);

@@ -3,7 +3,9 @@
 pub mod alarm;
 pub mod apply;
 pub mod auth;
+pub mod backup_compare;
 pub mod backup_now;
+pub mod backup_prefix;
 pub mod check;
 pub mod compaction;
 pub mod context;
@@ -66,6 +68,10 @@ pub enum Command {
     MoveLeader(move_leader::MoveLeaderArgs),
     #[command(hide = true, name = "backup-now")]
     StoreCopy(backup_now::BackupNowArgs),
+    #[command(hide = true)]
+    BackupCompare(backup_compare::BackupCompareArgs),
+    #[command(hide = true)]
+    BackupRestorePrefix(backup_prefix::BackupPrefixArgs),
     Snapshot(snapshot::SnapshotArgs),
     MakeMirror(make_mirror::MakeMirrorArgs),
     Migrate(migrate::MigrateArgs),
@@ -113,6 +119,8 @@ pub async fn run(context: &Context, command: Command) -> Result<(), CommandError
         Command::Defrag(args) => defrag::run(context, args).await,
         Command::MoveLeader(args) => move_leader::run(context, args).await,
         Command::StoreCopy(args) => backup_now::run(context, args).await,
+        Command::BackupCompare(args) => backup_compare::run(context, args).await,
+        Command::BackupRestorePrefix(args) => backup_prefix::run(context, args).await,
         Command::Snapshot(args) => snapshot::run(context, args).await,
         Command::MakeMirror(args) => make_mirror::run(context, args).await,
         Command::Migrate(args) => Box::pin(migrate::run(context, args)).await,

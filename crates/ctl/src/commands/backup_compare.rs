@@ -1,0 +1,91 @@
+//! The last step of `callboard backup verify`: reports how far a backup is behind the cluster.
+
+use std::cmp::Ordering;
+
+use futures_util::future::join_all;
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    rpc::api::etcdserverpb::{ResponseHeader, StatusRequest},
+};
+
+/// Report how far a backup is behind the cluster
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  callboard backup verify")]
+pub struct BackupCompareArgs {
+    /// The ID of the backup's cluster, in decimal
+    cluster: u64,
+    /// The latest revision in the backup
+    revision: i64,
+}
+
+/// Runs the command. An unreachable cluster is not an error, because backups are often verified
+/// after their cluster is gone.
+pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), CommandError> {
+    match latest_header(context).await {
+        Ok(header) => context.output.write(format!("{}\n", describe(&args, &header)).as_bytes()),
+        Err(error) => {
+            let cause = error.explanation.as_ref().unwrap_or(&error.message);
+            let cause = cause.lines().next().unwrap_or_default();
+            context.note(format_args!("not compared with the cluster: {cause}"));
+            Ok(())
+        }
+    }
+}
+
+/// Queries each endpoint once, and returns the header with the highest revision.
+async fn latest_header(context: &Context) -> Result<ResponseHeader, CommandError> {
+    let (client, timeout) = (context.client().await?, context.global.command_timeout());
+    let endpoints = client.endpoints().iter();
+    let calls = endpoints.map(|endpoint| client.call_endpoint(endpoint, StatusRequest {}, timeout));
+    let (mut headers, mut error) = (Vec::new(), CommandError::failure("no endpoint responded"));
+    for status in join_all(calls).await {
+        match status {
+            Ok(status) => headers.extend(status.header),
+            Err(failure) => error = failure.into(),
+        }
+    }
+    headers.into_iter().max_by_key(|header| header.revision).ok_or(error)
+}
+
+fn describe(backup: &BackupCompareArgs, cluster: &ResponseHeader) -> String {
+    let (current, id) = (cluster.revision, cluster.cluster_id);
+    if id != backup.cluster {
+        return format!(
+            "the backup is of cluster {:x}, not of the running cluster {id:x}",
+            backup.cluster
+        );
+    }
+    match backup.revision.cmp(&current) {
+        Ordering::Equal => "the backup is up to date with the cluster".to_owned(),
+        Ordering::Less => {
+            let count = current - backup.revision;
+            let unit = if count == 1 { "revision" } else { "revisions" };
+            format!("the backup is {count} {unit} behind the cluster, which is at {current}")
+        }
+        Ordering::Greater => format!(
+            "the backup is ahead of the cluster, which is at {current}; the cluster may have lost data"
+        ),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn backup_is_compared_with_the_cluster() {
+        for (cluster_id, revision, expected) in [
+            (10, 5, "is up to date"),
+            (10, 6, "is 1 revision behind the cluster, which is at 6"),
+            (10, 8, "is 3 revisions behind"),
+            (10, 1, "is ahead of the cluster"),
+            (11, 5, "of cluster a, not of the running cluster b"),
+        ] {
+            let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
+            let text = describe(&BackupCompareArgs { cluster: 10, revision: 5 }, &header);
+            assert!(text.contains(expected), "{text}");
+        }
+    }
+}

@@ -1,0 +1,230 @@
+//! The last step of `callboard backup restore --only`: makes a prefix in the running cluster match
+//! its contents at the restore point.
+
+use std::{
+    fs,
+    io::{self, IsTerminal as _},
+    path::PathBuf,
+};
+
+use base64::{Engine as _, prelude::BASE64_STANDARD};
+use bytes::Bytes;
+use callboard_common::http1::HttpClient;
+use http::{Method, Request, StatusCode, header};
+use http_body_util::Full;
+use prost::Message as _;
+
+use crate::{
+    context::Context,
+    error::CommandError,
+    keys::{
+        changes::{self, PlannedChange},
+        folders::shown,
+    },
+    rpc::{
+        client::{address_of, is_secure_by_default},
+        http_client,
+    },
+    v2::url::escape_path,
+};
+
+/// The v2 API's error codes for a missing node, and for one that is in the way.
+const KEY_NOT_FOUND: i64 = 100;
+const NOT_A_DIRECTORY: i64 = 104;
+const NODE_EXISTS: i64 = 105;
+
+/// A prefix at the restore point. The server crate reads it from the backup.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct PrefixContents {
+    /// The prefix, which ends with a slash.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub prefix: Bytes,
+    /// The permanent keys, sorted.
+    #[prost(message, repeated, tag = "2")]
+    pub keys: Vec<RestoredKey>,
+    /// The keys that had a lease or a TTL. They are neither restored nor deleted.
+    #[prost(bytes = "bytes", repeated, tag = "3")]
+    pub leased: Vec<Bytes>,
+    /// The permanent v2 directories that contain no permanent key, parents first.
+    #[prost(bytes = "bytes", repeated, tag = "4")]
+    pub directories: Vec<Bytes>,
+}
+
+/// A key and its value at the restore point.
+#[derive(Clone, PartialEq, prost::Message)]
+pub struct RestoredKey {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: Bytes,
+    /// The value.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: Bytes,
+}
+
+/// Restore a prefix from the contents of a backup
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:\n  callboard backup restore --only /app/")]
+pub struct BackupPrefixArgs {
+    /// The contents of the prefix
+    file: PathBuf,
+    /// Show the differences without applying them
+    #[arg(long)]
+    dry_run: bool,
+    /// Do not prompt for confirmation
+    #[arg(long, short)]
+    yes: bool,
+}
+
+/// Runs the command. As with `apply`, exit status 2 means that a dry run found differences.
+pub async fn run(context: &Context, args: BackupPrefixArgs) -> Result<(), CommandError> {
+    let with_status = |error, status| CommandError { program_status: Some(status), ..error };
+    match restore(context, &args).await {
+        Ok(true) if args.dry_run => Err(with_status(CommandError::failure(""), 2)),
+        Ok(_) => Ok(()),
+        Err(error) if error.exit_code() == 2 => Err(with_status(error, 1)),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns whether there were differences.
+async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, CommandError> {
+    let file =
+        fs::read(&args.file).map_err(|error| CommandError::io(args.file.display(), &error))?;
+    let contents = PrefixContents::decode(Bytes::from(file));
+    let contents = contents.map_err(|error| CommandError::input(error.to_string()))?;
+    let changes = plan_keys(context, &contents).await?;
+    let directories = Directories { context, http: http_client::from_settings(&context.global)? };
+    let missing = directories.missing(&contents.directories).await?;
+    let (wanted, missing) = match missing {
+        Some(missing) => (&contents.directories[..], missing),
+        None => {
+            let count = contents.directories.len();
+            context.note(format_args!(
+                "skipping empty directories, because the v2 API is disabled: {count}"
+            ));
+            (&[][..], Vec::new())
+        }
+    };
+    if changes.is_empty() && missing.is_empty() {
+        context.note("no differences");
+        return Ok(false);
+    }
+    for change in &changes {
+        let mut text = context.output.text();
+        change.difference().print(&context.output, &mut text);
+        context.output.write(&text.into_bytes())?;
+    }
+    for path in &missing {
+        context.output.write(format!("+ {}/ (empty directory)\n", shown(path)).as_bytes())?;
+    }
+    let summary = match (changes::summary(&changes), missing.len()) {
+        (keys, 0) => keys.to_string(),
+        (_, count) if changes.is_empty() => format!("empty directories: {count}"),
+        (keys, count) => format!("{keys}; empty directories: {count}"),
+    };
+    if args.dry_run {
+        context.note(summary);
+        return Ok(true);
+    }
+    let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
+        return Err(CommandError::failure("nothing was restored"));
+    }
+    changes::write(context, &changes, true).await?;
+    // Deleting the last key of a directory can remove that too, so all of them are created.
+    for path in wanted {
+        let hint = "the keys are restored; run the command again for the directories";
+        directories.create(path).await.map_err(|error| error.with_hint(hint))?;
+    }
+    context.note(format_args!("written: {summary}"));
+    Ok(true)
+}
+
+/// Returns the changes to the keys. A key that has a lease now, or had one then, is left alone.
+async fn plan_keys(
+    context: &Context,
+    contents: &PrefixContents,
+) -> Result<Vec<PlannedChange>, CommandError> {
+    let entries =
+        contents.keys.iter().map(|restored| (restored.key.clone(), restored.value.clone()));
+    let mut changes = changes::to_write(context, entries.collect()).await?;
+    let planned = changes.len();
+    changes.retain(|change| change.before.as_ref().is_none_or(|key| key.lease == 0));
+    if let skipped @ 1.. = planned - changes.len() {
+        context.note(format_args!("skipping keys that now have a lease: {skipped}"));
+    }
+    let restored = contents.keys.iter().map(|restored| &restored.key);
+    let mut kept: Vec<Bytes> = restored.chain(&contents.leased).cloned().collect();
+    kept.sort_unstable();
+    changes.append(&mut changes::to_delete(context, &contents.prefix, &kept).await?);
+    changes.sort_by(|a, b| a.key.cmp(&b.key));
+    Ok(changes)
+}
+
+/// Reads and creates directories, which only the v2 API can do.
+struct Directories<'a> {
+    context: &'a Context,
+    http: HttpClient,
+}
+
+/// The body of a v2 response. Both fields are empty unless it reports an error.
+#[derive(Default, serde::Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+struct V2Response {
+    error_code: i64,
+    message: String,
+}
+
+impl Directories<'_> {
+    /// Returns the paths that do not exist, or `None` if the v2 API is disabled.
+    async fn missing<'a>(
+        &self,
+        paths: &'a [Bytes],
+    ) -> Result<Option<Vec<&'a Bytes>>, CommandError> {
+        let mut missing = Vec::new();
+        for path in paths {
+            let (status, body) = self.send(Method::GET, path, "quorum=true").await?;
+            match body.error_code {
+                _ if status.is_success() => {}
+                KEY_NOT_FOUND | NOT_A_DIRECTORY => missing.push(path),
+                0 if status == StatusCode::NOT_FOUND => return Ok(None),
+                _ => return Err(failed(path, format_args!("{status}: {}", body.message))),
+            }
+        }
+        Ok(Some(missing))
+    }
+
+    async fn create(&self, path: &[u8]) -> Result<(), CommandError> {
+        let (status, body) = self.send(Method::PUT, path, "dir=true&prevExist=false").await?;
+        if status.is_success() || body.error_code == NODE_EXISTS {
+            return Ok(());
+        }
+        Err(failed(path, format_args!("{status}: {}", body.message)))
+    }
+
+    /// Sends a request to the endpoint that served the keys.
+    async fn send(
+        &self,
+        method: Method,
+        path: &[u8],
+        query: &str,
+    ) -> Result<(StatusCode, V2Response), CommandError> {
+        let (client, global) = (self.context.client().await?, &self.context.global);
+        let address = address_of(client.current_endpoint(), is_secure_by_default(global));
+        let address = address.ok_or_else(|| failed(path, "invalid endpoint"))?;
+        let uri = format!("/v2/keys{}?{query}", escape_path(path));
+        let mut request = Request::builder().method(method).uri(uri);
+        if let Some(user) = client.credentials() {
+            let encoded = BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password));
+            request = request.header(header::AUTHORIZATION, format!("Basic {encoded}"));
+        }
+        let request = request.body(Full::default()).map_err(|error| failed(path, error))?;
+        let response = self.http.send(&address, request, Some(global.command_timeout())).await;
+        let response = response.map_err(|error| failed(path, error))?;
+        Ok((response.status(), serde_json::from_slice(response.body()).unwrap_or_default()))
+    }
+}
+
+fn failed(path: &[u8], cause: impl std::fmt::Display) -> CommandError {
+    CommandError::failure(format!("cannot restore the directory {}: {cause}", shown(path)))
+}

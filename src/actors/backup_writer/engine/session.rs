@@ -1,0 +1,240 @@
+//! The leader's progress in one backup: the log that it has archived, and the latest full backup.
+
+use std::{sync::Arc, time::Duration};
+
+use bytes::Bytes;
+
+use super::contract::{BackupOptions, FullStep, Job, Observation};
+use crate::{
+    storage::{
+        backup::{Catalog, FileName, Listing, archive::LogEncoder},
+        wal::Entry,
+    },
+    types::Index,
+};
+
+/// A log file that reaches this size is uploaded without waiting for the next interval.
+const FILE_BYTES: usize = 8 << 20;
+/// The delay before expired files are deleted again after a failure, in multiples of `backoff_max`.
+/// Every attempt lists all files.
+const PRUNE_BACKOFF_FACTOR: u32 = 6;
+
+/// A leader's progress, from when it has found the end of the backup.
+pub(super) struct Session {
+    options: BackupOptions,
+    generation: u64,
+    /// The entries after `base` and up to `archived` are in the destination without a gap.
+    base: Index,
+    archived: Index,
+    /// The file that ends at `archived`, if it is a log file.
+    last_log: Option<FileName>,
+    /// The last entry that has been added to a file.
+    collected: Index,
+    /// The file being written, with its provisional name.
+    open: Option<(FileName, LogEncoder)>,
+    /// The latest full backup.
+    full: Option<(FileName, Stage)>,
+    /// The latest verified full backup, unless a later one has failed verification.
+    verified: Option<FileName>,
+    /// The number of consecutive failures of full backups, and the time of the next attempt.
+    backoff: (u32, Duration),
+}
+
+/// The work that remains after a full backup has been uploaded.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    Verify,
+    /// Verification first failed at this time.
+    Rejected(Duration),
+    /// Expired files are to be deleted at this time.
+    Prune(Duration),
+    Done,
+}
+
+impl Session {
+    /// Starts a session without a full backup, whose log begins after `index`.
+    pub(super) fn after(options: BackupOptions, generation: u64, index: Index) -> Session {
+        Session {
+            options,
+            generation,
+            base: index,
+            archived: index,
+            last_log: None,
+            collected: index,
+            open: None,
+            full: None,
+            verified: None,
+            backoff: (0, Duration::ZERO),
+        }
+    }
+
+    /// Resumes where the previous leader stopped. It may not have verified its last full backup.
+    pub(super) fn resume(options: BackupOptions, listing: &Listing, applied: Index) -> Session {
+        let generation = listing.catalog.files.last().map_or(0, |file| file.generation);
+        let chain = listing.catalog.chains.last();
+        let Some(chain) = chain.filter(|chain| chain.full.generation == generation) else {
+            return Session::after(options, generation, applied);
+        };
+        let is_verified = listing.markers.contains(&chain.full.verified_marker());
+        Session {
+            base: chain.full.last,
+            last_log: chain.logs.last().copied(),
+            full: Some((chain.full, if is_verified { Stage::Done } else { Stage::Verify })),
+            verified: is_verified.then_some(chain.full),
+            ..Session::after(options, generation, chain.end().last)
+        }
+    }
+
+    pub(super) fn generation(&self) -> u64 {
+        self.generation
+    }
+
+    /// Returns the index of the last collected entry.
+    pub(super) fn collected(&self) -> Index {
+        self.collected
+    }
+
+    /// Adds the entries up to the observed state to the open file.
+    pub(super) fn add(&mut self, entries: &[Entry], now: &Observation) {
+        let (first, mut encoder) = match self.open.take() {
+            Some((name, encoder)) => (name.first, encoder),
+            None => (Some(self.collected.next()), LogEncoder::default()),
+        };
+        for entry in entries {
+            encoder.add(entry);
+        }
+        self.open = Some((FileName { first, ..self.name_at(now) }, encoder));
+        self.collected = now.state.applied_index;
+    }
+
+    /// Continues the log after `index`, leaving a gap. That makes a new full backup due.
+    pub(super) fn skip_to(&mut self, index: Index) {
+        *self = Session {
+            backoff: self.backoff,
+            ..Session::after(self.options, self.generation, index)
+        };
+    }
+
+    /// Returns whether the open file should be uploaded before the interval has passed.
+    pub(super) fn is_file_urgent(&self) -> bool {
+        self.open.as_ref().is_some_and(|(name, encoder)| {
+            // Verification replays the preceding files, so they must reach the full backup.
+            let is_awaited = |(full, _): (FileName, Stage)| name.first <= Some(full.last);
+            encoder.size() >= FILE_BYTES || self.full.is_some_and(is_awaited)
+        })
+    }
+
+    /// Finishes the open file.
+    pub(super) fn seal(&mut self) -> Option<(FileName, Bytes)> {
+        self.open.take().map(|(name, encoder)| (name, encoder.finish().into()))
+    }
+
+    /// Records that a log file is stored. It may be from an earlier session.
+    pub(super) fn log_uploaded(&mut self, file: FileName) {
+        if file.generation == self.generation && file.first == Some(self.archived.next()) {
+            (self.archived, self.last_log) = (file.last, Some(file));
+        }
+    }
+
+    /// Returns whether a full backup and the log up to the last collected entry are stored.
+    pub(super) fn is_stored(&self) -> bool {
+        self.full.is_some() && self.archived == self.collected
+    }
+
+    /// Returns a verified full backup, and the last entry that can be restored from it.
+    pub(super) fn restorable(&self) -> Option<(FileName, Index)> {
+        self.verified.map(|full| (full, self.archived))
+    }
+
+    /// Returns the first and the last file that a restore needs.
+    pub(super) fn chain_ends(&self) -> Vec<FileName> {
+        let Some(full) = self.verified else { return Vec::new() };
+        std::iter::once(full).chain(self.last_log.filter(|log| log.last > full.last)).collect()
+    }
+
+    /// Returns whether the latest restore point in `catalog` includes what `expected` promised.
+    pub(super) fn is_intact(&self, catalog: &Catalog, (full, last): (FileName, Index)) -> bool {
+        let end = catalog.chains.last().map(|chain| chain.end().position());
+        catalog.files.binary_search(&full).is_ok()
+            && end.is_some_and(|(generation, end)| generation == self.generation && end >= last)
+    }
+
+    /// Lets the next attempt at a full backup start immediately.
+    pub(super) fn skip_backoff(&mut self) {
+        self.backoff.1 = Duration::ZERO;
+    }
+
+    /// Returns the job that is due on the lane for full backups.
+    pub(super) fn next_full_job(&self, now: &Observation, is_requested: bool) -> Option<Job> {
+        if now.uptime < self.backoff.1 {
+            return None;
+        }
+        let upload = || Some(Job::UploadFull(self.name_at(now), Arc::clone(&now.state)));
+        let Some((full, stage)) = self.full else { return upload() };
+        // After a clock jump, a timestamp can be far in the future.
+        let age = Duration::from_nanos(now.wall_clock.0.abs_diff(full.time.0));
+        match stage {
+            Stage::Verify => (self.archived >= full.last).then_some(Job::Verify(full)),
+            Stage::Prune(at) if at <= now.uptime => Some(Job::Prune(now.wall_clock)),
+            _ if is_requested || age >= self.options.full_interval => upload(),
+            Stage::Rejected(since) if now.uptime >= since + self.options.backoff_max => upload(),
+            Stage::Rejected(_) => Some(Job::Verify(full)),
+            Stage::Prune(_) | Stage::Done => None,
+        }
+    }
+
+    /// Records a successful step of a full backup.
+    pub(super) fn step_succeeded(&mut self, step: FullStep) {
+        self.backoff.1 = Duration::ZERO;
+        match (step, &mut self.full) {
+            // A gap in the log makes the full backups before it useless for this session.
+            (FullStep::Upload(name), full) if name.last >= self.base => {
+                *full = Some((name, Stage::Verify));
+            }
+            (FullStep::Verify(name), Some((full, stage))) if name == *full => {
+                (*stage, self.verified) = (Stage::Prune(Duration::ZERO), Some(name));
+                self.backoff.0 = 0;
+            }
+            (FullStep::Prune, Some((_, stage))) => *stage = Stage::Done,
+            _ => {}
+        }
+    }
+
+    /// Records a failed step of a full backup. Attempts back off from `delay`, because each one
+    /// writes the whole state to this member's disk.
+    pub(super) fn step_failed(&mut self, step: FullStep, now: Duration, delay: Duration) {
+        let backoff_max = self.options.backoff_max;
+        match (step, &mut self.full) {
+            (FullStep::Prune, Some((_, stage))) => {
+                *stage = Stage::Prune(now + backoff_max * PRUNE_BACKOFF_FACTOR);
+                return;
+            }
+            (FullStep::Verify(_), Some((_, stage @ Stage::Verify))) => {
+                (*stage, self.verified) = (Stage::Rejected(now), None);
+            }
+            _ => {}
+        }
+        let failures = self.backoff.0.saturating_add(1);
+        let delay = delay.saturating_mul(2_u32.saturating_pow(failures)).min(backoff_max);
+        self.backoff = (failures, now + delay);
+    }
+
+    /// Returns the name of the latest full backup if it is verified.
+    pub(super) fn completed_full(&self) -> Option<FileName> {
+        self.full.map(|(name, _)| name).filter(|name| self.verified == Some(*name))
+    }
+
+    /// Returns the name for a full backup of the observed state.
+    fn name_at(&self, now: &Observation) -> FileName {
+        let name = FileName {
+            cluster: self.options.cluster,
+            generation: self.generation,
+            last: now.state.applied_index,
+            first: None,
+            term: now.state.applied_term,
+            revision: now.state.revision,
+            time: now.wall_clock,
+        };
+        name.rounded()
+    }
+}

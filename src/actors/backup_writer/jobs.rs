@@ -1,0 +1,218 @@
+//! Runs BackupWriter's jobs against the destination. Every call blocks.
+//!
+//! Stored files are never modified and appear atomically, so an interrupted job cannot leave a
+//! partial file that looks complete.
+
+use std::{
+    io::{self, Read},
+    path::PathBuf,
+    sync::Arc,
+    time::Duration,
+};
+
+use prometheus::IntCounter;
+
+use super::engine::contract::{Finding, FullStep, Job, JobOutcome};
+use crate::{
+    actors::background,
+    storage::{
+        backup::{
+            BackupError, BackupTarget, FileName, FileReader, Listing,
+            archive::encode_full,
+            check_key,
+            lineage::{self, Lineage},
+            retention::Retention,
+        },
+        disk::Disk,
+        mvcc::State,
+        state_file,
+        wal::Entry,
+    },
+    types::{ClusterId, Index, MemberId, UnixNanos},
+};
+
+/// Verifies a full backup by rebuilding its state from the preceding files, if there are any, and
+/// comparing the two.
+pub type Verifier = Box<dyn FnMut(&FileName) -> Result<(), BackupError> + Send>;
+
+/// Waits until this member has applied every entry that was committed before the call. Returns
+/// false if no quorum confirms that.
+pub type ReadBarrier = Box<dyn FnMut() -> bool + Send>;
+
+/// Runs the jobs of one lane.
+pub struct JobRunner {
+    /// Cluster ID; prefixes backup file names.
+    pub cluster: ClusterId,
+    /// This member's ID.
+    pub member: MemberId,
+    /// The backup destination.
+    pub target: Box<dyn BackupTarget>,
+    /// Verifies a full backup.
+    pub verify: Verifier,
+    /// Keeps a deposed leader from mistaking its successor's files for another history.
+    pub read_barrier: ReadBarrier,
+    /// The disk for temporary files.
+    pub disk: Arc<dyn Disk>,
+    /// An existing directory for temporary files.
+    pub scratch: PathBuf,
+    /// The interval between full backups.
+    pub full_interval: Duration,
+    /// How long files are kept.
+    pub retention: Retention,
+    /// Counts uploaded bytes.
+    pub sent_bytes: IntCounter,
+}
+
+impl JobRunner {
+    /// Runs a job.
+    pub fn run(&mut self, job: Job) -> JobOutcome {
+        let finding = match job {
+            Job::UploadLog(name, file) => {
+                return JobOutcome::LogUploaded(name, self.put(&name, &file[..]));
+            }
+            Job::UploadFull(name, state) => {
+                return JobOutcome::Full(FullStep::Upload(name), self.upload_full(&name, state));
+            }
+            Job::Verify(name) => {
+                let result = (self.verify)(&name).and_then(|()| self.mark(&name.verified_marker()));
+                return JobOutcome::Full(FullStep::Verify(name), result);
+            }
+            Job::Prune(now) => return JobOutcome::Full(FullStep::Prune, self.prune(now)),
+            Job::Survey => self
+                .list(Index(0))
+                .map(|listing| Finding::Surveyed((self.read_barrier)().then_some(listing))),
+            Job::Compare { listing, state, last_entry } => {
+                let lineage = self.compare(&listing, &state, last_entry.as_ref());
+                lineage.map(|lineage| Finding::Compared(listing, lineage))
+            }
+            Job::List(from) => self.list(from).map(|listing| Finding::Listed(from, listing)),
+            Job::Probe(files) => self.probe(&files).map(Finding::Probed),
+            Job::CheckKey(file) => match check_key(&mut *self.target, &file) {
+                Err(error @ BackupError::Corrupt(..)) => {
+                    Ok(Finding::KeyChecked(file, Some(error.to_string())))
+                }
+                checked => checked.map(|()| Finding::KeyChecked(file, None)),
+            },
+        };
+        JobOutcome::Inspected(finding)
+    }
+
+    fn list(&mut self, from: Index) -> Result<Listing, BackupError> {
+        Listing::read(&mut *self.target, self.cluster, from)
+    }
+
+    fn probe(&mut self, files: &[FileName]) -> Result<bool, BackupError> {
+        for name in files.iter().map(FileName::to_string) {
+            if !self.target.exists(&name).map_err(BackupError::of(&name))? {
+                return Ok(false);
+            }
+        }
+        Ok(true)
+    }
+
+    fn compare(
+        &mut self,
+        listing: &Listing,
+        state: &State,
+        last_entry: Option<&Entry>,
+    ) -> Result<Lineage, BackupError> {
+        let lineage = lineage::compare(
+            &mut *self.target,
+            listing,
+            state,
+            last_entry,
+            &self.disk,
+            &self.scratch,
+        )?;
+        let marker = listing.catalog.files.last().map(FileName::conflict_marker);
+        if let (Lineage::Unrelated, Some(marker)) = (&lineage, marker)
+            && !listing.markers.contains(&marker)
+        {
+            self.mark(&marker)?;
+        }
+        Ok(lineage)
+    }
+
+    fn mark(&mut self, marker: &str) -> Result<(), BackupError> {
+        self.target.put(marker, &mut io::empty()).map_err(BackupError::of(marker))
+    }
+
+    /// Writes `state` to a temporary file and uploads it.
+    fn upload_full(&mut self, name: &FileName, state: Arc<State>) -> Result<(), BackupError> {
+        let path = name.snapshot().path(&self.scratch);
+        let meta = state_file::meta_of(&state, self.cluster, self.member);
+        state_file::save_with(&self.disk, &self.scratch, &meta, &state, &mut background::pauses())?;
+        drop(state); // holding it would pin every version overwritten during the upload
+        let file = self.disk.open_read_only(&path)?;
+        let stored = self.put(name, encode_full(FileReader::new(file)));
+        self.disk.remove(&path)?;
+        stored?;
+        tracing::info!(revision = %name.revision, "stored a full backup");
+        Ok(())
+    }
+
+    fn prune(&mut self, now: UnixNanos) -> Result<(), BackupError> {
+        let Listing { catalog, markers } = self.list(Index(0))?;
+        // A forward clock jump must not expire everything, so assume that at most two intervals
+        // have passed since the previous full backup.
+        let Some(before) = catalog.chains.iter().nth_back(1) else { return Ok(()) };
+        let intervals = (self.full_interval.as_nanos() as u64).saturating_mul(2);
+        let now = now.min(UnixNanos(before.full.time.0.saturating_add(intervals)));
+        for name in self.retention.expired(&catalog, now) {
+            let own_markers = [name.verified_marker(), name.conflict_marker()];
+            let own_markers = own_markers.into_iter().filter(|marker| markers.contains(marker));
+            for file in own_markers.chain([name.to_string()]) {
+                self.target.delete(&file).map_err(BackupError::of(&file))?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Uploads a file and reads it back, because a target may acknowledge data that it has not
+    /// stored. Deletes the file if it differs.
+    fn put(&mut self, name: &FileName, content: impl Read) -> Result<(), BackupError> {
+        let name = name.to_string();
+        let mut content = ChecksumReader { content, sum: Checksum::default() };
+        let stored = self.target.put(&name, &mut content);
+        self.sent_bytes.inc_by(content.sum.len);
+        stored.map_err(BackupError::of(&name))?;
+        let compared = self.read_back(&name, content.sum).map_err(BackupError::of(&name));
+        if let Err(BackupError::Corrupt(..)) = compared {
+            _ = self.target.delete(&name); // the mismatch is the more useful error
+        }
+        compared
+    }
+
+    fn read_back(&mut self, name: &str, expected: Checksum) -> io::Result<()> {
+        const BUFFER_BYTES: usize = 128 << 10;
+        let content = self.target.get(name)?.take(expected.len + 1);
+        let mut file = ChecksumReader { content, sum: Checksum::default() };
+        io::copy(&mut io::BufReader::with_capacity(BUFFER_BYTES, &mut file), &mut io::sink())?;
+        if file.sum != expected {
+            let text = "stored file differs from the uploaded data";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+        }
+        Ok(())
+    }
+}
+
+#[derive(Clone, Copy, Default, PartialEq)]
+struct Checksum {
+    len: u64,
+    crc: u32,
+}
+
+/// Computes the checksum of the bytes read through it.
+struct ChecksumReader<R> {
+    content: R,
+    sum: Checksum,
+}
+
+impl<R: Read> Read for ChecksumReader<R> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        let len = self.content.read(buffer)?;
+        self.sum.len += len as u64;
+        self.sum.crc = crc32c::crc32c_append(self.sum.crc, &buffer[..len]);
+        Ok(len)
+    }
+}

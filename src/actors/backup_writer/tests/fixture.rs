@@ -1,0 +1,326 @@
+//! A model of a cluster, with one member's BackupWriter and a destination that injects faults.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    io::{self, Read},
+    path::Path,
+    sync::{Arc, Mutex, MutexGuard},
+    time::Duration,
+};
+
+use crate::{
+    actors::{
+        backup_writer::{
+            FlushBackup, FullBackupError, TakeFullBackup,
+            driver::{BackupDriver, BackupOutput},
+            engine::{
+                BackupEngine,
+                contract::{BackupInput, BackupOptions, Job, Observation, Problem, Role},
+            },
+            jobs::JobRunner,
+        },
+        mailbox::ReplySender,
+    },
+    command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
+    metrics::Metrics,
+    storage::{
+        backup::{
+            BackupTarget, Catalog, DirectoryTarget, Listing, RestorePoint, restore,
+            retention::Retention,
+        },
+        disk::Disk,
+        mvcc::{State, codec},
+        sim_disk::SimDisk,
+        wal::Entry,
+    },
+    types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos},
+};
+
+const SECOND: u64 = 1_000_000_000;
+const OPTIONS: BackupOptions = BackupOptions {
+    cluster: ClusterId(7),
+    interval: Duration::from_secs(1),
+    full_interval: Duration::from_secs(10),
+    backoff_max: Duration::from_mins(10),
+};
+
+/// All committed entries, and the state after each.
+#[derive(Clone)]
+pub struct Cluster {
+    entries: Vec<Entry>,
+    pub digests: BTreeMap<Revision, u32>,
+    pub state: Arc<State>,
+    /// How many of the most recent entries are still in memory.
+    pub in_memory: usize,
+}
+
+impl Cluster {
+    pub fn new() -> Cluster {
+        let state = Arc::new(State::new(Vec::new()));
+        Cluster { entries: Vec::new(), digests: BTreeMap::new(), state, in_memory: 99 }
+    }
+
+    /// Commits a put at `second`.
+    pub fn put(&mut self, second: u64) {
+        let index = self.state.applied_index.next();
+        let key = format!("k{}", index.0 % 7).into();
+        self.commit(
+            second,
+            V3Op::Put(V3Put { key, value: index.0.to_string().into(), ..V3Put::default() }),
+        );
+    }
+
+    /// Discards the history, as a compaction does.
+    pub fn compact(&mut self) {
+        let state = Arc::make_mut(&mut self.state);
+        state.compacted = state.revision;
+    }
+
+    fn commit(&mut self, second: u64, op: V3Op) {
+        let state = Arc::make_mut(&mut self.state);
+        let (index, time) = (state.applied_index.next(), UnixNanos(second * SECOND));
+        let command = Command::V3(V3Command { caller: None, op });
+        let proposal = Proposal { id: ProposalId(index.0), member: MemberId(1), time, command };
+        state.apply(index, Term(1), Some(&proposal));
+        let data = rmp_serde::to_vec(&proposal).unwrap().into();
+        self.entries.push(Entry { term: Term(1), index, data, ..Entry::default() });
+        self.digests.insert(state.revision, codec::digest(state));
+    }
+}
+
+struct Output<'a>(&'a Cluster, &'a mut VecDeque<Job>);
+
+impl BackupOutput for Output<'_> {
+    fn read_log(&mut self, from: Index, to: Index) -> Option<Vec<Entry>> {
+        let Cluster { entries, in_memory, .. } = self.0;
+        let first_kept = entries.len().saturating_sub(*in_memory) as u64 + 1;
+        (from.0 >= first_kept).then(|| entries[from.0 as usize - 1..to.0 as usize].to_vec())
+    }
+
+    fn start(&mut self, job: Job) {
+        assert!(self.1.iter().all(|other| other.lane() != job.lane()), "the lane is busy");
+        self.1.push_back(job);
+    }
+}
+
+/// What a faulty target does instead of storing a file.
+#[derive(Clone, Copy, Debug)]
+pub enum PutFault {
+    Reject,
+    Drop,
+    Truncate,
+    FlipBit,
+}
+
+/// The faults of the destination and of the cluster, and a counter.
+#[derive(Default)]
+pub struct Faults {
+    /// A fault that applies to files with this suffix.
+    pub put: Option<(&'static str, PutFault)>,
+    pub is_unreachable: bool,
+    pub has_no_quorum: bool,
+    /// The number of names that listings have returned.
+    pub listed: usize,
+}
+
+struct FaultyTarget(DirectoryTarget, Arc<Mutex<Faults>>);
+
+impl BackupTarget for FaultyTarget {
+    fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
+        let mut bytes = Vec::new();
+        content.read_to_end(&mut bytes)?;
+        match self.1.lock().unwrap().put.filter(|(suffix, _)| name.ends_with(suffix)) {
+            Some((_, PutFault::Reject)) => return Err(io::ErrorKind::StorageFull.into()),
+            Some((_, PutFault::Drop)) => return Ok(()),
+            Some((_, PutFault::Truncate)) => bytes.truncate(40),
+            Some((_, PutFault::FlipBit)) => bytes[40] ^= 1,
+            None => {}
+        }
+        self.0.put(name, &mut &bytes[..])
+    }
+
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+        let mut faults = self.1.lock().unwrap();
+        if faults.is_unreachable {
+            return Err(io::ErrorKind::HostUnreachable.into());
+        }
+        self.0.list(prefix, after).inspect(|names| faults.listed += names.len())
+    }
+
+    fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
+        self.0.get(name)
+    }
+
+    fn delete(&mut self, name: &str) -> io::Result<()> {
+        self.0.delete(name)
+    }
+}
+
+fn open(disk: &SimDisk) -> DirectoryTarget {
+    DirectoryTarget::new(Arc::new(disk.clone()), Path::new("/backup"), MemberId(1))
+}
+
+fn scratch_disk() -> Arc<dyn Disk> {
+    let disk = SimDisk::new();
+    disk.create_dir(Path::new("/scratch")).unwrap();
+    Arc::new(disk)
+}
+
+/// A cluster and its backup.
+pub struct Fixture {
+    pub cluster: Cluster,
+    pub role: Role,
+    /// The disk of the destination.
+    pub disk: SimDisk,
+    faults: Arc<Mutex<Faults>>,
+    driver: BackupDriver,
+    runner: JobRunner,
+    jobs: VecDeque<Job>,
+    uptime: Duration,
+    second: u64,
+}
+
+impl Fixture {
+    pub fn new() -> Fixture {
+        Fixture::on(&SimDisk::new())
+    }
+
+    /// Creates an empty cluster whose destination is on `disk`.
+    pub fn on(disk: &SimDisk) -> Fixture {
+        let faults = Arc::<Mutex<Faults>>::default();
+        let (mut target, quorum) = (open(disk), Arc::clone(&faults));
+        let runner = JobRunner {
+            cluster: OPTIONS.cluster,
+            member: MemberId(1),
+            target: Box::new(FaultyTarget(open(disk), Arc::clone(&faults))),
+            verify: Box::new(move |full| {
+                let catalog = Listing::read(&mut target, full.cluster, Index(0))?.catalog;
+                restore::verify_full_backup(
+                    &mut target,
+                    &catalog,
+                    full,
+                    &scratch_disk(),
+                    Path::new("/scratch"),
+                )
+            }),
+            read_barrier: Box::new(move || !quorum.lock().unwrap().has_no_quorum),
+            disk: scratch_disk(),
+            scratch: "/scratch".into(),
+            full_interval: OPTIONS.full_interval,
+            retention: Retention { recovery_window: Duration::from_secs(25), full_backups: vec![] },
+            sent_bytes: Metrics::new().backup.bytes.clone(),
+        };
+        Fixture {
+            cluster: Cluster::new(),
+            role: Role::Leader,
+            disk: disk.clone(),
+            faults,
+            driver: BackupDriver::new(OPTIONS, Metrics::new()),
+            runner,
+            jobs: VecDeque::new(),
+            uptime: Duration::ZERO,
+            second: 1,
+        }
+    }
+
+    pub fn faults(&self) -> MutexGuard<'_, Faults> {
+        self.faults.lock().unwrap()
+    }
+
+    pub fn engine(&self) -> &BackupEngine {
+        self.driver.engine()
+    }
+
+    pub fn problems(&self) -> Vec<Problem> {
+        let all = Problem::LABELS.into_iter().map(|(problem, _)| problem);
+        all.filter(|problem| self.engine().has_problem(*problem)).collect()
+    }
+
+    fn now(&self) -> Observation {
+        let (wall_clock, state) =
+            (UnixNanos(self.second * SECOND), Arc::clone(&self.cluster.state));
+        Observation { uptime: self.uptime, wall_clock, role: self.role, state }
+    }
+
+    fn handle(&mut self, input: BackupInput) {
+        self.driver.handle(&self.now(), input, &mut Output(&self.cluster, &mut self.jobs));
+    }
+
+    /// Lets time pass without finishing any job.
+    pub fn tick(&mut self, elapsed: Duration) {
+        self.uptime += elapsed;
+        self.handle(BackupInput::Tick);
+    }
+
+    fn run_jobs(&mut self) {
+        while let Some(job) = self.jobs.pop_front() {
+            let outcome = self.runner.run(job);
+            self.handle(BackupInput::Finished(outcome));
+        }
+    }
+
+    /// Commits entries with the wall clock at `second`, lets 3 seconds of uptime pass, and runs all
+    /// jobs. Returns whether nothing failed.
+    pub fn commit(&mut self, entries: usize, second: u64) -> bool {
+        let failures = self.engine().failures();
+        self.second = second;
+        (0..entries).for_each(|_| self.cluster.put(second));
+        self.tick(Duration::from_secs(3));
+        self.run_jobs();
+        self.engine().failures() == failures
+    }
+
+    pub fn take_full_backup(&mut self) -> Result<String, FullBackupError> {
+        let (now, (reply, mut response)) = (self.now(), ReplySender::channel());
+        let mut output = Output(&self.cluster, &mut self.jobs);
+        self.driver.take_full_backup(&now, TakeFullBackup(reply), &mut output);
+        self.run_jobs();
+        response.close().expect("the request has a response")
+    }
+
+    pub fn flush(&mut self) -> bool {
+        let (now, (reply, mut response)) = (self.now(), ReplySender::channel());
+        self.driver.flush(&now, FlushBackup(reply), &mut Output(&self.cluster, &mut self.jobs));
+        self.run_jobs();
+        response.close().expect("the request has a response")
+    }
+
+    /// Replaces BackupWriter with that of another member.
+    pub fn change_leader(&mut self) {
+        self.driver = BackupDriver::new(OPTIONS, Metrics::new());
+        self.jobs.clear();
+    }
+
+    pub fn open(&self) -> DirectoryTarget {
+        open(&self.disk)
+    }
+
+    pub fn catalog(&self) -> Catalog {
+        Listing::read(&mut open(&self.disk.fork()), OPTIONS.cluster, Index(0)).unwrap().catalog
+    }
+
+    /// Returns the first and last revision of each chain.
+    pub fn ranges(&self) -> Vec<(u64, u64)> {
+        let chains = self.catalog().chains;
+        chains.iter().map(|chain| (chain.full.revision.0, chain.end().revision.0)).collect()
+    }
+
+    /// Restores and checks every revision in the backup, and returns how many there are.
+    pub fn restore_points(&self) -> usize {
+        let (mut dir, disk, catalog) = (open(&self.disk.fork()), scratch_disk(), self.catalog());
+        let mut restored = 0;
+        for (revision, digest) in &self.cluster.digests {
+            let point = RestorePoint::Revision(*revision);
+            if catalog.find(point).is_ok() {
+                let found =
+                    restore(&mut dir, &catalog, point, &disk, Path::new("/scratch")).unwrap();
+                assert_eq!(
+                    (found.state.revision, codec::digest(&found.state)),
+                    (*revision, *digest)
+                );
+                restored += 1;
+            }
+        }
+        restored
+    }
+}

@@ -1,0 +1,130 @@
+//! Reads the shared AWS files, `~/.aws/credentials` and `~/.aws/config`, for the profile named by
+//! `AWS_PROFILE`, or for `default`.
+
+use std::{
+    collections::BTreeMap,
+    env, fs, io,
+    path::PathBuf,
+    sync::{Arc, Mutex, PoisonError},
+};
+
+use object_store::{Certificate, CredentialProvider, aws::AwsCredential};
+
+/// Provides the credentials in the credentials file. It reads the file for every request, so that
+/// renewed credentials take effect even in the middle of a multipart upload.
+#[derive(Debug)]
+pub(super) struct FileCredentials {
+    /// The last valid credentials, which remain in use while the file is being rewritten.
+    last: Mutex<Arc<AwsCredential>>,
+}
+
+impl FileCredentials {
+    /// Returns `None` if the environment provides credentials, or if the file has none.
+    pub(super) fn find() -> Option<FileCredentials> {
+        if variable("AWS_ACCESS_KEY_ID").is_some() {
+            return None;
+        }
+        Some(FileCredentials { last: Mutex::new(Arc::new(read_credentials()?)) })
+    }
+}
+
+#[async_trait::async_trait]
+impl CredentialProvider for FileCredentials {
+    type Credential = AwsCredential;
+
+    async fn get_credential(&self) -> object_store::Result<Arc<AwsCredential>> {
+        let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(current) = read_credentials() {
+            *last = Arc::new(current);
+        }
+        Ok(Arc::clone(&last))
+    }
+}
+
+fn read_credentials() -> Option<AwsCredential> {
+    let mut values = read_profile("AWS_SHARED_CREDENTIALS_FILE", ".aws/credentials")?;
+    Some(AwsCredential {
+        key_id: values.remove("aws_access_key_id")?,
+        secret_key: values.remove("aws_secret_access_key")?,
+        token: values.remove("aws_session_token"),
+    })
+}
+
+/// Returns a setting from the config file.
+pub(super) fn setting(name: &str) -> Option<String> {
+    read_profile("AWS_CONFIG_FILE", ".aws/config")?.remove(name)
+}
+
+/// Returns the CA certificates in the file named by `AWS_CA_BUNDLE` or the `ca_bundle` setting.
+pub(super) fn ca_certificates() -> io::Result<Vec<Certificate>> {
+    let Some(path) = variable("AWS_CA_BUNDLE").or_else(|| setting("ca_bundle")) else {
+        return Ok(Vec::new());
+    };
+    let failed =
+        |cause: &dyn std::fmt::Display| io::Error::other(format!("CA bundle {path}: {cause}"));
+    let pem = fs::read(&path).map_err(|error| failed(&error))?;
+    let pem = pem.strip_prefix("\u{feff}".as_bytes()).unwrap_or(&pem);
+    let certificates = Certificate::from_pem_bundle(pem).map_err(|error| failed(&error))?;
+    if certificates.is_empty() {
+        return Err(failed(&"the file contains no PEM certificate"));
+    }
+    Ok(certificates)
+}
+
+fn variable(name: &str) -> Option<String> {
+    env::var(name).ok().filter(|value| !value.is_empty())
+}
+
+/// Reads the selected profile from the file named by `path_variable`, or else from `default_path`
+/// in the home directory.
+fn read_profile(path_variable: &str, default_path: &str) -> Option<BTreeMap<String, String>> {
+    let path = variable(path_variable).map(PathBuf::from);
+    let path = path.or_else(|| Some(env::home_dir()?.join(default_path)))?;
+    let profile = variable("AWS_PROFILE").unwrap_or_else(|| "default".to_owned());
+    Some(parse_profile(&String::from_utf8_lossy(&fs::read(path).ok()?), &profile))
+}
+
+/// Returns the non-empty values in the sections `[PROFILE]` and `[profile PROFILE]`, by lowercase
+/// name.
+fn parse_profile(text: &str, profile: &str) -> BTreeMap<String, String> {
+    let (mut values, mut is_selected) = (BTreeMap::new(), false);
+    for line in text.trim_start_matches('\u{feff}').lines().map(str::trim) {
+        if let Some((section, _)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) {
+            let section = section.trim();
+            is_selected = section.strip_prefix("profile ").unwrap_or(section).trim() == profile;
+        } else if is_selected && let Some((name, value)) = line.split_once('=') {
+            let end = [" #", " ;", "\t#", "\t;"].iter().filter_map(|mark| value.find(mark)).min();
+            let value = value[..end.unwrap_or(value.len())].trim();
+            if !value.is_empty() {
+                values.insert(name.trim().to_ascii_lowercase(), value.to_owned());
+            }
+        }
+    }
+    values
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn values_are_read_from_the_named_profile() {
+        for (text, profile, expected) in [
+            (
+                "[other]\nkey=x\n\r\n[ default ]\r\n# note\r\nkey = a=b\r\n[z]\nkey=z",
+                "default",
+                Some("a=b"),
+            ),
+            ("\u{feff}[p]\nKEY=a", "p", Some("a")),
+            ("[default]\nkey=x\n[profile  p] # note\nkey = a ; note", "p", Some("a")),
+            ("[p]\n#key=a\nkey=", "p", None),
+            ("[other]\nkey=x", "p", None),
+        ] {
+            assert_eq!(
+                parse_profile(text, profile).get("key").map(String::as_str),
+                expected,
+                "{text}"
+            );
+        }
+    }
+}

@@ -1,0 +1,37 @@
+//! The errors of the `backup` commands.
+
+use std::{io, path::Path};
+
+use crate::{backup_target::UnsupportedScheme, storage::backup::BackupError, types::ClusterId};
+
+/// The reason that a `backup` command failed.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum CommandError {
+    #[error("no backup location specified; use --from LOCATION")]
+    NoLocation,
+    #[error("{0} has no backup")]
+    NoBackup(String),
+    #[error("{0} has no backup of cluster {1:x}")]
+    NoBackupOfCluster(String, ClusterId),
+    #[error("{0} has no keys to restore in {1}")]
+    NoKeys(String, String),
+    #[error("--{0}: {1}")]
+    InvalidFlag(&'static str, String),
+    #[error("cannot create a temporary directory in {0}: {1}; choose another with --scratch-dir")]
+    Scratch(String, io::Error),
+    #[error("{0}: {1}")]
+    Io(String, io::Error),
+    #[error(transparent)]
+    Location(#[from] UnsupportedScheme),
+    #[error(transparent)]
+    Backup(#[from] BackupError),
+    #[error(transparent)]
+    DataDir(Box<dyn std::error::Error>),
+}
+
+impl CommandError {
+    /// Returns a function that attaches a path to an I/O error.
+    pub(super) fn of(path: &Path) -> impl FnOnce(io::Error) -> CommandError {
+        move |error| CommandError::Io(path.display().to_string(), error)
+    }
+}

@@ -1,0 +1,45 @@
+//! A private directory for the decrypted data of a restore.
+
+use std::{
+    fs,
+    os::unix::fs::DirBuilderExt as _,
+    path::{Path, PathBuf},
+};
+
+use super::error::CommandError;
+use crate::clock;
+
+/// Remains writable in containers that have a read-only root file system.
+const FALLBACK_PARENT: &str = "/dev/shm";
+
+/// A temporary directory that is removed on drop.
+pub(super) struct Scratch(PathBuf);
+
+impl Scratch {
+    /// Creates the directory in `parent`, or by default in the system's temporary directory.
+    pub(super) fn create(parent: Option<&PathBuf>) -> Result<Scratch, CommandError> {
+        match parent {
+            Some(parent) => Scratch::create_in(parent),
+            None => Scratch::create_in(&std::env::temp_dir())
+                .or_else(|error| Scratch::create_in(Path::new(FALLBACK_PARENT)).or(Err(error))),
+        }
+    }
+
+    fn create_in(parent: &Path) -> Result<Scratch, CommandError> {
+        let name = format!("callboard-backup-{}-{}", std::process::id(), clock::wall_clock().0);
+        let path = parent.join(name);
+        let created = fs::DirBuilder::new().mode(0o700).create(&path);
+        created.map_err(|error| CommandError::Scratch(parent.display().to_string(), error))?;
+        Ok(Scratch(path))
+    }
+
+    pub(super) fn path(&self) -> &Path {
+        &self.0
+    }
+}
+
+impl Drop for Scratch {
+    fn drop(&mut self) {
+        _ = fs::remove_dir_all(&self.0);
+    }
+}

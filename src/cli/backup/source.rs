@@ -1,0 +1,151 @@
+//! Opens the backup that the command line selects.
+
+use std::{collections::BTreeMap, ffi::OsString, fmt::Write as _, path::Path, sync::Arc};
+
+use clap::ArgMatches;
+
+use super::{error::CommandError, progress::ProgressTarget};
+use crate::{
+    backup_target::{BackupKey, Destination, Encryption, Keyring},
+    storage::{
+        backup::{
+            BackupError, BackupTarget, Catalog, FileName, RestorePoint, Restored,
+            catalog::format_time,
+            check_key,
+            restore::{restore, verify_full_backup},
+        },
+        disk::{Disk, RealDisk},
+    },
+    types::ClusterId,
+};
+
+/// A backup destination, and the backups in it that the command may use.
+pub(super) struct Source {
+    /// Decrypts the files.
+    target: Box<dyn BackupTarget>,
+    /// Reads the files as they are stored.
+    stored: Box<dyn BackupTarget>,
+    has_key: bool,
+    catalogs: BTreeMap<ClusterId, Catalog>,
+    disk: Arc<dyn Disk>,
+}
+
+impl Source {
+    pub(super) fn open(
+        args: &ArgMatches,
+        environment: &[(OsString, OsString)],
+    ) -> Result<Source, CommandError> {
+        let variable = |option: &str| {
+            ["CALLBOARD", "ETCD"].into_iter().find_map(|prefix| {
+                let name = OsString::from(format!("{prefix}_{option}"));
+                let found =
+                    environment.iter().find(|(other, value)| *other == name && !value.is_empty());
+                found.map(|(_, value)| value.clone())
+            })
+        };
+        let location = args.get_one::<String>("from").cloned();
+        let location =
+            location.or_else(|| Some(variable("BACKUP_TO")?.to_string_lossy().into_owned()));
+        let location = location.filter(|location| !location.is_empty());
+        let location = location.ok_or(CommandError::NoLocation)?;
+        let key_files: Vec<OsString> = match args.get_many::<OsString>("key-file") {
+            Some(files) => files.filter(|file| !file.is_empty()).cloned().collect(),
+            None => variable("BACKUP_KEY_FILE").into_iter().collect(),
+        };
+        let keys = key_files.iter().map(Path::new);
+        let keys = keys.map(|path| BackupKey::read(path).map_err(CommandError::of(path)));
+        let keyring = Keyring {
+            keys: keys.collect::<Result<_, _>>()?,
+            allows_unencrypted: args.get_flag("allow-unencrypted"),
+        };
+
+        let destination = Destination::parse(&location)?;
+        let failed = |error| CommandError::Io(location.clone(), error);
+        let mut stored = destination.open_reader().map_err(failed)?;
+        // A member that verifies its own backup may not be able to read those of other clusters.
+        let own = args.try_get_one::<String>("copy").ok().flatten();
+        let own = own.and_then(|name| FileName::parse(name)).map(|name| name.cluster);
+        let cluster = own.or(args.get_one::<ClusterId>("cluster").copied());
+        let prefix = cluster.map(|cluster| format!("{:016x}/", cluster.0)).unwrap_or_default();
+        let catalogs = Catalog::by_cluster(stored.list(&prefix, "").map_err(failed)?);
+        if catalogs.is_empty() {
+            return Err(match cluster {
+                Some(cluster) => CommandError::NoBackupOfCluster(location, cluster),
+                None => CommandError::NoBackup(location),
+            });
+        }
+        let target = keyring.wrap(destination.open_reader().map_err(failed)?);
+        let has_key = !key_files.is_empty();
+        Ok(Source { target, stored, has_key, catalogs, disk: Arc::new(RealDisk) })
+    }
+
+    /// Makes the downloads report their progress on standard error.
+    pub(super) fn with_progress(self) -> Source {
+        Source { target: Box::new(ProgressTarget::new(self.target)), ..self }
+    }
+
+    /// Returns the catalog of the selected cluster.
+    pub(super) fn catalog(&self) -> Result<Catalog, CommandError> {
+        let mut catalogs = self.catalogs.values();
+        if let (Some(catalog), None) = (catalogs.next(), catalogs.next()) {
+            return Ok(catalog.clone());
+        }
+        let ids: Vec<_> = self.catalogs.keys().map(|id| format!("{id:x}")).collect();
+        Err(BackupError::Ambiguous(ids.join(", ")).into())
+    }
+
+    /// Verifies a full backup against the files that precede it.
+    pub(super) fn verify(&mut self, full: &FileName, scratch: &Path) -> Result<(), CommandError> {
+        let catalog = self.catalog()?;
+        Ok(verify_full_backup(&mut *self.target, &catalog, full, &self.disk, scratch)?)
+    }
+
+    pub(super) fn restore(
+        &mut self,
+        point: RestorePoint,
+        scratch: &Path,
+    ) -> Result<Restored, CommandError> {
+        let catalog = self.catalog()?;
+        Ok(restore(&mut *self.target, &catalog, point, &self.disk, scratch)?)
+    }
+
+    /// Lists the restore points under the keys that they need. Fails if keys were given that open
+    /// none of them.
+    pub(super) fn describe(&mut self) -> Result<String, CommandError> {
+        let (mut text, mut key_error, mut is_any_readable) = (String::new(), None, false);
+        for (cluster, catalog) in &self.catalogs {
+            _ = writeln!(text, "cluster {cluster:x}");
+            let mut heading = (Encryption::None, "");
+            for chain in &catalog.chains {
+                let (full, end, name) = (&chain.full, chain.end(), chain.full.to_string());
+                let encryption = Encryption::of(&mut *self.stored, &name);
+                let encryption = encryption.map_err(BackupError::of(&name))?;
+                let checked =
+                    if self.has_key { check_key(&mut *self.target, full) } else { Ok(()) };
+                is_any_readable |= checked.is_ok();
+                let note = match checked {
+                    Ok(()) => "",
+                    Err(error @ BackupError::Corrupt(..)) => {
+                        key_error = Some(error);
+                        " (cannot be read with the given keys)"
+                    }
+                    Err(error) => return Err(error.into()),
+                };
+                if std::mem::replace(&mut heading, (encryption, note)) != heading {
+                    _ = writeln!(text, " {encryption}{note}:");
+                }
+                let (from, to) = (format_time(full.time), format_time(end.time));
+                let (first, last) = (full.revision, end.revision);
+                _ = if full == end {
+                    writeln!(text, "  {from}  revision {first}")
+                } else {
+                    writeln!(text, "  {from} to {to}  revisions {first} to {last}")
+                };
+            }
+        }
+        match key_error {
+            Some(error) if !is_any_readable => Err(error.into()),
+            _ => Ok(text),
+        }
+    }
+}

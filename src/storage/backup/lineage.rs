@@ -1,0 +1,206 @@
+//! Decides whether an existing backup belongs to a cluster's history.
+//!
+//! The cluster ID does not settle this: it is derived from the configuration, so a cluster that has
+//! lost all its data comes back with the same ID, and so does an unrelated cluster with the same
+//! peer URLs and token. Instead, the backup is compared with the leader's log and with the
+//! timestamps in its history, which have nanosecond precision.
+
+use std::{collections::BTreeMap, path::Path, sync::Arc};
+
+use super::{
+    BackupError, BackupTarget, Catalog, FileName, Listing, archive::decode_log, check_key,
+    restore::load_full,
+};
+use crate::{
+    command::Proposal,
+    storage::{disk::Disk, mvcc::State, wal::Entry},
+    types::{Revision, UnixNanos},
+};
+
+/// How a backup relates to a cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Lineage {
+    /// The cluster's log continues the backup.
+    Continues,
+    /// The latest files are corrupt or have another key, as this error says.
+    Unreadable(String),
+    /// The cluster shares a history with the backup but has lost its latest changes, or the backup
+    /// has no keys to lose.
+    RolledBack,
+    /// The cluster has no known change in common with the backup.
+    Unrelated,
+}
+
+/// Compares a backup with the state of a leader that has applied all committed entries.
+/// `last_entry` is the leader's entry at the backup's last index, if it is still in memory.
+/// `scratch` is an existing directory on `disk` for a temporary file.
+pub fn compare(
+    target: &mut dyn BackupTarget,
+    listing: &Listing,
+    state: &State,
+    last_entry: Option<&Entry>,
+    disk: &Arc<dyn Disk>,
+    scratch: &Path,
+) -> Result<Lineage, BackupError> {
+    let catalog = &listing.catalog;
+    let Some(end) = catalog.files.last() else { return Ok(Lineage::Continues) };
+    let (archived, unreadable) = match read_end(target, catalog, end) {
+        Ok(archived) => (archived, None),
+        Err(error @ BackupError::Corrupt(..)) => (None, Some(error.to_string())),
+        Err(error) => return Err(error),
+    };
+    let is_ahead = end.last > state.applied_index
+        || end.term > state.applied_term
+        || end.revision > state.revision;
+    let evidence = match (last_entry, &archived) {
+        _ if is_ahead => Some(false),
+        (Some(own), _) if own.term != end.term => Some(false),
+        (Some(own), Some(archived)) if own != archived => Some(false),
+        // Empty entries are the same in every cluster.
+        (Some(own), Some(_)) if !own.proposal().is_empty() => Some(true),
+        _ => match spans(catalog).filter(|span| span.file.generation == end.generation).last() {
+            Some(span) => has_same_change(target, span.file, span.file.revision, state)?,
+            None => match catalog.chains.last().map(|chain| &chain.full) {
+                // Loading a full backup is expensive, so it only settles doubts.
+                Some(full) if was_at(state, full) == Some(false) => {
+                    has_same_last_change(load_full(target, full, disk, scratch), state)?
+                }
+                _ => None,
+            },
+        },
+    };
+    // The evidence for a conflict is eventually compacted, but the marker remains.
+    if evidence.unwrap_or_else(|| !listing.markers.contains(&end.conflict_marker())) {
+        return Ok(unreadable.map_or(Lineage::Continues, Lineage::Unreadable));
+    }
+    let is_empty = catalog.files.iter().all(|file| file.revision <= Revision(1));
+    if is_empty || shares_history(target, catalog, state)? {
+        return Ok(Lineage::RolledBack);
+    }
+    Ok(Lineage::Unrelated)
+}
+
+/// Checks that the latest chain has the target's key, and returns the last entry of `end` if that
+/// is a log file.
+fn read_end(
+    target: &mut dyn BackupTarget,
+    catalog: &Catalog,
+    end: &FileName,
+) -> Result<Option<Entry>, BackupError> {
+    if let Some(chain) =
+        catalog.chains.last().filter(|chain| chain.full.generation == end.generation)
+    {
+        // Version 0.1.0 continues a chain with any key, but the key cannot change within a term.
+        let by_term: BTreeMap<_, _> = chain.logs.iter().map(|log| (log.term, log)).collect();
+        for file in by_term.into_values().chain([&chain.full]) {
+            check_key(target, file)?;
+        }
+    }
+    let mut last = None;
+    if !end.is_full() {
+        read_log(target, end, |entry| last = Some(entry))?;
+    }
+    Ok(last)
+}
+
+fn read_log(
+    target: &mut dyn BackupTarget,
+    file: &FileName,
+    mut each: impl FnMut(Entry),
+) -> Result<(), BackupError> {
+    let name = file.to_string();
+    let read = target.get(&name).and_then(|content| {
+        decode_log(content, |entry| {
+            each(entry);
+            Ok(())
+        })
+    });
+    read.map_err(BackupError::of(&name))
+}
+
+/// A log file that contains the changes from revision `first` to its own revision.
+struct Span<'a> {
+    first: Revision,
+    file: &'a FileName,
+}
+
+/// Returns the log files that create revisions, chain by chain.
+fn spans(catalog: &Catalog) -> impl Iterator<Item = Span<'_>> {
+    catalog.chains.iter().flat_map(|chain| {
+        let pairs = std::iter::once(&chain.full).chain(&chain.logs).zip(&chain.logs);
+        let pairs = pairs.filter(|(previous, file)| previous.revision < file.revision);
+        pairs.map(|(previous, file)| Span { first: previous.revision.next(), file })
+    })
+}
+
+/// Returns when a revision was proposed, if it is in the state's history.
+fn time_of(state: &State, revision: Revision) -> Option<UnixNanos> {
+    let record = state.history_from(revision).next()?;
+    (record.revision == revision).then_some(record.time)
+}
+
+/// Returns whether `file` contains the proposal that created `revision` in this cluster. Returns
+/// `None` if the revision is not in the history, or if the file is unreadable.
+fn has_same_change(
+    target: &mut dyn BackupTarget,
+    file: &FileName,
+    revision: Revision,
+    state: &State,
+) -> Result<Option<bool>, BackupError> {
+    let Some(time) = time_of(state, revision) else { return Ok(None) };
+    let mut is_found = false;
+    let read = read_log(target, file, |entry| {
+        is_found |= Proposal::decode(entry.proposal()).is_ok_and(|proposal| proposal.time == time);
+    });
+    match read {
+        Err(BackupError::Corrupt(..)) => Ok(None),
+        read => read.map(|()| Some(is_found)),
+    }
+}
+
+/// Returns whether the cluster was at a full backup's revision when that was taken, or `None` if
+/// the revision is not in the history. Clock skew can make the result false for its own backup.
+fn was_at(state: &State, full: &FileName) -> Option<bool> {
+    let created = FileName { time: time_of(state, full.revision)?, ..*full }.rounded().time;
+    let superseded = time_of(state, full.revision.next());
+    Some(created <= full.time && superseded.is_none_or(|time| time >= full.time))
+}
+
+/// Returns whether the last change in a loaded full backup is also in this cluster's history.
+/// Returns `None` if either has compacted it, or if the file is unreadable.
+fn has_same_last_change<M>(
+    loaded: Result<(State, M), BackupError>,
+    state: &State,
+) -> Result<Option<bool>, BackupError> {
+    let backup = match loaded {
+        Err(BackupError::Corrupt(..)) => return Ok(None),
+        loaded => loaded?.0,
+    };
+    let times = time_of(&backup, backup.revision).zip(time_of(state, backup.revision));
+    Ok(times.map(|(archived, own)| archived == own))
+}
+
+/// Returns whether the cluster and the backup have any change in common.
+fn shares_history(
+    target: &mut dyn BackupTarget,
+    catalog: &Catalog,
+    state: &State,
+) -> Result<bool, BackupError> {
+    if catalog.chains.iter().any(|chain| was_at(state, &chain.full) == Some(true)) {
+        return Ok(true);
+    }
+    // Histories that have diverged still agree on their earliest revisions.
+    let mut earliest = BTreeMap::new();
+    for span in spans(catalog) {
+        let revision = span.first.max(state.oldest_revision());
+        if revision <= span.file.revision.min(state.revision) {
+            earliest.entry(span.file.generation).or_insert((span.file, revision));
+        }
+    }
+    for (file, revision) in earliest.into_values() {
+        if has_same_change(target, file, revision, state)? == Some(true) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
+}
