@@ -3,6 +3,7 @@
 //!
 //! Each check is a function of the cluster state. No two checks report the same cause.
 
+mod backup;
 mod connections;
 mod events;
 mod load;
@@ -85,7 +86,7 @@ const CHECKS: &[Check] = &[
     storage::compaction,
     storage::full_disk,
     storage::slow_disk,
-    storage::backup,
+    backup::check,
     overload::full_mailboxes,
     overload::rejected_requests,
     load::failed_proposals,

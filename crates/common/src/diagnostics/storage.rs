@@ -19,7 +19,7 @@ const VERY_SLOW_DISK: f64 = 0.1;
 const FAILING_DISK: f64 = 0.5;
 
 /// The tolerated backup lag, in seconds.
-const BACKUP_LAG_MAX: f64 = 300.0;
+pub(super) const BACKUP_LAG_MAX: f64 = 300.0;
 
 /// The minimum number of writes for a meaningful percentile.
 const WRITES_MIN: f64 = 100.0;
