@@ -7,6 +7,7 @@
 //! `older_disk`. `ledger` is the reference for the `invariants`. See docs/simulation.md for usage.
 #![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
 
+pub mod backup;
 mod boot;
 mod bootstrap;
 pub mod client_operations;

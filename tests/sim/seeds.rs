@@ -27,6 +27,8 @@ fn no_seed_breaks_an_invariant() {
         for kind in ["leader suspected", "leader stepped aside"] {
             assert!(stats.notices.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
         }
+        let takeovers = stats.faults.get(callboard_sim::backup::TAKEOVER);
+        assert!(takeovers > Some(&20), "too few backup takeovers: {}", summary.text());
         assert!(stats.wiped_rejected > 5, "too few wiped members: {}", summary.text());
         assert!(stats.rejoined > 5 && stats.scrubbed > 0, "too few heal: {}", summary.text());
         assert!(stats.exempt * 100 <= seeds, "too many runs are exempt: {}", summary.text());

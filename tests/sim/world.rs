@@ -12,6 +12,7 @@ use callboard::storage::mvcc::Member as MemberRecord;
 use callboard::storage::wal::EntryRange;
 use callboard::types::MemberId;
 
+use super::backup::Backups;
 use super::client_operations::Client;
 use super::clients::{Op, Response};
 use super::connections::Connections;
@@ -137,6 +138,7 @@ pub struct World {
     pub watchers: Vec<Watcher>,
     pub streams: Vec<Stream>,
     pub operator: Operator,
+    pub backups: Backups,
     pub elections: Elections,
     pub votes: Votes,
     pub trace: Trace,
@@ -202,6 +204,7 @@ impl World {
             watchers,
             streams,
             operator: Operator::new(options.seed),
+            backups: Backups::new(options.seed),
             elections: Elections::default(),
             votes: Votes::default(),
             trace: Trace::new(options.trace_lines),
@@ -313,6 +316,7 @@ impl World {
             }
             Event::StoreTick { m, life } => {
                 self.tick_store(m);
+                self.tick_backup(m);
                 self.after(self.members[m].beat(100 * MS), Event::StoreTick { m, life });
             }
             Event::RaftTurn { m, .. } => self.raft_turn(m),

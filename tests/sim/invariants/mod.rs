@@ -37,6 +37,7 @@ pub enum Invariant {
     Recovery,
     Liveness,
     Linearizability,
+    Backup,
     Wire,
     NoPanic,
 }
