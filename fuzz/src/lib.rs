@@ -5,6 +5,7 @@
 //! A target fails by panicking. Where possible it also asserts a property: for example, that the
 //! result does not depend on how the input is split, or that decoded values survive a round trip.
 
+mod backup;
 mod config;
 mod discovery;
 mod dns;
@@ -35,6 +36,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "snapshot", run: storage::snapshot, seeds: storage::snapshot_seeds },
     Target { name: "etcd_db", run: storage::etcd_db, seeds: storage::etcd_db_seeds },
     Target { name: "etcd_v2", run: etcd_v2::run, seeds: etcd_v2::seeds },
+    Target { name: "backup", run: backup::run, seeds: backup::seeds },
     Target { name: "entry", run: storage::entry, seeds: storage::entry_seeds },
     Target { name: "peer", run: peer::run, seeds: peer::seeds },
     Target { name: "raft_messages", run: raft_messages::run, seeds: raft_messages::seeds },
