@@ -3,6 +3,7 @@
 //! On demand: `cargo test --test mixed_versions`. It builds the previous release from the Git
 //! history, which takes a few minutes the first time. `CALLBOARD_PREVIOUS` selects another commit.
 
+mod backup;
 #[path = "../support/mod.rs"]
 mod support;
 
