@@ -23,7 +23,7 @@ use super::{StdStreams, cert::in_one_line, local_data::StoredData};
 use crate::{
     actors::background,
     config::ExitStatus,
-    storage::backup::{FileName, RestorePoint, Restored, catalog::format_time},
+    storage::backup::{BackupError, FileName, RestorePoint, Restored, catalog::format_time},
 };
 
 /// Runs a client command and returns its exit status.
@@ -98,7 +98,8 @@ fn verify(
     }
     let (point, scratch) = (arguments::restore_point(args)?, Scratch::create(scratch_dir)?);
     let mut source = source.with_progress();
-    let full = source.catalog()?.find(point)?.full;
+    let catalog = source.catalog()?;
+    let full = catalog.find(point)?.full;
     source.verify(&full, scratch.path())?;
     let restored = source.restore(point, scratch.path())?;
     drop(source);
@@ -106,12 +107,22 @@ fn verify(
     if point != RestorePoint::Latest {
         return Ok(0);
     }
+    catalog.check_complete()?;
     let (cluster, revision) = (full.cluster.to_string(), restored.state.revision.to_string());
     Ok(run_client(vec!["backup-compare".into(), cluster.into(), revision.into()]))
 }
 
-fn restore(source: Source, args: &ArgMatches) -> Result<(Restored, Scratch), CommandError> {
+fn restore(
+    source: Source,
+    args: &ArgMatches,
+    streams: &mut StdStreams<'_>,
+) -> Result<(Restored, Scratch), CommandError> {
     let point = arguments::restore_point(args)?;
+    if point == RestorePoint::Latest
+        && let Err(error @ BackupError::Incomplete(_)) = source.catalog()?.check_complete()
+    {
+        streams.print_error(format_args!("warning: {error}"));
+    }
     let scratch = Scratch::create(args.get_one("scratch-dir"))?;
     Ok((source.with_progress().restore(point, scratch.path())?, scratch))
 }
@@ -122,7 +133,7 @@ fn restore_member(
     streams: &mut StdStreams<'_>,
 ) -> Result<u8, CommandError> {
     let members = member::initial_members(args)?; // before the download, which can take long
-    let (restored, _) = restore(source, args)?;
+    let (restored, _) = restore(source, args, streams)?;
     let found = describe(&restored);
     let summary = member::write_data_dir(args, members, restored)?;
     streams.print(&format!("{found}\n{summary}"));
@@ -137,7 +148,7 @@ fn restore_prefix(
     streams: &mut StdStreams<'_>,
     run_client: ClientRunner<'_>,
 ) -> Result<u8, CommandError> {
-    let (restored, scratch) = restore(source, args)?;
+    let (restored, scratch) = restore(source, args, streams)?;
     let prefix = if prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") };
     let contents = prefix::contents(&restored.state, prefix.as_bytes());
     if !contents.leased.is_empty() {

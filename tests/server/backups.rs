@@ -180,6 +180,27 @@ fn backups_written_by_0_1_0_can_be_restored() {
 }
 
 #[test]
+fn missing_log_file_fails_verification() {
+    let dir = tempfile::tempdir().unwrap();
+    let cluster = std::fs::read_dir(format!("{GOLDEN}/plain")).unwrap().next().unwrap().unwrap();
+    let copy = dir.path().join(cluster.file_name());
+    std::fs::create_dir(&copy).unwrap();
+    for file in std::fs::read_dir(cluster.path()).unwrap().map(Result::unwrap) {
+        // Omits the second full backup and the log file before it.
+        if !file.file_name().to_string_lossy().starts_with("0000000000000007") {
+            std::fs::copy(file.path(), copy.join(file.file_name())).unwrap();
+        }
+    }
+    let from = format!("--from={}", dir.path().display());
+    let expected = "up to revision 5, cannot be restored";
+    let output = backup(&["verify", &from], &[]);
+    assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
+    succeed(&["verify", &from, "--revision=2"]);
+    let said = succeed(&["restore", &from, &format!("--data-dir={}/data", dir.path().display())]);
+    assert!(said.contains(expected) && said.starts_with("revision 2 "), "{said}");
+}
+
+#[test]
 fn changing_the_key_starts_a_new_full_backup() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();

@@ -71,7 +71,7 @@ pub(in crate::cli) fn command() -> Command {
             "Examples:
   callboard backup restore --from /mnt/backup --time 14:30 --data-dir /var/lib/callboard
   callboard backup restore --from /mnt/backup --revision 4200 --data-dir /var/lib/callboard \\
-    --name n1 --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
+    --name n1 --initial-cluster n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
   callboard backup restore --from /mnt/backup --time 10m --only /app/",
         )
         .args(source)

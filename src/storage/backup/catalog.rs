@@ -117,6 +117,15 @@ impl Catalog {
         })
     }
 
+    /// Fails if there are log files beyond the latest restore point.
+    pub fn check_complete(&self) -> Result<(), BackupError> {
+        let restorable = self.find(RestorePoint::Latest)?.end();
+        match self.files.last().filter(|last| last.position() > restorable.position()) {
+            Some(last) => Err(BackupError::Incomplete(last.revision)),
+            None => Ok(()),
+        }
+    }
+
     /// Describes the restorable ranges, as times or revisions to match `point`.
     fn ranges(&self, point: RestorePoint) -> String {
         let describe = |name: &FileName| match point {

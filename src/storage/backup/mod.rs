@@ -99,6 +99,12 @@ pub enum BackupError {
         /// The ranges that can be restored.
         ranges: String,
     },
+    /// There are log files up to this revision that no full backup leads to.
+    #[error(
+        "the latest changes, up to revision {0}, cannot be restored: a file is missing, or a full \
+         backup is still in progress"
+    )]
+    Incomplete(Revision),
     /// The log files are inconsistent.
     #[error("entry {index} of {name} does not follow the previous entry")]
     Gap {
