@@ -40,9 +40,6 @@ pub struct ApplyArgs {
     /// are kept
     #[arg(long)]
     prune: bool,
-    /// Leave keys that have a lease unchanged (used by `backup restore --only`)
-    #[arg(long, hide = true)]
-    skip_leased: bool,
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -127,13 +124,6 @@ async fn find_changes(
     let entries = document.in_folder(&folder.unwrap_or_default())?;
     let keys: Vec<Bytes> = entries.iter().map(|(key, _)| key.clone()).collect();
     let mut changes = changes::to_write(context, entries).await?;
-    if args.skip_leased {
-        let planned = changes.len();
-        changes.retain(|change| change.before.as_ref().is_none_or(|key| key.lease == 0));
-        if let skipped @ 1.. = planned - changes.len() {
-            context.note(format_args!("skipping keys that now have a lease: {skipped}"));
-        }
-    }
     if args.prune {
         folders.sort();
         // Drop folders nested inside others.
