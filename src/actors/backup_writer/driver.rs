@@ -36,10 +36,9 @@ pub trait BackupOutput {
 pub fn observe(published: &PublishedState, uptime: Duration, wall_clock: UnixNanos) -> Observation {
     let state = published.state.load_full();
     let role = match published.raft.leader() {
-        None => Role::Undecided,
         Some(leader) if leader != published.identity.member_id => Role::Follower,
         Some(_) if state.applied_term == published.raft.term() => Role::Leader,
-        Some(_) => Role::Undecided,
+        _ => Role::Undecided,
     };
     Observation { uptime, wall_clock, role, state }
 }

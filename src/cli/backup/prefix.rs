@@ -31,7 +31,7 @@ pub(super) fn contents(state: &State, prefix: &[u8]) -> PrefixContents {
             contents.leased.push(key);
         }
     }
-    for dir in state.dirs.iter() {
+    for dir in &state.dirs {
         let children = [&dir.path[..], b"/"].concat();
         // A directory that contains a restored key exists implicitly.
         let next_key = contents.keys.partition_point(|restored| restored.key[..] < children[..]);

@@ -117,7 +117,9 @@ fn bucket_prefix_may_contain_characters_that_are_escaped() {
 fn expired_files_are_deleted_one_by_one_and_foreign_objects_are_ignored() {
     let bucket = Bucket::new();
     let foreign = ["p//a", "p/./b", "p/c&#x1;", "p/d\te", "p/dir/", "p/é ü", "p2/x"];
-    foreign.into_iter().for_each(|name| bucket.insert(name));
+    for name in foreign {
+        bucket.insert(name);
+    }
     let mut server = Server::prepare(&["--backup-to=s3://b/p", "--backup-keep=1ms"]);
     server.spawn_with_variables(&bucket.variables());
     server.wait_ready();

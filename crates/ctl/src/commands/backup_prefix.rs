@@ -95,16 +95,12 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
     let changes = plan_keys(context, &contents).await?;
     let directories = Directories { context, http: http_client::from_settings(&context.global)? };
     let missing = directories.missing(&contents.directories).await?;
-    let (wanted, missing) = match missing {
-        Some(missing) => (&contents.directories[..], missing),
-        None => {
-            let count = contents.directories.len();
-            context.note(format_args!(
-                "skipping empty directories, because the v2 API is disabled: {count}"
-            ));
-            (&[][..], Vec::new())
-        }
-    };
+    let wanted = if missing.is_some() { &contents.directories[..] } else { &[] };
+    let missing = missing.unwrap_or_else(|| {
+        let count = contents.directories.len();
+        context.note(format_args!("skipping empty directories (the v2 API is disabled): {count}"));
+        Vec::new()
+    });
     if changes.is_empty() && missing.is_empty() {
         context.note("no differences");
         return Ok(false);
