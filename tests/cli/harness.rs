@@ -48,6 +48,16 @@ impl Server {
         server
     }
 
+    /// Starts a server that also listens for clients on `urls`.
+    pub fn start_with_listeners(urls: &[String], args: &[&str]) -> Server {
+        let mut server = Server::start(&[]);
+        let urls = format!("http://{},{}", server.endpoint(), urls.join(","));
+        server.args.push(format!("--listen-client-urls={urls}"));
+        server.args.extend(args.iter().map(ToString::to_string));
+        server.restart();
+        server
+    }
+
     /// Starts the members `n1`, `n2`, … of a cluster, and waits until all answer.
     pub fn start_cluster<const N: usize>(args: &[&str]) -> [Server; N] {
         let ports = [(); N].map(|()| (free_addr().port(), free_addr().port()));

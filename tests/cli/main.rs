@@ -1,10 +1,12 @@
 //! Runs the client commands as processes against a server. One module for each topic.
 
+mod connections;
 mod contexts;
 mod documents;
 mod folders;
 mod harness;
 mod history;
+mod idle_proxies;
 mod keys;
 mod keys_in_programs;
 mod leases;

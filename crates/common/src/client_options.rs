@@ -21,6 +21,8 @@ pub const CLIENT_OPTIONS: &[&str] = &[
     "keepalive-time",
     "keepalive-timeout",
     "key",
+    "max-recv-bytes",
+    "max-request-bytes",
     "password",
     "user",
     "write-out",

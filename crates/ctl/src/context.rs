@@ -18,6 +18,7 @@ use crate::{
         api::Rpc,
         client::{Client, Credentials},
         discovery,
+        endpoints::split_endpoints,
     },
     settings::{self, DEFAULT_ENDPOINT, GlobalArgs, Program},
 };
@@ -163,9 +164,7 @@ impl Context {
     /// Returns the configured endpoints, or those discovered through a domain's DNS records.
     pub async fn endpoints(&self) -> Result<Vec<String>, CommandError> {
         let Some(domain) = &self.global.discovery_srv else {
-            let endpoints = self.global.endpoints.iter().map(|endpoint| endpoint.trim().to_owned());
-            let endpoints: Vec<String> =
-                endpoints.filter(|endpoint| !endpoint.is_empty()).collect();
+            let endpoints = split_endpoints(&self.global.endpoints);
             if endpoints.is_empty() {
                 return Err(CommandError::new(ExitStatus::BadConnection, "no endpoints"));
             }

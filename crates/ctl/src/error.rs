@@ -2,9 +2,10 @@
 
 use std::{fmt, io};
 
+use callboard_common::tls::TlsError;
 use tonic::Code;
 
-use crate::rpc::{RpcError, server_error::ServerErrorKind};
+use crate::rpc::{ClientConfigError, RpcError, advice, server_error::ServerErrorKind};
 
 /// The exit status of a command. The numbers are etcdctl's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -39,6 +40,8 @@ pub struct CommandError {
     pub explanation: Option<String>,
     /// The exit status of a subprocess, which this process passes on.
     pub program_status: Option<u8>,
+    /// The exit status when invoked as `etcdctl` or `etcdutl`, if that differs.
+    pub etcdctl_status: Option<ExitStatus>,
     /// The kind of error that a server reported, if that is the cause.
     pub server_error: Option<ServerErrorKind>,
 }
@@ -51,6 +54,7 @@ impl CommandError {
             message: message.into(),
             explanation: None,
             program_status: None,
+            etcdctl_status: None,
             server_error: None,
         }
     }
@@ -88,6 +92,12 @@ impl CommandError {
         self.program_status.unwrap_or(self.status as u8)
     }
 
+    /// Sets the exit status for when the binary is invoked as `etcdctl` or `etcdutl`.
+    #[must_use]
+    pub fn with_etcdctl_status(self, status: ExitStatus) -> CommandError {
+        CommandError { etcdctl_status: Some(status), ..self }
+    }
+
     /// Adds a hint on how to resolve the error.
     #[must_use]
     pub fn with_hint(mut self, hint: impl fmt::Display) -> CommandError {
@@ -105,48 +115,101 @@ impl fmt::Display for CommandError {
 
 impl std::error::Error for CommandError {}
 
+impl From<ClientConfigError> for CommandError {
+    fn from(error: ClientConfigError) -> CommandError {
+        let plain = CommandError::new(ExitStatus::BadConnection, error.to_string());
+        let (message, explanation) = match &error {
+            ClientConfigError::IncompleteKeyPair { .. } => {
+                let explanation = "--cert and --key must be given together".to_owned();
+                (error.to_string(), explanation)
+            }
+            ClientConfigError::Tls(TlsError::File { setting, path, error }) => {
+                let path = path.display();
+                (
+                    format!("open {path}: {}", go_cause(error)),
+                    format!("--{setting} {path}: {error}"),
+                )
+            }
+            ClientConfigError::Tls(TlsError::Content { setting, path, error }) => {
+                let message = format!("--{setting} {}: {error}", path.display());
+                (message.clone(), message)
+            }
+            ClientConfigError::NoEndpoints | ClientConfigError::Tls(_) => return plain,
+        };
+        let error = CommandError { message, explanation: Some(explanation), ..plain };
+        error.with_etcdctl_status(ExitStatus::BadArguments)
+    }
+}
+
+/// Formats an operating system error as Go does: `no such file or directory`.
+pub fn go_cause(error: &io::Error) -> String {
+    let text = error.to_string();
+    text.split(" (os error").next().unwrap_or_default().to_lowercase()
+}
+
 impl From<RpcError> for CommandError {
     fn from(error: RpcError) -> CommandError {
-        const CHECK: &str = "is the server running, and is --endpoints right?";
-        let list = |attempts: &[(String, String)]| {
-            let lines = attempts.iter().map(|(endpoint, cause)| format!("{endpoint}: {cause}"));
-            lines.collect::<Vec<_>>().join("\n")
-        };
         let status = match &error {
             RpcError::Settings(_) | RpcError::Login { .. } => ExitStatus::BadConnection,
             _ => ExitStatus::Error,
         };
         let explanation = match &error {
             RpcError::Rejected { endpoint, code, message } => {
-                let next_step = match code {
-                    Code::Unauthenticated | Code::PermissionDenied => {
-                        "\nname a user who may do this with --user"
-                    }
-                    Code::OutOfRange => {
-                        "\n`callboard endpoint status -w fields` shows the current revision"
-                    }
-                    Code::Unimplemented => "\nthe version of this server does not know the command",
-                    Code::ResourceExhausted => "\n`callboard doctor` shows what to do",
-                    _ => "",
-                };
-                Some(format!("{message}\nthe response of {endpoint}{next_step}"))
+                Some(explain_rejection(endpoint, *code, message))
             }
             RpcError::Login { endpoint, message } => {
-                Some(format!("{message}\nthe response of {endpoint}\ncheck --user and --password"))
+                Some(format!("{message}\nreported by {endpoint}\ncheck --user and --password"))
             }
             RpcError::Timeout { attempts, after } => {
-                Some(format!("no response within {after:?}\n{}\n{CHECK}", list(attempts)))
+                Some(format!("no response within {after:?}\n{}", explain_attempts(attempts)))
             }
             RpcError::Unreachable { attempts } => {
-                Some(format!("no endpoint can be reached\n{}\n{CHECK}", list(attempts)))
+                Some(format!("cannot reach any endpoint\n{}", explain_attempts(attempts)))
             }
             RpcError::Interrupted { endpoint, cause } => Some(format!(
-                "the connection to {endpoint} broke: {cause}\n\
-                 the change may have been made: check that before you repeat the command"
+                "lost the connection to {endpoint}: {cause}\n\
+                 the request may have been applied; check that before you repeat the command"
             )),
             RpcError::Settings(_) => None,
         };
         let server_error = error.server_error();
         CommandError { explanation, server_error, ..CommandError::new(status, error.to_string()) }
     }
+}
+
+fn explain_rejection(endpoint: &str, code: Code, message: &str) -> String {
+    let next_step = match (ServerErrorKind::parse(message), code) {
+        (Some(ServerErrorKind::AboveSendLimit), _) => {
+            return format!("{message}\nraise or omit --max-request-bytes");
+        }
+        (Some(ServerErrorKind::AboveReceiveLimit), _) => {
+            return format!(
+                "{message}\nraise --max-recv-bytes, or the server's --max-request-bytes"
+            );
+        }
+        (Some(ServerErrorKind::NoUser), _) => "\nauthentication is enabled; log in with --user",
+        (Some(ServerErrorKind::Compacted | ServerErrorKind::FutureRevision), _) => {
+            "\n`callboard status` shows the current revision"
+        }
+        (_, Code::Unauthenticated | Code::PermissionDenied) => {
+            "\nuse --user to log in as a user who has this permission"
+        }
+        (_, Code::Unimplemented) => "\nthis server does not support the command",
+        (_, Code::ResourceExhausted) => "\n`callboard doctor` suggests a fix",
+        _ => "",
+    };
+    format!("{message}\nreported by {endpoint}{next_step}")
+}
+
+/// Lists the failure of each endpoint, followed by advice for each kind of failure.
+fn explain_attempts(attempts: &[(String, String)]) -> String {
+    let mut lines: Vec<String> =
+        attempts.iter().map(|(endpoint, cause)| format!("{endpoint}: {cause}")).collect();
+    for (endpoint, cause) in attempts {
+        let advice = advice(endpoint, cause).to_owned();
+        if !lines.contains(&advice) {
+            lines.push(advice);
+        }
+    }
+    lines.join("\n")
 }

@@ -39,6 +39,7 @@ use self::{
     error::{CommandError, ExitStatus},
     input::flag_errors,
     local_data::LocalData,
+    rpc::endpoints::split_endpoints,
     settings::{GivenOptions, GlobalArgs, Program},
 };
 
@@ -97,6 +98,8 @@ fn run_with(
         Err(error) => return print_usage_as_etcdctl(&error),
     };
     global.given = given;
+    global.is_etcdctl = program != Program::Callboard;
+    global.endpoints = split_endpoints(&global.endpoints);
     let uses_contexts = program == Program::Callboard
         && !matches!(command, AnyCommand::Client(Command::Context(_)));
     if uses_contexts && let Err(error) = saved_contexts::complete(&mut global, &environment) {
@@ -125,6 +128,9 @@ fn run_with(
             };
             if let (Some(name), true) = (&context.global.context, is_about_cluster) {
                 error = error.with_hint(format!("the context {name} is in use"));
+            }
+            if context.global.is_etcdctl {
+                error.status = error.etcdctl_status.unwrap_or(error.status);
             }
             print_error(program, &error);
             error.exit_code()

@@ -105,12 +105,23 @@ pub struct GlobalArgs {
     #[arg(long, global = true, value_name = "DURATION", value_parser = parse_duration, default_value = "6s")]
     #[arg(hide_short_help = true)]
     pub keepalive_timeout: Duration,
+    /// Do not send requests larger than this [default: unlimited]
+    #[arg(long, global = true, value_name = "BYTES", hide_short_help = true)]
+    #[arg(default_value_t = 0, hide_default_value = true)]
+    pub max_request_bytes: usize,
+    /// Reject responses larger than this [default: unlimited]
+    #[arg(long, global = true, value_name = "BYTES", hide_short_help = true)]
+    #[arg(default_value_t = 0, hide_default_value = true)]
+    pub max_recv_bytes: usize,
     /// Print each request, and how long it took, to standard error
     #[arg(id = "global-debug", long = "debug", global = true)]
     pub debug: bool,
     /// Which of these options the user has set.
     #[arg(skip)]
     pub given: GivenOptions,
+    /// Whether the binary was invoked as `etcdctl` or `etcdutl`.
+    #[arg(skip)]
+    pub is_etcdctl: bool,
 }
 
 impl GlobalArgs {
@@ -214,7 +225,11 @@ impl GivenOptions {
 
 /// Returns the environment variables for an option in order of precedence, such as
 /// `CALLBOARD_DIAL_TIMEOUT`, `ETCDCTL_DIAL_TIMEOUT`.
-pub fn variables(option: &str) -> [String; 2] {
+pub fn variables(option: &str) -> Vec<String> {
     let name = option.to_uppercase().replace('-', "_");
-    [format!("CALLBOARD_{name}"), format!("ETCDCTL_{name}")]
+    match option {
+        // `CALLBOARD_MAX_REQUEST_BYTES` configures the server.
+        "max-request-bytes" => vec![format!("ETCDCTL_{name}")],
+        _ => vec![format!("CALLBOARD_{name}"), format!("ETCDCTL_{name}")],
+    }
 }

@@ -129,7 +129,14 @@ async fn call<R: Rpc>(
     if context.output.is_for_person {
         client.call_endpoint(endpoint, request, timeout).await
     } else {
-        client.with_endpoints(vec![endpoint.to_owned()]).call(request, timeout).await
+        let client = client.with_endpoints(vec![endpoint.to_owned()]).waiting_for_startup();
+        match client.call(request, timeout).await {
+            // Show the cause instead of etcdctl's "context deadline exceeded".
+            Err(RpcError::Timeout { attempts, .. }) if !context.output.is_etcdctl => {
+                Err(RpcError::Unreachable { attempts })
+            }
+            response => response,
+        }
     }
 }
 

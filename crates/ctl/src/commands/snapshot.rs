@@ -120,6 +120,7 @@ async fn save(context: &Context, path: &Path) -> Result<(), CommandError> {
     let file = file.create(true).truncate(true).write(true).mode(0o600).open(&partial);
     let mut file = file.map_err(failed)?;
     let result = async {
+        client.wait_for_endpoint(context.global.command_timeout()).await?;
         let requests = stream::iter([SnapshotRequest {}]);
         let mut responses = client.stream_from(&endpoint, requests).await?;
         let progress = progress_bar();

@@ -12,12 +12,12 @@ use crate::{
         cursor::Cursor,
         folders::{self, KeyOrPrefix, range_of},
         transactions::{OPERATIONS_MAX, read_keys},
-        watcher::Watcher,
+        watcher::{Watcher, is_progress_exact},
     },
     output::diff::KeyDiff,
     rpc::{
         api::{
-            etcdserverpb::{RangeRequest, StatusRequest, WatchCreateRequest, WatchResponse},
+            etcdserverpb::{RangeRequest, StatusRequest, WatchCreateRequest},
             mvccpb::{Event, KeyValue, event::EventType},
         },
         server_error::ServerErrorKind,
@@ -266,7 +266,6 @@ async fn read_events(
     );
     let mut last_response = Instant::now();
     let mut interval = Duration::from_millis(5);
-    let mut batch = RevisionCounter::default();
     loop {
         let response = tokio::select! {
             response = watcher.next() => response?,
@@ -292,7 +291,7 @@ async fn read_events(
             continue;
         }
         last_response = Instant::now();
-        let is_last = !is_progress_exact && batch.is_last(&response);
+        let is_last = !is_progress_exact && is_last_batch(&response.events);
         for event in response.events {
             if end.is_some_and(|end| revision_of(&event) >= end) {
                 return Ok(None);
@@ -305,37 +304,9 @@ async fn read_events(
     }
 }
 
-/// Counts the revisions in an etcd batch, which may span several fragments.
-#[derive(Debug, Default)]
-struct RevisionCounter {
-    revisions: usize,
-    last_revision: i64,
-}
-
-impl RevisionCounter {
-    /// Whether a response completes the last batch of the history.
-    fn is_last(&mut self, response: &WatchResponse) -> bool {
-        for event in &response.events {
-            self.revisions += usize::from(revision_of(event) != self.last_revision);
-            self.last_revision = revision_of(event);
-        }
-        if response.fragment {
-            return false;
-        }
-        std::mem::take(&mut self.revisions) < ETCD_BATCH_REVISIONS
-    }
-}
-
-/// Whether a progress response guarantees that all events have been sent. Older etcd versions
-/// respond immediately, or not at all if there are no events.
-fn is_progress_exact(version: &str) -> bool {
-    let mut numbers = version.split(['.', '-']).map(|number| number.parse::<u32>().unwrap_or(0));
-    let mut next = || numbers.next().unwrap_or(0);
-    match (next(), next(), next()) {
-        (3, 4, patch) => patch >= 31,
-        (3, 5, patch) => patch >= 13,
-        (major, minor, _) => (major, minor) >= (3, 6),
-    }
+/// Whether a response from etcd is the last batch of the history.
+fn is_last_batch(events: &[Event]) -> bool {
+    events.chunk_by(|a, b| revision_of(a) == revision_of(b)).count() < ETCD_BATCH_REVISIONS
 }
 
 #[cfg(test)]
@@ -343,29 +314,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn new_versions_of_etcd_tell_their_progress() {
-        for version in ["3.4.31", "3.5.13", "3.6.0", "3.6.0-rc.1", "4.0"] {
-            assert!(is_progress_exact(version), "{version}");
-        }
-        for version in ["3.4.23", "3.5.1", "3.3.27", ""] {
-            assert!(!is_progress_exact(version), "{version}");
-        }
-    }
-
-    #[test]
     fn a_batch_with_few_revisions_is_the_last() {
         let event = |mod_revision| {
             let kv = Some(KeyValue { mod_revision, ..KeyValue::default() });
             Event { kv, ..Event::default() }
         };
-        let response = |revisions: std::ops::Range<i64>, fragment| WatchResponse {
-            events: revisions.map(event).collect(),
-            fragment,
-            ..WatchResponse::default()
-        };
-        let mut batch = RevisionCounter::default();
-        assert!(!batch.is_last(&response(1..500, true)));
-        assert!(!batch.is_last(&response(499..1001, false)));
-        assert!(batch.is_last(&response(1001..1002, false)));
+        let events = |revisions: std::ops::Range<i64>| revisions.map(event).collect::<Vec<_>>();
+        assert!(!is_last_batch(&events(1..1001)));
+        assert!(is_last_batch(&[events(1..500), events(499..1000)].concat()));
     }
 }

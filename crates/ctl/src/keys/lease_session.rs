@@ -67,31 +67,61 @@ impl LeaseRenewer<'_> {
         sleep_until(self.next).await;
         loop {
             let started = Instant::now();
-            let endpoint = self.client.current_endpoint().to_owned();
             // Leaves time to try another endpoint.
             let limit = ((self.deadline - started) / 2).max(RETRY_DELAY);
-            let renewed = timeout(limit, renew(self.client, &endpoint, self.lease)).await;
-            let error = match renewed {
-                Ok(Ok(response)) if response.ttl <= 0 => return Ok(None),
-                Ok(Ok(response)) => {
+            let error = match try_renew(self.client, self.lease, limit).await {
+                Ok(response) if response.ttl <= 0 => return Ok(None),
+                Ok(response) => {
                     let ttl = Duration::from_secs(response.ttl as u64);
                     self.next = started + ttl / 3;
                     self.deadline = started + ttl;
                     return Ok(Some(response));
                 }
-                Ok(Err(error)) => error,
-                Err(_) => {
-                    let attempts = vec![(endpoint.clone(), "no response".to_owned())];
-                    RpcError::Timeout { attempts, after: limit }
-                }
+                Err(error) => error,
             };
-            self.client.leave(&endpoint);
             if Instant::now() + RETRY_DELAY >= self.deadline {
                 return Err(error);
             }
             sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Renews a lease once, retrying on other endpoints until `limit` elapses. The response has a TTL
+/// of 0 if the lease does not exist.
+pub async fn renew_with_failover(
+    client: &Client,
+    lease: i64,
+    limit: Duration,
+) -> Result<LeaseKeepAliveResponse, RpcError> {
+    let deadline = Instant::now() + limit;
+    client.wait_for_endpoint(limit).await?;
+    // Leaves time to try another endpoint.
+    let attempt_limit = if client.endpoints().len() > 1 { limit / 2 } else { limit };
+    loop {
+        let time_left = deadline - Instant::now();
+        match try_renew(client, lease, attempt_limit.min(time_left)).await {
+            Err(error) if error.is_temporary() && Instant::now() + RETRY_DELAY < deadline => {
+                sleep(RETRY_DELAY).await;
+            }
+            response => return response,
+        }
+    }
+}
+
+/// Renews a lease on one responsive endpoint. After a failure, the client moves on to the next.
+async fn try_renew(
+    client: &Client,
+    lease: i64,
+    limit: Duration,
+) -> Result<LeaseKeepAliveResponse, RpcError> {
+    let mut endpoint = client.current_endpoint();
+    let renewed = timeout(limit, async {
+        endpoint = client.select_endpoint().await?;
+        renew(client, endpoint, lease).await
+    });
+    let renewed = renewed.await.unwrap_or_else(|_| Err(RpcError::no_response(endpoint, limit)));
+    renewed.inspect_err(|_| client.leave(endpoint))
 }
 
 /// Renews a lease once. The response has a TTL of 0 if the lease does not exist.
@@ -103,9 +133,7 @@ pub async fn renew(
     let request = stream::iter([LeaseKeepAliveRequest { id: lease }]);
     let mut responses = client.stream_from(endpoint, request).await?;
     let response = responses.message().await.map_err(|status| client.failed(endpoint, &status))?;
-    response.ok_or_else(|| RpcError::Unreachable {
-        attempts: vec![(endpoint.to_owned(), "closed by the server".to_owned())],
-    })
+    response.ok_or_else(|| RpcError::unreachable(endpoint, "closed by the server"))
 }
 
 /// The lease that owns this command's keys. The keys are deleted when the command exits or is

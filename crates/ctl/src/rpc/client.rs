@@ -1,40 +1,43 @@
 //! A gRPC cluster client. It sticks to one endpoint and fails over to the next on error.
+//!
+//! Reads are retried on any endpoint. A write is retried only if it provably had no effect: it was
+//! never sent, or the server rejected its token.
 
 use std::{
     cell::{Cell, RefCell},
-    collections::HashMap,
-    future::{Future, poll_fn},
-    io,
-    pin::Pin,
-    sync::Arc,
-    task::{Context, Poll},
+    future::{pending, poll_fn},
+    path::PathBuf,
     time::{Duration, Instant},
 };
 
-use callboard_common::tls::{Dialer, FileSetting, MaybeTlsStream, PeerAddress, TlsConfig};
+use callboard_common::tls::{Dialer, FileSetting, TlsConfig};
 use futures_util::{FutureExt as _, Stream};
-use http::{Uri, uri::PathAndQuery};
-use hyper_util::rt::TokioIo;
-use tokio::time::timeout_at;
+use http::uri::PathAndQuery;
+use tokio::time::{sleep, timeout_at};
 use tonic::{
     Code, Request, Status, Streaming,
     client::Grpc,
     metadata::{Ascii, MetadataValue},
-    transport::{Channel, Endpoint},
 };
 use tonic_prost::ProstCodec;
 use tower_service::Service as _;
 
+pub(crate) use super::endpoints::address_of;
 use crate::{
     rpc::{
-        RpcError,
+        ClientConfigError, RpcError,
         api::{
             Rpc, StreamRpc,
             etcdserverpb::{AuthenticateRequest, AuthenticateResponse},
         },
+        connection::{ConnectOptions, Connection},
         encoded_call::{BytesCodec, EncodedRequest, EncodedResponse},
+        endpoints::split_endpoints,
+        etcdctl_log,
+        pool::{ConnectionPool, DialError},
         server_error::ServerErrorKind,
         single_frame::SingleFrameChannel,
+        status,
     },
     settings::GlobalArgs,
 };
@@ -42,24 +45,22 @@ use crate::{
 /// The delay before retrying all endpoints.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The minimum keepalive interval, as in the Go client. etcd closes connections that ping more
-/// often.
-const KEEPALIVE_TIME_MIN: Duration = Duration::from_secs(10);
+/// How long a read may go unanswered, at most, before it is also sent to another endpoint.
+const HEDGE_DELAY_MAX: Duration = Duration::from_secs(1);
 
 /// A cluster client. Connections are opened lazily.
 pub struct Client {
-    endpoints: Vec<String>,
-    /// The index of the endpoint in use.
-    current: Cell<usize>,
-    channels: RefCell<HashMap<String, Channel>>,
-    dialer: Arc<Dialer>,
-    /// Whether endpoints without a scheme use TLS.
-    is_secure_by_default: bool,
+    pool: ConnectionPool,
     credentials: Option<Credentials>,
     token: RefCell<Option<MetadataValue<Ascii>>>,
-    dial_timeout: Duration,
-    keepalive_time: Duration,
-    keepalive_timeout: Duration,
+    /// Whether to retry refused connections before the first success, as etcdctl does.
+    waits_for_startup: bool,
+    /// Whether every endpoint failed for a reason that retrying cannot fix.
+    is_misconfigured: Cell<bool>,
+    is_etcdctl: bool,
+    /// Limits on the size of a message. 0 means unlimited.
+    request_bytes_max: usize,
+    response_bytes_max: usize,
     /// Print each request to standard error.
     debug: bool,
 }
@@ -73,28 +74,54 @@ pub struct Credentials {
     pub password: String,
 }
 
+/// The endpoints that a request has tried, each with its most recent failure.
+#[derive(Default)]
+struct Attempts(Vec<(String, String)>);
+
+impl Attempts {
+    fn record(&mut self, endpoint: &str, cause: String) {
+        self.0.retain(|(tried, _)| tried != endpoint);
+        self.0.push((endpoint.to_owned(), cause));
+    }
+
+    fn timeout(&mut self, after: Duration) -> RpcError {
+        RpcError::Timeout { attempts: std::mem::take(&mut self.0), after }
+    }
+}
+
 impl Client {
-    /// Creates a client for `endpoints`. Fails if certificate files are invalid.
+    /// Creates a client for `endpoints`. Fails if there are none, or if TLS options are invalid.
+    #[expect(clippy::needless_pass_by_value, reason = "callers have no further use for the list")]
     pub fn new(
         settings: &GlobalArgs,
         endpoints: Vec<String>,
         credentials: Option<Credentials>,
-    ) -> Result<Client, RpcError> {
-        let tls = tls_config(settings);
-        let is_secure_by_default = is_secure_by_default(settings);
-        let dialer =
-            Dialer::for_http2(tls).map_err(|error| RpcError::Settings(error.to_string()))?;
-        Ok(Client {
-            endpoints,
-            current: Cell::new(0),
-            channels: RefCell::default(),
-            dialer,
-            is_secure_by_default,
-            credentials,
-            token: RefCell::default(),
-            dial_timeout: settings.dial_timeout,
+    ) -> Result<Client, ClientConfigError> {
+        let endpoints = split_endpoints(&endpoints);
+        if endpoints.is_empty() {
+            return Err(ClientConfigError::NoEndpoints);
+        }
+        let response_timeout = settings.command_timeout().max(settings.dial_timeout);
+        let options = ConnectOptions {
+            dialer: Dialer::for_http2(tls_config(settings)?)?,
+            // As in Go, zero disables the timeout.
+            dial_timeout: match settings.dial_timeout {
+                Duration::ZERO => response_timeout,
+                timeout => timeout,
+            },
             keepalive_time: settings.keepalive_time,
             keepalive_timeout: settings.keepalive_timeout,
+        };
+        let is_secure = is_secure_by_default(settings);
+        Ok(Client {
+            pool: ConnectionPool::new(endpoints, options, is_secure, response_timeout),
+            credentials,
+            token: RefCell::default(),
+            waits_for_startup: settings.is_etcdctl,
+            is_misconfigured: Cell::new(false),
+            is_etcdctl: settings.is_etcdctl,
+            request_bytes_max: settings.max_request_bytes,
+            response_bytes_max: settings.max_recv_bytes,
             debug: settings.debug,
         })
     }
@@ -103,14 +130,18 @@ impl Client {
     #[must_use]
     pub fn with_endpoints(&self, endpoints: Vec<String>) -> Client {
         Client {
-            endpoints,
-            current: Cell::new(0),
-            channels: RefCell::default(),
-            dialer: Arc::clone(&self.dialer),
+            pool: self.pool.with_endpoints(endpoints),
             credentials: self.credentials.clone(),
             token: self.token.clone(),
+            is_misconfigured: Cell::new(false),
             ..*self
         }
+    }
+
+    /// Makes requests wait for a server that is not listening yet, instead of failing immediately.
+    #[must_use]
+    pub fn waiting_for_startup(self) -> Client {
+        Client { waits_for_startup: true, ..self }
     }
 
     /// Returns the name and password of the user.
@@ -120,28 +151,113 @@ impl Client {
 
     /// Returns the endpoints, as the user wrote them.
     pub fn endpoints(&self) -> &[String] {
-        &self.endpoints
+        &self.pool.endpoints
     }
 
     /// Returns the endpoint in use.
     pub fn current_endpoint(&self) -> &str {
-        &self.endpoints[self.current.get() % self.endpoints.len()]
+        self.pool.current()
     }
 
-    /// Switches to the next endpoint and reauthenticates. Does nothing if `failed` is no longer the
-    /// current endpoint.
+    /// Whether no endpoint has ever worked, and all fail for reasons that retrying cannot fix, such
+    /// as an untrusted certificate.
+    pub fn is_misconfigured(&self) -> bool {
+        self.is_misconfigured.get()
+    }
+
+    /// Switches to the next endpoint and reauthenticates, unless `failed` is no longer the current
+    /// endpoint.
     pub fn leave(&self, failed: &str) {
         if self.current_endpoint() == failed {
-            self.current.set((self.current.get() + 1) % self.endpoints.len());
-            self.token.take();
+            self.forget_token();
+        }
+        self.pool.leave(failed);
+    }
+
+    /// Makes the next request log in again. A token expires while its streams are idle.
+    pub fn forget_token(&self) {
+        self.token.take();
+    }
+
+    /// Returns an endpoint that responds, and makes it the current one. Tries each endpoint once.
+    pub async fn select_endpoint(&self) -> Result<&str, RpcError> {
+        let mut attempts = Attempts::default();
+        let selected = self.select(&mut attempts).boxed_local().await?;
+        selected.map_err(|_| RpcError::Unreachable { attempts: attempts.0 })
+    }
+
+    /// Like [`select_endpoint`](Self::select_endpoint), but retries as [`call`](Self::call) does.
+    pub async fn wait_for_endpoint(&self, limit: Duration) -> Result<&str, RpcError> {
+        let (deadline, mut attempts) = (Instant::now() + limit, Attempts::default());
+        let selected = self.select_until(deadline, limit, &mut attempts).boxed_local().await;
+        selected.inspect_err(|error| self.log_failure(error))
+    }
+
+    /// Tries each endpoint once. The inner error says whether any of them timed out.
+    async fn select(&self, attempts: &mut Attempts) -> Result<Result<&str, bool>, RpcError> {
+        let (mut invalid, mut has_timeout, mut is_misconfigured) = (None, false, true);
+        let mut on_failure = |endpoint: &str, error: DialError| match &error {
+            DialError::Invalid => invalid = Some(error.for_endpoint(endpoint)),
+            DialError::Connect(error) => {
+                has_timeout |= error.is_timeout();
+                is_misconfigured &= error.is_misconfiguration();
+                attempts.record(endpoint, error.to_string());
+            }
+        };
+        let selected = self.pool.race(None, &mut on_failure).await;
+        let is_new = !self.pool.has_connected.get();
+        self.is_misconfigured.set(is_new && is_misconfigured);
+        match (selected, invalid) {
+            (Some(endpoint), _) => {
+                self.pool.switch_to(endpoint);
+                Ok(Ok(endpoint))
+            }
+            (None, Some(invalid)) if is_new => Err(invalid),
+            (None, _) => Ok(Err(has_timeout)),
         }
     }
 
-    /// Sends a request and returns the response. Unreachable endpoints are skipped; if none is
-    /// left, all are retried until `limit` elapses.
+    /// Retries all endpoints until one responds. If none has ever responded, and all fail outright,
+    /// the options are more likely to be wrong than the cluster to be restarting.
+    async fn select_until(
+        &self,
+        deadline: Instant,
+        limit: Duration,
+        attempts: &mut Attempts,
+    ) -> Result<&str, RpcError> {
+        loop {
+            let Ok(selected) = timeout_at(deadline.into(), self.select(attempts)).await else {
+                for endpoint in self.endpoints() {
+                    if !attempts.0.iter().any(|(tried, _)| tried == endpoint) {
+                        attempts.record(endpoint, "no response".to_owned());
+                    }
+                }
+                return Err(attempts.timeout(limit));
+            };
+            let has_timeout = match selected? {
+                Ok(endpoint) => return Ok(endpoint),
+                Err(has_timeout) => has_timeout,
+            };
+            let may_recover =
+                has_timeout || self.waits_for_startup || self.pool.has_connected.get();
+            let is_futile = !may_recover || self.is_misconfigured();
+            // etcdctl reports every connection failure as a timeout.
+            if is_futile && !self.is_etcdctl {
+                return Err(RpcError::Unreachable { attempts: std::mem::take(&mut attempts.0) });
+            }
+            if is_futile || Instant::now() + RETRY_DELAY >= deadline {
+                return Err(attempts.timeout(limit));
+            }
+            sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Sends a request and returns the response. Unreachable endpoints are skipped. Once the
+    /// cluster has been reached, all endpoints are retried until `limit` elapses.
     pub async fn call<R: Rpc>(&self, request: R, limit: Duration) -> Result<R::Response, RpcError> {
         // Boxed to keep these futures out of every command's future.
-        self.call_any(&EncodedRequest::new(request), limit).boxed_local().await?.decode()
+        let response = self.call_any(&EncodedRequest::new(request), limit).boxed_local().await;
+        response.inspect_err(|error| self.log_failure(error))?.decode()
     }
 
     async fn call_any(
@@ -149,37 +265,60 @@ impl Client {
         request: &EncodedRequest,
         limit: Duration,
     ) -> Result<EncodedResponse, RpcError> {
-        let deadline = Instant::now() + limit;
-        let mut attempts: Vec<(String, String)> = Vec::new();
-        for attempt in 1.. {
-            let endpoint = self.current_endpoint().to_owned();
-            let response = self.call_until(&endpoint, request, deadline, limit).await;
+        let (deadline, mut attempts) = (Instant::now() + limit, Attempts::default());
+        let mut failures = 0_usize;
+        loop {
+            let endpoint = self.select_until(deadline, limit, &mut attempts).await?;
+            let response = tokio::select! {
+                response = self.call_until(endpoint, request, deadline, limit) => response,
+                response = self.hedge(endpoint, request, deadline, limit) => Ok(response),
+            };
             let cause = match response {
-                Err(RpcError::Unreachable { attempts }) => {
-                    attempts.into_iter().map(|(_, cause)| cause).next_back().unwrap_or_default()
-                }
+                Err(RpcError::Unreachable { mut attempts }) => attempts.pop().unwrap_or_default().1,
                 Err(RpcError::Rejected { code: Code::Unavailable, message, .. })
                     if request.is_read =>
                 {
                     message
                 }
-                Err(RpcError::Timeout { .. }) => {
-                    attempts.push((endpoint, "no response".to_owned()));
-                    return Err(RpcError::Timeout { attempts, after: limit });
+                Err(RpcError::Timeout { attempts: mut last, .. }) => {
+                    self.pool.leave(endpoint);
+                    attempts.record(endpoint, last.pop().unwrap_or_default().1);
+                    return Err(attempts.timeout(limit));
                 }
                 response => return response,
             };
-            attempts.retain(|(tried, _)| *tried != endpoint);
-            attempts.push((endpoint, cause));
-            self.current.set((self.current.get() + 1) % self.endpoints.len());
-            if attempt % self.endpoints.len() == 0 {
+            attempts.record(endpoint, cause);
+            self.pool.leave(endpoint);
+            failures += 1;
+            if failures.is_multiple_of(self.endpoints().len()) {
                 if Instant::now() + RETRY_DELAY >= deadline {
-                    return Err(RpcError::Timeout { attempts, after: limit });
+                    return Err(attempts.timeout(limit));
                 }
-                tokio::time::sleep(RETRY_DELAY).await;
+                sleep(RETRY_DELAY).await;
             }
         }
-        unreachable!("the loop has no end")
+    }
+
+    /// Repeats a read on another endpoint if `slow` has not responded after a while. It may have
+    /// frozen after the connection was opened, or behind a proxy. Returns only on success.
+    async fn hedge(
+        &self,
+        slow: &str,
+        request: &EncodedRequest,
+        deadline: Instant,
+        limit: Duration,
+    ) -> EncodedResponse {
+        if request.is_read && self.endpoints().len() > 1 {
+            sleep((limit / 4).min(HEDGE_DELAY_MAX)).await;
+            if let Some(other) = self.pool.race(Some(slow), &mut |_, _| {}).await
+                && let Ok(response) = self.call_until(other, request, deadline, limit).await
+            {
+                self.pool.disconnect(slow);
+                self.pool.switch_to(other);
+                return response;
+            }
+        }
+        pending().await
     }
 
     /// Sends a request to one endpoint, once.
@@ -200,17 +339,29 @@ impl Client {
         deadline: Instant,
         limit: Duration,
     ) -> Result<EncodedResponse, RpcError> {
-        let started = Instant::now();
+        let (started, mut is_sent) = (Instant::now(), false);
         let response = timeout_at(deadline.into(), async {
-            let response = self.send(endpoint, request).await;
-            if !self.is_outdated_token(&response) {
-                return response;
+            let token = self.token(endpoint).await.map_err(|error| match error {
+                // Only the login has failed, so even a write may try another endpoint.
+                RpcError::Rejected { message, .. } if !request.is_read => {
+                    RpcError::unreachable(endpoint, message)
+                }
+                error => error,
+            })?;
+            let has_token = token.is_some();
+            is_sent = true;
+            match self.send(endpoint, request, token).await {
+                Err(error) if has_token && error.is_outdated_token() => {
+                    self.forget_token();
+                    self.send(endpoint, request, self.token(endpoint).await?).await
+                }
+                response => response,
             }
-            self.token.take();
-            self.send(endpoint, request).await
         });
         let response = response.await.unwrap_or_else(|_| {
-            let attempts = vec![(endpoint.to_owned(), "no response".to_owned())];
+            let is_uncertain = is_sent && !request.is_read;
+            let outcome = if is_uncertain { "; the request may have been applied" } else { "" };
+            let attempts = vec![(endpoint.to_owned(), format!("no response{outcome}"))];
             Err(RpcError::Timeout { attempts, after: limit })
         });
         if self.debug {
@@ -220,41 +371,36 @@ impl Client {
         response
     }
 
-    /// Whether the server no longer accepts the token, for example after a restart or a change to
-    /// users.
-    fn is_outdated_token<T>(&self, response: &Result<T, RpcError>) -> bool {
-        let Err(error) = response else { return false };
-        let is_rejected =
-            error.code() == Some(Code::Unauthenticated) || error.is(ServerErrorKind::OutdatedToken);
-        is_rejected && self.token.borrow().is_some()
-    }
-
     async fn send(
-        &self,
-        endpoint: &str,
-        request: &EncodedRequest,
-    ) -> Result<EncodedResponse, RpcError> {
-        let token = self.token(endpoint).await?;
-        self.send_with_token(endpoint, request, token).await
-    }
-
-    async fn send_with_token(
         &self,
         endpoint: &str,
         request: &EncodedRequest,
         token: Option<MetadataValue<Ascii>>,
     ) -> Result<EncodedResponse, RpcError> {
-        let channel = SingleFrameChannel(self.channel(endpoint).await?);
+        let too_large = |what: &str, bytes: usize, bytes_max: usize| {
+            if bytes_max == 0 || bytes <= bytes_max {
+                return Ok(());
+            }
+            // The texts are those of Go's gRPC client.
+            let message = format!("{what} message larger than max ({bytes} vs. {bytes_max})");
+            let endpoint = endpoint.to_owned();
+            Err(RpcError::Rejected { endpoint, code: Code::ResourceExhausted, message })
+        };
+        too_large("trying to send", request.message.len(), self.request_bytes_max)?;
+        let channel = SingleFrameChannel(self.ready_connection(endpoint).await?);
         let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         let path = PathAndQuery::from_static(request.path);
         match grpc.unary(with_token(request.message.clone(), token), path, BytesCodec).await {
-            Ok(response) => Ok(EncodedResponse {
-                endpoint: endpoint.to_owned(),
-                message: response.into_inner(),
-            }),
+            Ok(response) => {
+                let message = response.into_inner();
+                too_large("grpc: received", message.len(), self.response_bytes_max)?;
+                Ok(EncodedResponse { endpoint: endpoint.to_owned(), message })
+            }
             Err(status) => Err(match self.failed(endpoint, &status) {
                 // The server may have received the request, so it must not be retried.
-                RpcError::Unreachable { mut attempts } if !request.is_read => {
+                RpcError::Unreachable { mut attempts }
+                    if !request.is_read && !status::is_unsent(&status) =>
+                {
                     let (endpoint, cause) = attempts.pop().unwrap_or_default();
                     RpcError::Interrupted { endpoint, cause }
                 }
@@ -268,28 +414,20 @@ impl Client {
         &self,
         requests: impl Stream<Item = R> + Send + 'static,
     ) -> Result<Streaming<R::Response>, RpcError> {
-        let mut attempts = Vec::new();
-        for _ in 0..self.endpoints.len() {
-            let endpoint = self.current_endpoint().to_owned();
-            match self.channel(&endpoint).await {
-                Ok(_) => return self.stream_from(&endpoint, requests).await,
-                Err(RpcError::Unreachable { attempts: failed }) => attempts.extend(failed),
-                Err(error) => return Err(error),
-            }
-            self.current.set((self.current.get() + 1) % self.endpoints.len());
-        }
-        Err(RpcError::Unreachable { attempts })
+        self.stream_from(self.select_endpoint().await?, requests).await
     }
 
-    /// Opens a stream of responses at one endpoint.
+    /// Opens a response stream on one endpoint.
     pub async fn stream_from<R: StreamRpc>(
         &self,
         endpoint: &str,
         requests: impl Stream<Item = R> + Send + 'static,
     ) -> Result<Streaming<R::Response>, RpcError> {
-        let token = self.token(endpoint).await?;
-        let channel = self.channel(endpoint).await?;
-        let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
+        let token = self.token(endpoint).boxed_local().await?;
+        let connection = self.ready_connection(endpoint).boxed_local().await?;
+        let bytes_max = Some(self.response_bytes_max).filter(|&bytes| bytes > 0);
+        let mut grpc =
+            Grpc::new(connection).max_decoding_message_size(bytes_max.unwrap_or(usize::MAX));
         let path = PathAndQuery::from_static(R::PATH);
         let codec = ProstCodec::<R, R::Response>::default();
         let mut request = with_token(requests, token);
@@ -303,14 +441,18 @@ impl Client {
     /// Returns the error for a failed request or stream. If the connection broke, the next request
     /// reconnects.
     pub fn failed(&self, endpoint: &str, status: &Status) -> RpcError {
-        // A status generated by the client has a source; one sent by the server does not.
-        if let Some(source) = std::error::Error::source(status) {
-            self.channels.borrow_mut().remove(endpoint);
-            let attempts = vec![(endpoint.to_owned(), innermost(source))];
-            return RpcError::Unreachable { attempts };
+        let error = status::classify(endpoint, status);
+        if matches!(error, RpcError::Unreachable { .. }) {
+            self.pool.disconnect(endpoint);
         }
-        let endpoint = endpoint.to_owned();
-        RpcError::Rejected { endpoint, code: status.code(), message: status.message().to_owned() }
+        error
+    }
+
+    /// When invoked as etcdctl, logs the cause of a failure that the error message omits.
+    fn log_failure(&self, error: &RpcError) {
+        if self.is_etcdctl {
+            etcdctl_log::warn_of_timeout(error);
+        }
     }
 
     /// Returns the user's token, requesting it on the first call.
@@ -322,7 +464,7 @@ impl Client {
             return Ok(Some(token));
         }
         let request = EncodedRequest::new(AuthenticateRequest { name, password });
-        let response = self.send_with_token(endpoint, &request, None).await;
+        let response = self.send(endpoint, &request, None).await;
         match response.and_then(EncodedResponse::decode::<AuthenticateResponse>) {
             Ok(response) => {
                 let invalid = |_| RpcError::Settings("the server sent an invalid token".to_owned());
@@ -331,7 +473,12 @@ impl Client {
                 Ok(Some(token))
             }
             // Credentials are not required, so they can safely be ignored.
-            Err(error) if error.is(ServerErrorKind::AuthNotEnabled) => Ok(None),
+            Err(error) if error.is(ServerErrorKind::AuthNotEnabled) => {
+                if self.is_etcdctl {
+                    etcdctl_log::warn_of_ignored_credentials(&error);
+                }
+                Ok(None)
+            }
             Err(RpcError::Rejected { endpoint, code, message }) if code != Code::Unavailable => {
                 Err(RpcError::Login { endpoint, message })
             }
@@ -339,83 +486,39 @@ impl Client {
         }
     }
 
-    /// Returns a channel that is ready for one request.
-    async fn channel(&self, endpoint: &str) -> Result<Channel, RpcError> {
-        let known = self.channels.borrow().get(endpoint).cloned();
-        let mut channel = if let Some(channel) = known {
-            channel
-        } else {
-            let channel = self.connect(endpoint).await?;
-            self.channels.borrow_mut().insert(endpoint.to_owned(), channel.clone());
-            channel
-        };
-        match poll_fn(|context| channel.poll_ready(context)).await {
-            Ok(()) => Ok(channel),
-            Err(error) => {
-                self.channels.borrow_mut().remove(endpoint);
-                Err(RpcError::Unreachable {
-                    attempts: vec![(endpoint.to_owned(), innermost(&error))],
-                })
-            }
+    /// Returns a connection that is ready for one request.
+    async fn ready_connection(&self, endpoint: &str) -> Result<Connection, RpcError> {
+        let mut connection = self.pool.connection(endpoint).await?;
+        if let Err(error) = poll_fn(|context| connection.poll_ready(context)).await {
+            self.pool.disconnect(endpoint);
+            return Err(RpcError::unreachable(endpoint, status::root_cause(&*error)));
         }
-    }
-
-    async fn connect(&self, endpoint: &str) -> Result<Channel, RpcError> {
-        let invalid =
-            || RpcError::Settings(format!("endpoint {endpoint:?} is not a URL or host:port"));
-        let address = address_of(endpoint, self.is_secure_by_default).ok_or_else(invalid)?;
-        let is_secure = match &address {
-            PeerAddress::Tcp(destination) => destination.is_secure,
-            PeerAddress::Unix { is_secure, .. } => *is_secure,
-        };
-        // The connector has the real address; this origin only appears in requests.
-        let origin =
-            format!("{}://{}", if is_secure { "https" } else { "http" }, address.host_header());
-        let connector = Connector { dialer: Arc::clone(&self.dialer), address };
-        let settings = Endpoint::from_shared(origin)
-            .map_err(|_| invalid())?
-            .connect_timeout(self.dial_timeout)
-            .http2_keep_alive_interval(self.keepalive_time.max(KEEPALIVE_TIME_MIN))
-            .keep_alive_timeout(self.keepalive_timeout)
-            .initial_stream_window_size(4 << 20)
-            .initial_connection_window_size(8 << 20);
-        settings.connect_with_connector(connector).await.map_err(|error| RpcError::Unreachable {
-            attempts: vec![(endpoint.to_owned(), innermost(&error))],
-        })
+        Ok(connection)
     }
 }
 
 /// Returns the TLS settings for connections to members.
-pub(crate) fn tls_config(settings: &GlobalArgs) -> TlsConfig {
-    let file = |name, path: &Option<std::path::PathBuf>| {
+pub(crate) fn tls_config(settings: &GlobalArgs) -> Result<TlsConfig, ClientConfigError> {
+    if settings.cert.is_some() != settings.key.is_some() {
+        let (cert, key) = (settings.cert.clone(), settings.key.clone());
+        let (cert, key) = (cert.unwrap_or_default(), key.unwrap_or_default());
+        return Err(ClientConfigError::IncompleteKeyPair { cert, key });
+    }
+    let file = |name, path: &Option<PathBuf>| {
         path.as_ref().map(|path| FileSetting { name, path: path.clone() })
     };
-    TlsConfig {
+    Ok(TlsConfig {
         cert_file: file("cert", &settings.cert),
         key_file: file("key", &settings.key),
         ca_file: file("cacert", &settings.cacert),
         insecure_skip_verify: settings.insecure_skip_tls_verify,
         ..TlsConfig::default()
-    }
+    })
 }
 
 /// Whether endpoints without a scheme use TLS.
 pub(crate) fn is_secure_by_default(settings: &GlobalArgs) -> bool {
     settings.cacert.is_some() || settings.cert.is_some() || !settings.insecure_transport
-}
-
-/// Returns the address of an endpoint: a URL, `host:port`, or a Unix socket. `None` if it is
-/// invalid.
-pub(crate) fn address_of(endpoint: &str, is_secure_by_default: bool) -> Option<PeerAddress> {
-    let scheme = if is_secure_by_default { "https" } else { "http" };
-    let url = match endpoint.split_once(':') {
-        Some(("unix" | "unixs", path)) if !path.starts_with("//") => {
-            format!("{}://{path}", &endpoint[..endpoint.len() - path.len() - 1])
-        }
-        _ if endpoint.contains("://") => endpoint.to_owned(),
-        _ => format!("{scheme}://{endpoint}"),
-    };
-    PeerAddress::parse(&url)
 }
 
 /// Returns the request with the user's token.
@@ -425,35 +528,4 @@ fn with_token<T>(message: T, token: Option<MetadataValue<Ascii>>) -> Request<T> 
         request.metadata_mut().insert("token", token);
     }
     request
-}
-
-/// Returns the text of the root cause, without repetition.
-fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
-    let mut innermost = error;
-    while let Some(source) = innermost.source() {
-        innermost = source;
-    }
-    innermost.to_string()
-}
-
-/// Opens the connections of a channel to one address.
-#[derive(Clone)]
-struct Connector {
-    dialer: Arc<Dialer>,
-    address: PeerAddress,
-}
-
-impl tower_service::Service<Uri> for Connector {
-    type Response = TokioIo<MaybeTlsStream>;
-    type Error = io::Error;
-    type Future = Pin<Box<dyn Future<Output = io::Result<TokioIo<MaybeTlsStream>>> + Send>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, _: Uri) -> Self::Future {
-        let Connector { dialer, address } = self.clone();
-        Box::pin(async move { dialer.dial_peer(&address).await.map(TokioIo::new) })
-    }
 }

@@ -1,7 +1,8 @@
 //! RPC errors, with the messages that etcdctl prints for them.
 
-use std::time::Duration;
+use std::{fmt::Display, path::PathBuf, time::Duration};
 
+use callboard_common::tls::TlsError;
 use tonic::Code;
 
 use super::server_error::ServerErrorKind;
@@ -55,6 +56,36 @@ pub enum RpcError {
     Settings(String),
 }
 
+/// Why a client cannot be created from the connection options.
+#[derive(Debug, thiserror::Error)]
+pub enum ClientConfigError {
+    /// The list of endpoints is empty.
+    #[error("no endpoints")]
+    NoEndpoints,
+    /// Only one of the client certificate and its key is given. The other path is empty. The
+    /// message is etcdctl's.
+    #[error(
+        "KeyFile and CertFile must both be present[key: {}, cert: {}]",
+        key.display(),
+        cert.display()
+    )]
+    IncompleteKeyPair {
+        /// The certificate file.
+        cert: PathBuf,
+        /// The key file.
+        key: PathBuf,
+    },
+    /// A certificate or key cannot be loaded.
+    #[error(transparent)]
+    Tls(#[from] TlsError),
+}
+
+impl From<ClientConfigError> for RpcError {
+    fn from(error: ClientConfigError) -> RpcError {
+        RpcError::Settings(error.to_string())
+    }
+}
+
 /// Formats a rejection as etcdctl does: errors unknown to its client include their code.
 fn go_message(code: Code, message: &str) -> String {
     if message.starts_with("etcdserver: ") {
@@ -65,6 +96,47 @@ fn go_message(code: Code, message: &str) -> String {
 }
 
 impl RpcError {
+    /// Creates the error for one endpoint that cannot be reached.
+    pub fn unreachable(endpoint: &str, cause: impl Display) -> RpcError {
+        RpcError::Unreachable { attempts: vec![(endpoint.to_owned(), cause.to_string())] }
+    }
+
+    /// Creates the error for one endpoint that did not respond in time.
+    pub fn no_response(endpoint: &str, after: Duration) -> RpcError {
+        RpcError::Timeout { attempts: vec![(endpoint.to_owned(), "no response".to_owned())], after }
+    }
+
+    /// Whether another endpoint, or the same one later, may accept the request. A write may already
+    /// have been applied.
+    pub fn is_temporary(&self) -> bool {
+        match self {
+            RpcError::Unreachable { .. }
+            | RpcError::Interrupted { .. }
+            | RpcError::Timeout { .. } => true,
+            RpcError::Rejected { code, .. } => matches!(
+                code,
+                Code::Unavailable | Code::Internal | Code::Cancelled | Code::DeadlineExceeded
+            ),
+            RpcError::Login { .. } | RpcError::Settings(_) => false,
+        }
+    }
+
+    /// Returns the most recent cause. Unlike `Display`, it never hides one behind a timeout.
+    pub fn cause(&self) -> String {
+        match self {
+            RpcError::Timeout { attempts, .. } => {
+                attempts.last().map_or_else(|| self.to_string(), |(_, cause)| cause.clone())
+            }
+            _ => self.to_string(),
+        }
+    }
+
+    /// Whether the server no longer accepts the token, for example after a restart or a change to
+    /// users.
+    pub fn is_outdated_token(&self) -> bool {
+        self.code() == Some(Code::Unauthenticated) || self.is(ServerErrorKind::OutdatedToken)
+    }
+
     /// Returns the kind of error that the server reported, if it is a known one.
     pub fn server_error(&self) -> Option<ServerErrorKind> {
         match self {

@@ -10,18 +10,18 @@ use callboard_common::{
 use http::Response;
 
 use super::{
-    RpcError,
+    ClientConfigError,
     client::{address_of, is_secure_by_default, tls_config},
 };
 use crate::settings::GlobalArgs;
 
 /// Creates a dialer for HTTP/1.1. Fails if certificate files are invalid.
-pub fn dialer(settings: &GlobalArgs) -> Result<Arc<Dialer>, RpcError> {
-    Dialer::new(tls_config(settings), None).map_err(|error| RpcError::Settings(error.to_string()))
+pub fn dialer(settings: &GlobalArgs) -> Result<Arc<Dialer>, ClientConfigError> {
+    Ok(Dialer::new(tls_config(settings)?, None)?)
 }
 
 /// Creates an HTTP client. Fails if certificate files are invalid.
-pub fn from_settings(settings: &GlobalArgs) -> Result<HttpClient, RpcError> {
+pub fn from_settings(settings: &GlobalArgs) -> Result<HttpClient, ClientConfigError> {
     Ok(HttpClient::new(dialer(settings)?, settings.dial_timeout))
 }
 

@@ -4,6 +4,10 @@
 /// A server error that at least one command handles specially.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ServerErrorKind {
+    /// The message is larger than its recipient accepts.
+    AboveReceiveLimit,
+    /// The request exceeds the client's own limit, and was not sent.
+    AboveSendLimit,
     /// The user already has the role.
     AlreadyGranted,
     /// Authentication is disabled.
@@ -48,6 +52,8 @@ pub enum ServerErrorKind {
 
 /// Substrings of the messages, whose prefixes vary between etcd versions. The first match wins.
 const TEXTS: &[(&str, ServerErrorKind)] = &[
+    ("received message larger than max", ServerErrorKind::AboveReceiveLimit),
+    ("trying to send message larger than max", ServerErrorKind::AboveSendLimit),
     ("already granted", ServerErrorKind::AlreadyGranted),
     ("authentication is not enabled", ServerErrorKind::AuthNotEnabled),
     ("required revision has been compacted", ServerErrorKind::Compacted),

@@ -4,7 +4,6 @@
 //! resets the stream, and closes the connection after about a thousand such resets.
 
 use std::{
-    error::Error,
     future::Future,
     pin::Pin,
     task::{Context, Poll},
@@ -12,14 +11,14 @@ use std::{
 
 use http::{Request, Response};
 use http_body_util::{BodyExt as _, Full};
-use tonic::{body::Body, transport::Channel};
+use tonic::body::Body;
 use tower_service::Service;
 
-type BoxError = Box<dyn Error + Send + Sync>;
+use super::connection::{BoxError, Connection};
 
 /// A channel for unary RPCs only: it would buffer a stream's messages until the stream ends.
 #[derive(Clone)]
-pub struct SingleFrameChannel(pub Channel);
+pub(super) struct SingleFrameChannel(pub Connection);
 
 impl Service<Request<Body>> for SingleFrameChannel {
     type Response = Response<Body>;
@@ -27,7 +26,7 @@ impl Service<Request<Body>> for SingleFrameChannel {
     type Future = Pin<Box<dyn Future<Output = Result<Response<Body>, BoxError>> + Send>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), BoxError>> {
-        self.0.poll_ready(context).map_err(BoxError::from)
+        self.0.poll_ready(context)
     }
 
     fn call(&mut self, request: Request<Body>) -> Self::Future {
@@ -37,7 +36,7 @@ impl Service<Request<Body>> for SingleFrameChannel {
         Box::pin(async move {
             let (head, body) = request.into_parts();
             let message = Full::new(body.collect().await?.to_bytes());
-            Ok(channel.call(Request::from_parts(head, Body::new(message))).await?)
+            channel.call(Request::from_parts(head, Body::new(message))).await
         })
     }
 }

@@ -11,7 +11,7 @@ use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::arguments::{exactly, parse_lease_id, parse_number, parse_seconds, reject_extra},
-    keys::lease_session::{LeaseRenewer, renew},
+    keys::lease_session::{LeaseRenewer, renew_with_failover},
     output::{Table, responses::Confirmation},
     rpc::api::etcdserverpb::{
         LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
@@ -183,8 +183,8 @@ fn lease_row(lease: LeaseTimeToLiveResponse) -> Option<Vec<String>> {
 
 async fn renew_once(context: &Context, lease: i64) -> Result<(), CommandError> {
     let client = context.client().await?;
-    let endpoint = client.current_endpoint();
-    let response = match renew(client, endpoint, lease).await {
+    let response = match renew_with_failover(client, lease, context.global.command_timeout()).await
+    {
         Ok(response) if response.ttl > 0 => response,
         Ok(_) => {
             let message = "etcdserver: requested lease not found";
@@ -198,7 +198,11 @@ async fn renew_once(context: &Context, lease: i64) -> Result<(), CommandError> {
 async fn keep_alive(context: &Context, lease: i64) -> Result<(), CommandError> {
     // etcdctl uses the same timeout for the first response.
     let limit = context.global.dial_timeout + Duration::from_secs(1);
-    let mut renewer = LeaseRenewer::new(context.client().await?, lease, limit);
+    let client = context.client().await?;
+    if context.program == Program::Callboard {
+        client.wait_for_endpoint(limit).await?;
+    }
+    let mut renewer = LeaseRenewer::new(client, lease, limit);
     loop {
         match renewer.next().await {
             Ok(Some(response)) => {

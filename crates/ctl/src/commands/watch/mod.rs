@@ -247,7 +247,9 @@ fn print_end(
             (cancel_reason, WatchResponse { canceled: true, ..WatchResponse::default() })
         }
         Ok(response) => return Ok(WatchEnd { explanation: Some(response.cancel_reason) }),
-        Err(error @ (RpcError::Login { .. } | RpcError::Settings(_))) => return Err(error.into()),
+        Err(
+            error @ (RpcError::Login { .. } | RpcError::Settings(_) | RpcError::Unreachable { .. }),
+        ) => return Err(error.into()),
         Err(error) => {
             let response = WatchResponse { canceled: true, ..WatchResponse::default() };
             (error.to_string(), response)

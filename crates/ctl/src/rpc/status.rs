@@ -1,0 +1,53 @@
+//! Distinguishes a server's rejection from a broken transport. tonic reports both as a status.
+
+use std::{error::Error, iter::successors};
+
+use http::StatusCode;
+use tonic::{Code, Status};
+
+use super::{RpcError, connection::NotGrpc};
+
+/// How tonic describes a response that ended without a status, which happens when a proxy's idle
+/// timeout expires. These are its only transport errors without a source.
+const TRUNCATED: [&str; 3] =
+    ["protocol error: missing grpc-status", "Unexpected EOF decoding", "Missing response message"];
+
+/// Converts the status of a failed request or stream.
+pub(super) fn classify(endpoint: &str, status: &Status) -> RpcError {
+    let rejected = |code, message| RpcError::Rejected { endpoint: endpoint.into(), code, message };
+    if let Some(error) = sources(status).find_map(|error| error.downcast_ref::<NotGrpc>()) {
+        return match error.0 {
+            StatusCode::UNAUTHORIZED => rejected(Code::Unauthenticated, error.to_string()),
+            StatusCode::FORBIDDEN => rejected(Code::PermissionDenied, error.to_string()),
+            StatusCode::NOT_FOUND => rejected(Code::Unimplemented, error.to_string()),
+            StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => {
+                RpcError::unreachable(endpoint, error)
+            }
+            code if code.is_server_error() => RpcError::unreachable(endpoint, error),
+            _ => rejected(Code::Unknown, error.to_string()),
+        };
+    }
+    if let Some(source) = status.source() {
+        return RpcError::unreachable(endpoint, root_cause(source));
+    }
+    if TRUNCATED.iter().any(|text| status.message().starts_with(text)) {
+        return RpcError::unreachable(endpoint, "the response was cut off, possibly by a proxy");
+    }
+    rejected(status.code(), status.message().to_owned())
+}
+
+/// Whether a request failed because its connection had already been closed.
+pub(super) fn is_unsent(status: &Status) -> bool {
+    sources(status).any(<dyn Error>::is::<tonic::ConnectError>)
+}
+
+/// Returns the message of the innermost error.
+pub(super) fn root_cause(error: &(dyn Error + 'static)) -> String {
+    sources(error).last().unwrap_or(error).to_string()
+}
+
+fn sources<'a>(
+    error: &'a (dyn Error + 'static),
+) -> impl Iterator<Item = &'a (dyn Error + 'static)> {
+    successors(error.source(), |&error| error.source())
+}
