@@ -7,6 +7,7 @@ pub mod diagnostics;
 pub mod dns;
 pub mod go_values;
 pub mod http1;
+pub mod key_lease;
 pub mod services;
 pub mod sizes;
 pub mod tls;
