@@ -54,6 +54,37 @@ const TASKS: [(&str, &str, &[&str]); 8] = [
     ),
 ];
 
+/// The options of `serve` that most deployments set.
+pub(super) const COMMON_OPTIONS: [&str; 13] = [
+    "name",
+    "data-dir",
+    "listen-client-urls",
+    "advertise-client-urls",
+    "listen-peer-urls",
+    "initial-advertise-peer-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+    "cert-file",
+    "key-file",
+    "backup-to",
+    "log-level",
+    "config-file",
+];
+
+const SERVE_INTRODUCTION: &str = "Without flags, this starts a single member on localhost:2379. \
+    Most deployments need only the flags under Options; the other sections are for reference.";
+
+/// Commands of etcdctl v2 and of other tools, each with its equivalent.
+const SYNONYMS: [(&[&str], &str); 7] = [
+    (&["set", "mk", "update", "create", "add", "write"], "put"),
+    (&["rm", "rmdir", "delete", "remove", "unset"], "del"),
+    (&["cat", "read", "show"], "get"),
+    (&["list", "keys", "dir"], "ls"),
+    (&["copy"], "cp"),
+    (&["rename"], "mv"),
+    (&["cluster-health", "health"], "status"),
+];
+
 /// Returns the definitions of all server and client commands.
 pub(super) fn all_commands() -> Command {
     // Building propagates the global client options to each client command. Server commands have
@@ -97,11 +128,30 @@ pub(super) fn of_command(path: &[String]) -> Option<String> {
     for name in path {
         command = command.find_subcommand_mut(name)?;
     }
-    Some(command.render_help().to_string())
+    Some(command.render_long_help().to_string())
 }
 
-/// Returns the command name most similar to `name`.
+/// Returns the help for `serve`, with the common options ahead of the sections of all others.
+pub(super) fn of_serve(mut command: Command) -> String {
+    for (index, name) in COMMON_OPTIONS.into_iter().enumerate() {
+        command = command.mut_arg(name, |arg| arg.help_heading(None).display_order(index));
+    }
+    let command = command.mut_args(|arg| {
+        let is_common = COMMON_OPTIONS.contains(&arg.get_id().as_str());
+        let order = arg.get_display_order() + if is_common { 0 } else { COMMON_OPTIONS.len() };
+        arg.display_order(order)
+    });
+    let about = command.get_long_about().map(ToString::to_string).unwrap_or_default();
+    let about = format!("{about}\n\n{SERVE_INTRODUCTION}");
+    command.about(about).bin_name("callboard serve").render_help().to_string()
+}
+
+/// Returns the command that `name` is a synonym or a misspelling of.
 pub(super) fn most_similar(name: &str) -> Option<String> {
+    let is_synonym = |synonym: &&str| synonym.eq_ignore_ascii_case(name);
+    if let Some((_, command)) = SYNONYMS.iter().find(|(names, _)| names.iter().any(is_synonym)) {
+        return Some((*command).to_owned());
+    }
     let all = all_commands();
     let names = all.get_subcommands().map(Command::get_name);
     let scored = names.map(|known| (strsim::jaro_winkler(&name.to_lowercase(), known), known));

@@ -27,6 +27,10 @@ use clap::{Arg, Command, value_parser};
 use crate::config::ETCD_VERSION;
 use crate::config::flags;
 
+/// The version that `etcdctl` and `etcdutl` report. Scripts choose their flags and columns by it,
+/// so it is the release whose output they reproduce.
+const ETCDCTL_VERSION: &str = "3.5.1";
+
 /// Standard output and standard error. Tests use buffers instead.
 pub struct StdStreams<'a> {
     /// For results.
@@ -78,20 +82,7 @@ fn run_with(
         _ => None,
     };
     if let Some((name, program)) = tool {
-        let args: Vec<OsString> = args.collect();
-        let command = args.iter().find(|arg| !arg.as_encoded_bytes().starts_with(b"-"));
-        match command.and_then(|command| command.to_str()) {
-            Some("version") => {
-                let api = ETCD_VERSION.rsplit_once('.').map_or(ETCD_VERSION, |(api, _)| api);
-                streams.print(&format!("{name} version: {ETCD_VERSION}\nAPI version: {api}\n"));
-                return 0;
-            }
-            Some("completion") => {
-                let shell = args.into_iter().skip_while(|arg| arg != "completion").skip(1);
-                return print_completion(name, shell, &mut streams);
-            }
-            _ => return run_client(program, args, environment),
-        }
+        return run_etcd_tool(name, program, args.collect(), environment, &mut streams);
     }
     // etcd's own commands keep their names: `etcd gateway start`.
     let mut args = args.peekable();
@@ -119,17 +110,45 @@ fn run_with(
         Some("completion") => print_completion("callboard", args, &mut streams),
         Some("man") => write_man_pages(args, &mut streams),
         _ => {
-            let name = first.to_string_lossy();
+            let args: Vec<OsString> = std::iter::once(first).chain(args).collect();
+            if let Some(args) = backup::after_client_options(&args) {
+                return backup::run(args, &environment, &mut streams);
+            }
+            let name = args[callboard_ctl::command_position(&args).unwrap_or(0)].to_string_lossy();
             if let Some(error) = reject_command(&name) {
                 streams.print_error(error);
                 return 2;
             }
-            let args: Vec<OsString> = std::iter::once(first).chain(args).collect();
-            match backup::after_client_options(&args) {
-                Some(args) => backup::run(args, &environment, &mut streams),
-                None => run_client(Program::Callboard, args, environment),
-            }
+            run_client(Program::Callboard, args, environment)
         }
+    }
+}
+
+/// Runs `etcdctl` or `etcdutl`.
+fn run_etcd_tool(
+    name: &str,
+    program: Program,
+    mut args: Vec<OsString>,
+    environment: Vec<(OsString, OsString)>,
+    streams: &mut StdStreams<'_>,
+) -> u8 {
+    let Some(position) = callboard_ctl::command_position(&args) else {
+        return run_client(program, args, environment);
+    };
+    let is_v2 = |(name, value): &(OsString, OsString)| name == "ETCDCTL_API" && value == "2";
+    match args[position].to_str().unwrap_or_default() {
+        command if !command.is_empty() && "version".starts_with(command) => {
+            let api = ETCDCTL_VERSION.rsplit_once('.').map_or(ETCDCTL_VERSION, |(api, _)| api);
+            streams.print(&format!("{name} version: {ETCDCTL_VERSION}\nAPI version: {api}\n"));
+            0
+        }
+        "completion" => print_completion(name, args.into_iter().skip(position + 1), streams),
+        "help" if !environment.iter().any(is_v2) => {
+            args.remove(position);
+            args.push("--help".into());
+            run_client(program, args, environment)
+        }
+        _ => run_client(program, args, environment),
     }
 }
 
@@ -156,8 +175,12 @@ fn reject_command(name: &str) -> Option<String> {
     if !name.is_empty() && client.get_subcommands().any(is_beginning) {
         return None;
     }
+    if server_commands().iter().any(|command| command.get_name() == name) {
+        return Some(format!("{name} must be the first argument"));
+    }
     let hint = match name {
         "grpc-proxy" => "gateway also forwards gRPC".to_owned(),
+        "mkdir" | "setdir" => "a folder exists as soon as you put a key in it".to_owned(),
         _ => match help::most_similar(name) {
             Some(similar) => format!("did you mean {similar}?"),
             None => "`callboard help` lists all".to_owned(),
@@ -250,7 +273,7 @@ fn wal_dir_arg() -> Arg {
 }
 
 fn serve_help() -> String {
-    flags::command().bin_name("callboard serve").render_help().to_string()
+    help::of_serve(flags::command())
 }
 
 /// Returns four lines in etcd's format. Tools read the first one.
@@ -325,6 +348,21 @@ mod tests {
             }
         }
         assert!(run_with(&["--help"]).1.contains("check-data-dir"));
+    }
+
+    #[test]
+    fn the_help_of_serve_leads_with_the_common_options() {
+        let help = run_with(&["serve", "--help"]).1;
+        let flags = help.lines().filter_map(|line| line.strip_prefix("      --"));
+        let names: Vec<&str> = flags.filter_map(|line| line.split(' ').next()).collect();
+        assert_eq!(names[..help::COMMON_OPTIONS.len()], help::COMMON_OPTIONS);
+    }
+
+    #[test]
+    fn the_help_command_prints_the_full_help() {
+        for (command, text) in [("render", "keys("), ("get", "--min-mod-rev")] {
+            assert!(run_with(&["help", command]).1.contains(text), "{command}");
+        }
     }
 
     #[test]

@@ -3,8 +3,11 @@
 mod connections;
 mod contexts;
 mod documents;
+mod etcdctl_options;
+mod expiring_keys;
 mod folders;
 mod harness;
+mod hints;
 mod history;
 mod idle_proxies;
 mod keys;

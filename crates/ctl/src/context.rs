@@ -15,6 +15,7 @@ use crate::{
     local_data::LocalData,
     output::{Output, Report},
     rpc::{
+        ClientConfigError,
         api::Rpc,
         client::{Client, Credentials},
         discovery,
@@ -76,6 +77,11 @@ impl Context {
         let endpoints = self.endpoints().await?;
         let client = Client::new(&self.global, endpoints, self.credentials()?)?;
         Ok(self.client.get_or_init(|| client))
+    }
+
+    /// Whether the command has a user, but has not reached any server to log in.
+    pub fn is_login_pending(&self) -> bool {
+        self.client.get().is_some_and(Client::is_login_pending)
     }
 
     /// Sends a request to the cluster.
@@ -163,10 +169,10 @@ impl Context {
 
     /// Returns the configured endpoints, or those discovered through a domain's DNS records.
     pub async fn endpoints(&self) -> Result<Vec<String>, CommandError> {
-        let Some(domain) = &self.global.discovery_srv else {
+        let Some(domain) = self.global.discovery_srv.as_ref().filter(|it| !it.is_empty()) else {
             let endpoints = split_endpoints(&self.global.endpoints);
             if endpoints.is_empty() {
-                return Err(CommandError::new(ExitStatus::BadConnection, "no endpoints"));
+                return Err(ClientConfigError::NoEndpoints.into());
             }
             return Ok(endpoints);
         };

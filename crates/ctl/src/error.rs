@@ -134,7 +134,11 @@ impl From<ClientConfigError> for CommandError {
                 let message = format!("--{setting} {}: {error}", path.display());
                 (message.clone(), message)
             }
-            ClientConfigError::NoEndpoints | ClientConfigError::Tls(_) => return plain,
+            ClientConfigError::NoEndpoints => {
+                let explanation = Some("the list of endpoints is empty".to_owned());
+                return CommandError { explanation, ..plain };
+            }
+            ClientConfigError::Tls(_) => return plain,
         };
         let error = CommandError { message, explanation: Some(explanation), ..plain };
         error.with_etcdctl_status(ExitStatus::BadArguments)

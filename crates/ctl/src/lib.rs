@@ -28,6 +28,7 @@ use std::{
     io::{self, Write as _},
 };
 
+use callboard_common::go_values::unquoted;
 use clap::{CommandFactory as _, Parser, error::ErrorKind};
 
 use self::{
@@ -37,7 +38,7 @@ use self::{
     },
     context::Context,
     error::{CommandError, ExitStatus},
-    input::flag_errors,
+    input::{flag_errors, variables::option_value},
     local_data::LocalData,
     rpc::endpoints::split_endpoints,
     settings::{GivenOptions, GlobalArgs, Program},
@@ -73,7 +74,8 @@ fn run_with(
     local_data: &'static dyn LocalData,
 ) -> u8 {
     if program == Program::Etcdctl {
-        match environment.get(OsStr::new("ETCDCTL_API")).and_then(|api| api.to_str()) {
+        match environment.get(OsStr::new("ETCDCTL_API")).and_then(|api| api.to_str()).map(unquoted)
+        {
             None | Some("" | "3") => {}
             Some("2") => return v2::run(args, environment),
             Some(api) => {
@@ -130,6 +132,10 @@ fn run_with(
                 error = error.with_hint(format!("the context {name} is in use"));
             }
             if context.global.is_etcdctl {
+                // etcdctl logs in while it connects, and reports a failure to do so separately.
+                if context.is_login_pending() && error.message == "context deadline exceeded" {
+                    error.status = ExitStatus::BadConnection;
+                }
                 error.status = error.etcdctl_status.unwrap_or(error.status);
             }
             print_error(program, &error);
@@ -149,6 +155,28 @@ pub fn command() -> clap::Command {
     CommandLine::command()
 }
 
+/// Returns the position of the command's name in `args`, after any global options. `None` if there
+/// is no command, or if an unknown option precedes it.
+pub fn command_position(args: &[OsString]) -> Option<usize> {
+    use clap::Args as _;
+    let options = GlobalArgs::augment_args(clap::Command::new(""));
+    let mut position = 0;
+    loop {
+        let arg = args.get(position)?.to_string_lossy();
+        let mut known = options.get_arguments();
+        let (option, has_value) = if let Some(long) = arg.strip_prefix("--") {
+            let name = long.split('=').next();
+            (known.find(|option| option.get_long() == name)?, long.contains('='))
+        } else if let Some(short) = arg.strip_prefix('-') {
+            let letter = short.chars().next()?;
+            (known.find(|option| option.get_short() == Some(letter))?, short.len() > 1)
+        } else {
+            return Some(position);
+        };
+        position += if option.get_action().takes_values() && !has_value { 2 } else { 1 };
+    }
+}
+
 fn parse<L: Parser>(
     program: Program,
     args: Vec<OsString>,
@@ -159,14 +187,14 @@ fn parse<L: Parser>(
         Program::Etcdctl => "etcdctl",
         Program::Etcdutl => "etcdutl",
     };
-    let variable = |option: &str| {
-        let variables = settings::variables(option);
-        let value = variables.iter().find_map(|name| environment.get(OsStr::new(name)));
-        value.filter(|value| !value.is_empty()).cloned()
-    };
+    let variable = |option: &str| option_value(program, environment, option);
     // If an option is repeated, the last value wins, as in Go.
     let plain = L::command().name(name).args_override_self(true);
-    let plain = settings::with_defaults(plain, variable);
+    let plain = settings::with_defaults(plain, variable).mut_subcommands(|command| {
+        // Only `endpoint --cluster` is inherited by subcommands in etcdctl, and so has a variable.
+        let has_variables = command.get_name() == "endpoint";
+        if has_variables { settings::with_defaults(command, variable) } else { command }
+    });
     let args: Vec<OsString> = std::iter::once(name.into()).chain(args).collect();
     let mut command = settings::accept_values_of_etcdctl(plain.clone());
     let mut matches = command.try_get_matches_from_mut(&args).map_err(|error| {
@@ -192,6 +220,10 @@ fn print_usage_as_etcdctl(error: &clap::Error) -> u8 {
         _ = writeln!(io::stdout(), "{}", error.render());
         return 0;
     }
+    if let Some(option) = flag_errors::empty_tls_option(error) {
+        _ = writeln!(io::stderr(), "Error: empty string is passed to {option} option");
+        return ExitStatus::BadArguments as u8;
+    }
     let message = flag_errors::message(error);
     _ = writeln!(io::stderr(), "Error: {message}");
     if flag_errors::is_unknown_format(error) { ExitStatus::BadFeature as u8 } else { 1 }
@@ -213,6 +245,19 @@ fn print_error(program: Program, error: &CommandError) {
 #[cfg(test)]
 mod tests {
     use callboard_common::client_options::CLIENT_OPTIONS;
+
+    #[test]
+    fn the_command_follows_the_global_options() {
+        for (line, expected) in [
+            ("get version", Some(0)),
+            ("--user version --hex -w json -dx --cert=a get", Some(7)),
+            ("--endpoints a", None),
+            ("--unknown get", None),
+        ] {
+            let args: Vec<_> = line.split(' ').map(Into::into).collect();
+            assert_eq!(super::command_position(&args), expected, "{line}");
+        }
+    }
 
     #[test]
     fn the_shared_list_has_exactly_the_global_options() {

@@ -228,8 +228,8 @@ impl GivenOptions {
 pub fn variables(option: &str) -> Vec<String> {
     let name = option.to_uppercase().replace('-', "_");
     match option {
-        // `CALLBOARD_MAX_REQUEST_BYTES` configures the server.
-        "max-request-bytes" => vec![format!("ETCDCTL_{name}")],
+        // The server reads `CALLBOARD_*` variables too, and would misinterpret these.
+        "cluster" | "max-request-bytes" => vec![format!("ETCDCTL_{name}")],
         _ => vec![format!("CALLBOARD_{name}"), format!("ETCDCTL_{name}")],
     }
 }

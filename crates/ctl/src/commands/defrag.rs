@@ -1,11 +1,15 @@
 //! `callboard defrag`: releases free space in the members' files to the file system.
 
-use std::{io::Write as _, path::PathBuf, time::Duration};
+use std::{
+    io::Write as _,
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use crate::{
     cluster::members,
     context::Context,
-    error::CommandError,
+    error::{CommandError, ExitStatus},
     input::arguments::reject_extra,
     progress::Progress,
     rpc::{RpcError, api::etcdserverpb::DefragmentRequest},
@@ -34,9 +38,8 @@ pub struct DefragArgs {
 
 /// Runs the command.
 pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError> {
-    if args.data_dir.is_some_and(|path| !path.as_os_str().is_empty()) {
-        let error = CommandError::arguments("--data-dir is not supported");
-        return Err(error.with_hint("start the member, and call this without --data-dir"));
+    if let Some(data_dir) = &args.data_dir {
+        return defragment_offline(data_dir);
     }
     reject_extra(context.program, &args.args, "name members with --endpoints")?;
     let endpoints = members::endpoints(context, args.cluster).await?;
@@ -72,4 +75,19 @@ pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError
         }
     }
     if is_failed { Err(CommandError::failure("")) } else { Ok(()) }
+}
+
+/// Handles `--data-dir`. There is nothing to reclaim, because a member reuses its log files and its
+/// snapshots contain no free space.
+pub(super) fn defragment_offline(data_dir: &Path) -> Result<(), CommandError> {
+    let member = data_dir.join("member");
+    if !member.is_dir() {
+        let message = format!("{} is not a member's data directory", data_dir.display());
+        return Err(CommandError::failure(message).with_etcdctl_status(ExitStatus::BadConnection));
+    }
+    if member.join("snap/db").exists() && !data_dir.join("format").exists() {
+        let message = format!("{} belongs to etcd; use etcd's own etcdutl", data_dir.display());
+        return Err(CommandError::failure(message));
+    }
+    Ok(())
 }

@@ -6,7 +6,10 @@ use clap::{Parser, Subcommand};
 use serde::Serialize;
 
 use crate::{
-    commands::snapshot::{self, SnapshotArgs},
+    commands::{
+        defrag,
+        snapshot::{self, SnapshotArgs},
+    },
     context::Context,
     error::CommandError,
     local_data::KeyspaceHash,
@@ -51,15 +54,7 @@ pub enum UtilityCommand {
 pub async fn run(context: &Context, command: UtilityCommand) -> Result<(), CommandError> {
     match command {
         UtilityCommand::Snapshot(args) => snapshot::run(context, args).await,
-        UtilityCommand::Defrag { data_dir } => {
-            if !data_dir.join("member").is_dir() {
-                let message =
-                    format!("{} is not the data directory of a member", data_dir.display());
-                return Err(CommandError::failure(message));
-            }
-            // Log files are reused, and snapshots contain no free space.
-            Ok(())
-        }
+        UtilityCommand::Defrag { data_dir } => defrag::defragment_offline(&data_dir),
         UtilityCommand::Hashkv { file, rev } => {
             let hash = context.local_data.hash_kv(&file, rev)?;
             context.print(&hash)

@@ -7,10 +7,10 @@ use prost::Message as _;
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
-    input::arguments::parse_option_number,
+    input::arguments::{is_serializable, parse_option_number},
     keys::range::{self, Pages},
     output::{
-        Report, Table, Text, go_quoted,
+        Report, Table, Text,
         responses::{header_fields, key_value_fields, key_value_lines, key_value_list},
         to_json, without_control_characters,
     },
@@ -100,14 +100,7 @@ impl GetArgs {
             ));
         }
         let rejected = |message| CommandError::new(ExitStatus::BadFeature, message);
-        let serializable = match self.consistency.to_lowercase().as_str() {
-            "l" | "linearizable" => false,
-            "s" | "serializable" => true,
-            _ => {
-                let flag = go_quoted(self.consistency.as_bytes());
-                return Err(rejected(format!("unknown consistency flag {flag}")));
-            }
-        };
+        let serializable = is_serializable(&self.consistency)?;
         let sort_order = match self.order.to_uppercase().as_str() {
             "" => SortOrder::None,
             "ASCEND" => SortOrder::Ascend,
@@ -165,7 +158,7 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
     }
     let mut pages = Pages::new(context, request.clone());
     let mut is_first = true;
-    let mut count = 0;
+    let (mut count, mut is_truncated) = (0, false);
     while let Some(mut response) = pages.next().await? {
         if is_first {
             count = response.count;
@@ -186,6 +179,10 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
         }
         output.write(&text.into_bytes())?;
         is_first = false;
+        is_truncated = response.more;
+    }
+    if is_truncated {
+        note_truncation(context, request.limit);
     }
     if count == 0 && output.is_for_person && output.format == Format::Simple && !args.count_only {
         explain_nothing(context, request).await;
@@ -195,12 +192,25 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
 
 /// Prints a table, which requires reading all keys first.
 async fn print_table(context: &Context, request: RangeRequest) -> Result<(), CommandError> {
+    let limit = request.limit;
     let mut pages = Pages::new(context, request);
     let mut all = RangeResponse::default();
     while let Some(page) = pages.next().await? {
         all.kvs.extend(page.kvs);
+        all.more = page.more;
     }
-    context.print(&all)
+    context.print(&all)?;
+    if all.more {
+        note_truncation(context, limit);
+    }
+    Ok(())
+}
+
+/// Tells an interactive user that `--limit` has cut the output short.
+fn note_truncation(context: &Context, limit: i64) {
+    if context.output.is_for_person {
+        context.note(format_args!("more keys match than --limit {limit} shows"));
+    }
 }
 
 /// Tells the user that nothing was found, and whether `--prefix` would match anything.

@@ -48,21 +48,40 @@ pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandErro
     // A deleted key has a history, too.
     let target = HistoryTarget::find(context, &name, &[0]).await?;
     let target = target.unwrap_or(HistoryTarget { is_folder: name.ends_with(b"/"), name });
-    let events = history::last_changes(context, &target, args.limit).await?;
+    // One extra change reveals whether the list is truncated.
+    let limit = if args.limit == 0 { 0 } else { args.limit.saturating_add(1) };
+    let mut events = history::last_changes(context, &target, limit).await?;
+    let is_complete = limit == 0 || events.len() < limit;
+    if !is_complete {
+        events.pop();
+    }
     if events.is_empty() {
         // Either the key never existed or its history has been compacted.
         find_target(context, &target.name, &[0]).await?;
     }
     if args.patch {
-        return print_patches(context, &events).await;
+        print_patches(context, &events).await?;
+    } else {
+        print_list(context, events, target.is_folder, is_complete).await?;
     }
+    if !is_complete {
+        context.note("older changes are not shown; --limit 0 lists all");
+    }
+    Ok(())
+}
+
+async fn print_list(
+    context: &Context,
+    events: Vec<Event>,
+    is_folder: bool,
+    is_complete: bool,
+) -> Result<(), CommandError> {
     let revisions: Vec<i64> = events.iter().map(revision_of).collect();
     let times = if context.output.is_for_person {
         revision_times::times(context, &revisions).await
     } else {
         HashMap::new()
     };
-    let (is_folder, is_complete) = (target.is_folder, args.limit == 0);
     context.print(&ChangeList { is_folder, is_complete, events, times })
 }
 

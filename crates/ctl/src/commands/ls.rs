@@ -16,7 +16,10 @@ use crate::{
         transactions::{OPERATIONS_MAX, read_keys},
     },
     output::{Table, Text, to_json},
-    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    rpc::{
+        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+        server_error::ServerErrorKind,
+    },
     settings::Format,
 };
 
@@ -61,7 +64,6 @@ pub(super) struct Row {
 /// Runs the command.
 pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
     let name = args.folder.as_ref().map(to_bytes).unwrap_or_default();
-    let mut walk = FolderWalk::new(context, folders::folder_prefix(&name), 1);
     let is_long = args.long || args.total_size;
     let mut printer = Printer {
         context,
@@ -73,9 +75,17 @@ pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
         table: Table::default(),
     };
     printer.check_format()?;
-    let rows = next_rows(context, &mut walk, is_long, args.total_size).await;
-    let mut rows = rows.map_err(|error| folders::explain_denial(error, &name))?;
-    if rows.is_empty() && !name.is_empty() {
+    let mut walk = match FolderWalk::open(context, folders::folder_prefix(&name), 1).await {
+        // The name may be that of a key, which the user may read.
+        Err(denial) if denial.server_error == Some(ServerErrorKind::PermissionDenied) => {
+            printer.print(key_itself(context, &name).await.map_err(|_| denial)?)?;
+            return printer.finish();
+        }
+        walk => walk?,
+    };
+    let mut rows = next_rows(context, &mut walk, is_long, args.total_size).await?;
+    let itself = RangeRequest { key: name.clone(), ..RangeRequest::default() };
+    if rows.is_empty() && !name.is_empty() && walk.readable().overlaps(&itself) {
         rows = key_itself(context, &name).await?;
     }
     while !rows.is_empty() {
@@ -97,7 +107,7 @@ pub(super) async fn next_rows(
         && let Some(entry) = walk.next().await?
     {
         let size = match entry.keys {
-            Some(_) if has_total_size => Some(total_size(context, &entry, walk.revision()).await?),
+            Some(_) if has_total_size => Some(total_size(context, &entry, walk).await?),
             _ => None,
         };
         rows.push(Row { entry, size, key_value: None });
@@ -115,9 +125,13 @@ pub(super) async fn next_rows(
     Ok(rows)
 }
 
-async fn total_size(context: &Context, folder: &Entry, revision: i64) -> Result<u64, CommandError> {
-    let request = RangeRequest { revision, ..folders::range_of(&folder.key) };
-    let (mut pages, mut size) = (Pages::new(context, request), 0);
+async fn total_size(
+    context: &Context,
+    folder: &Entry,
+    walk: &FolderWalk<'_>,
+) -> Result<u64, CommandError> {
+    let request = RangeRequest { revision: walk.revision(), ..folders::range_of(&folder.key) };
+    let (mut pages, mut size) = (Pages::new(context, request).within(walk.readable()), 0);
     while let Some(page) = pages.next().await? {
         size += page.kvs.iter().map(|kv| kv.value.len() as u64).sum::<u64>();
     }

@@ -11,7 +11,8 @@ use prost::Message as _;
 use crate::{
     context::Context,
     error::CommandError,
-    input::arguments::{parse_lease_id, to_bytes},
+    input::arguments::{parse_lease_id, parse_seconds, to_bytes},
+    keys::{expiring::put_with_ttl, lease_ids::resolve_lease_id},
     output::{
         Report, Text,
         responses::{header_fields, key_value_fields, key_value_lines},
@@ -22,8 +23,13 @@ use crate::{
 
 /// Store a value under a key
 #[derive(clap::Args, Debug)]
-#[command(after_help = "Examples:
+#[command(after_help = "\
+Repeating a put with the same value and --ttl is a heartbeat: it restarts the TTL without creating
+a revision or an event. If the key has expired, it is created again.
+
+Examples:
   callboard put /app/greeting hello
+  callboard put /services/web/1 10.0.0.5:8080 --ttl 10s
   callboard put /app/config < config.yaml
   callboard put /app/offset -- -5")]
 #[command(override_usage = "callboard put [OPTIONS] <KEY> [VALUE]")]
@@ -31,7 +37,10 @@ pub struct PutArgs {
     /// The key and its value. If omitted, the value is read from standard input
     #[arg(value_names = ["KEY", "VALUE"], hide_possible_values = true)]
     arguments: Vec<OsString>,
-    /// Attach the key to this lease
+    /// Delete the key after this time, in seconds or as a duration such as 10m
+    #[arg(long, value_parser = parse_seconds)]
+    pub ttl: Option<i64>,
+    /// Attach the key to this lease, whose ID is hexadecimal or decimal
     #[arg(long, value_name = "ID", default_value = "0", hide_default_value = true)]
     lease: String,
     /// Print the previous value
@@ -49,6 +58,7 @@ impl PutArgs {
     /// Returns the request. `read_value` is used if the value is not an argument.
     pub fn request(
         &self,
+        accepts_decimal_lease: bool,
         read_value: impl FnOnce() -> io::Result<Vec<u8>>,
     ) -> Result<PutRequest, CommandError> {
         const MISSING: &str = "put command needs 1 argument and input from stdin or 2 arguments";
@@ -73,7 +83,7 @@ impl PutArgs {
         Ok(PutRequest {
             key,
             value,
-            lease: parse_lease_id(&self.lease)?,
+            lease: parse_lease_id(&self.lease, accepts_decimal_lease)?,
             prev_kv: self.prev_kv,
             ignore_value: self.ignore_value,
             ignore_lease: self.ignore_lease,
@@ -87,8 +97,20 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
         let message = "put takes one key and one value\nput quotes around a value with blanks";
         return Err(CommandError::arguments(message));
     }
-    let request = args.request(|| read_value(context.is_interactive()))?;
-    let response = context.call(request).await?;
+    let is_callboard = !context.global.is_etcdctl;
+    let request = args.request(is_callboard, || read_value(context.is_interactive()))?;
+    let response = match args.ttl {
+        Some(..=0) => return Err(CommandError::arguments("--ttl must be at least 1 second")),
+        Some(_) if request.lease != 0 || request.ignore_lease => {
+            let message = "--ttl cannot be combined with --lease or --ignore-lease";
+            return Err(CommandError::arguments(message));
+        }
+        Some(ttl) => Box::pin(put_with_ttl(context, request, ttl)).await?,
+        None => {
+            let lease = resolve_lease_id(context, &args.lease).await?;
+            context.call(PutRequest { lease, ..request }).await?
+        }
+    };
     context.print(&response)
 }
 

@@ -9,7 +9,10 @@ use crate::{
     context::Context,
     error::CommandError,
     input::arguments::{exactly, to_bytes},
-    keys::range::{NO_END, prefix_end},
+    keys::{
+        folders::shown,
+        range::{NO_END, prefix_end},
+    },
     output::{
         Report, Table, Text, go_quoted,
         responses::{Confirmation, header_fields},
@@ -145,9 +148,25 @@ async fn grant(
     let (key, range_end) = range.resolve(to_bytes(&key), args.next().as_ref().map(to_bytes))?;
     let name = role_name(name)?;
     let message = format!("Role {name} updated");
+    let hint = single_key_hint(&key).filter(|_| range_end.is_empty());
     let perm = Some(Permission { perm_type: perm_type.into(), key, range_end });
     let response = context.call(AuthRoleGrantPermissionRequest { name, perm }).await?;
-    context.print(&Confirmation { message, header: response.header, response })
+    context.print(&Confirmation { message, header: response.header, response })?;
+    if let Some(hint) = hint {
+        context.note(hint);
+    }
+    Ok(())
+}
+
+/// Returns a hint if a permission for a single key was probably meant for a prefix.
+fn single_key_hint(key: &[u8]) -> Option<String> {
+    let remedy = match key {
+        [.., b'/'] => "add --prefix for all keys under it",
+        [.., b'*'] => "* is not a wildcard, so omit it and add --prefix",
+        [0] => "add --prefix for all keys",
+        _ => return None,
+    };
+    Some(format!("this permission covers only the key {} itself; {remedy}", shown(key)))
 }
 
 async fn revoke(

@@ -1,6 +1,7 @@
 //! `callboard snapshot`: saves a snapshot, shows its status or restores it to a data directory.
 
 use std::{
+    ffi::OsString,
     fs::{self, File, OpenOptions},
     io::{self, IsTerminal as _, Write as _},
     num::NonZeroU64,
@@ -17,10 +18,11 @@ use serde::Serialize;
 
 use crate::{
     context::Context,
-    error::CommandError,
+    error::{CommandError, ExitStatus, go_cause},
+    input::arguments::exactly,
     local_data::{RestoreRequest, SnapshotStatus},
     output::{Report, Table, Text},
-    rpc::api::etcdserverpb::SnapshotRequest,
+    rpc::{api::etcdserverpb::SnapshotRequest, client::Client},
 };
 
 /// Save, inspect and restore snapshots
@@ -37,29 +39,35 @@ pub struct SnapshotArgs {
 #[derive(Debug, Subcommand)]
 enum SnapshotCommand {
     /// Save a snapshot of one endpoint to a file
+    #[command(override_usage = "callboard snapshot save [OPTIONS] <FILE>")]
     Save {
-        /// The file
-        file: PathBuf,
+        /// The file to write
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
     },
     /// Show information about a snapshot file
+    #[command(override_usage = "callboard snapshot status [OPTIONS] <FILE>")]
     Status {
-        /// The file
-        file: PathBuf,
+        /// The snapshot file
+        #[arg(value_name = "FILE")]
+        files: Vec<PathBuf>,
     },
     /// Restore a snapshot into a data directory for a new cluster
+    #[command(override_usage = "callboard snapshot restore [OPTIONS] <FILE>")]
     Restore(RestoreArgs),
 }
 
 #[derive(clap::Args, Debug)]
 struct RestoreArgs {
     /// A file written by `snapshot save`, or a copy of etcd's member/snap/db
-    file: PathBuf,
+    #[arg(value_name = "FILE")]
+    files: Vec<PathBuf>,
     /// The new data directory [default: NAME.etcd]
     #[arg(long, value_name = "DIR")]
-    data_dir: Option<PathBuf>,
+    data_dir: Option<OsString>,
     /// The WAL directory, if it is outside the data directory
     #[arg(long, value_name = "DIR")]
-    wal_dir: Option<PathBuf>,
+    wal_dir: Option<OsString>,
     /// The name of the member
     #[arg(long, default_value = "default")]
     name: String,
@@ -87,13 +95,22 @@ struct RestoreArgs {
     /// missing changes. Required with --bump-revision
     #[arg(long)]
     mark_compacted: bool,
+    /// Accepted for compatibility. It tunes etcd's database, which Callboard does not use
+    #[arg(long = "initial-memory-map-size", value_name = "BYTES", hide = true)]
+    _initial_memory_map_size: Option<u64>,
 }
 
 /// Runs the command.
 pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandError> {
     match args.command {
-        SnapshotCommand::Save { file } => save(context, &file).await,
-        SnapshotCommand::Status { file } => {
+        SnapshotCommand::Save { files } => {
+            let [file] = exactly(files, "snapshot save expects one argument")?;
+            let saved = save(context, context.client().await?, &file).await;
+            saved.map_err(|error| error.with_etcdctl_status(ExitStatus::Interrupted))
+        }
+        SnapshotCommand::Status { files } => {
+            let [file] = exactly(files, "snapshot status requires exactly one argument")?;
+            check_exists("stat", &file)?;
             let status = context.local_data.snapshot_status(&file)?;
             context.print(&status)
         }
@@ -101,15 +118,22 @@ pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandErr
     }
 }
 
+/// Fails with etcdutl's message if a file does not exist.
+fn check_exists(operation: &str, path: &Path) -> Result<(), CommandError> {
+    let Err(error) = fs::metadata(path) else { return Ok(()) };
+    let message = format!("{operation} {}: {}", path.display(), go_cause(&error));
+    let explanation = Some(format!("cannot open {}: {error}", path.display()));
+    Err(CommandError { explanation, ..CommandError::failure(message) })
+}
+
 /// Downloads a snapshot. The file gets its final name once it is completely on disk.
-async fn save(context: &Context, path: &Path) -> Result<(), CommandError> {
-    let client = context.client().await?;
+async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), CommandError> {
     if client.endpoints().len() > 1 {
-        let count = client.endpoints().len();
+        let endpoints = client.endpoints().join(" ");
         let message =
-            format!("snapshot must be requested to one selected node, not multiple {count:?}");
+            format!("snapshot must be requested to one selected node, not multiple [{endpoints}]");
         return Err(CommandError::arguments(message)
-            .with_hint("name one of them with --endpoints: a snapshot is the data of one member"));
+            .with_hint("a snapshot is taken from one member; choose it with --endpoints"));
     }
     let endpoint = client.current_endpoint().to_owned();
     let mut partial = path.as_os_str().to_owned();
@@ -118,7 +142,12 @@ async fn save(context: &Context, path: &Path) -> Result<(), CommandError> {
     let failed = |error: io::Error| CommandError::io(partial.display(), &error);
     let mut file = OpenOptions::new();
     let file = file.create(true).truncate(true).write(true).mode(0o600).open(&partial);
-    let mut file = file.map_err(failed)?;
+    let mut file = file.map_err(|error| {
+        let (name, cause) = (partial.display(), go_cause(&error));
+        let message = format!("could not open {name} (open {name}: {cause})");
+        let error = failed(error);
+        CommandError { explanation: Some(error.message), message, ..error }
+    })?;
     let result = async {
         client.wait_for_endpoint(context.global.command_timeout()).await?;
         let requests = stream::iter([SnapshotRequest {}]);
@@ -134,14 +163,14 @@ async fn save(context: &Context, path: &Path) -> Result<(), CommandError> {
             progress.set_position(written);
         }
         progress.finish_and_clear();
-        file.sync_all().map_err(failed)
+        file.sync_all().map_err(failed)?;
+        fs::rename(&partial, path).map_err(|error| CommandError::io(path.display(), &error))
     };
     let result: Result<(), CommandError> = result.await;
     if let Err(error) = result {
         _ = fs::remove_file(&partial);
         return Err(error);
     }
-    fs::rename(&partial, path).map_err(|error| CommandError::io(path.display(), &error))?;
     let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty());
     let folder = File::open(folder.unwrap_or(Path::new(".")));
     folder
@@ -163,6 +192,7 @@ fn progress_bar() -> ProgressBar {
 }
 
 fn restore(context: &Context, args: RestoreArgs) -> Result<(), CommandError> {
+    let [file] = exactly(args.files, "snapshot restore requires exactly one argument")?;
     let bump_revision = NonZeroU64::new(args.bump_revision);
     if bump_revision.is_some() != args.mark_compacted {
         // etcdutl's message, which uses an older name for the flag.
@@ -170,11 +200,15 @@ fn restore(context: &Context, args: RestoreArgs) -> Result<(), CommandError> {
         return Err(CommandError::arguments(message)
             .with_hint("use --bump-revision N and --mark-compacted together, or neither"));
     }
-    let data_dir = args.data_dir.unwrap_or_else(|| format!("{}.etcd", args.name).into());
+    check_exists("open", &file)?;
+    // Scripts pass unset variables as empty strings.
+    let directory =
+        |name: Option<OsString>| name.filter(|name| !name.is_empty()).map(PathBuf::from);
+    let data_dir = directory(args.data_dir).unwrap_or_else(|| format!("{}.etcd", args.name).into());
     let request = RestoreRequest {
-        file: args.file,
+        file,
         data_dir,
-        wal_dir: args.wal_dir,
+        wal_dir: directory(args.wal_dir),
         name: args.name,
         initial_cluster: args.initial_cluster,
         initial_cluster_token: args.initial_cluster_token,

@@ -38,9 +38,8 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
     let name = args.folder.as_ref().map(to_bytes).unwrap_or_default();
     let folder = folders::folder_prefix(&name);
     let depth = args.depth.map_or(usize::MAX, |depth| depth as usize);
-    let mut walk = FolderWalk::new(context, folder.clone(), depth);
-    let rows = next_rows(context, &mut walk, args.long, false).await;
-    let mut rows = rows.map_err(|error| folders::explain_denial(error, &name))?;
+    let mut walk = FolderWalk::open(context, folder.clone(), depth).await?;
+    let mut rows = next_rows(context, &mut walk, args.long, false).await?;
     if rows.is_empty() && !name.is_empty() {
         return Err(folders::missing(context, &folder).await);
     }
@@ -51,7 +50,7 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
     }
     // For each open folder, whether it is the last entry in its parent.
     let mut open: Vec<bool> = Vec::new();
-    let (mut folder_count, mut key_count) = (0_u64, 0_u64);
+    let (mut folder_count, mut key_count, mut hidden_count) = (0_u64, 0_u64, 0_u64);
     while !rows.is_empty() {
         for row in rows {
             let entry = &row.entry;
@@ -72,6 +71,9 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
                 Some(_) => folder_count += 1,
                 None => key_count += 1,
             }
+            if entry.level + 1 == depth {
+                hidden_count += entry.keys.unwrap_or(0);
+            }
         }
         context.output.write(&text.into_bytes())?;
         text = context.output.text();
@@ -79,7 +81,11 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
     }
     if context.output.is_for_person {
         let folders = if folder_count == 1 { "folder" } else { "folders" };
-        _ = writeln!(text, "\n{folder_count} {folders}, {}", number_of_keys(key_count));
+        _ = write!(text, "\n{folder_count} {folders}, {}", number_of_keys(key_count));
+        if hidden_count > 0 {
+            _ = write!(text, "; {} below depth {depth} not shown", number_of_keys(hidden_count));
+        }
+        _ = writeln!(text);
     }
     context.output.write(&text.into_bytes())
 }

@@ -5,7 +5,11 @@ use std::{ffi::OsString, num::IntErrorKind, os::unix::ffi::OsStrExt as _};
 use bytes::Bytes;
 use callboard_common::go_values;
 
-use crate::{error::CommandError, output::go_quoted, settings::Program};
+use crate::{
+    error::{CommandError, ExitStatus},
+    output::go_quoted,
+    settings::Program,
+};
 
 /// Returns the arguments if there are exactly `N`; otherwise fails with `message`.
 pub fn exactly<T, const N: usize>(args: Vec<T>, message: &str) -> Result<[T; N], CommandError> {
@@ -50,15 +54,37 @@ pub fn parse_number(text: &str, radix: u32) -> Result<i64, NumberError> {
     })
 }
 
-/// Parses a hexadecimal lease ID. Tolerates a `0x` prefix and whitespace from copy and paste.
-pub fn parse_lease_id(text: &str) -> Result<i64, CommandError> {
+/// Parses a hexadecimal lease ID. Tolerates a `0x` prefix and whitespace from copy and paste. With
+/// `accepts_decimal`, a number that is too large to be hexadecimal is read as decimal.
+pub fn parse_lease_id(text: &str, accepts_decimal: bool) -> Result<i64, CommandError> {
     let digits = text.trim();
     let digits = digits.strip_prefix("0x").or(digits.strip_prefix("0X")).unwrap_or(digits);
-    parse_number(digits, 16).map_err(|error| {
-        let message = format!("bad lease ID ({error}), expecting ID in Hex");
-        CommandError::arguments(message)
-            .with_hint("`callboard lease list` prints the ids of all leases")
+    parse_number(digits, 16).or_else(|error| {
+        parse_decimal_lease_id(text).filter(|_| accepts_decimal).ok_or_else(|| CommandError {
+            explanation: Some(format!(
+                "invalid lease ID {text:?}: expected a hexadecimal or decimal number\n\
+                 `callboard lease list` prints all lease IDs"
+            )),
+            ..CommandError::arguments(format!("bad lease ID ({error}), expecting ID in Hex"))
+        })
     })
+}
+
+/// Parses a lease ID as `/kv` and JSON output show it: in decimal, without leading zeros.
+pub fn parse_decimal_lease_id(text: &str) -> Option<i64> {
+    Some(text.trim()).filter(|digits| !digits.starts_with('0'))?.parse().ok()
+}
+
+/// Parses the value of `--consistency`.
+pub fn is_serializable(consistency: &str) -> Result<bool, CommandError> {
+    match consistency.to_lowercase().as_str() {
+        "l" | "linearizable" => Ok(false),
+        "s" | "serializable" => Ok(true),
+        _ => {
+            let message = format!("unknown consistency flag {}", go_quoted(consistency.as_bytes()));
+            Err(CommandError::new(ExitStatus::BadFeature, message))
+        }
+    }
 }
 
 /// Returns an argument as the bytes of a key or value.
@@ -99,9 +125,9 @@ mod tests {
     #[test]
     fn lease_ids_are_hexadecimal() {
         for text in ["694d5765fc71500b", " 0x694D5765FC71500B\r\n"] {
-            assert_eq!(parse_lease_id(text).unwrap(), 0x694d_5765_fc71_500b);
+            assert_eq!(parse_lease_id(text, false).unwrap(), 0x694d_5765_fc71_500b);
         }
-        let rejected = parse_lease_id("lease").unwrap_err().message;
+        let rejected = parse_lease_id("lease", true).unwrap_err().message;
         assert_eq!(
             rejected,
             r#"bad lease ID (strconv.ParseInt: parsing "lease": invalid syntax), expecting ID in Hex"#

@@ -36,6 +36,16 @@ pub fn message(error: &clap::Error) -> String {
     }
 }
 
+/// Returns the option if the error is an empty `--cacert`, `--cert` or `--key`.
+pub fn empty_tls_option(error: &clap::Error) -> Option<&'static str> {
+    let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();
+    let is_empty =
+        error.kind() == ErrorKind::InvalidValue && context(ContextKind::InvalidValue).is_empty();
+    let argument = context(ContextKind::InvalidArg);
+    let flag = argument.split(' ').next();
+    ["--cacert", "--cert", "--key"].into_iter().find(|option| is_empty && flag == Some(option))
+}
+
 /// Whether the error is an unknown `--write-out` value.
 pub fn is_unknown_format(error: &clap::Error) -> bool {
     let context = |kind| error.get(kind).map(ToString::to_string).unwrap_or_default();

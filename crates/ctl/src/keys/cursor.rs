@@ -7,7 +7,10 @@ use bytes::Bytes;
 use crate::{
     context::Context,
     error::CommandError,
-    keys::range::{NO_END, Pages, prefix_end},
+    keys::{
+        range::{NO_END, Pages, prefix_end},
+        readable::ReadableKeys,
+    },
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
@@ -20,13 +23,26 @@ pub struct Cursor<'a> {
     page: VecDeque<KeyValue>,
     /// The number of keys from the position to the end of the range, if it is known.
     keys_left: Option<u64>,
+    readable: ReadableKeys,
 }
 
 impl<'a> Cursor<'a> {
     /// Starts at the first key of a range, which must be in key order.
     pub fn new(context: &'a Context, request: RangeRequest) -> Cursor<'a> {
         let pages = Pages::new(context, request.clone());
-        Cursor { context, request, pages, page: VecDeque::new(), keys_left: None }
+        let readable = ReadableKeys::default();
+        Cursor { context, request, pages, page: VecDeque::new(), keys_left: None, readable }
+    }
+
+    /// Skips the keys outside `readable`.
+    #[must_use]
+    pub fn within(self, readable: &ReadableKeys) -> Cursor<'a> {
+        Cursor { pages: self.pages.within(readable), readable: readable.clone(), ..self }
+    }
+
+    /// Returns the keys that the cursor is restricted to.
+    pub fn readable(&self) -> &ReadableKeys {
+        &self.readable
     }
 
     /// Returns the read revision, or 0 before the first read.
@@ -99,7 +115,7 @@ impl<'a> Cursor<'a> {
             return Ok((None, 0));
         }
         let request = RangeRequest { key, limit: 1, keys_only: true, ..self.request.clone() };
-        let response = self.context.call(request).await?;
+        let response = self.readable.read(self.context, request).await?;
         Ok((response.kvs.into_iter().next().map(|kv| kv.key), response.count as u64))
     }
 
@@ -107,7 +123,7 @@ impl<'a> Cursor<'a> {
     fn seek(&mut self, key: Bytes) {
         if self.is_in_range(&key) {
             let request = RangeRequest { key, ..self.request.clone() };
-            self.pages = Pages::new(self.context, request);
+            self.pages = Pages::new(self.context, request).within(&self.readable);
             self.keys_left = None;
         } else {
             self.pages.finish();

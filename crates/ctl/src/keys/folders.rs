@@ -6,7 +6,7 @@ use strsim::damerau_levenshtein;
 use crate::{
     context::Context,
     error::CommandError,
-    keys::{cursor::Cursor, range::prefix_end},
+    keys::{cursor::Cursor, range::prefix_end, readable::ReadableKeys},
     output::without_control_characters,
     rpc::{
         api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
@@ -92,14 +92,6 @@ pub async fn missing(context: &Context, name: &Bytes) -> CommandError {
         Ok(Some(similar)) => error.with_hint(format!("did you mean {}?", shown(&similar))),
         _ => error,
     }
-}
-
-/// Adds a hint to specify a folder when the user lacks permission to read all keys.
-pub fn explain_denial(error: CommandError, folder: &[u8]) -> CommandError {
-    if folder.is_empty() && error.server_error == Some(ServerErrorKind::PermissionDenied) {
-        return error.with_hint("or name a folder whose keys you may read");
-    }
-    error
 }
 
 /// Formats a name for messages: on one line, without control characters.
@@ -192,6 +184,30 @@ impl<'a> FolderWalk<'a> {
     pub fn new(context: &'a Context, folder: Bytes, depth: usize) -> FolderWalk<'a> {
         let request = RangeRequest { keys_only: true, ..range_of(&folder) };
         FolderWalk { cursor: Cursor::new(context, request), depth, open: vec![folder] }
+    }
+
+    /// Like [`new`](Self::new), but if the user may read only part of the folder, walks that part
+    /// and says so on standard error.
+    pub async fn open(
+        context: &'a Context,
+        folder: Bytes,
+        depth: usize,
+    ) -> Result<FolderWalk<'a>, CommandError> {
+        let mut walk = FolderWalk::new(context, folder.clone(), depth);
+        let denial = match walk.cursor.peek().await {
+            Ok(_) => return Ok(walk),
+            Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => error,
+            Err(error) => return Err(error),
+        };
+        let readable = ReadableKeys::of_user(context).await;
+        let readable = readable.filter(|keys| keys.overlaps(&range_of(&folder))).ok_or(denial)?;
+        context.note("showing only the keys that you have permission to read");
+        Ok(FolderWalk { cursor: walk.cursor.within(&readable), ..walk })
+    }
+
+    /// Returns the keys that the walk is restricted to.
+    pub fn readable(&self) -> &ReadableKeys {
+        self.cursor.readable()
     }
 
     /// Returns the read revision, or 0 before the first read.

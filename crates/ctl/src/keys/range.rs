@@ -9,6 +9,7 @@ use crate::{
     context::Context,
     error::CommandError,
     input::arguments::to_bytes,
+    keys::readable::ReadableKeys,
     rpc::api::etcdserverpb::{
         RangeRequest, RangeResponse,
         range_request::{SortOrder, SortTarget},
@@ -74,12 +75,20 @@ pub struct Pages<'a> {
     request: RangeRequest,
     page_keys: i64,
     is_finished: bool,
+    readable: ReadableKeys,
 }
 
 impl Pages<'_> {
     /// Prepares to read the range of `request`.
     pub fn new(context: &Context, request: RangeRequest) -> Pages<'_> {
-        Pages { context, request, page_keys: FIRST_PAGE_KEYS, is_finished: false }
+        let readable = ReadableKeys::default();
+        Pages { context, request, page_keys: FIRST_PAGE_KEYS, is_finished: false, readable }
+    }
+
+    /// Skips the keys outside `readable`.
+    #[must_use]
+    pub fn within(self, readable: &ReadableKeys) -> Self {
+        Pages { readable: readable.clone(), ..self }
     }
 
     /// Whether the last page has been returned.
@@ -100,7 +109,7 @@ impl Pages<'_> {
         if is_paged && (limit == 0 || limit > self.page_keys) {
             request.limit = self.page_keys;
         }
-        let response = self.context.call(request).await?;
+        let response = self.readable.read(self.context, request).await?;
         let count = response.kvs.len() as i64;
         self.is_finished = !is_paged || !response.more || count == limit;
         if let (false, Some(last)) = (self.is_finished, response.kvs.last()) {

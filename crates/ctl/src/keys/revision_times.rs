@@ -84,20 +84,36 @@ impl RevisionOrTime {
         };
         let last_until = i64::try_from(time.as_nanosecond()).unwrap_or(i64::MAX);
         let request = RevisionTimesRequest { revisions: Vec::new(), last_until };
-        let found = send(context, request).await.map_err(|error| match error.code() {
-            Some(Code::Unimplemented) => {
-                CommandError::input("this server does not keep the times of revisions")
-                    .with_hint("give a revision; `callboard history` lists them")
+        let found = match send(context, request).await {
+            Err(error) if error.code() == Some(Code::Unimplemented) => {
+                let error =
+                    CommandError::input("this server does not record when changes are made");
+                return Err(error.with_hint("specify a revision; `callboard history` lists them"));
             }
-            Some(Code::OutOfRange) => {
-                CommandError::failure(format!("the history begins after {time}"))
-                    .with_hint("older changes are compacted")
+            Err(error) if error.code() == Some(Code::OutOfRange) => {
+                return Err(explain_early_time(context, time).await?);
             }
-            _ => error.into(),
-        })?;
+            found => found?,
+        };
         let found = found.revisions.first().map(|found| found.revision);
         found.ok_or_else(|| CommandError::failure(format!("there is no revision until {time}")))
     }
+}
+
+/// Returns the error for a time that precedes the oldest change in the history.
+async fn explain_early_time(context: &Context, time: Timestamp) -> Result<CommandError, RpcError> {
+    const FIRST_CHANGE: i64 = 2;
+    let request = RevisionTimesRequest { revisions: vec![FIRST_CHANGE], last_until: 0 };
+    let response = send(context, request).await?;
+    let current = response.header.map_or(0, |header| header.revision);
+    Ok(if current < FIRST_CHANGE || !response.revisions.is_empty() {
+        CommandError::failure(format!("nothing had been written by {time}")).with_hint(
+            "revision 1 is the empty keyspace; `callboard history` lists later revisions",
+        )
+    } else {
+        CommandError::failure(format!("the history begins after {time}"))
+            .with_hint("older changes have been compacted, or predate a restore")
+    })
 }
 
 async fn send(

@@ -165,6 +165,11 @@ impl Client {
         self.is_misconfigured.get()
     }
 
+    /// Whether the client has a user, but has not reached any server to log in.
+    pub fn is_login_pending(&self) -> bool {
+        self.credentials.is_some() && !self.pool.has_connected.get()
+    }
+
     /// Switches to the next endpoint and reauthenticates, unless `failed` is no longer the current
     /// endpoint.
     pub fn leave(&self, failed: &str) {

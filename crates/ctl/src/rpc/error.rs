@@ -60,7 +60,7 @@ pub enum RpcError {
 #[derive(Debug, thiserror::Error)]
 pub enum ClientConfigError {
     /// The list of endpoints is empty.
-    #[error("no endpoints")]
+    #[error("etcdclient: no available endpoints")]
     NoEndpoints,
     /// Only one of the client certificate and its key is given. The other path is empty. The
     /// message is etcdctl's.

@@ -10,8 +10,11 @@ use self::responses::{Granted, LeaseResponse, LeaseTable, Leases, Renewed, TimeT
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
-    input::arguments::{exactly, parse_lease_id, parse_number, parse_seconds, reject_extra},
-    keys::lease_session::{LeaseRenewer, renew_with_failover},
+    input::arguments::{exactly, parse_number, parse_seconds, reject_extra},
+    keys::{
+        lease_ids::resolve_lease_id,
+        lease_session::{LeaseRenewer, renew_with_failover},
+    },
     output::{Table, responses::Confirmation},
     rpc::api::etcdserverpb::{
         LeaseGrantRequest, LeaseLeasesRequest, LeaseLeasesResponse, LeaseRevokeRequest,
@@ -46,7 +49,7 @@ enum LeaseCommand {
     #[command(after_help = "Examples:\n  callboard lease revoke 694d5765fc71500b")]
     #[command(override_usage = "callboard lease revoke [OPTIONS] <LEASE>")]
     Revoke {
-        /// The lease ID
+        /// The lease ID, in hexadecimal or decimal
         #[arg(value_name = "LEASE")]
         args: Vec<String>,
         /// Do not prompt before deleting multiple keys
@@ -57,7 +60,7 @@ enum LeaseCommand {
     #[command(after_help = "Examples:\n  callboard lease timetolive --keys 694d5765fc71500b")]
     #[command(override_usage = "callboard lease timetolive [OPTIONS] <LEASE>")]
     Timetolive {
-        /// The lease ID
+        /// The lease ID, in hexadecimal or decimal
         #[arg(value_name = "LEASE")]
         args: Vec<String>,
         /// Also print the keys attached to the lease
@@ -76,7 +79,7 @@ enum LeaseCommand {
   callboard lease keep-alive --once 694d5765fc71500b")]
     #[command(override_usage = "callboard lease keep-alive [OPTIONS] <LEASE>")]
     KeepAlive {
-        /// The lease ID
+        /// The lease ID, in hexadecimal or decimal
         #[arg(value_name = "LEASE")]
         args: Vec<String>,
         /// Renew the lease once
@@ -90,11 +93,12 @@ pub async fn run(context: &Context, args: LeaseArgs) -> Result<(), CommandError>
     match args.command {
         LeaseCommand::Grant { args } => grant(context, args).await,
         LeaseCommand::Revoke { args, yes } => {
-            let lease = lease_id(args, "lease revoke command needs 1 argument")?;
+            let lease = lease_id(context, args, "lease revoke command needs 1 argument").await?;
             revoke(context, lease, yes).await
         }
         LeaseCommand::Timetolive { args, keys } => {
-            let id = lease_id(args, "lease timetolive command needs lease ID as argument")?;
+            let id = lease_id(context, args, "lease timetolive command needs lease ID as argument")
+                .await?;
             let response = context.call(LeaseTimeToLiveRequest { id, keys }).await;
             let response = response.map_err(as_connection_error)?;
             context.print(&LeaseResponse::new(response.header, TimeToLive::new(response, keys)))
@@ -106,7 +110,9 @@ pub async fn run(context: &Context, args: LeaseArgs) -> Result<(), CommandError>
             list(context, response).await
         }
         LeaseCommand::KeepAlive { args, once } => {
-            let lease = lease_id(args, "lease keep-alive command needs lease ID as argument")?;
+            let lease =
+                lease_id(context, args, "lease keep-alive command needs lease ID as argument")
+                    .await?;
             if once { renew_once(context, lease).await } else { keep_alive(context, lease).await }
         }
     }
@@ -151,6 +157,10 @@ async fn list(context: &Context, response: LeaseLeasesResponse) -> Result<(), Co
         _ => false,
     };
     if !is_table || response.leases.len() > DESCRIBED_LEASES_MAX {
+        if is_table {
+            let reason = format!("there are more than {DESCRIBED_LEASES_MAX} leases");
+            context.note(format_args!("TTLs and keys are not shown because {reason}"));
+        }
         return context.print(&LeaseResponse::new(response.header, Leases::from(response.leases)));
     }
     let describe = |id| async move {
@@ -219,9 +229,13 @@ async fn keep_alive(context: &Context, lease: i64) -> Result<(), CommandError> {
 }
 
 /// Parses the only argument of a command.
-fn lease_id(args: Vec<String>, message: &str) -> Result<i64, CommandError> {
+async fn lease_id(
+    context: &Context,
+    args: Vec<String>,
+    message: &str,
+) -> Result<i64, CommandError> {
     let [lease] = exactly(args, message)?;
-    parse_lease_id(&lease).map_err(|error| {
+    resolve_lease_id(context, &lease).await.map_err(|error| {
         let message = error.message.replacen("lease ID", "lease ID arg", 1);
         CommandError { message, ..error }
     })

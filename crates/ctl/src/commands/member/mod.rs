@@ -10,7 +10,7 @@ use crate::{
     cluster::members,
     context::Context,
     error::CommandError,
-    input::arguments::{exactly, reject_extra},
+    input::arguments::{exactly, is_serializable, reject_extra},
     output::{
         Colour, Report, Table, Text, go_quoted,
         responses::{Confirmation, header_fields},
@@ -35,6 +35,9 @@ enum MemberCommand {
     /// List all members
     #[command(after_help = "Examples:\n  callboard member list")]
     List {
+        /// Linearizable (l), or serializable (s), which works without a quorum but may be stale
+        #[arg(long, value_name = "l|s", default_value = "l")]
+        consistency: String,
         #[arg(hide = true)]
         args: Vec<String>,
     },
@@ -82,9 +85,10 @@ enum MemberCommand {
 /// Runs the command.
 pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CommandError> {
     match args.command {
-        MemberCommand::List { args } => {
+        MemberCommand::List { consistency, args } => {
             reject_extra(context.program, &args, "the list always has all members")?;
-            let response = context.call(MemberListRequest { linearizable: true }).await?;
+            let linearizable = !is_serializable(&consistency)?;
+            let response = context.call(MemberListRequest { linearizable }).await?;
             context.print(&MemberList { response, is_hex: context.output.is_hex })
         }
         MemberCommand::Add { args, peer_urls, learner } => {

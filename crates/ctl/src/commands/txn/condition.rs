@@ -50,11 +50,12 @@ pub fn parse(line: &[u8], is_strict: bool) -> Result<Compare, CommandError> {
             CommandError::input(message).with_hint(format!("{target} is compared with a number"))
         })
     };
+    let lease = || number(16).or_else(|error| if is_strict { Err(error) } else { number(10) });
     let (target, union) = match target.as_str() {
         "ver" | "version" => (CompareTarget::Version, TargetUnion::Version(number(10)?)),
         "c" | "create" => (CompareTarget::Create, TargetUnion::CreateRevision(number(10)?)),
         "m" | "mod" => (CompareTarget::Mod, TargetUnion::ModRevision(number(10)?)),
-        "lease" => (CompareTarget::Lease, TargetUnion::Lease(number(16)?)),
+        "lease" => (CompareTarget::Lease, TargetUnion::Lease(lease()?)),
         "val" | "value" => (CompareTarget::Value, TargetUnion::Value(value.into())),
         _ => return Err(malformed(&format!(" (unknown target {target})"))),
     };

@@ -78,9 +78,9 @@ pub async fn run(context: &Context, args: TxnArgs) -> Result<(), CommandError> {
         return Err(CommandError::input(message));
     }
     prompt("success requests (get, put, del):")?;
-    let success = input.read_part(parse_operation)?;
+    let success = input.read_part(|line| parse_operation(line, is_strict))?;
     prompt("failure requests (get, put, del):")?;
-    let failure = input.read_part(parse_operation)?;
+    let failure = input.read_part(|line| parse_operation(line, is_strict))?;
     let response = context.call(TxnRequest { compare, success, failure }).await?;
     context.print(&response)
 }
@@ -135,7 +135,7 @@ impl<R: BufRead> Input<R> {
 }
 
 /// Parses a command with its options, like `put key "value" --lease 1f`.
-fn parse_operation(line: &[u8]) -> Result<RequestOp, CommandError> {
+fn parse_operation(line: &[u8], is_strict: bool) -> Result<RequestOp, CommandError> {
     let shown = String::from_utf8_lossy(line);
     let words = split_words(line).map_err(|error| CommandError::input(error.to_string()))?;
     if words.len() < 2 {
@@ -153,7 +153,11 @@ fn parse_operation(line: &[u8]) -> Result<RequestOp, CommandError> {
         })?;
     let request = match operation {
         Operation::Get(args) => Request::RequestRange(args.request()?),
-        Operation::Put(args) => Request::RequestPut(args.request(|| Ok(Vec::new()))?),
+        Operation::Put(args) if args.ttl.is_some() => {
+            let error = CommandError::arguments("--ttl cannot be used in a transaction");
+            return Err(error.with_hint("grant a lease first, and use --lease"));
+        }
+        Operation::Put(args) => Request::RequestPut(args.request(!is_strict, || Ok(Vec::new()))?),
         Operation::Del(args) => Request::RequestDeleteRange(args.request()?),
     };
     Ok(RequestOp { request: Some(request) })

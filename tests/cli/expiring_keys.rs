@@ -1,0 +1,116 @@
+//! `put --ttl`, and lease IDs in decimal.
+
+use serde_json::Value;
+
+use crate::{
+    harness::{Server, eventually, run, run_as_etcdctl, run_with_input, wait_for_output},
+    support::{
+        etcd::Etcd,
+        http::{Client, Request},
+    },
+};
+
+/// Checks the heartbeat semantics. `server` only provides a directory to run commands in.
+fn check_heartbeats(server: &Server, endpoint: &str) {
+    let callboard = |line: &str| {
+        let line = format!("--endpoints={endpoint} {line}");
+        let output = run(server, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status, 0, "{line}: {}", output.stderr);
+        output.stdout
+    };
+    let state = |key: &str| {
+        let json: Value = serde_json::from_str(&callboard(&format!("get {key} -w json"))).unwrap();
+        ["mod_revision", "lease"].map(|field| json["kvs"][0][field].as_i64().unwrap())
+    };
+    let leases = || callboard("lease list").lines().count() - 1;
+
+    assert_eq!(callboard("put k up --ttl 10m"), "OK\n");
+    let [revision, lease] = state("k");
+    assert_eq!(callboard("put k up --ttl 600 --prev-kv"), "OK\nk\nup\n");
+    assert_eq!(callboard("put k --ttl 600 --ignore-value"), "OK\n");
+    assert_eq!(state("k"), [revision, lease], "a heartbeat changes nothing");
+
+    assert_eq!(callboard("put k busy --ttl 600"), "OK\n");
+    assert_eq!(state("k"), [revision + 1, lease], "a new value keeps the lease");
+    for (ttl, revision) in [(900, revision + 2), (300, revision + 3)] {
+        assert_eq!(callboard(&format!("put k busy --ttl {ttl}")), "OK\n");
+        let [actual, lease] = state("k");
+        assert_eq!((actual, leases()), (revision, 1), "the old lease is revoked");
+        assert!(callboard(&format!("lease timetolive {lease}")).contains(&format!("TTL({ttl}s)")));
+    }
+
+    // A lease that someone else granted is neither reused nor revoked.
+    let granted = callboard("lease grant 300");
+    callboard(&format!("put shared up --lease {}", granted.split(' ').nth(1).unwrap()));
+    let [_, shared] = state("shared");
+    callboard("put shared up --ttl 300");
+    assert_ne!(state("shared")[1], shared);
+    assert_eq!(leases(), 3);
+
+    callboard("put brief up --ttl 1");
+    wait_for_output(server, &["--endpoints", endpoint, "get", "brief"], "");
+    callboard("put brief up --ttl 600");
+    assert_eq!(callboard("get brief"), "brief\nup\n");
+}
+
+#[test]
+fn a_repeated_put_with_a_ttl_is_a_heartbeat() {
+    let server = Server::start(&[]);
+    check_heartbeats(&server, &server.endpoint());
+    for args in [&["--ttl=0"][..], &["--ttl=5", "--lease=1f"], &["--ttl=5", "--ignore-lease"]] {
+        assert_eq!(run(&server, &[&["put", "k", "v"], args].concat()).status, 128, "{args:?}");
+    }
+    assert_eq!(run_with_input(&server, &["txn"], "\nput k v --ttl 5\n\n\n").status, 128);
+}
+
+#[test]
+fn heartbeats_work_with_etcd() {
+    let Some(etcd) = Etcd::start(&[]) else { return };
+    check_heartbeats(&Server::start(&[]), &etcd.endpoint());
+}
+
+#[test]
+fn a_heartbeat_renews_the_lease() {
+    let server = Server::start(&[]);
+    let heartbeat = ["put", "k", "up", "--ttl=600", "--debug"];
+    run(&server, &heartbeat);
+    let remaining = || {
+        let listed = run(&server, &["lease", "list"]).stdout;
+        let id = listed.lines().nth(1).unwrap();
+        let json = run(&server, &["lease", "timetolive", id, "-w", "json"]).stdout;
+        serde_json::from_str::<Value>(&json).unwrap()["ttl"].as_i64().unwrap()
+    };
+    // Succeeds only if some heartbeat raises the remaining time.
+    eventually(|| {
+        let before = remaining();
+        if before < 598 {
+            let requests = run(&server, &heartbeat).stderr;
+            assert!(!requests.contains("LeaseGrant") && !requests.contains("Put"), "{requests}");
+        }
+        if remaining() > before { Ok(()) } else { Err(before) }
+    });
+}
+
+#[test]
+fn lease_ids_may_be_decimal() {
+    let server = Server::start(&[]);
+    let grant = |id: i64| {
+        let body = format!(r#"{{"ID":{id},"TTL":600}}"#);
+        let mut client = Client::new(server.endpoint().parse().unwrap());
+        let request = Request::new("POST", "/v3/lease/grant").body(body);
+        assert_eq!(client.send(&request).unwrap().status(), 200);
+    };
+    let described = |id: &str| run(&server, &["lease", "timetolive", id]).stdout[6..22].to_owned();
+    grant(0x694d_5765_fc71_500b);
+    let decimal = 0x694d_5765_fc71_500b_i64.to_string();
+    assert_eq!(run(&server, &["put", "k", "v", "--lease", &decimal]).stdout, "OK\n");
+    let transaction = format!("lease(\"k\") = \"{decimal}\"\n\nput l v --lease {decimal}\n\n\n");
+    assert_eq!(run_with_input(&server, &["txn"], transaction).stdout, "SUCCESS\n\nOK\n");
+    assert_eq!(run_as_etcdctl(&server, &["lease", "revoke", &decimal]).status, 128);
+
+    grant(10);
+    assert_eq!(described("10"), "000000000000000a");
+    assert_eq!(described("0000000000000010"), "0000000000000010");
+    grant(0x10);
+    assert_eq!(described("10"), "0000000000000010");
+}
