@@ -1,11 +1,11 @@
-//! Makes Rust of the interface files in proto/, without protoc: messages with etcdctl's JSON form, and the path and
-//! response of each RPC.
+//! Generates Rust from the files in proto/ without protoc: messages that serialize to etcdctl's
+//! JSON, and the path and response type of each RPC.
 
 use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 
 use prost_types::{DescriptorProto, FileDescriptorProto, field_descriptor_proto::Type};
 
-/// The interface files, each after those that it imports.
+/// The Protobuf files, each after those that it imports.
 const FILES: [&str; 7] = [
     "kv.proto",
     "auth.proto",
@@ -16,7 +16,7 @@ const FILES: [&str; 7] = [
     "backup.proto",
 ];
 
-/// RPCs that change nothing: they may be sent to another endpoint when a response does not arrive.
+/// Read-only RPCs, which may be retried on another endpoint if no response arrives.
 const READS: [&str; 15] = [
     "Range",
     "LeaseTimeToLive",
@@ -35,9 +35,9 @@ const READS: [&str; 15] = [
     "RevisionTimes",
 ];
 
-/// RPCs with streams that a member without a leader refuses, as it would never send anything. A snapshot, for example,
-/// can come from such a member.
-const STREAMS_OF_LEADERS: [&str; 2] = ["Watch", "LeaseKeepAlive"];
+/// Streaming RPCs that a member without a leader should reject, because it would never send
+/// anything. A snapshot, by contrast, can come from such a member.
+const STREAMS_NEEDING_LEADER: [&str; 2] = ["Watch", "LeaseKeepAlive"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     println!("cargo:rerun-if-changed=../../proto");
@@ -56,12 +56,12 @@ fn main() -> Result<(), Box<dyn Error>> {
     Ok(())
 }
 
-/// Adds attributes so that a message is serialized as Go serializes etcd's structures: names of the interface file,
-/// no fields with default values, bytes in base64, enums as numbers.
+/// Adds attributes that serialize a message as Go does: with the Protobuf field names, without
+/// default values, with bytes in base64, and with enums as numbers.
 fn serialize_like_go(config: &mut prost_build::Config, package: &str, message: &DescriptorProto) {
     const SKIP: &str = "skip_serializing_if = \"crate::rpc::api::is_default\"";
     let path = format!(".{package}.{}", message.name());
-    // The other names are given; this is for the field that holds a `oneof`.
+    // This only affects the field that holds a `oneof`; all others are renamed explicitly.
     config.message_attribute(
         &path,
         "#[derive(serde::Serialize)] #[serde(rename_all = \"PascalCase\")]",
@@ -102,7 +102,7 @@ fn rpcs(files: &[FileDescriptorProto]) -> Result<String, Box<dyn Error>> {
                 let request = rust_path(method.input_type());
                 let response = rust_path(method.output_type());
                 if method.client_streaming() || method.server_streaming() {
-                    let needs_leader = STREAMS_OF_LEADERS.contains(&name);
+                    let needs_leader = STREAMS_NEEDING_LEADER.contains(&name);
                     writeln!(
                         out,
                         "impl StreamRpc for {request} {{ const PATH: &'static str = {path:?}; \

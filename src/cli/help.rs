@@ -161,7 +161,7 @@ pub(super) fn most_similar(name: &str) -> Option<String> {
 
 /// A shell for which no completion script can be generated.
 #[derive(Debug, thiserror::Error)]
-#[error("{0:?} is not a shell; allowed: bash, elvish, fish, powershell, zsh")]
+#[error("unsupported shell {0:?}; expected bash, elvish, fish, powershell or zsh")]
 pub(super) struct UnknownShell(String);
 
 /// Returns a program's completion script for a shell.
@@ -177,10 +177,10 @@ pub(super) fn completion(program: &str, shell: &str) -> Result<Vec<u8>, UnknownS
     Ok(script)
 }
 
-/// Writes a man page for each command to `folder`.
-pub(super) fn write_man_pages(folder: &Path) -> std::io::Result<()> {
-    fs::create_dir_all(folder)?;
-    clap_mangen::generate_to(all_commands(), folder)
+/// Writes a man page for each command to `directory`.
+pub(super) fn write_man_pages(directory: &Path) -> std::io::Result<()> {
+    fs::create_dir_all(directory)?;
+    clap_mangen::generate_to(all_commands(), directory)
 }
 
 #[cfg(test)]

@@ -91,7 +91,7 @@ fn run_with(
         return serve::run(args, environment, &mut streams);
     }
     let Some(first) = args.next() else {
-        streams.print_error("a command is missing; `callboard help` lists all");
+        streams.print_error("missing command; `callboard help` lists all commands");
         return 2;
     };
     match first.to_str() {
@@ -168,7 +168,7 @@ fn reject_command(name: &str) -> Option<String> {
         if client.get_arguments().any(is_known) {
             return None;
         }
-        return Some(format!("{name:?} is not a command; flags of a member come after serve"));
+        return Some(format!("{name:?} is not a command; server flags go after `serve`"));
     }
     // As with etcdctl, a prefix of the name is enough, such as `compact`.
     let is_beginning = |command: &Command| command.get_name().starts_with(name);
@@ -183,7 +183,7 @@ fn reject_command(name: &str) -> Option<String> {
         "mkdir" | "setdir" => "a folder exists as soon as you put a key in it".to_owned(),
         _ => match help::most_similar(name) {
             Some(similar) => format!("did you mean {similar}?"),
-            None => "`callboard help` lists all".to_owned(),
+            None => "`callboard help` lists all commands".to_owned(),
         },
     };
     Some(format!("{name:?} is not a command; {hint}"))
@@ -228,14 +228,13 @@ fn print_completion(
 }
 
 fn write_man_pages(mut args: impl Iterator<Item = OsString>, streams: &mut StdStreams<'_>) -> u8 {
-    let Some(folder) = args.next().filter(|folder| !folder.to_string_lossy().starts_with('-'))
-    else {
+    let Some(directory) = args.next().filter(|arg| !arg.to_string_lossy().starts_with('-')) else {
         return print_help(std::iter::once("man".into()), streams);
     };
-    match help::write_man_pages(Path::new(&folder)) {
+    match help::write_man_pages(Path::new(&directory)) {
         Ok(()) => 0,
         Err(error) => {
-            streams.print_error(format_args!("man: {}: {error}", folder.display()));
+            streams.print_error(format_args!("man: {}: {error}", directory.display()));
             1
         }
     }
@@ -257,7 +256,11 @@ fn server_commands() -> Vec<Command> {
             .after_help("Example:\n  source <(callboard completion bash)"),
         Command::new("man")
             .about("Write a man page for each command to a directory")
-            .arg(Arg::new("DIR").required(true).help("The folder, which is created"))
+            .arg(
+                Arg::new("DIR")
+                    .required(true)
+                    .help("The output directory, which is created if necessary"),
+            )
             .after_help("Example:\n  callboard man /usr/local/share/man/man1"),
         Command::new("version").about("Print the version"),
         Command::new("help").about("List all commands, or show help for one"),
@@ -269,7 +272,7 @@ fn wal_dir_arg() -> Arg {
     Arg::new("wal-dir")
         .long("wal-dir")
         .value_parser(value_parser!(PathBuf))
-        .help("The folder of the WAL, if it is not in the data directory")
+        .help("The WAL directory, if it is outside the data directory")
 }
 
 fn serve_help() -> String {
@@ -310,7 +313,7 @@ mod tests {
     }
 
     #[test]
-    fn the_version_has_etcd_s_format() {
+    fn the_version_has_the_same_format_as_etcd() {
         for args in
             [&["version"][..], &["--version"], &["serve", "--version"], &["serve", "-version"]]
         {

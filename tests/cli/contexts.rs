@@ -1,11 +1,11 @@
-//! Saved settings of clusters: `context`.
+//! Saved connection options: `context`.
 
 use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
 
 use crate::harness::{Server, command, command_as_etcdctl, output_of};
 
 #[test]
-fn the_strongest_setting_wins() {
+fn flags_override_variables_which_override_contexts() {
     let server = Server::start(&[]);
     let endpoint = server.endpoint();
     let callboard = |args: &[&str], variables: &[(&str, &str)]| {
@@ -15,7 +15,7 @@ fn the_strongest_setting_wins() {
         format!("{}{}", output.stdout, output.stderr)
     };
     let run = |args: &[&str]| callboard(args, &[]);
-    // Two contexts whose endpoints say in the error which one is used.
+    // The endpoint in the error message shows which context was used.
     let bad = ["--dial-timeout=100ms", "--command-timeout=200ms"];
     assert_eq!(
         run(&[&["context", "save", "bad", "--endpoints=bad:x"], &bad[..]].concat()),
@@ -23,7 +23,7 @@ fn the_strongest_setting_wins() {
     );
     assert_eq!(run(&["context", "save", "good", "--endpoints", &endpoint]), "saved good\n");
     assert_eq!(run(&["context", "list"]), "bad\ngood\n");
-    assert_eq!(run(&["context", "use", "good"]), "commands use good now\n");
+    assert_eq!(run(&["context", "use", "good"]), "switched to context good\n");
 
     let put = |args: &[&str], variables: &[(&str, &str)]| {
         let output = callboard(&[&["put", "key", "value"], args].concat(), variables);

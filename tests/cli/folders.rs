@@ -9,7 +9,7 @@ fn keys_are_listed_copied_and_moved_as_folders() {
     check_session(&Server::start(&[]), include_str!("folders.txt"));
 }
 
-/// Stores keys with names of four digits.
+/// Stores keys with four-digit names.
 fn fill(server: &Server, folder: &str, numbers: std::ops::Range<usize>) {
     for first in numbers.clone().step_by(100) {
         let mut transaction = "\n".to_owned();
@@ -22,7 +22,7 @@ fn fill(server: &Server, folder: &str, numbers: std::ops::Range<usize>) {
 }
 
 #[test]
-fn large_folders_are_jumped_over_and_moved_in_several_transactions() {
+fn large_folders_are_skipped_and_moved_in_several_transactions() {
     let server = Server::start(&[]);
     for folder in ["/a/1/", "/a/2/x/", "/b/"] {
         fill(&server, folder, 0..300);

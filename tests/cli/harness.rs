@@ -1,4 +1,4 @@
-//! Starts servers in temporary folders, and runs commands against them.
+//! Starts servers in temporary directories, and runs commands against them.
 
 use std::{
     env,
@@ -22,7 +22,7 @@ const BINARY: &str = env!("CARGO_BIN_EXE_callboard");
 /// How long a test waits for an event before it fails.
 const WAIT: Duration = Duration::from_secs(30);
 
-/// A server with a folder of its own. It is killed when it is dropped.
+/// A server with a dedicated directory. It is killed when dropped.
 pub struct Server {
     folder: tempfile::TempDir,
     args: Vec<String>,
@@ -42,7 +42,7 @@ pub struct Output {
 }
 
 impl Server {
-    /// Starts a server with additional arguments, and waits until it answers.
+    /// Starts a server with additional arguments, and waits until it is ready.
     pub fn start(args: &[&str]) -> Server {
         let [server] = Server::start_cluster(args);
         server
@@ -58,7 +58,7 @@ impl Server {
         server
     }
 
-    /// Starts the members `n1`, `n2`, … of a cluster, and waits until all answer.
+    /// Starts the members `n1`, `n2`, … of a cluster, and waits until all are ready.
     pub fn start_cluster<const N: usize>(args: &[&str]) -> [Server; N] {
         let ports = [(); N].map(|()| (free_addr().port(), free_addr().port()));
         let cluster: Vec<String> = (1..)
@@ -93,12 +93,12 @@ impl Server {
         format!("127.0.0.1:{}", self.client_port)
     }
 
-    /// Returns the server's folder. Its data is in `data`; tests may put files beside that.
+    /// Returns the server's directory. Its data is in `data`; tests may put files next to that.
     pub fn folder(&self) -> &Path {
         self.folder.path()
     }
 
-    /// Kills the process at once.
+    /// Kills the process with SIGKILL.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             _ = child.kill();
@@ -177,7 +177,7 @@ pub fn run_as_etcdctl(server: &Server, args: &[&str]) -> Output {
     output_of(&mut command_as_etcdctl(server, args), b"")
 }
 
-/// Returns a command that is not started yet: to set variables, or to read its output while it runs.
+/// Returns an unstarted command, for setting variables or reading its output while it runs.
 pub fn command(server: &Server, args: &[&str]) -> Command {
     prepared(BINARY, server, args)
 }
@@ -187,8 +187,9 @@ pub fn command_as_etcdctl(server: &Server, args: &[&str]) -> Command {
     prepared(etcdctl(server), server, args)
 }
 
-/// Runs the shell commands of a session, and compares what they print. `text` has each command after `$ `, with
-/// further lines after `> `, and then its output. Numbers of 16 digits and more are ids, which differ: `ID`.
+/// Runs the shell commands of a session and compares their output. In `text`, each command follows
+/// `$ `, continues on lines that begin with `> `, and is followed by its output. Numbers with 16 or
+/// more digits vary between runs and are replaced with `ID`.
 ///
 /// To record a session from another `etcdctl`, set `GOLDEN_ETCDCTL` to its path: the test prints
 /// its output.
@@ -220,7 +221,7 @@ pub fn check_session(server: &Server, text: &str) {
     assert!(actual == text, "the session is now:\n{actual}");
 }
 
-/// Writes a program into the server's folder, in which sessions run.
+/// Writes a script to the server's directory, in which sessions run.
 pub fn write_script(server: &Server, name: &str, text: &str) {
     let path = server.folder().join(name);
     fs::write(&path, text).unwrap();
@@ -274,13 +275,13 @@ impl Drop for Background {
     }
 }
 
-/// Runs a command that was made by [`command`], and waits for its end.
+/// Runs a command created by [`command`] and waits for it to exit.
 pub fn output_of(command: &mut Command, input: &[u8]) -> Output {
     let streams = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = streams.spawn().unwrap();
     let mut stdin = child.stdin.take().unwrap();
     let output = thread::scope(|scope| {
-        // A command may end without reading its input.
+        // A command may exit without reading its input.
         scope.spawn(move || stdin.write_all(input));
         child.wait_with_output().unwrap()
     });
@@ -291,7 +292,7 @@ pub fn output_of(command: &mut Command, input: &[u8]) -> Output {
     }
 }
 
-/// The variables and the home folder of the person who runs the tests have no effect on the command.
+/// Isolates a command from the environment and home directory of whoever runs the tests.
 fn prepared(program: impl AsRef<OsStr>, server: &Server, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command
@@ -305,7 +306,7 @@ fn prepared(program: impl AsRef<OsStr>, server: &Server, args: &[&str]) -> Comma
 }
 
 #[test]
-fn a_value_is_stored_in_a_server_and_survives_its_restart() {
+fn a_value_survives_a_restart() {
     let mut server = Server::start(&[]);
     for run in [run, run_as_etcdctl] {
         let output = run(&server, &["put", "key", "value"]);

@@ -5,7 +5,7 @@ use std::fmt::Write as _;
 use crate::harness::{Server, check_session, run, run_with_input};
 
 #[test]
-fn output_is_that_of_etcdctl() {
+fn output_matches_etcdctl() {
     check_session(&Server::start(&[]), include_str!("keys.txt"));
 }
 
@@ -32,7 +32,7 @@ fn a_range_of_many_pages_is_printed_as_one_response() {
 }
 
 #[test]
-fn input_of_people_is_understood() {
+fn loosely_formatted_input_is_accepted() {
     let server = Server::start(&[]);
     let transaction = "\u{feff}version(/a)=0\r\n\r\n# both\r\nput /a 1\r\nput /b \"2 3\"";
     let output = run_with_input(&server, &["txn"], transaction);
@@ -44,5 +44,5 @@ fn input_of_people_is_understood() {
 
     let incomplete = run_with_input(&server, &["txn"], "version(/a) = 0\n");
     assert_eq!(incomplete.status, 3);
-    assert!(incomplete.stderr.contains("ends within its conditions"));
+    assert!(incomplete.stderr.contains("ended in the conditions section"));
 }

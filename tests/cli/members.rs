@@ -9,7 +9,7 @@ use std::{
 use crate::harness::{Server, check_session, command, eventually, run, run_as_etcdctl};
 
 #[test]
-fn output_is_that_of_etcdctl() {
+fn output_matches_etcdctl() {
     check_session(&Server::start(&[]), include_str!("members.txt"));
 }
 
@@ -20,10 +20,14 @@ fn a_lost_member_is_replaced_in_steps() {
     let replace = ["member", "replace", "n3"];
     let output = run(&server, &replace);
     assert_eq!(output.status, 1);
-    assert!(output.stderr.contains("n3 works: there is nothing to replace"), "{}", output.stderr);
+    assert!(
+        output.stderr.contains("n3 is healthy, so there is nothing to replace"),
+        "{}",
+        output.stderr
+    );
     lost.kill();
 
-    // The first attempt is killed when it waits for the start of the successor.
+    // The first attempt is killed while it waits for the replacement to start.
     let start = |server| {
         let mut child =
             command(server, &replace).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
@@ -61,7 +65,7 @@ fn a_lost_member_is_replaced_in_steps() {
 }
 
 #[test]
-fn members_have_names_for_people() {
+fn members_can_be_selected_by_name() {
     let [n1, n2] = Server::start_cluster(&[]);
     for (name, leader) in [("n1", &n1), ("n2", &n2)] {
         let output = run(&n1, &["move-leader", name]);

@@ -5,7 +5,7 @@ use std::fs;
 use crate::harness::{Server, run};
 
 #[test]
-fn a_snapshot_makes_a_cluster_of_several_members() {
+fn a_snapshot_restores_a_multi_member_cluster() {
     let server = Server::start(&[]);
     assert_eq!(run(&server, &["put", "/app/port", "80"]).status, 0);
     assert_eq!(run(&server, &["snapshot", "save", "a.db"]).stdout, "Snapshot saved at a.db\n");
@@ -37,7 +37,7 @@ fn a_snapshot_makes_a_cluster_of_several_members() {
 
 /// Clients that saw later revisions than the restored one must notice that they missed changes.
 #[test]
-fn a_restored_past_is_noticeable() {
+fn a_bumped_revision_reveals_the_restore_to_clients() {
     let server = Server::start(&[]);
     assert_eq!(run(&server, &["put", "/app/port", "80"]).status, 0);
     assert_eq!(run(&server, &["snapshot", "save", "a.db"]).status, 0);
@@ -61,7 +61,7 @@ fn a_restored_past_is_noticeable() {
 }
 
 #[test]
-fn the_log_tells_who_changed_a_key() {
+fn the_log_shows_who_changed_a_key() {
     let mut server = Server::start(&[]);
     assert_eq!(run(&server, &["put", "/app/port", "80"]).status, 0);
     server.kill();

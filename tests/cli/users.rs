@@ -3,7 +3,7 @@
 use crate::harness::{Server, check_session, run, run_with_input};
 
 #[test]
-fn output_is_that_of_etcdctl() {
+fn output_matches_etcdctl() {
     check_session(&Server::start(&[]), include_str!("users.txt"));
 }
 

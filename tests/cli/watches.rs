@@ -40,7 +40,7 @@ impl Drop for Watch {
 }
 
 #[test]
-fn output_is_that_of_etcdctl() {
+fn output_matches_etcdctl() {
     let server = Server::start(&[]);
     write_script(&server, "shown", include_str!("shown.sh"));
     write_script(&server, "wait_for", include_str!("wait_for.sh"));
@@ -92,7 +92,7 @@ fn a_watch_resumes_on_another_endpoint() {
 }
 
 #[test]
-fn an_error_says_where_a_compacted_watch_can_go_on() {
+fn an_error_says_where_a_compacted_watch_can_resume() {
     let server = Server::start(&[]);
     for value in ["1", "2", "3"] {
         run(&server, &["put", "k", value]);
@@ -100,6 +100,6 @@ fn an_error_says_where_a_compacted_watch_can_go_on() {
     run(&server, &["compaction", "3"]);
     let output = run(&server, &["watch", "k", "--rev=2"]);
     assert_eq!((output.status, output.stdout.as_str()), (5, ""));
-    assert!(output.stderr.contains("--rev 3 begins with the oldest ones"), "{}", output.stderr);
+    assert!(output.stderr.contains("--rev 3 starts at the oldest"), "{}", output.stderr);
     assert_eq!(Watch::start(&server, &["watch", "k", "--rev=3"]).lines(3), ["PUT", "k", "2"]);
 }

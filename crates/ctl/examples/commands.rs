@@ -1,6 +1,7 @@
-//! The client commands without the server: quick to build while you work on them.
+//! The client commands without the server, which is quicker to build during development.
 //!
-//! `cargo run -p callboard-ctl --example commands -- get key`. Under the name `etcdctl` it acts as `etcdctl`.
+//! `cargo run -p callboard-ctl --example commands -- get key`. When invoked as `etcdctl`, it
+//! behaves like that tool.
 
 use std::{
     env,
@@ -17,7 +18,7 @@ use callboard_ctl::{
 /// Commands for local files need the server's storage code.
 struct NoLocalData;
 
-const MISSING: &str = "use the program callboard for this";
+const MISSING: &str = "this command requires the full callboard binary";
 
 impl LocalData for NoLocalData {
     fn snapshot_status(&self, _: &Path) -> Result<SnapshotStatus, LocalDataError> {

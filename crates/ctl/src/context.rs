@@ -179,7 +179,7 @@ impl Context {
         let name = self.global.discovery_srv_name.as_deref();
         discovery::client_endpoints(domain, name, self.global.insecure_discovery).await.map_err(
             |cause| {
-                let message = format!("cannot find endpoints of {domain}: {cause}");
+                let message = format!("cannot discover endpoints for {domain}: {cause}");
                 CommandError::new(ExitStatus::BadConnection, message)
             },
         )

@@ -51,7 +51,7 @@ pub struct CommandLine {
     /// The command.
     #[command(subcommand)]
     pub command: Command,
-    /// The options that all commands have.
+    /// The global options.
     #[command(flatten)]
     pub global: GlobalArgs,
 }
@@ -129,7 +129,7 @@ fn run_with(
                 status => status == ExitStatus::BadConnection,
             };
             if let (Some(name), true) = (&context.global.context, is_about_cluster) {
-                error = error.with_hint(format!("the context {name} is in use"));
+                error = error.with_hint(format!("using the context {name}"));
             }
             if context.global.is_etcdctl {
                 // etcdctl logs in while it connects, and reports a failure to do so separately.

@@ -160,7 +160,7 @@ impl SavedContexts {
                 return error.with_hint("`callboard context save NAME --endpoints …` saves one");
             }
             let names: Vec<&str> = self.contexts.keys().map(String::as_str).collect();
-            error.with_hint(format!("saved are: {}", names.join(", ")))
+            error.with_hint(format!("saved contexts: {}", names.join(", ")))
         })
     }
 }
@@ -170,7 +170,8 @@ impl SavedContext {
     pub fn from_settings(global: &GlobalArgs) -> Result<SavedContext, CommandError> {
         let absolute = |path: &Option<PathBuf>| {
             let absolute = path.as_ref().map(std::path::absolute).transpose();
-            absolute.map_err(|error| CommandError::io("cannot find the current folder", &error))
+            absolute
+                .map_err(|error| CommandError::io("cannot determine the current directory", &error))
         };
         let has_endpoints = global.discovery_srv.is_none();
         let dial_timeout = format_duration(global.dial_timeout);
@@ -246,7 +247,9 @@ pub fn complete(
     }
     let Some(files) = ContextFiles::find(environment) else {
         return match named {
-            Some(_) => Err(CommandError::input("there are no contexts, as HOME is not set")),
+            Some(_) => {
+                Err(CommandError::input("cannot locate the saved contexts: HOME is not set"))
+            }
             None => Ok(()),
         };
     };

@@ -24,28 +24,28 @@ pub enum Program {
 /// How results are printed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]
 pub enum Format {
-    /// Lines for people and scripts.
+    /// Plain text
     #[default]
     Simple,
-    /// One JSON document a result.
+    /// One JSON document per result
     Json,
-    /// A table.
+    /// An ASCII table
     Table,
-    /// One field a line.
+    /// One field per line
     Fields,
-    /// The response as Protobuf.
+    /// The raw Protobuf response
     Protobuf,
 }
 
-/// The options that all commands have. The names are etcdctl's. Ids begin with `global` where an argument of a command
-/// has the same name.
+/// The options that every command accepts, with etcdctl's names. An ID begins with `global` if a
+/// command has an argument with the same name.
 #[derive(Args, Clone, Debug)]
 #[command(next_help_heading = "Connection and output")]
 pub struct GlobalArgs {
     /// The saved context to use. `callboard context` lists them
     #[arg(id = "global-context", long = "context", global = true, value_name = "NAME")]
     pub context: Option<String>,
-    /// The endpoints to connect to. If one fails, the next is tried
+    /// The endpoints to connect to. The first one that responds is used
     #[arg(
         id = "global-endpoints",
         long = "endpoints",
@@ -73,10 +73,10 @@ pub struct GlobalArgs {
     /// The client's certificate (PEM)
     #[arg(id = "global-cert", long = "cert", global = true, value_name = "FILE")]
     pub cert: Option<PathBuf>,
-    /// The key of the client's certificate (PEM)
+    /// The private key for --cert (PEM)
     #[arg(id = "global-key", long = "key", global = true, value_name = "FILE")]
     pub key: Option<PathBuf>,
-    /// Disable TLS for endpoints that have no scheme, even if certificates are given
+    /// Do not use TLS for endpoints without a scheme, unless certificates are given
     #[arg(long, global = true, default_value = "true", hide = true)]
     pub insecure_transport: bool,
     /// Skip server certificate verification
@@ -135,10 +135,10 @@ impl GlobalArgs {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum InvalidValue {
     /// Not a duration.
-    #[error("a duration has a unit: 500ms, 5s, 1m30s")]
+    #[error("expected a duration with a unit, such as 500ms, 5s or 1m30s")]
     Duration,
     /// Not a boolean.
-    #[error("allowed: true, false")]
+    #[error("expected true or false")]
     Boolean,
 }
 

@@ -96,7 +96,7 @@ impl Report for Alarms {
             let next_step = match alarm.alarm() {
                 _ if !self.is_list => "cleared",
                 AlarmType::Nospace => {
-                    "delete keys, then `callboard compaction` and `callboard defrag --cluster`"
+                    "delete keys, then run `callboard compaction` and `callboard defrag --cluster`"
                 }
                 AlarmType::Corrupt => "replace the member: `callboard member replace`",
                 AlarmType::None => "",

@@ -78,7 +78,7 @@ async fn enable(context: &Context) -> Result<(), CommandError> {
                 let needs_root = error.is(ServerErrorKind::NoRootUser);
                 let error = CommandError::from(error);
                 if needs_root {
-                    error.with_hint("`callboard user add root` adds it")
+                    error.with_hint("create it with `callboard user add root`")
                 } else {
                     error
                 }
@@ -106,11 +106,11 @@ impl Report for AuthStatusResponse {
             text.coloured(Colour::Green, "on");
             _ = writeln!(
                 text,
-                ": each client needs a user, and may do what the user's roles allow"
+                ": clients must log in, and are limited to the permissions of their roles"
             );
         } else {
             text.coloured(Colour::Yellow, "off");
-            _ = writeln!(text, ": everybody who reaches the cluster may do everything");
+            _ = writeln!(text, ": anyone who can reach the cluster has full access");
         }
     }
 

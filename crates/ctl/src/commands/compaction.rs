@@ -20,14 +20,14 @@ pub struct CompactionArgs {
     /// The oldest revision to keep
     #[arg(value_name = "REVISION")]
     revisions: Vec<String>,
-    /// Wait until the history is deleted from the disk
+    /// Wait until the history has been physically removed
     #[arg(long)]
     physical: bool,
 }
 
 /// Runs the command.
 pub async fn run(context: &Context, args: CompactionArgs) -> Result<(), CommandError> {
-    const HINT: &str = "`callboard endpoint status -w fields` shows the current revision";
+    const HINT: &str = "`callboard status` shows the current revision";
     let [revision] = &args.revisions[..] else {
         let message = "compaction command needs 1 argument";
         return Err(CommandError::arguments(message).with_hint(HINT));
@@ -41,7 +41,7 @@ pub async fn run(context: &Context, args: CompactionArgs) -> Result<(), CommandE
     if args.physical && context.program == Program::Callboard {
         limit = context.global.command_timeout.unwrap_or(PHYSICAL_TIMEOUT);
     }
-    let progress = Progress::waiting(context, "Deleting history");
+    let progress = Progress::waiting(context, "compacting the history");
     let request = CompactionRequest { revision, physical: args.physical };
     context.client().await?.call(request, limit).await?;
     drop(progress);

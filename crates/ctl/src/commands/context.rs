@@ -14,8 +14,9 @@ use crate::{
 
 /// Manage named connection profiles
 ///
-/// A context has endpoints, certificates and a user, so that nobody types them twice. Flags and variables are stronger.
-/// Use another context for one command with --context NAME or the variable `CALLBOARD_CONTEXT`, and none with --context "".
+/// A context stores a cluster's endpoints, certificates and user. Flags and environment variables
+/// take precedence over it. To use a different context for one command, pass --context NAME or set
+/// `CALLBOARD_CONTEXT`. To use none, pass --context "".
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard context save prod --endpoints https://10.0.0.1:2379 --cacert ca.pem --user root
@@ -34,7 +35,7 @@ enum ContextCommand {
   callboard context save prod --endpoints https://db1:2379,https://db2:2379 --cacert ca.pem
   callboard context save prod --user root --save-password")]
     Save {
-        /// The name
+        /// The context name
         name: String,
         /// Also save the password, in a file that only you can read
         #[arg(long)]
@@ -45,7 +46,7 @@ enum ContextCommand {
   callboard context use prod
   callboard context use --none")]
     Use {
-        /// The name
+        /// The context name
         #[arg(required_unless_present = "none")]
         name: Option<String>,
         /// Unset the current context
@@ -64,16 +65,19 @@ enum ContextCommand {
     /// Delete a context and its password
     #[command(visible_alias = "rm", after_help = "Examples:\n  callboard context delete old")]
     Delete {
-        /// The name
+        /// The context name
         name: String,
     },
 }
 
 /// Runs the command.
-#[expect(clippy::unused_async, reason = "all commands have the same form")]
+#[expect(clippy::unused_async, reason = "all commands have the same signature")]
 pub async fn run(context: &Context, args: ContextArgs) -> Result<(), CommandError> {
     let files = ContextFiles::find(&context.environment).ok_or_else(|| {
-        CommandError::new(ExitStatus::Io, "no folder for contexts: set HOME or XDG_CONFIG_HOME")
+        CommandError::new(
+            ExitStatus::Io,
+            "cannot locate the saved contexts: set HOME or XDG_CONFIG_HOME",
+        )
     })?;
     let mut saved = files.load()?;
     let chosen = context.global.context.clone().filter(|name| !name.is_empty());
@@ -90,12 +94,12 @@ pub async fn run(context: &Context, args: ContextArgs) -> Result<(), CommandErro
             say(
                 context,
                 &match &name {
-                    Some(name) => format!("commands use {name} now"),
-                    None => "commands use no context now".to_owned(),
+                    Some(name) => format!("switched to context {name}"),
+                    None => "unset the current context".to_owned(),
                 },
             )?;
             if let Some(other) = chosen.filter(|chosen| name.as_ref() != Some(chosen)) {
-                eprintln!("callboard: here they still use {other}, as CALLBOARD_CONTEXT names it");
+                eprintln!("callboard: CALLBOARD_CONTEXT is set, so this shell still uses {other}");
             }
             Ok(())
         }
@@ -107,7 +111,7 @@ pub async fn run(context: &Context, args: ContextArgs) -> Result<(), CommandErro
         ContextCommand::Show { name } => {
             let name = name.or(chosen).or_else(|| saved.current.clone()).ok_or_else(|| {
                 let error = CommandError::failure("no context is in use");
-                error.with_hint("`callboard context list` shows them all")
+                error.with_hint("`callboard context list` shows the saved contexts")
             })?;
             let has_password = files.load_passwords()?.contains_key(&name);
             let settings = saved.get(&name)?.clone();
@@ -132,7 +136,7 @@ fn save(
     save_password: bool,
 ) -> Result<(), CommandError> {
     if name.trim().is_empty() {
-        return Err(CommandError::input("the name is empty"));
+        return Err(CommandError::input("the context name is empty"));
     }
     let mut global = context.global.clone();
     let old = saved.contexts.get(name).cloned().unwrap_or_default();
@@ -146,7 +150,7 @@ fn save(
     let password = password.or_else(|| Some(user.split_once(':')?.1.to_owned()));
     if save_password {
         if new.user.is_none() {
-            return Err(CommandError::arguments("name the user of the password with --user"));
+            return Err(CommandError::arguments("--save-password requires --user"));
         }
         let password = password.map_or_else(|| password::ask(context.program, "Password: "), Ok)?;
         files.store_password(name, Some(&password))?;

@@ -11,7 +11,7 @@ Examples:
   callboard cp /app/db/host /backup/    into a folder: /backup/host
   callboard cp /app/ /backup/           all keys: /app/name becomes /backup/name
 
-More keys than fit in one transaction (128, or 1.5 MiB) are copied in several.")]
+More than 128 keys or 1.5 MiB are copied in several transactions.")]
 pub struct CpArgs {
     #[command(flatten)]
     transfer: TransferArgs,

@@ -21,10 +21,13 @@ const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// Reclaim unused disk space on members
 #[derive(clap::Args, Debug)]
-#[command(after_help = "A member does not respond while it is being defragmented.
+#[command(
+    after_help = "Callboard reuses freed space, so this is needed only for etcd. An etcd member does not respond
+while it is being defragmented.
 
 Examples:
-  callboard defrag --cluster")]
+  callboard defrag --cluster"
+)]
 pub struct DefragArgs {
     /// Use all cluster members instead of only --endpoints
     #[arg(long)]
@@ -41,7 +44,7 @@ pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError
     if let Some(data_dir) = &args.data_dir {
         return defragment_offline(data_dir);
     }
-    reject_extra(context.program, &args.args, "name members with --endpoints")?;
+    reject_extra(context.program, &args.args, "select members with --endpoints")?;
     let endpoints = members::endpoints(context, args.cluster).await?;
     let client = context.client().await?;
     let mut is_failed = false;

@@ -64,7 +64,7 @@ pub async fn run(context: &Context, args: DelArgs) -> Result<(), CommandError> {
     let request = args.request()?;
     let is_range = !request.range_end.is_empty();
     if is_range && !args.yes && context.is_interactive() && !confirm(context, &request).await? {
-        return Err(CommandError::failure("nothing is deleted"));
+        return Err(CommandError::failure("nothing was deleted"));
     }
     let response = context.call(request).await?;
     context.print(&response)
@@ -92,7 +92,7 @@ async fn confirm(context: &Context, request: &DeleteRangeRequest) -> Result<bool
     let first = RangeRequest { count_only: false, keys_only: true, limit: 1, ..range };
     let first = context.call(first).await?.kvs.pop().unwrap_or_default();
     let first = without_control_characters(&first.key);
-    context.confirm(&format!("Delete {count} keys? The first one is {first}"))
+    context.confirm(&format!("Delete {count} keys, starting with {first}?"))
 }
 
 impl Report for DeleteRangeResponse {

@@ -44,7 +44,11 @@ pub struct EndpointArgs {
 #[derive(clap::Subcommand, Debug)]
 enum EndpointCommand {
     /// Check that members respond and can commit proposals
-    #[command(after_help = "Examples:\n  callboard endpoint health --cluster")]
+    #[command(after_help = "\
+Unless the output is a terminal, this waits up to --command-timeout for a member that is starting.
+
+Examples:
+  callboard endpoint health --cluster")]
     Health(IgnoredArgs),
     /// Show each member's version, database size, Raft index and leader status
     #[command(after_help = "Examples:
@@ -62,7 +66,7 @@ enum EndpointCommand {
     },
 }
 
-/// Arguments without a meaning, which etcdctl accepts.
+/// Extra arguments, which etcdctl ignores.
 #[derive(clap::Args, Debug)]
 struct IgnoredArgs {
     #[arg(hide = true)]
@@ -74,7 +78,7 @@ pub async fn run(context: &Context, args: EndpointArgs) -> Result<(), CommandErr
     let (EndpointCommand::Health(ignored)
     | EndpointCommand::Status(ignored)
     | EndpointCommand::Hashkv { ignored, .. }) = &args.command;
-    reject_extra(context.program, &ignored.args, "name members with --endpoints")?;
+    reject_extra(context.program, &ignored.args, "select members with --endpoints")?;
     let endpoints = members::endpoints(context, args.cluster).await?;
     match args.command {
         EndpointCommand::Health(_) => health(context, endpoints).await,
@@ -332,8 +336,17 @@ impl Report for Statuses {
                 status.errors.join(", "),
             ]
         });
-        let headings =
-            ["Endpoint", "ID", "Role", "Version", "DB size", "Term", "Index", "To apply", "Errors"];
+        let headings = [
+            "Endpoint",
+            "ID",
+            "Role",
+            "Version",
+            "DB size",
+            "Term",
+            "Index",
+            "Apply lag",
+            "Errors",
+        ];
         let table = Table { headings: headings.map(str::to_owned).into(), rows: rows.collect() };
         text.table(&table, |heading, content| match (heading, content) {
             ("Role", "leader") => Some(Colour::Green),

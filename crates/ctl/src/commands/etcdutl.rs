@@ -34,7 +34,7 @@ pub struct UtilityLine {
 pub enum UtilityCommand {
     /// Inspect and restore snapshots
     Snapshot(SnapshotArgs),
-    /// Reclaim unused space in a data directory
+    /// Do nothing, because members reuse freed space
     Defrag {
         /// The data directory
         #[arg(long, value_name = "DIR")]
@@ -42,7 +42,7 @@ pub enum UtilityCommand {
     },
     /// Hash the keyspace of a snapshot
     Hashkv {
-        /// The file
+        /// The snapshot file
         file: PathBuf,
         /// Hash keys up to this revision (0 for the latest)
         #[arg(long, default_value_t = 0)]

@@ -45,7 +45,7 @@ pub struct GetArgs {
     #[arg(long, value_name = "NUMBER", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true)]
     limit: i64,
-    /// Sort by key, value, version, create or modify (revisions)
+    /// Sort by key, value, version, create (revision) or modify (revision)
     #[arg(long, value_name = "FIELD", default_value = "", hide_default_value = true)]
     sort_by: String,
     /// Sort in this order: ascend or descend
@@ -75,11 +75,11 @@ pub struct GetArgs {
     #[arg(long, value_name = "REVISION", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true, hide_short_help = true)]
     max_create_rev: i64,
-    /// Print only keys that were changed at this revision or later
+    /// Print only keys that were last modified at this revision or later
     #[arg(long, value_name = "REVISION", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true, hide_short_help = true)]
     min_mod_rev: i64,
-    /// Print only keys that were changed at this revision or earlier
+    /// Print only keys that were last modified at this revision or earlier
     #[arg(long, value_name = "REVISION", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true, hide_short_help = true)]
     max_mod_rev: i64,
@@ -141,7 +141,7 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
     let output = &context.output;
     if output.is_for_person && args.keys.len() > 2 {
         let message = "get takes one key, or the start and the end of a range\n\
-                       use --prefix for all keys with the same start";
+                       use --prefix for all keys with a common prefix";
         return Err(CommandError::arguments(message));
     }
     let request = args.request()?;
@@ -224,8 +224,8 @@ async fn explain_nothing(context: &Context, request: RangeRequest) {
     let with_prefix = RangeRequest { range_end, count_only: true, ..request };
     // The user may lack permission to read other keys.
     match context.call(with_prefix).await.map_or(0, |response| response.count) {
-        0 => context.note(format!("no key {key}")),
-        count => context.note(format!("no key {key}, but --prefix finds {count}")),
+        0 => context.note(format!("key {key} not found")),
+        count => context.note(format!("key {key} not found, but --prefix matches {count}")),
     }
 }
 

@@ -27,10 +27,10 @@ const TIME_WIDTH: usize = 21;
 #[command(after_help = "\
 Examples:
   callboard history /app/db/host
-  callboard history /app/ -p     with the lines that changed
+  callboard history /app/ -p     also show the lines that changed
   callboard revert /app/db/host --to 1234
 
-The history reaches back to the last compaction.")]
+The history is available back to the last compaction.")]
 pub struct HistoryArgs {
     /// The key or folder
     name: OsString,
@@ -175,7 +175,7 @@ impl Report for ChangeList {
         }
         let is_cut = |event: &Event| event.kv.as_ref().is_some_and(|kv| kv.version > 1);
         if self.is_complete && !self.is_folder && self.events.last().is_some_and(is_cut) {
-            _ = writeln!(text, "older changes are compacted");
+            _ = writeln!(text, "older changes have been compacted");
         }
     }
 

@@ -10,11 +10,12 @@ use crate::{
 
 /// Print the log of a stopped member
 #[derive(clap::Args, Debug)]
-#[command(after_help = "Who changed a key, and when:
+#[command(after_help = "To find out who changed a key, and when:
   callboard log /var/lib/callboard | jq -c 'select(.keys[]? == \"/app/port\") | [.time, .user]'
 
-Each line is one entry: index, term, time, user, the changed keys, and the request as the v3 API's JSON has it, with \
-keys and values in base64. `uncertain` marks entries at the end that may not have been committed.")]
+Each line is one entry in JSON, with its index, term, time, user, changed keys and request. The
+request has the v3 API's JSON format, with keys and values in base64. `uncertain` marks entries at
+the end that may not have been committed.")]
 pub struct LogArgs {
     /// The data directory of a member that is not running
     dir: PathBuf,

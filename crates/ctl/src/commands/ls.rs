@@ -33,9 +33,9 @@ const PLAIN: &str = "\x1b[0m";
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  callboard ls                 the first folders of all keys
+  callboard ls                 the top-level keys and folders
   callboard ls -l /app/        with sizes, revisions, and the number of keys in each folder
-  callboard ls --full /app/    whole keys, for use in scripts")]
+  callboard ls --full /app/    full keys, for use in scripts")]
 pub struct LsArgs {
     /// The folder. The key /app/db/host is host in the folder /app/db/
     folder: Option<OsString>,

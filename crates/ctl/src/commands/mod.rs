@@ -50,7 +50,7 @@ use crate::{context::Context, error::CommandError};
 
 /// A command with its arguments.
 #[derive(clap::Subcommand, Debug)]
-#[expect(missing_docs, reason = "the arguments of each command say what it does")]
+#[expect(missing_docs, reason = "each command is documented on its arguments")]
 pub enum Command {
     Get(get::GetArgs),
     Put(put::PutArgs),
@@ -67,7 +67,7 @@ pub enum Command {
     Defrag(defrag::DefragArgs),
     MoveLeader(move_leader::MoveLeaderArgs),
     #[command(hide = true, name = "backup-now")]
-    StoreCopy(backup_now::BackupNowArgs),
+    BackupNow(backup_now::BackupNowArgs),
     #[command(hide = true)]
     BackupCompare(backup_compare::BackupCompareArgs),
     #[command(hide = true)]
@@ -118,7 +118,7 @@ pub async fn run(context: &Context, command: Command) -> Result<(), CommandError
         Command::Alarm(args) => alarm::run(context, args).await,
         Command::Defrag(args) => defrag::run(context, args).await,
         Command::MoveLeader(args) => move_leader::run(context, args).await,
-        Command::StoreCopy(args) => backup_now::run(context, args).await,
+        Command::BackupNow(args) => backup_now::run(context, args).await,
         Command::BackupCompare(args) => backup_compare::run(context, args).await,
         Command::BackupRestorePrefix(args) => backup_prefix::run(context, args).await,
         Command::Snapshot(args) => snapshot::run(context, args).await,

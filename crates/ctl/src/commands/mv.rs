@@ -30,8 +30,8 @@ Examples:
   callboard mv /app/name /shop/    into a folder: /shop/name
   callboard mv /app/ /shop/        all keys: /app/name becomes /shop/name
 
-More keys than fit in one transaction (64, or 1.5 MiB) are moved in several. A key is deleted
-only in the transaction that stores its last value under the new name.")]
+More than 64 keys or 1.5 MiB are moved in several transactions. Each key is deleted in the same
+transaction that writes its latest value under the new name.")]
 pub struct MvArgs {
     #[command(flatten)]
     transfer: TransferArgs,
@@ -119,7 +119,7 @@ impl<'a> Transfer<'a> {
     ) -> Result<(), CommandError> {
         let (from, to) = (to_bytes(&args.from), to_bytes(&args.to));
         if from.is_empty() || to.is_empty() {
-            return Err(CommandError::arguments("a key or folder has no empty name"));
+            return Err(CommandError::arguments("the name of a key or folder cannot be empty"));
         }
         let Some(place) = folders::find(context, &from, 0).await? else {
             return Err(folders::missing(context, &from).await);
@@ -135,7 +135,7 @@ impl<'a> Transfer<'a> {
         };
         let mut keys = 1;
         if matches!(place, KeyOrPrefix::Key(_)) {
-            transfer.note_folder(&from, "is a key, taken without").await?;
+            transfer.note_folder(&from, "is a key; this does not include").await?;
         }
         match place {
             KeyOrPrefix::Key(_) if to.ends_with(b"/") => {
@@ -143,7 +143,7 @@ impl<'a> Transfer<'a> {
                 let name = name.strip_prefix(b"/").unwrap_or(name);
                 transfer.to = [&to, name].concat().into();
             }
-            KeyOrPrefix::Key(_) => transfer.note_folder(&to, "becomes a key beside").await?,
+            KeyOrPrefix::Key(_) => transfer.note_folder(&to, "will be a key next to").await?,
             KeyOrPrefix::Folder { prefix, keys: count } => {
                 keys = count;
                 transfer.from = prefix;
@@ -176,10 +176,14 @@ impl<'a> Transfer<'a> {
     async fn reject_overlap(&self) -> Result<(), CommandError> {
         let (from, to) = (shown(&self.from), shown(&self.to));
         if self.from == self.to {
-            return Err(CommandError::arguments(format!("{from} has this name already")));
+            return Err(CommandError::arguments(format!(
+                "the source and the destination are both {from}"
+            )));
         }
         if self.is_folder && self.to.starts_with(&self.from) {
-            return Err(CommandError::arguments(format!("{to} is in the folder {from} itself")));
+            return Err(CommandError::arguments(format!(
+                "the destination {to} is inside the source {from}"
+            )));
         }
         // /a/b/ to /a/: the key /a/b/b/c would become /a/b/c.
         if self.is_folder
@@ -188,8 +192,8 @@ impl<'a> Transfer<'a> {
             let inner = Bytes::from([&self.from, rest].concat());
             if folders::count(self.context, &inner, 0).await? > 0 {
                 let inner = shown(&inner);
-                let message = format!("the new names of {inner} are in the folder {from} itself");
-                let hint = "give it a name outside first, and then the final one";
+                let message = format!("the new names of {inner} would be inside the source {from}");
+                let hint = "move it to a temporary name outside the folder first";
                 return Err(CommandError::arguments(message).with_hint(hint));
             }
         }
@@ -248,23 +252,24 @@ impl<'a> Transfer<'a> {
         };
         if plan.overwritten > 0 && !self.args.force {
             let exist = match plan.overwritten {
-                1 => "exists with another value",
-                _ => "exist with other values",
+                1 => "already exists with a different value",
+                _ => "already exist with different values",
             };
             let message = format!("{first}{others} {exist}");
-            return Err(CommandError::failure(message).with_hint("--force overwrites"));
+            return Err(CommandError::failure(message).with_hint("use --force to overwrite"));
         }
         let mut question = String::new();
         if !plan.is_one_transaction {
             let (verb, participle) =
                 if self.is_move { ("move", "moved") } else { ("copy", "copied") };
             question = format!(
-                "{keys} keys do not fit in one transaction. Until all are {participle}, others see a \
-                 part of them. To go on after an interruption, {verb} them again."
+                "{keys} keys do not fit in one transaction. Other clients may see a partial result \
+                 until all are {participle}. If interrupted, {verb} them again to resume."
             );
         }
         if plan.overwritten > 1 {
-            _ = write!(question, "{first}{others} will be overwritten.");
+            let separator = if question.is_empty() { "" } else { "\n" };
+            _ = write!(question, "{separator}{first}{others} will be overwritten.");
         }
         if question.is_empty() || self.args.yes {
             return Ok(());
@@ -273,10 +278,10 @@ impl<'a> Transfer<'a> {
             self.context.note(question);
             return Ok(());
         }
-        if self.context.confirm(&format!("{question}\nGo on?"))? {
+        if self.context.confirm(&format!("{question}\nContinue?"))? {
             Ok(())
         } else {
-            Err(CommandError::failure("nothing is changed"))
+            Err(CommandError::failure("nothing was changed"))
         }
     }
 
@@ -318,7 +323,7 @@ impl<'a> Transfer<'a> {
                 && !self.args.force
             {
                 let target = shown(&item.target);
-                return Err(CommandError::failure(format!("{target} was stored meanwhile")));
+                return Err(CommandError::failure(format!("{target} was written concurrently")));
             }
             let mut transaction = Transaction::default();
             let is_added = |item: &&TransferItem| transaction.add(&self.writes(item));
@@ -340,7 +345,7 @@ impl<'a> Transfer<'a> {
                     attempts += 1;
                     if attempts == ATTEMPTS_MAX {
                         let key = shown(keys.first().map_or(b"", |key| key));
-                        let message = format!("others change {key} all the time");
+                        let message = format!("{key} keeps being modified concurrently");
                         return Err(CommandError::failure(message));
                     }
                     items = self.read_again(items).await?;
@@ -436,7 +441,7 @@ impl<'a> Transfer<'a> {
         if done.leases > 0 {
             let keys = number_of_keys(done.leases);
             self.context.note(format_args!(
-                "{keys} had a lease before and will no longer expire; --keep-lease keeps it"
+                "{keys} had a lease and will no longer expire; use --keep-lease to keep it"
             ));
         }
         if self.is_move && self.is_folder {
@@ -444,7 +449,8 @@ impl<'a> Transfer<'a> {
             if rest > 0 {
                 let from = shown(&self.from);
                 let keys = number_of_keys(rest);
-                self.context.note(format_args!("{keys} in {from}, stored meanwhile, did not move"));
+                self.context
+                    .note(format_args!("did not move {keys} written to {from} in the meantime"));
             }
         }
         Ok(())
@@ -455,11 +461,11 @@ impl TransferSummary {
     /// Adds the work completed so far to an error.
     fn explain(&self, error: CommandError) -> CommandError {
         if self.keys == 0 {
-            return error.with_hint("nothing is changed");
+            return error.with_hint("nothing was changed");
         }
         let done = if self.is_move { "moved" } else { "copied" };
         let keys = number_of_keys(self.keys);
-        error.with_hint(format!("{done} {keys} before; run the command again to resume"))
+        error.with_hint(format!("{done} {keys} so far; run the command again to resume"))
     }
 }
 

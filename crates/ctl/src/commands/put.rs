@@ -75,7 +75,7 @@ impl PutArgs {
             None => {
                 let value = read_value().map_err(|_| missing())?;
                 if value.is_empty() {
-                    return Err(missing().with_hint("an empty value is given as ''"));
+                    return Err(missing().with_hint("to store an empty value, pass ''"));
                 }
                 value.into()
             }
@@ -94,7 +94,7 @@ impl PutArgs {
 /// Runs the command.
 pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     if context.output.is_for_person && args.arguments.len() > 2 {
-        let message = "put takes one key and one value\nput quotes around a value with blanks";
+        let message = "put takes one key and one value\nquote a value that contains spaces";
         return Err(CommandError::arguments(message));
     }
     let is_callboard = !context.global.is_etcdctl;
@@ -118,7 +118,7 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
 fn read_value(is_interactive: bool) -> io::Result<Vec<u8>> {
     let is_typed = is_interactive && io::stdin().is_terminal();
     if is_typed {
-        eprintln!("Type the value. End it with Enter and Ctrl-D:");
+        eprintln!("Type the value, then press Enter and Ctrl-D:");
     }
     let mut value = Vec::new();
     io::stdin().lock().read_to_end(&mut value)?;

@@ -25,11 +25,11 @@ const SHOWN_MAX: usize = 50;
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
 Examples:
-  callboard revert /app/db/host          undo the last change, also a deletion
-  callboard revert /app/ --to 1234       all values as at a revision
-  callboard revert /app/ --to 10m --dry-run    as 10 minutes ago
+  callboard revert /app/db/host          undo the last change, even a deletion
+  callboard revert /app/ --to 1234       restore all values as of a revision
+  callboard revert /app/ --to 10m        as of 10 minutes ago
 
-`callboard history` lists the revisions. Keys that did not exist then are deleted.")]
+`callboard history` lists the revisions. Keys that did not exist at that point are deleted.")]
 pub struct RevertArgs {
     /// The key or folder
     name: OsString,
@@ -82,28 +82,31 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         context.output.write(&text.into_bytes())?;
     }
     if changes.is_empty() {
-        return print(context, &format!("no changes: {name} is as it was at revision {revision}"));
+        return print(context, &format!("no changes: {name} already matches revision {revision}"));
     }
     if args.dry_run {
-        return print(context, &format!("not done: return to revision {revision} ({summary})"));
+        return print(
+            context,
+            &format!("dry run: would revert to revision {revision} ({summary})"),
+        );
     }
     let hidden = changes.len().saturating_sub(SHOWN_MAX);
     if hidden > 0 {
-        print(context, &format!("… and {}", number_of_keys(hidden as u64)))?;
+        print(context, &format!("… and {} not shown", number_of_keys(hidden as u64)))?;
     }
-    let mut question = format!("Return to revision {revision} ({summary})?");
+    let mut question = format!("Revert to revision {revision} ({summary})?");
     if changes.len() > OPERATIONS_MAX {
         question.insert_str(
             0,
-            "This does not fit in one transaction: until the end, others see a part of it.\n",
+            "This does not fit in one transaction, so other clients may see a partial update.\n",
         );
     }
     if !args.yes && !context.confirm(&question)? {
-        return Err(CommandError::failure("nothing is changed"));
+        return Err(CommandError::failure("nothing was changed"));
     }
     changes::write(context, &changes, true).await?;
     let present = comparison.first_revision();
-    print(context, &format!("{name} is as it was at revision {revision} ({summary})"))?;
+    print(context, &format!("reverted {name} to revision {revision} ({summary})"))?;
     if context.output.is_for_person {
         print(context, &format!("to undo this: callboard revert {name} --to {present}"))?;
     }

@@ -76,7 +76,7 @@ enum RoleCommand {
     #[command(after_help = "Examples:
   callboard role revoke-permission reader /app/ --prefix")]
     RevokePermission {
-        /// The same keys as in the permission
+        /// The role, and the key or range exactly as it was granted
         #[arg(value_names = ["ROLE", "KEY", "END"], num_args = 0..)]
         args: Vec<OsString>,
         #[command(flatten)]
@@ -141,7 +141,7 @@ async fn grant(
         _ => {
             let message = format!("invalid permission type: {}", access.to_string_lossy());
             return Err(
-                CommandError::arguments(message).with_hint("allowed: read, write, readwrite")
+                CommandError::arguments(message).with_hint("expected read, write or readwrite")
             );
         }
     };
@@ -198,7 +198,7 @@ async fn revoke(
 }
 
 fn role_name(name: OsString) -> Result<String, CommandError> {
-    name.into_string().map_err(|_| CommandError::arguments("the name of a role must be UTF-8"))
+    name.into_string().map_err(|_| CommandError::arguments("role names must be valid UTF-8"))
 }
 
 impl RangeArgs {
@@ -253,7 +253,7 @@ impl Report for Role {
     fn terminal(&self, text: &mut Text) {
         text.label(format!("Role {}", self.name));
         if self.response.perm.is_empty() {
-            _ = writeln!(text, " allows nothing");
+            _ = writeln!(text, " has no permissions");
         } else {
             _ = writeln!(text);
             text.table(&self.permissions(), |_, _| None);
@@ -327,9 +327,9 @@ fn described_range(Permission { key, range_end, .. }: &Permission) -> String {
     match (&key[..], &range_end[..]) {
         (key, []) => quoted(key),
         (b"\0", b"\0") => "all keys".to_owned(),
-        (key, end) if prefix_end(key) == end => format!("all that start with {}", quoted(key)),
-        (key, b"\0") => format!("all from {} on", quoted(key)),
-        (key, end) => format!("all from {} to before {}", quoted(key), quoted(end)),
+        (key, end) if prefix_end(key) == end => format!("prefix {}", quoted(key)),
+        (key, b"\0") => format!("{} and all later keys", quoted(key)),
+        (key, end) => format!("from {} up to but excluding {}", quoted(key), quoted(end)),
     }
 }
 
@@ -362,14 +362,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn permissions_are_described_for_people() {
+    fn permissions_are_described_in_words() {
         for (key, end, description) in [
             (&b"a"[..], &b""[..], "a"),
             (b"a b", b"", "\"a b\""),
             (b"\0", b"\0", "all keys"),
-            (b"/app/", b"/app0", "all that start with /app/"),
-            (b"a", b"\0", "all from a on"),
-            (b"a", b"c", "all from a to before c"),
+            (b"/app/", b"/app0", "prefix /app/"),
+            (b"a", b"\0", "a and all later keys"),
+            (b"a", b"c", "from a up to but excluding c"),
         ] {
             let [key, range_end] = [key, end].map(Bytes::copy_from_slice);
             assert_eq!(described_range(&Permission { perm_type: 0, key, range_end }), description);

@@ -88,11 +88,11 @@ struct RestoreArgs {
     /// Accept a file without a checksum
     #[arg(long)]
     skip_hash_check: bool,
-    /// Raise the revision by this number, which must exceed the number of changes since the snapshot
+    /// Increase the revision by N, which must exceed the number of changes since the snapshot
     #[arg(long, value_name = "N", default_value_t = 0, hide_default_value = true)]
     bump_revision: u64,
-    /// Compact everything up to the raised revision, so that watches from before end with an error instead of
-    /// missing changes. Required with --bump-revision
+    /// Compact up to the new revision, so that existing watches fail instead of missing changes.
+    /// Required with --bump-revision
     #[arg(long)]
     mark_compacted: bool,
     /// Accepted for compatibility. It tunes etcd's database, which Callboard does not use

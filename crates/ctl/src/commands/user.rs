@@ -35,7 +35,7 @@ enum UserCommand {
     #[command(after_help = "Examples:
   callboard user add alice
   callboard user add backup --interactive=false < password.txt
-  callboard user add alice --no-password       # who has a client certificate for alice")]
+  callboard user add alice --no-password       # logs in with a client certificate")]
     Add(AddArgs),
     /// Delete a user
     #[command(after_help = "Examples:\n  callboard user delete alice")]
@@ -63,7 +63,7 @@ enum UserCommand {
     Passwd {
         #[arg(value_name = "NAME")]
         args: Vec<String>,
-        /// Prompt for the password. If `false`, read it from standard input
+        /// Prompt for the password. With --interactive=false, read it from standard input
         #[arg(long, default_value = "true")]
         interactive: bool,
     },
@@ -86,10 +86,10 @@ struct AddArgs {
     /// The name, or NAME:PASSWORD
     #[arg(value_name = "NAME")]
     args: Vec<String>,
-    /// Prompt for the password. If `false`, read it from standard input
+    /// Prompt for the password. With --interactive=false, read it from standard input
     #[arg(long, default_value = "true")]
     interactive: bool,
-    /// The password. Other users of this machine can see it
+    /// The password. It is visible to other users of this machine in the process list
     #[arg(long, value_name = "PASSWORD", default_value = "", hide_default_value = true)]
     new_user_password: String,
     /// Add a user who can authenticate only with a client certificate

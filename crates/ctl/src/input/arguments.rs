@@ -37,10 +37,10 @@ pub enum NumberError {
     #[error("strconv.ParseInt: parsing {}: value out of range", go_quoted(.0.as_bytes()))]
     OutOfRange(String),
     /// The value of an option is not a number.
-    #[error("a number is expected")]
+    #[error("expected a number")]
     NotANumber,
     /// The text is neither a number nor a duration.
-    #[error("a number of seconds is expected, or a duration like 10m")]
+    #[error("expected a number of seconds, or a duration such as 10m")]
     NotSeconds,
 }
 
@@ -112,7 +112,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn numbers_are_rejected_in_the_words_of_go() {
+    fn number_errors_match_go() {
         assert_eq!(parse_number("-7", 10), Ok(-7));
         let rejected = |text| parse_number(text, 10).unwrap_err().to_string();
         assert_eq!(rejected("x\n"), r#"strconv.ParseInt: parsing "x\n": invalid syntax"#);

@@ -54,7 +54,7 @@ pub fn is_unknown_format(error: &clap::Error) -> bool {
         && !context(ContextKind::InvalidValue).is_empty()
 }
 
-/// Returns what is wrong with a value.
+/// Returns Go's reason for rejecting a value.
 fn cause(error: &clap::Error, value: &str) -> String {
     let quoted = go_quoted(value.as_bytes());
     let invalid = error.source().and_then(|source| source.downcast_ref());
@@ -81,7 +81,7 @@ mod tests {
     use crate::{parse, settings::Program};
 
     #[test]
-    fn arguments_are_rejected_in_the_words_of_go() {
+    fn argument_errors_match_go() {
         for (line, message) in [
             ("watsch a", r#"unknown command "watsch" for "etcdctl""#),
             ("get --foo=1 a", "unknown flag: --foo"),

@@ -62,7 +62,7 @@ pub fn read_new(program: Program) -> Result<String, CommandError> {
     }
     if line.is_empty() {
         let error = CommandError::arguments("empty password");
-        return Err(error.with_hint("write it to standard input, as one line"));
+        return Err(error.with_hint("pass it as one line on standard input"));
     }
     Ok(line)
 }
@@ -84,7 +84,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_keeps_its_blanks() {
+    fn a_password_keeps_its_spaces() {
         for line in ["a b ", "a b \n", "a b \r\n", "\u{feff}a b \r\n"] {
             assert_eq!(without_line_marks(line), "a b ");
         }

@@ -145,8 +145,8 @@ pub async fn write(
             Ok(Outcome::Conflict { keys }) => {
                 let first = shown(keys.first().unwrap_or(&changed[0].key));
                 let message = match keys.len() {
-                    0 | 1 => format!("{first} has changed meanwhile"),
-                    count => format!("{first} and {} more have changed meanwhile", count - 1),
+                    0 | 1 => format!("{first} was modified concurrently"),
+                    count => format!("{first} and {} more were modified concurrently", count - 1),
                 };
                 CommandError::failure(message).with_hint("run the command again")
             }
@@ -156,8 +156,8 @@ pub async fn write(
             }
         };
         return Err(match (written, changes.len()) {
-            (0, _) if is_guarded => error.with_hint("nothing is written"),
-            (_, total) => error.with_hint(format!("{written} of {total} keys are written")),
+            (0, _) if is_guarded => error.with_hint("nothing was written"),
+            (_, total) => error.with_hint(format!("{written} of {total} keys were written")),
         });
     }
     Ok(())

@@ -82,14 +82,14 @@ pub async fn explain(context: &Context, error: CommandError) -> CommandError {
         let range = RangeRequest { key: Bytes::from_static(&[0]), ..RangeRequest::default() };
         let oldest = read_events(context, &range, 1, None, |_| {}).await;
         if let Ok(Some(oldest)) = oldest {
-            let message = format!("the history begins at revision {oldest}, after a compaction");
+            let message = format!("revisions before {oldest} have been compacted");
             return CommandError::failure(message);
         }
     } else if error.server_error == Some(ServerErrorKind::FutureRevision) {
         let request = RangeRequest { count_only: true, ..range_of(&Bytes::from_static(b"/")) };
         if let Ok(response) = context.call(request).await {
             let revision = response.header.map_or(0, |header| header.revision);
-            return CommandError::failure(format!("the present revision is only {revision}"));
+            return CommandError::failure(format!("the current revision is only {revision}"));
         }
     }
     error

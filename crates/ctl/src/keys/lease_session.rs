@@ -215,8 +215,9 @@ impl<'a> LeaseSession<'a> {
             let Some(last) = response.kvs.first() else { break };
             if !has_waited && self.context.output.is_for_person {
                 let last = without_control_characters(&last.key);
-                self.context
-                    .note(format_args!("waiting until {last} is released; Ctrl-C ends this"));
+                self.context.note(format_args!(
+                    "waiting for {last} to be released; press Ctrl-C to cancel"
+                ));
             }
             has_waited = true;
             let header = response.header.unwrap_or_default();

@@ -39,7 +39,7 @@ pub enum RevisionOrTimeError {
     #[error("the first revision is 1")]
     RevisionNotPositive,
     /// The text is neither a revision, a time nor a duration.
-    #[error("allowed: a revision like 1234, or a time like 10m, 14:30, 2026-01-31T14:30:00Z")]
+    #[error("expected a revision (1234) or a time (10m, 14:30, 2026-01-31T14:30:00Z)")]
     Syntax,
 }
 
@@ -96,7 +96,9 @@ impl RevisionOrTime {
             found => found?,
         };
         let found = found.revisions.first().map(|found| found.revision);
-        found.ok_or_else(|| CommandError::failure(format!("there is no revision until {time}")))
+        found.ok_or_else(|| {
+            CommandError::failure(format!("there is no revision at or before {time}"))
+        })
     }
 }
 

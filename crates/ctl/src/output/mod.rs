@@ -378,7 +378,7 @@ impl Output {
     /// Fails if binary data would be written to a user's terminal.
     pub fn check_destination(&self) -> Result<(), CommandError> {
         if self.format == Format::Protobuf && self.is_for_person {
-            let message = "protobuf is not for terminals\nwrite it to a file with > FILE";
+            let message = "cannot print protobuf to a terminal\nredirect it to a file with > FILE";
             return Err(CommandError::arguments(message));
         }
         Ok(())
@@ -474,7 +474,7 @@ mod tests {
     }
 
     #[test]
-    fn json_has_the_escapes_of_go() {
+    fn json_is_escaped_as_in_go() {
         let text = "<a>&&\u{2028}\u{8}\u{c}\n\r\t\u{1}\u{7f}é\"\\/";
         let json = r#""\u003ca\u003e\u0026\u0026\u2028\u0008\u000c\n\r\t\u0001é\"\\/""#;
         assert_eq!(to_json(&text).unwrap().replace('\x7f', ""), json);

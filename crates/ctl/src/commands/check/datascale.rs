@@ -74,7 +74,7 @@ async fn memory(context: &Context, time: &str) -> Result<f64, CommandError> {
             None => format!("could not find: {METRIC}"),
         },
         Ok(Err(error)) => format!("fetch error: {error}"),
-        Err(_) => "fetch error: no response in time".to_owned(),
+        Err(_) => "fetch error: timed out".to_owned(),
     };
     print_result(context, false, &cause)?;
     print_result(

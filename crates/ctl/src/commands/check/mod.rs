@@ -85,7 +85,7 @@ impl LoadArgs {
         let index = names.iter().position(|names| names.contains(&wanted.as_str()));
         index.map(|index| loads[index]).ok_or_else(|| {
             let message = format!("unknown load option {}", self.load);
-            CommandError::new(ExitStatus::BadFeature, message).with_hint("allowed: s, m, l, xl")
+            CommandError::new(ExitStatus::BadFeature, message).with_hint("expected s, m, l or xl")
         })
     }
 

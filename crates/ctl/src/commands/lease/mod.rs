@@ -139,9 +139,9 @@ fn parse_ttl(text: &str, program: Program) -> Result<i64, CommandError> {
 async fn revoke(context: &Context, id: i64, yes: bool) -> Result<(), CommandError> {
     if !yes && context.is_interactive() {
         let keys = context.call(LeaseTimeToLiveRequest { id, keys: true }).await?.keys;
-        let question = format!("Revoke the lease, and delete its {} keys?", keys.len());
+        let question = format!("Revoke the lease and delete its {} keys?", keys.len());
         if keys.len() > 1 && !context.confirm(&question)? {
-            return Err(CommandError::failure("nothing is deleted"));
+            return Err(CommandError::failure("nothing was deleted"));
         }
     }
     let response = context.call(LeaseRevokeRequest { id }).await;

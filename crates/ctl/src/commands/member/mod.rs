@@ -86,7 +86,7 @@ enum MemberCommand {
 pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CommandError> {
     match args.command {
         MemberCommand::List { consistency, args } => {
-            reject_extra(context.program, &args, "the list always has all members")?;
+            reject_extra(context.program, &args, "this command always lists all members")?;
             let linearizable = !is_serializable(&consistency)?;
             let response = context.call(MemberListRequest { linearizable }).await?;
             context.print(&MemberList { response, is_hex: context.output.is_hex })

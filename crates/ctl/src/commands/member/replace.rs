@@ -39,9 +39,9 @@ const CHANGE_TIMEOUT: Duration = Duration::from_secs(60);
 /// Replace a member whose machine or data is lost
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
-Checks that the other members have a majority, removes the member, adds its successor, prints the
-command that starts it, waits until it has all data, and gives it its vote. After an interruption
-run the command again.
+Checks that the other members have a quorum, removes the member, and adds its replacement as a
+learner. It then prints the command that starts the replacement, waits for it to catch up, and
+promotes it. If interrupted, run the command again to resume.
 
 Examples:
   callboard member replace n3
@@ -82,7 +82,7 @@ pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandErro
             Err(CommandError::new(ExitStatus::Interrupted, "interrupted"))
         }
     }
-    .map_err(|error| error.with_hint(format!("to go on: {}", replacement.command())))
+    .map_err(|error| error.with_hint(format!("to resume: {}", replacement.command())))
 }
 
 async fn list(context: &Context, client: &Client) -> Result<Vec<Member>, RpcError> {
@@ -113,7 +113,7 @@ async fn check(
     }
     let name = &old.name;
     if voters.len() == 1 {
-        let message = format!("{name} is the only member: it cannot be replaced");
+        let message = format!("cannot replace {name} because it is the only member");
         let hint = "add another one with `callboard member add`, or restore a snapshot";
         return Err(CommandError::failure(message).with_hint(hint));
     }
@@ -124,23 +124,28 @@ async fn check(
     }
     let is_removable = working + usize::from(old_works) > voters.len() / 2;
     if !is_removable || working <= others / 2 {
-        let message =
-            format!("without {name} only {working} of {others} members work: that is no majority");
+        let message = format!(
+            "without {name}, only {working} of {others} members are healthy, which is not a quorum"
+        );
         let hint = format!("no leader or no response: {}", silent.join(", "));
         return Err(CommandError::failure(message)
             .with_hint(hint)
-            .with_hint("start them first. If they are lost, too, restore a snapshot"));
+            .with_hint("start them first, or restore a snapshot if they are also lost"));
     }
     let question = if old_works {
-        format!("{name} works. Replace it anyway?")
+        format!("{name} is healthy. Replace it anyway?")
     } else {
         format!("{name} is not responding. Remove it? It cannot rejoin with its existing data.")
     };
     if old_works && !context.is_interactive() {
-        let message = format!("{name} works: there is nothing to replace");
+        let message = format!("{name} is healthy, so there is nothing to replace");
         return Err(CommandError::failure(message).with_hint("--yes replaces it anyway"));
     }
-    if context.confirm(&question)? { Ok(()) } else { Err(CommandError::failure("nothing changed")) }
+    if context.confirm(&question)? {
+        Ok(())
+    } else {
+        Err(CommandError::failure("nothing was changed"))
+    }
 }
 
 /// Returns a member's status if it responds at any of its addresses.
@@ -188,7 +193,9 @@ impl Replacement<'_> {
                 let message = format!("there is no member {:?}", args.member);
                 return Err(CommandError::arguments(message)
                     .with_hint(format!("members: {}", members::names(members)))
-                    .with_hint("if it is removed already, give its successor's --peer-urls"));
+                    .with_hint(
+                        "if it has already been removed, pass its replacement's --peer-urls",
+                    ));
             }
         };
         let mut client_urls = split(&args.client_urls);
@@ -235,7 +242,7 @@ impl Replacement<'_> {
             let response = self.client.call(MemberRemoveRequest { id }, timeout).await;
             retry_later(response.map(drop), started).await?;
         }
-        eprintln!("{} ({id:x}) is removed", self.name);
+        eprintln!("removed {} ({id:x})", self.name);
         Ok(())
     }
 
@@ -248,7 +255,7 @@ impl Replacement<'_> {
             let is_successor =
                 |member: &&Member| member.name == self.name || member.peer_ur_ls == self.peer_urls;
             if let Some(successor) = members.iter().find(is_successor) {
-                eprintln!("{} ({:x}) is added", self.name, successor.id);
+                eprintln!("added {} ({:x})", self.name, successor.id);
                 return Ok(successor.id);
             }
             let peer_ur_ls = self.peer_urls.clone();
@@ -262,7 +269,7 @@ impl Replacement<'_> {
     /// Waits until the replacement has started and caught up, then promotes it.
     async fn promote(&self, id: u64) -> Result<(), CommandError> {
         let Replacement { context, client, name, .. } = self;
-        let progress = Progress::waiting(context, format!("waiting until {name} is started"));
+        let progress = Progress::waiting(context, format!("waiting for {name} to start"));
         let mut is_start_shown = false;
         loop {
             let members = self.list().await?;
@@ -280,20 +287,20 @@ impl Replacement<'_> {
                 let leader = client.call(request, context.global.command_timeout()).await;
                 let done = status(client, successor).await.map_or(0, |it| it.raft_applied_index);
                 let total = leader.map_or(0, |leader| leader.raft_index);
-                progress.set_message(format!("{name} has {done} of {total} changes"));
+                progress.set_message(format!("{name} has applied {done} of {total} entries"));
             } else if !is_start_shown {
                 is_start_shown = true;
                 eprintln!("start {name} on its machine with this command:\n");
                 let line = self.start_command(&members, id);
                 context.output.write(format!("{line}\n").as_bytes())?;
                 if self.peer_urls.iter().any(|url| url.starts_with("https")) {
-                    eprintln!("\nAdd the options for certificates that the other members have.");
+                    eprintln!("\nAdd the same TLS options as on the other members.");
                 }
             }
             sleep(POLL_INTERVAL).await;
         }
         drop(progress);
-        eprintln!("{name} has its vote: the replacement is finished");
+        eprintln!("{name} is now a voting member; the replacement is complete");
         Ok(())
     }
 

@@ -47,7 +47,8 @@ pub fn parse(line: &[u8], is_strict: bool) -> Result<Compare, CommandError> {
     let number = |radix| {
         parse_number(&String::from_utf8_lossy(&value), radix).map_err(|_| {
             let message = format!("invalid txn compare request: {shown}");
-            CommandError::input(message).with_hint(format!("{target} is compared with a number"))
+            CommandError::input(message)
+                .with_hint(format!("{target} must be compared with a number"))
         })
     };
     let lease = || number(16).or_else(|error| if is_strict { Err(error) } else { number(10) });

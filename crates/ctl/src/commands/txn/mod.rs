@@ -25,8 +25,9 @@ use crate::{
 
 /// Run a conditional, atomic transaction
 #[derive(clap::Args, Debug)]
-#[command(after_help = "Standard input has three parts: conditions, commands for the case that all
-hold, and commands for the other case. An empty line ends each part.
+#[command(after_help = "\
+Standard input has three sections, each ended by an empty line: the conditions, the commands to run
+if all conditions hold, and the commands to run otherwise.
 
 Example:
   callboard txn <<'END'
@@ -38,7 +39,7 @@ Example:
 
   END
 
-Conditions compare version, create, mod (revisions), value or lease by = != < >")]
+A condition compares a key's version, create or mod revision, value or lease using =, !=, < or >.")]
 #[command(override_usage = "callboard txn [OPTIONS]")]
 pub struct TxnArgs {
     /// Prompt for each part of the transaction
@@ -60,7 +61,8 @@ enum Operation {
 pub async fn run(context: &Context, args: TxnArgs) -> Result<(), CommandError> {
     if !args.arguments.is_empty() {
         let message = "txn command does not accept argument";
-        return Err(CommandError::arguments(message).with_hint("it reads standard input"));
+        return Err(CommandError::arguments(message)
+            .with_hint("the transaction is read from standard input"));
     }
     let can_correct = context.is_interactive();
     let is_strict = context.program != Program::Callboard;
@@ -74,7 +76,8 @@ pub async fn run(context: &Context, args: TxnArgs) -> Result<(), CommandError> {
     prompt("compares:")?;
     let compare = input.read_part(|line| condition::parse(line, is_strict))?;
     if input.has_ended {
-        let message = "the transaction ends within its conditions\nan empty line ends them";
+        let message =
+            "the input ended in the conditions section\nend each section with an empty line";
         return Err(CommandError::input(message));
     }
     prompt("success requests (get, put, del):")?;

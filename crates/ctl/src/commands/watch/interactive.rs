@@ -23,7 +23,7 @@ use crate::{
 /// Runs the command.
 pub async fn run(context: &Context, variables: &Variables) -> Result<(), CommandError> {
     if context.is_interactive() {
-        context.note("write `watch KEY` for each watch, with its options; Ctrl-D ends all");
+        context.note("enter `watch KEY [OPTIONS]` for each watch; press Ctrl-D to exit");
     }
     let mut lines = read_lines();
     let mut watches = FuturesUnordered::new();

@@ -33,9 +33,9 @@ use crate::{
 /// Watch keys and print each change, or run a program for it
 #[derive(clap::Args, Debug)]
 #[command(after_help = "\
-A key that ends in / stands for all keys below it. The program reads the new value from standard
-input, and has the variables CALLBOARD_EVENT_KEY, CALLBOARD_EVENT_VALUE, CALLBOARD_EVENT_TYPE (PUT or DELETE) and
-CALLBOARD_EVENT_REVISION.
+A key that ends in / matches all keys under it. The program receives the new value on standard
+input, and the variables CALLBOARD_EVENT_KEY, CALLBOARD_EVENT_VALUE, CALLBOARD_EVENT_TYPE (PUT or
+DELETE) and CALLBOARD_EVENT_REVISION.
 
 Examples:
   callboard watch /app/greeting
@@ -125,31 +125,31 @@ impl Watch {
         };
         if args.program.is_empty() && has_separator {
             let message = "bad number of arguments (found separator --, but no commands)";
-            return rejected(message, "write the program that is to run for each change after --");
+            return rejected(message, "specify the program to run after --");
         }
         let has_end_and_prefix = args.has_end_and_prefix(variables);
         let keys: Vec<OsString> = match &variables.key {
             Some(_) if !args.keys.is_empty() => {
                 let message = "bad number of arguments (found conflicting environment key)";
-                return rejected(message, "a key is given, and another one in ETCDCTL_WATCH_KEY");
+                return rejected(message, "a key argument conflicts with ETCDCTL_WATCH_KEY");
             }
             Some(key) => [key].into_iter().chain(&variables.range_end).cloned().collect(),
             None => args.keys,
         };
         if keys.is_empty() {
-            return rejected("bad number of arguments", "name a key, or a folder like /app/");
+            return rejected("bad number of arguments", "specify a key, or a folder such as /app/");
         }
         if has_end_and_prefix {
             return rejected(
                 "`range_end` and `--prefix` are mutually exclusive",
-                "--prefix needs one key\nwrite -- before a program that is to run for each change",
+                "--prefix takes exactly one key\nto run a program for each change, put -- before it",
             );
         }
         if keys.len() > 2 && context.output.is_for_person {
             return rejected(
                 "bad number of arguments",
                 "watch takes one key, or the start and the end of a range\n\
-                 write -- before a program that is to run for each change",
+                 to run a program for each change, put -- before it",
             );
         }
         let is_folder = context.program == Program::Callboard
@@ -259,19 +259,22 @@ fn print_end(
     let explanation = match response.compact_revision {
         0 if server_error == Some(ServerErrorKind::EmptyWatchRange) => {
             "the end of the range is before its start\n\
-             write -- before a program that is to run for each change"
+             to run a program for each change, put -- before it"
                 .to_owned()
         }
         0 => {
             let cause = cause.rsplit(" desc = ").next().unwrap_or_default();
             let is_denied = server_error == Some(ServerErrorKind::PermissionDenied);
-            let next_step =
-                if is_denied { "\nname a user who may do this with --user" } else { "" };
+            let next_step = if is_denied {
+                "\nuse --user to log in as a user who has this permission"
+            } else {
+                ""
+            };
             format!("the server ended the watch: {cause}{next_step}")
         }
         oldest => format!(
-            "the changes of revision {next_revision} no longer exist, as the history was compacted\n\
-             --rev {oldest} begins with the oldest ones that are left"
+            "revision {next_revision} has been compacted\n\
+             --rev {oldest} starts at the oldest available revision"
         ),
     };
     if context.program != Program::Callboard {
