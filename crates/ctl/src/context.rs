@@ -84,6 +84,16 @@ impl Context {
         self.client.get().is_some_and(Client::is_login_pending)
     }
 
+    /// As `etcdctl` with a user, fails unless a server can be reached. The original logs in before
+    /// it runs a command, even one that would otherwise tolerate unreachable endpoints.
+    pub async fn connect_for_login(&self) -> Result<(), CommandError> {
+        let client = self.client().await?;
+        if self.global.is_etcdctl && client.is_login_pending() {
+            client.wait_for_endpoint(self.global.command_timeout()).await?;
+        }
+        Ok(())
+    }
+
     /// Sends a request to the cluster.
     pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, CommandError> {
         let client = self.client().await?;

@@ -112,6 +112,7 @@ async fn call_each<R: Rpc>(
     endpoints: &[String],
     request: R,
 ) -> Result<Vec<Result<R::Response, RpcError>>, CommandError> {
+    context.connect_for_login().await?;
     let client = context.client().await?;
     let calls = endpoints.iter().map(|endpoint| call(context, client, endpoint, request.clone()));
     let responses = join_all(calls).await;

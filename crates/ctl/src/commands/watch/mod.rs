@@ -178,6 +178,7 @@ pub async fn run(context: &Context, args: WatchArgs) -> Result<(), CommandError>
     }
     let has_separator = env::args_os().next_back().is_some_and(|last| last == "--");
     let watch = Watch::new(context, args, &variables, has_separator)?;
+    context.connect_for_login().await?;
     let (_sender, progress_requests) = mpsc::unbounded_channel();
     let end = follow(context, watch, progress_requests).await?;
     let message = "watch is canceled by the server";
