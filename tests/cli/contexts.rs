@@ -49,7 +49,7 @@ fn flags_override_variables_which_override_contexts() {
         assert_eq!(put(args, variables), used, "{args:?} {variables:?}");
     }
     let missing = run(&["get", "key", "--context", "goood"]);
-    assert_eq!(missing, "callboard: there is no context \"goood\"\n  saved are: bad, good\n");
+    assert_eq!(missing, "callboard: there is no context \"goood\"\n  saved contexts: bad, good\n");
 
     // etcdctl ignores contexts, so a missing one is an error only for `callboard`.
     assert_eq!(callboard(&["get", "key"], &[("CALLBOARD_CONTEXT", "goood")]), missing);

@@ -4,4 +4,4 @@ pub mod arguments;
 pub mod flag_errors;
 pub mod password;
 pub mod quoting;
-pub mod variables;
+pub(crate) mod variables;

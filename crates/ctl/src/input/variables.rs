@@ -14,7 +14,7 @@ use crate::settings::{self, Program};
 /// Environment files keep quotes and carriage returns that a shell would remove, so they are
 /// stripped from everything except credentials. A duration without a unit is in seconds. Like the
 /// original, `etcdctl` ignores an invalid duration or boolean.
-pub fn option_value(
+pub(crate) fn option_value(
     program: Program,
     environment: &HashMap<OsString, OsString>,
     option: &str,

@@ -243,7 +243,7 @@ mod tests {
                 "",
             ),
         ] {
-            let error = parse_operation(line.as_bytes()).unwrap_err();
+            let error = parse_operation(line.as_bytes(), true).unwrap_err();
             assert_eq!(error.message, message);
             assert!(error.explanation.unwrap_or_default().contains(hint), "{line}");
         }
