@@ -61,6 +61,11 @@ impl LeaseRenewer<'_> {
         LeaseRenewer { client, lease, next: now, deadline: now + ttl }
     }
 
+    /// Returns the earliest time at which the lease may expire.
+    pub fn deadline(&self) -> Instant {
+        self.deadline
+    }
+
     /// Waits for the next renewal. Returns `None` if the lease has expired or was revoked, and an
     /// error if no endpoint renewed it in time.
     pub async fn next(&mut self) -> Result<Option<LeaseKeepAliveResponse>, RpcError> {
@@ -173,6 +178,11 @@ impl<'a> LeaseSession<'a> {
         };
         let ttl = Duration::from_secs(granted.ttl.max(1) as u64);
         Ok(LeaseSession { context, client, lease: granted.id, ttl })
+    }
+
+    /// Returns the ID of the lease, and the TTL that the server granted.
+    pub fn lease(&self) -> (i64, Duration) {
+        (self.lease, self.ttl)
     }
 
     /// Keeps the lease alive. Returns when it is lost.
