@@ -1,4 +1,4 @@
-//! Folders as YAML, JSON and files: `export`, `import` and `apply`.
+//! `export`, `import` and `apply` with each file format.
 
 use std::fs;
 
@@ -30,6 +30,7 @@ both/:
       two
       lines
 empty: ""
+list: [1, {"a": "b"}]
 zip: "007"
 "#;
 
@@ -38,19 +39,20 @@ fn a_folder_survives_every_format() {
     let server = Server::start(&[]);
     let imported =
         run_with_input(&server, &["import", "/app", "-"], DOCUMENT.replace('\n', "\r\n"));
-    assert_eq!((imported.status, &*imported.stderr), (0, "callboard: 7 keys new\n"));
+    assert_eq!((imported.status, &*imported.stderr), (0, "callboard: 8 keys new\n"));
     assert_eq!(
         printed(&server, &["get", "--print-value-only", "/app/both/deeper/text"]),
         "two\nlines\n\n"
     );
 
-    for (index, target) in ["a.yaml", "b.json", "c/", "out.d/new"].into_iter().enumerate() {
+    for (index, target) in ["a.yaml", "b.json", "c/", "out.d/new", "e.toml"].into_iter().enumerate()
+    {
         fs::create_dir_all(server.folder().join("out.d")).unwrap();
         let format: &[&str] = if index == 3 { &["--format=files"] } else { &[] };
         assert_eq!(printed(&server, &[&["export", "/app/", target], format].concat()), "");
         let copy = format!("/copy{index}/");
         let imported = run(&server, &["import", &copy, target]);
-        assert_eq!(imported.stderr, "callboard: 7 keys new\n", "{target}");
+        assert_eq!(imported.stderr, "callboard: 8 keys new\n", "{target}");
         assert_eq!(printed(&server, &["export", &copy]), printed(&server, &["export", "/app/"]));
     }
     // Nothing is outside of the targets, and no temporary file is left.
@@ -59,17 +61,15 @@ fn a_folder_survives_every_format() {
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
         .collect();
     names.sort();
-    assert_eq!(names, ["a.yaml", "b.json", "c", "data", "log", "out.d"]);
+    assert_eq!(names, ["a.yaml", "b.json", "c", "data", "e.toml", "log", "out.d"]);
     assert_eq!(fs::read_to_string(server.folder().join("c/%2E./%2E./escape")).unwrap(), "x");
 
     for (args, message) in [
         (&["export", "/ap"][..], "there is no folder /ap/\n  did you mean /app/?"),
-        (&["export", "/app", "x.txt"], "x.txt: unknown format\n  the name ends with .yaml or"),
+        (&["export", "/app", "x.txt"], "x.txt: unknown format\n  use --format"),
         (&["import", "/app", "no.yaml"], "no.yaml: No such file or directory"),
-        (
-            &["import", "a.yaml", "/app"],
-            "/app: No such file or directory (os error 2)\n  first the folder",
-        ),
+        (&["export", "/app/both", "x.env"], "/app/both/: the name cannot be converted"),
+        (&["export", "/app", "x.properties"], "/app/bin: the name or the value is not UTF-8"),
     ] {
         let rejected = rejected(&server, args);
         assert!(rejected.starts_with(&format!("callboard: {message}")), "{args:?}: {rejected}");
@@ -77,7 +77,7 @@ fn a_folder_survives_every_format() {
 }
 
 #[test]
-fn the_store_becomes_like_a_file() {
+fn apply_syncs_a_folder_to_a_file() {
     let server = Server::start(&[]);
     let file = server.folder().join("app.yaml");
     let apply = |text: &str, options: &[&str]| {
@@ -117,11 +117,78 @@ fn the_store_becomes_like_a_file() {
     for (text, options, message) in [
         ("db: 1", &[][..], "app.yaml: db is not a full key"),
         ("", &["/app", "--prune"], "app.yaml has no keys, so --prune would delete all"),
-        ("a: 1\nb: [1]\n", &["/app"], "app.yaml, line 2: b: a list is no value"),
+        ("a: 1\n---\nb: 1", &["/app"], "app.yaml, line 2, column 1: a second YAML document"),
         ("/x/y: 1", &["--prune"], "--prune needs a folder"),
     ] {
         let rejected = apply(text, options);
         assert!(rejected.stderr.starts_with(&format!("callboard: {message}")), "{rejected:?}");
         assert!(rejected.status != 0 && rejected.status != 2 && rejected.stdout.is_empty());
+    }
+}
+
+#[test]
+fn flat_files_survive_a_round_trip() {
+    let server = Server::start(&[]);
+    for (name, text) in [
+        (".env.production", "GREETING='Note: closed'\nport=80\n"),
+        ("app.properties", "mail.host=caf\\u00E9\n"),
+    ] {
+        let (path, folder) = (server.folder().join(name), format!("/{name}/"));
+        fs::write(&path, text).unwrap();
+        assert_eq!(run(&server, &["import", &folder, name]).status, 0);
+        fs::remove_file(&path).unwrap();
+        printed(&server, &["export", &folder, name]);
+        assert_eq!(fs::read_to_string(&path).unwrap(), text);
+    }
+    let piped = run_with_input(&server, &["import", "/c/", "-"], "GREETING=Note: closed\n");
+    assert!(piped.status == 3 && piped.stderr.contains("specify --format env"), "{piped:?}");
+}
+
+#[test]
+fn file_and_folder_are_accepted_in_either_order() {
+    let server = Server::start(&[]);
+    fs::write(server.folder().join("app.yaml"), "a: 1").unwrap();
+    fs::create_dir(server.folder().join("files")).unwrap();
+    fs::write(server.folder().join("files/a"), "1").unwrap();
+    // Like `/app` in a container, this folder is also a local directory.
+    let local = format!("{}/files", server.folder().display());
+    for command in ["import", "apply"] {
+        for (source, folder) in
+            [("app.yaml", "/app"), ("app.yaml", &local), ("-", "app"), ("./files", "/app/")]
+        {
+            for args in [[command, source, folder], [command, folder, source]] {
+                let output = run_with_input(&server, &args, "a: 1");
+                assert_eq!(output.status, 0, "{args:?}: {output:?}");
+                assert_eq!(
+                    printed(&server, &["get", "--prefix", ""]),
+                    format!("{}/a\n1\n", folder.trim_end_matches('/'))
+                );
+                printed(&server, &["del", "--prefix", ""]);
+            }
+        }
+    }
+    // A mistyped source never causes the folder to be read as a directory.
+    for source in ["typo.yaml", "typo/"] {
+        let message = rejected(&server, &["import", &local, source]);
+        assert!(message.starts_with(&format!("callboard: {source}: No such file")), "{message}");
+    }
+}
+
+#[test]
+fn dumps_keep_their_full_keys() {
+    let server = Server::start(&[]);
+    printed(&server, &["put", "/app/color", "green"]);
+    let etcd = printed(&server, &["get", "--prefix", "/app/", "-w=json"]);
+    let consul = r#"[{"key": "app/color", "flags": 0, "value": "Z3JlZW4="}]"#;
+    for (dump, args, key) in [
+        (&*etcd, &["import", "", "-"][..], "/app/color"),
+        (&etcd, &["import", "/app/", "-"], "/app/color"),
+        (&etcd, &["import", "/copy/", "-"], "/copy/app/color"),
+        (consul, &["import", "/", "-"], "/app/color"),
+        (consul, &["apply", "-"], "app/color"),
+    ] {
+        printed(&server, &["del", "--prefix", ""]);
+        assert_eq!(run_with_input(&server, args, dump).status, 0, "{args:?}");
+        assert_eq!(printed(&server, &["get", "--prefix", ""]), format!("{key}\ngreen\n"));
     }
 }

@@ -3,14 +3,14 @@
 use std::{
     ffi::OsString,
     io::{self, IsTerminal as _},
-    path::{Path, PathBuf},
+    path::Path,
 };
 
 use bytes::Bytes;
 
 use crate::{
     context::Context,
-    documents::{self, DocumentFormat, reader::Document},
+    documents::source::{self, SourceOptions},
     error::CommandError,
     input::arguments::to_bytes,
     keys::{
@@ -21,16 +21,17 @@ use crate::{
 
 /// Sync a prefix to match a file
 ///
-/// Shows what differs, asks, and writes. Nothing is overwritten that has changed since it was shown. Running the
-/// command again changes nothing. With --dry-run the exit status is 2 if there are differences.
+/// Shows the differences, prompts for confirmation, and writes them. A key that has changed since
+/// it was shown is not overwritten. With --dry-run, the exit status is 2 if there are differences.
+/// Reads the same formats as `callboard import`. FILE and FOLDER may be given in either order.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard apply app.yaml /app/
   callboard apply app.yaml /app/ --prune --dry-run
   callboard apply all.yaml --yes    # with full keys in the file, like /app/version: 2")]
 pub struct ApplyArgs {
-    /// A YAML or JSON file, a directory with one file per key, or - for standard input
-    file: PathBuf,
+    /// A file, a directory with one file per key, or - for standard input
+    file: OsString,
     /// The destination folder. If omitted, names in the file are treated as full keys
     folder: Option<OsString>,
     /// Show the differences without applying them
@@ -43,9 +44,8 @@ pub struct ApplyArgs {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// The format, if it cannot be inferred from the file name
-    #[arg(long, value_enum)]
-    format: Option<DocumentFormat>,
+    #[command(flatten)]
+    options: SourceOptions,
 }
 
 /// Runs the command.
@@ -60,15 +60,7 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError>
 }
 
 async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> {
-    let document = documents::load(context, &args.file, args.format).map_err(|error| {
-        let is_swapped = args.folder.as_ref().is_some_and(|folder| Path::new(folder).is_file());
-        if is_swapped && !args.file.exists() {
-            return error
-                .with_hint("first the file, then the folder: callboard apply app.yaml /app/");
-        }
-        error
-    })?;
-    let changes = find_changes(context, args, document).await?;
+    let changes = find_changes(context, args).await?;
     if changes.is_empty() {
         context.note("no differences");
         return Ok(());
@@ -97,11 +89,17 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
 async fn find_changes(
     context: &Context,
     args: &ApplyArgs,
-    document: Document,
 ) -> Result<Vec<PlannedChange>, CommandError> {
-    let folder = args.folder.as_ref().map(|folder| folder_prefix(&to_bytes(folder)));
-    let name = args.file.display();
-    if folder.is_none() {
+    let (path, folder) = match &args.folder {
+        Some(folder) => {
+            let (path, folder) = source::order_arguments(&args.file, folder);
+            (path, Some(folder_prefix(&to_bytes(folder))))
+        }
+        None => (Path::new(&args.file), None),
+    };
+    let document = source::load(context, path, &args.options, &folder.clone().unwrap_or_default())?;
+    let name = path.display();
+    if folder.is_none() && !document.is_dump {
         let mut names = document.entries.iter().map(|(key, _)| key).chain(&document.folders);
         if let Some(relative) = names.find(|name| !name.starts_with(b"/")) {
             let message = format!("{name}: {} is not a full key", shown(relative));

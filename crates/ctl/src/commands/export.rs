@@ -12,6 +12,7 @@ use crate::{
     documents::{
         DocumentFormat,
         files::FilesWriter,
+        flat_writer::FlatWriter,
         writer::{DocumentWriter, Syntax},
     },
     error::{CommandError, ExitStatus},
@@ -28,20 +29,20 @@ use crate::{
 
 /// Export a folder to a file or directory
 ///
-/// A YAML or JSON document has a map for each folder; names are relative to FOLDER. `callboard import` and
-/// `callboard apply` read it again. Leases are not exported.
+/// Names are relative to FOLDER. In YAML, JSON and TOML, each subfolder is a map. `callboard import`
+/// and `callboard apply` read the result. Leases are not exported.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard export /app/ app.yaml
   callboard export /app/ | less
-  callboard export /app/ config/    # a file for each key")]
+  callboard export /app/ config/    # one file per key")]
 pub struct ExportArgs {
     /// The folder; "" for all keys
     folder: OsString,
-    /// A .yaml or .json file, or a directory [default: YAML on standard output]
+    /// A .yaml, .json, .toml, .env or .properties file, or a directory [default: YAML on standard output]
     target: Option<PathBuf>,
     /// The format, if it cannot be inferred from the target's name
-    #[arg(long, value_enum)]
+    #[arg(long, value_enum, ignore_case = true)]
     format: Option<DocumentFormat>,
     /// Delete files in the target directory that no longer have a matching key
     #[arg(long)]
@@ -59,11 +60,12 @@ pub struct ExportArgs {
 pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError> {
     let target = args.target.as_deref().filter(|target| *target != Path::new("-"));
     let format = match (target, args.format) {
-        (Some(target), format) => DocumentFormat::for_path(target, format)?,
+        (Some(target), None) if is_device(target) => DocumentFormat::Yaml,
+        (Some(target), None) => DocumentFormat::for_path(target)?,
         (None, Some(DocumentFormat::Files)) => {
             return Err(CommandError::arguments("name the folder for the files"));
         }
-        (None, Some(format)) => format,
+        (_, Some(format)) => format,
         (None, None) => match context.output.format {
             Format::Simple => DocumentFormat::Yaml,
             Format::Json => DocumentFormat::Json,
@@ -91,9 +93,10 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
         for key_value in &page.kvs {
             let name = &key_value.key[folder.len()..];
             export.add(name, &key_value.value).map_err(|error| match &export {
-                Export::Files(_) => {
+                Export::Flat(_) if error.kind() != io::ErrorKind::InvalidData => failed(error),
+                Export::Flat(_) | Export::Files(_) => {
                     let error = CommandError::io(shown(&key_value.key), &error);
-                    error.with_hint("a .yaml or .json file has no such limits")
+                    error.with_hint("YAML, JSON and TOML can represent any key")
                 }
                 Export::Document(_) => failed(error),
             })?;
@@ -104,11 +107,17 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
     }
     drop(progress);
     match export {
-        Export::Document(writer) => writer
-            .finish()
-            .and_then(|out| out.into_inner().map_err(io::IntoInnerError::into_error))
-            .and_then(Destination::commit)
-            .map_err(failed)?,
+        Export::Document(writer) => {
+            writer.finish().and_then(Destination::commit).map_err(failed)?
+        }
+        Export::Flat(writer) => {
+            if let Some((key, name)) = &writer.first_renamed {
+                context.note(format_args!(
+                    "names were converted to variables, such as {key} to {name}"
+                ));
+            }
+            Destination::commit(writer.finish()).map_err(failed)?;
+        }
         Export::Files(writer) => {
             delete_outdated(context, &writer.outdated().map_err(failed)?, &args)?;
             writer.commit().map_err(failed)?;
@@ -155,6 +164,7 @@ fn delete_outdated(
 
 enum Export {
     Document(DocumentWriter<BufWriter<Destination>>),
+    Flat(FlatWriter<BufWriter<Destination>>),
     Files(FilesWriter),
 }
 
@@ -170,13 +180,22 @@ impl Export {
             }
             Some(target) => Destination::New(AtomicFile::create(target, 0o666)?),
         };
-        let syntax = if format == DocumentFormat::Json { Syntax::Json } else { Syntax::Yaml };
-        Ok(Export::Document(DocumentWriter::new(BufWriter::new(output), syntax)))
+        let output = BufWriter::new(output);
+        let syntax = match format {
+            DocumentFormat::Env | DocumentFormat::Properties => {
+                return Ok(Export::Flat(FlatWriter::new(output, format)));
+            }
+            DocumentFormat::Json => Syntax::Json,
+            DocumentFormat::Toml => Syntax::Toml,
+            DocumentFormat::Yaml | DocumentFormat::Files => Syntax::Yaml,
+        };
+        Ok(Export::Document(DocumentWriter::new(output, syntax)))
     }
 
     fn add(&mut self, name: &[u8], value: &[u8]) -> io::Result<()> {
         match self {
             Export::Document(writer) => writer.add(name, value),
+            Export::Flat(writer) => writer.add(name, value),
             Export::Files(writer) => writer.add(name, value),
         }
     }
@@ -190,8 +209,8 @@ enum Destination {
 }
 
 impl Destination {
-    fn commit(self) -> io::Result<()> {
-        match self {
+    fn commit(output: BufWriter<Destination>) -> io::Result<()> {
+        match output.into_inner().map_err(io::IntoInnerError::into_error)? {
             Destination::Stdout(mut stdout) => stdout.flush(),
             Destination::Device(_) => Ok(()),
             Destination::New(file) => file.commit(),

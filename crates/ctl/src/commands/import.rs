@@ -1,13 +1,10 @@
 //! `callboard import`: loads keys from a file into the store.
 
-use std::{
-    ffi::OsString,
-    path::{Path, PathBuf},
-};
+use std::ffi::OsString;
 
 use crate::{
     context::Context,
-    documents::{self, DocumentFormat},
+    documents::source::{self, SourceOptions},
     error::CommandError,
     input::arguments::to_bytes,
     keys::{changes, folders::folder_prefix},
@@ -15,21 +12,23 @@ use crate::{
 
 /// Import keys from a file or directory
 ///
-/// Reads what `callboard export` writes, and what people write: a map for each folder, with the keys and their values.
-/// Other keys in the folder stay; `callboard apply --prune` deletes them.
+/// Reads YAML, JSON, TOML, .env and .properties files, directories with one file per key, and dumps
+/// from `etcdctl get -w json` and `consul kv export`. Maps become folders, a list becomes a JSON
+/// array, and a null becomes an empty value. Other keys in the folder are kept; `callboard apply
+/// --prune` deletes them. FOLDER and SOURCE may be given in either order.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard import /app/ app.yaml
   callboard import /app/ config/
+  consul kv export app/ | callboard import / -
   callboard export /prod/ | callboard import /staging/ -")]
 pub struct ImportArgs {
-    /// The folder; "" if the names in the file are full keys
+    /// The destination folder; "" if the names in the file are full keys
     folder: OsString,
-    /// A YAML or JSON file, a directory with one file per key, or - for standard input
-    source: PathBuf,
-    /// The format, if it cannot be inferred from the source's name
-    #[arg(long, value_enum)]
-    format: Option<DocumentFormat>,
+    /// A file, a directory with one file per key, or - for standard input
+    source: OsString,
+    #[command(flatten)]
+    options: SourceOptions,
     /// Do not prompt before overwriting keys
     #[arg(long, short)]
     yes: bool,
@@ -37,17 +36,11 @@ pub struct ImportArgs {
 
 /// Runs the command.
 pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError> {
-    let document = documents::load(context, &args.source, args.format).map_err(|error| {
-        if !args.source.exists() && Path::new(&args.folder).is_file() {
-            return error
-                .with_hint("first the folder, then the file: callboard import /app/ app.yaml");
-        }
-        error
-    })?;
-    let entries = document.in_folder(&folder_prefix(&to_bytes(&args.folder)))?;
+    let (path, folder) = source::order_arguments(&args.source, &args.folder);
+    let folder = folder_prefix(&to_bytes(folder));
+    let entries = source::load(context, path, &args.options, &folder)?.in_folder(&folder)?;
     if entries.is_empty() {
-        let name = args.source.display();
-        return Err(CommandError::input(format!("{name} has no keys")));
+        return Err(CommandError::input(format!("{} has no keys", source::display_name(path))));
     }
     let count = entries.len();
     let changes = changes::to_write(context, entries).await?;

@@ -1,4 +1,4 @@
-//! String escaping for YAML and JSON. Invisible characters are escaped so that they show up in
+//! String escaping for YAML, JSON and TOML. Invisible characters are escaped so that they show up in
 //! diffs.
 
 use std::fmt::Write as _;
@@ -8,6 +8,27 @@ const RESERVED: [&str; 10] = ["~", "null", "true", "false", "yes", "no", "on", "
 
 /// Quotes a string for JSON. The result is also valid YAML.
 pub fn quoted(text: &str) -> String {
+    quote(text, false)
+}
+
+/// Quotes a string for TOML.
+pub fn toml_quoted(text: &str) -> String {
+    quote(text, true)
+}
+
+/// Formats a name for TOML, quoting it only if necessary.
+pub fn toml_name(name: &str) -> String {
+    let is_bare = name.chars().all(|c| c.is_ascii_alphanumeric() || c == '_' || c == '-');
+    if is_bare && !name.is_empty() { name.to_owned() } else { toml_quoted(name) }
+}
+
+/// Formats a value for TOML. Numbers and booleans in canonical form are not quoted.
+pub fn toml_value(text: &str) -> String {
+    let is_literal = text == "true" || text == "false" || is_canonical_number(text);
+    if is_literal { text.to_owned() } else { toml_quoted(text) }
+}
+
+fn quote(text: &str, is_toml: bool) -> String {
     let mut quoted = String::with_capacity(text.len() + 2);
     quoted.push('"');
     for c in text.chars() {
@@ -17,6 +38,10 @@ pub fn quoted(text: &str) -> String {
             '\n' => quoted.push_str("\\n"),
             '\r' => quoted.push_str("\\r"),
             '\t' => quoted.push_str("\\t"),
+            // TOML has no surrogate pairs.
+            c if is_invisible(c) && is_toml && c > '\u{ffff}' => {
+                _ = write!(quoted, "\\U{:08x}", c as u32);
+            }
             c if is_invisible(c) => {
                 for unit in c.encode_utf16(&mut [0; 2]) {
                     _ = write!(quoted, "\\u{unit:04x}");
@@ -32,6 +57,12 @@ pub fn quoted(text: &str) -> String {
 /// Formats a string for YAML, quoting it only if necessary.
 pub fn yaml_string(text: &str) -> String {
     if is_plain_in_yaml(text) { text.to_owned() } else { quoted(text) }
+}
+
+/// Formats a name for YAML. A name with `=` is quoted, so that the line cannot be mistaken for an
+/// assignment when the document is piped.
+pub fn yaml_name(name: &str) -> String {
+    if name.contains('=') { quoted(name) } else { yaml_string(name) }
 }
 
 /// Formats multiline text as a YAML block scalar, with `indent` before each line. Returns `None` if
@@ -74,8 +105,12 @@ fn is_plain_in_yaml(text: &str) -> bool {
         '<' | '=' => false,
         first => first.is_alphanumeric() || "/._+$(^;\\~".contains(first),
     };
-    let has_mark = text.contains(": ") || text.contains(" #") || text.ends_with([':', ' ']);
-    if !starts_well || has_mark || text.chars().any(is_invisible) {
+    let has_mark = text.contains(": ") || text.contains(" #") || text.ends_with(':');
+    if !starts_well
+        || has_mark
+        || text.ends_with(char::is_whitespace)
+        || text.chars().any(is_invisible)
+    {
         return false;
     }
     if text == "true" || text == "false" {
@@ -113,7 +148,7 @@ fn is_canonical_number(text: &str) -> bool {
 }
 
 /// Whether a character is invisible, is treated as a line break by some programs, or reorders text.
-fn is_invisible(c: char) -> bool {
+pub fn is_invisible(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{ad}' | '\u{61c}' | '\u{200b}'..='\u{200f}' | '\u{2028}'..='\u{202e}')
         || matches!(c, '\u{2060}'..='\u{206f}' | '\u{feff}' | '\u{fff0}'..='\u{ffff}')

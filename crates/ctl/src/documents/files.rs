@@ -13,8 +13,8 @@ use bytes::Bytes;
 use tempfile::TempDir;
 
 use super::{
+    Document,
     file_names::{add_name, file_of_key},
-    reader::Document,
 };
 
 /// Writes one file per key. The files are moved into the target once all are complete.

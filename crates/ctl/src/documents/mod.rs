@@ -1,95 +1,105 @@
-//! Represents the keys in a folder as a document: YAML, JSON or a directory of files.
+//! Represents the keys in a folder as a document: YAML, JSON, TOML, a `.env` or `.properties` file,
+//! or a directory of files.
 //!
-//! In YAML and JSON, folders are nested maps. Names may contain slashes: `db/host: x` is equivalent
-//! to `db: {host: x}`, and a map under `db/` holds the keys in the folder `db`, which is useful
-//! when `db` also has a value. Non-UTF-8 values are written as `!!binary` in YAML and as
-//! `{"$base64": "…"}` in JSON; non-UTF-8 names are prefixed with `$base64:`.
+//! In YAML, JSON and TOML, folders are nested maps. Names may contain slashes: `db/host: x` is
+//! equivalent to `db: {host: x}`, and a map under `db/` holds the keys in the folder `db`, which is
+//! useful when `db` also has a value. A list is one key whose value is a JSON array, and a null is
+//! an empty value. Non-UTF-8 values are written as `!!binary` in YAML and as `{"$base64": "…"}`
+//! otherwise; non-UTF-8 names are prefixed with `$base64:`.
 
+pub mod encoding;
 mod escape;
 mod file_names;
 pub mod files;
+pub mod flat_writer;
 pub mod reader;
+pub mod source;
 pub mod writer;
 
-use std::{
-    fs,
-    io::{self, Read as _},
-    path::Path,
-};
+use std::path::Path;
 
+use bytes::Bytes;
 use clap::ValueEnum;
 
-use self::reader::Document;
-use crate::{context::Context, error::CommandError, system::atomic_file::is_device};
+use crate::error::CommandError;
 
 /// A map with this as its only name represents a base64-encoded value.
 const BASE64_VALUE: &str = "$base64";
 /// The prefix of a base64-encoded name.
 const BASE64_NAME: &str = "$base64:";
 
-/// The form of a document.
+/// The format of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
 pub enum DocumentFormat {
     /// A YAML document
+    #[value(alias = "yml")]
     Yaml,
-    /// A JSON document
+    /// A JSON document. Input may have comments and trailing commas, or be a dump from etcdctl or
+    /// Consul
+    #[value(alias = "jsonc")]
     Json,
-    /// A folder with a file for each key
+    /// A TOML document
+    Toml,
+    /// NAME=value lines, as in a .env file
+    #[value(alias = "dotenv")]
+    Env,
+    /// A Java .properties file
+    Properties,
+    /// A directory with one file per key
     Files,
 }
 
 impl DocumentFormat {
-    /// Returns the format for `path`: the explicit one if given, otherwise the one implied by the
-    /// extension. A directory uses the files format.
-    pub fn for_path(
-        path: &Path,
-        named: Option<DocumentFormat>,
-    ) -> Result<DocumentFormat, CommandError> {
-        if let Some(format) = named {
-            return Ok(format);
+    /// Returns the format that a file name implies.
+    pub fn from_file_name(path: &Path) -> Option<DocumentFormat> {
+        let name = path.file_name()?.to_string_lossy().to_ascii_lowercase();
+        match name.rsplit_once('.')?.1 {
+            "yaml" | "yml" => Some(DocumentFormat::Yaml),
+            "json" | "jsonc" => Some(DocumentFormat::Json),
+            "toml" => Some(DocumentFormat::Toml),
+            "env" => Some(DocumentFormat::Env),
+            "properties" => Some(DocumentFormat::Properties),
+            _ => name.starts_with(".env.").then_some(DocumentFormat::Env),
         }
+    }
+
+    /// Returns the format that a path implies, or an error that asks for `--format`.
+    pub fn for_path(path: &Path) -> Result<DocumentFormat, CommandError> {
         if path.as_os_str().as_encoded_bytes().ends_with(b"/") || path.is_dir() {
             return Ok(DocumentFormat::Files);
         }
-        // Standard output, or the output of another command.
-        if is_device(path) {
-            return Ok(DocumentFormat::Yaml);
-        }
-        let ending = path.extension().unwrap_or_default().to_ascii_lowercase();
-        match ending.to_str() {
-            Some("yaml" | "yml") => Ok(DocumentFormat::Yaml),
-            Some("json") => Ok(DocumentFormat::Json),
-            _ => Err(CommandError::arguments(format!("{}: unknown format", path.display()))
-                .with_hint("the name ends with .yaml or .json, or with / for a folder of files; or use --format")),
-        }
+        DocumentFormat::from_file_name(path).ok_or_else(|| {
+            CommandError::arguments(format!("{}: unknown format", path.display())).with_hint(
+                "use --format, or a name that ends in .yaml, .json, .toml, .env, .properties or /",
+            )
+        })
     }
 }
 
-/// Reads a document; `-` means standard input. JSON is valid YAML, so standard input needs no
-/// explicit format.
-pub fn load(
-    context: &Context,
-    path: &Path,
-    format: Option<DocumentFormat>,
-) -> Result<Document, CommandError> {
-    let is_stdin = path == Path::new("-");
-    let name = if is_stdin { Path::new("standard input") } else { path }.display();
-    let failed = |error: io::Error| CommandError::io(&name, &error);
-    let mut text = Vec::new();
-    if is_stdin {
-        io::stdin().lock().read_to_end(&mut text).map_err(failed)?;
-    } else {
-        fs::metadata(path).map_err(failed)?;
-        if DocumentFormat::for_path(path, format)? == DocumentFormat::Files {
-            let mut ignored = Vec::new();
-            let document = files::read(path, &mut ignored)
-                .map_err(|error| CommandError::input(error.to_string()))?;
-            for path in ignored {
-                context.note(format_args!("left out {}: it is no key", path.display()));
-            }
-            return Ok(document);
+/// The keys of a document.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Document {
+    /// Key-value pairs sorted by key. Keys are relative to the folder.
+    pub entries: Vec<(Bytes, Bytes)>,
+    /// The document's top-level folders, each with a trailing slash.
+    pub folders: Vec<Bytes>,
+    /// Whether the document is a dump from another tool, whose names are full keys.
+    pub is_dump: bool,
+}
+
+impl Document {
+    /// Returns the entries with their full keys under `folder`, which is empty or ends with a
+    /// slash.
+    pub fn in_folder(self, folder: &Bytes) -> Result<Vec<(Bytes, Bytes)>, CommandError> {
+        if folder.is_empty() {
+            return match self.entries.first() {
+                Some((key, _)) if key.is_empty() => {
+                    Err(CommandError::input("a key in the file has an empty name"))
+                }
+                _ => Ok(self.entries),
+            };
         }
-        text = fs::read(path).map_err(failed)?;
+        let entries = self.entries.into_iter();
+        Ok(entries.map(|(key, value)| ([&folder[..], &key].concat().into(), value)).collect())
     }
-    reader::read(&text).map_err(|error| CommandError::input(format!("{name}, {error}")))
 }

@@ -1,10 +1,15 @@
-//! Streams keys into a YAML or JSON document, without holding the whole document in memory.
+//! Writes keys as a YAML, JSON or TOML document. YAML and JSON are streamed. TOML is collected in
+//! memory, because the values of a table must precede its subtables.
 
-use std::io::{self, Write};
+use std::{
+    collections::BTreeMap,
+    fmt::Write as _,
+    io::{self, Write},
+};
 
 use base64::{Engine as _, prelude::BASE64_STANDARD, prelude::BASE64_URL_SAFE_NO_PAD};
 
-use super::{BASE64_NAME, BASE64_VALUE, escape};
+use super::{BASE64_NAME, BASE64_VALUE, DocumentFormat, escape, reader::as_list};
 
 /// Deeper folders are flattened into names with slashes, because parsers limit nesting depth.
 const DEPTH_MAX: usize = 50;
@@ -18,6 +23,8 @@ pub enum Syntax {
     Yaml,
     /// JSON.
     Json,
+    /// TOML.
+    Toml,
 }
 
 /// Writes the keys of a folder as nested maps.
@@ -31,13 +38,27 @@ pub struct DocumentWriter<W> {
     /// Keys that have values and are prefixes of the last key.
     beginnings: Vec<Vec<u8>>,
     is_empty: bool,
+    /// The TOML names of the open folders.
+    table_path: Vec<String>,
+    /// The lines of each TOML table.
+    tables: BTreeMap<Vec<String>, String>,
 }
 
 impl<W: Write> DocumentWriter<W> {
     /// Begins a document.
     pub fn new(out: W, syntax: Syntax) -> DocumentWriter<W> {
         let (folders, last, beginnings) = (Vec::new(), Vec::new(), Vec::new());
-        DocumentWriter { out, syntax, folders, last, beginnings, is_empty: true }
+        let (table_path, tables) = (Vec::new(), BTreeMap::new());
+        DocumentWriter {
+            out,
+            syntax,
+            folders,
+            last,
+            beginnings,
+            is_empty: true,
+            table_path,
+            tables,
+        }
     }
 
     /// Adds a key relative to the folder. Keys must be added in order.
@@ -62,17 +83,12 @@ impl<W: Write> DocumentWriter<W> {
         {
             let has_value = self.beginnings.iter().any(|beginning| *beginning == key[..end]);
             let name = &key[start..if has_value { end + 1 } else { end }];
-            self.write_name(name, follows_entry)?;
-            match self.syntax {
-                Syntax::Yaml => writeln!(self.out)?,
-                Syntax::Json => write!(self.out, " {{")?,
-            }
+            self.open_folder(&encode_name(name), follows_entry)?;
             start = end + 1;
             self.folders.push(start);
             follows_entry = false;
         }
-        self.write_name(&key[start..], follows_entry)?;
-        self.write_value(value)?;
+        self.write_entry(&encode_name(&key[start..]), value, follows_entry)?;
         key.clone_into(&mut self.last);
         self.beginnings.push(key.to_owned());
         Ok(())
@@ -84,6 +100,15 @@ impl<W: Write> DocumentWriter<W> {
             self.close_folder()?;
         }
         match (self.syntax, self.is_empty) {
+            (Syntax::Toml, _) => {
+                for (index, (path, lines)) in self.tables.iter().enumerate() {
+                    if !path.is_empty() {
+                        let separator = if index == 0 { "" } else { "\n" };
+                        writeln!(self.out, "{separator}[{}]", path.join("."))?;
+                    }
+                    self.out.write_all(lines.as_bytes())?;
+                }
+            }
             (_, true) => writeln!(self.out, "{{}}")?,
             (Syntax::Json, false) => writeln!(self.out, "\n}}")?,
             (Syntax::Yaml, false) => {}
@@ -91,57 +116,87 @@ impl<W: Write> DocumentWriter<W> {
         Ok(self.out)
     }
 
-    fn write_name(&mut self, name: &[u8], follows_entry: bool) -> io::Result<()> {
-        let name = match str::from_utf8(name) {
-            Ok(name) if !name.starts_with(BASE64_NAME) => name.to_owned(),
-            _ => format!("{BASE64_NAME}{}", BASE64_URL_SAFE_NO_PAD.encode(name)),
-        };
-        let indent = self.indent();
+    fn open_folder(&mut self, name: &str, follows_entry: bool) -> io::Result<()> {
         match self.syntax {
-            Syntax::Yaml => {
-                let name = escape::yaml_string(&name);
-                if name.len() > YAML_NAME_MAX {
-                    write!(self.out, "{indent}? {name}\n{indent}:")
-                } else {
-                    write!(self.out, "{indent}{name}:")
-                }
-            }
-            Syntax::Json => {
-                let separator = if follows_entry { "," } else { "" };
-                write!(self.out, "{separator}\n{indent}{}:", escape::quoted(&name))
+            Syntax::Yaml => writeln!(self.out, "{}", self.yaml_name(name)),
+            Syntax::Json => write!(self.out, "{} {{", self.json_name(name, follows_entry)),
+            Syntax::Toml => {
+                self.table_path.push(escape::toml_name(name));
+                Ok(())
             }
         }
     }
 
-    fn write_value(&mut self, value: &[u8]) -> io::Result<()> {
-        match (self.syntax, str::from_utf8(value)) {
-            (Syntax::Yaml, Ok(text)) => {
-                match escape::yaml_block(text, &format!("{}  ", self.indent())) {
-                    Some(block) => write!(self.out, " {block}"),
-                    None => writeln!(self.out, " {}", escape::yaml_string(text)),
-                }
+    fn write_entry(&mut self, name: &str, value: &[u8], follows_entry: bool) -> io::Result<()> {
+        let text = str::from_utf8(value).map_err(|_| BASE64_STANDARD.encode(value));
+        match self.syntax {
+            Syntax::Yaml => {
+                let name = self.yaml_name(name);
+                let value = match text {
+                    Ok(text) => match escape::yaml_block(text, &format!("{}  ", self.indent())) {
+                        Some(block) => return write!(self.out, "{name} {block}"),
+                        None => as_list(text, DocumentFormat::Yaml)
+                            .unwrap_or_else(|| escape::yaml_string(text)),
+                    },
+                    Err(encoded) => format!("!!binary {encoded}"),
+                };
+                writeln!(self.out, "{name} {value}")
             }
-            (Syntax::Yaml, Err(_)) => {
-                writeln!(self.out, " !!binary {}", BASE64_STANDARD.encode(value))
+            Syntax::Json => {
+                let value = match text {
+                    Ok(text) => {
+                        as_list(text, DocumentFormat::Json).unwrap_or_else(|| escape::quoted(text))
+                    }
+                    Err(encoded) => format!("{{\"{BASE64_VALUE}\": \"{encoded}\"}}"),
+                };
+                write!(self.out, "{} {value}", self.json_name(name, follows_entry))
             }
-            (Syntax::Json, Ok(text)) => write!(self.out, " {}", escape::quoted(text)),
-            (Syntax::Json, Err(_)) => {
-                write!(self.out, " {{\"{BASE64_VALUE}\": \"{}\"}}", BASE64_STANDARD.encode(value))
+            Syntax::Toml => {
+                let value = match text {
+                    Ok(text) => as_list(text, DocumentFormat::Toml)
+                        .unwrap_or_else(|| escape::toml_value(text)),
+                    Err(encoded) => format!("{{\"{BASE64_VALUE}\" = \"{encoded}\"}}"),
+                };
+                let lines = self.tables.entry(self.table_path.clone()).or_default();
+                _ = writeln!(lines, "{} = {value}", escape::toml_name(name));
+                Ok(())
             }
         }
     }
 
     fn close_folder(&mut self) -> io::Result<()> {
-        let indent = self.indent();
         match self.syntax {
-            Syntax::Yaml => Ok(()),
-            Syntax::Json => write!(self.out, "\n{indent}}}"),
+            Syntax::Yaml => {}
+            Syntax::Json => write!(self.out, "\n{}}}", self.indent())?,
+            Syntax::Toml => _ = self.table_path.pop(),
         }
+        Ok(())
+    }
+
+    fn yaml_name(&self, name: &str) -> String {
+        let (indent, name) = (self.indent(), escape::yaml_name(name));
+        if name.len() > YAML_NAME_MAX {
+            format!("{indent}? {name}\n{indent}:")
+        } else {
+            format!("{indent}{name}:")
+        }
+    }
+
+    fn json_name(&self, name: &str, follows_entry: bool) -> String {
+        let separator = if follows_entry { "," } else { "" };
+        format!("{separator}\n{}{}:", self.indent(), escape::quoted(name))
     }
 
     fn indent(&self) -> String {
         let depth = self.folders.len() + usize::from(self.syntax == Syntax::Json);
         "  ".repeat(depth)
+    }
+}
+
+fn encode_name(name: &[u8]) -> String {
+    match str::from_utf8(name) {
+        Ok(name) if !name.starts_with(BASE64_NAME) => name.to_owned(),
+        _ => format!("{BASE64_NAME}{}", BASE64_URL_SAFE_NO_PAD.encode(name)),
     }
 }
 
@@ -163,6 +218,10 @@ mod tests {
         }
         String::from_utf8(writer.finish().unwrap()).unwrap()
     }
+
+    /// Each syntax with its format, or `None` for detecting the format as in a pipe.
+    const SYNTAXES: [(Syntax, Option<DocumentFormat>); 3] =
+        [(Syntax::Yaml, None), (Syntax::Json, None), (Syntax::Toml, Some(DocumentFormat::Toml))];
 
     const ENTRIES: [(&[u8], &[u8]); 11] = [
         (b"", b""),
@@ -232,9 +291,43 @@ $base64:_w:
     }
 
     #[test]
+    fn folders_are_tables_in_toml() {
+        assert_eq!(
+            written(Syntax::Toml, &ENTRIES[2..9]),
+            r#"app = "both"
+app-2 = "1.10"
+"b/$base64" = "x"
+
+["app/".db]
+host = "10.0.0.1:80"
+port = 5432
+
+[b]
+c = "a\n b\n"
+
+[c]
+"" = {"$base64" = "/wA="}
+"#
+        );
+    }
+
+    #[test]
+    fn a_value_becomes_a_list_only_if_that_is_lossless() {
+        for (syntax, value, expected) in [
+            (Syntax::Yaml, r#"[1,{"b":null}]"#, "a: [1, {\"b\": null}]\n"),
+            (Syntax::Json, "[1,2]", "{\n  \"a\": [1, 2]\n}\n"),
+            (Syntax::Toml, r#"[{"b":"c"}]"#, "a = [{b = \"c\"}]\n"),
+            (Syntax::Toml, "[null]", "a = \"[null]\"\n"),
+            (Syntax::Yaml, "[1, 2]", "a: \"[1, 2]\"\n"),
+        ] {
+            assert_eq!(written(syntax, &[(b"a", value.as_bytes())]), expected);
+        }
+    }
+
+    #[test]
     fn all_keys_and_values_can_be_read_again() {
         // Short strings of characters that are special in some context.
-        let parts: [&[u8]; 24] = [
+        let parts: [&[u8]; 30] = [
             b"a",
             b"/",
             b"\n",
@@ -259,6 +352,12 @@ $base64:_w:
             "\u{85}".as_bytes(),
             "é\u{202e}😀".as_bytes(),
             b"null",
+            b"=",
+            b"[",
+            b"]",
+            b"[1]",
+            b"{}",
+            "\u{a0}\u{e0001}".as_bytes(),
         ];
         let mut seed = 1_u64;
         let mut string = || {
@@ -273,10 +372,10 @@ $base64:_w:
             entries.sort();
             entries.dedup_by(|(a, _), (b, _)| a == b);
             let borrowed: Vec<_> = entries.iter().map(|(k, v)| (&k[..], &v[..])).collect();
-            for syntax in [Syntax::Yaml, Syntax::Json] {
+            for (syntax, format) in SYNTAXES {
                 let text = written(syntax, &borrowed);
-                let document =
-                    reader::read(text.as_bytes()).unwrap_or_else(|error| panic!("{error}\n{text}"));
+                let (document, _) = reader::read(text.as_bytes(), format, &[])
+                    .unwrap_or_else(|error| panic!("{error:?}\n{text}"));
                 let read: Vec<_> = document.entries.iter().map(|(k, v)| (&k[..], &v[..])).collect();
                 assert_eq!(read, borrowed, "{text}");
             }
@@ -288,8 +387,9 @@ $base64:_w:
         let (long, deep) = ("x".repeat(5000), "a/".repeat(500));
         let mut entries = [(deep.as_bytes(), &b"1"[..]), (long.as_bytes(), b"2")];
         entries.sort_unstable();
-        for syntax in [Syntax::Yaml, Syntax::Json] {
-            let document = reader::read(written(syntax, &entries).as_bytes()).unwrap();
+        for (syntax, format) in SYNTAXES {
+            let (document, _) =
+                reader::read(written(syntax, &entries).as_bytes(), format, &[]).unwrap();
             assert_eq!(document.entries.len(), 2);
             assert_eq!(document.entries[0].0, deep);
         }

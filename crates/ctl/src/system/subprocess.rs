@@ -114,6 +114,18 @@ pub fn is_valid_variable(name: &str, value: &[u8]) -> bool {
     name.len() + 1 + value.len() <= VARIABLE_BYTES_MAX && !value.contains(&0)
 }
 
+/// Returns the variable name for a key relative to the folder: `db/host-name` becomes
+/// `DB_HOST_NAME`. Returns `None` if shells would reject the name.
+pub fn variable_name(key: &[u8]) -> Option<String> {
+    let name = str::from_utf8(key).ok()?;
+    if !name.is_ascii() || name.starts_with(|c: char| c.is_ascii_digit()) {
+        return None;
+    }
+    let to_letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
+    let name: String = name.chars().map(to_letter).collect();
+    name.contains(|c| c != '_').then_some(name)
+}
+
 /// Formats a command as Go prints a list of strings with `%q`.
 pub fn quoted_command(command: &[OsString]) -> String {
     let words = command.iter().map(|word| go_quoted(word.as_encoded_bytes()));

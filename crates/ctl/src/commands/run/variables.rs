@@ -8,7 +8,7 @@ use crate::{
     error::CommandError,
     keys::folders::{number_of_keys, shown},
     rpc::api::mvccpb::KeyValue,
-    system::subprocess::is_valid_variable,
+    system::subprocess::{is_valid_variable, variable_name},
 };
 
 /// A program's environment variables.
@@ -57,18 +57,6 @@ impl Variables {
         }
         Ok(variables)
     }
-}
-
-/// Returns the variable name for a key relative to the folder: `db/host-name` becomes
-/// `DB_HOST_NAME`. Returns `None` if shells would reject the name.
-fn variable_name(key: &[u8]) -> Option<String> {
-    let name = str::from_utf8(key).ok()?;
-    if !name.is_ascii() || name.starts_with(|c: char| c.is_ascii_digit()) {
-        return None;
-    }
-    let to_letter = |c: char| if c.is_ascii_alphanumeric() { c.to_ascii_uppercase() } else { '_' };
-    let name: String = name.chars().map(to_letter).collect();
-    name.contains(|c| c != '_').then_some(name)
 }
 
 #[cfg(test)]
