@@ -63,7 +63,7 @@ fn a_program_gets_each_change_below_a_folder() {
     let expected = ["5 DELETE /app/a 0 0", "4 PUT /app/b 0 200000", "2 PUT /app/a 9 9"];
     assert_eq!(lines.collect::<Vec<_>>(), expected);
     assert_eq!(output.status, 1);
-    assert!(output.stderr.ends_with("--rev 5 repeats this change and goes on from there\n"));
+    assert!(output.stderr.ends_with("use --rev 5 to resume with this event\n"));
 }
 
 #[test]

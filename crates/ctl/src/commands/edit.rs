@@ -28,8 +28,9 @@ use crate::{
     },
     rpc::api::mvccpb::KeyValue,
     system::{
-        signals::{StopSignal, StopSignals},
-        subprocess::{Input, RunningProgram},
+        signals::StopSignals,
+        subprocess::{self, Input},
+        supervisor,
     },
 };
 
@@ -135,16 +136,15 @@ impl KeyEdit<'_> {
             CommandError::failure(format!("the editor {editor:?} failed: {error}"))
                 .with_hint("the variable EDITOR names the editor to use")
         };
-        let mut program = RunningProgram::start(&command, &[], Input::Inherited)
-            .map_err(|error| failed(&error))?;
+        let program =
+            subprocess::start(&command, &[], Input::Inherited).map_err(|error| failed(&error))?;
         loop {
             tokio::select! {
-                end = program.wait() => return end.map_err(|error| failed(&error)),
-                signal = self.signals.next() => match signal {
-                    // The editor also receives the signal and decides how to handle it.
-                    StopSignal::Interrupt => {}
-                    StopSignal::Terminate => program.terminate(),
-                },
+                status = program.wait() => {
+                    return subprocess::to_result(status).map_err(|error| failed(&error));
+                }
+                // After Ctrl-C, the editor decides whether to exit.
+                signal = self.signals.next() => supervisor::forward(signal),
             }
         }
     }

@@ -1,38 +1,46 @@
 //! `callboard lock`: holds a lock until interrupted, or while a program runs.
 
 use std::{
+    cell::Cell,
     ffi::{OsStr, OsString},
-    future::Future,
+    future::pending,
     io::{self, IsTerminal as _},
     os::unix::ffi::OsStrExt as _,
     pin::{Pin, pin},
+    time::Duration,
 };
 
 use bytes::Bytes;
+use futures_util::{FutureExt as _, future::FusedFuture};
+use tokio::time::{Instant, sleep_until};
 
 use crate::{
     context::Context,
     error::CommandError,
     input::arguments::{parse_seconds, to_bytes},
-    keys::lease_session::{DEFAULT_TTL_SECONDS, LeaseSession, QueueHead, interrupted},
+    keys::{
+        deletion,
+        lease_session::{DEFAULT_TTL_SECONDS, LeaseRenewer, LeaseSession, QueueHead, interrupted},
+    },
     output::without_control_characters,
     settings::{Format, Program},
     system::{
-        signals::{StopSignal, StopSignals},
-        subprocess::{Input, ProgramError, RunningProgram},
+        signals::StopSignals,
+        subprocess::{self, Input, ProgramError},
+        supervisor::{self, STOP_TIMEOUT},
     },
 };
 
 /// Hold a lock until Ctrl-C, or while a program runs
 #[derive(clap::Args, Debug)]
-#[command(
-    after_help = "The exit status is that of the program. If the lock is lost, for example because no
-server can be reached, the program gets SIGTERM.
+#[command(after_help = "\
+Signals are forwarded to the program, and the command exits with the program's status. If the lock
+is lost or its lease is about to expire, the program and all its descendants receive SIGTERM, and
+SIGKILL a fifth of the TTL later. The command then fails.
 
 Examples:
   callboard lock deploy
-  callboard lock deploy -- ./deploy.sh --all"
-)]
+  callboard lock deploy -- ./deploy.sh --all")]
 #[command(override_usage = "callboard lock [OPTIONS] <NAME> [-- PROGRAM [ARGUMENTS]...]")]
 pub struct LockArgs {
     /// The lock name, optionally followed by a program and its arguments
@@ -50,11 +58,54 @@ pub async fn run(context: &Context, args: LockArgs) -> Result<(), CommandError> 
         return Err(CommandError::arguments(message));
     };
     let ttl = if args.ttl > 0 { args.ttl } else { DEFAULT_TTL_SECONDS };
-    let mut signals = StopSignals::new().map_err(|error| CommandError::io("signals", &error))?;
+    let mut signals = supervisor::start()?;
     let session = LeaseSession::start(context, ttl, &mut signals).await?;
     let result = hold(context, &session, &mut signals, &to_bytes(name), command).await;
+    // Signals that arrived while the program was being stopped must not prevent the release.
+    signals.clear();
     session.end(&mut signals).await;
     result
+}
+
+/// Why a lock can no longer be relied on.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+enum LockLoss {
+    #[error("its lease could not be renewed in time")]
+    NotRenewed,
+    #[error("its key was deleted, or its lease expired or was revoked")]
+    Released,
+}
+
+/// The state of the lease behind a lock.
+struct Lease {
+    ttl: Duration,
+    /// The earliest time at which the lease may expire.
+    deadline: Cell<Instant>,
+}
+
+impl Lease {
+    /// Renews the lease until that fails.
+    async fn keep_alive(&self, mut renewer: LeaseRenewer<'_>) -> LockLoss {
+        loop {
+            match renewer.next().await {
+                Ok(Some(_)) => self.deadline.set(renewer.deadline()),
+                Ok(None) => return LockLoss::Released,
+                Err(_) => return LockLoss::NotRenewed,
+            }
+        }
+    }
+
+    /// Returns the time that a program has to exit after the lock is lost.
+    fn grace(&self) -> Duration {
+        self.ttl / 5
+    }
+
+    /// Waits until only the grace period remains before the lease may expire.
+    async fn expiring(&self) {
+        while Instant::now() + self.grace() < self.deadline.get() {
+            sleep_until(self.deadline.get() - self.grace()).await;
+        }
+    }
 }
 
 async fn hold(
@@ -64,39 +115,45 @@ async fn hold(
     name: &[u8],
     command: &[OsString],
 ) -> Result<(), CommandError> {
-    let mut lost = pin!(session.lost());
+    let (id, ttl) = session.lease();
+    let renewer = LeaseRenewer::new(context.client().await?, id, ttl);
+    let lease = Lease { ttl, deadline: Cell::new(renewer.deadline()) };
+    let mut renewals = pin!(lease.keep_alive(renewer).fuse());
     let turn = tokio::select! {
         turn = session.wait_turn(name, Bytes::new()) => turn?,
-        () = &mut lost => None,
+        _ = &mut renewals => None,
         _ = signals.next() => return Err(interrupted()),
     };
     let Some(turn) = turn else {
         return Err(CommandError::failure("mutex: session is expired"));
     };
     if !command.is_empty() {
-        return run_program(context, lost, signals, &turn, command).await;
+        return run_program(context, &lease, renewals, signals, &turn, command).await;
     }
-    let held = session.get(turn.key).await?;
+    let held = session.get(turn.key.clone()).await?;
     if held.kvs.is_empty() {
         return Err(CommandError::failure("lock lost on init"));
     }
     if context.output.is_for_person && context.output.format == Format::Simple {
         let name = without_control_characters(name);
-        context.note(format_args!("{name} is locked; Ctrl-C releases it"));
+        context.note(format_args!("acquired {name}; press Ctrl-C to release it"));
     } else {
         context.print(&held)?;
     }
-    tokio::select! {
-        _ = signals.next() => Ok(()),
-        () = lost => Err(CommandError::failure("session expired")
-            .with_hint("the lock was released, as no server could be reached in time")),
-    }
+    let is_callboard = context.program == Program::Callboard;
+    let loss = tokio::select! {
+        _ = signals.next() => return Ok(()),
+        loss = renewals => loss,
+        () = deletion::wait(context, &turn.key, turn.revision), if is_callboard => LockLoss::Released,
+    };
+    Err(CommandError::failure("session expired").with_hint(format!("the lock is lost: {loss}")))
 }
 
 /// Runs the program while the lock is held.
 async fn run_program(
     context: &Context,
-    mut lost: Pin<&mut impl Future<Output = ()>>,
+    lease: &Lease,
+    mut renewals: Pin<&mut impl FusedFuture<Output = LockLoss>>,
     signals: &mut StopSignals,
     turn: &QueueHead,
     command: &[OsString],
@@ -112,26 +169,38 @@ async fn run_program(
     let has_input = is_callboard && io::stdin().is_terminal();
     let input = if has_input { Input::Inherited } else { Input::Nothing };
     let failed = |error: ProgramError| program_failed(&error, context.program);
-    let mut program = RunningProgram::start(command, &variables, input).map_err(failed)?;
-    let mut is_lost = false;
-    loop {
+    let program = subprocess::start(command, &variables, input).map_err(failed)?;
+    let lost = async {
+        if !is_callboard {
+            // etcdctl lets the program finish without the lock.
+            renewals.as_mut().await;
+            return pending().await;
+        }
         tokio::select! {
-            result = program.wait() => return result.map_err(failed),
-            () = &mut lost, if !is_lost => {
-                is_lost = true;
-                if is_callboard {
-                    context.note("the lock is lost; the program is asked to end");
-                    program.terminate();
-                }
-            }
-            signal = signals.next() => {
-                // The terminal sends SIGINT directly to the program.
-                if is_callboard && signal == StopSignal::Terminate {
-                    program.terminate();
-                }
-            }
+            loss = &mut renewals => loss,
+            () = lease.expiring() => LockLoss::NotRenewed,
+            () = deletion::wait(context, &turn.key, turn.revision) => LockLoss::Released,
+        }
+    };
+    let loss = tokio::select! {
+        status = program.supervise(signals, STOP_TIMEOUT) => {
+            return subprocess::to_result(status).map_err(failed);
+        }
+        loss = lost => loss,
+    };
+    context.note(format_args!("the lock is lost: {loss}; stopping {}", command[0].display()));
+    let grace = lease.grace().min(lease.deadline.get() - Instant::now());
+    let mut stopped = pin!(supervisor::stop_all(grace));
+    // A renewal that succeeds after all keeps the next holder out until the program has exited.
+    tokio::select! {
+        _ = &mut stopped => {}
+        _ = renewals => {
+            stopped.await;
         }
     }
+    subprocess::to_result(program.wait().await).map_err(failed)?;
+    // A program that handles SIGTERM may exit with 0 without having finished its work.
+    Err(CommandError::failure(""))
 }
 
 /// Returns an error that exits with the program's status. An interactive user has already seen the

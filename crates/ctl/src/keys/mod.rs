@@ -2,6 +2,7 @@
 
 pub mod changes;
 pub mod cursor;
+pub mod deletion;
 pub mod expiring;
 pub mod folders;
 pub mod history;

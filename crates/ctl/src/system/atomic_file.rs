@@ -1,9 +1,12 @@
 //! Replaces files atomically: readers see either the old or the new content, never a partial file.
+//!
+//! A file that cannot be replaced is overwritten in place instead. This applies to a mount point,
+//! such as a single file mounted into a container, and to a file in a read-only directory.
 
 use std::{
     ffi::OsString,
-    fs::{self, Metadata, Permissions},
-    io::{self, Write},
+    fs::{self, File, Metadata, Permissions},
+    io::{self, Read, Write},
     os::unix::fs::{MetadataExt as _, PermissionsExt as _, fchown},
     path::{Path, PathBuf},
 };
@@ -16,6 +19,8 @@ use tempfile::NamedTempFile;
 pub struct AtomicFile {
     target: PathBuf,
     file: NamedTempFile,
+    /// The target's directory is read-only, so the temporary file is elsewhere.
+    is_in_place: bool,
 }
 
 impl AtomicFile {
@@ -53,19 +58,26 @@ impl AtomicFile {
         }
         let mut builder = tempfile::Builder::new();
         builder.prefix(&prefix).suffix(&ending);
+        let mut is_in_place = false;
         let file = match &replaced {
-            // Keep the file private until it has the old file's permissions.
             Some(metadata) => {
-                let file =
-                    builder.permissions(Permissions::from_mode(0o600)).tempfile_in(folder)?;
-                keep_owner(&file, metadata);
-                let mode = metadata.permissions().mode() & 0o7777;
-                file.as_file().set_permissions(Permissions::from_mode(mode))?;
+                // Keep the file private until it has the old file's permissions.
+                builder.permissions(Permissions::from_mode(0o600));
+                let file = builder.tempfile_in(folder).or_else(|error| {
+                    is_in_place = is_read_only(&error);
+                    if is_in_place { builder.tempfile().map_err(|_| error) } else { Err(error) }
+                })?;
+                // Other users may be able to reach the temporary directory, but not the target's.
+                if !is_in_place {
+                    keep_owner(&file, metadata);
+                    let mode = metadata.permissions().mode() & 0o7777;
+                    file.as_file().set_permissions(Permissions::from_mode(mode))?;
+                }
                 file
             }
             None => builder.permissions(Permissions::from_mode(mode)).tempfile_in(folder)?,
         };
-        Ok(AtomicFile { target, file })
+        Ok(AtomicFile { target, file, is_in_place })
     }
 
     /// Returns the temporary path.
@@ -75,10 +87,32 @@ impl AtomicFile {
 
     /// Moves the file into place.
     pub fn commit(self) -> io::Result<()> {
-        self.file.as_file().sync_all()?;
-        self.file.persist(&self.target).map_err(|error| error.error)?;
-        Ok(())
+        let mut file = self.file;
+        if !self.is_in_place {
+            file.as_file().sync_all()?;
+            match file.persist(&self.target) {
+                Ok(_) => return Ok(()),
+                // The target is a mount point.
+                Err(failure) if failure.error.kind() == io::ErrorKind::ResourceBusy => {
+                    file = failure.file;
+                }
+                Err(failure) => return Err(failure.error),
+            }
+        }
+        overwrite(&self.target, File::open(file.path())?)
     }
+}
+
+/// Overwrites a file in place. It is truncated last, so readers never find it empty.
+fn overwrite(path: &Path, mut content: impl Read) -> io::Result<()> {
+    let mut file = File::options().write(true).open(path)?;
+    let length = io::copy(&mut content, &mut file)?;
+    file.set_len(length)?;
+    file.sync_all()
+}
+
+fn is_read_only(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::PermissionDenied | io::ErrorKind::ReadOnlyFilesystem)
 }
 
 impl Write for AtomicFile {
@@ -103,7 +137,11 @@ pub fn write(path: &Path, mode: u32, content: &[u8]) -> io::Result<()> {
     if is_device(path) {
         return fs::OpenOptions::new().write(true).open(path)?.write_all(content);
     }
-    let mut file = AtomicFile::create(path, mode)?;
+    let mut file = match AtomicFile::create(path, mode) {
+        // A container with a read-only root may have no writable directory at all.
+        Err(error) if is_read_only(&error) && path.is_file() => return overwrite(path, content),
+        file => file?,
+    };
     file.write_all(content)?;
     file.commit()
 }

@@ -1,38 +1,111 @@
 //! Handles termination signals for commands that must clean up before exiting.
 
-use std::io;
+use std::{collections::VecDeque, fs, io, os::unix::net::UnixStream};
 
-use tokio::signal::unix::{Signal, SignalKind, signal};
+use rustix::process::{Signal, getpid};
+use signal_hook::iterator::{backend::SignalDelivery, exfiltrator::WithRawSiginfo};
 
-/// Receives SIGINT and SIGTERM, overriding their default of terminating the process.
+/// The signals that users and service managers send, and that terminate a process by default.
+const TERMINATING: [Signal; 7] = [
+    Signal::HUP,
+    Signal::INT,
+    Signal::QUIT,
+    Signal::TERM,
+    Signal::ALARM,
+    Signal::USR1,
+    Signal::USR2,
+];
+
+/// Receives signals, overriding their default of terminating the process.
 pub struct StopSignals {
-    interrupt: Signal,
-    terminate: Signal,
+    delivery: SignalDelivery<tokio::net::UnixStream, WithRawSiginfo>,
+    received: VecDeque<StopSignal>,
 }
 
 /// A signal that was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum StopSignal {
-    /// SIGINT, for example from Ctrl-C. The terminal also sends it to the command's subprocesses.
-    Interrupt,
-    /// SIGTERM.
-    Terminate,
+pub struct StopSignal {
+    /// The signal.
+    pub kind: Signal,
+    /// Whether the signal came from a key such as Ctrl-C. The terminal sends such a signal to the
+    /// whole foreground process group.
+    pub is_from_keyboard: bool,
+}
+
+impl StopSignal {
+    /// Whether the signal asks a program to exit. Programs commonly use the others to reload their
+    /// configuration or reopen their logs.
+    pub fn is_exit_request(self) -> bool {
+        [Signal::INT, Signal::QUIT, Signal::TERM].contains(&self.kind)
+    }
+
+    /// Terminates this process as if it had not handled the signal. A shell ends a loop only if its
+    /// command was terminated by SIGINT, whatever the exit status.
+    pub fn terminate_process(self) -> ! {
+        // The kernel does not deliver unhandled signals to PID 1.
+        if !getpid().is_init() {
+            _ = signal_hook::low_level::emulate_default_handler(self.kind.as_raw());
+        }
+        std::process::exit(128 + self.kind.as_raw())
+    }
 }
 
 impl StopSignals {
-    /// Installs the handlers.
+    /// Handles SIGINT and SIGTERM.
     pub fn new() -> io::Result<StopSignals> {
-        Ok(StopSignals {
-            interrupt: signal(SignalKind::interrupt())?,
-            terminate: signal(SignalKind::terminate())?,
-        })
+        StopSignals::handling([Signal::INT, Signal::TERM])
     }
 
-    /// Waits for the next signal.
+    /// Handles the signals in `always`, and every other terminating signal that is not ignored. An
+    /// ignored signal stays ignored for subprocesses too, which `nohup` relies on.
+    pub fn all(always: &[Signal]) -> io::Result<StopSignals> {
+        let ignored = ignored_signals();
+        let is_ignored = |signal: &Signal| ignored & (1 << (signal.as_raw() - 1)) != 0;
+        let signals = TERMINATING.into_iter();
+        StopSignals::handling(signals.filter(|kind| always.contains(kind) || !is_ignored(kind)))
+    }
+
+    fn handling(signals: impl IntoIterator<Item = Signal>) -> io::Result<StopSignals> {
+        let (reader, writer) = UnixStream::pair()?;
+        reader.set_nonblocking(true)?;
+        let reader = tokio::net::UnixStream::from_std(reader)?;
+        let signals = signals.into_iter().map(Signal::as_raw);
+        let delivery = SignalDelivery::with_pipe(reader, writer, WithRawSiginfo, signals)?;
+        Ok(StopSignals { delivery, received: VecDeque::new() })
+    }
+
+    /// Waits for the next signal. Cancel safe.
     pub async fn next(&mut self) -> StopSignal {
-        tokio::select! {
-            _ = self.interrupt.recv() => StopSignal::Interrupt,
-            _ = self.terminate.recv() => StopSignal::Terminate,
+        loop {
+            if let Some(signal) = self.try_next() {
+                return signal;
+            }
+            let reader = self.delivery.get_read();
+            _ = reader.readable().await;
+            _ = reader.try_read(&mut [0; 64]);
         }
     }
+
+    /// Returns a signal that has already arrived.
+    pub fn try_next(&mut self) -> Option<StopSignal> {
+        self.received.extend(self.delivery.pending().filter_map(|info| {
+            let kind = Signal::from_named_raw(info.si_signo)?;
+            // The code is positive only if the sender is the kernel.
+            let is_from_keyboard = info.si_code > 0 && [Signal::INT, Signal::QUIT].contains(&kind);
+            Some(StopSignal { kind, is_from_keyboard })
+        }));
+        self.received.pop_front()
+    }
+
+    /// Discards the signals that have already arrived. Returns whether there were any.
+    pub fn clear(&mut self) -> bool {
+        std::iter::from_fn(|| self.try_next()).count() > 0
+    }
+}
+
+/// Returns the signals that this process ignores, as a mask in which bit 0 is signal 1.
+fn ignored_signals() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u64::from_str_radix(mask.trim(), 16).ok()).unwrap_or(0)
 }

@@ -1,4 +1,4 @@
-//! Runs user-specified programs, for example once per watch event.
+//! Starts user-specified programs under the supervisor, and converts their results to errors.
 
 use std::{
     ffi::{OsStr, OsString},
@@ -9,10 +9,10 @@ use std::{
 };
 
 use bytes::Bytes;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::task::JoinHandle;
+use rustix::process::Signal;
 
-use crate::output::go_quoted;
+use super::supervisor::{self, Program, STOP_TIMEOUT};
+use crate::{error::CommandError, output::go_quoted};
 
 /// The maximum size of an environment variable on Linux, including its name.
 const VARIABLE_BYTES_MAX: usize = 128 * 1024 - 1;
@@ -55,58 +55,74 @@ impl ProgramError {
     }
 }
 
-/// A program that is running.
-pub struct RunningProgram {
-    pid: Pid,
-    end: JoinHandle<io::Result<ExitStatus>>,
+/// Starts a program with the given arguments and environment variables. Variables without a value
+/// are unset. The program inherits the command's output.
+pub fn start(
+    command: &[OsString],
+    variables: &[(&str, Option<&OsStr>)],
+    input: Input,
+) -> Result<Program, ProgramError> {
+    let (name, arguments) = command.split_first().expect("a command has a name");
+    let mut process = Command::new(name);
+    process.args(arguments).stdin(match input {
+        Input::Nothing => Stdio::null(),
+        Input::Inherited => Stdio::inherit(),
+        Input::Bytes(_) => Stdio::piped(),
+    });
+    for (name, value) in variables {
+        match value {
+            Some(value) => process.env(name, value),
+            None => process.env_remove(name),
+        };
+    }
+    let mut program = Program::start(&mut process).map_err(|error| not_started(name, &error))?;
+    if let (Input::Bytes(bytes), Some(mut stdin)) = (input, program.stdin.take()) {
+        // A program may exit without reading its input.
+        thread::spawn(move || stdin.write_all(&bytes));
+    }
+    Ok(program)
 }
 
-impl RunningProgram {
-    /// Starts a program with the given arguments and environment variables. Variables without a
-    /// value are unset. The program inherits the command's output.
-    pub fn start(
-        command: &[OsString],
-        variables: &[(&str, Option<&OsStr>)],
-        input: Input,
-    ) -> Result<RunningProgram, ProgramError> {
-        let (name, arguments) = command.split_first().expect("a command has a name");
-        let mut process = Command::new(name);
-        process.args(arguments).stdin(match input {
-            Input::Nothing => Stdio::null(),
-            Input::Inherited => Stdio::inherit(),
-            Input::Bytes(_) => Stdio::piped(),
-        });
-        for (name, value) in variables {
-            match value {
-                Some(value) => process.env(name, value),
-                None => process.env_remove(name),
-            };
-        }
-        let mut child = process.spawn().map_err(|error| not_started(name, &error))?;
-        if let (Input::Bytes(bytes), Some(mut stdin)) = (input, child.stdin.take()) {
-            // A program may exit without reading its input.
-            thread::spawn(move || stdin.write_all(&bytes));
-        }
-        let pid = Pid::from_child(&child);
-        Ok(RunningProgram { pid, end: tokio::task::spawn_blocking(move || child.wait()) })
+/// Runs a program to completion; see [`start`]. If it is killed, its descendants are stopped too.
+pub async fn run(
+    command: &[OsString],
+    variables: &[(&str, Option<&OsStr>)],
+    input: Input,
+) -> Result<(), ProgramError> {
+    let program = start(command, variables, input)?;
+    let status = program.wait().await;
+    if status.signal().is_some() {
+        supervisor::stop_all(STOP_TIMEOUT).await;
     }
+    to_result(status)
+}
 
-    /// Waits for the program to exit. Cancel safe.
-    pub async fn wait(&mut self) -> Result<(), ProgramError> {
-        let status = (&mut self.end).await.map_err(io::Error::other).and_then(|status| status);
-        match status {
-            Ok(status) if status.success() => Ok(()),
-            Ok(status) => Err(failed(status)),
-            Err(error) => Err(ProgramError::NotStarted(error.to_string())),
-        }
-    }
+/// Runs a shell command to completion, without input.
+pub async fn run_shell(command: &str) -> Result<(), ProgramError> {
+    run(&["sh".into(), "-c".into(), command.into()], &[], Input::Nothing).await
+}
 
-    /// Asks the program to terminate.
-    pub fn terminate(&self) {
-        if !self.end.is_finished() {
-            _ = kill_process(self.pid, Signal::TERM);
-        }
+/// Returns a result that makes the command exit with a program's status. As in a shell, the status
+/// for a signal is 128 plus its number.
+pub fn exit_with(status: ExitStatus) -> Result<(), CommandError> {
+    if status.success() {
+        return Ok(());
     }
+    let code = status.code().or_else(|| Some(128 + status.signal()?));
+    Err(CommandError { program_status: code.map(|code| code as u8), ..CommandError::failure("") })
+}
+
+/// Returns the error for a program that cannot be started, with the exit status a shell would use.
+pub fn start_failed(name: &OsStr, error: &io::Error) -> CommandError {
+    let name = name.display();
+    let (status, message) = match error.kind() {
+        io::ErrorKind::NotFound => (127, format!("{name}: command not found")),
+        io::ErrorKind::ArgumentListTooLong => {
+            (126, format!("cannot start {name}: the arguments and environment are too large"))
+        }
+        _ => (126, format!("cannot start {name}: {error}")),
+    };
+    CommandError { program_status: Some(status), ..CommandError::failure(message) }
 }
 
 /// Whether the system can pass a variable with this value to a program.
@@ -146,15 +162,16 @@ fn not_started(name: &OsStr, error: &io::Error) -> ProgramError {
     })
 }
 
-fn failed(status: ExitStatus) -> ProgramError {
-    if let Some(code) = status.code() {
-        return ProgramError::Exited(code as u8);
-    }
-    if status.signal() == Some(rustix::process::Signal::INT.as_raw()) {
-        return ProgramError::Interrupted;
-    }
+/// Converts a program's exit status to a result.
+pub fn to_result(status: ExitStatus) -> Result<(), ProgramError> {
     let name = signal_name(status.signal().unwrap_or_default());
-    ProgramError::Killed(if status.core_dumped() { format!("{name} (core dumped)") } else { name })
+    Err(match status.code() {
+        Some(0) => return Ok(()),
+        Some(code) => ProgramError::Exited(code as u8),
+        None if status.signal() == Some(Signal::INT.as_raw()) => ProgramError::Interrupted,
+        None if status.core_dumped() => ProgramError::Killed(format!("{name} (core dumped)")),
+        None => ProgramError::Killed(name),
+    })
 }
 
 /// Returns Go's name for a signal.
@@ -174,36 +191,4 @@ fn signal_name(signal: i32) -> String {
         _ => return format!("signal {signal}"),
     };
     name.to_owned()
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    async fn run(command: &[&str]) -> Result<(), ProgramError> {
-        let command: Vec<OsString> = command.iter().map(OsString::from).collect();
-        RunningProgram::start(&command, &[], Input::Nothing)?.wait().await
-    }
-
-    #[tokio::test]
-    async fn failures_are_described_in_the_words_of_go() {
-        assert_eq!(run(&["true"]).await, Ok(()));
-        for (command, message, exit_code) in [
-            (&["sh", "-c", "exit 7"][..], "exit status 7", 7),
-            (&["sh", "-c", "kill -9 $$"], "signal: killed", 255),
-            (&["no\"program"], r#"exec: "no\"program": executable file not found in $PATH"#, 1),
-            (&["/no/program", "x"], "fork/exec /no/program: no such file or directory", 1),
-            (&["/"], "fork/exec /: permission denied", 1),
-        ] {
-            let error = run(command).await.unwrap_err();
-            assert_eq!((error.to_string().as_str(), error.exit_code()), (message, exit_code));
-        }
-    }
-
-    #[tokio::test]
-    async fn a_program_need_not_read_its_input() {
-        let input = Input::Bytes(vec![b'x'; 1 << 20].into());
-        let mut program = RunningProgram::start(&["true".into()], &[], input).unwrap();
-        assert_eq!(program.wait().await, Ok(()));
-    }
 }

@@ -1,24 +1,29 @@
 //! `callboard render`: renders a file from a template and keys, and keeps it up to date.
 
+mod filters;
+mod functions;
+mod reload;
 mod template;
 
 use std::{
-    collections::BTreeMap,
     fs,
-    io::{self, Read as _, Write as _},
+    future::pending,
+    io::{self, Write as _},
     path::{Path, PathBuf},
     time::Duration,
 };
 
-use self::template::{Template, describe};
+use rustix::process::Signal;
+use tokio::time::sleep;
+
+use self::{reload::Reload, template::Template};
 use crate::{
     context::Context,
     error::CommandError,
     keys::watched_ranges::WatchedRanges,
     system::{
-        atomic_file::{AtomicFile, is_device},
-        signals::StopSignals,
-        subprocess::{Input, RunningProgram},
+        atomic_file::{self, AtomicFile, is_device},
+        subprocess, supervisor,
     },
 };
 
@@ -27,16 +32,17 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Render a template to a file and keep it up to date
 ///
-/// Templates have the syntax of Jinja and these functions:
+/// Templates use Jinja syntax, with these functions:
 ///
 ///   key("/app/db/host")      the value of a key; an error if it does not exist
-///   key("/app/port", 80)     the same with a default
-///   keys("/app/")            all keys in a folder, each with .key, .name (in the folder) and .value
-///   folder("/services/")     the same as nested maps: folder("/services/").web.port
-///   env("HOSTNAME")          a variable of the process
+///   key("/app/port", 80)     the same, with a default
+///   keys("/app/")            all keys in a folder, each with .key, .name (relative) and .value
+///   folder("/app/")          the same as nested maps: folder("/app/").db.port
+///   env("HOSTNAME")          an environment variable
 ///
-/// The filter `from_json` gives the fields of a JSON value. The file keeps its permissions,
-/// and programs see either the old content or the new one.
+/// Values are strings; convert them with the filters `bool`, `int`, `float` and `from_json`.
+/// The file is replaced atomically and keeps its permissions. A file that cannot be replaced,
+/// such as one mounted into a container, is overwritten in place.
 #[derive(clap::Args, Debug)]
 #[command(verbatim_doc_comment)]
 #[command(after_help = "Examples:
@@ -47,10 +53,11 @@ pub struct RenderArgs {
     template: PathBuf,
     /// The file to write; - for standard output
     file: PathBuf,
-    /// Write only if this command succeeds. It gets the path of the new file: for {}, or at the end
+    /// Write the file only if this command succeeds. The path of the new content replaces {}, or is
+    /// appended
     #[arg(long, value_name = "COMMAND")]
     check: Option<String>,
-    /// Run this command after the file has changed
+    /// Run this command after the file has changed. It is retried until it succeeds
     #[arg(long, value_name = "COMMAND")]
     reload: Option<String>,
     /// Render the file once and exit
@@ -60,28 +67,32 @@ pub struct RenderArgs {
 
 /// Runs the command.
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError> {
-    let template = load(context, &args.template)?;
-    let mut signals = StopSignals::new().map_err(|error| CommandError::io("signals", &error))?;
-    tokio::select! {
-        result = keep_current(context, &args, &template) => result,
-        // A new file that is still being validated is deleted.
-        _ = signals.next() => Ok(()),
+    let template = Template::load(context, &args.template)?;
+    let is_stream = args.file == Path::new("-") || is_device(&args.file);
+    let task = Box::pin(async {
+        if is_stream {
+            print(context, &args.file, &template).await
+        } else {
+            keep_current(context, &args, &template).await
+        }
+    });
+    let usual = [Signal::INT, Signal::TERM];
+    match supervisor::until_signal(&usual, task).await? {
+        // These signals are the regular way to end continuous rendering.
+        Some(signal) if args.once || is_stream || !usual.contains(&signal.kind) => {
+            signal.terminate_process()
+        }
+        _ => Ok(()),
     }
 }
 
-fn load(context: &Context, path: &Path) -> Result<Template, CommandError> {
-    let mut text = String::new();
-    let read = match path.to_str() {
-        Some("-") => io::stdin().lock().read_to_string(&mut text).map(|_| ()),
-        _ => fs::read_to_string(path).map(|read| text = read),
-    };
-    read.map_err(|error| CommandError::io(path.display(), &error))?;
-    let variables = context.environment.iter();
-    let variables: BTreeMap<String, String> = variables
-        .filter_map(|(name, value)| Some((name.to_str()?.to_owned(), value.to_str()?.to_owned())))
-        .collect();
-    let text = text.trim_start_matches('\u{feff}').to_owned();
-    Template::parse(&path.display().to_string(), text, variables).map_err(|error| describe(&error))
+async fn print(context: &Context, device: &Path, template: &Template) -> Result<(), CommandError> {
+    let text = template.render(context).await?.text?;
+    if device == Path::new("-") {
+        return context.output.write(text.as_bytes());
+    }
+    atomic_file::write(device, 0o666, text.as_bytes())
+        .map_err(|error| CommandError::io(device.display(), &error))
 }
 
 async fn keep_current(
@@ -89,69 +100,78 @@ async fn keep_current(
     args: &RenderArgs,
     template: &Template,
 ) -> Result<(), CommandError> {
-    let is_once = args.once || args.file == Path::new("-") || is_device(&args.file);
+    let mut reload = Reload::new(args.reload.as_deref(), &args.file);
     let mut is_first = true;
     loop {
         let rendered = match template.render(context).await {
-            Err(error) if !is_once && !is_first => {
+            Err(error) if !is_first => {
                 context.note_error(&error);
-                tokio::time::sleep(RETRY_DELAY).await;
+                sleep(RETRY_DELAY).await;
                 continue;
             }
             rendered => rendered?,
         };
         let result = match rendered.text {
-            Ok(text) => write(context, args, &text).await,
+            Ok(text) => write(context, args, &text, &mut reload).await,
             Err(error) => Err(error),
         };
         match result {
-            Err(error) if is_once || is_first => return Err(error),
+            Err(error) if is_first => return Err(error),
             // Keep the old file. The next change may fix the error.
             Err(error) => context.note_error(&error),
-            Ok(()) if is_once => return Ok(()),
             Ok(()) => is_first = false,
         }
-        let requests = template.queries().into_iter().map(|query| query.request());
-        let mut ranges = WatchedRanges::new(context, requests.collect(), rendered.revision).await?;
-        ranges.changed().await?;
+        if args.once {
+            return reload.run_if_pending().await.map_err(|error| {
+                error.with_hint("the next run retries the reload, even if the file is unchanged")
+            });
+        }
+        let retry_delay = reload.run_if_pending().await.err().map(|error| {
+            let delay = reload.retry_delay();
+            context.note_error(&error.with_hint(format!("retrying in {delay:?}")));
+            delay
+        });
+        let retry = async {
+            match retry_delay {
+                Some(delay) => sleep(delay).await,
+                None => pending().await,
+            }
+        };
+        let mut ranges = WatchedRanges::new(context, rendered.requests, rendered.revision).await?;
+        tokio::select! {
+            changed = ranges.changed() => changed?,
+            () = retry => {}
+        }
     }
 }
 
 /// Replaces the file if the new content differs and passes the check.
-async fn write(context: &Context, args: &RenderArgs, text: &str) -> Result<(), CommandError> {
+async fn write(
+    context: &Context,
+    args: &RenderArgs,
+    text: &str,
+    reload: &mut Reload<'_>,
+) -> Result<(), CommandError> {
     let name = args.file.display();
     let failed = |error: io::Error| CommandError::io(&name, &error);
-    if args.file == Path::new("-") {
-        return context.output.write(text.as_bytes());
-    }
-    if is_device(&args.file) {
-        return crate::system::atomic_file::write(&args.file, 0o666, text.as_bytes())
-            .map_err(failed);
-    }
     if fs::read(&args.file).is_ok_and(|old| old == text.as_bytes()) {
         return Ok(());
     }
-    let mut file = AtomicFile::create(&args.file, 0o666).map_err(failed)?;
-    file.write_all(text.as_bytes()).map_err(failed)?;
-    if let Some(check) = &args.check {
+    let written = if let Some(check) = &args.check {
+        let mut file = AtomicFile::create(&args.file, 0o666).map_err(failed)?;
+        file.write_all(text.as_bytes()).map_err(failed)?;
         let command = with_path(check, file.path());
-        run_shell(&command).await.map_err(|error| {
-            let error = CommandError::failure(format!("{name} is not changed: --check: {error}"));
+        subprocess::run_shell(&command).await.map_err(|error| {
+            let error =
+                CommandError::failure(format!("{name} is unchanged: --check failed: {error}"));
             error.with_hint(format!("the command was: {command}"))
         })?;
-    }
-    file.commit().map_err(failed)?;
+        reload.after(|| file.commit())
+    } else {
+        reload.after(|| atomic_file::write(&args.file, 0o666, text.as_bytes()))
+    };
+    written.map_err(failed)?;
     context.note(format_args!("wrote {name}"));
-    if let Some(reload) = &args.reload
-        && let Err(error) = run_shell(reload).await
-    {
-        let error = CommandError::failure(format!("{name} is changed, but --reload: {error}"));
-        if args.once {
-            return Err(error);
-        }
-        // The program may start later and will then read the new file.
-        context.note_error(&error);
-    }
     Ok(())
 }
 
@@ -162,11 +182,6 @@ fn with_path(command: &str, path: &Path) -> String {
     let path =
         if is_simple { path.into_owned() } else { format!("'{}'", path.replace('\'', r"'\''")) };
     if command.contains("{}") { command.replace("{}", &path) } else { format!("{command} {path}") }
-}
-
-async fn run_shell(command: &str) -> Result<(), crate::system::subprocess::ProgramError> {
-    let command = ["sh".into(), "-c".into(), command.into()];
-    RunningProgram::start(&command, &[], Input::Nothing)?.wait().await
 }
 
 #[cfg(test)]

@@ -1,157 +1,149 @@
-//! Templates with functions that read keys.
+//! Loads and renders templates.
+//!
+//! A template reveals which keys it needs only while it is being rendered, and the name of one key
+//! may depend on the value of another. It is therefore rendered on a thread that requests each key
+//! from the async runtime and waits for it.
 
 use std::{
-    collections::{BTreeMap, HashMap},
-    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    collections::BTreeMap,
+    error::Error as _,
+    fs,
+    io::{self, Read as _},
+    path::{Component, Path, PathBuf},
+    sync::Arc,
+    thread,
 };
 
-use bytes::Bytes;
 use minijinja::{
-    Environment, Error, ErrorKind, UndefinedBehavior, Value,
-    syntax::SyntaxConfig,
-    value::{Kwargs, Serde},
+    AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig,
 };
+use tokio::sync::{mpsc, oneshot};
 
+use super::{
+    filters::{self, failed},
+    functions::{self, Fetch},
+};
 use crate::{
     context::Context,
+    documents::{encoding, reader::suspect_character},
     error::CommandError,
-    keys::{
-        folders::{folder_prefix, range_of, shown},
-        range::Pages,
-    },
+    keys::range::Pages,
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
 
+/// The stack size of the rendering thread, which matches that of a main thread.
+const STACK_BYTES: usize = 8 << 20;
+
 /// A template that is ready to be rendered.
 pub struct Template {
+    name: String,
     environment: Environment<'static>,
-    store: Arc<KeyCache>,
+    variables: Arc<BTreeMap<String, String>>,
 }
 
 /// The result of rendering a template.
 pub struct Rendered {
     /// The rendered text, or the rendering error.
     pub text: Result<String, CommandError>,
+    /// The keys and folders that the template read.
+    pub requests: Vec<RangeRequest>,
     /// The revision of all keys; 0 if the template reads none.
     pub revision: i64,
 }
 
-/// What a template reads.
-#[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
-pub enum Query {
-    /// One key.
-    Key(Bytes),
-    /// All keys that start with a prefix.
-    Folder(Bytes),
-}
-
-impl Query {
-    /// Returns the request for the keys.
-    pub fn request(&self) -> RangeRequest {
-        match self {
-            Query::Key(key) => RangeRequest { key: key.clone(), ..RangeRequest::default() },
-            Query::Folder(prefix) => range_of(prefix),
-        }
-    }
-}
-
-/// The keys read for the current rendering. A template reveals its keys only while rendering, so
-/// missing keys are fetched afterwards and the template is rendered again.
-#[derive(Default)]
-struct KeyCache {
-    keys: Mutex<HashMap<Query, Option<Vec<KeyValue>>>>,
-}
-
-impl KeyCache {
-    fn lock(&self) -> MutexGuard<'_, HashMap<Query, Option<Vec<KeyValue>>>> {
-        self.keys.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the keys, or `None` if they must be read first.
-    fn get(&self, query: Query) -> Option<Vec<KeyValue>> {
-        self.lock().entry(query).or_default().clone()
-    }
-}
-
 impl Template {
-    /// Parses a template. `name` is used in error messages.
-    pub fn parse(
-        name: &str,
-        text: String,
-        variables: BTreeMap<String, String>,
-    ) -> Result<Template, Error> {
-        let store = Arc::new(KeyCache::default());
-        let mut environment = Environment::new();
-        // As in most configuration templating tools, a tag on its own line leaves no blank line.
-        let syntax = SyntaxConfig::builder()
-            .trim_blocks(true)
-            .lstrip_blocks(true)
-            .keep_trailing_newline(true)
-            .build()?;
-        environment.set_syntax(syntax);
-        environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
-        environment.set_auto_escape_callback(|_| minijinja::AutoEscape::None);
-        let reader = Arc::clone(&store);
-        environment.add_function(
-            "key",
-            move |key: String, default: Option<Value>, named: Kwargs| {
-                let default = default.or(named.get("default")?);
-                named.assert_all_used()?;
-                find_key(&reader, key, default)
-            },
-        );
-        let reader = Arc::clone(&store);
-        environment.add_function("keys", move |folder: String| list(&reader, folder));
-        let reader = Arc::clone(&store);
-        environment.add_function("folder", move |folder: String| tree(&reader, folder));
-        environment.add_function("env", move |name: String, default: Option<Value>| {
-            let value = variables.get(&name).map(Value::from).or(default);
-            value.ok_or_else(|| failed(format!("the variable {name} is not set")))
+    /// Reads and parses a template; `-` means standard input.
+    pub fn load(context: &Context, path: &Path) -> Result<Template, CommandError> {
+        let name = path.display().to_string();
+        let mut bytes = Vec::new();
+        let read = match name.as_str() {
+            "-" => io::stdin().lock().read_to_end(&mut bytes).map(|_| ()),
+            _ => fs::read(path).map(|read| bytes = read),
+        };
+        read.map_err(|error| CommandError::io(&name, &error))?;
+        let text = encoding::decode(&bytes)
+            .map_err(|error| CommandError::input(format!("{name}, {error}")))?;
+        let directory = path.parent().unwrap_or(Path::new("")).to_owned();
+        let mut environment = new_environment(directory).map_err(|error| describe(&error))?;
+        environment
+            .add_template_owned(name.clone(), text.into_owned())
+            .map_err(|error| describe(&error))?;
+        let variables = context.environment.iter().filter_map(|(name, value)| {
+            Some((name.to_str()?.to_owned(), value.to_str()?.to_owned()))
         });
-        environment.add_filter("from_json", |text: String| {
-            let value: serde_json::Value = serde_json::from_str(&text)
-                .map_err(|error| failed(format!("from_json: {error}")))?;
-            Ok::<_, Error>(Value::from(Serde(value)))
-        });
-        environment.add_template_owned(name.to_owned(), text)?;
-        Ok(Template { environment, store })
+        Ok(Template { name, environment, variables: Arc::new(variables.collect()) })
     }
 
     /// Renders the template with the current keys. Fails if they cannot be read.
     pub async fn render(&self, context: &Context) -> Result<Rendered, CommandError> {
-        self.store.lock().clear();
-        let mut revision = 0;
+        let (sender, mut fetches) = mpsc::channel(1);
+        let (name, mut environment) = (self.name.clone(), self.environment.clone());
+        functions::add_to(&mut environment, sender, Arc::clone(&self.variables));
+        let (result, mut rendered) = oneshot::channel();
+        let render = move || {
+            let text = environment.get_template(&name).and_then(|template| template.render(()));
+            _ = result.send(text.map_err(|error| describe(&error)));
+        };
+        let renderer = thread::Builder::new().stack_size(STACK_BYTES).spawn(render);
+        renderer.map_err(|error| CommandError::io("cannot start a thread", &error))?;
+        let (mut requests, mut revision) = (Vec::new(), 0);
         loop {
-            let (_, template) = self.environment.templates().next().expect("added by parse");
-            let result = template.render(());
-            let is_missing =
-                |(query, keys): (&Query, &Option<_>)| keys.is_none().then(|| query.clone());
-            let missing: Vec<Query> = self.store.lock().iter().filter_map(is_missing).collect();
-            if missing.is_empty() {
-                return Ok(Rendered { text: result.map_err(|error| describe(&error)), revision });
-            }
-            for query in missing {
-                let keys = read(context, &query, &mut revision).await?;
-                self.store.lock().insert(query, Some(keys));
+            tokio::select! {
+                Some(Fetch { request, reply }) = fetches.recv() => {
+                    _ = reply.send(read(context, &request, &mut revision).await?);
+                    requests.push(request);
+                }
+                text = &mut rendered => {
+                    let text = text.expect("the rendering thread does not panic");
+                    return Ok(Rendered { text, requests, revision });
+                }
             }
         }
     }
+}
 
-    /// Returns the queries made during the last rendering.
-    pub fn queries(&self) -> Vec<Query> {
-        let mut queries: Vec<Query> = self.store.lock().keys().cloned().collect();
-        queries.sort();
-        queries
+/// Creates an environment that includes other templates from `directory`.
+fn new_environment(directory: PathBuf) -> Result<Environment<'static>, Error> {
+    let mut environment = Environment::new();
+    // As in most configuration templating tools, a tag on its own line leaves no blank line.
+    let syntax = SyntaxConfig::builder()
+        .trim_blocks(true)
+        .lstrip_blocks(true)
+        .keep_trailing_newline(true)
+        .build()?;
+    environment.set_syntax(syntax);
+    environment.set_undefined_behavior(UndefinedBehavior::SemiStrict);
+    // Errors name the undefined expression only in debug mode.
+    environment.set_debug(true);
+    environment.set_auto_escape_callback(|_| AutoEscape::None);
+    environment.set_loader(move |name| load_included(&directory, name));
+    filters::add_to(&mut environment);
+    Ok(environment)
+}
+
+/// Reads an included template. Its name may come from a key, so it must not leave the directory.
+fn load_included(directory: &Path, name: &str) -> Result<Option<String>, Error> {
+    let mut parts = Path::new(name).components();
+    if !parts.all(|part| matches!(part, Component::Normal(_) | Component::CurDir)) {
+        return Err(failed(format!(
+            "cannot include {name:?}: it is outside the template's directory"
+        )));
     }
+    let bytes = match fs::read(directory.join(name)) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        bytes => bytes.map_err(|error| failed(format!("{name}: {error}")))?,
+    };
+    let text = encoding::decode(&bytes).map_err(|error| failed(format!("{name}, {error}")))?;
+    Ok(Some(text.into_owned()))
 }
 
 /// Reads keys at `revision`. If it is 0, reads at the current revision and sets `revision` to it.
 async fn read(
     context: &Context,
-    query: &Query,
+    request: &RangeRequest,
     revision: &mut i64,
 ) -> Result<Vec<KeyValue>, CommandError> {
-    let request = RangeRequest { revision: *revision, ..query.request() };
+    let request = RangeRequest { revision: *revision, ..request.clone() };
     let (mut pages, mut keys) = (Pages::new(context, request), Vec::new());
     while let Some(page) = pages.next().await? {
         if *revision == 0 {
@@ -162,92 +154,27 @@ async fn read(
     Ok(keys)
 }
 
-fn failed(message: String) -> Error {
-    Error::new(ErrorKind::InvalidOperation, message)
-}
-
-/// Formats an error with its location in the template.
-pub fn describe(error: &Error) -> CommandError {
-    let message = match (error.kind(), error.detail()) {
-        (ErrorKind::InvalidOperation, Some(detail)) => detail.to_owned(),
+/// Formats an error with its location, which may be in an included template.
+fn describe(mut error: &Error) -> CommandError {
+    while let Some(cause) = error.source().and_then(|cause| cause.downcast_ref()) {
+        error = cause;
+    }
+    let mut message = match (error.kind(), error.detail()) {
+        (ErrorKind::InvalidOperation | ErrorKind::UndefinedError, Some(detail)) => {
+            detail.to_owned()
+        }
         (kind, Some(detail)) => format!("{kind}: {detail}"),
         (kind, None) => kind.to_string(),
     };
+    if error.kind() == ErrorKind::SyntaxError
+        && let (Some(source), Some(line)) = (error.template_source(), error.line())
+        && let Some(text) = source.lines().nth(line.saturating_sub(1))
+        && let Some(suspect) = suspect_character(text, line)
+    {
+        message = format!("{message}; {suspect}");
+    }
     CommandError::input(match (error.name(), error.line()) {
         (Some(name), Some(line)) => format!("{name}, line {line}: {message}"),
         _ => message,
     })
-}
-
-/// Returns a value for templates: text, or bytes if it is not UTF-8.
-fn to_value(bytes: &[u8]) -> Value {
-    match str::from_utf8(bytes) {
-        Ok(text) => text.into(),
-        Err(_) => Value::from_bytes(bytes.to_vec()),
-    }
-}
-
-fn find_key(store: &KeyCache, key: String, default: Option<Value>) -> Result<Value, Error> {
-    let Some(found) = store.get(Query::Key(key.clone().into())) else {
-        return Ok("".into());
-    };
-    match (found.first(), default) {
-        (Some(found), _) => match str::from_utf8(&found.value) {
-            Ok(text) => Ok(text.into()),
-            Err(_) => Err(failed(format!("the value of {} is not text", shown(key.as_bytes())))),
-        },
-        (None, Some(default)) => Ok(default),
-        (None, None) => {
-            let key = shown(key.as_bytes());
-            Err(failed(format!("there is no key {key}; a default is the second argument of key()")))
-        }
-    }
-}
-
-fn list(store: &KeyCache, folder: String) -> Value {
-    let prefix = folder_prefix(&folder.into());
-    let keys = store.get(Query::Folder(prefix.clone())).unwrap_or_default();
-    let entries = keys.iter().map(|found| {
-        BTreeMap::from([
-            ("key", to_value(&found.key)),
-            ("name", to_value(&found.key[prefix.len()..])),
-            ("value", to_value(&found.value)),
-        ])
-    });
-    entries.map(Value::from).collect()
-}
-
-fn tree(store: &KeyCache, folder: String) -> Value {
-    let prefix = folder_prefix(&folder.into());
-    let keys = store.get(Query::Folder(prefix.clone())).unwrap_or_default();
-    let mut root = Node::default();
-    for found in &keys {
-        let mut node = &mut root;
-        for name in String::from_utf8_lossy(&found.key[prefix.len()..]).split('/') {
-            node = node.children.entry(name.to_owned()).or_default();
-        }
-        node.value = Some(to_value(&found.value));
-    }
-    root.into()
-}
-
-/// A folder, a key, or both.
-#[derive(Default)]
-struct Node {
-    value: Option<Value>,
-    children: BTreeMap<String, Node>,
-}
-
-impl From<Node> for Value {
-    /// A key that is also a folder has its value under the empty name.
-    fn from(node: Node) -> Value {
-        match node.value {
-            Some(value) if node.children.is_empty() => value,
-            value => {
-                let own = value.map(|value| (String::new(), value));
-                let children = node.children.into_iter().map(|(name, node)| (name, node.into()));
-                children.chain(own).collect::<BTreeMap<String, Value>>().into()
-            }
-        }
-    }
 }

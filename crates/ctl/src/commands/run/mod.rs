@@ -3,21 +3,12 @@
 mod variables;
 
 use std::{
-    ffi::OsString,
-    io::{self, IsTerminal as _},
-    os::unix::process::{CommandExt as _, ExitStatusExt as _},
-    process::{Command, ExitStatus},
-    time::Duration,
+    ffi::OsString, os::unix::process::CommandExt as _, pin::pin, process::Command, time::Duration,
 };
 
 use bytes::Bytes;
-use futures_util::future::select_all;
-use rustix::process::{Pid, Signal, kill_process};
-use tokio::{
-    signal::unix::{Signal as SignalReceiver, SignalKind, signal},
-    task::JoinHandle,
-    time::{sleep, timeout},
-};
+use rustix::process::getpid;
+use tokio::time::sleep;
 
 use self::variables::Variables;
 use crate::{
@@ -30,21 +21,20 @@ use crate::{
         watched_ranges::WatchedRanges,
     },
     rpc::api::mvccpb::KeyValue,
+    settings::parse_duration,
+    system::{
+        subprocess::{exit_with, start_failed},
+        supervisor::{self, Program},
+    },
 };
 
-/// How long a program has to exit before it is killed.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// The retry delay after a failure to read the keys.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
-/// The signals forwarded to the program.
-const FORWARDED: [Signal; 6] =
-    [Signal::HUP, Signal::INT, Signal::QUIT, Signal::TERM, Signal::USR1, Signal::USR2];
-
 /// Run a program with a folder's keys as environment variables
 ///
-/// The key /app/db-host below /app/ is the variable `DB_HOST`, and /app/db/port is `DB_PORT`. The exit status is that of the
-/// program.
+/// In the folder /app/, the key /app/db-host becomes the variable `DB_HOST`, and /app/db/port
+/// becomes `DB_PORT`. Signals reach the program, and the command exits with the program's status.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard run /app/ -- ./server --port 80
@@ -53,9 +43,12 @@ const FORWARDED: [Signal; 6] =
 pub struct RunArgs {
     /// The folder
     folder: OsString,
-    /// Restart the program when the keys change
+    /// Restart the program when the keys change. The old program and all its descendants exit first
     #[arg(long)]
     restart: bool,
+    /// How long to wait between SIGTERM and SIGKILL when restarting the program
+    #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
+    stop_timeout: Duration,
     /// The program and its arguments
     #[arg(required = true, trailing_var_arg = true, value_name = "COMMAND")]
     command: Vec<OsString>,
@@ -71,11 +64,12 @@ pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
     }
     let variables = Variables::from_keys(&folder, &keys)?;
     variables.notes.iter().for_each(|note| context.note(note));
-    if !args.restart {
+    // PID 1 must reap orphans and is immune to unhandled signals, which few programs expect.
+    if !args.restart && !getpid().is_init() {
         // The program replaces this process and keeps its PID, terminal and signals.
-        return Err(not_started(&args.command, &command(&args.command, &variables).exec()));
+        return Err(start_failed(&args.command[0], &command(&args.command, &variables).exec()));
     }
-    restart_on_changes(context, &folder, &args.command, variables, revision).await
+    supervise(context, &folder, &args, variables, revision).await
 }
 
 /// Reads the keys in a folder and returns them with their revision.
@@ -97,63 +91,46 @@ fn command(words: &[OsString], variables: &Variables) -> Command {
     command
 }
 
-/// Returns the error for a program that cannot be started, with the exit status a shell would use.
-fn not_started(words: &[OsString], error: &io::Error) -> CommandError {
-    let name = words[0].to_string_lossy();
-    let is_missing = error.kind() == io::ErrorKind::NotFound;
-    let mut failure = match error.kind() {
-        io::ErrorKind::NotFound => CommandError::failure(format!("there is no program {name}")),
-        io::ErrorKind::ArgumentListTooLong => {
-            CommandError::failure(format!("{name}: the values are too long for variables"))
-        }
-        _ => CommandError::failure(format!("cannot start {name}: {error}")),
-    };
-    failure.program_status = Some(if is_missing { 127 } else { 126 });
-    failure
-}
-
-async fn restart_on_changes(
+/// Runs the program as a subprocess, and restarts it if requested.
+async fn supervise(
     context: &Context,
     folder: &Bytes,
-    words: &[OsString],
+    args: &RunArgs,
     mut variables: Variables,
     mut revision: i64,
 ) -> Result<(), CommandError> {
-    let mut signals =
-        ForwardedSignals::new().map_err(|error| CommandError::io("signals", &error))?;
+    let name = &args.command[0];
+    let mut signals = supervisor::start()?;
     loop {
-        let mut program = ChildProcess::start(words, &variables)?;
-        variables = loop {
+        let program = Program::start(&mut command(&args.command, &variables))
+            .map_err(|error| start_failed(name, &error))?;
+        variables = tokio::select! {
+            status = program.supervise(&mut signals, args.stop_timeout) => return exit_with(status),
+            changed = next_variables(context, folder, &variables, &mut revision),
+                if args.restart => changed,
+        };
+        // A change must not bring back a program that is already shutting down.
+        if program.is_exiting() {
+            return exit_with(program.supervise(&mut signals, args.stop_timeout).await);
+        }
+        context.note(format_args!("the keys have changed; restarting {}", name.display()));
+        let mut stopped = pin!(supervisor::stop_all(args.stop_timeout));
+        let mut is_exit_requested = false;
+        let has_killed = loop {
             tokio::select! {
-                status = program.wait() => return with_status(status),
-                signal = signals.next() => program.forward(signal),
-                changed = next_variables(context, folder, &variables, &mut revision) => {
-                    break changed;
+                biased;
+                signal = signals.next() => {
+                    supervisor::forward(signal);
+                    is_exit_requested |= signal.is_exit_request();
                 }
+                has_killed = &mut stopped => break has_killed,
             }
         };
-        context.note(format_args!("keys have changed: starting {} again", words[0].display()));
-        program.send(Signal::TERM);
-        let mut is_stopped_by_user = false;
-        let status = timeout(STOP_TIMEOUT, async {
-            loop {
-                tokio::select! {
-                    status = program.wait() => break status,
-                    signal = signals.next() => {
-                        program.forward(signal);
-                        is_stopped_by_user |= [Signal::INT, Signal::QUIT, Signal::TERM].contains(&signal);
-                    }
-                }
-            }
-        });
-        let status = if let Ok(status) = status.await {
-            status
-        } else {
-            program.send(Signal::KILL);
-            program.wait().await
-        };
-        if is_stopped_by_user {
-            return with_status(status);
+        if has_killed {
+            context.note(format_args!("sent SIGKILL after {:?}", args.stop_timeout));
+        }
+        if is_exit_requested {
+            return exit_with(program.wait().await);
         }
     }
 }
@@ -190,76 +167,5 @@ async fn next_variables(
             // The program keeps running with its old variables.
             Err(error) => context.note_error(&error),
         }
-    }
-}
-
-/// Exits with the program's status, using the shell convention for signals.
-fn with_status(status: io::Result<ExitStatus>) -> Result<(), CommandError> {
-    let status = status.map_err(|error| CommandError::io("the program", &error))?;
-    if status.success() {
-        return Ok(());
-    }
-    let code = status.code().or_else(|| Some(128 + status.signal()?));
-    let mut error = CommandError::failure("");
-    error.program_status = code.map(|code| code as u8);
-    Err(error)
-}
-
-/// The running program.
-struct ChildProcess {
-    pid: Pid,
-    end: JoinHandle<io::Result<ExitStatus>>,
-}
-
-impl ChildProcess {
-    fn start(words: &[OsString], variables: &Variables) -> Result<ChildProcess, CommandError> {
-        let child = command(words, variables).spawn();
-        let mut child = child.map_err(|error| not_started(words, &error))?;
-        let pid = Pid::from_child(&child);
-        Ok(ChildProcess { pid, end: tokio::task::spawn_blocking(move || child.wait()) })
-    }
-
-    /// Waits for the program to exit. Cancel safe.
-    async fn wait(&mut self) -> io::Result<ExitStatus> {
-        (&mut self.end).await.map_err(io::Error::other)?
-    }
-
-    fn send(&self, signal: Signal) {
-        if !self.end.is_finished() {
-            _ = kill_process(self.pid, signal);
-        }
-    }
-
-    /// Forwards a signal that this process received.
-    fn forward(&self, signal: Signal) {
-        // The terminal sends keyboard-generated signals directly to the program.
-        let is_from_keys =
-            [Signal::INT, Signal::QUIT].contains(&signal) && io::stdin().is_terminal();
-        if !is_from_keys {
-            self.send(signal);
-        }
-    }
-}
-
-/// Receives the signals that are meant for the program.
-struct ForwardedSignals(Vec<(Signal, SignalReceiver)>);
-
-impl ForwardedSignals {
-    fn new() -> io::Result<ForwardedSignals> {
-        let receivers = FORWARDED.into_iter().map(|kind| {
-            let receiver = signal(SignalKind::from_raw(kind.as_raw()))?;
-            Ok((kind, receiver))
-        });
-        receivers.collect::<io::Result<_>>().map(ForwardedSignals)
-    }
-
-    async fn next(&mut self) -> Signal {
-        let receivers = self.0.iter_mut().map(|(kind, receiver)| {
-            Box::pin(async move {
-                receiver.recv().await;
-                *kind
-            })
-        });
-        select_all(receivers).await.0
     }
 }

@@ -11,8 +11,22 @@ use crate::{
     output::{go_quoted, without_control_characters},
     rpc::api::{etcdserverpb::WatchResponse, mvccpb::Event},
     settings::Program,
-    system::subprocess::{Input, RunningProgram, is_valid_variable, quoted_command},
+    system::{
+        subprocess::{self, Input, is_valid_variable, quoted_command},
+        supervisor,
+    },
 };
+
+/// Runs watches that start programs. On a terminating signal, stops the running programs and then
+/// terminates this process.
+pub async fn supervised(
+    watches: impl Future<Output = Result<(), CommandError>>,
+) -> Result<(), CommandError> {
+    match supervisor::until_signal(&[], watches).await? {
+        Some(signal) => signal.terminate_process(),
+        None => Ok(()),
+    }
+}
 
 /// Runs a program and waits for it to exit. It receives etcdctl's environment variables, plus
 /// additional ones when invoked as `callboard`.
@@ -49,11 +63,7 @@ pub async fn run_program(
         }
         input = Input::Bytes(key_value.value.clone());
     }
-    let result = match RunningProgram::start(command, &variables, input) {
-        Ok(mut program) => program.wait().await,
-        Err(error) => Err(error),
-    };
-    result.map_err(|error| {
+    subprocess::run(command, &variables, input).await.map_err(|error| {
         if context.program != Program::Callboard {
             eprintln!("command {} error ({error})", quoted_command(command));
             return CommandError::failure("");
@@ -62,7 +72,7 @@ pub async fn run_program(
         let key = without_control_characters(&key_value.key);
         CommandError::failure(format!(
             "{program} failed for {event_name} of {key}: {error}\n\
-             --rev {revision} repeats this change and goes on from there"
+             use --rev {revision} to resume with this event"
         ))
     })
 }

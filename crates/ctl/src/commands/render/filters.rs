@@ -1,0 +1,102 @@
+//! The template filters that convert stored values, which are always strings.
+
+use minijinja::{
+    Environment, Error, ErrorKind, State, Value, filters,
+    value::{Kwargs, Serde, ValueKind},
+};
+
+/// Adds the filters, and Python's string and dictionary methods.
+pub fn add_to(environment: &mut Environment<'_>) {
+    minijinja_contrib::add_to_environment(environment);
+    environment.set_unknown_method_callback(minijinja_contrib::pycompat::unknown_method_callback);
+    environment.add_filter("bool", to_bool);
+    environment.add_filter("from_json", |text: String| {
+        let value: serde_json::Value = serde_json::from_str(text.trim_start_matches('\u{feff}'))
+            .map_err(|error| failed(format!("from_json: {error}")))?;
+        Ok::<_, Error>(Value::from(Serde(value)))
+    });
+    // A value that was stored with `echo` ends with a newline, which the built-in versions reject.
+    environment.add_filter(
+        "int",
+        |state: &State,
+         value: &Value,
+         default: Option<Value>,
+         base: Option<u32>,
+         options: Kwargs| {
+            to_number(value, |value| filters::int(state, value, default, base, options))
+        },
+    );
+    environment.add_filter(
+        "float",
+        |state: &State, value: &Value, default: Option<Value>, options: Kwargs| {
+            to_number(value, |value| filters::float(state, value, default, options))
+        },
+    );
+    // The built-in versions turn a misspelled name into `null` or an empty string.
+    environment.add_filter(
+        "tojson",
+        |state: &State, value: &Value, indent: Option<Value>, options: Kwargs| {
+            require_defined(state, value)?;
+            filters::tojson(value, indent, options)
+        },
+    );
+    environment.add_filter("urlencode", |state: &State, value: &Value| {
+        require_defined(state, value)?;
+        filters::urlencode(value)
+    });
+}
+
+/// Returns an error that is shown without a prefix.
+pub fn failed(message: String) -> Error {
+    Error::new(ErrorKind::InvalidOperation, message)
+}
+
+/// Fails if a value is or contains an undefined one. The error is the engine's own, which names the
+/// undefined expression.
+fn require_defined(state: &State, value: &Value) -> Result<(), Error> {
+    let mut pending = vec![value.clone()];
+    while let Some(value) = pending.pop() {
+        match value.kind() {
+            ValueKind::Undefined => {
+                filters::int(
+                    state,
+                    &value,
+                    None,
+                    None,
+                    Kwargs::from_iter::<[(&str, Value); 0]>([]),
+                )?;
+            }
+            ValueKind::Seq => pending.extend(value.try_iter()?),
+            ValueKind::Map => {
+                pending.extend(value.try_iter()?.filter_map(|name| value.get_item(&name).ok()));
+            }
+            _ => {}
+        }
+    }
+    Ok(())
+}
+
+/// Converts a value to a number, ignoring surrounding whitespace.
+fn to_number(
+    value: &Value,
+    convert: impl FnOnce(&Value) -> Result<Value, Error>,
+) -> Result<Value, Error> {
+    let Some(text) = value.as_str() else { return convert(value) };
+    convert(&text.trim().into()).map_err(|error| match error.kind() {
+        ErrorKind::InvalidOperation => failed(format!("{text:?} is not a number")),
+        _ => error,
+    })
+}
+
+/// Interprets a string as Ansible does. In Jinja, every string but the empty one is true.
+fn to_bool(state: &State, value: &Value) -> Result<bool, Error> {
+    require_defined(state, value)?;
+    let Some(text) = value.as_str() else { return Ok(value.is_true()) };
+    match text.trim().to_ascii_lowercase().as_str() {
+        "true" | "yes" | "on" | "1" | "t" | "y" => Ok(true),
+        "false" | "no" | "off" | "0" | "f" | "n" | "" => Ok(false),
+        _ => Err(failed(format!(
+            "bool: expected true, false, yes, no, on, off, 1 or 0, not {text:?}"
+        ))),
+    }
+}

@@ -1,0 +1,271 @@
+//! Supervises the programs that a command starts, together with all their descendants.
+//!
+//! Programs stay in the command's process group, so they keep the terminal and job control. The
+//! command is a *child subreaper*: it adopts every descendant whose parent exits. A program's whole
+//! process tree therefore remains below the command, even after `setsid` or a double fork.
+//!
+//! Adoption and reaping apply to the whole process, so the state is global, and no other code in
+//! the process may wait for children.
+
+use std::{
+    cell::Cell,
+    collections::{BTreeMap, BTreeSet},
+    io,
+    os::unix::process::ExitStatusExt as _,
+    pin::pin,
+    process::{ChildStdin, Command, ExitStatus},
+    sync::{Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use rustix::process::{
+    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, kill_process, set_child_subreaper, wait,
+};
+use tokio::{
+    signal::unix::{SignalKind, signal},
+    sync::Notify,
+    time::{Instant, timeout},
+};
+
+use super::{
+    process_tree::{self, Process},
+    signals::{StopSignal, StopSignals},
+};
+use crate::error::CommandError;
+
+/// The default time between SIGTERM and SIGKILL.
+pub const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How often to look for new orphans while stopping. The kernel does not announce an adoption.
+const SCAN_INTERVAL: Duration = Duration::from_millis(200);
+
+static CHILDREN: Mutex<Children> = Mutex::new(Children {
+    is_reaper: false,
+    programs: BTreeMap::new(),
+    unrelated: BTreeSet::new(),
+    terminated: BTreeSet::new(),
+});
+
+/// Notified whenever children have been reaped.
+static REAPED: Notify = Notify::const_new();
+
+struct Children {
+    /// Whether this process has started to adopt and reap orphans.
+    is_reaper: bool,
+    /// The PID of each [`Program`], with its exit status once it has been reaped.
+    programs: BTreeMap<i32, Option<ExitStatus>>,
+    /// Descendants that predate the programs and are never signaled: children inherited through
+    /// `exec`, and daemons that earlier programs started.
+    unrelated: BTreeSet<Process>,
+    /// The processes that have been sent SIGTERM. Many programs skip their cleanup on a second one.
+    terminated: BTreeSet<Process>,
+}
+
+fn children() -> MutexGuard<'static, Children> {
+    CHILDREN.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+impl Children {
+    fn become_reaper(&mut self) -> io::Result<()> {
+        if !self.is_reaper {
+            let mut exits = signal(SignalKind::child())?;
+            // Some emulators lack this call. Descendants with a live parent are still found there.
+            _ = set_child_subreaper(Some(getpid()));
+            tokio::spawn(async move {
+                while exits.recv().await.is_some() {
+                    children().reap();
+                }
+            });
+            self.is_reaper = true;
+        }
+        Ok(())
+    }
+
+    /// Reaps the children that have exited. Returns whether any children remain.
+    fn reap(&mut self) -> bool {
+        loop {
+            match wait(WaitOptions::NOHANG) {
+                Ok(Some((pid, status))) => {
+                    if let Some(program) = self.programs.get_mut(&pid.as_raw_pid()) {
+                        program.get_or_insert(ExitStatus::from_raw(status.as_raw()));
+                    }
+                    REAPED.notify_waiters();
+                }
+                result => return result.is_ok(),
+            }
+        }
+    }
+
+    /// Returns the processes that belong to the programs, as one list for each child. The result is
+    /// empty only if all of them have exited: a child that exits during the scan remains visible
+    /// as a zombie.
+    fn branches(&mut self) -> Vec<Vec<Process>> {
+        if self.programs.is_empty() || !self.reap() {
+            return Vec::new();
+        }
+        let mut branches = process_tree::branches().unwrap_or_else(|| {
+            let running = self.programs.iter().filter(|(_, status)| status.is_none());
+            running.map(|(&pid, _)| vec![Process::from_pid(pid)]).collect()
+        });
+        branches.retain(|branch| !self.unrelated.contains(&branch[0]));
+        branches
+    }
+
+    fn send(&mut self, processes: &[Process], signal: Signal) {
+        for &process in processes {
+            let Some(pid) = process.pid() else { continue };
+            _ = kill_process(pid, signal);
+            if signal == Signal::TERM {
+                self.terminated.insert(process);
+                // A stopped process handles the signal only after it is continued.
+                _ = kill_process(pid, Signal::CONT);
+            }
+        }
+    }
+}
+
+/// Starts to reap orphans, and handles all terminating signals. Called first by commands that keep
+/// running while their programs do.
+pub fn start() -> Result<StopSignals, CommandError> {
+    start_with(&[Signal::INT, Signal::TERM])
+}
+
+fn start_with(always: &[Signal]) -> Result<StopSignals, CommandError> {
+    let signals = children().become_reaper().and_then(|()| StopSignals::all(always));
+    signals.map_err(|error| CommandError::io("cannot install signal handlers", &error))
+}
+
+/// Runs a task that starts short-lived programs. A terminating signal interrupts the task, and is
+/// returned once the running programs have been stopped. The signals in `always` are handled even
+/// if they were ignored at startup.
+pub async fn until_signal(
+    always: &[Signal],
+    task: impl Future<Output = Result<(), CommandError>>,
+) -> Result<Option<StopSignal>, CommandError> {
+    let mut signals = start_with(always)?;
+    // The task owns the programs, so it must outlive the `select!`.
+    let mut task = pin!(task);
+    let signal = tokio::select! {
+        biased;
+        signal = signals.next() => signal,
+        result = &mut task => return result.map(|()| None),
+    };
+    forward(signal);
+    stop_all(STOP_TIMEOUT).await;
+    Ok(Some(signal))
+}
+
+/// Forwards a signal that this process received. An exit request goes to the whole process tree,
+/// because a shell does not pass it on. Any other signal goes to the programs themselves.
+pub fn forward(signal: StopSignal) {
+    let mut children = children();
+    if signal.is_exit_request() && !signal.is_from_keyboard {
+        let processes = children.branches().concat();
+        return children.send(&processes, signal.kind);
+    }
+    let running = children.programs.iter().filter(|(_, status)| status.is_none());
+    for pid in running.filter_map(|(&pid, _)| Pid::from_raw(pid)) {
+        let has_received_it = signal.is_from_keyboard && getpgid(Some(pid)) == Ok(getpgrp());
+        if !has_received_it {
+            _ = kill_process(pid, signal.kind);
+        }
+    }
+}
+
+/// Sends SIGTERM to all programs and their descendants, and SIGKILL to those that remain after
+/// `grace`. Returns when all have exited, with whether SIGKILL was needed. Cancel safe.
+pub async fn stop_all(grace: Duration) -> bool {
+    let started = Instant::now();
+    let mut has_killed = false;
+    loop {
+        let reaped = REAPED.notified();
+        let remaining = grace.saturating_sub(started.elapsed());
+        {
+            let mut children = children();
+            let branches = children.branches();
+            if branches.is_empty() {
+                return has_killed;
+            }
+            for branch in branches {
+                if remaining.is_zero() {
+                    has_killed = true;
+                    children.send(&branch, Signal::KILL);
+                } else if !children.terminated.contains(&branch[0]) {
+                    // This spares the commands that a process runs in order to clean up.
+                    children.send(&branch, Signal::TERM);
+                }
+            }
+        }
+        let pause = if has_killed { SCAN_INTERVAL } else { SCAN_INTERVAL.min(remaining) };
+        _ = timeout(pause, reaped).await;
+    }
+}
+
+/// A supervised program. Dropping it leaves its remaining processes running.
+pub struct Program {
+    pid: Pid,
+    /// The program's standard input, if it is a pipe.
+    pub stdin: Option<ChildStdin>,
+    /// Whether [`Program::supervise`] has forwarded a signal.
+    is_signaled: Cell<bool>,
+}
+
+impl Program {
+    /// Starts a program.
+    pub fn start(command: &mut Command) -> io::Result<Program> {
+        let mut children = children();
+        children.become_reaper()?;
+        if children.programs.is_empty() {
+            let existing = if children.reap() { process_tree::branches() } else { None };
+            children.unrelated = existing.into_iter().flatten().flatten().collect();
+            children.terminated.clear();
+        }
+        let mut child = command.spawn()?;
+        let pid = Pid::from_child(&child);
+        children.programs.insert(pid.as_raw_pid(), None);
+        Ok(Program { pid, stdin: child.stdin.take(), is_signaled: Cell::new(false) })
+    }
+
+    /// Waits for the program itself to exit; its descendants may still run. Cancel safe.
+    pub async fn wait(&self) -> ExitStatus {
+        loop {
+            let reaped = REAPED.notified();
+            if let Some(status) = children().programs[&self.pid.as_raw_pid()] {
+                return status;
+            }
+            reaped.await;
+        }
+    }
+
+    /// Whether the program has exited or has been sent SIGTERM.
+    pub fn is_exiting(&self) -> bool {
+        let children = children();
+        !children.terminated.is_empty() || children.programs[&self.pid.as_raw_pid()].is_some()
+    }
+
+    /// Waits for the program to exit, and forwards signals in the meantime. If the program was
+    /// killed or a signal was forwarded, its remaining processes are then stopped within `grace`.
+    /// Otherwise they are left running, because starting a daemon may be the program's purpose.
+    /// Cancel safe.
+    pub async fn supervise(&self, signals: &mut StopSignals, grace: Duration) -> ExitStatus {
+        let status = loop {
+            tokio::select! {
+                status = self.wait() => break status,
+                signal = signals.next() => {
+                    self.is_signaled.set(true);
+                    forward(signal);
+                }
+            }
+        };
+        if signals.clear() || self.is_signaled.get() || status.signal().is_some() {
+            stop_all(grace).await;
+        }
+        status
+    }
+}
+
+impl Drop for Program {
+    fn drop(&mut self) {
+        children().programs.remove(&self.pid.as_raw_pid());
+    }
+}
