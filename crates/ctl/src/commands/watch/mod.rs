@@ -172,6 +172,12 @@ impl Watch {
 
 /// Runs the command.
 pub async fn run(context: &Context, args: WatchArgs) -> Result<(), CommandError> {
+    let has_programs = args.interactive || !args.program.is_empty();
+    let watches = Box::pin(run_watches(context, args));
+    if has_programs { event_program::supervised(watches).await } else { watches.await }
+}
+
+async fn run_watches(context: &Context, args: WatchArgs) -> Result<(), CommandError> {
     let variables = Variables::new(context)?;
     if args.interactive {
         return interactive::run(context, &variables).await;
