@@ -8,7 +8,7 @@ use clap_complete::Shell;
 use super::server_commands;
 
 /// All commands grouped by task, with an example for each task.
-const TASKS: [(&str, &str, &[&str]); 8] = [
+const TASKS: [(&str, &str, &[&str]); 9] = [
     (
         "Run a cluster",
         "callboard serve --data-dir /var/lib/callboard",
@@ -26,6 +26,7 @@ const TASKS: [(&str, &str, &[&str]); 8] = [
     ),
     ("History", "callboard revert /app/ --to 1200", &["history", "diff", "revert", "log"]),
     ("Programs", "callboard run /app/ --restart -- ./server", &["run", "render", "lock", "elect"]),
+    ("Services", "callboard register web 10.0.0.5:8080 -- ./server", &["register", "services"]),
     (
         "Cluster operations",
         "callboard status",

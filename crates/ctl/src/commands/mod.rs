@@ -34,10 +34,12 @@ pub mod migrate_v2;
 pub mod move_leader;
 pub mod mv;
 pub mod put;
+pub mod register;
 pub mod render;
 pub mod revert;
 pub mod role;
 pub mod run;
+pub mod services;
 pub mod snapshot;
 pub mod status;
 pub mod top;
@@ -94,6 +96,8 @@ pub enum Command {
     Apply(apply::ApplyArgs),
     Render(render::RenderArgs),
     Run(run::RunArgs),
+    Register(register::RegisterArgs),
+    Services(services::ServicesArgs),
     Status(status::StatusArgs),
     Doctor(doctor::DoctorArgs),
     Top(top::TopArgs),
@@ -143,6 +147,8 @@ pub async fn run(context: &Context, command: Command) -> Result<(), CommandError
         Command::Apply(args) => apply::run(context, args).await,
         Command::Render(args) => render::run(context, args).await,
         Command::Run(args) => run::run(context, args).await,
+        Command::Register(args) => Box::pin(register::run(context, args)).await,
+        Command::Services(args) => services::run(context, args).await,
         Command::Status(args) => status::run(context, args).await,
         Command::Doctor(args) => doctor::run(context, args).await,
         Command::Top(args) => top::run(context, args).await,
