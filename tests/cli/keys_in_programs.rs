@@ -1,42 +1,16 @@
-//! Keys in files and variables of programs: `render` and `run`.
+//! Passing keys to programs: in files with `render`, and in environment variables with `run`.
 
-use std::{
-    fs,
-    io::{BufRead as _, BufReader, Lines},
-    os::unix::fs::PermissionsExt as _,
-    process::{Child, ChildStdout, Stdio},
+use std::{fs, os::unix::fs::PermissionsExt as _};
+
+use rustix::process::Signal;
+
+use crate::{
+    harness::{Output, Server, run, run_with_input},
+    running::Running,
 };
 
-use rustix::process::{Pid, Signal, kill_process};
-
-use crate::harness::{Output, Server, command, run, run_with_input};
-
-/// A command that runs until it is told to end.
-struct Running {
-    child: Child,
-    lines: Lines<BufReader<ChildStdout>>,
-}
-
-impl Running {
-    fn start(server: &Server, args: &[&str]) -> Running {
-        let mut command = command(server, args);
-        command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::null());
-        let mut child = command.spawn().unwrap();
-        let lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        Running { child, lines }
-    }
-
-    fn next_line(&mut self) -> String {
-        self.lines.next().unwrap().unwrap()
-    }
-
-    fn send(&self, signal: Signal) {
-        kill_process(Pid::from_child(&self.child), signal).unwrap();
-    }
-}
-
 #[test]
-fn a_file_follows_its_keys() {
+fn render_updates_the_file_when_keys_change() {
     let server = Server::start(&[]);
     let put = |key: &str, value: &str| assert_eq!(run(&server, &["put", key, value]).status, 0);
     put("/app/host", "a");
@@ -53,20 +27,22 @@ fn a_file_follows_its_keys() {
     let check = ["--check", "grep -q host", "--reload", "head -1 app.conf"];
     let mut render =
         Running::start(&server, &[&["render", "app.j2", "app.conf"], &check[..]].concat());
-    assert_eq!(render.next_line(), "host a default");
+    render.wait_for("host a default");
     assert_eq!(fs::read_to_string(path("app.conf")).unwrap(), "host a default\n1 80\n");
     assert_eq!(fs::metadata(path("app.conf")).unwrap().permissions().mode() & 0o777, 0o640);
     // The old file stays while a key is missing.
     assert_eq!(run(&server, &["del", "/app/host"]).status, 0);
     put("/app/host", "b");
-    assert_eq!(render.next_line(), "host b default");
+    render.wait_for("host b default");
     render.send(Signal::TERM);
-    assert!(render.child.wait().unwrap().success());
+    assert!(render.wait().success());
 
     let rejected = run(&server, &["render", "app.j2", "new.conf", "--once", "--check", "exit 3 #"]);
     assert_eq!(rejected.status, 1);
     assert!(
-        rejected.stderr.starts_with("callboard: new.conf is not changed: --check: exit status 3\n")
+        rejected
+            .stderr
+            .starts_with("callboard: new.conf is unchanged: --check failed: exit status 3\n")
     );
     assert!(!path("new.conf").exists());
     let missing = run_with_input(&server, &["render", "-", "-"], "\n{{ key('/none') }}");
@@ -78,7 +54,7 @@ fn a_file_follows_its_keys() {
 }
 
 #[test]
-fn a_program_gets_keys_as_variables() {
+fn run_passes_keys_as_variables() {
     let server = Server::start(&[]);
     let put = |key: &str, value: &str| assert_eq!(run(&server, &["put", key, value]).status, 0);
     put("/app/db-host", "a");
@@ -88,18 +64,18 @@ fn a_program_gets_keys_as_variables() {
     assert_eq!(output, Output { status: 7, stdout: "a 1\n".into(), stderr: String::new() });
     assert_eq!(run(&server, &["run", "/app", "no-such-program"]).status, 127);
 
-    let script = "trap 'echo end; exit 9' TERM; trap 'echo usr1' USR1; echo $DB_HOST; \
+    let script = "trap 'echo stopping; exit 9' TERM; trap 'echo usr1' USR1; echo host $DB_HOST; \
                   while :; do sleep 0.02; done";
     let mut program = Running::start(&server, &["run", "/app", "--restart", "sh", "-c", script]);
-    assert_eq!(program.next_line(), "a");
+    program.wait_for("host a");
     program.send(Signal::USR1);
-    assert_eq!(program.next_line(), "usr1");
+    program.wait_for("usr1");
     put("/app/db-host", "b");
-    assert_eq!(program.next_line(), "end");
-    assert_eq!(program.next_line(), "b");
+    program.wait_for("stopping");
+    program.wait_for("host b");
     program.send(Signal::TERM);
-    assert_eq!(program.next_line(), "end");
-    assert_eq!(program.child.wait().unwrap().code(), Some(9));
+    program.wait_for("stopping");
+    assert_eq!(program.wait().code(), Some(9));
 
     put("/app/db/host", "c");
     let clash = run(&server, &["run", "/app", "env"]);

@@ -17,10 +17,14 @@ mod members;
 mod migrate;
 mod migrate_v2;
 mod mirror;
+mod process_trees;
+mod register;
+mod running;
 mod screens;
 mod snapshots;
 #[path = "../support/mod.rs"]
 mod support;
+mod templates;
 mod users;
 mod v2;
 mod watches;

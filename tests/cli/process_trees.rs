@@ -1,0 +1,209 @@
+//! How `lock`, `run`, `watch`, `render` and `register` supervise their programs.
+
+use std::{fs, os::unix::process::ExitStatusExt as _, path::Path};
+
+use rustix::process::{Pid, Signal, kill_process};
+
+use crate::{
+    harness::{Server, eventually, run, wait_for_output, write_script},
+    running::{Running, has_namespaces, wrapped},
+};
+
+/// Prints how many processes of its previous run are alive. Then starts an orphan in a new session,
+/// a background job that handles SIGTERM with `$1`, and a foreground step.
+const JOB: &str = r#"#!/bin/sh
+alive=0
+for pid in $(cat pids 2>/dev/null); do kill -0 "$pid" 2>/dev/null && alive=$((alive + 1)); done
+echo "alive $alive"
+: >pids
+(setsid sh -c 'echo $$ >>pids; exec sleep 100' &)
+sh -c 'trap "$0" TERM; echo $$ >>pids; for _ in $(seq 2000); do sleep 0.05; done' "${1-sleep 0.2; exit}" &
+sh -c 'echo $$ >>pids; exec sleep 100'
+echo "next step"
+"#;
+
+fn start_server() -> Server {
+    let server = Server::start(&[]);
+    write_script(&server, "job", JOB);
+    assert_eq!(run(&server, &["put", "/app/color", "green"]).status, 0);
+    server
+}
+
+/// Waits until the job has started all its processes, and returns their PIDs.
+fn job_pids(server: &Server, running: &Running) -> Vec<String> {
+    assert_eq!(running.wait_for("alive"), "alive 0");
+    eventually(|| {
+        let pids = fs::read_to_string(server.folder().join("pids")).unwrap_or_default();
+        let pids: Vec<String> = pids.lines().map(str::to_owned).collect();
+        if pids.len() == 3 && pids.iter().all(|pid| exists(pid)) { Ok(pids) } else { Err(pids) }
+    })
+}
+
+fn exists(pid: &str) -> bool {
+    Path::new("/proc").join(pid).exists()
+}
+
+#[track_caller]
+fn assert_exited(pids: &[String]) {
+    assert!(!pids.iter().any(|pid| exists(pid)), "some of {pids:?} still exist");
+}
+
+#[test]
+fn a_signal_stops_the_whole_tree() {
+    let server = start_server();
+    fs::write(server.folder().join("template"), "text").unwrap();
+    let (term, hup) = (Signal::TERM, Signal::HUP);
+    for (args, signal, code) in [
+        ("lock name -- ./job", term, Some(255)),
+        ("lock name -- ./job", hup, Some(255)),
+        ("run /app/ --restart -- ./job", term, Some(143)),
+        ("register web 10.0.0.1:80 -- ./job", term, Some(143)),
+        ("register web 10.0.0.1:80 -- ./job", hup, Some(129)),
+        ("watch /app/ --rev=1 -- ./job", term, None),
+        ("render template out --reload ./job", term, Some(0)),
+        ("render template out --reload ./job", hup, None),
+    ] {
+        let mut running = Running::start(&server, &args.split(' ').collect::<Vec<_>>());
+        let pids = job_pids(&server, &running);
+        running.send(signal);
+        let status = running.wait();
+        assert_eq!(status.code(), code, "{args}");
+        assert!(code.is_some() || status.signal() == Some(signal.as_raw()), "{args}");
+        assert_exited(&pids);
+        assert_eq!(run(&server, &["lease", "list"]).stdout, "found 0 leases\n", "{args}");
+    }
+}
+
+#[test]
+fn the_next_lock_holder_starts_after_the_whole_tree_has_exited() {
+    let server = start_server();
+    let first = Running::start(&server, &["lock", "name", "./job"]);
+    job_pids(&server, &first);
+    let second = Running::start(&server, &["lock", "name", "./job"]);
+    wait_for_output(&server, &["get", "--prefix", "name/", "--count-only"], "2\n");
+    first.send(Signal::TERM);
+    job_pids(&server, &second);
+}
+
+#[test]
+fn a_lost_lock_kills_processes_that_ignore_sigterm() {
+    let mut server = start_server();
+    let mut running = Running::start(&server, &["lock", "name", "--", "./job", ""]);
+    let pids = job_pids(&server, &running);
+    assert_eq!(run(&server, &["del", "--prefix", "name/"]).stdout, "1\n");
+    running.wait_for("the lock is lost: its key was deleted");
+    assert_eq!(running.wait().code(), Some(255));
+    assert_exited(&pids);
+
+    // A program that exits with 0 after SIGTERM has still not done its work.
+    let script = "trap 'exit 0' TERM; ./job ''";
+    let mut running =
+        Running::start(&server, &["lock", "--ttl=4", "name", "--", "sh", "-c", script]);
+    let pids = job_pids(&server, &running);
+    server.kill();
+    running.wait_for("the lock is lost: its lease could not be renewed");
+    assert_eq!(running.wait().code(), Some(1));
+    assert_exited(&pids);
+}
+
+#[test]
+fn a_restart_waits_for_the_old_tree_and_spares_inherited_children() {
+    let server = start_server();
+    let script = r#"sleep 100 & echo "sidecar $!"; exec "$BIN" run /app/ --restart --stop-timeout=300ms -- ./job ''"#;
+    let running = Running::spawn(&mut wrapped(&server, &["sh", "-c"], script));
+    let sidecar = running.wait_for("sidecar").replace("sidecar ", "");
+    let old = job_pids(&server, &running);
+    assert_eq!(run(&server, &["put", "/app/color", "blue"]).status, 0);
+    job_pids(&server, &running);
+    assert_exited(&old);
+    assert!(exists(&sidecar));
+    kill_process(Pid::from_raw(sidecar.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+}
+
+#[test]
+fn a_program_may_leave_a_daemon_running() {
+    let server = start_server();
+    let script = "sleep 100 >/dev/null 2>&1 & echo $!";
+    let output = run(&server, &["lock", "name", "--", "sh", "-c", script]);
+    let pid = output.stdout.trim();
+    assert!(
+        fs::read_to_string(format!("/proc/{pid}/stat")).is_ok_and(|stat| !stat.contains(") Z"))
+    );
+    kill_process(Pid::from_raw(pid.parse().unwrap()).unwrap(), Signal::KILL).unwrap();
+}
+
+#[test]
+fn nohup_also_protects_the_program() {
+    let server = start_server();
+    let script = r#"exec "$BIN" lock name -- sh -c 'kill -HUP $PPID $$; echo survived'"#;
+    let mut running = Running::spawn(&mut wrapped(&server, &["nohup", "sh", "-c"], script));
+    running.wait_for("survived");
+    assert!(running.wait().success());
+}
+
+#[test]
+fn an_interactive_program_keeps_the_terminal() {
+    let server = start_server();
+    let prompt = "#!/bin/sh\n\
+                  trap 'echo interrupted; is_interrupted=1' INT; echo ready\n\
+                  until [ $is_interrupted ]; do sleep 0.02; done\n\
+                  read -r line </dev/tty; echo \"got $line\"\n";
+    write_script(&server, "prompt", prompt);
+    for args in ["lock name", "run /app/ --restart"] {
+        let script = format!("exec script -qec 'exec \"$BIN\" {args} ./prompt' /dev/null");
+        let mut running = Running::spawn(&mut wrapped(&server, &["sh", "-c"], &script));
+        running.wait_for("ready");
+        running.type_text("\x03");
+        running.wait_for("interrupted");
+        running.type_text("hello\n");
+        running.wait_for("got hello");
+        assert!(running.wait().success(), "{args}");
+    }
+}
+
+#[test]
+fn pid_1_reaps_orphans_and_stops_the_tree() {
+    if !has_namespaces() {
+        return;
+    }
+    let server = start_server();
+    // `kill -0` succeeds for a zombie. `/proc` still shows the outer namespace.
+    let orphan = "#!/bin/sh\n\
+                  pid=$(sh -c 'sleep 0.1 >/dev/null & echo $!')\n\
+                  while kill -0 $pid 2>/dev/null; do sleep 0.02; done\n\
+                  sh -c 'trap \"echo stopped; exit\" TERM; kill -TERM 1; while :; do sleep 0.02; done'\n\
+                  echo next step\n";
+    write_script(&server, "orphan", orphan);
+    for args in ["run /app/", "run /app/ --restart", "watch /app/ --rev=1"] {
+        let script = format!("exec \"$BIN\" {args} -- ./orphan");
+        let wrapper = ["unshare", "-Urpf", "--kill-child", "sh", "-c"];
+        let mut running = Running::spawn(&mut wrapped(&server, &wrapper, &script));
+        running.wait_for("stopped");
+        assert_eq!(running.wait().code(), Some(143), "{args}");
+    }
+}
+
+#[test]
+fn start_failures_are_described_as_in_go() {
+    let server = start_server();
+    for (program, message) in [
+        ("no\"program", r#"exec: "no\"program": executable file not found in $PATH"#),
+        ("/no/program", "fork/exec /no/program: no such file or directory"),
+        ("/", "fork/exec /: permission denied"),
+    ] {
+        let output = run(&server, &["lock", "name", program]);
+        assert_eq!((output.status, output.stderr), (1, format!("callboard: {message}\n")));
+    }
+}
+
+#[test]
+fn a_watch_program_need_not_read_its_input() {
+    let server = start_server();
+    let value = "x".repeat(100_000);
+    for key in ["/big/a", "/big/b"] {
+        assert_eq!(run(&server, &["put", key, &value]).status, 0);
+    }
+    let script = "echo handled $CALLBOARD_EVENT_KEY";
+    let running = Running::start(&server, &["watch", "/big/", "--rev=1", "--", "sh", "-c", script]);
+    running.wait_for("handled /big/b");
+}

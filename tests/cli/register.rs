@@ -1,0 +1,147 @@
+//! `register` and `services`.
+
+use std::sync::{
+    Arc,
+    atomic::{AtomicBool, Ordering},
+};
+
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+use crate::{
+    harness::{Server, run, wait_for_output},
+    running::Running,
+    support::fake::FakeEndpoint,
+};
+
+const REGISTERED: &str = ": registered /services/web/10.0.0.1-80";
+
+fn register(server: &Server, options: &[&str]) -> Running {
+    Running::start(server, &[&["register", "web", "10.0.0.1:80"], options].concat())
+}
+
+fn listed(server: &Server) -> String {
+    run(server, &["services", "web"]).stdout
+}
+
+#[test]
+fn services_lists_valid_instances() {
+    let server = Server::start(&[]);
+    let mut running = register(&server, &["--tag=a", "--tag=b", "--weight=3", "--meta=zone=x"]);
+    running.wait_for(REGISTERED);
+    for (key, value) in [("web/z", "[::1]:81"), ("web-old/a", "h:1"), ("web/bad", "?")] {
+        assert_eq!(run(&server, &["put", &format!("/services/{key}"), value]).status, 0);
+    }
+    let all = run(&server, &["services"]);
+    assert_eq!(all.stdout, "web\t2\nweb-old\t1\n");
+    assert!(
+        all.stderr.starts_with("callboard: skipped /services/web/bad: invalid host"),
+        "{all:?}"
+    );
+    assert_eq!(listed(&server), "10.0.0.1-80\t10.0.0.1:80\t3\ta,b\tzone=x\nz\t[::1]:81\t1\t\t\n");
+    let tagged = run(&server, &["services", "web", "--tag=B", "-w=json"]).stdout;
+    let instance = json!({
+        "id": "10.0.0.1-80", "host": "10.0.0.1", "port": 80,
+        "weight": 3, "tags": ["a", "b"], "meta": {"zone": "x"},
+    });
+    let expected = json!({"revision": 5, "instances": [instance]});
+    assert_eq!(serde_json::from_str::<Value>(&tagged).unwrap(), expected);
+
+    running.send(Signal::INT);
+    assert!(running.wait().success());
+    assert_eq!(listed(&server), "z\t[::1]:81\t1\t\t\n");
+}
+
+#[test]
+fn an_instance_is_registered_while_its_check_passes() {
+    let server = Server::start(&[]);
+    let is_healthy = Arc::new(AtomicBool::new(false));
+    let shared = Arc::clone(&is_healthy);
+    let address = FakeEndpoint::new().serve(move |request| {
+        let is_healthy = shared.load(Ordering::SeqCst) && request.line() == "GET /up?a";
+        request.respond(if is_healthy { "200 OK" } else { "503 Service Unavailable" }, "");
+    });
+    let check = format!("--check=http://{address}/up?a");
+    let running = register(&server, &[&check, "--check-interval=500ms", "--ttl=10m"]);
+    running.wait_for("failed: HTTP status 503");
+    assert_eq!(listed(&server), "");
+    for (health, count) in [(true, "web\t1\n"), (false, ""), (true, "web\t1\n")] {
+        is_healthy.store(health, Ordering::SeqCst);
+        wait_for_output(&server, &["services"], count);
+    }
+    drop(running);
+    register(&server, &[&format!("--check=tcp://{}", server.endpoint())]).wait_for(REGISTERED);
+}
+
+#[test]
+fn an_instance_survives_a_failover_and_the_loss_of_its_key_or_lease() {
+    let [mut first, second, third] = Server::start_cluster(&[]);
+    let endpoints = [&first, &second, &third].map(Server::endpoint).join(",");
+    let running = register(&second, &["--endpoints", &endpoints]);
+    running.wait_for(REGISTERED);
+    first.kill();
+    wait_for_output(&second, &["services"], "web\t1\n");
+
+    let leases = run(&second, &["lease", "list"]).stdout;
+    assert_eq!(run(&second, &["lease", "revoke", leases.lines().last().unwrap()]).status, 0);
+    running.wait_for(REGISTERED);
+    assert_eq!(run(&second, &["del", "--prefix", "/services/"]).stdout, "1\n");
+    running.wait_for(REGISTERED);
+    assert_eq!(run(&second, &["services"]).stdout, "web\t1\n");
+}
+
+#[test]
+fn an_instance_is_deregistered_before_its_program_is_stopped() {
+    let server = Server::start(&[]);
+    let script = r#"trap 'echo "listed [$("$0" services)]"; exit 9' TERM; : >ready; while :; do sleep 0.02; done"#;
+    let mut running =
+        register(&server, &["--", "sh", "-c", script, env!("CARGO_BIN_EXE_callboard")]);
+    running.wait_for(REGISTERED);
+    crate::harness::eventually(|| server.folder().join("ready").metadata());
+    running.send(Signal::TERM);
+    assert_eq!(running.wait_for("listed"), "listed []");
+    assert_eq!(running.wait().code(), Some(9));
+
+    assert_eq!(register(&server, &["--", "sh", "-c", "exit 7"]).wait().code(), Some(7));
+    assert_eq!(listed(&server), "");
+}
+
+#[test]
+fn a_replacement_keeps_the_key_when_the_old_instance_exits() {
+    let server = Server::start(&[]);
+    let mut old = register(&server, &["--tag=old"]);
+    old.wait_for(REGISTERED);
+    let new = register(&server, &["--tag=new"]);
+    new.wait_for(REGISTERED);
+    old.send(Signal::TERM);
+    assert!(old.wait().success());
+    let history = run(&server, &["get", "--prefix", "/services/", "-w=json"]).stdout;
+    assert_eq!(serde_json::from_str::<Value>(&history).unwrap()["kvs"][0]["version"], 2);
+    assert!(listed(&server).contains("\tnew\t"));
+}
+
+#[test]
+fn configuration_errors_end_the_command() {
+    let server = Server::start(&[]);
+    for (args, message) in [
+        ("web 0.0.0.0:80", "is a listen address"),
+        ("a/b h:80", "invalid service name"),
+        ("web h:80 --check=h:80", "invalid --check URL"),
+        ("web h:80 --meta=zone", "expected NAME=VALUE"),
+    ] {
+        let args: Vec<&str> = ["register"].into_iter().chain(args.split(' ')).collect();
+        let output = run(&server, &args);
+        assert!(output.status == 3 && output.stderr.contains(message), "{output:?}");
+    }
+    for args in
+        [&["user", "add", "root:secret"][..], &["user", "add", "ann:secret"], &["auth", "enable"]]
+    {
+        assert_eq!(run(&server, args).status, 0);
+    }
+    for user in [&[][..], &["--user=ann:secret"]] {
+        let mut running = register(&server, &[user, &["--", "sleep", "100"]].concat());
+        running.wait_for("cannot register /services/web/10.0.0.1-80");
+        assert_eq!(running.wait().code(), Some(1));
+    }
+    register(&server, &["--user=root:secret"]).wait_for(REGISTERED);
+}

@@ -1,0 +1,122 @@
+//! The template language of `render`, and how it writes files and reloads services.
+
+use std::fs;
+
+use crate::{
+    harness::{Server, eventually, output_of, run, run_with_input},
+    running::{Running, has_namespaces, wrapped},
+};
+
+fn start_server() -> Server {
+    let server = Server::start(&[]);
+    let keys = r#"{debug: "false", on: "Yes\n", hosts: "a,b", motto: 'say "hi"', active: /app/blue,
+                   blue: {port: "80\n", items: x}, list: [1, 2]}"#;
+    assert_eq!(run_with_input(&server, &["import", "/app/", "-"], keys).status, 0);
+    server
+}
+
+#[test]
+fn everyday_jinja_works() {
+    let server = start_server();
+    fs::write(server.folder().join("part.j2"), "\u{feff}{{ key('/app/hosts') }}").unwrap();
+    for (template, expected) in [
+        ("{{ 'on' if key('/app/debug') | bool else 'off' }}", "off"),
+        ("{{ 'on' if key('/app/on') | bool else 'off' }}", "on"),
+        ("{{ 'on' if key('/none', false) | bool else 'off' }}", "off"),
+        ("{{ key('/app/motto') | tojson }}", r#""say \"hi\"""#),
+        ("{{ key('/app/motto') | urlencode }}", "say%20%22hi%22"),
+        ("{{ key('/app/hosts').split(',')[1] }}", "b"),
+        ("{{ folder('/app/').get('port', 80) }}", "80"),
+        (
+            "{% for name, _ in folder('/app/blue').items() %}[{{ name }}]{% endfor %}",
+            "[items][port]",
+        ),
+        ("{% for n in key('/app/list') | from_json %}{{ n }}{% break %}{% endfor %}", "1"),
+        ("{% include 'part.j2' %}", "a,b"),
+        ("{{ key(key('/app/active') ~ '/port') | int + 1 }}", "81"),
+        ("{{ keys(key('/app/active')) | length }}", "2"),
+    ] {
+        let output = run_with_input(&server, &["render", "-", "-"], template);
+        assert_eq!((&*output.stdout, &*output.stderr), (expected, ""), "{template}");
+    }
+}
+
+#[test]
+fn errors_name_their_cause() {
+    let server = start_server();
+    fs::write(server.folder().join("part.j2"), "\n{{ typo }}").unwrap();
+    for (template, message) in [
+        ("{{ folder('/app/').blue.prot }}", "prot` is undefined"),
+        ("{{ typo | tojson }}", "`typo` is undefined"),
+        ("{{ {'a': [typo]} | tojson }}", "`typo` is undefined"),
+        ("{{ keys(typo) }}", "`typo` is undefined"),
+        ("{{ key('/app/hosts') | int }}", "\"a,b\" is not a number"),
+        ("{{ typo | urlencode }}", "`typo` is undefined"),
+        ("{{ typo | bool }}", "`typo` is undefined"),
+        ("{{ key('/app/hosts') | bool }}", "not \"a,b\""),
+        ("{% include 'part.j2' %}", "part.j2, line 2: `typo` is undefined"),
+        ("{% include '../part.j2' %}", "outside the template's directory"),
+        ("{{ key(“/app/on”) }}", "a typographic quote"),
+    ] {
+        let output = run_with_input(&server, &["render", "-", "-"], template);
+        assert!(output.status == 3 && output.stderr.contains(message), "{template}: {output:?}");
+    }
+}
+
+#[test]
+fn a_key_that_is_named_by_another_key_is_watched() {
+    let server = start_server();
+    fs::write(server.folder().join("app.j2"), "port {{ key(key('/app/active') ~ '/port') }}\n")
+        .unwrap();
+    let running = Running::start(&server, &["render", "app.j2", "out", "--reload=cat out"]);
+    running.wait_for("port 80");
+    run(&server, &["put", "/app/active", "/app/green"]);
+    running.wait_for("there is no key /app/green/port");
+    run(&server, &["put", "/app/green/port", "81"]);
+    running.wait_for("port 81");
+}
+
+#[test]
+fn a_failed_reload_is_retried() {
+    let server = start_server();
+    let path = |name| server.folder().join(name);
+    fs::write(path("app.j2"), "{{ key('/app/debug') }}").unwrap();
+    let args = ["render", "app.j2", "out", "--reload=cat ready"];
+    let once = || run(&server, &[&args[..], &["--once"]].concat());
+    assert_eq!([once().status, once().status], [1, 1]);
+
+    let running = Running::start(&server, &args);
+    running.wait_for("--reload failed");
+    fs::write(path("ready"), "reloaded\n").unwrap();
+    running.wait_for("reloaded");
+    eventually(|| path(".out.reload-pending").metadata().err().ok_or("still pending"));
+    drop(running);
+    let unchanged = once();
+    assert_eq!((unchanged.status, &*unchanged.stdout), (0, ""));
+}
+
+#[test]
+fn a_mounted_file_is_written_in_place() {
+    if !has_namespaces() {
+        return;
+    }
+    let server = start_server();
+    let path = |name| server.folder().join(name);
+    fs::write(path("app.j2"), "{{ key('/app/debug') }}").unwrap();
+    fs::create_dir(path("etc")).unwrap();
+    fs::write(path("etc/app.conf"), "").unwrap();
+    for mode in ["rw", "ro"] {
+        for check in ["", "--check 'grep -q false'"] {
+            fs::write(path("host.conf"), "a longer old text").unwrap();
+            let script = format!(
+                "mount --bind -o {mode} etc etc && mount --bind host.conf etc/app.conf && \
+                 \"$BIN\" render app.j2 etc/app.conf --once {check}"
+            );
+            let output =
+                output_of(&mut wrapped(&server, &["unshare", "-Urm", "sh", "-c"], &script), b"");
+            assert_eq!(output.status, 0, "{script}: {output:?}");
+            assert_eq!(fs::read_to_string(path("host.conf")).unwrap(), "false");
+            assert_eq!(fs::read_dir(path("etc")).unwrap().count(), 1);
+        }
+    }
+}
