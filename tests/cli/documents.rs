@@ -55,7 +55,7 @@ fn a_folder_survives_every_format() {
         assert_eq!(imported.stderr, "callboard: 8 keys new\n", "{target}");
         assert_eq!(printed(&server, &["export", &copy]), printed(&server, &["export", "/app/"]));
     }
-    // Nothing is outside of the targets, and no temporary file is left.
+    // Nothing was written outside the targets, and no temporary files remain.
     let mut names: Vec<_> = fs::read_dir(server.folder())
         .unwrap()
         .map(|entry| entry.unwrap().file_name().into_string().unwrap())
@@ -104,7 +104,7 @@ fn apply_syncs_a_folder_to_a_file() {
     assert_eq!(apply(text, &["/app"]), output(0, difference, "callboard: written: 2 keys new\n"));
     let same = output(0, "", "callboard: no differences\n");
     assert_eq!(apply(text, &["/app", "--dry-run"]), same);
-    // Without FOLDER, the folders at the top of the file are those that are pruned.
+    // Without FOLDER, the file's top-level folders are pruned.
     let text = format!("/app: {{{}}}", text.trim_end());
     assert_eq!(
         apply(&text, &["--prune"]),
@@ -116,9 +116,9 @@ fn apply_syncs_a_folder_to_a_file() {
 
     for (text, options, message) in [
         ("db: 1", &[][..], "app.yaml: db is not a full key"),
-        ("", &["/app", "--prune"], "app.yaml has no keys, so --prune would delete all"),
+        ("", &["/app", "--prune"], "app.yaml has no keys, so --prune would delete everything"),
         ("a: 1\n---\nb: 1", &["/app"], "app.yaml, line 2, column 1: a second YAML document"),
-        ("/x/y: 1", &["--prune"], "--prune needs a folder"),
+        ("/x/y: 1", &["--prune"], "--prune requires a folder"),
     ] {
         let rejected = apply(text, options);
         assert!(rejected.stderr.starts_with(&format!("callboard: {message}")), "{rejected:?}");

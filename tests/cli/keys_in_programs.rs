@@ -79,6 +79,6 @@ fn run_passes_keys_as_variables() {
 
     put("/app/db/host", "c");
     let clash = run(&server, &["run", "/app", "env"]);
-    let message = "callboard: DB_HOST would be the value of both /app/db-host and /app/db/host\n";
+    let message = "callboard: /app/db-host and /app/db/host both map to the variable DB_HOST\n";
     assert!(clash.stderr.starts_with(message), "{clash:?}");
 }

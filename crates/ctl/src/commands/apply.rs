@@ -37,8 +37,8 @@ pub struct ApplyArgs {
     /// Show the differences without applying them
     #[arg(long)]
     dry_run: bool,
-    /// Delete keys missing from the file, in FOLDER or else in the file's own folders. Leased keys
-    /// are kept
+    /// Delete keys missing from the file, in FOLDER or else in the file's top-level folders. Leased
+    /// keys are kept
     #[arg(long)]
     prune: bool,
     /// Do not prompt for confirmation
@@ -77,9 +77,9 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
         differences.program_status = Some(2);
         return Err(differences);
     }
-    let has_person = io::stdin().is_terminal() && io::stderr().is_terminal();
-    if has_person && !args.yes && !context.ask(&format!("{summary}. Write this?"))? {
-        return Err(CommandError::failure("nothing is written"));
+    let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+    if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
+        return Err(CommandError::failure("aborted; nothing was written"));
     }
     changes::write(context, &changes, true).await?;
     context.note(format_args!("written: {summary}"));
@@ -103,20 +103,21 @@ async fn find_changes(
         let mut names = document.entries.iter().map(|(key, _)| key).chain(&document.folders);
         if let Some(relative) = names.find(|name| !name.starts_with(b"/")) {
             let message = format!("{name}: {} is not a full key", shown(relative));
-            let hint = format!("name the folder for it: callboard apply {name} /app/");
+            let hint = format!("specify its folder: callboard apply {name} /app/");
             return Err(CommandError::input(message).with_hint(hint));
         }
     }
     if args.prune && document.entries.is_empty() {
-        let error = CommandError::input(format!("{name} has no keys, so --prune would delete all"));
-        return Err(error.with_hint("`callboard del --prefix` deletes a folder"));
+        let error =
+            CommandError::input(format!("{name} has no keys, so --prune would delete everything"));
+        return Err(error.with_hint("to delete a folder, use `callboard del --prefix`"));
     }
     let mut folders = match &folder {
         Some(folder) => vec![folder.clone()],
         None => document.folders.clone(),
     };
     if args.prune && folders.is_empty() {
-        let error = CommandError::arguments("--prune needs a folder");
+        let error = CommandError::arguments("--prune requires a folder");
         return Err(error.with_hint(format!("for example: callboard apply {name} /app/ --prune")));
     }
     let entries = document.in_folder(&folder.unwrap_or_default())?;

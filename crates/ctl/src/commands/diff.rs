@@ -24,7 +24,7 @@ Examples:
   callboard diff /app/db/host          the last change
   callboard diff /app/ --rev 1234      all changes since a revision
   callboard diff /app/ --rev 1234 --to 1300
-  callboard diff /app/ --rev 2h        all changes of the last two hours
+  callboard diff /app/ --rev 2h        all changes in the last two hours
 
 `callboard history` lists the revisions.")]
 pub struct DiffArgs {
@@ -102,6 +102,6 @@ pub(super) async fn before_last_change(
         return Ok((target, revision_of(last) - 1));
     }
     find_target(context, name, &[0]).await?;
-    let message = format!("the history has no change of {}", shown(&target.name));
-    Err(CommandError::failure(message).with_hint("it was last changed before the compaction"))
+    let message = format!("the history contains no changes to {}", shown(&target.name));
+    Err(CommandError::failure(message).with_hint("its last change has been compacted"))
 }

@@ -37,7 +37,7 @@ use crate::{
 /// Single-line JSON documents longer than this are pretty-printed.
 const LINE_LENGTH_MAX: usize = 80;
 /// The marker that starts a merge conflict.
-const MERGE_MARK: &str = "<<<<<<< ";
+const CONFLICT_MARKER: &str = "<<<<<<< ";
 
 /// Edit a value in your editor
 #[derive(clap::Args, Debug)]
@@ -56,7 +56,7 @@ pub struct EditArgs {
 pub async fn run(context: &Context, args: EditArgs) -> Result<(), CommandError> {
     let key = to_bytes(&args.key);
     if key.is_empty() || key.ends_with(b"/") {
-        let message = format!("{} is no key", shown(&key));
+        let message = format!("{} is not a key", shown(&key));
         let hint = "`callboard ls` lists the keys in a folder";
         return Err(CommandError::arguments(message).with_hint(hint));
     }
@@ -68,7 +68,9 @@ pub async fn run(context: &Context, args: EditArgs) -> Result<(), CommandError> 
     match key_edit.run().await {
         Ok(()) => Ok(()),
         Err(error) => match key_edit.file.keep() {
-            Some(path) => Err(error.with_hint(format!("your text is in {}", path.display()))),
+            Some(path) => {
+                Err(error.with_hint(format!("your text was saved in {}", path.display())))
+            }
             None => Err(error),
         },
     }
@@ -105,7 +107,8 @@ impl KeyEdit<'_> {
             let value = self.format.to_value(&text);
             let before = self.base.as_ref().map(|base| &base.value[..]);
             if before.unwrap_or_default() == value {
-                let state = if is_new { "nothing is stored: no text" } else { "no changes" };
+                let state =
+                    if is_new { "the text is empty; nothing was stored" } else { "no changes" };
                 return self.context.output.write(format!("{state}\n").as_bytes());
             }
             self.print_difference(before, Some(&value))?;
@@ -134,7 +137,7 @@ impl KeyEdit<'_> {
         command.push(self.file.path.clone().into());
         let failed = |error: &dyn std::fmt::Display| {
             CommandError::failure(format!("the editor {editor:?} failed: {error}"))
-                .with_hint("the variable EDITOR names the editor to use")
+                .with_hint("set VISUAL or EDITOR to choose an editor")
         };
         let program =
             subprocess::start(&command, &[], Input::Inherited).map_err(|error| failed(&error))?;
@@ -164,22 +167,22 @@ impl KeyEdit<'_> {
                 let line = format!("stored {} at revision {revision}\n", shown(&self.key));
                 return self.context.output.write(line.as_bytes()).map(|()| true);
             }
-            let present = read(self.context, &self.key).await?;
-            if present.as_ref().is_some_and(|present| present.value == value) {
-                let line = format!("{} has this value already\n", shown(&self.key));
+            let current = read(self.context, &self.key).await?;
+            if current.as_ref().is_some_and(|current| current.value == value) {
+                let line = format!("{} already has this value\n", shown(&self.key));
                 return self.context.output.write(line.as_bytes()).map(|()| true);
             }
             let base_value = self.base.as_ref().map(|base| base.value.clone());
-            let present_value = present.as_ref().map(|present| present.value.clone());
+            let current_value = current.as_ref().map(|current| current.value.clone());
             let key = shown(&self.key);
-            let state = if present.is_some() { "changed" } else { "deleted" };
-            let conflict = format!("{key} was {state} by others meanwhile");
+            let state = if current.is_some() { "changed" } else { "deleted" };
+            let conflict = format!("{key} was {state} by another client while you were editing");
             if self.context.is_interactive() {
                 self.context.note(format_args!("{conflict}:"));
-                self.print_difference(base_value.as_deref(), present_value.as_deref())?;
+                self.print_difference(base_value.as_deref(), current_value.as_deref())?;
             }
             let choice = self.choose("", "overwrite it with yours").await?;
-            let base = std::mem::replace(&mut self.base, present);
+            let base = std::mem::replace(&mut self.base, current);
             match choice {
                 Choice::Store => {}
                 Choice::Stop => return Err(CommandError::failure(conflict)),
@@ -188,9 +191,9 @@ impl KeyEdit<'_> {
                         self.format.to_text(&String::from_utf8_lossy(value.unwrap_or_default()))
                     };
                     let base = text(base.as_ref().map(|base| &base.value[..]));
-                    let (mine, theirs) = (text(Some(&value)), text(present_value.as_deref()));
+                    let (mine, theirs) = (text(Some(&value)), text(current_value.as_deref()));
                     let mut merge = TextMerge::from_lines(&base[..], &mine[..], &theirs[..]);
-                    merge.labels("before", "yours", "present value");
+                    merge.labels("before", "yours", "current");
                     self.file.write(&merge.to_string())?;
                     return Ok(false);
                 }
@@ -255,7 +258,7 @@ struct EditFormat {
     has_byte_order_mark: bool,
     is_json: bool,
     /// The value is a long line of JSON that is pretty-printed for editing.
-    gets_lines: bool,
+    is_pretty_printed: bool,
 }
 
 const BYTE_ORDER_MARK: char = '\u{feff}';
@@ -267,7 +270,7 @@ impl EditFormat {
             let key = shown(key);
             let message = format!("the value of {key} is not text");
             let hint = format!(
-                "callboard get --print-value-only {key} >FILE, and callboard put {key} <FILE"
+                "use callboard get --print-value-only {key} >FILE, and then callboard put {key} <FILE"
             );
             return Err(CommandError::input(message).with_hint(hint));
         };
@@ -277,7 +280,7 @@ impl EditFormat {
             has_carriage_returns: text.contains('\r'),
             has_byte_order_mark: text.starts_with(BYTE_ORDER_MARK),
             is_json,
-            gets_lines: is_json
+            is_pretty_printed: is_json
                 && text.len() > LINE_LENGTH_MAX
                 && compact(&pretty_print(text)) == text,
         })
@@ -285,7 +288,7 @@ impl EditFormat {
 
     /// Returns the text for the editor, with the trailing newline that editors expect.
     fn to_text(self, value: &str) -> String {
-        let mut text = if self.gets_lines && is_document(value) {
+        let mut text = if self.is_pretty_printed && is_document(value) {
             pretty_print(value)
         } else {
             value.to_owned()
@@ -309,7 +312,7 @@ impl EditFormat {
         if !self.has_final_newline && text.ends_with('\n') {
             text.pop();
         }
-        if self.gets_lines && is_document(&text) {
+        if self.is_pretty_printed && is_document(&text) {
             text = compact(&text);
         }
         text.into_bytes()
@@ -318,8 +321,8 @@ impl EditFormat {
     /// Describes a likely mistake in a new value.
     fn problem(self, value: &[u8]) -> Option<&'static str> {
         let Ok(text) = str::from_utf8(value) else { return Some("is not UTF-8") };
-        if text.lines().any(|line| line.starts_with(MERGE_MARK)) {
-            return Some("still has the marks <<<<<<< of two versions");
+        if text.lines().any(|line| line.starts_with(CONFLICT_MARKER)) {
+            return Some("still contains conflict markers (<<<<<<<)");
         }
         (self.is_json && !text.is_empty() && !is_document(text))
             .then_some("is no longer valid JSON")
@@ -342,8 +345,8 @@ impl EditedFile {
     ) -> Result<EditedFile, CommandError> {
         // The directory is inaccessible to other users.
         let folder = tempfile::Builder::new().prefix("callboard-edit-").tempdir();
-        let folder =
-            folder.map_err(|error| CommandError::io("cannot create a temporary folder", &error))?;
+        let folder = folder
+            .map_err(|error| CommandError::io("cannot create a temporary directory", &error))?;
         let path = folder.path().join(file_name(key, format.is_json));
         let value = String::from_utf8_lossy(base.map_or(b"", |base| &base.value));
         let file = EditedFile { folder: Some(folder), path, original: format.to_text(&value) };
@@ -395,7 +398,7 @@ mod tests {
     }
 
     #[test]
-    fn editors_add_nothing_to_a_value() {
+    fn editor_artifacts_are_removed() {
         for (before, text, after) in [
             ("a", "b\n", "b"),
             ("a", "b", "b"),
@@ -412,7 +415,7 @@ mod tests {
     }
 
     #[test]
-    fn a_long_json_document_is_edited_in_lines() {
+    fn a_long_json_document_is_pretty_printed_for_editing() {
         let document = format!(r#"{{"a":"{}"}}"#, "x".repeat(80));
         let format = format_of(&document);
         let text = format.to_text(&document);
@@ -422,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn the_file_has_the_name_of_the_key() {
+    fn the_file_is_named_after_the_key() {
         assert_eq!(file_name(b"/app/config.yaml", false), "config.yaml");
         assert_eq!(file_name(b"/app/a b$(x)", true), "abx.json");
         assert_eq!(file_name(b"/app/..", false), "value");

@@ -76,7 +76,7 @@ async fn lead(
     let mut lost = pin!(session.lost());
     let expired = || {
         CommandError::failure("elect: session expired")
-            .with_hint("another client can be the leader, as no server could be reached in time")
+            .with_hint("the lease expired or was revoked, so another client may now be the leader")
     };
     let turn = tokio::select! {
         turn = session.wait_turn(name, value) => turn?.ok_or_else(expired)?,
@@ -86,7 +86,7 @@ async fn lead(
     let elected = session.get(turn.key).await?;
     if context.output.is_for_person && context.output.format == Format::Simple {
         let name = without_control_characters(name);
-        context.note(format_args!("leader of {name}; Ctrl-C resigns"));
+        context.note(format_args!("elected leader of {name}; press Ctrl-C to resign"));
     } else {
         context.print(&elected)?;
     }

@@ -63,7 +63,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
         (Some(target), None) if is_device(target) => DocumentFormat::Yaml,
         (Some(target), None) => DocumentFormat::for_path(target)?,
         (None, Some(DocumentFormat::Files)) => {
-            return Err(CommandError::arguments("name the folder for the files"));
+            return Err(CommandError::arguments("--format files requires a target directory"));
         }
         (_, Some(format)) => format,
         (None, None) => match context.output.format {
@@ -145,11 +145,12 @@ fn delete_outdated(
     };
     if !args.prune {
         let what = format!("{}{others}", first.display());
-        context.note(format_args!("not exported, but still there: {what}; --prune deletes them"));
+        context
+            .note(format_args!("files without a matching key: {what}; use --prune to delete them"));
         return Ok(());
     }
     if !args.yes && !context.confirm(&format!("Delete {}{others}?", first.display()))? {
-        return Err(CommandError::failure("nothing is written"));
+        return Err(CommandError::failure("aborted; nothing was written"));
     }
     for path in outdated {
         let deleted = if path.is_dir() && !path.is_symlink() {

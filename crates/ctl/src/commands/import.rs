@@ -46,16 +46,16 @@ pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError
     let changes = changes::to_write(context, entries).await?;
     let summary = changes::summary(&changes);
     if summary.changed > 1 && !args.yes {
-        let question = format!("Overwrite {} keys that have other values?", summary.changed);
+        let question = format!("Overwrite {} keys that have different values?", summary.changed);
         if !context.confirm(&question)? {
-            return Err(CommandError::failure("nothing is written"));
+            return Err(CommandError::failure("aborted; nothing was written"));
         }
     }
     changes::write(context, &changes, false).await?;
     match count as u64 - summary.total() {
         0 => context.note(summary),
         _ if summary.total() == 0 => context.note("no differences"),
-        same => context.note(format_args!("{summary}, {same} as before")),
+        same => context.note(format_args!("{summary}, {same} unchanged")),
     }
     Ok(())
 }

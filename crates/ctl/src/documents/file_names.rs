@@ -100,7 +100,7 @@ mod tests {
     }
 
     #[test]
-    fn every_key_has_a_file_within_the_folder() {
+    fn every_key_maps_to_a_path_inside_the_directory() {
         let long = "é%.".repeat(300);
         for (key, path) in [
             (&b"db/host"[..], "db/host"),
@@ -126,7 +126,7 @@ mod tests {
     }
 
     #[test]
-    fn some_files_are_no_keys() {
+    fn some_file_names_do_not_map_to_keys() {
         for name in [".git", "50%off", "a%2", "%+1"] {
             assert_eq!(key_of_file(name.as_ref()), None, "{name}");
         }

@@ -24,7 +24,7 @@ pub struct FilesWriter {
     /// The staging directory: next to a new target, or hidden inside an existing one.
     staging: TempDir,
     /// Keys that are prefixes of the last key, each with whether a folder of the same name exists.
-    beginnings: Vec<(Vec<u8>, bool)>,
+    prefixes: Vec<(Vec<u8>, bool)>,
 }
 
 impl FilesWriter {
@@ -42,16 +42,16 @@ impl FilesWriter {
         let parent = target.parent().filter(|parent| !parent.as_os_str().is_empty());
         let staging =
             builder.tempdir_in(if is_new { parent.unwrap_or(Path::new(".")) } else { &target })?;
-        Ok(FilesWriter { target, is_new, staging, beginnings: Vec::new() })
+        Ok(FilesWriter { target, is_new, staging, prefixes: Vec::new() })
     }
 
     /// Adds a key relative to the folder. Keys must be added in order.
     pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         let staging = self.staging.path();
-        self.beginnings.retain(|(beginning, _)| key.starts_with(beginning));
-        for (beginning, is_folder) in &mut self.beginnings {
-            if !*is_folder && key[beginning.len()] == b'/' {
-                let file = |is_folder| staging.join(file_of_key(beginning, is_folder));
+        self.prefixes.retain(|(prefix, _)| key.starts_with(prefix));
+        for (prefix, is_folder) in &mut self.prefixes {
+            if !*is_folder && key[prefix.len()] == b'/' {
+                let file = |is_folder| staging.join(file_of_key(prefix, is_folder));
                 fs::rename(file(false), file(true))?;
                 *is_folder = true;
             }
@@ -61,7 +61,7 @@ impl FilesWriter {
             fs::create_dir_all(folder)?;
         }
         fs::write(path, value)?;
-        self.beginnings.push((key.to_owned(), false));
+        self.prefixes.push((key.to_owned(), false));
         Ok(())
     }
 
@@ -134,7 +134,7 @@ fn place(new: &Path, old: &Path) -> io::Result<()> {
             // The value of a key that is now also a folder.
             Ok(metadata) if metadata.is_file() => fs::rename(&to, old.join(other_name(&name)))?,
             Ok(_) => {
-                let message = format!("{} is not a folder", to.display());
+                let message = format!("{} is not a directory", to.display());
                 return Err(io::Error::new(io::ErrorKind::NotADirectory, message));
             }
             Err(_) => {}
@@ -246,7 +246,7 @@ mod tests {
     }
 
     #[test]
-    fn files_follow_the_keys() {
+    fn an_export_updates_existing_files() {
         let folder = tempfile::tempdir().unwrap();
         let target = folder.path().join("app");
         let outdated = export(&target, &[("a", "1"), ("db", "2"), ("db/host", "3")]).unwrap();
@@ -264,7 +264,7 @@ mod tests {
     }
 
     #[test]
-    fn links_do_not_lead_out_of_the_target() {
+    fn symlinks_are_not_followed_out_of_the_target() {
         let folder = tempfile::tempdir().unwrap();
         let (target, outside) = (folder.path().join("app"), folder.path().join("outside"));
         fs::create_dir(&target).unwrap();
@@ -273,7 +273,7 @@ mod tests {
         symlink(&outside, target.join("folder")).unwrap();
         symlink(outside.join("file"), target.join("link")).unwrap();
         let error = export(&target, &[("folder/x", "new")]).unwrap_err();
-        assert!(error.to_string().ends_with("app/folder is not a folder"), "{error}");
+        assert!(error.to_string().ends_with("app/folder is not a directory"), "{error}");
         export(&target, &[("link", "new")]).unwrap();
         assert_eq!(fs::read_to_string(outside.join("file")).unwrap(), "old");
         assert_eq!(fs::read_dir(outside).unwrap().count(), 1);

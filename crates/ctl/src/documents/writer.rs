@@ -36,7 +36,7 @@ pub struct DocumentWriter<W> {
     /// The last key.
     last: Vec<u8>,
     /// Keys that have values and are prefixes of the last key.
-    beginnings: Vec<Vec<u8>>,
+    prefixes: Vec<Vec<u8>>,
     is_empty: bool,
     /// The TOML names of the open folders.
     table_path: Vec<String>,
@@ -47,18 +47,9 @@ pub struct DocumentWriter<W> {
 impl<W: Write> DocumentWriter<W> {
     /// Begins a document.
     pub fn new(out: W, syntax: Syntax) -> DocumentWriter<W> {
-        let (folders, last, beginnings) = (Vec::new(), Vec::new(), Vec::new());
+        let (folders, last, prefixes) = (Vec::new(), Vec::new(), Vec::new());
         let (table_path, tables) = (Vec::new(), BTreeMap::new());
-        DocumentWriter {
-            out,
-            syntax,
-            folders,
-            last,
-            beginnings,
-            is_empty: true,
-            table_path,
-            tables,
-        }
+        DocumentWriter { out, syntax, folders, last, prefixes, is_empty: true, table_path, tables }
     }
 
     /// Adds a key relative to the folder. Keys must be added in order.
@@ -75,13 +66,13 @@ impl<W: Write> DocumentWriter<W> {
             self.close_folder()?;
             follows_entry = true;
         }
-        self.beginnings.retain(|beginning| key.starts_with(beginning));
+        self.prefixes.retain(|prefix| key.starts_with(prefix));
         let mut start = self.folders.last().copied().unwrap_or(0);
         while let Some(end) = end_of_folder(&key[start..]).map(|end| start + end)
             && self.folders.len() < DEPTH_MAX
             && key[end + 1..] != *BASE64_VALUE.as_bytes()
         {
-            let has_value = self.beginnings.iter().any(|beginning| *beginning == key[..end]);
+            let has_value = self.prefixes.iter().any(|prefix| *prefix == key[..end]);
             let name = &key[start..if has_value { end + 1 } else { end }];
             self.open_folder(&encode_name(name), follows_entry)?;
             start = end + 1;
@@ -90,7 +81,7 @@ impl<W: Write> DocumentWriter<W> {
         }
         self.write_entry(&encode_name(&key[start..]), value, follows_entry)?;
         key.clone_into(&mut self.last);
-        self.beginnings.push(key.to_owned());
+        self.prefixes.push(key.to_owned());
         Ok(())
     }
 
@@ -325,7 +316,7 @@ c = "a\n b\n"
     }
 
     #[test]
-    fn all_keys_and_values_can_be_read_again() {
+    fn all_keys_and_values_survive_a_round_trip() {
         // Short strings of characters that are special in some context.
         let parts: [&[u8]; 30] = [
             b"a",
@@ -383,7 +374,7 @@ c = "a\n b\n"
     }
 
     #[test]
-    fn long_names_and_deep_folders_can_be_read_again() {
+    fn long_names_and_deep_folders_survive_a_round_trip() {
         let (long, deep) = ("x".repeat(5000), "a/".repeat(500));
         let mut entries = [(deep.as_bytes(), &b"1"[..]), (long.as_bytes(), b"2")];
         entries.sort_unstable();

@@ -189,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_check_gets_the_path() {
+    fn the_path_is_quoted_and_substituted() {
         for (command, path, expected) in [
             ("nginx -t -c {}", "/etc/.a-1.conf", "nginx -t -c /etc/.a-1.conf"),
             ("visudo -cf", "/etc/x", "visudo -cf /etc/x"),

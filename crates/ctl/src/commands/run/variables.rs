@@ -29,31 +29,34 @@ impl Variables {
         for key in keys {
             let key_name = shown(&key.key);
             let Some(name) = variable_name(&key.key[folder.len()..]) else {
-                variables.notes.push(format!("{key_name} is left out: its name is no variable"));
+                variables.notes.push(format!("skipped {key_name}: not a valid variable name"));
                 continue;
             };
             if !is_valid_variable(&name, &key.value) {
-                let cause = if key.value.contains(&0) { "has a zero byte" } else { "is too long" };
-                variables.notes.push(format!("{key_name} is left out: its value {cause}"));
+                let cause =
+                    if key.value.contains(&0) { "contains a NUL byte" } else { "is too long" };
+                variables.notes.push(format!("skipped {key_name}: its value {cause}"));
                 continue;
             }
             if let Some(other) = sources.insert(name.clone(), key)
                 && other.value != key.value
             {
                 let other = shown(&other.key);
-                let message = format!("{name} would be the value of both {other} and {key_name}");
-                let hint = "rename one of them, or name a folder that has only one";
+                let message = format!("{other} and {key_name} both map to the variable {name}");
+                let hint = "rename one of them, or choose a folder that contains only one";
                 return Err(CommandError::input(message).with_hint(hint));
             }
             if name == "PATH" {
-                variables.notes.push(format!("{key_name} replaces PATH, where programs are found"));
+                variables.notes.push(format!("{key_name} overrides PATH"));
             }
             variables.values.insert(name, OsString::from_vec(key.value.to_vec()));
         }
         if variables.values.is_empty() {
             let folder = shown(folder);
             let keys = number_of_keys(keys.len() as u64);
-            return Err(CommandError::input(format!("{folder} has {keys}, and no variable")));
+            return Err(CommandError::input(format!(
+                "{folder} has {keys}, but no valid variables"
+            )));
         }
         Ok(variables)
     }
@@ -82,27 +85,27 @@ mod tests {
     }
 
     #[test]
-    fn keys_that_are_no_variables_are_named() {
+    fn skipped_keys_are_reported() {
         let keys = [("/app/", "a"), ("/app/1st", "a"), ("/app/a", "\0"), ("/app/é", "1")];
         let found = variables(&[&keys[..], &[("/app/path", "x")]].concat()).unwrap();
         assert_eq!(
             found.notes,
             [
-                "/app/ is left out: its name is no variable",
-                "/app/1st is left out: its name is no variable",
-                "/app/a is left out: its value has a zero byte",
-                "/app/é is left out: its name is no variable",
-                "/app/path replaces PATH, where programs are found",
+                "skipped /app/: not a valid variable name",
+                "skipped /app/1st: not a valid variable name",
+                "skipped /app/a: its value contains a NUL byte",
+                "skipped /app/é: not a valid variable name",
+                "/app/path overrides PATH",
             ]
         );
         let error = variables(&keys).unwrap_err();
-        assert_eq!(error.message, "/app/ has 4 keys, and no variable");
+        assert_eq!(error.message, "/app/ has 4 keys, but no valid variables");
     }
 
     #[test]
     fn two_keys_for_one_variable_are_an_error() {
         assert!(variables(&[("/app/a-b", "1"), ("/app/a/b", "1")]).is_ok());
         let error = variables(&[("/app/a-b", "1"), ("/app/a/b", "2")]).unwrap_err();
-        assert_eq!(error.message, "A_B would be the value of both /app/a-b and /app/a/b");
+        assert_eq!(error.message, "/app/a-b and /app/a/b both map to the variable A_B");
     }
 }
