@@ -98,7 +98,7 @@ fn a_lost_lock_kills_processes_that_ignore_sigterm() {
     // A program that exits with 0 after SIGTERM has still not done its work.
     let script = "trap 'exit 0' TERM; ./job ''";
     let mut running =
-        Running::start(&server, &["lock", "--ttl=4", "name", "--", "sh", "-c", script]);
+        Running::start(&server, &["lock", "--ttl=8", "name", "--", "sh", "-c", script]);
     let pids = job_pids(&server, &running);
     server.kill();
     running.wait_for("the lock is lost: its lease could not be renewed");
