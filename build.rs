@@ -18,7 +18,7 @@ use prost_types::{
 };
 
 /// The Protobuf files, each listed after its imports.
-const FILES: [&str; 9] = [
+const FILES: [&str; 10] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -26,6 +26,7 @@ const FILES: [&str; 9] = [
     "v3election.proto",
     "history.proto",
     "backup.proto",
+    "migration.proto",
     "health.proto",
     "reflection.proto",
 ];
@@ -37,8 +38,9 @@ const HANDWRITTEN: [(&str, &str); 2] = [
 ];
 
 /// Messages that contain passwords or tokens. Their `Debug` implementations are handwritten.
-const SECRETS: [&str; 5] = [
+const SECRETS: [&str; 6] = [
     ".authpb.User",
+    ".callboardpb.ImportUserRequest",
     ".etcdserverpb.AuthenticateRequest",
     ".etcdserverpb.AuthenticateResponse",
     ".etcdserverpb.AuthUserAddRequest",

@@ -190,6 +190,14 @@ pub enum Command {
     },
     /// A v3 API write.
     V3(V3Command),
+    /// Raises the revision, and compacts all history up to it.
+    #[serde(rename = "RaiseRevision@0.2.0")]
+    RaiseRevision {
+        /// The user that made the request, or `None` if authentication is disabled.
+        caller: Option<AuthInfo>,
+        /// The new revision. Nothing changes unless it is higher than the current one.
+        revision: Revision,
+    },
 }
 
 /// A membership change. At most one is in progress at a time.

@@ -6,7 +6,7 @@ use std::{env, error::Error, fmt::Write as _, fs, path::PathBuf};
 use prost_types::{DescriptorProto, FileDescriptorProto, field_descriptor_proto::Type};
 
 /// The Protobuf files, each after those that it imports.
-const FILES: [&str; 7] = [
+const FILES: [&str; 8] = [
     "kv.proto",
     "auth.proto",
     "rpc.proto",
@@ -14,6 +14,7 @@ const FILES: [&str; 7] = [
     "v3election.proto",
     "history.proto",
     "backup.proto",
+    "migration.proto",
 ];
 
 /// Read-only RPCs, which may be retried on another endpoint if no response arrives.

@@ -46,6 +46,7 @@ pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, LocalDat
 fn user(command: &Command) -> Option<&str> {
     match command {
         Command::V3(command) => command.caller.as_ref().map(|caller| caller.user.as_str()),
+        Command::RaiseRevision { caller, .. } => caller.as_ref().map(|caller| caller.user.as_str()),
         Command::V2(V2Command { caller: Some(V2AuthInfo::User(caller)), .. }) => Some(&caller.user),
         _ => None,
     }
@@ -111,6 +112,9 @@ fn request(command: Command) -> Value {
             }
         }),
         Command::Members(change) => member_request(change),
+        Command::RaiseRevision { revision, .. } => {
+            json!({ "raise_revision": { "revision": revision.to_string() } })
+        }
         Command::Checkpoint => json!({ "checkpoint": {} }),
         Command::Alarm { member, kind, raised } => json!({
             "alarm": {

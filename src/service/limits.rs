@@ -133,6 +133,7 @@ impl RequestClass {
             | Command::PublishMember { .. }
             | Command::Members(_)
             | Command::Checkpoint
+            | Command::RaiseRevision { .. }
             | Command::Alarm { .. } => None,
         }
     }

@@ -126,6 +126,9 @@ impl State {
                 outcome.leases = v3_outcome.leases;
                 Applied::V3(v3_outcome.applied)
             }
+            Command::RaiseRevision { caller, revision } => {
+                Applied::V3(v3::raise_revision(self, caller.as_ref(), *revision))
+            }
         };
         outcome
     }

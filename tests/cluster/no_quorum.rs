@@ -23,7 +23,7 @@ const UNAVAILABLE: u32 = 14;
 
 /// RPCs whose [`sample_request`] a member serves or rejects from its local state. All other RPCs,
 /// including new ones, must fail without a quorum.
-const LOCAL: [Unary; 13] = [
+const LOCAL: [Unary; 14] = [
     Unary::MemberAdd,
     Unary::MemberRemove,
     Unary::MemberUpdate,
@@ -35,6 +35,7 @@ const LOCAL: [Unary; 13] = [
     Unary::HashKV,
     Unary::MoveLeader,
     Unary::StoreCopy,
+    Unary::ImportUser,
     Unary::Authenticate,
     Unary::RoleGrantPermission,
 ];

@@ -62,6 +62,7 @@ fn golden_command(command: &Command) -> &'static str {
         Command::Members(MemberChange::Remove { .. }) => "member-remove",
         Command::Members(MemberChange::Update { .. }) => "member-update",
         Command::Checkpoint => "checkpoint",
+        Command::RaiseRevision { .. } => "raise-revision",
         Command::Alarm { .. } => "alarm-no-space",
         Command::V3(write) => match &write.op {
             V3Op::Put(_) => "v3-put",

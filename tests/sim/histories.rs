@@ -112,7 +112,10 @@ fn had_effect(applied: &Applied) -> bool {
     match applied {
         Applied::V2(result) => result.is_ok(),
         Applied::V3(V3Applied { result: Ok(answer), .. }) => match answer {
-            V3Outcome::Put(_) | V3Outcome::Done | V3Outcome::V2Auth(_) => true,
+            V3Outcome::Put(_)
+            | V3Outcome::RaisedFrom(_)
+            | V3Outcome::Done
+            | V3Outcome::V2Auth(_) => true,
             V3Outcome::DeleteRange(many, _) => *many > 0,
             V3Outcome::Txn(txn) => txn.responses.iter().any(|response| match response {
                 OpOutcome::Put(..) | OpOutcome::Txn(_) => true,

@@ -6,7 +6,9 @@ use bytes::Bytes;
 use callboard::http::v3::{
     methods::{Streaming, Unary},
     pb::{
-        callboardpb::{RevisionTimesRequest, StoreCopyRequest},
+        callboardpb::{
+            ImportUserRequest, RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest,
+        },
         etcdserverpb as pb, v3electionpb, v3lockpb,
     },
 };
@@ -91,6 +93,10 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
             of!(AnyUser request)
         }
         Unary::StoreCopy => of!(Root StoreCopyRequest {}),
+        Unary::RaiseRevision => of!(Root RaiseRevisionRequest { revision: 0 }),
+        Unary::ImportUser => {
+            of!(Root ImportUserRequest { name: absent.clone(), password_hash: String::new() })
+        }
         Unary::MoveLeader => of!(Root pb::MoveLeaderRequest { target_id: 404 }),
         Unary::Downgrade => of!(Root pb::DowngradeRequest::default()),
         Unary::AuthEnable => of!(Root pb::AuthEnableRequest {}),

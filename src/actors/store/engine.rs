@@ -228,6 +228,7 @@ impl StoreEngine {
                 Ok(proposal) => proposal,
                 Err(error) => return vec![StoreEffect::Halt(error)],
             };
+            let revision_before = self.state.revision;
             let outcome = self.state.apply(entry.index, entry.term, proposal.as_ref());
             self.update_clocks(&outcome.leases, &mut effects);
             if let Some(proposal) = &proposal {
@@ -239,6 +240,9 @@ impl StoreEngine {
                 (Command::V2(command), applied) => {
                     let worked = matches!(applied, Applied::V2(Ok(_)));
                     effects.push(StoreEffect::Count(StatEvent::Write(command.op, worked)));
+                }
+                (Command::RaiseRevision { .. }, _) if self.state.revision > revision_before => {
+                    effects.push(self.end_all());
                 }
                 (_, Applied::Checkpoint) => {
                     effects.push(StoreEffect::HashState(self.state.clone()));

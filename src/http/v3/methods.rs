@@ -206,6 +206,8 @@ unary! {
     HashKV "/etcdserverpb.Maintenance/HashKV" ["/v3/maintenance/hashkv"] hash_kv;
     RevisionTimes "/callboardpb.History/RevisionTimes" ["/v3/history/revisiontimes"] revision_times;
     StoreCopy "/callboardpb.Backup/StoreCopy" ["/v3/backup/storecopy"] store_copy;
+    RaiseRevision "/callboardpb.Migration/RaiseRevision" ["/v3/migration/raiserevision"] raise_revision;
+    ImportUser "/callboardpb.Migration/ImportUser" ["/v3/migration/importuser"] import_user;
     MoveLeader "/etcdserverpb.Maintenance/MoveLeader" ["/v3/maintenance/transfer-leadership"] move_leader;
     Downgrade "/etcdserverpb.Maintenance/Downgrade" ["/v3/maintenance/downgrade"] downgrade;
     AuthEnable "/etcdserverpb.Auth/AuthEnable" ["/v3/auth/enable"] auth_enable;

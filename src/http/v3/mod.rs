@@ -38,6 +38,7 @@ mod lock;
 pub mod long_response;
 mod maintenance;
 pub mod methods;
+mod migration;
 mod offload;
 pub mod pb;
 mod range_stream;

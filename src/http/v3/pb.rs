@@ -29,6 +29,7 @@ macro_rules! secret {
 }
 secret!(
     authpb::User,
+    callboardpb::ImportUserRequest,
     etcdserverpb::AuthenticateRequest,
     etcdserverpb::AuthenticateResponse,
     etcdserverpb::AuthUserAddRequest,

@@ -6,7 +6,7 @@ use crate::{storage::tree::Tree, types::Revision};
 /// The highest revision that [`State::raise_revision`] allows. No cluster reaches it through its
 /// own writes, and it keeps the lease IDs of v2 TTLs, which are derived from revisions, far from
 /// overflowing.
-const RAISED_REVISION_MAX: u64 = 1 << 60;
+pub const RAISED_REVISION_MAX: u64 = 1 << 60;
 
 /// The requested increase would exceed the maximum revision.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -42,6 +42,15 @@ impl State {
         self.compacted_record = self.history.get(&revision).cloned();
         self.compacted = revision;
         Ok(revision)
+    }
+
+    /// Raises the revision to `revision` and compacts all history up to it. Does nothing unless
+    /// `revision` is above the current revision and at most [`RAISED_REVISION_MAX`]. As after any
+    /// compaction, the memory is freed later.
+    pub(crate) fn skip_to_revision(&mut self, revision: Revision) {
+        if revision > self.revision && revision.0 <= RAISED_REVISION_MAX {
+            (self.revision, self.compacted, self.compacted_record) = (revision, revision, None);
+        }
     }
 
     /// Raises the revision by `by` and compacts all history up to the new revision. This is used
@@ -82,6 +91,30 @@ mod tests {
         store.state = loader.finish().unwrap();
         assert_eq!(store.put("a", "3"), Revision(1005));
         assert_eq!(store.state.history_len(), 1);
+    }
+
+    #[test]
+    fn skipping_to_a_revision_frees_history_incrementally() {
+        let mut store = TestStore::new();
+        store.put("a", "1");
+        store.put("a", "2");
+        for ignored in [0, 3, RAISED_REVISION_MAX + 1] {
+            store.state.skip_to_revision(Revision(ignored));
+            assert_eq!(store.read("a", 2), "a=1", "{ignored}");
+        }
+        store.state.skip_to_revision(Revision(900_000_000));
+        assert_eq!(store.read("a", 3), "required revision has been compacted");
+        assert_eq!(store.put("a", "3"), Revision(900_000_001));
+        assert_eq!(store.read("a", 900_000_000), "a=2");
+
+        // Members that have freed different amounts still have the same state.
+        let digest = codec::digest(&store.state);
+        assert_eq!(store.state.history_len(), 3);
+        store.state.free_compacted(usize::MAX);
+        assert_eq!((store.state.history_len(), codec::digest(&store.state)), (1, digest));
+        let mut loader = codec::Loader::default();
+        codec::encode(&store.state, |record| loader.push(record)).unwrap();
+        assert_eq!(codec::digest(&loader.finish().unwrap()), digest);
     }
 
     #[test]

@@ -14,6 +14,6 @@ pub mod record;
 mod state;
 pub mod watch;
 
-pub use compact::{CompactError, RaiseRevisionError};
+pub use compact::{CompactError, RAISED_REVISION_MAX, RaiseRevisionError};
 pub use membership::{Member, MemberError, Membership};
 pub use state::State;

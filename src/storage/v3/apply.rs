@@ -7,7 +7,7 @@ use super::{
     write_txn::{V3WriteTxn, check_put},
 };
 use crate::{
-    command::{AlarmKind, AuthChange, V3Command, V3Op},
+    command::{AlarmKind, AuthChange, AuthInfo, V3Command, V3Op},
     storage::mvcc::State,
     types::{Revision, Term, UnixNanos},
 };
@@ -23,6 +23,23 @@ pub fn apply(
     let result = execute(&mut writer, term, command);
     let (records, leases) = (writer.records, writer.leases);
     V3ApplyOutcome { applied: V3Applied { revision: state.revision, result }, records, leases }
+}
+
+/// Raises the revision to `revision` and compacts all history up to it. The same permissions and
+/// alarms apply as for a compaction.
+pub fn raise_revision(
+    state: &mut State,
+    caller: Option<&AuthInfo>,
+    revision: Revision,
+) -> V3Applied {
+    let compaction = V3Command { caller: caller.cloned(), op: V3Op::Compact { revision: 0 } };
+    let allowed =
+        auth::authorize(state, &compaction).and_then(|()| check_alarms(state, &compaction.op));
+    let outcome = V3Outcome::RaisedFrom(state.revision);
+    if allowed.is_ok() {
+        state.skip_to_revision(revision);
+    }
+    V3Applied { revision: state.revision, result: allowed.map(|()| outcome) }
 }
 
 fn execute(

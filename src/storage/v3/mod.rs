@@ -14,7 +14,7 @@ mod revisions;
 mod txn;
 mod write_txn;
 
-pub use apply::apply;
+pub use apply::{apply, raise_revision};
 pub use auth::{
     permits, permits_lease, permits_lease_keys, permits_range, permits_read, permits_txn,
 };

@@ -36,6 +36,8 @@ pub enum V3Outcome {
     Txn(TxnOutcome),
     /// The outcome of a v2 request that changed users or roles.
     V2Auth(V2AuthOutcome),
+    /// The revision before it was raised.
+    RaisedFrom(Revision),
     /// The command has no further result.
     Done,
 }

@@ -225,6 +225,10 @@ fn commands_version_1_stay_readable() {
         ("v2-auth-put-role", auth(V2AuthChange::PutRole(role))),
         ("v2-auth-delete-role", auth(V2AuthChange::DeleteRole { name: "r".to_owned() })),
         (
+            "raise-revision",
+            Command::RaiseRevision { caller: Some(root()), revision: Revision(900_000_000) },
+        ),
+        (
             "v3-leave",
             v3(None, V3Op::ReleaseContender { key: "n/1".into(), created: Revision(70_000) }),
         ),

@@ -6,7 +6,9 @@ use super::Auditable;
 use crate::{
     audit_log::{AuditedKeys, AuditedOperation},
     http::v3::pb::{
-        callboardpb::{RevisionTimesRequest, StoreCopyRequest},
+        callboardpb::{
+            ImportUserRequest, RaiseRevisionRequest, RevisionTimesRequest, StoreCopyRequest,
+        },
         etcdserverpb::{
             AlarmRequest, AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest,
             AuthRoleDeleteRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
@@ -73,6 +75,8 @@ operations! {
     HashKvRequest |_| AuditedOperation::rejections_only("hash-kv");
     RevisionTimesRequest |_| AuditedOperation::rejections_only("revision-times");
     StoreCopyRequest |_| AuditedOperation::of("backup");
+    RaiseRevisionRequest |r| AuditedOperation::of("raise-revision").details("to", r.revision.to_string());
+    ImportUserRequest |r| AuditedOperation::of("user-import").details("name", &r.name);
     MoveLeaderRequest |r| AuditedOperation::of("move-leader").member(r.target_id);
     DowngradeRequest |r| {
         let operation = AuditedOperation::of("downgrade").details("version", &r.version);
