@@ -4,7 +4,9 @@ use std::{collections::VecDeque, path::Path, sync::Arc};
 
 use callboard_ctl::{
     error::CommandError,
-    local_data::{KeyspaceHash, LocalData, LocalDataError, RestoreRequest, SnapshotStatus},
+    local_data::{
+        KeyspaceHash, LocalData, LocalDataError, PasswordHashes, RestoreRequest, SnapshotStatus,
+    },
 };
 
 use super::log_entry;
@@ -90,6 +92,15 @@ impl LocalData for StoredData {
         let compacted = loaded.state.compacted.0;
         let compact_revision = if compacted == 0 { -1 } else { compacted as i64 };
         Ok(KeyspaceHash { hash, revision, compact_revision })
+    }
+
+    fn password_hashes(&self, file: &Path) -> Result<PasswordHashes, LocalDataError> {
+        let auth = etcd_db::load_auth(&RealDisk, file).map_err(LocalDataError::storage)?;
+        let users = auth.users().iter();
+        let hashes = users.map(|(name, user)| {
+            (name.clone(), user.password_hash.as_ref().map(|hash| hash.0.clone()))
+        });
+        Ok(PasswordHashes { is_auth_enabled: auth.enabled(), by_user: hashes.collect() })
     }
 
     fn log(

@@ -11,7 +11,9 @@ use std::{
 
 use callboard_ctl::{
     error::CommandError,
-    local_data::{KeyspaceHash, LocalData, LocalDataError, RestoreRequest, SnapshotStatus},
+    local_data::{
+        KeyspaceHash, LocalData, LocalDataError, PasswordHashes, RestoreRequest, SnapshotStatus,
+    },
     settings::Program,
 };
 
@@ -30,6 +32,10 @@ impl LocalData for NoLocalData {
     }
 
     fn hash_kv(&self, _: &Path, _: i64) -> Result<KeyspaceHash, LocalDataError> {
+        Err(LocalDataError::storage(MISSING))
+    }
+
+    fn password_hashes(&self, _: &Path) -> Result<PasswordHashes, LocalDataError> {
         Err(LocalDataError::storage(MISSING))
     }
 

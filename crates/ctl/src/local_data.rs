@@ -1,6 +1,7 @@
 //! Offline access to a member's files. Implemented by the server crate, which has the storage code.
 
 use std::{
+    collections::BTreeMap,
     error::Error,
     num::NonZeroU64,
     path::{Path, PathBuf},
@@ -19,6 +20,9 @@ pub trait LocalData: Sync {
     /// Returns the keyspace hash of a snapshot file up to a revision, or up to the latest if it is
     /// 0.
     fn hash_kv(&self, file: &Path, revision: i64) -> Result<KeyspaceHash, LocalDataError>;
+
+    /// Returns the password hashes in a snapshot file.
+    fn password_hashes(&self, file: &Path) -> Result<PasswordHashes, LocalDataError>;
 
     /// Calls `print` with each committed entry of a stopped member's log, as one line of JSON.
     fn log(
@@ -115,6 +119,15 @@ pub struct KeyspaceHash {
     pub revision: i64,
     /// The compaction revision, or -1 if the history has never been compacted.
     pub compact_revision: i64,
+}
+
+/// The password hashes of a cluster's users.
+#[derive(Default)]
+pub struct PasswordHashes {
+    /// Whether authentication is enabled.
+    pub is_auth_enabled: bool,
+    /// The bcrypt hash of each user, or `None` for a user that cannot log in with a password.
+    pub by_user: BTreeMap<String, Option<String>>,
 }
 
 /// The arguments of `snapshot restore`.

@@ -78,6 +78,11 @@ pub fn load(
     Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices: Vec::new() })
 }
 
+/// Loads only the users and roles of a database, without reading its keys.
+pub fn load_auth(disk: &dyn Disk, path: &Path) -> Result<AuthState, EtcdDbError> {
+    auth(&Database::open(disk, path)?)
+}
+
 /// Loads a database exported by Callboard. Returns `None` if the `callboard` bucket is missing.
 fn load_exported(
     database: &Database,
@@ -206,7 +211,9 @@ fn auth(database: &Database) -> Result<AuthState, EtcdDbError> {
     let mut users = BTreeMap::new();
     each(database, bucket::USERS, |_, value| {
         let user = messages::User::decode(value).map_err(ItemError::Message)?;
-        let hash = Some(text(user.password_hash)?).filter(|hash| !hash.is_empty());
+        // etcd 3.4 stores a password that is set for a `no_password` user, but never accepts it.
+        let has_password = !user.options.is_some_and(|options| options.no_password);
+        let hash = Some(text(user.password_hash)?).filter(|hash| has_password && !hash.is_empty());
         let password_hash = hash.map(PasswordHash);
         let roles = user.roles.into_iter().collect();
         users.insert(text(user.name)?, User { password_hash, roles, since: revision });

@@ -16,7 +16,7 @@ mod tests;
 
 pub use error::{EtcdDbError, ItemError};
 pub use export::export;
-pub use import::{ImportedDatabase, consistent_index, load};
+pub use import::{ImportedDatabase, consistent_index, load, load_auth};
 pub use messages::{push_key, push_value};
 pub use status::{DatabaseStatus, status};
 
