@@ -1,5 +1,10 @@
 //! `migrate`, from a second Callboard cluster and from etcd.
 
+mod changes;
+mod clusters;
+mod switch;
+mod users;
+
 use std::{
     fs::{self, File},
     os::unix::fs::PermissionsExt as _,
@@ -45,10 +50,10 @@ fn revision(server: &Server) -> String {
 }
 
 #[test]
-fn a_cluster_moves_with_its_leases_and_users_and_can_go_back() {
+fn cluster_migrates_with_leases_and_users_and_rolls_back() {
     let (old, new) = (Server::start(&[]), Server::start(&[]));
     let from = old.endpoint();
-    // More keys than a transaction has.
+    // More keys than fit in a transaction.
     let puts: Vec<String> = (0..100).map(|n| format!("put /app/{n} {n}\n")).collect();
     let puts = puts.concat();
     for folder in ["/app/", "other/", "\u{7f}"] {
@@ -75,7 +80,7 @@ fn a_cluster_moves_with_its_leases_and_users_and_can_go_back() {
     assert!(fs::read_to_string(&passwords).unwrap().starts_with("alice:"));
     assert!(run(&new, &["lease", "timetolive", lease]).stdout.contains("TTL(100s)"));
 
-    // One revision with more deletions than a transaction may have, and the end of a lease.
+    // One revision with more deletes than fit in a transaction, and a revoked lease.
     run(&old, &["del", "--prefix", "other/", "--yes"]);
     run(&old, &["lease", "revoke", lease]);
     put(&old, "/app/0", "changed");
@@ -111,7 +116,7 @@ fn a_cluster_moves_with_its_leases_and_users_and_can_go_back() {
 }
 
 #[test]
-fn revisions_stay_the_same_after_a_snapshot() {
+fn revisions_are_preserved_after_a_snapshot() {
     let (old, mut new) = (Server::start(&[]), Server::start(&[]));
     for n in 0..20 {
         put(&old, &format!("/a/{}", n % 7), &n.to_string());
@@ -135,15 +140,14 @@ fn revisions_stay_the_same_after_a_snapshot() {
     assert!(fields(&old).len() > 2 * 8, "two revisions for each of the 8 keys, and the header");
     assert_eq!(fields(&new), fields(&old));
 
-    for (option, message) in [("--switch", "refuses writes"), ("--finish", "nothing of it is left")]
-    {
+    for (option, message) in [("--switch", "rejects writes"), ("--finish", "keys were removed")] {
         let output = run(&new, &["migrate", "--from", &old.endpoint(), option]);
         assert!(output.stderr.contains(message), "{}", output.stderr);
     }
     assert_eq!(run(&new, &["get", "callboard/", "--prefix", "--count-only"]).stdout, "0\n");
 }
 
-/// Gives `new` the data of a snapshot of `old`.
+/// Restores a snapshot of `old` in `new`.
 fn restore(old: &Server, new: &mut Server) {
     let snapshot = new.folder().join("snapshot").display().to_string();
     assert_eq!(run(old, &["snapshot", "save", &snapshot]).status, 0);
@@ -151,14 +155,14 @@ fn restore(old: &Server, new: &mut Server) {
 }
 
 #[test]
-fn a_wrong_cluster_is_rejected_and_nothing_changes() {
+fn wrong_cluster_is_rejected_without_changes() {
     let (old, new) = (Server::start(&[]), Server::start(&[]));
     put(&old, "a", "1");
     put(&new, "b", "1");
     let closed = free_addr().to_string();
     let migrate = |from: &str| run(&new, &["migrate", "--dial-timeout=1s", "--from", from]);
     for (from, status, message) in [
-        (old.endpoint(), 1, "has other keys than"),
+        (old.endpoint(), 1, "contains keys that differ"),
         (new.endpoint(), 128, "are the same cluster"),
         (closed, 1, "the client URL of an etcd 3 cluster?"),
         (String::new(), 128, "--from has no endpoint"),
@@ -178,7 +182,7 @@ fn a_wrong_cluster_is_rejected_and_nothing_changes() {
 }
 
 #[test]
-fn a_cluster_moves_from_etcd() {
+fn cluster_migrates_from_etcd() {
     let Some(etcd) = Etcd::start(&[]) else { return };
     let (client, new) = (etcd.endpoint(), Server::start(&[]));
     let at_etcd = |args: &[&str]| run(&new, &[&["--endpoints", &client], args].concat());

@@ -1,27 +1,30 @@
 //! `migrate-v2`, from a second Callboard cluster and from etcd.
 
-use std::process::{Command, Stdio};
+use std::{
+    process::{Command, Stdio},
+    sync::atomic::{AtomicBool, Ordering},
+};
 
 use crate::{
     harness::{
         Background, Output, Server, command, command_as_etcdctl, eventually, output_of, run,
     },
-    support::etcd::Etcd,
+    support::{etcd::Etcd, gate},
 };
 
-/// Runs a command of the v2 API against `endpoint`, in the directory of `server`.
+/// Runs a v2 command against `endpoint`, in the directory of `server`.
 fn v2_at(server: &Server, endpoint: &str, line: &str) -> Output {
     let args: Vec<&str> = line.split(' ').collect();
     let mut command = command_as_etcdctl(server, &args);
     output_of(command.env("ETCDCTL_API", "2").env("ETCDCTL_ENDPOINTS", endpoint), b"")
 }
 
-/// Runs a command of the v2 API.
+/// Runs a v2 command.
 fn v2(server: &Server, line: &str) -> Output {
     v2_at(server, &server.endpoint(), line)
 }
 
-/// Runs a command of the v2 API until it prints `expected`.
+/// Runs a v2 command until it prints `expected`.
 #[track_caller]
 fn expect(server: &Server, line: &str, expected: &str) {
     eventually(|| match v2(server, line) {
@@ -74,6 +77,35 @@ fn after_a_restore_from_etcd_each_change_keeps_its_index() {
         assert!(node.contains("\"modifiedIndex\":"), "{key}: {node}");
         expect(&new, &get, &node);
     }
+}
+
+#[test]
+fn changes_are_not_skipped_when_the_source_stalls() {
+    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
+    let at_old = |new: &Server, line: &str| assert_eq!(v2_at(new, &old, line).status, 0, "{line}");
+    at_old(&new, "set /deleted 1");
+    at_old(&new, "set /kept 1");
+    let copy =
+        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.folder().join("copy")).status();
+    assert!(copy.unwrap().success());
+    new.restore_from("copy");
+    at_old(&new, "rm /deleted");
+    at_old(&new, "set /last 1");
+
+    // The first watch stalls until the client stops waiting for it and sends another request.
+    let (is_watching, is_released) = (AtomicBool::new(false), AtomicBool::new(false));
+    let stalled = gate::start(old.clone(), move |request| {
+        if String::from_utf8_lossy(request).contains("wait=true") {
+            is_watching.store(true, Ordering::SeqCst);
+            return !is_released.load(Ordering::SeqCst);
+        }
+        is_released.store(is_watching.load(Ordering::SeqCst), Ordering::SeqCst);
+        false
+    });
+    let _migration = start(&stalled, &new, &[]);
+    expect(&new, "-o json get /last", &v2_at(&new, &old, "-o json get /last").stdout);
+    assert_eq!(v2(&new, "ls --sort").stdout, "/kept\n/last\n");
 }
 
 /// Migrates the cluster at the endpoint `old`, which must be empty, while it is being written to.
@@ -131,7 +163,7 @@ fn other_data_is_not_overwritten() {
     let from = format!("--from={}", old.endpoint());
     let output = run(&new, &["migrate-v2", &from]);
     assert_eq!(output.status, 1);
-    assert!(output.stderr.contains("has other keys than"), "{}", output.stderr);
+    assert!(output.stderr.contains("contains keys that differ"), "{}", output.stderr);
     assert_eq!(v2(&new, "get /a").stdout, "newer\n");
     let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
     expect(&new, "get /a", "old\n");

@@ -10,7 +10,7 @@ fn start(source: &Server, args: &[&str]) -> Background {
 }
 
 #[test]
-fn keys_and_their_changes_are_copied_and_go_on_after_a_restart() {
+fn keys_and_changes_are_mirrored_across_a_restart() {
     let (source, mut copy) = (Server::start(&[]), Server::start(&[]));
     for user in ["role add writer", "user add root:pw", "user add mirror:pw"] {
         run(&copy, &user.split(' ').collect::<Vec<_>>());
@@ -19,7 +19,7 @@ fn keys_and_their_changes_are_copied_and_go_on_after_a_restart() {
     run(&copy, &["user", "grant-role", "mirror", "writer"]);
     assert_eq!(run(&copy, &["auth", "enable"]).status, 0);
 
-    // More keys than a page and a transaction have.
+    // More keys than fit in a page or a transaction.
     let mut count = 0;
     while count < 300 {
         let puts: Vec<String> =
@@ -48,7 +48,7 @@ fn keys_and_their_changes_are_copied_and_go_on_after_a_restart() {
 }
 
 #[test]
-fn a_mirror_goes_on_from_a_revision() {
+fn mirror_resumes_from_a_revision() {
     let (source, copy) = (Server::start(&[]), Server::start(&[]));
     run(&source, &["put", "/a/old", "1"]); // revision 2
     run(&source, &["put", "/a/new", "1"]);

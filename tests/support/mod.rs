@@ -1,8 +1,8 @@
-//! Shared helpers for tests of real processes: start a server, send it requests, replay golden
-//! conversations.
+//! Shared helpers for tests of real processes: starting a server, sending it requests, and
+//! replaying golden conversations.
 //!
-//! Each folder of `tests/` that has a `main.rs` is a test binary of its own and uses only some of these
-//! helpers.
+//! Each directory in `tests/` that has a `main.rs` is a separate test binary and uses only some of
+//! these helpers.
 #![allow(dead_code, reason = "each test binary uses only some of the helpers")]
 
 pub mod bucket;
@@ -12,6 +12,7 @@ pub mod cluster;
 pub mod diff;
 pub mod etcd;
 pub mod fake;
+pub mod gate;
 pub mod golden;
 pub mod grpc;
 pub mod http;

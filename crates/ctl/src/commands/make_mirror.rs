@@ -1,6 +1,8 @@
 //! `callboard make-mirror`: copies keys to another cluster, then replicates every change to them.
 
-use std::{cell::Cell, ffi::OsString, io::Write as _, path::PathBuf, time::Duration};
+use std::{
+    cell::Cell, collections::HashSet, ffi::OsString, io::Write as _, path::PathBuf, time::Duration,
+};
 
 use bytes::Bytes;
 use prost::Message as _;
@@ -40,49 +42,49 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum size of a multi-key transaction.
 const TRANSACTION_BYTES: usize = 1 << 20;
 
-/// Copy keys to another cluster, and go on with every change
+/// Copy keys to another cluster, then replicate every change
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard make-mirror --prefix=/app/ 10.0.1.1:2379
   callboard make-mirror --prefix=/app/ --dest-prefix=/copy/ --dest-user=mirror 10.0.1.1:2379")]
 pub struct MakeMirrorArgs {
-    /// An endpoint of the other cluster
+    /// Endpoint of the destination cluster
     #[arg(value_name = "DESTINATION")]
     args: Vec<String>,
     /// Copy only keys with this prefix
     #[arg(long, default_value = "", hide_default_value = true)]
     prefix: OsString,
-    /// The prefix of the copies, in place of --prefix
+    /// Replace --prefix with this prefix in the destination
     #[arg(long, value_name = "PREFIX", default_value = "", hide_default_value = true)]
     dest_prefix: OsString,
-    /// Remove the prefix from the copies
+    /// Remove --prefix from the keys in the destination
     #[arg(long)]
     no_dest_prefix: bool,
-    /// Copy only changes from this revision on, to go on after an interruption
+    /// Skip the initial copy and replicate from this revision, to resume after an interruption
     #[arg(long, value_name = "REVISION", default_value = "0", hide_default_value = true)]
     rev: i64,
-    /// The most changes in a transaction at the destination
+    /// Maximum number of operations per transaction in the destination
     #[arg(long, value_name = "COUNT", default_value = "128")]
     max_txn_ops: usize,
-    /// The client's certificate for the destination (PEM)
+    /// Client certificate for the destination (PEM)
     #[arg(long, value_name = "FILE")]
     dest_cert: Option<PathBuf>,
-    /// The key of this certificate (PEM)
+    /// Private key for --dest-cert (PEM)
     #[arg(long, value_name = "FILE")]
     dest_key: Option<PathBuf>,
-    /// The CA certificates that sign the certificate of the destination (PEM)
+    /// CA certificates for verifying the destination (PEM)
     #[arg(long, value_name = "FILE")]
     dest_cacert: Option<PathBuf>,
-    /// Use no TLS for a destination without a scheme
+    /// Do not use TLS if the destination has no scheme
     #[arg(long, default_value = "true", hide = true)]
     dest_insecure_transport: bool,
-    /// A user of the destination, or NAME:PASSWORD
+    /// User for the destination, as NAME or NAME:PASSWORD
     #[arg(long, value_name = "NAME")]
     dest_user: Option<String>,
-    /// The password of this user
+    /// Password for --dest-user
     #[arg(long, value_name = "PASSWORD")]
     dest_password: Option<String>,
-    /// Overwrite keys of the destination without a question
+    /// Overwrite keys in the destination without prompting
     #[arg(long)]
     yes: bool,
 }
@@ -104,7 +106,7 @@ pub async fn run(context: &Context, args: MakeMirrorArgs) -> Result<(), CommandE
     if is_first_copy && !args.yes && context.is_interactive() {
         let is_allowed = may_overwrite(context, &destination, &new_prefix).await?;
         if !is_allowed {
-            return Err(CommandError::failure("nothing changed"));
+            return Err(CommandError::failure("nothing was changed"));
         }
     }
     let mirror = Mirror {
@@ -119,14 +121,14 @@ pub async fn run(context: &Context, args: MakeMirrorArgs) -> Result<(), CommandE
     };
     let result = tokio::select! {
         result = mirror.run() => result,
-        () = mirror.print_counts() => unreachable!("counts are printed for ever"),
+        () = mirror.print_counts() => unreachable!("counts are printed forever"),
         () = interruption(context) => {
             Err(CommandError::new(ExitStatus::Interrupted, "interrupted"))
         }
     };
     result.map_err(|error| match mirror.next_revision.get() {
         0 => error,
-        revision => error.with_hint(format!("--rev={revision} goes on from here")),
+        revision => error.with_hint(format!("to resume, pass --rev={revision}")),
     })
 }
 
@@ -172,7 +174,7 @@ async fn may_overwrite(
     }
     let endpoint = destination.current_endpoint();
     context.confirm(&format!(
-        "{endpoint} has keys there ({count}). Overwrite those that have the same name?"
+        "{endpoint} already has keys with that prefix ({count}). Overwrite those with the same name?"
     ))
 }
 
@@ -238,17 +240,24 @@ impl Mirror<'_> {
             if response.compact_revision != 0 {
                 let message = "etcdserver: mvcc: required revision has been compacted";
                 let error = CommandError::failure(message);
-                return Err(error.with_hint("without --rev all keys are copied again"));
+                return Err(error.with_hint("omit --rev to copy all keys again"));
             }
             if response.canceled {
                 return Err(CommandError::watch_ended(response.cancel_reason));
             }
             let mut events = response.events.into_iter().peekable();
             while let Some(revision) = events.peek().map(revision_of) {
-                let mut changes = Vec::new();
-                while let Some(event) = events.next_if(|event| revision_of(event) == revision) {
+                let of_revision = || events.next_if(|event| revision_of(event) == revision);
+                let of_revision: Vec<_> = std::iter::from_fn(of_revision).collect();
+                let (mut changes, mut seen) = (Vec::new(), HashSet::new());
+                for event in of_revision.into_iter().rev() {
                     let is_put = event.r#type() == EventType::Put;
                     let kv = event.kv.unwrap_or_default();
+                    // etcd's check for duplicate keys misses some transactions. Only the last
+                    // change of each key can be replayed.
+                    if !seen.insert(kv.key.to_vec()) {
+                        continue;
+                    }
                     changes.push(if is_put {
                         self.put(&kv.key, kv.value)
                     } else {
@@ -259,7 +268,7 @@ impl Mirror<'_> {
                         })
                     });
                 }
-                self.write(changes).await?;
+                self.write(changes.into_iter().rev()).await?;
                 self.next_revision.set(revision + 1);
             }
         }
@@ -302,7 +311,8 @@ impl Mirror<'_> {
                 Err(error) if is_temporary(&error) => {
                     if !std::mem::replace(&mut is_noted, true) {
                         let endpoint = self.destination.current_endpoint();
-                        self.context.note(format_args!("lost {endpoint}: {error}; trying again"));
+                        self.context
+                            .note(format_args!("request to {endpoint} failed: {error}; retrying"));
                     }
                     sleep(RETRY_DELAY).await;
                 }
@@ -311,7 +321,7 @@ impl Mirror<'_> {
         }
         if is_noted {
             let endpoint = self.destination.current_endpoint();
-            self.context.note(format_args!("copying to {endpoint} again"));
+            self.context.note(format_args!("{endpoint} is responding again"));
         }
         self.count.set(self.count.get() + transaction.success.len() as u64);
         Ok(())

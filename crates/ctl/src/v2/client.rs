@@ -149,6 +149,11 @@ impl Client {
         self.current.set(0);
     }
 
+    /// Sends later requests to the next endpoint first.
+    pub fn leave_endpoint(&self) {
+        self.current.set((self.current.get() + 1) % self.endpoints.borrow().len().max(1));
+    }
+
     /// Returns the URLs of the endpoints.
     pub fn endpoint_urls(&self) -> Vec<String> {
         self.endpoints.borrow().iter().map(|endpoint| endpoint.url.clone()).collect()

@@ -6,7 +6,7 @@ use prost::Message as _;
 
 use super::{
     cluster::{MERGED_KEY, POSITION_KEY, Position, is_own_key},
-    copying::{delete, put},
+    operations::{delete, key_of, put},
 };
 use crate::rpc::api::{
     etcdserverpb::RequestOp,
@@ -25,22 +25,17 @@ pub struct ChangeSet {
     pub operations: Vec<RequestOp>,
     /// The encoded size of the operations.
     pub bytes: usize,
-    /// The run of the reverse migration that made the changes, or 0 if clients made them.
+    /// The latest run of the reverse migration among these revisions, or 0 if there is none.
     pub mirrored_by: i64,
     /// Whether a client made the changes at the target.
     pub is_merged: bool,
 }
 
-impl ChangeSet {
-    /// Whether the target already has the changes.
-    pub fn is_from_target(&self) -> bool {
-        self.mirrored_by != 0 || self.is_merged
-    }
-}
-
 /// Buffers events until their revision is complete.
 #[derive(Default)]
 pub struct Revisions {
+    /// The highest revision that has been added.
+    latest: i64,
     complete: VecDeque<ChangeSet>,
     last: Option<ChangeSet>,
     /// Whether the most recent events arrived in a fragment.
@@ -48,6 +43,20 @@ pub struct Revisions {
 }
 
 impl Revisions {
+    /// Creates a buffer for the revisions after `revision`.
+    pub fn after(revision: i64) -> Revisions {
+        Revisions { latest: revision, ..Revisions::default() }
+    }
+
+    /// Completes all revisions up to `revision`. Those without events, such as the creation of a v2
+    /// directory, get empty change sets, so that the target's revision advances in step.
+    pub fn complete_up_to(&mut self, revision: i64) {
+        self.finish();
+        let empty = |revision| ChangeSet { revision, ..ChangeSet::default() };
+        self.complete.extend((self.latest + 1..=revision).map(empty));
+        self.latest = self.latest.max(revision);
+    }
+
     /// Adds the events of a response.
     pub fn add(&mut self, events: Vec<Event>, is_fragment: bool) {
         self.is_fragment = is_fragment;
@@ -55,8 +64,9 @@ impl Revisions {
             let is_put = event.r#type() == EventType::Put;
             let key_value = event.kv.unwrap_or_default();
             let revision = key_value.mod_revision;
-            if self.last.as_ref().is_some_and(|last| last.revision != revision) {
-                self.finish();
+            if revision != self.latest {
+                self.complete_up_to(revision - 1);
+                self.latest = revision;
             }
             let last = self.last.get_or_insert_with(ChangeSet::default);
             last.revision = revision;
@@ -80,6 +90,9 @@ impl Revisions {
     /// Completes the last revision after no further events have arrived for a while.
     pub fn finish(&mut self) {
         let Some(mut changes) = self.last.take() else { return };
+        if changes.mirrored_by != 0 || changes.is_merged {
+            changes.operations.clear(); // the target already has these changes
+        }
         // etcd's check for duplicate keys misses some transactions, such as a put followed by an
         // open-ended delete. Only the last change of each key can be replayed.
         let mut seen = HashSet::new();
@@ -100,9 +113,6 @@ impl Revisions {
     pub fn take(&mut self, operations_max: Option<usize>) -> Option<ChangeSet> {
         let mut taken = self.complete.pop_front()?;
         let Some(operations_max) = operations_max else { return Some(taken) };
-        if taken.is_from_target() {
-            return Some(taken);
-        }
         let mut keys: HashSet<&[u8]> = HashSet::new();
         let mut count = 0;
         let mut operations = taken.operations.len();
@@ -112,10 +122,7 @@ impl Revisions {
             operations += next.operations.len();
             bytes += next.bytes;
             let fits = operations <= operations_max && bytes <= TRANSACTION_BYTES;
-            if !fits
-                || next.is_from_target()
-                || next.operations.iter().any(|it| !keys.insert(key_of(it)))
-            {
+            if !fits || next.operations.iter().any(|it| !keys.insert(key_of(it))) {
                 break;
             }
             count += 1;
@@ -125,18 +132,9 @@ impl Revisions {
             taken.revision = next.revision;
             taken.operations.extend(next.operations);
             taken.bytes += next.bytes;
+            taken.mirrored_by = taken.mirrored_by.max(next.mirrored_by);
         }
         Some(taken)
-    }
-}
-
-/// Returns the key that an operation changes.
-pub fn key_of(operation: &RequestOp) -> &[u8] {
-    use crate::rpc::api::etcdserverpb::request_op::Request;
-    match &operation.request {
-        Some(Request::RequestPut(put)) => &put.key,
-        Some(Request::RequestDeleteRange(delete)) => &delete.key,
-        _ => &[],
     }
 }
 
@@ -158,8 +156,8 @@ mod tests {
     }
 
     #[test]
-    fn events_of_one_revision_stay_together_over_several_responses() {
-        let mut revisions = Revisions::default();
+    fn events_of_one_revision_stay_together_across_responses() {
+        let mut revisions = Revisions::after(4);
         revisions.add(vec![event("a", 5), event("b", 5)], true);
         assert!(!revisions.is_waiting());
         revisions.add(vec![event("c", 5), event("a", 6)], false);
@@ -172,7 +170,7 @@ mod tests {
 
     #[test]
     fn revisions_share_a_transaction_unless_they_change_the_same_key() {
-        let mut revisions = Revisions::default();
+        let mut revisions = Revisions::after(4);
         revisions.add(vec![event("a", 5), event("b", 6), event("a", 7), event("c", 8)], false);
         revisions.finish();
         assert_eq!(keys(revisions.take(Some(10))), "6: a b");
@@ -181,10 +179,23 @@ mod tests {
     }
 
     #[test]
-    fn changes_of_the_other_direction_are_recognized() {
-        let mut revisions = Revisions::default();
-        revisions.add(vec![event("a", 5), event("callboard/migration", 5)], false);
+    fn revisions_without_events_are_empty() {
+        let mut revisions = Revisions::after(4);
+        revisions.add(vec![event("a", 6), event("a", 6)], false);
+        revisions.complete_up_to(7);
+        for expected in ["5: ", "6: a", "7: "] {
+            assert_eq!(keys(revisions.take(None)), expected);
+        }
+        assert_eq!(revisions.take(None), None);
+    }
+
+    #[test]
+    fn changes_from_the_other_direction_are_recognized() {
+        let mut revisions = Revisions::after(4);
+        revisions.add(vec![event("b", 5), event("a", 6), event("callboard/migration", 6)], false);
         revisions.finish();
-        assert!(revisions.take(Some(10)).unwrap().mirrored_by != 0);
+        let changes = revisions.take(Some(10));
+        assert_ne!(changes.as_ref().unwrap().mirrored_by, 0);
+        assert_eq!(keys(changes), "6: b");
     }
 }

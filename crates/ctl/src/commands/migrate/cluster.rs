@@ -1,40 +1,42 @@
 //! One of the two clusters in a migration. Requests are retried until it responds, because either
 //! cluster may be temporarily unavailable.
 
-use std::{cell::Cell, time::Duration};
+use std::{
+    cell::{Cell, OnceCell},
+    time::Duration,
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use tonic::{Code, Streaming};
+use tonic::Code;
 
 use crate::{
     context::Context,
-    keys::range::NO_END,
     rpc::{
         RpcError,
         api::{
             Rpc,
             etcdserverpb::{
-                AlarmRequest, AlarmType, Compare, DeleteRangeRequest, PutRequest, RangeRequest,
-                RequestOp, TxnRequest, TxnResponse, WatchCreateRequest, WatchRequest,
-                WatchResponse,
+                AlarmMember, AlarmRequest, AlarmType, Compare, DeleteRangeRequest, PutRequest,
+                RangeRequest, RequestOp, TxnRequest, TxnResponse,
                 alarm_request::AlarmAction,
                 compare::{CompareResult, CompareTarget, TargetUnion},
                 request_op::Request,
-                watch_request::RequestUnion,
             },
             mvccpb::KeyValue,
         },
-        client::Client,
+        client::{Client, Credentials},
         server_error::ServerErrorKind,
     },
+    settings::GlobalArgs,
 };
 
 /// The target key that records the source revision up to which all changes have been applied. Every
 /// transaction writes it.
 pub const POSITION_KEY: Bytes = Bytes::from_static(b"callboard/migration");
-/// A key written at the source along with merged client changes, which the target already has.
+/// A key that marks a revision without a position as the migration's own: merged client changes at
+/// the source, and copied keys and empty writes at the target.
 pub const MERGED_KEY: Bytes = Bytes::from_static(b"callboard/migration/merged");
 /// A key that never exists, so deleting it is a no-op.
 const ABSENT_KEY: Bytes = Bytes::from_static(b"callboard/migration/absent");
@@ -42,7 +44,7 @@ const ABSENT_KEY: Bytes = Bytes::from_static(b"callboard/migration/absent");
 pub const FIRST_KEY: Bytes = Bytes::from_static(&[0]);
 
 /// How long to wait for a response.
-const CALL_TIMEOUT: Duration = Duration::from_secs(15);
+pub const CALL_TIMEOUT: Duration = Duration::from_secs(15);
 /// The delay before retrying a request.
 const RETRY_DELAY: Duration = Duration::from_millis(200);
 
@@ -53,12 +55,21 @@ const SWITCH_ALARM_MEMBER: u64 = 0x63_616c_6c62_6f61;
 /// A cluster.
 pub struct Cluster<'a> {
     context: &'a Context,
-    /// The connections.
-    pub client: &'a Client,
+    settings: &'a GlobalArgs,
+    first_client: &'a Client,
+    /// The client with the credentials of [`Cluster::call_and_log_in`].
+    next_client: OnceCell<Client>,
+    uses_next_client: Cell<bool>,
     /// The cluster ID in hexadecimal.
     pub id: String,
+    /// Whether the cluster runs Callboard rather than etcd.
+    pub is_callboard: bool,
+    /// Whether [`Cluster::set_read_only`] has an effect, which requires etcd 3.3 or later.
+    pub is_blockable: bool,
+    /// Whether this process has blocked writes for a switchover that is not complete.
+    pub must_unblock: Cell<bool>,
     /// Whether the user has been told that the cluster is unresponsive.
-    is_away: Cell<bool>,
+    is_unresponsive: Cell<bool>,
 }
 
 /// Whether a cluster accepts writes.
@@ -67,7 +78,9 @@ pub enum WriteAccess {
     /// Writes are accepted.
     Accepted,
     /// Writes are blocked by [`Cluster::set_read_only`].
-    Stopped,
+    Blocked,
+    /// The storage quota is exceeded.
+    Full,
     /// A member has detected corruption.
     Corrupt,
 }
@@ -87,6 +100,9 @@ pub struct Position {
     /// Whether this cluster has client keys that the other one lacks.
     #[serde(default)]
     pub is_partial: bool,
+    /// Whether the same changes have different revisions in the two clusters.
+    #[serde(default)]
+    pub is_renumbered: bool,
     /// The local revision at which this position was written, or 0 if it never was.
     #[serde(skip)]
     pub written_at: i64,
@@ -96,23 +112,57 @@ pub struct Position {
 }
 
 impl<'a> Cluster<'a> {
-    /// Creates a handle for a cluster whose ID is known.
-    pub fn new(context: &'a Context, client: &'a Client, id: u64) -> Cluster<'a> {
-        Cluster { context, client, id: format!("{id:x}"), is_away: Cell::new(false) }
+    /// Creates a handle without connecting. `settings` are those of `client`.
+    pub fn new(context: &'a Context, client: &'a Client, settings: &'a GlobalArgs) -> Cluster<'a> {
+        Cluster {
+            context,
+            settings,
+            first_client: client,
+            next_client: OnceCell::new(),
+            uses_next_client: Cell::new(false),
+            id: String::new(),
+            is_callboard: false,
+            is_blockable: true,
+            must_unblock: Cell::new(false),
+            is_unresponsive: Cell::new(false),
+        }
+    }
+
+    /// Returns the client.
+    pub fn client(&self) -> &Client {
+        self.next_client.get().filter(|_| self.uses_next_client.get()).unwrap_or(self.first_client)
     }
 
     /// Returns the cluster's name for messages.
     pub fn name(&self) -> String {
-        self.client.endpoints().join(",")
+        self.first_client.endpoints().join(",")
+    }
+
+    /// Sends a request after which only `credentials` are accepted, and uses them from then on.
+    pub async fn call_and_log_in<R: Rpc>(
+        &self,
+        request: R,
+        credentials: Credentials,
+    ) -> Result<(), RpcError> {
+        let endpoints = self.first_client.endpoints().to_vec();
+        _ = self.next_client.set(Client::new(self.settings, endpoints, Some(credentials))?);
+        self.call(request).await?;
+        self.uses_next_client.set(true);
+        Ok(())
     }
 
     /// Sends a request once.
     pub async fn try_call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
-        let response = self.client.call(request, CALL_TIMEOUT).await;
-        match &response {
-            Err(error) if is_temporary(error) => self.note_failure(error),
-            _ => self.note_answer(),
+        let mut response = self.client().call(request.clone(), CALL_TIMEOUT).await;
+        // The request of `call_and_log_in` may have been applied before its response arrives.
+        let is_logged_out = |error: &RpcError| {
+            matches!(error, RpcError::Login { .. }) || error.is(ServerErrorKind::NoUser)
+        };
+        if self.next_client.get().is_some() && response.as_ref().is_err_and(is_logged_out) {
+            self.uses_next_client.set(true);
+            response = self.client().call(request, CALL_TIMEOUT).await;
         }
+        self.note_outcome(&response);
         response
     }
 
@@ -128,17 +178,29 @@ impl<'a> Cluster<'a> {
 
     /// Reports once that the cluster is unresponsive, and switches to the next endpoint.
     pub fn note_failure(&self, error: &RpcError) {
-        let endpoint = self.client.current_endpoint().to_owned();
-        if !self.is_away.replace(true) {
-            self.context.note(format_args!("lost {endpoint}: {error}; trying again"));
+        let endpoint = self.client().current_endpoint().to_owned();
+        if !self.is_unresponsive.replace(true) {
+            self.context.note(format_args!("request to {endpoint} failed: {error}; retrying"));
         }
-        self.client.leave(&endpoint);
+        self.client().leave(&endpoint);
     }
 
-    fn note_answer(&self) {
-        if self.is_away.replace(false) {
-            self.context.note(format_args!("{} answers again", self.client.current_endpoint()));
+    /// Reports when the cluster stops or resumes responding.
+    pub fn note_outcome<T>(&self, outcome: &Result<T, RpcError>) {
+        match outcome {
+            Err(error) if is_temporary(error) => self.note_failure(error),
+            _ if self.is_unresponsive.replace(false) => {
+                let endpoint = self.client().current_endpoint();
+                self.context.note(format_args!("{endpoint} is responding again"));
+            }
+            _ => {}
         }
+    }
+
+    /// Returns the error for a request that got no response within `after`.
+    pub fn timed_out(&self, after: Duration) -> RpcError {
+        let endpoint = self.client().current_endpoint().to_owned();
+        RpcError::Timeout { attempts: vec![(endpoint, "no response".to_owned())], after }
     }
 
     /// Returns the stored position and the current revision.
@@ -152,40 +214,6 @@ impl<'a> Cluster<'a> {
     /// Returns the current revision.
     pub async fn revision(&self) -> Result<i64, RpcError> {
         Ok(self.position().await?.1)
-    }
-
-    /// Opens a watch on all keys.
-    pub async fn watch(
-        &self,
-        start_revision: i64,
-        prev_kv: bool,
-    ) -> Result<Streaming<WatchResponse>, RpcError> {
-        let create = WatchCreateRequest {
-            key: FIRST_KEY,
-            range_end: NO_END,
-            start_revision,
-            prev_kv,
-            fragment: true,
-            ..WatchCreateRequest::default()
-        };
-        let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-        // Keep the request stream open: closing it would end the watch.
-        let requests = futures_util::StreamExt::chain(
-            futures_util::stream::iter([request]),
-            futures_util::stream::pending(),
-        );
-        let opening = self.client.stream(requests);
-        let opened = tokio::time::timeout(CALL_TIMEOUT, opening).await;
-        let opened = opened.unwrap_or_else(|_| {
-            let endpoint = self.client.current_endpoint().to_owned();
-            let attempts = vec![(endpoint, "no response".to_owned())];
-            Err(RpcError::Timeout { attempts, after: CALL_TIMEOUT })
-        });
-        match &opened {
-            Err(error) if is_temporary(error) => self.note_failure(error),
-            _ => self.note_answer(),
-        }
-        opened
     }
 
     /// Blocks or unblocks all client writes. Reads, watches and lease renewals continue.
@@ -226,14 +254,33 @@ impl<'a> Cluster<'a> {
 
     /// Returns whether the cluster rejects writes, and why.
     pub async fn writes(&self) -> Result<WriteAccess, RpcError> {
-        let alarms = self.call(AlarmRequest::default()).await?.alarms;
+        Ok(WriteAccess::of(&self.call(AlarmRequest::default()).await?.alarms))
+    }
+
+    /// Clears the write block of an earlier switchover. Returns whether there was one.
+    pub async fn unblock(&self) -> Result<bool, RpcError> {
+        if self.writes().await? != WriteAccess::Blocked {
+            return Ok(false);
+        }
+        self.set_read_only(false).await?;
+        self.context.note(format_args!("{} accepts writes again", self.name()));
+        Ok(true)
+    }
+}
+
+impl WriteAccess {
+    /// Returns the effect of a cluster's alarms.
+    pub fn of(alarms: &[AlarmMember]) -> WriteAccess {
         let corrupt = alarms.iter().filter(|alarm| alarm.alarm() == AlarmType::Corrupt);
         let members: Vec<u64> = corrupt.map(|alarm| alarm.member_id).collect();
-        Ok(match members[..] {
+        match members[..] {
+            [] if alarms.iter().any(|alarm| alarm.alarm() == AlarmType::Nospace) => {
+                WriteAccess::Full
+            }
             [] => WriteAccess::Accepted,
-            [SWITCH_ALARM_MEMBER] => WriteAccess::Stopped,
+            [SWITCH_ALARM_MEMBER] => WriteAccess::Blocked,
             _ => WriteAccess::Corrupt,
-        })
+        }
     }
 }
 
@@ -255,7 +302,7 @@ impl Position {
     /// being the stored position. This ensures that changes are neither duplicated nor skipped,
     /// even if an earlier request arrives late.
     pub fn transaction(&mut self, before: &Position, mut operations: Vec<RequestOp>) -> TxnRequest {
-        self.stored = serde_json::to_vec(self).expect("a position is plain text").into();
+        self.stored = serde_json::to_vec(self).expect("a position is plain data").into();
         let value = self.stored.clone();
         let put = PutRequest { key: POSITION_KEY, value, ..PutRequest::default() };
         operations.push(RequestOp { request: Some(Request::RequestPut(put)) });
@@ -303,6 +350,11 @@ pub fn is_temporary(error: &RpcError) -> bool {
         }
         RpcError::Login { .. } | RpcError::Settings(_) => false,
     }
+}
+
+/// Whether a request failed because one of its leases does not exist on the server.
+pub fn is_lease_missing(error: &RpcError) -> bool {
+    error.is(ServerErrorKind::LeaseNotFound)
 }
 
 /// Whether the error is due to a compacted revision.

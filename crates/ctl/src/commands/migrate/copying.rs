@@ -1,23 +1,22 @@
 //! Syncs the target's keys to the source: writes keys that are missing or differ, and deletes extra
 //! ones. This also resumes an interrupted copy.
 
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, future::poll_immediate, stream::FuturesUnordered};
 use prost::Message as _;
 
 use super::{
-    Interruption, Migration,
-    cluster::{Position, is_compacted, revision_of},
+    cluster::{MERGED_KEY, Position, is_compacted, is_lease_missing, revision_of},
+    migration::{Interruption, Migration},
+    operations::{delete, leases_of, put, write_unguarded},
     pairs::{self, KeySource},
     status::Phase,
+    watch::check_not_compacted,
 };
 use crate::rpc::{
-    api::{
-        etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, request_op::Request},
-        mvccpb::KeyValue,
-    },
+    api::{etcdserverpb::RequestOp, mvccpb::KeyValue},
     server_error::ServerErrorKind,
 };
 
@@ -26,12 +25,21 @@ const PARALLEL_TRANSACTIONS: usize = 8;
 /// The target transaction size.
 const TRANSACTION_BYTES: usize = 256 << 10;
 
-/// Copies all keys as of one source revision. Returns the resulting position.
-pub async fn copy_keys(migration: &Migration<'_>) -> Result<Position, Interruption> {
+/// Copies all keys as of one source revision. Returns the resulting position. Keys that clients
+/// write to the target after its revision `known_until`, or else during the copy, are left for the
+/// next merge.
+pub async fn copy_keys(
+    migration: &Migration<'_>,
+    known_until: Option<i64>,
+) -> Result<Position, Interruption> {
     let Migration { source, target, status, .. } = migration;
     status.phase.set(Phase::Copying);
-    let mut position =
-        Position { from: source.id.clone(), run: migration.run, ..Position::default() };
+    let mut position = Position {
+        from: source.id.clone(),
+        run: migration.run,
+        is_renumbered: true,
+        ..Position::default()
+    };
     let before = target.position().await?.0.unwrap_or_default();
     let started = position.transaction(&before, Vec::new());
     let response = target.try_call(started).await?;
@@ -39,43 +47,75 @@ pub async fn copy_keys(migration: &Migration<'_>) -> Result<Position, Interrupti
         return Err(Interruption::Again);
     }
     position.written_at = revision_of(&response);
+    let baseline = known_until.unwrap_or(position.written_at - 1);
+    let copy = KeyCopy {
+        position,
+        next: RefCell::default(),
+        baseline,
+        target_revision: Cell::new(baseline + 1),
+        is_first_pass: Cell::new(true),
+    };
     loop {
         status.keys.set(0);
         let revision = source.revision().await?;
-        // The first key not yet compared.
-        let next = RefCell::new(Bytes::new());
+        copy.next.take();
         let mut read_revision = revision;
         loop {
-            let copied = copy_from(migration, &position, read_revision, &next).await;
-            match copied {
+            match copy_from(migration, &copy, read_revision).await {
                 Ok(()) => break,
                 Err(Interruption::Compacted) => read_revision = source.revision().await?,
                 Err(error) => return Err(error),
             }
         }
-        if read_revision == revision {
-            let before = position.clone();
-            position.revision = revision;
-            position.expected_at = target.revision().await? + 1;
-            let finished = position.transaction(&before, Vec::new());
-            let response = target.try_call(finished).await?;
-            if !response.succeeded {
-                return Err(Interruption::Again);
-            }
-            position.written_at = revision_of(&response);
-            return Ok(position);
+        let is_first_pass = copy.is_first_pass.replace(false);
+        if read_revision != revision {
+            // The copied keys are from different revisions, but there is now less left to write.
+            migration
+                .context
+                .note("the source has compacted its history; comparing the keys again");
+            continue;
         }
-        // The copied keys are from different revisions, but there is now less left to write.
-        migration.context.note("the source has compacted its history; comparing the keys again");
+        let mut known_until = target.revision().await?;
+        if known_until != copy.target_revision.get() {
+            // Clients have written to the target. Merging their changes requires its history.
+            match check_not_compacted(target, baseline).await {
+                Ok(()) => known_until = baseline,
+                Err(Interruption::Compacted) if is_first_pass => continue,
+                Err(Interruption::Compacted) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        let mut position =
+            Position { revision, expected_at: known_until + 1, ..copy.position.clone() };
+        let response = target.try_call(position.transaction(&copy.position, Vec::new())).await?;
+        if !response.succeeded {
+            return Err(Interruption::Again);
+        }
+        position.written_at = revision_of(&response);
+        return Ok(position);
     }
+}
+
+/// A copy in progress.
+struct KeyCopy {
+    /// The stored position, which marks the start of the copy.
+    position: Position,
+    /// The target revision after which the writes of clients are preserved.
+    baseline: i64,
+    /// The first key not yet compared.
+    next: RefCell<Bytes>,
+    /// The target's revision, unless clients have written to it.
+    target_revision: Cell<i64>,
+    /// Whether no key has been compared twice, so that any newer key at the target is a client's.
+    is_first_pass: Cell<bool>,
 }
 
 async fn copy_from(
     migration: &Migration<'_>,
-    position: &Position,
+    copy: &KeyCopy,
     revision: i64,
-    next: &RefCell<Bytes>,
 ) -> Result<(), Interruption> {
+    let KeyCopy { baseline, next, is_first_pass, .. } = copy;
     let source = KeySource { cluster: migration.source, revision };
     let target = KeySource { cluster: migration.target, revision: 0 };
     let first = next.borrow().clone();
@@ -91,7 +131,8 @@ async fn copy_from(
             };
             migration.status.keys.update(|keys| keys + 1);
             next.replace([&pair.key()[..], &[0]].concat().into());
-            if pair.is_equal() {
+            let is_newer = pair.target.as_ref().is_some_and(|it| it.mod_revision > *baseline);
+            if pair.is_equal() || (is_newer && is_first_pass.get()) {
                 continue;
             }
             let key = pair.key().clone();
@@ -111,14 +152,14 @@ async fn copy_from(
             if writes.len() == PARALLEL_TRANSACTIONS {
                 writes.next().await.unwrap_or(Ok(()))?;
             }
-            writes.push(write(migration, position, full));
+            writes.push(write(migration, copy, full));
             // Polling sends the request.
             if let Some(Some(written)) = poll_immediate(writes.next()).await {
                 written?;
             }
         };
         if !batch.operations.is_empty() {
-            writes.push(write(migration, position, batch));
+            writes.push(write(migration, copy, batch));
         }
         while let Some(written) = writes.next().await {
             written?;
@@ -144,53 +185,28 @@ impl Batch {
 /// Writes keys that no other transaction writes, so it is safe to retry.
 async fn write(
     migration: &Migration<'_>,
-    position: &Position,
+    copy: &KeyCopy,
     batch: Batch,
 ) -> Result<(), Interruption> {
     let count = batch.operations.len() as u64;
     let leases: Vec<i64> = leases_of(&batch.operations).collect();
-    let request = position.guard(batch.operations);
-    loop {
+    let mut request = copy.position.guard(batch.operations);
+    request.success.push(put(KeyValue { key: MERGED_KEY, ..KeyValue::default() }));
+    let revisions = loop {
         migration.leases.ensure(leases.iter().copied()).await?;
         match migration.target.call(request.clone()).await {
-            Ok(response) if response.succeeded => break,
+            Ok(response) if response.succeeded => break 1,
             // Another process has started writing to the target.
             Ok(_) => return Err(Interruption::Again),
             Err(error) if is_lease_missing(&error) => migration.leases.forget(leases.clone()),
+            Err(error) if error.is(ServerErrorKind::RequestTooLarge) => {
+                request.success.pop();
+                break write_unguarded(migration, &copy.position, request.success).await?.len();
+            }
             Err(error) => return Err(error.into()),
         }
-    }
+    };
+    copy.target_revision.update(|revision| revision + revisions as i64);
     migration.status.written.update(|written| written + count);
     Ok(())
-}
-
-/// Returns the leases of all puts.
-pub fn leases_of(operations: &[RequestOp]) -> impl Iterator<Item = i64> {
-    operations.iter().filter_map(|operation| match &operation.request {
-        Some(Request::RequestPut(put)) if put.lease != 0 => Some(put.lease),
-        _ => None,
-    })
-}
-
-/// Whether a request failed because one of its leases does not exist on the server.
-pub fn is_lease_missing(error: &crate::rpc::RpcError) -> bool {
-    error.is(ServerErrorKind::LeaseNotFound)
-}
-
-/// Returns the operation that writes a key as it is.
-pub fn put(key_value: KeyValue) -> RequestOp {
-    let KeyValue { key, value, lease, .. } = key_value;
-    let put = PutRequest { key, value, lease, ..PutRequest::default() };
-    RequestOp { request: Some(Request::RequestPut(put)) }
-}
-
-/// Returns the operation that deletes one key.
-pub fn delete(key: Bytes) -> RequestOp {
-    delete_range(key, Bytes::new())
-}
-
-/// Returns the operation that deletes a range of keys.
-pub fn delete_range(key: Bytes, range_end: Bytes) -> RequestOp {
-    let delete = DeleteRangeRequest { key, range_end, prev_kv: false };
-    RequestOp { request: Some(Request::RequestDeleteRange(delete)) }
 }

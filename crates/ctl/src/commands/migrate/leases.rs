@@ -5,11 +5,15 @@
 use std::{
     cell::{Cell, RefCell},
     collections::{BTreeMap, BTreeSet},
+    convert::Infallible,
     time::Duration,
 };
 
-use futures_util::{StreamExt as _, stream};
-use tokio::time::{Instant, sleep, timeout};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::{
+    sync::{Notify, oneshot},
+    time::{Instant, timeout},
+};
 use tonic::Code;
 
 use super::{
@@ -20,14 +24,16 @@ use crate::rpc::{
     RpcError,
     api::etcdserverpb::{
         LeaseGrantRequest, LeaseKeepAliveRequest, LeaseLeasesRequest, LeaseRevokeRequest,
-        LeaseTimeToLiveRequest,
+        LeaseTimeToLiveRequest, LeaseTimeToLiveResponse,
     },
     server_error::ServerErrorKind,
 };
 
 /// How often the leases of both clusters are compared.
 const INTERVAL: Duration = Duration::from_millis(500);
-/// The timeout for one round of renewals.
+/// The delay before retrying an incomplete renewal of all leases.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How long to wait for the response to a renewal.
 const RENEWAL_TIMEOUT: Duration = Duration::from_secs(5);
 /// The number of leases granted concurrently.
 const PARALLEL: usize = 32;
@@ -47,6 +53,10 @@ pub struct LeaseMirror<'a> {
     /// Whether leases may be granted. Until then, only leases that exist in both clusters are
     /// renewed.
     pub may_grant: Cell<bool>,
+    /// The pending request of [`LeaseMirror::renew_all`].
+    full_renewal: Cell<Option<oneshot::Sender<()>>>,
+    /// Starts the next round early.
+    wake: Notify,
 }
 
 #[derive(Clone, Copy)]
@@ -58,6 +68,8 @@ struct Lease {
     due: Instant,
     /// The source revision at which the lease was found to have ended.
     ended_at: Option<i64>,
+    /// The target revision since which the lease has been renewed without a lapse.
+    renewed_since: Option<i64>,
 }
 
 impl<'a> LeaseMirror<'a> {
@@ -68,7 +80,8 @@ impl<'a> LeaseMirror<'a> {
         status: &'a Status,
     ) -> LeaseMirror<'a> {
         let (kept, may_grant) = (RefCell::default(), Cell::new(false));
-        LeaseMirror { source, target, status, kept, may_grant }
+        let (full_renewal, wake) = (Cell::new(None), Notify::new());
+        LeaseMirror { source, target, status, kept, may_grant, full_renewal, wake }
     }
 
     /// Grants these leases at the target if they do not exist.
@@ -78,10 +91,12 @@ impl<'a> LeaseMirror<'a> {
             leases.into_iter().filter(|id| *id != 0 && !kept.contains_key(id)).collect()
         };
         let mut grants = stream::iter(missing).map(|id| self.grant(id)).buffer_unordered(PARALLEL);
+        // One failure must not keep the other leases from being renewed.
+        let mut result = Ok(());
         while let Some(granted) = grants.next().await {
-            granted?;
+            result = result.and(granted);
         }
-        Ok(())
+        result
     }
 
     /// Discards the cached state of these leases because the target lacks one of them.
@@ -93,37 +108,43 @@ impl<'a> LeaseMirror<'a> {
     }
 
     async fn grant(&self, id: i64) -> Result<(), RpcError> {
-        let request = LeaseTimeToLiveRequest { id, keys: false };
-        let ttl = match self.source.call(request).await {
-            Ok(response) if response.granted_ttl > 0 => response.granted_ttl,
-            Ok(_) => ENDED_LEASE_TTL,
-            Err(error) if error.code() == Some(Code::NotFound) => ENDED_LEASE_TTL,
-            Err(error) => return Err(error),
-        };
+        let at_source = time_to_live(self.source, id).await?;
+        let ttl = at_source.map_or(ENDED_LEASE_TTL, |lease| lease.granted_ttl);
         match self.target.call(LeaseGrantRequest { id, ttl }).await {
             Ok(_) => {}
             Err(error) if error.is(ServerErrorKind::Exists) => {}
+            // A target that rejects writes still accepts renewals of the leases that it has.
+            Err(error)
+                if is_rejected_as_read_only(&error)
+                    && time_to_live(self.target, id).await?.is_some() => {}
             Err(error) => return Err(error),
         }
         // An existing lease may be about to expire, so renew it in the next round.
         let (ttl, now) = (Duration::from_secs(ttl as u64), Instant::now());
-        self.kept.borrow_mut().insert(id, Lease { ttl, expires: now, due: now, ended_at: None });
+        let lease = Lease { ttl, expires: now, due: now, ended_at: None, renewed_since: None };
+        self.kept.borrow_mut().insert(id, lease);
         Ok(())
     }
 
     /// Mirrors the leases until the future is dropped.
-    pub async fn run(&self) -> Result<(), RpcError> {
+    pub async fn run(&self) -> Result<Infallible, RpcError> {
+        let mut waiting = None;
         loop {
-            match self.compare().await {
-                // Clients hold leases at the source while it rejects writes; these are granted
-                // later.
-                Err(error) if is_temporary(&error) || is_rejected_as_read_only(&error) => {}
-                result => result?,
-            }
-            if let Err(error) = self.renew().await {
+            waiting = self.full_renewal.take().or(waiting);
+            let mut is_complete = match self.compare().await {
+                // Leases that a read-only target lacks are granted later.
+                Err(error) if is_temporary(&error) || is_rejected_as_read_only(&error) => false,
+                result => result.map(|()| true)?,
+            };
+            is_complete &= self.renew(waiting.is_some()).await.unwrap_or_else(|error| {
                 self.target.note_failure(&error);
+                false
+            });
+            if let Some(done) = waiting.take_if(|_| is_complete) {
+                _ = done.send(());
             }
-            sleep(INTERVAL).await;
+            let delay = if waiting.is_some() { RETRY_DELAY } else { INTERVAL };
+            _ = timeout(delay, self.wake.notified()).await;
         }
     }
 
@@ -179,11 +200,7 @@ impl<'a> LeaseMirror<'a> {
     }
 
     async fn is_alive(&self, id: i64) -> Result<bool, RpcError> {
-        match self.source.call(LeaseTimeToLiveRequest { id, keys: false }).await {
-            Ok(response) => Ok(response.ttl >= 0 && response.granted_ttl > 0),
-            Err(error) if error.code() == Some(Code::NotFound) => Ok(false),
-            Err(error) => Err(error),
-        }
+        Ok(time_to_live(self.source, id).await?.is_some_and(|lease| lease.ttl >= 0))
     }
 
     /// Revokes a lease that no longer has keys.
@@ -203,24 +220,41 @@ impl<'a> LeaseMirror<'a> {
         Ok(())
     }
 
-    /// Resets all leases to their full TTL.
-    pub async fn renew_all(&self) -> Result<(), RpcError> {
-        let leases = self.kept.borrow().keys().copied().collect();
-        self.renew_those(leases).await
+    /// Waits until every lease of the source exists at the target and has its full TTL there.
+    /// [`LeaseMirror::run`] must be running.
+    pub async fn renew_all(&self) {
+        let (done, is_done) = oneshot::channel();
+        self.full_renewal.set(Some(done));
+        self.wake.notify_one();
+        _ = is_done.await;
     }
 
-    /// Renews the leases that are due.
-    async fn renew(&self) -> Result<(), RpcError> {
+    /// Whether this process has renewed a lease in time ever since before a target revision.
+    pub fn is_renewed_since(&self, id: i64, revision: i64) -> bool {
+        self.kept.borrow().get(&id).is_some_and(|lease| {
+            lease.renewed_since.is_some_and(|since| since < revision)
+                && lease.expires > Instant::now()
+        })
+    }
+
+    /// Whether a lease exists at the target and has not expired.
+    pub async fn exists_at_target(&self, id: i64) -> Result<bool, RpcError> {
+        Ok(time_to_live(self.target, id).await?.is_some_and(|lease| lease.ttl >= 0))
+    }
+
+    /// Renews the leases that are due, or all of them. Returns whether none of them had expired.
+    async fn renew(&self, is_full: bool) -> Result<bool, RpcError> {
         let now = Instant::now();
-        let due = |lease: &Lease| lease.due <= now;
         let leases: Vec<(i64, Lease)> = {
             let kept = self.kept.borrow();
-            kept.iter().filter(|(_, lease)| due(lease)).map(|(id, lease)| (*id, *lease)).collect()
+            let due = kept.iter().filter(|(_, lease)| is_full || lease.due <= now);
+            due.map(|(id, lease)| (*id, *lease)).collect()
         };
-        let mut renewed = Vec::new();
+        let (mut renewals, mut lapsed) = (Vec::new(), Vec::new());
         for (id, lease) in leases {
             let left = lease.expires.saturating_duration_since(now);
-            if lease.ttl > SHORT_TTL && left > lease.ttl / 3 && lease.ended_at.is_none() {
+            if !is_full && lease.ttl > SHORT_TTL && left > lease.ttl / 3 && lease.ended_at.is_none()
+            {
                 let request = LeaseTimeToLiveRequest { id, keys: false };
                 let at_source = self.source.try_call(request).await?.ttl.max(0);
                 if Duration::from_secs(at_source as u64) <= left {
@@ -230,42 +264,77 @@ impl<'a> LeaseMirror<'a> {
                     continue;
                 }
             }
-            renewed.push(id);
+            if left.is_zero() { &mut lapsed } else { &mut renewals }.push(id);
         }
-        self.renew_those(renewed).await
+        let mut is_complete = self.send_renewals(renewals).await?;
+        let checks = stream::iter(lapsed).map(|id| self.check_lapsed(id));
+        let alive: Vec<Option<i64>> = checks.buffer_unordered(PARALLEL).try_collect().await?;
+        is_complete &= alive.iter().all(Option::is_some);
+        Ok(self.send_renewals(alive.into_iter().flatten().collect()).await? && is_complete)
     }
 
-    async fn renew_those(&self, renewed: Vec<i64>) -> Result<(), RpcError> {
-        if renewed.is_empty() {
-            return Ok(());
+    /// Returns the ID of a lease that may have expired at the target if it can still be renewed.
+    ///
+    /// While etcd rejects writes, it cannot revoke expired leases. It keeps them, never responds to
+    /// their renewals, and deletes their keys some seconds after it accepts writes again. Such a
+    /// lease is revoked here, so that it is granted again and its keys are rewritten.
+    async fn check_lapsed(&self, id: i64) -> Result<Option<i64>, RpcError> {
+        match time_to_live(self.target, id).await? {
+            Some(lease) if lease.ttl >= 0 => return Ok(Some(id)),
+            Some(_) if !self.may_grant.get() => return Ok(None),
+            Some(_) => match self.target.call(LeaseRevokeRequest { id }).await {
+                Err(error) if is_rejected_as_read_only(&error) => return Ok(None),
+                Err(error) if error.code() != Some(Code::NotFound) => return Err(error),
+                _ => {}
+            },
+            None => {}
         }
-        let endpoint = self.target.client.current_endpoint().to_owned();
-        let limited = timeout(RENEWAL_TIMEOUT, self.send_renewals(&endpoint, renewed)).await;
-        limited.unwrap_or_else(|_| {
-            let attempts = vec![(endpoint, "no response".to_owned())];
-            Err(RpcError::Timeout { attempts, after: RENEWAL_TIMEOUT })
-        })
+        self.forget([id]);
+        Ok(None)
     }
 
-    async fn send_renewals(&self, endpoint: &str, leases: Vec<i64>) -> Result<(), RpcError> {
-        let count = leases.len();
+    /// Renews leases at the target. Returns whether all of them exist.
+    async fn send_renewals(&self, leases: Vec<i64>) -> Result<bool, RpcError> {
+        if leases.is_empty() {
+            return Ok(true);
+        }
+        let (client, count) = (self.target.client(), leases.len());
+        let endpoint = client.current_endpoint();
+        let stalled = |_| self.target.timed_out(RENEWAL_TIMEOUT);
         let requests = stream::iter(leases.into_iter().map(|id| LeaseKeepAliveRequest { id }));
         // Closing the request stream may end the response stream early.
-        let requests = requests.chain(stream::pending());
-        let mut responses = self.target.client.stream_from(endpoint, requests).await?;
+        let opening = client.stream_from(endpoint, requests.chain(stream::pending()));
+        let mut responses = timeout(RENEWAL_TIMEOUT, opening).await.map_err(stalled)??;
+        let mut is_complete = true;
         for _ in 0..count {
-            let response = responses.message().await;
-            let response =
-                response.map_err(|status| self.target.client.failed(endpoint, &status))?;
-            let Some(response) = response else { return Ok(()) };
+            let response = timeout(RENEWAL_TIMEOUT, responses.message()).await.map_err(stalled)?;
+            let response = response.map_err(|status| client.failed(endpoint, &status))?;
+            let Some(response) = response else { return Ok(false) };
             let mut kept = self.kept.borrow_mut();
             if response.ttl <= 0 {
                 kept.remove(&response.id);
+                is_complete = false;
             } else if let Some(lease) = kept.get_mut(&response.id) {
                 let (ttl, now) = (Duration::from_secs(response.ttl as u64), Instant::now());
+                if lease.expires <= now {
+                    lease.renewed_since = response.header.map(|header| header.revision);
+                }
                 (lease.ttl, lease.expires, lease.due) = (ttl, now + ttl, now + ttl / 3);
             }
         }
-        Ok(())
+        Ok(is_complete)
+    }
+}
+
+/// Returns the state of a lease, or `None` if it does not exist. The TTL is negative if the lease
+/// has expired but has not been revoked yet.
+async fn time_to_live(
+    cluster: &Cluster<'_>,
+    id: i64,
+) -> Result<Option<LeaseTimeToLiveResponse>, RpcError> {
+    match cluster.call(LeaseTimeToLiveRequest { id, keys: false }).await {
+        Ok(response) => Ok(Some(response).filter(|lease| lease.granted_ttl > 0)),
+        Err(error) if error.code() == Some(Code::NotFound) => Ok(None),
+        Err(error) => Err(error),
     }
 }

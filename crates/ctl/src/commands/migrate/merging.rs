@@ -2,27 +2,31 @@
 //! earlier or later than others. These writes are applied to the source, from which the migration
 //! replicates them back.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
 use super::{
-    Interruption, Migration,
-    cluster::{Cluster, MERGED_KEY, POSITION_KEY, Position, is_compacted, is_own_key, revision_of},
-    copying::{delete, put},
+    cluster::{
+        Cluster, MERGED_KEY, Position, is_compacted, is_lease_missing, is_own_key, revision_of,
+    },
+    migration::{Interruption, Migration},
+    operations::{delete, leases_of, put},
+    watch::Watch,
 };
 use crate::{
     keys::folders::shown,
     rpc::api::{
         etcdserverpb::{
-            Compare, LeaseTimeToLiveRequest, RangeRequest, RequestOp, TxnRequest,
+            Compare, RangeRequest, RequestOp, TxnRequest,
             compare::{CompareResult, CompareTarget, TargetUnion},
             request_op::Request,
             response_op::Response,
         },
         mvccpb::{Event, KeyValue, event::EventType},
     },
+    rpc::server_error::ServerErrorKind,
 };
 
 /// The number of keys written concurrently.
@@ -34,57 +38,77 @@ pub struct ClientChanges {
     /// The new state of each key, or `None` if it was deleted.
     keys: BTreeMap<Bytes, Option<KeyValue>>,
     /// Keys whose leases have ended at the target.
-    ended: Vec<Bytes>,
+    ended: BTreeSet<Bytes>,
 }
 
 impl ClientChanges {
-    /// Reads the changes between two revisions. Returns `None` if the history has been compacted.
+    /// Reads the target's changes after revision `after`, up to at least `until`. Returns `None` if
+    /// that history has been compacted.
     pub async fn read(
-        target: &Cluster<'_>,
-        from: i64,
+        migration: &Migration<'_>,
+        after: i64,
         until: i64,
     ) -> Result<Option<ClientChanges>, Interruption> {
+        match ClientChanges::read_history(migration, after, until).await {
+            Err(Interruption::Compacted) => Ok(None),
+            changes => changes.map(Some),
+        }
+    }
+
+    async fn read_history(
+        migration: &Migration<'_>,
+        after: i64,
+        until: i64,
+    ) -> Result<ClientChanges, Interruption> {
         let mut changes = ClientChanges::default();
-        let mut responses = target.watch(from, true).await?;
-        let (mut events, mut last) = (Vec::new(), 0);
-        while last < until {
-            let response = responses.message().await.ok().flatten();
-            let response = response.ok_or(Interruption::Again)?;
-            if response.canceled || response.compact_revision != 0 {
-                return Ok(None);
-            }
+        let mut watch = Watch::open(migration.target, after, true).await?;
+        let (mut events, mut last, mut is_fragment) = (Vec::new(), 0, false);
+        while watch.revision() < until || is_fragment {
+            let response = watch.next().await?;
+            watch.accept(&response).await?;
+            is_fragment = response.fragment;
             for event in response.events {
                 let revision = event.kv.as_ref().map_or(0, |key_value| key_value.mod_revision);
                 if revision != last {
-                    changes.add(target, std::mem::take(&mut events)).await?;
+                    changes.add(migration, last, std::mem::take(&mut events)).await?;
                 }
                 last = revision;
                 events.push(event);
             }
         }
-        changes.add(target, events).await?;
-        Ok(Some(changes))
+        changes.add(migration, last, events).await?;
+        Ok(changes)
+    }
+
+    /// Whether keys were deleted at the target because their leases ended there.
+    pub fn has_ended_leases(&self) -> bool {
+        !self.ended.is_empty()
     }
 
     /// Adds the events of one revision.
-    async fn add(&mut self, target: &Cluster<'_>, events: Vec<Event>) -> Result<(), Interruption> {
+    async fn add(
+        &mut self,
+        migration: &Migration<'_>,
+        revision: i64,
+        events: Vec<Event>,
+    ) -> Result<(), Interruption> {
         let key_of = |event: &Event| event.kv.as_ref().map(|it| it.key.clone()).unwrap_or_default();
         let is_put = |event: &Event| event.r#type() == EventType::Put;
-        let is_own = events.iter().any(|event| is_put(event) && key_of(event) == POSITION_KEY);
+        let is_own = events.iter().any(|event| is_put(event) && is_own_key(&key_of(event)));
         for event in events {
             let key = key_of(&event);
+            self.ended.remove(&key);
             if is_own || is_own_key(&key) {
                 self.keys.remove(&key);
             } else if is_put(&event) {
                 self.keys.insert(key, event.kv);
             } else {
-                let id = event.prev_kv.map_or(0, |key_value| key_value.lease);
-                let request = LeaseTimeToLiveRequest { id, keys: false };
-                if id != 0 && target.call(request).await.map_or(true, |lease| lease.ttl < 0) {
-                    self.keys.remove(&key);
-                    self.ended.push(key);
-                } else {
+                let lease = event.prev_kv.map_or(0, |key_value| key_value.lease);
+                if lease == 0 || has_outlived(migration, lease, revision).await? {
                     self.keys.insert(key, None);
+                } else {
+                    self.keys.remove(&key);
+                    self.ended.insert(key);
                 }
             }
         }
@@ -95,22 +119,26 @@ impl ClientChanges {
     /// `position` is the latest position and `until` is the last revision of the changes. Returns
     /// the new position, or `None` if there are too many changes.
     pub async fn merge(
-        self,
+        mut self,
         migration: &Migration<'_>,
         mut position: Position,
         until: i64,
     ) -> Result<Option<Position>, Interruption> {
         let Migration { context, source, target, .. } = migration;
-        let mut again = Vec::new();
+        let mut rewrites = Vec::new();
         if self.ended.len() > migration.operations_max {
             return Ok(None);
         }
         for key in self.ended {
             let request = RangeRequest { key, ..RangeRequest::default() };
-            again.extend(source.call(request).await?.kvs.into_iter().map(put));
+            rewrites.extend(source.call(request).await?.kvs.into_iter().map(put));
         }
-        let leases = super::copying::leases_of(&again).collect::<Vec<_>>();
-        migration.leases.ensure(leases).await?;
+        let leases: Vec<i64> = leases_of(&rewrites).collect();
+        migration.leases.ensure(leases.iter().copied()).await?;
+        if migration.is_switching() {
+            // The source rejects writes. The reverse migration finds these keys by comparison.
+            position.is_partial |= !std::mem::take(&mut self.keys).is_empty();
+        }
 
         let (leased, keys): (Vec<_>, Vec<_>) = self
             .keys
@@ -126,8 +154,16 @@ impl ClientChanges {
         }
         let before = position.clone();
         position.is_partial |= !leased.is_empty();
+        position.is_renumbered = true;
         position.expected_at = until + 1;
-        let response = target.try_call(position.transaction(&before, again)).await?;
+        let response = match target.try_call(position.transaction(&before, rewrites)).await {
+            Err(error) if is_lease_missing(&error) => {
+                migration.leases.forget(leases);
+                return Err(Interruption::Again);
+            }
+            Err(error) if error.is(ServerErrorKind::RequestTooLarge) => return Ok(None),
+            response => response?,
+        };
         if !response.succeeded {
             return Err(Interruption::Again);
         }
@@ -135,14 +171,14 @@ impl ClientChanges {
 
         if count > 0 && !migration.has_merged.replace(true) {
             context.note(format_args!(
-                "clients write to {}: their changes are copied to {}, too",
+                "clients are writing to {}; their changes are also copied to {}",
                 target.name(),
                 source.name()
             ));
         }
         if let Some(key) = conflicts.first() {
             context.note(format_args!(
-                "{}{} changed in both clusters: the values of {} are kept",
+                "{}{} changed in both clusters; keeping the values from {}",
                 shown(key),
                 and_more(conflicts.len()),
                 source.name()
@@ -150,7 +186,7 @@ impl ClientChanges {
         }
         if let Some((key, _)) = leased.first() {
             context.note(format_args!(
-                "{}{} written with a lease: only in {}, where the client is",
+                "{}{} written with a lease to {}, and will not be copied from there",
                 shown(key),
                 and_more(leased.len()),
                 target.name()
@@ -158,6 +194,20 @@ impl ClientChanges {
         }
         Ok(Some(position))
     }
+}
+
+/// Whether a lease survived the target revision that deleted one of its keys, which proves that a
+/// client deleted the key. A lease that exists now may have expired and been granted again, by this
+/// process or another one. Mistaking that for a client's delete would remove the key from both
+/// clusters.
+async fn has_outlived(
+    migration: &Migration<'_>,
+    lease: i64,
+    revision: i64,
+) -> Result<bool, Interruption> {
+    let is_continuous = migration.leases.is_renewed_since(lease, revision)
+        || revision <= migration.target_active_until.get();
+    Ok(is_continuous && migration.leases.exists_at_target(lease).await?)
 }
 
 /// Returns the suffix for a key list in which only the first key is shown.
@@ -189,7 +239,11 @@ async fn write(
             success: vec![change, mark],
             failure: vec![get(key.clone())],
         };
-        let response = source.call(request).await?;
+        let response = match source.call(request).await {
+            // The key stays as it is, which is reported as a conflict.
+            Err(error) if error.is(ServerErrorKind::RequestTooLarge) => return Ok(Some(key)),
+            response => response?,
+        };
         let current = match response.responses.into_iter().next().and_then(|it| it.response) {
             _ if response.succeeded => return Ok(None),
             Some(Response::ResponseRange(range)) => range.kvs.into_iter().next(),

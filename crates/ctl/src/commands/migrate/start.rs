@@ -4,9 +4,9 @@
 use bytes::Bytes;
 
 use super::{
-    Interruption, Migration,
     cluster::{Cluster, FIRST_KEY, MERGED_KEY, POSITION_KEY, Position, WriteAccess, is_compacted},
     merging::ClientChanges,
+    migration::{Interruption, Migration},
     pairs::{self, KeySource},
     status::Phase,
 };
@@ -15,7 +15,11 @@ use crate::{error::CommandError, keys::range::NO_END, rpc::api::etcdserverpb::Ra
 /// The starting point of a migration.
 pub enum Start {
     /// All keys are compared and copied.
-    Copy,
+    Copy {
+        /// The target revision after which its changes are clients' writes that must be preserved.
+        /// `None` preserves only those made after the copy has started.
+        known_until: Option<i64>,
+    },
     /// The target has all changes up to a position.
     Follow {
         /// The position.
@@ -31,6 +35,7 @@ pub enum Start {
 pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption> {
     let Migration { source, target, context, .. } = migration;
     migration.status.phase.set(Phase::Comparing);
+    migration.is_contended.set(false);
     let (stored, target_revision) = target.position().await?;
     let (opposite, source_revision) = source.position().await?;
     if stored.as_ref().is_some_and(|position| position.run > migration.run) {
@@ -39,7 +44,12 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
     if opposite.as_ref().is_some_and(|position| position.run > migration.run) {
         return Err(Interruption::OtherDirection);
     }
+    let is_renumbered = |position: &Option<Position>, from: &Cluster<'_>| {
+        position.as_ref().is_some_and(|position| position.from == from.id && position.is_renumbered)
+    };
+    let is_renumbered = is_renumbered(&stored, source) || is_renumbered(&opposite, target);
     let new_position = |revision| Position {
+        is_renumbered,
         from: source.id.clone(),
         revision,
         run: migration.run,
@@ -56,13 +66,20 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
         && position.from == source.id
     {
         if position.revision == 0 {
-            return Ok(Start::Copy);
+            return Ok(Start::Copy { known_until: None });
         }
         let last = position.last_known_revision();
         if last == target_revision {
             let is_partial = position.is_partial;
             let position = Position { is_partial, ..new_position(position.revision) };
             return Ok(Start::Follow { position, target_revision, unmerged_since: None });
+        }
+        if position.run < migration.run && position.is_renumbered {
+            // Take over first. A merge takes too long to win against a busy earlier process.
+            let mut claim =
+                Position { run: migration.run, expected_at: last + 1, ..position.clone() };
+            target.try_call(claim.transaction(position, Vec::new())).await?;
+            return Err(Interruption::Again);
         }
         known = Some((last, position.revision, position.is_partial));
     }
@@ -72,8 +89,8 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
         && position.revision != 0
     {
         if position.is_partial {
-            context.note("some keys are only in one cluster: comparing all");
-            return Ok(Start::Copy);
+            context.note("some keys exist in only one cluster; comparing all keys");
+            return Ok(Start::Copy { known_until: Some(position.revision) });
         }
         let last = position.last_known_revision();
         if position.revision == target_revision {
@@ -84,65 +101,67 @@ pub async fn find_start(migration: &Migration<'_>) -> Result<Start, Interruption
     }
     if count_keys(target).await? == 0 {
         context.note(
-            "the target is empty: the keys get new revisions there. To keep the revisions, begin with \
-             `callboard snapshot save` and `callboard restore`",
+            "the destination is empty, so the keys will get new revisions; to preserve revisions, \
+             start with `callboard snapshot save` and `callboard restore`",
         );
-        return Ok(Start::Copy);
+        return Ok(Start::Copy { known_until: None });
     }
     let common_revision = source_revision.min(target_revision);
-    if is_snapshot(migration, common_revision).await? {
+    let may_be_snapshot = known.is_none() || !is_renumbered;
+    if may_be_snapshot && is_snapshot(migration, common_revision).await? {
         if known.is_none() {
             context.note(format_args!(
-                "both clusters have the same data as of revision {common_revision}; the revisions stay the same"
+                "both clusters have the same data as of revision {common_revision}; revisions are preserved"
             ));
         }
         if common_revision == target_revision {
-            let position = new_position(target_revision);
+            let position = Position { is_renumbered: false, ..new_position(target_revision) };
             return Ok(Start::Follow { position, target_revision, unmerged_since: None });
         }
         known = known.or(Some((common_revision, common_revision, false)));
     }
     if migration.may_overwrite.take() {
-        return Ok(Start::Copy);
+        return Ok(Start::Copy { known_until: None });
     }
     let Some((known_until, revision, is_partial)) = known else {
         if is_older_state(migration, target_revision).await? {
             context.note(
-                "the target has an older state of the source, but no longer its revisions: comparing the keys, which \
-                 get new revisions",
+                "the destination holds an older copy of the source, whose history has since been \
+                 compacted; comparing all keys, which will get new revisions",
             );
-            return Ok(Start::Copy);
+            return Ok(Start::Copy { known_until: None });
         }
-        let message = format!("{} has other keys than {}", target.name(), source.name());
+        let message =
+            format!("{} contains keys that differ from those in {}", target.name(), source.name());
         let error = CommandError::failure(message)
-            .with_hint("nothing has changed")
-            .with_hint("begin with an empty cluster, or with a snapshot of the source")
+            .with_hint("no keys were changed")
+            .with_hint("start with an empty cluster, or restore a snapshot of the source")
             .with_hint("--overwrite deletes all keys that the source does not have");
         return Err(Interruption::Failed(error));
     };
-    if migration.is_switching.get() {
+    if !migration.is_switching() && source.writes().await? == WriteAccess::Blocked {
+        return Err(Interruption::ReadOnly);
+    }
+    migration.is_contended.set(true);
+    let changes = ClientChanges::read(migration, known_until, target_revision).await?;
+    if migration.is_switching() && !changes.as_ref().is_some_and(ClientChanges::has_ended_leases) {
         // The source rejects these writes. They are copied when the reverse migration starts.
-        let position = Position { is_partial, ..new_position(revision) };
+        let position = Position { is_partial, is_renumbered: true, ..new_position(revision) };
         let unmerged_since = Some(known_until + 1);
         return Ok(Start::Follow { position, target_revision, unmerged_since });
     }
-    if source.writes().await? == WriteAccess::Stopped {
-        return Err(Interruption::ReadOnly);
-    }
-    let changes = ClientChanges::read(target, known_until + 1, target_revision).await?;
     let Some(changes) = changes else {
         let message = format!(
-            "{} has changes since revision {known_until} that are compacted",
+            "{} was modified after revision {known_until}, and that history has been compacted",
             target.name()
         );
-        let hint = "--overwrite makes it equal to the other cluster, without these changes";
+        let hint = "--overwrite discards those changes and makes it match the other cluster";
         return Err(Interruption::Failed(CommandError::failure(message).with_hint(hint)));
     };
     let position = Position { is_partial, ..new_position(revision) };
     let Some(position) = changes.merge(migration, position, target_revision).await? else {
-        context
-            .note("leases have ended at the target, as nothing renewed them: comparing the keys");
-        return Ok(Start::Copy);
+        context.note("leases have expired at the destination; comparing all keys");
+        return Ok(Start::Copy { known_until: None });
     };
     let target_revision = position.written_at;
     let is_all = position.written_at == position.expected_at;

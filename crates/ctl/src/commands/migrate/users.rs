@@ -1,274 +1,415 @@
-//! Copies users and roles. Passwords cannot be read from the source, so they are taken from a file,
-//! generated or left unset.
+//! Copies users and their passwords. A plan is made first, so that a switchover that would lock
+//! clients out fails before anything has changed.
 
 use std::{
-    cell::Cell,
     collections::{BTreeMap, BTreeSet},
-    fs::{self, File},
-    io::{self, Read as _},
-    os::unix::fs::PermissionsExt as _,
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
-use ::base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
 use tonic::Code;
 
-use super::cluster::Cluster;
+use super::{
+    accounts::{Accounts, ROOT, copy_grants, copy_roles, repeatable},
+    cluster::Cluster,
+    passwords::{self, Passwords},
+};
 use crate::{
     context::Context,
     error::CommandError,
+    local_data::PasswordHashes,
     rpc::{
         RpcError,
         api::{
-            authpb::{Permission, UserAddOptions},
+            Rpc,
+            authpb::UserAddOptions,
+            callboardpb::ImportUserRequest,
             etcdserverpb::{
-                AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
-                AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthUserAddRequest,
-                AuthUserChangePasswordRequest, AuthUserGetRequest, AuthUserGrantRoleRequest,
-                AuthUserListRequest, AuthUserRevokeRoleRequest,
+                AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
             },
         },
-        server_error::ServerErrorKind,
+        client::Credentials,
     },
-    system::atomic_file,
 };
 
-/// The number of random bytes in a generated password.
-const PASSWORD_BYTES: usize = 18;
+/// The start of every hash that etcd generates. Callboard's start with `$2b$`, which distinguishes
+/// a password that was set there deliberately from an outdated copy.
+const ETCD_HASH_PREFIX: &str = "$2a$";
 
-/// A role's permissions, keyed by range start and end.
-type Permissions = BTreeMap<(Vec<u8>, Vec<u8>), Permission>;
-
-/// The users and roles of a cluster.
-#[derive(Debug, Default, PartialEq)]
-pub struct Accounts {
-    /// The roles of each user.
-    pub users: BTreeMap<String, BTreeSet<String>>,
-    /// The permissions of each role.
-    pub roles: BTreeMap<String, Permissions>,
-}
-
-impl Accounts {
-    /// Reads the users and roles. Returns `None` if the client's user lacks permission.
-    pub async fn read(cluster: &Cluster<'_>) -> Result<Option<Accounts>, RpcError> {
-        match Self::read_all(cluster).await {
-            Err(error) if error.code() == Some(Code::PermissionDenied) => Ok(None),
-            Err(error) if error.is(ServerErrorKind::NoUser) => Ok(None),
-            accounts => accounts.map(Some),
-        }
-    }
-
-    async fn read_all(cluster: &Cluster<'_>) -> Result<Accounts, RpcError> {
-        let mut accounts = Accounts::default();
-        for role in cluster.call(AuthRoleListRequest {}).await?.roles {
-            let response = cluster.call(AuthRoleGetRequest { role: role.clone() }).await?;
-            let permissions = response.perm.into_iter();
-            let by_range = permissions.map(|it| ((it.key.to_vec(), it.range_end.to_vec()), it));
-            accounts.roles.insert(role, by_range.collect());
-        }
-        for name in cluster.call(AuthUserListRequest {}).await?.users {
-            let response = cluster.call(AuthUserGetRequest { name: name.clone() }).await?;
-            accounts.users.insert(name, response.roles.into_iter().collect());
-        }
-        Ok(accounts)
-    }
-}
-
-/// The sources of user passwords.
-#[derive(Debug, Default)]
-pub struct Passwords {
-    /// A file with `NAME:PASSWORD` lines.
-    pub given: Option<PathBuf>,
+/// The options that control how users are copied.
+pub struct UserOptions {
+    /// The passwords from `--passwords`.
+    pub given: Passwords,
     /// The file for generated passwords.
-    pub new: Option<PathBuf>,
-    /// Whether the passwords are set.
-    pub is_done: Cell<bool>,
+    pub generated_file: Option<PathBuf>,
+    /// Whether clients are about to switch to the target.
+    pub is_switch: bool,
+    /// Whether authentication will be enabled at the target.
+    pub enables_auth: bool,
 }
 
-impl Passwords {
-    /// Reads the files so that errors are detected before anything changes.
-    pub fn check(&self) -> Result<(), CommandError> {
-        self.given.as_deref().map(read_passwords).transpose()?;
-        match &self.new {
-            Some(path) if path.exists() => read_passwords(path).map(drop),
-            _ => Ok(()),
+/// What happens to a user's password at the target.
+#[derive(Clone, PartialEq, Eq)]
+enum PasswordAction {
+    /// It is already correct.
+    Keep,
+    /// It is set to this password.
+    Set(String),
+    /// It is set from this hash.
+    Import(String),
+    /// The user gets no password and can log in only with a client certificate, as at the source.
+    Omit,
+    /// It differs from the source's, but was set at the target deliberately.
+    KeepLocal,
+    /// It differs from the source's, which cannot be copied. A new user gets a random password.
+    Unavailable,
+}
+
+/// The changes that give the target the source's users and roles.
+#[derive(Clone, Default)]
+pub struct UserPlan {
+    /// The source's users and roles, or `None` if they cannot be read.
+    accounts: Option<Accounts>,
+    actions: BTreeMap<String, PasswordAction>,
+    /// The users that must be deleted first, because `no_password` cannot be changed.
+    recreated: BTreeSet<String>,
+    /// The new credentials of this process, if the plan changes its own password at the target.
+    next_login: Option<Credentials>,
+    /// The credentials with which root can log in, if authentication is to be enabled.
+    root_login: Option<Credentials>,
+}
+
+impl UserPlan {
+    /// Compares the clusters without changing them. Fails if a switchover would lock clients out.
+    pub async fn make(
+        context: &Context,
+        source: &Cluster<'_>,
+        target: &Cluster<'_>,
+        options: &UserOptions,
+    ) -> Result<UserPlan, CommandError> {
+        let mut plan = UserPlan { accounts: Accounts::read(source).await?, ..UserPlan::default() };
+        if plan.accounts.is_none() {
+            let name = source.name();
+            context
+                .note(format_args!("skipping users and roles: only root can read them in {name}"));
         }
+        let wanted = plan.accounts.clone().unwrap_or_default().users;
+        warn(context, "unknown users in --passwords", &missing_from(&wanted, options.given.keys()));
+        if wanted.is_empty() && !options.enables_auth {
+            return Ok(plan);
+        }
+        let present = read_target(target).await?.users;
+        let at_source = source_hashes(context, source, &wanted, options).await?;
+        let at_target = if present.is_empty() {
+            PasswordHashes::default()
+        } else {
+            passwords::hashes(context, target).await?
+        };
+        let mut known = options.given.clone();
+        if let Some(path) = &options.generated_file {
+            let needs_password = |name: &&String| {
+                !options.given.contains_key(*name) && at_source.by_user.get(*name) != Some(&None)
+            };
+            let generated =
+                passwords::generate_missing(path, wanted.keys().filter(needs_password))?;
+            known = generated.into_iter().chain(known).collect();
+        }
+        let can_import = can_import(target).await?;
+        for name in wanted.keys() {
+            let source_hash = at_source.by_user.get(name).and_then(Option::as_deref);
+            let target_user = TargetUser::of(&at_target, name);
+            let mut action = match known.get(name) {
+                Some(password) => PasswordAction::Set(password.clone()),
+                None => PasswordAction::choose(source_hash, target_user, can_import),
+            };
+            if action.needs_recreation(target_user) && name == ROOT && at_target.is_auth_enabled {
+                context.note("warning: root is left unchanged: it cannot be recreated while authentication is enabled");
+                action = PasswordAction::Keep;
+            } else if action.needs_recreation(target_user) {
+                plan.recreated.insert(name.clone());
+            }
+            plan.actions.insert(name.clone(), action);
+        }
+
+        let logins = [target, source].map(|cluster| cluster.client().credentials().cloned());
+        let given = known.into_iter().map(|(name, password)| Credentials { name, password });
+        let candidates: Vec<Credentials> = logins.iter().flatten().cloned().chain(given).collect();
+        if at_target.is_auth_enabled {
+            plan.protect_login(logins[0].as_ref(), &at_target, &candidates);
+        } else if options.enables_auth {
+            let roles = wanted.get(ROOT).or(present.get(ROOT));
+            plan.root_login = Some(plan.check_root(roles, &at_target, &candidates)?);
+        }
+        let is_auth_used = at_target.is_auth_enabled || options.enables_auth;
+        plan.report(context, source, target, options.is_switch && is_auth_used)?;
+        if options.is_switch && at_source.is_auth_enabled && !is_auth_used {
+            let (source, target) = (source.name(), target.name());
+            context.note(format_args!(
+                "warning: authentication is enabled on {source} but not on {target}"
+            ));
+        }
+        if options.is_switch && plan.accounts.is_some() {
+            let message = format!("users that exist only in {}", target.name());
+            warn(context, &message, &missing_from(&wanted, present.keys()));
+        }
+        Ok(plan)
     }
 
-    /// Returns the passwords of those `users` that have one, first generating missing ones if
-    /// requested.
-    fn of<'a>(
+    /// Returns the users and roles that the plan copies, or `None` if they cannot be read.
+    pub fn accounts(&self) -> Option<&Accounts> {
+        self.accounts.as_ref()
+    }
+
+    /// Returns root's credentials at the target if authentication is to be enabled.
+    pub fn root_login(&self) -> Option<&Credentials> {
+        self.root_login.as_ref()
+    }
+
+    /// Returns the credentials that will work for a user, if they are among `candidates`.
+    fn future_login(
         &self,
-        users: impl Iterator<Item = &'a String>,
-    ) -> Result<BTreeMap<String, String>, CommandError> {
-        let given = self.given.as_deref().map(read_passwords).transpose()?;
-        let mut passwords = given.unwrap_or_default();
-        let Some(path) = &self.new else { return Ok(passwords) };
-        let failed = |error: io::Error| CommandError::io(path.display(), &error);
-        let mut made = BTreeMap::new();
-        if path.exists() {
-            made = read_passwords(path)?;
-            // The new file inherits the old file's permissions.
-            fs::set_permissions(path, fs::Permissions::from_mode(0o600)).map_err(failed)?;
-        }
-        for user in users.filter(|user| !passwords.contains_key(*user)) {
-            if !made.contains_key(user) {
-                made.insert(user.clone(), new_password().map_err(failed)?);
+        name: &str,
+        at_target: &PasswordHashes,
+        candidates: &[Credentials],
+    ) -> Option<Credentials> {
+        let hash = match self.actions.get(name) {
+            Some(PasswordAction::Set(password)) => {
+                return Some(Credentials { name: name.to_owned(), password: password.clone() });
             }
-        }
-        let lines = made
-            .iter()
-            .fold(String::new(), |lines, (name, password)| lines + name + ":" + password + "\n");
-        // Write the file first, so that no password is set and then lost.
-        atomic_file::write(path, 0o600, lines.as_bytes()).map_err(failed)?;
-        for (name, password) in made {
-            passwords.entry(name).or_insert(password);
-        }
-        Ok(passwords)
+            Some(PasswordAction::Import(hash)) => hash,
+            Some(PasswordAction::Omit) => return None,
+            _ => at_target.by_user.get(name)?.as_ref()?,
+        };
+        let matches = |it: &&Credentials| {
+            it.name == name && bcrypt::verify(&it.password, hash).unwrap_or(false)
+        };
+        candidates.iter().find(matches).cloned()
     }
-}
 
-fn read_passwords(path: &Path) -> Result<BTreeMap<String, String>, CommandError> {
-    let text =
-        fs::read_to_string(path).map_err(|error| CommandError::io(path.display(), &error))?;
-    let text = text.trim_start_matches('\u{feff}');
-    let mut passwords = BTreeMap::new();
-    for (number, line) in (1..).zip(text.lines()) {
-        if line.trim().is_empty() {
-            continue;
-        }
-        match line.split_once(':') {
-            Some((name, password)) if !name.trim().is_empty() && !password.is_empty() => {
-                passwords.insert(name.trim().to_owned(), password.to_owned());
-            }
-            _ => {
-                let message =
-                    format!("{}, line {number}: NAME:PASSWORD is expected", path.display());
-                return Err(CommandError::input(message));
+    /// Ensures that this process, which uses `login`, does not lock itself out of the target.
+    fn protect_login(
+        &mut self,
+        login: Option<&Credentials>,
+        at_target: &PasswordHashes,
+        candidates: &[Credentials],
+    ) {
+        let Some(Credentials { name, .. }) = login else { return };
+        if let Some(PasswordAction::Set(_) | PasswordAction::Import(_) | PasswordAction::Omit) =
+            self.actions.get(name)
+        {
+            self.next_login = self.future_login(name, at_target, candidates);
+            if self.next_login.is_none() {
+                self.actions.insert(name.clone(), PasswordAction::Unavailable);
+                self.recreated.remove(name);
             }
         }
     }
-    Ok(passwords)
+
+    /// Returns the credentials of root, who has `roles`, or fails if nobody could log in as root.
+    fn check_root(
+        &self,
+        roles: Option<&BTreeSet<String>>,
+        at_target: &PasswordHashes,
+        candidates: &[Credentials],
+    ) -> Result<Credentials, CommandError> {
+        let failure =
+            |reason| CommandError::failure(format!("cannot enable authentication: {reason}"));
+        if !roles.is_some_and(|roles| roles.contains(ROOT)) {
+            return Err(failure("there is no user root with the role root")
+                .with_hint("create it in the old cluster, or omit --enable-auth"));
+        }
+        self.future_login(ROOT, at_target, candidates).ok_or_else(|| {
+            failure("no password was given with which root could log in to the new cluster")
+                .with_hint("pass root's password with --user, or set one with --passwords")
+                .with_hint(
+                    "if root uses only a client certificate, switch without --enable-auth and then \
+                     run `callboard auth enable`",
+                )
+        })
+    }
+
+    /// Reports the passwords that will differ. If `is_required`, one that cannot be copied is an
+    /// error.
+    fn report(
+        &self,
+        context: &Context,
+        source: &Cluster<'_>,
+        target: &Cluster<'_>,
+        is_required: bool,
+    ) -> Result<(), CommandError> {
+        const HINT: &str = "set them with --passwords FILE or --new-passwords FILE";
+        let users = |wanted: PasswordAction| -> Vec<&str> {
+            let users = self.actions.iter().filter(|(_, action)| **action == wanted);
+            users.map(|(name, _)| name.as_str()).collect()
+        };
+        let (source, target) = (source.name(), target.name());
+        let message = format!("keeping passwords that were set in {target} and differ in {source}");
+        warn(context, &message, &users(PasswordAction::KeepLocal));
+        let unavailable = users(PasswordAction::Unavailable).join(", ");
+        if unavailable.is_empty() {
+            return Ok(());
+        }
+        let message = format!(
+            "cannot copy the new or changed passwords of these users to {target}: {unavailable}"
+        );
+        if is_required {
+            return Err(CommandError::failure(message).with_hint(HINT));
+        }
+        context.note(format_args!("warning: {message}\n  {HINT}"));
+        Ok(())
+    }
+
+    /// Applies the plan. It can be applied again after a failure. Other users and roles at the
+    /// target are left unchanged.
+    pub async fn apply(&self, context: &Context, target: &Cluster<'_>) -> Result<(), CommandError> {
+        let Some(wanted) = self.accounts.as_ref().filter(|it| **it != Accounts::default()) else {
+            return Ok(());
+        };
+        let mut present = read_target(target).await?;
+        copy_roles(target, wanted, &present).await?;
+        let mut updated = Vec::new();
+        for (name, roles) in &wanted.users {
+            if self.recreated.contains(name) && present.users.remove(name).is_some() {
+                target.call(AuthUserDeleteRequest { name: name.clone() }).await?;
+            }
+            let granted = present.users.remove(name);
+            if granted.is_some() && matches!(self.actions[name], PasswordAction::Import(_)) {
+                updated.push(name.as_str());
+            }
+            self.write_user(target, name, granted.is_some()).await?;
+            copy_grants(target, name, roles, &granted.unwrap_or_default()).await?;
+        }
+        if !updated.is_empty() {
+            context.note(format_args!("copied the changed passwords of: {}", updated.join(", ")));
+        }
+        Ok(())
+    }
+
+    async fn write_user(
+        &self,
+        target: &Cluster<'_>,
+        user: &str,
+        exists: bool,
+    ) -> Result<(), CommandError> {
+        let name = user.to_owned();
+        let password = match (self.actions[user].clone(), exists) {
+            (PasswordAction::Import(password_hash), _) => {
+                let request = ImportUserRequest { name, password_hash };
+                return Ok(self.change_password(target, user, request).await?);
+            }
+            (PasswordAction::Set(password), true) => {
+                let request =
+                    AuthUserChangePasswordRequest { name, password, ..Default::default() };
+                return Ok(self.change_password(target, user, request).await?);
+            }
+            (_, true) => return Ok(()),
+            (PasswordAction::Set(password), false) => Some(password),
+            (PasswordAction::Omit, false) => None,
+            // `user passwd` has no effect on a user that was created with `no_password`.
+            (_, false) => Some(passwords::generate()?),
+        };
+        let options = Some(UserAddOptions { no_password: password.is_none() });
+        let password = password.unwrap_or_default();
+        let request = AuthUserAddRequest { name, password, options, ..Default::default() };
+        Ok(repeatable(target.call(request).await)?)
+    }
+
+    async fn change_password(
+        &self,
+        target: &Cluster<'_>,
+        user: &str,
+        request: impl Rpc,
+    ) -> Result<(), RpcError> {
+        match self.next_login.clone().filter(|login| login.name == user) {
+            Some(login) => target.call_and_log_in(request, login).await,
+            None => target.call(request).await.map(drop),
+        }
+    }
 }
 
-fn new_password() -> io::Result<String> {
-    let mut bytes = [0; PASSWORD_BYTES];
-    File::open("/dev/urandom")?.read_exact(&mut bytes)?;
-    Ok(BASE64_URL_SAFE_NO_PAD.encode(bytes))
+/// The state of a user at the target.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum TargetUser<'a> {
+    Absent,
+    WithoutPassword,
+    WithHash(&'a str),
 }
 
-/// Copies the source's users and roles to the target. Other users and roles at the target are left
-/// unchanged.
-pub async fn copy(
+impl<'a> TargetUser<'a> {
+    fn of(hashes: &'a PasswordHashes, name: &str) -> TargetUser<'a> {
+        match hashes.by_user.get(name) {
+            None => TargetUser::Absent,
+            Some(None) => TargetUser::WithoutPassword,
+            Some(Some(hash)) => TargetUser::WithHash(hash),
+        }
+    }
+}
+
+impl PasswordAction {
+    /// Chooses the action for a user whose password no option sets.
+    fn choose(source_hash: Option<&str>, target: TargetUser<'_>, can_import: bool) -> Self {
+        let is_local = |hash: &str| can_import && !hash.starts_with(ETCD_HASH_PREFIX);
+        match (source_hash, target) {
+            (None, TargetUser::WithoutPassword) => PasswordAction::Keep,
+            (Some(wanted), TargetUser::WithHash(hash)) if wanted == hash => PasswordAction::Keep,
+            (_, TargetUser::WithHash(hash)) if is_local(hash) => PasswordAction::KeepLocal,
+            (None, _) => PasswordAction::Omit,
+            (Some(hash), _) if can_import => PasswordAction::Import(hash.to_owned()),
+            (Some(_), _) => PasswordAction::Unavailable,
+        }
+    }
+
+    fn needs_recreation(&self, target: TargetUser<'_>) -> bool {
+        match target {
+            TargetUser::Absent => false,
+            TargetUser::WithoutPassword => {
+                matches!(self, PasswordAction::Set(_) | PasswordAction::Import(_))
+            }
+            TargetUser::WithHash(_) => *self == PasswordAction::Omit,
+        }
+    }
+}
+
+/// Returns the source's password hashes. They may be missing if the options set every password.
+async fn source_hashes(
     context: &Context,
     source: &Cluster<'_>,
-    target: &Cluster<'_>,
-    passwords: &Passwords,
-) -> Result<(), CommandError> {
-    let Some(wanted) = Accounts::read(source).await? else {
-        if !passwords.is_done.replace(true) {
-            context.note(
-                "users and roles are not copied: only the user root of the source can read them",
-            );
-        }
-        return Ok(());
-    };
-    let Some(present) = Accounts::read(target).await? else {
-        let error = CommandError::failure(format!("{} needs the user root", target.name()));
-        return Err(error.with_hint("name it with --user, or --from-user for the old cluster"));
-    };
-    copy_roles(target, &wanted, &present).await?;
-    let by_name = if passwords.is_done.get() {
-        BTreeMap::new()
-    } else {
-        passwords.of(wanted.users.keys())?
-    };
-    let mut without = Vec::new();
-    for (name, roles) in &wanted.users {
-        let known = present.users.get(name);
-        let password = by_name.get(name).cloned();
-        if known.is_none() {
-            if password.is_none() {
-                without.push(name.as_str());
-            }
-            // A user created with `no_password` can never be given one, so use a random password
-            // that nobody knows.
-            let password = password
-                .map_or_else(new_password, Ok)
-                .map_err(|error| CommandError::io("cannot generate a password", &error))?;
-            let (name, options) = (name.clone(), Some(UserAddOptions { no_password: false }));
-            let request =
-                AuthUserAddRequest { name, password, options, ..AuthUserAddRequest::default() };
-            repeatable(target.call(request).await)?;
-        } else if let Some(password) = password {
-            let name = name.clone();
-            let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
-            target.call(request).await?;
-        }
-        let nothing = BTreeSet::new();
-        let known = known.unwrap_or(&nothing);
-        for role in roles.difference(known) {
-            let request = AuthUserGrantRoleRequest { user: name.clone(), role: role.clone() };
-            repeatable(target.call(request).await)?;
-        }
-        for role in known.difference(roles) {
-            let request = AuthUserRevokeRoleRequest { name: name.clone(), role: role.clone() };
-            repeatable(target.call(request).await)?;
-        }
+    users: &BTreeMap<String, BTreeSet<String>>,
+    options: &UserOptions,
+) -> Result<PasswordHashes, CommandError> {
+    if users.keys().all(|name| options.given.contains_key(name)) {
+        return Ok(PasswordHashes::default());
     }
-    passwords.is_done.set(true);
-    if !without.is_empty() {
-        context.note(format_args!(
-            "these users have no password at the target yet: {}\n  set them with `callboard user passwd NAME`, \
-             --passwords FILE or --new-passwords FILE",
-            without.join(", ")
-        ));
-    }
-    Ok(())
+    passwords::hashes(context, source)
+        .await
+        .map_err(|error| error.with_hint("no snapshot is needed if --passwords lists every user"))
 }
 
-async fn copy_roles(
-    target: &Cluster<'_>,
-    wanted: &Accounts,
-    present: &Accounts,
-) -> Result<(), CommandError> {
-    for (role, permissions) in &wanted.roles {
-        if !present.roles.contains_key(role) {
-            repeatable(target.call(AuthRoleAddRequest { name: role.clone() }).await)?;
-        }
-        // This role has all permissions and cannot be modified.
-        if role == "root" {
-            continue;
-        }
-        let nothing = BTreeMap::new();
-        let known = present.roles.get(role).unwrap_or(&nothing);
-        for (range, permission) in permissions {
-            if known.get(range) != Some(permission) {
-                let (name, perm) = (role.clone(), Some(permission.clone()));
-                target.call(AuthRoleGrantPermissionRequest { name, perm }).await?;
-            }
-        }
-        for ((key, range_end), _) in known.iter().filter(|(it, _)| !permissions.contains_key(*it)) {
-            let (role, key) = (role.clone(), key.clone().into());
-            let range_end = range_end.clone().into();
-            let request = AuthRoleRevokePermissionRequest { role, key, range_end };
-            repeatable(target.call(request).await)?;
-        }
-    }
-    Ok(())
+async fn read_target(target: &Cluster<'_>) -> Result<Accounts, CommandError> {
+    Accounts::read(target).await?.ok_or_else(|| {
+        CommandError::failure(format!("only root can copy users and roles to {}", target.name()))
+            .with_hint("log in as root: --user for the new cluster, --from-user for the old one")
+    })
 }
 
-/// Ignores errors caused by retrying a request that had already succeeded.
-fn repeatable<T>(response: Result<T, RpcError>) -> Result<(), RpcError> {
-    match response {
-        Err(error) => match error.server_error() {
-            Some(
-                ServerErrorKind::Exists
-                | ServerErrorKind::NotGranted
-                | ServerErrorKind::AlreadyGranted,
-            ) => Ok(()),
-            _ => Err(error),
-        },
-        Ok(_) => Ok(()),
+/// Whether a cluster supports `ImportUser`, which rejects an empty name.
+async fn can_import(cluster: &Cluster<'_>) -> Result<bool, RpcError> {
+    match cluster.call(ImportUserRequest::default()).await {
+        Err(error) if error.code() == Some(Code::Unimplemented) => Ok(false),
+        Err(RpcError::Rejected { .. }) | Ok(_) => Ok(true),
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns those `names` that are not in `users`.
+fn missing_from<'a, T>(
+    users: &BTreeMap<String, T>,
+    names: impl Iterator<Item = &'a String>,
+) -> Vec<&'a str> {
+    names.filter(|name| !users.contains_key(*name)).map(String::as_str).collect()
+}
+
+fn warn(context: &Context, message: &str, users: &[&str]) {
+    if !users.is_empty() {
+        context.note(format_args!("warning: {message}: {}", users.join(", ")));
     }
 }

@@ -8,9 +8,9 @@ use serde::Serialize;
 use tonic::Code;
 
 use super::{
+    accounts::Accounts,
     cluster::{Cluster, Position, is_compacted},
     pairs::{self, KeySource},
-    users::Accounts,
 };
 use crate::{
     context::Context,
@@ -58,11 +58,11 @@ pub async fn verify(
             let (old_revision, new_revision) = (old.revision().await?, new.revision().await?);
             let now = RevisionPair { old_revision, new_revision, ..revision_pair };
             result = compare(context, old, new, &now).await;
-            context.note("no migration runs: changes of this moment can show as differences");
+            context.note("no migration is running, so recent changes may appear as differences");
         }
         match result {
             Err(error) if is_compacted(&error) => {
-                context.note("the history of this moment is compacted; comparing again");
+                context.note("the revision being compared was compacted; starting over");
             }
             result => break result?,
         }
@@ -100,8 +100,8 @@ async fn compare(
             let difference = match (&pair.source, &pair.target) {
                 (None, _) => "only in the new cluster",
                 (_, None) => "only in the old cluster",
-                (Some(source), Some(target)) if source.value == target.value => "another lease",
-                _ => "another value",
+                (Some(source), Some(target)) if source.value == target.value => "different lease",
+                _ => "different value",
             };
             comparison.add(|| format!("{}: {difference}", shown(pair.key())));
         }
@@ -112,7 +112,7 @@ async fn compare(
     compare_leases(source, target, &mut comparison).await?;
     match (Accounts::read(old).await?, Accounts::read(new).await?) {
         (Some(old), Some(new)) => compare_accounts(&old, &new, &mut comparison),
-        _ => context.note("users and roles are not compared: only the user root can read them"),
+        _ => context.note("skipping users and roles, which only root can read"),
     }
     comparison.is_equal = comparison.different == 0;
     Ok(comparison)
@@ -199,7 +199,7 @@ async fn compare_leases(
     for id in missing {
         let request = LeaseTimeToLiveRequest { id, keys: false };
         if source.call(request).await.is_ok_and(|response| response.ttl > 0) {
-            comparison.add(|| format!("lease {id:x}: not in {}", target.name()));
+            comparison.add(|| format!("lease {id:x}: missing from {}", target.name()));
         }
     }
     Ok(())
@@ -218,14 +218,14 @@ fn compare_accounts(old: &Accounts, new: &Accounts, comparison: &mut Comparison)
     for (name, roles) in &old.users {
         match new.users.get(name) {
             Some(known) if known == roles => {}
-            Some(_) => comparison.add(|| format!("user {name}: other roles")),
+            Some(_) => comparison.add(|| format!("user {name}: different roles")),
             None => comparison.add(|| format!("user {name}: only in the old cluster")),
         }
     }
     for (name, permissions) in &old.roles {
         match new.roles.get(name) {
             Some(known) if known == permissions => {}
-            Some(_) => comparison.add(|| format!("role {name}: other permissions")),
+            Some(_) => comparison.add(|| format!("role {name}: different permissions")),
             None => comparison.add(|| format!("role {name}: only in the old cluster")),
         }
     }

@@ -8,6 +8,7 @@ use std::{
 use bytes::Bytes;
 use http::{Method, Response as HttpResponse};
 use serde::Deserialize;
+use tokio::time::{sleep, timeout};
 
 use crate::{
     error::{CommandError, ExitStatus},
@@ -33,6 +34,12 @@ pub const INDEX_CLEARED: i64 = 401;
 
 /// The request timeout, long enough for a large tree.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(120);
+/// The timeout for the read that checks whether a member is responsive.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long a responsive member may take to report a change that is already in its history.
+const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
+/// A key that never exists, and is therefore cheap to read.
+const ABSENT_KEY: &str = "/_callboard_migration_absent";
 
 /// One of the clusters.
 pub struct Cluster {
@@ -95,7 +102,9 @@ impl Cluster {
             settings.endpoints.iter().map(|url| Endpoint::parse(url.trim())).collect();
         let name = settings.endpoints.join(",");
         let endpoints = endpoints.ok_or_else(|| {
-            CommandError::arguments(format!("{name:?} has an endpoint that is no URL or host:port"))
+            CommandError::arguments(format!(
+                "{name:?} contains an endpoint that is not a URL or host:port"
+            ))
         })?;
         let user = credentials.map(|credentials| (credentials.name, credentials.password));
         let http = http_client::from_settings(settings)?;
@@ -118,28 +127,51 @@ impl Cluster {
         }
     }
 
-    /// Returns the current index.
-    pub async fn read_index(&self) -> Result<u64, V2Error> {
-        let mut action = Action::new(Method::GET, keys_path("/"));
+    /// Makes a quorum read, which proves that the member is responsive and up to date.
+    async fn check_health(&self) -> Result<(), V2Error> {
+        let mut action = Action::new(Method::GET, keys_path(ABSENT_KEY));
         "quorum=true".clone_into(&mut action.query);
-        Ok(self.send(&action, REQUEST_TIMEOUT).await?.index)
+        match self.send(&action, HEALTH_TIMEOUT).await {
+            Err(error) if !error.is(&[KEY_NOT_FOUND]) => Err(error),
+            _ => Ok(()),
+        }
     }
 
-    /// Waits for the first change from `index` on. `None` if there is none within `wait`.
+    /// Waits for the first change from `index` on. Returns `None` if there is none within `wait`.
+    ///
+    /// A watch is also silent if the member has stalled, lags behind or lost the connection. So
+    /// silence counts only if the member then serves a quorum read, and a second watch is silent
+    /// too.
     pub async fn next_change(
         &self,
         index: u64,
         wait: Duration,
     ) -> Result<Option<Response>, V2Error> {
+        let confirm_silence = async {
+            sleep(wait).await;
+            self.check_health().await?;
+            match timeout(CONFIRMATION_TIME, self.watch(index)).await {
+                Ok(change) => change.map(Some),
+                Err(_) => self.check_health().await.map(|()| None),
+            }
+        };
+        tokio::select! {
+            biased;
+            change = self.watch(index) => change.map(Some),
+            change = confirm_silence => change,
+        }
+    }
+
+    async fn watch(&self, index: u64) -> Result<Response, V2Error> {
         let mut action = Action::new(Method::GET, keys_path("/"));
         action.query = format!("recursive=true&wait=true&waitIndex={index}");
         action.is_watch = true;
-        match tokio::time::timeout(wait, self.send(&action, wait * 2)).await {
-            // A server that is shutting down ends the response without a change.
-            Ok(Ok(response)) if response.action.is_empty() => Ok(None),
-            Ok(response) => response.map(Some),
-            Err(_) => Ok(None),
+        let response = self.send(&action, REQUEST_TIMEOUT).await?;
+        if response.action.is_empty() {
+            // A member that is shutting down ends the response without a change.
+            return Err(V2Error::NoResponse(format!("{} closed the watch", self.name)));
         }
+        Ok(response)
     }
 
     /// Writes a node.
@@ -158,6 +190,9 @@ impl Cluster {
 
     async fn send(&self, action: &Action, limit: Duration) -> Result<Response, V2Error> {
         let response = self.client.send(action, Some(Instant::now() + limit)).await;
+        if matches!(response, Err(ClientError::Deadline)) {
+            self.client.leave_endpoint();
+        }
         let no_response =
             |error: ClientError| V2Error::NoResponse(format!("{}: {error}", self.name));
         let response = response.map_err(no_response)?;
@@ -181,7 +216,7 @@ impl Cluster {
         let ErrorBody { error_code: code, message, cause, .. } = error_body;
         let status = response.status();
         let message = match (&message[..], &cause[..]) {
-            ("", _) => format!("{}: {status}: is the v2 API enabled there?", self.name),
+            ("", _) => format!("{}: {status}: is the v2 API enabled?", self.name),
             (message, "") => format!("{}: {message}", self.name),
             (message, cause) => format!("{}: {message} ({cause})", self.name),
         };

@@ -41,18 +41,19 @@ impl Migration<'_> {
     /// Copies all changes after `position`, an index of the source.
     pub async fn follow(&self, mut position: u64) -> Result<Infallible, CommandError> {
         let Migration { source, target, context, .. } = self;
-        let (mut is_current, mut is_answering) = (false, true);
+        let (mut is_current, mut is_responding) = (false, true);
         let mut compared_at = Instant::now();
         let mut comparison_time = Duration::ZERO;
         loop {
-            // If the watch blocks, there are no reportable changes up to this index.
+            // If the watch stays silent, there are no reportable changes up to this index.
             let known = source.index.get();
             let is_gap = self.keeps_index.get() && target.index.get() < position;
             let is_due = compared_at.elapsed() > IDLE_TIME + comparison_time * COMPARISON_SHARE;
-            let step = if is_gap && is_due {
-                Ok(None)
-            } else {
+            let is_watching = !(is_gap && is_due);
+            let step = if is_watching {
                 source.next_change(position + 1, IDLE_TIME).await
+            } else {
+                Ok(None)
             };
             let step = match step {
                 Ok(Some(change)) => {
@@ -61,11 +62,13 @@ impl Migration<'_> {
                     copied
                 }
                 Ok(None) => {
-                    position = position.max(known);
+                    if is_watching {
+                        position = position.max(known);
+                    }
                     compared_at = Instant::now();
                     let copied = self.copy_unreported(position).await;
                     comparison_time = compared_at.elapsed();
-                    if copied.is_ok() && !is_current && source.read_index().await.is_ok() {
+                    if copied.is_ok() && is_watching && !is_current {
                         is_current = true;
                         self.print_current(position);
                     }
@@ -73,7 +76,7 @@ impl Migration<'_> {
                 }
                 Err(error) if error.is(&[INDEX_CLEARED]) => {
                     context.note(format_args!(
-                        "{} no longer has the changes after index {position}: comparing all keys",
+                        "{} no longer has the changes after index {position}; comparing all keys",
                         source.name
                     ));
                     self.make_same().await.map(|index| position = index)
@@ -81,10 +84,10 @@ impl Migration<'_> {
                 Err(error) => Err(error),
             };
             match step {
-                Ok(()) => is_answering = true,
+                Ok(()) => is_responding = true,
                 Err(V2Error::NoResponse(message)) => {
-                    if std::mem::take(&mut is_answering) {
-                        context.note(format_args!("{message}: trying again"));
+                    if std::mem::take(&mut is_responding) {
+                        context.note(format_args!("{message}; retrying"));
                     }
                     tokio::time::sleep(RETRY_DELAY).await;
                 }
@@ -192,8 +195,9 @@ impl Migration<'_> {
         if rise > RISE_MAX {
             self.keeps_index.set(false);
             self.context.note(format_args!(
-                "the index of {} is lower by {rise}. Clients that keep an index would miss changes: before they change \
-                 over, save a snapshot of the new cluster and restore it with --bump-revision {} --mark-compacted",
+                "warning: the index of {} is lower by {rise}, so clients that remember an index \
+                 would miss changes; before they switch, save a snapshot of the new cluster and \
+                 restore it with --bump-revision {} --mark-compacted",
                 self.target.name,
                 (rise + RISE_MAX).next_multiple_of(RISE_MAX),
             ));

@@ -23,47 +23,47 @@ use crate::{
 /// The maximum number of differences to print.
 const DIFFERENCES_SHOWN: usize = 20;
 
-/// Copy the keys of etcd's v2 API from a running cluster, and then each change
+/// Copy a running cluster's keys through the v2 API, then replicate every change
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
-  callboard restore /backup/etcd /var/lib/callboard            first: start with a copy of a member's directory
-  callboard migrate-v2 --from http://10.0.0.1:2379             copy each change since then, with its index
-  callboard migrate-v2 --from http://10.0.0.1:2379 --verify    compare both clusters
-  callboard migrate-v2 --from http://10.0.0.1:2379 --reverse   keep the old cluster current after the change")]
+  callboard restore /backup/etcd /var/lib/callboard            first, restore a member's data directory
+  callboard migrate-v2 --from http://10.0.0.1:2379             replicate later changes with their indexes
+  callboard migrate-v2 --from http://10.0.0.1:2379 --verify    compare the clusters
+  callboard migrate-v2 --from http://10.0.0.1:2379 --reverse   replicate back to etcd for a rollback")]
 pub struct MigrateV2Args {
-    /// The endpoints of the old cluster
+    /// Endpoints of the old cluster
     #[arg(long, value_name = "URLS")]
     from: String,
-    /// Copy also this hidden key or directory. The v2 API does not list names that begin with `_`
+    /// Also copy this hidden key or directory; the v2 API does not list names that begin with `_`
     #[arg(long, value_name = "PATH")]
     hidden: Vec<String>,
-    /// Compare both clusters and end
+    /// Compare the clusters and exit
     #[arg(long)]
     verify: bool,
-    /// Copy changes from the new cluster to the old one
+    /// Replicate from the new cluster to the old one
     #[arg(long, conflicts_with = "verify")]
     reverse: bool,
-    /// Delete or replace all other keys of the cluster that is written to
+    /// Delete or replace existing keys in the destination
     #[arg(long, conflicts_with = "verify")]
     overwrite: bool,
-    /// A user of the old cluster, or NAME:PASSWORD
+    /// User for the old cluster, as NAME or NAME:PASSWORD
     #[arg(long, value_name = "NAME")]
     from_user: Option<String>,
-    /// The password of this user
+    /// Password for --from-user
     #[arg(long, value_name = "PASSWORD")]
     from_password: Option<String>,
-    /// The CA certificates that sign the certificate of the old cluster (PEM)
+    /// CA certificates for verifying the old cluster (PEM)
     #[arg(long, value_name = "FILE")]
     from_cacert: Option<PathBuf>,
-    /// The client's certificate for the old cluster (PEM)
+    /// Client certificate for the old cluster (PEM)
     #[arg(long, value_name = "FILE")]
     from_cert: Option<PathBuf>,
-    /// The key of this certificate (PEM)
+    /// Private key for --from-cert (PEM)
     #[arg(long, value_name = "FILE")]
     from_key: Option<PathBuf>,
 }
 
-/// What is copied, and how.
+/// The options that control the copy.
 #[derive(Clone, Debug, Default)]
 pub struct MigrateV2Options {
     /// Hidden nodes to copy.
@@ -121,7 +121,7 @@ pub async fn migrate(
         let credentials = password::credentials(context.program, user, password, prompt)?;
         Cluster::new(settings, credentials)
     };
-    let old = connect(old, "Password of the old cluster: ")?;
+    let old = connect(old, "Password for the old cluster: ")?;
     let new = GlobalArgs { endpoints: context.endpoints().await?, ..context.global.clone() };
     let new = connect(&new, "Password: ")?;
     let (source, target) = if options.reverse { (&new, &old) } else { (&old, &new) };
@@ -138,12 +138,12 @@ pub async fn migrate(
     if options.verify {
         return migration.verify().await;
     }
-    let mut signals =
-        StopSignals::new().map_err(|error| CommandError::io("cannot wait for signals", &error))?;
+    let mut signals = StopSignals::new()
+        .map_err(|error| CommandError::io("cannot install signal handlers", &error))?;
     tokio::select! {
         result = migration.run() => result,
         _ = signals.next() => Err(CommandError::new(ExitStatus::Interrupted, "interrupted")
-            .with_hint("the same command goes on from here")),
+            .with_hint("run the same command to resume")),
     }
 }
 
@@ -162,18 +162,18 @@ impl Migration<'_> {
             None if !target.nodes.is_empty() && target.index <= source.index => {
                 let missing = source.index - target.index;
                 self.context.note(format_args!(
-                    "{} is at index {}: copying the {missing} changes since then",
+                    "{} is at index {}; copying the {missing} later changes",
                     self.target.name, target.index
                 ));
                 target.index
             }
             Some(path) if !self.owns_target.get() => {
-                let message =
-                    format!("{} has other keys than {}", self.target.name, self.source.name);
-                return Err(CommandError::failure(format!("{message}: {path:?} differs"))
-                    .with_hint(
-                        "nothing has changed. --overwrite makes them the same, and deletes other keys",
-                    ));
+                let message = format!(
+                    "{} contains keys that differ from those in {}",
+                    self.target.name, self.source.name
+                );
+                return Err(CommandError::failure(format!("{message}, such as {path:?}"))
+                    .with_hint("nothing was changed; --overwrite deletes or replaces those keys"));
             }
             _ => {
                 self.context.note(format_args!("comparing {} keys", source.nodes.len()));
@@ -190,13 +190,15 @@ impl Migration<'_> {
     fn print_current(&self, position: u64) {
         let (source, target) = (&self.source.name, &self.target.name);
         self.context.note(format_args!(
-            "{target} has all changes of {source} up to index {position}, and its index is {}. This command keeps it so",
+            "{target} has all changes from {source} up to index {position} and is at index {}; \
+             replicating until interrupted",
             self.target.index.get()
         ));
         let extra = self.extra_nodes.get();
         if extra > 0 {
             self.context.note(format_args!(
-                "{extra} keys or directories are only at {target}: --verify shows them, --overwrite deletes them"
+                "{extra} keys or directories exist only in {target}; --verify lists them, and \
+                 --overwrite deletes them"
             ));
         }
     }
@@ -211,15 +213,15 @@ impl Migration<'_> {
             let difference = match difference {
                 NodeDifference::Missing => "only in the old cluster",
                 NodeDifference::Extra => "only in the new cluster",
-                NodeDifference::Content => "another value",
-                NodeDifference::Expiration => "another expiration time",
+                NodeDifference::Content => "different value",
+                NodeDifference::Expiration => "different expiration time",
             };
             _ = writeln!(text, "{path}: {difference}");
         }
         let (count, nodes) = (differences.len(), source.nodes.len());
         _ = writeln!(
             text,
-            "{nodes} keys and directories, {count} differ; index {} there, {} here",
+            "{nodes} keys and directories, {count} differ; old index {}, new index {}",
             source.index, target.index
         );
         self.context.output.write(text.as_bytes())?;

@@ -1,0 +1,125 @@
+//! Reads a cluster's users and roles, and copies roles and their grants.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use tonic::Code;
+
+use super::cluster::Cluster;
+use crate::rpc::{
+    RpcError,
+    api::{
+        authpb::Permission,
+        etcdserverpb::{
+            AuthRoleAddRequest, AuthRoleGetRequest, AuthRoleGrantPermissionRequest,
+            AuthRoleListRequest, AuthRoleRevokePermissionRequest, AuthUserGetRequest,
+            AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
+        },
+    },
+    server_error::ServerErrorKind,
+};
+
+/// The name of both the user and the role that have all permissions.
+pub const ROOT: &str = "root";
+
+/// A role's permissions, keyed by range start and end.
+type Permissions = BTreeMap<(Vec<u8>, Vec<u8>), Permission>;
+
+/// The users and roles of a cluster.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Accounts {
+    /// The roles of each user.
+    pub users: BTreeMap<String, BTreeSet<String>>,
+    /// The permissions of each role.
+    pub roles: BTreeMap<String, Permissions>,
+}
+
+impl Accounts {
+    /// Reads the users and roles. Returns `None` if the client's user lacks permission.
+    pub async fn read(cluster: &Cluster<'_>) -> Result<Option<Accounts>, RpcError> {
+        match Self::read_all(cluster).await {
+            Err(error) if error.code() == Some(Code::PermissionDenied) => Ok(None),
+            Err(error) if error.is(ServerErrorKind::NoUser) => Ok(None),
+            accounts => accounts.map(Some),
+        }
+    }
+
+    async fn read_all(cluster: &Cluster<'_>) -> Result<Accounts, RpcError> {
+        let mut accounts = Accounts::default();
+        for role in cluster.call(AuthRoleListRequest {}).await?.roles {
+            let response = cluster.call(AuthRoleGetRequest { role: role.clone() }).await?;
+            let permissions = response.perm.into_iter();
+            let by_range = permissions.map(|it| ((it.key.to_vec(), it.range_end.to_vec()), it));
+            accounts.roles.insert(role, by_range.collect());
+        }
+        for name in cluster.call(AuthUserListRequest {}).await?.users {
+            let response = cluster.call(AuthUserGetRequest { name: name.clone() }).await?;
+            accounts.users.insert(name, response.roles.into_iter().collect());
+        }
+        Ok(accounts)
+    }
+}
+
+/// Grants and revokes roles so that `user`, who has `present`, ends up with `wanted`.
+pub async fn copy_grants(
+    target: &Cluster<'_>,
+    user: &str,
+    wanted: &BTreeSet<String>,
+    present: &BTreeSet<String>,
+) -> Result<(), RpcError> {
+    for role in wanted.difference(present) {
+        let request = AuthUserGrantRoleRequest { user: user.to_owned(), role: role.clone() };
+        repeatable(target.call(request).await)?;
+    }
+    for role in present.difference(wanted) {
+        let request = AuthUserRevokeRoleRequest { name: user.to_owned(), role: role.clone() };
+        repeatable(target.call(request).await)?;
+    }
+    Ok(())
+}
+
+/// Creates the `wanted` roles with exactly their permissions. Other roles are left unchanged.
+pub async fn copy_roles(
+    target: &Cluster<'_>,
+    wanted: &Accounts,
+    present: &Accounts,
+) -> Result<(), RpcError> {
+    for (role, permissions) in &wanted.roles {
+        if !present.roles.contains_key(role) {
+            repeatable(target.call(AuthRoleAddRequest { name: role.clone() }).await)?;
+        }
+        // This role has all permissions and cannot be modified.
+        if role == ROOT {
+            continue;
+        }
+        let nothing = BTreeMap::new();
+        let known = present.roles.get(role).unwrap_or(&nothing);
+        for (range, permission) in permissions {
+            if known.get(range) != Some(permission) {
+                let (name, perm) = (role.clone(), Some(permission.clone()));
+                target.call(AuthRoleGrantPermissionRequest { name, perm }).await?;
+            }
+        }
+        for ((key, range_end), _) in known.iter().filter(|(it, _)| !permissions.contains_key(*it)) {
+            let (role, key) = (role.clone(), key.clone().into());
+            let range_end = range_end.clone().into();
+            let request = AuthRoleRevokePermissionRequest { role, key, range_end };
+            repeatable(target.call(request).await)?;
+        }
+    }
+    Ok(())
+}
+
+/// Ignores errors caused by retrying a request that had already succeeded.
+pub fn repeatable<T>(response: Result<T, RpcError>) -> Result<(), RpcError> {
+    match response {
+        Err(error) => match error.server_error() {
+            Some(
+                ServerErrorKind::Exists
+                | ServerErrorKind::NotGranted
+                | ServerErrorKind::AlreadyGranted,
+            ) => Ok(()),
+            _ => Err(error),
+        },
+        Ok(_) => Ok(()),
+    }
+}

@@ -1,0 +1,113 @@
+//! Users and passwords: every way to set them, and the guards against a lockout.
+
+use std::fs;
+
+use super::clusters::{Clusters, Side};
+
+/// Creates `root` and `ann` with the password `old`.
+fn add_users(side: &Side<'_>) {
+    for line in ["user add root:old", "user add ann:old", "role add root"] {
+        side.ok(line);
+    }
+    side.ok("user grant-role root root");
+    side.ok("put a 1");
+}
+
+fn set_password(side: &Side<'_>, name: &str, password: &str, options: &str) {
+    side.ok_with_input(
+        &format!("user passwd {name} --interactive=false {options}"),
+        format!("{password}\n"),
+    );
+}
+
+/// Whether `login`, which is `NAME:PASSWORD`, is accepted. Authentication must be enabled.
+fn can_log_in(side: &Side<'_>, login: &str) -> bool {
+    assert_ne!(side.run("get a", "").status, 0, "authentication is disabled");
+    let name = login.split(':').next().unwrap();
+    side.run(&format!("user get {name} --user={login}"), "").status == 0
+}
+
+#[test]
+fn passwords_are_copied_and_authentication_needs_proof_that_root_can_log_in() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    clusters.migrate("--switch --enable-auth").exits(1, &["there is no user root"]);
+    add_users(&old);
+    old.ok("user add machine --no-password");
+    set_password(&old, "machine", "ignored", "");
+    for login in ["", "--user=root:wrong"] {
+        let switch = clusters.migrate(&format!("--switch --enable-auth {login}"));
+        switch.exits(1, &["cannot enable authentication"]);
+        assert!(old.accepts_writes(""));
+        assert_eq!(new.ok("user list") + &new.ok("get a"), "", "nothing was copied");
+    }
+
+    old.ok("auth enable");
+    let switch = clusters.migrate("--switch --enable-auth --from-user=root:old");
+    let log = switch.exits(0, &["authentication is now enabled"]);
+    assert!(!log.contains("cannot tell"), "{log}");
+    assert!(can_log_in(&new, "root:old") && can_log_in(&new, "ann:old"));
+    // A certificate-only user stays one.
+    set_password(&new, "machine", "ignored", "--user=root:old");
+    assert!(!can_log_in(&new, "machine:ignored"));
+}
+
+#[test]
+fn passwords_can_be_set_on_a_later_run() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    add_users(&old);
+    // Version 0.1.0 created users without a password.
+    for name in ["given", "generated", "copied"] {
+        old.ok(&format!("user add {name}:old"));
+        new.ok(&format!("user add {name} --no-password"));
+    }
+    drop(clusters.migrate("").in_sync());
+    for name in ["given", "generated"] {
+        new.ok(&format!("user delete {name}"));
+        new.ok(&format!("user add {name} --no-password"));
+    }
+    new.ok("auth enable");
+    assert!(can_log_in(&new, "copied:old"));
+
+    // The file is as PowerShell writes it, and changes the password that the command itself uses.
+    let text = "\u{feff}given:from:file\r\n\r\nroot:new\r\nnobody:x\r\n";
+    let bytes: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
+    let directory = clusters.server.folder();
+    fs::write(directory.join("given"), bytes).unwrap();
+    let run = clusters.migrate("--user=root:old --passwords=given --new-passwords=made").in_sync();
+    assert!(run.log().contains("unknown users in --passwords: nobody"), "{}", run.log());
+    drop(run);
+    set_password(&new, "ann", "by-hand", "--user=root:new");
+
+    clusters.migrate("--user=root:new --switch").exits(0, &["keeping passwords"]);
+    let made = fs::read_to_string(directory.join("made")).unwrap();
+    let generated = made.lines().find(|line| line.starts_with("generated:")).expect(&made);
+    for login in ["root:new", "given:from:file", "ann:by-hand", generated] {
+        assert!(can_log_in(&new, login), "{login}");
+    }
+}
+
+#[test]
+fn password_changes_are_copied_at_the_switch_and_block_a_rollback() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    add_users(&clusters.old());
+    clusters.old().ok("auth enable");
+    clusters.restore_snapshot("--user=root:old");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    set_password(&old, "ann", "changed", "--user=root:old");
+    set_password(&old, "root", "changed", "--user=root:old");
+    let switch = clusters.migrate("--switch --from-user=root:changed --user=root:old");
+    switch.exits(0, &["copied the changed passwords of: ann, root"]);
+    assert!(can_log_in(&new, "ann:changed") && can_log_in(&new, "root:changed"));
+    assert!(!can_log_in(&new, "ann:old"));
+
+    // etcd accepts no hashes.
+    set_password(&new, "ann", "latest", "--user=root:changed");
+    let rollback = "--reverse --switch --from-user=root:changed --user=root:changed";
+    clusters.migrate(rollback).exits(1, &["cannot copy the new or changed passwords", ": ann\n"]);
+    assert!(new.accepts_writes("--user=root:changed"));
+    fs::write(clusters.server.folder().join("given"), "ann:latest").unwrap();
+    clusters.migrate(&format!("{rollback} --passwords=given")).exits(0, &[]);
+    assert!(can_log_in(&old, "ann:latest"));
+}
