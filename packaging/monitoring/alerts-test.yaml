@@ -239,6 +239,20 @@ tests:
         eval_time: 30h
         exp_samples: [{labels: '{alertname="CallboardBackupBehind",severity="warning"}', value: 1}]
 
+  - name: a backup fails, and scrubbing finds corruption
+    interval: 1m
+    input_series:
+      - {series: 'callboard_backup_problem{job="callboard",instance="n1",reason="upload"}', values: "1x20"}
+      - {series: 'callboard_backup_problem{job="callboard",instance="n2",reason="local_disk"}', values: "1x20"}
+      - {series: 'callboard_scrub_corrupt_files_total{job="callboard",instance="n1",file="wal"}', values: "0x5 1x15"}
+      - {series: 'callboard_scrub_corrupt_files_total{job="callboard",instance="n2",file="wal"}', values: "0x20"}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 15m
+        exp_samples:
+          - {labels: '{alertname="CallboardBackupFailing",severity="warning"}', value: 1}
+          - {labels: '{alertname="CallboardCorruptFile",severity="warning"}', value: 1}
+
   # Time begins at 0. n1's certificate expires after 13 days, n2's after 5 minutes, n3's after 15
   # days.
   - name: certificates expire or are rejected, and audit lines are lost

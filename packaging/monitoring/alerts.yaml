@@ -252,6 +252,21 @@ groups:
           summary: "the backup of {{ $labels.job }} is {{ $value | humanizeDuration }} behind"
           description: "The continuous backup is more than five minutes behind or cannot be verified."
           command: "journalctl -u callboard --grep backup -n 20"
+      - alert: CallboardBackupFailing
+        expr: max by (job, instance) (callboard_backup_problem{reason!~"local_disk|lagging"}) == 1
+        for: 10m
+        labels: {severity: warning}
+        annotations:
+          summary: "the backup has a problem on {{ $labels.instance }}"
+          description: "The member cannot write, verify, prune or read the continuous backup."
+          command: "callboard doctor"
+      - alert: CallboardCorruptFile
+        expr: sum by (job, instance) (increase(callboard_scrub_corrupt_files_total[1d])) > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "scrubbing found a corrupt file on {{ $labels.instance }}"
+          description: "The member rewrites the file from memory, but its disk may be failing."
+          command: "callboard doctor"
       - alert: CallboardNoBackup
         # Counts downloads by `callboard snapshot save`. Remove this rule if you back up another
         # way.

@@ -15,7 +15,7 @@ use tokio::time::timeout;
 
 use super::cluster::{CALL_TIMEOUT, Cluster};
 use crate::{
-    context::Context, documents::reader::decode, error::CommandError, local_data::PasswordHashes,
+    context::Context, documents::encoding::decode, error::CommandError, local_data::PasswordHashes,
     rpc::api::etcdserverpb::SnapshotRequest, system::atomic_file,
 };
 
