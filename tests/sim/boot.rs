@@ -36,6 +36,7 @@ use callboard::types::{Index, MemberId};
 use raft::eraftpb::HardState;
 
 use super::bootstrap::Admitted;
+use super::healing::HealingEvent;
 use super::invariants::Invariant;
 use super::invariants::durability::{Durable, LogRecord};
 use super::ledger::initial_state;
@@ -164,17 +165,24 @@ impl World {
         let member = &mut self.members[m];
         (member.mailboxes, member.run) = (Some(mailboxes), Some(Box::new(run)));
         self.tell_raft(m, |raft, outputs| raft.start(outputs));
+        self.publish(m);
+        let phase = self.members[m].random.below(HEARTBEAT);
+        self.after(phase, Event::Tick { m, life });
+        self.after(self.members[m].beat(100 * MS), Event::StoreTick { m, life });
+        self.after(SECOND / 10 + phase, Event::CheckSnapshot { m, life });
+        self.wal_soon(m);
+    }
+
+    /// Proposes a member's name and client URLs, and later again if that has had no effect.
+    pub fn publish(&mut self, m: usize) {
         let publish = Command::PublishMember {
             id: id_of(m),
             name: format!("m{}", m + 1),
             client_urls: vec![format!("http://m{}:2379", m + 1)],
         };
         self.tell_raft(m, |raft, outputs| _ = raft.propose(publish, None, outputs));
-        let phase = self.members[m].random.below(HEARTBEAT);
-        self.after(phase, Event::Tick { m, life });
-        self.after(self.members[m].beat(100 * MS), Event::StoreTick { m, life });
-        self.after(SECOND / 10 + phase, Event::CheckSnapshot { m, life });
-        self.wal_soon(m);
+        let retry = HealingEvent::Publish { m, life: self.members[m].life };
+        self.after(3 * SECOND, Event::Healing(Box::new(retry)));
     }
 
     /// Compares what recovery found with the truth, and with what the member had on disk before.

@@ -50,6 +50,8 @@ thread_local! {
 pub enum HealingEvent {
     /// The member acts on the replies so far, and sends its request again.
     Round { process: u64 },
+    /// Member `m` publishes itself again if necessary. An unpublished learner holds up a rejoin.
+    Publish { m: usize, life: u64 },
     /// Member `m` decides on a request.
     Request { m: usize, life: u64, process: u64, request: RejoinRequest, role: Role },
 }
@@ -213,6 +215,14 @@ impl World {
         match event {
             HealingEvent::Round { process } if process == self.healing.process => self.round(),
             HealingEvent::Round { .. } => {}
+            HealingEvent::Publish { m, life } => {
+                let (member, membership) = (&self.members[m], self.ledger.state.membership());
+                let is_due =
+                    membership.member(member.id).is_some_and(|it| it.client_urls.is_empty());
+                if is_due && member.life == life && member.run.is_some() {
+                    self.publish(m);
+                }
+            }
             HealingEvent::Request { m, life, process, request, role } => {
                 if self.members[m].life == life && self.members[m].paused_until <= self.now {
                     self.decide_request(m, process, request, role);
