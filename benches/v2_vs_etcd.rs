@@ -20,17 +20,17 @@
 //! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
-use std::{cell::Cell, path::Path, rc::Rc, time::Duration};
+use std::{cell::Cell, rc::Rc, time::Duration};
 
 use tokio::{
     sync::Barrier,
-    task::{JoinHandle, LocalSet, spawn_local},
+    task::{JoinHandle, spawn_local},
 };
 
 mod support;
 
 use support::{
-    comparison::{Table, order_of_round},
+    comparison::{Setup, Table},
     http::Connection,
     is_wanted,
     load::{COLUMNS, LoadStats, clients, fill},
@@ -50,35 +50,23 @@ fn main() {
     if !support::is_bench() {
         return;
     }
-    let mut programs: Vec<Program> = Program::etcd().into_iter().collect();
-    programs.push(Program::callboard());
-    let parent = std::env::var("BENCH_DIR");
-    let parent = Path::new(parent.as_deref().unwrap_or(env!("CARGO_TARGET_TMPDIR")));
-    let time = Duration::from_secs(setting("BENCH_SECONDS", 3));
-    let rounds = setting("BENCH_ROUNDS", 3) as usize;
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime");
+    let setup = Setup::from_environment();
+    let (parent, time) = (&setup.parent, setup.time);
     let mut table = Table::default();
-
-    for round in 0..rounds {
-        for program in order_of_round(&programs, round) {
-            let server = Server::start(program, parent);
-            let small = run_small(&server, &program.name, time, &mut table);
-            runtime.block_on(LocalSet::new().run_until(small));
-        }
-    }
-    for program in order_of_round(&programs, 0).filter(|_| is_wanted("parked")) {
+    for program in setup.runs() {
         let server = Server::start(program, parent);
-        let parked = run_idle_polls(&server, &program.name, time, &mut table);
-        runtime.block_on(LocalSet::new().run_until(parked));
+        setup.block_on(run_small(&server, &program.name, time, &mut table));
+    }
+    for program in setup.programs.iter().filter(|_| is_wanted("parked")) {
+        let server = Server::start(program, parent);
+        setup.block_on(run_idle_polls(&server, &program.name, time, &mut table));
     }
     let keys = setting("BENCH_KEYS", 500_000) as usize;
-    for program in order_of_round(&programs, 0).filter(|_| keys > 0 && is_wanted("large")) {
+    for program in setup.programs.iter().filter(|_| keys > 0 && is_wanted("large")) {
         let server = Server::start(program, parent);
-        let large = run_large(server, program, keys, time, &mut table);
-        runtime.block_on(LocalSet::new().run_until(large));
+        setup.block_on(run_large(server, program, keys, time, &mut table));
     }
-    table.print(&programs);
+    table.print(&setup.programs);
 }
 
 async fn run_small(server: &Server, name: &str, time: Duration, table: &mut Table) {

@@ -37,14 +37,14 @@ use callboard::http::v3::pb::{
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use tokio::{
     sync::Notify,
-    task::{JoinHandle, LocalSet, spawn_local},
+    task::{JoinHandle, spawn_local},
 };
 
 mod support;
 
 use support::{
     Random,
-    comparison::{Table, order_of_round},
+    comparison::{Setup, Table},
     grpc::{Call, Channel},
     is_wanted,
     load::{COLUMNS, LoadStats},
@@ -98,21 +98,13 @@ fn main() {
     if !support::is_bench() {
         return;
     }
-    let mut programs: Vec<Program> = Program::etcd().into_iter().collect();
-    programs.push(Program::callboard());
-    let parent = std::env::var("BENCH_DIR");
-    let parent = Path::new(parent.as_deref().unwrap_or(env!("CARGO_TARGET_TMPDIR")));
-    let time = Duration::from_secs(setting("BENCH_SECONDS", 3));
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.expect("a runtime");
+    let setup = Setup::from_environment();
     let mut table = Table::default();
-    for round in 0..setting("BENCH_ROUNDS", 3) as usize {
-        for program in order_of_round(&programs, round) {
-            let mut run = Run { program, time, keys: KEYS, table: &mut table };
-            runtime.block_on(LocalSet::new().run_until(run.all(parent))).expect("no request fails");
-        }
+    for program in setup.runs() {
+        let mut run = Run { program, time: setup.time, keys: KEYS, table: &mut table };
+        setup.block_on(run.all(&setup.parent)).expect("no request fails");
     }
-    table.print(&programs);
+    table.print(&setup.programs);
 }
 
 /// One round of a program.

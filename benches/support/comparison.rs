@@ -1,13 +1,56 @@
 //! A side-by-side comparison of several servers under the same load.
 
+use std::{env, path::PathBuf, time::Duration};
+
+use tokio::{runtime::Runtime, task::LocalSet};
+
 use super::{
     server::Program,
+    setting,
     stats::{format_number, median, print_heading, print_row},
 };
 
+/// The settings and the runtime that the comparisons with etcd share.
+pub struct Setup {
+    /// etcd, if it is installed, followed by Callboard.
+    pub programs: Vec<Program>,
+    /// The directory in which the servers store their data.
+    pub parent: PathBuf,
+    /// How long each workload runs in each round.
+    pub time: Duration,
+    /// How many times each server is started from scratch.
+    pub rounds: usize,
+    runtime: Runtime,
+}
+
+impl Setup {
+    /// Reads `ETCD`, `BENCH_PROGRAM`, `BENCH_DIR`, `BENCH_SECONDS` and `BENCH_ROUNDS`.
+    pub fn from_environment() -> Setup {
+        let parent = env::var_os("BENCH_DIR").unwrap_or_else(|| env!("CARGO_TARGET_TMPDIR").into());
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+        Setup {
+            programs: Program::etcd().into_iter().chain([Program::callboard()]).collect(),
+            parent: parent.into(),
+            time: Duration::from_secs(setting("BENCH_SECONDS", 3)),
+            rounds: setting("BENCH_ROUNDS", 3) as usize,
+            runtime: runtime.expect("a runtime"),
+        }
+    }
+
+    /// Returns the program for each run of all rounds.
+    pub fn runs(&self) -> impl Iterator<Item = &Program> {
+        (0..self.rounds).flat_map(|round| order_of_round(&self.programs, round))
+    }
+
+    /// Runs a workload, which may spawn local tasks, to completion.
+    pub fn block_on<T>(&self, workload: impl Future<Output = T>) -> T {
+        self.runtime.block_on(LocalSet::new().run_until(workload))
+    }
+}
+
 /// Returns the programs in the order for this round. The order alternates between rounds, so that
 /// drift in the machine's speed affects all of them equally.
-pub fn order_of_round(programs: &[Program], round: usize) -> impl Iterator<Item = &Program> {
+fn order_of_round(programs: &[Program], round: usize) -> impl Iterator<Item = &Program> {
     let count = programs.len();
     let is_forward = round.div_ceil(2).is_multiple_of(2);
     (0..count).map(move |at| &programs[if is_forward { at } else { count - 1 - at }])
