@@ -49,7 +49,7 @@ pub(super) fn command() -> clap::Command {
                 .help("Forward only GET requests"),
         )
         .after_help(
-            "The flags of `callboard serve` are accepted as well: --listen-client-urls, --proxy-failure-wait, \
+            "The flags of `callboard serve` also apply: --listen-client-urls, --proxy-failure-wait, \
              --proxy-refresh-interval, --proxy-dial-timeout, --proxy-write-timeout, \
              --proxy-read-timeout, --max-request-bytes, --http-workers, --log-level and more.",
         )
@@ -94,7 +94,7 @@ pub(super) fn run_for_full_cluster(
 ) -> Result<(), ProxyError> {
     tracing::warn!(
         peer_urls = peer_urls.join(","),
-        "the cluster is complete without this member; running as a proxy"
+        "the cluster is already full; running as a proxy"
     );
     let mut config = config.clone();
     config.proxy.mode = ProxyMode::On;
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn own_flags_are_separated_from_those_of_serve() {
+    fn proxy_flags_are_separated_from_serve_flags() {
         for (args, endpoints, readonly, serve_args) in [
             (&[][..], DEFAULT_ENDPOINTS, false, &[][..]),
             (&["--endpoints", "a", "-readonly", "--name", "x"], "a", true, &["--name", "x"]),

@@ -25,7 +25,7 @@ pub enum ForwardError {
     AllFailed(usize),
     /// An endpoint may have received a write, but did not respond.
     #[error(
-        "httpproxy: no answer from the endpoint; the request may or may not have been carried out"
+        "httpproxy: no response from the endpoint; the request may or may not have been applied"
     )]
     OutcomeUnknown,
 }
@@ -61,8 +61,8 @@ pub async fn forward(
 fn record_failure(proxy: &Proxy, endpoint: &Endpoint, error: &UpstreamError) {
     proxy.metrics.failures.inc();
     if proxy.director.mark_down(endpoint, Instant::now()) {
-        warn!(endpoint = %endpoint.url, %error, "an endpoint has failed and is not used for a while");
+        warn!(endpoint = %endpoint.url, %error, "endpoint failed; taking it out of rotation");
     } else {
-        debug!(endpoint = %endpoint.url, %error, "an endpoint has failed again");
+        debug!(endpoint = %endpoint.url, %error, "endpoint failed again");
     }
 }

@@ -79,7 +79,7 @@ pub enum GatewayError {
     #[error(transparent)]
     Tls(#[from] TlsError),
     /// The signal handlers could not be installed.
-    #[error("listening for signals: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(io::Error),
 }
 
@@ -229,7 +229,7 @@ async fn accept(listener: TcpListener, endpoints: &Arc<[GatewayEndpoint]>) {
                 });
             }
             Err(error) => {
-                warn!(%error, "cannot accept a connection; trying again");
+                warn!(%error, "cannot accept a connection; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
             }
         }
@@ -253,7 +253,7 @@ async fn forward(mut client: TcpStream, endpoints: &[GatewayEndpoint], turn: usi
             Err(error) => debug!(endpoint = endpoint.address, %error, "an endpoint is still down"),
         }
     }
-    warn!("a client's connection was closed: no endpoint can be reached");
+    warn!("closed a client connection: no endpoint is reachable");
 }
 
 /// Returns the endpoints in the order to try for connection number `turn`: those that are up first,
@@ -350,7 +350,9 @@ async fn discover(
     if let Some(dialer) = dialer {
         let endpoints = verify_all(dialer, found).await;
         if !endpoints.iter().any(GatewayEndpoint::is_verified) {
-            return Err(failed("no endpoint has a certificate of trusted-ca-file".to_owned()));
+            return Err(failed(
+                "no endpoint has a certificate signed by trusted-ca-file".to_owned(),
+            ));
         }
         return Ok(endpoints);
     }
@@ -365,14 +367,14 @@ async fn verify_all(dialer: &Dialer, found: Vec<SrvEndpoint>) -> Vec<GatewayEndp
         let address = found.address();
         if !found.destination.is_secure {
             let why = "its SRV record is not for TLS";
-            warn!(endpoint = address, why, "an endpoint is never used");
+            warn!(endpoint = address, why, "ignoring an endpoint");
             continue;
         }
         let endpoint = GatewayEndpoint::unverified(found);
         if let Err(error) = endpoint.check(Some(dialer)).await {
             warn!(
                 endpoint = address, %error,
-                "an endpoint is not used until its certificate has been verified"
+                "skipping an endpoint until its certificate is verified"
             );
         }
         endpoints.push(endpoint);
@@ -382,7 +384,7 @@ async fn verify_all(dialer: &Dialer, found: Vec<SrvEndpoint>) -> Vec<GatewayEndp
 
 async fn verify(dialer: &Dialer, destination: &Destination) -> io::Result<()> {
     let result = tokio::time::timeout(DIAL_TIMEOUT, dialer.dial(destination)).await;
-    let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "no handshake in time"));
+    let timed_out = |_| Err(io::Error::new(io::ErrorKind::TimedOut, "TLS handshake timed out"));
     result.unwrap_or_else(timed_out).map(|_| ())
 }
 
@@ -454,7 +456,7 @@ mod tests {
     }
 
     #[test]
-    fn equal_endpoints_take_turns() {
+    fn endpoints_of_equal_priority_are_used_round_robin() {
         let equal = [("a", 0, true), ("b", 0, true), ("c", 0, true)];
         for (turn, expected) in [(0, "abc"), (1, "bca"), (2, "cab"), (3, "abc")] {
             assert_eq!(ordered(&equal, turn), expected);

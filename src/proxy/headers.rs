@@ -94,7 +94,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn request_headers_are_forwarded_without_those_of_the_connection() {
+    fn request_headers_exclude_hop_by_hop_headers() {
         let mut headers = server::HeaderMap::new();
         for (name, value) in [
             ("host", "proxy:1"),
@@ -130,7 +130,7 @@ mod tests {
     }
 
     #[test]
-    fn response_headers_are_forwarded_without_those_of_the_connection() {
+    fn response_headers_exclude_hop_by_hop_headers() {
         let mut headers = HeaderMap::new();
         for (name, value) in [
             ("x-etcd-index", "7"),

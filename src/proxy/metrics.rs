@@ -38,7 +38,7 @@ impl ProxyMetrics {
             ),
             shared_watches: gauge(
                 "callboard_proxy_shared_watches",
-                "Watches at the endpoints that several clients share.",
+                "Upstream watches that clients can share.",
             ),
             shared_clients: counter(
                 "callboard_proxy_shared_watch_clients_total",

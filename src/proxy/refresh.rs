@@ -81,10 +81,12 @@ pub async fn run(proxy: Arc<Proxy>, mut source: MemberSource) {
             }
             Some(_) => {}
             None if has_endpoints => {
-                debug!("no endpoint sent the list of members; keeping the current endpoints");
+                debug!(
+                    "cannot fetch the member list from any endpoint; keeping the current endpoints"
+                );
             }
             None => {
-                warn!("no member sent the list of members; trying again");
+                warn!("cannot fetch the member list from any member; retrying");
                 tokio::time::sleep(RETRY_DELAY).await;
                 continue;
             }
@@ -159,7 +161,7 @@ async fn list(
     };
     let members = tokio::time::timeout(RESPONSE_TIMEOUT, response).await.ok().flatten();
     if members.is_none() {
-        debug!(member = %endpoint.url, path, "a member did not send the list of members");
+        debug!(member = %endpoint.url, path, "cannot fetch the member list from a member");
     }
     members
 }

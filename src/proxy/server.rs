@@ -145,7 +145,7 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
         _ = terminate.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",
     };
-    info!(signal, "stopping: no new requests are accepted, watches end");
+    info!(signal, "shutting down: rejecting new requests and closing watches");
     _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
     proxy.drain.trigger();
     refresh_task.abort();
@@ -172,7 +172,7 @@ fn certificates(config: &Config) -> Result<Option<PortCertificates>, RunError> {
 fn listen(urls: &[Url], tls: Option<&Tls>) -> Result<Vec<(TcpListener, Security)>, RunError> {
     let listen_error = |url: &Url, error| RunError::Listen { url: url.as_str().to_owned(), error };
     if let Some(url) = urls.iter().find(|url| url.scheme().is_unix()) {
-        let error = io::Error::other("a proxy cannot listen at Unix sockets");
+        let error = io::Error::other("a proxy cannot listen on Unix sockets");
         return Err(listen_error(url, error));
     }
     let hosts: Vec<_> =
@@ -180,7 +180,8 @@ fn listen(urls: &[Url], tls: Option<&Tls>) -> Result<Vec<(TcpListener, Security)
     let sockets = bind_all(&hosts).map_err(|(index, error)| listen_error(&urls[index], error))?;
     let listener = |BoundSocket { socket, plain, tls: secure }| {
         let security = Security::of(plain, secure, tls);
-        let no_certificate = || listen_error(&urls[0], io::Error::other("there is no certificate"));
+        let no_certificate =
+            || listen_error(&urls[0], io::Error::other("no certificate is configured"));
         Ok((socket, security.ok_or_else(no_certificate)?))
     };
     sockets.into_iter().map(listener).collect()

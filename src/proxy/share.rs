@@ -425,7 +425,7 @@ mod tests {
     }
 
     #[test]
-    fn only_watches_for_one_event_are_shared() {
+    fn only_long_polls_are_shared() {
         for (target, shared) in [
             ("/v2/keys/a?wait=true", Some("/v2/keys/a?wait=true")),
             ("/v2/keys/a?recursive=true&wait=true", Some("/v2/keys/a?recursive=true&wait=true")),
@@ -447,7 +447,7 @@ mod tests {
     }
 
     #[test]
-    fn a_watch_is_opened_again_after_the_last_index() {
+    fn watch_resumes_after_the_last_index() {
         for (target, after, expected) in [
             ("/v2/keys/a?wait=true", 9, "/v2/keys/a?wait=true&waitIndex=10"),
             ("/v2/keys/a?wait=true&waitIndex=3", 9, "/v2/keys/a?wait=true&waitIndex=3"),

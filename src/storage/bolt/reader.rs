@@ -38,7 +38,7 @@ pub enum BoltError {
     Corrupt {
         /// The page number.
         page: u64,
-        /// What is wrong with the page.
+        /// The kind of corruption.
         corruption: PageCorruption,
     },
 }

@@ -27,7 +27,7 @@ pub enum EtcdDbError {
         page: u64,
         /// The bucket that holds the item.
         bucket: &'static str,
-        /// What is wrong with the item.
+        /// The reason that the item is invalid.
         reason: ItemError,
     },
     /// The buckets belong to different states.

@@ -37,7 +37,7 @@ pub enum EtcdV2Error {
         path: PathBuf,
         /// The offset of the record in the segment.
         offset: usize,
-        /// What is wrong with the segment.
+        /// The reason that the segment is invalid.
         corruption: LogCorruption,
     },
     /// A snapshot is corrupt, and no older one is usable.
@@ -45,7 +45,7 @@ pub enum EtcdV2Error {
     Snapshot {
         /// The snapshot's path.
         path: PathBuf,
-        /// What is wrong with the snapshot.
+        /// The reason that the snapshot is invalid.
         corruption: SnapshotCorruption,
     },
     /// The log does not continue from the snapshot.
@@ -59,7 +59,7 @@ pub enum EtcdV2Error {
     Entry {
         /// The entry's index.
         index: Index,
-        /// What is wrong with the entry.
+        /// The reason that the entry is invalid.
         reason: EntryError,
     },
     /// A member, a user or a role is invalid.

@@ -47,7 +47,7 @@ pub enum CodecError {
     Misplaced {
         /// The zero-based record number.
         number: u64,
-        /// What is wrong with the record.
+        /// The reason that the record is invalid.
         what: &'static str,
     },
     /// The sequence ends without a tail.

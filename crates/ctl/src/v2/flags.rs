@@ -191,7 +191,7 @@ mod tests {
     }
 
     #[test]
-    fn flags_may_stand_after_arguments() {
+    fn flags_may_follow_arguments() {
         for (line, arguments, is_recursive, ttl) in [
             ("key value", "key value", false, 0),
             ("-r key value -ttl 0x10", "key value", true, 16),
@@ -215,7 +215,7 @@ mod tests {
     }
 
     #[test]
-    fn errors_are_those_of_go() {
+    fn errors_match_go() {
         for (line, error) in [
             ("-x key", "flag provided but not defined: -x"),
             ("--ttl", "flag needs an argument: -ttl"),

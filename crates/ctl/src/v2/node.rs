@@ -19,7 +19,7 @@ const DEPTH_MAX: usize = 10_000;
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Response {
-    /// What happened, like `set`.
+    /// The action, such as `set`.
     pub action: String,
     /// The key.
     pub node: Node,
@@ -183,7 +183,7 @@ mod tests {
     }
 
     #[test]
-    fn json_is_that_of_go() {
+    fn json_matches_go() {
         let node =
             Node { key: "/a".into(), value: "<&>\u{2028}é\n".into(), ttl: 5, ..Node::default() };
         assert_eq!(

@@ -141,7 +141,7 @@ mod tests {
     use crate::v2::flags::{Order, parse};
 
     #[test]
-    fn the_key_of_exec_watch_is_found() {
+    fn exec_watch_finds_its_key() {
         for (line, expected) in [
             ("/a -- cmd /b", Some(("/a", "cmd /b"))),
             ("a -- cmd /b", Some(("a", "cmd /b"))),
