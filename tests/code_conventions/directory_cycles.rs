@@ -1,4 +1,4 @@
-//! No two folders of a crate import each other.
+//! No two directories of a crate import each other.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,8 @@ use super::{
 };
 
 impl Modules<'_> {
-    /// Returns the folder of the deepest module that `path` names. A module with modules below it is a folder of its own.
+    /// Returns the directory of the deepest module in `path`. A module that has submodules counts
+    /// as a directory.
     fn folder(&self, path: &[&str]) -> Vec<String> {
         let module = self.module_of(path);
         let is_folder =
@@ -17,8 +18,8 @@ impl Modules<'_> {
         folder.iter().map(|&part| part.to_owned()).collect()
     }
 
-    /// Returns each import from one folder into another, with a file as an example. Where folders are nested, it is the
-    /// highest folders that differ.
+    /// Returns each import from one directory into another, with an example file. For nested
+    /// directories, the import is attributed to the highest ones that differ.
     fn imports(&self) -> BTreeMap<(String, String), String> {
         let mut imports = BTreeMap::new();
         for (module, file) in &self.files {
@@ -37,7 +38,7 @@ impl Modules<'_> {
     }
 }
 
-/// Returns a line for each pair of folders that import each other.
+/// Returns a line for each pair of directories that import each other.
 pub fn directory_cycles(files: &[File]) -> BTreeSet<String> {
     let imports = Modules::new(files).imports();
     let cycles = imports.iter().filter_map(|((from, to), example)| {

@@ -1,6 +1,7 @@
-//! Code conventions that a test can check. A violation is printed as `file:line: rule`.
+//! Checks the code conventions that can be tested mechanically. Violations are printed as
+//! `file:line: rule`.
 //!
-//! The table [`IMPORTS`] says which module may import which; every other rule is a function.
+//! The [`IMPORTS`] table defines which modules may import which; every other rule is a function.
 
 mod directory_cycles;
 mod modules;
@@ -10,11 +11,11 @@ mod string_errors;
 use std::fs;
 use std::path::Path;
 
-/// The longest file. A longer one should be split by topic.
+/// The maximum file length. Split longer files by topic.
 const LINES_MAX: usize = 600;
 
-/// The modules that each module of the crate may import besides itself. `*` allows all. A new module needs a row. `tls`
-/// is in the package `callboard-common`.
+/// The modules that each module of the crate may import besides itself. `*` allows all. A new
+/// module needs a row. `tls` is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
 const IMPORTS: [(&str, &str); 23] = [
     ("types", ""),
@@ -47,8 +48,8 @@ fn top_module(path: &str) -> Option<&str> {
     path.strip_prefix("src/")?.split(['/', '.']).next()
 }
 
-/// Returns whether a file may only have pure logic: no clock, I/O, threads, runtime, or collections
-/// with random order.
+/// Returns whether a file must be pure: no clock, I/O, threads, runtime, or collections with
+/// nondeterministic order.
 fn is_pure(path: &str) -> bool {
     const BESIDE_ENGINES: [&str; 13] = [
         "src/actors/raft_node/conf_change.rs",
@@ -237,7 +238,8 @@ fn check_imports(file: &File) -> Vec<Violation> {
     file.named_paths().into_iter().filter_map(violation).collect()
 }
 
-/// Only `src/cli/` imports the client crate, and the crates under `crates/` do not import the server.
+/// Only `src/cli/` imports the client crate, and the crates under `crates/` do not import the
+/// server.
 fn check_crate_imports(file: &File) -> Vec<Violation> {
     if modules::module_path(file).is_none() {
         return Vec::new();
@@ -281,7 +283,7 @@ fn check_purity(file: &File) -> Vec<Violation> {
         .collect()
 }
 
-/// Every file begins with a comment that says what it is for.
+/// Every file begins with a comment that states its purpose.
 fn check_heads(file: &File) -> Vec<Violation> {
     let is_fine = !file.is_rust() || file.text.starts_with("//! ");
     if is_fine {
@@ -354,7 +356,7 @@ fn root() -> &'static Path {
     Path::new(env!("CARGO_MANIFEST_DIR"))
 }
 
-/// Returns all files of the project that are text, without build results.
+/// Returns all text files in the project, excluding build output.
 fn all_files() -> Vec<File> {
     let mut files = Vec::new();
     let folders = [
@@ -422,9 +424,9 @@ fn all_files_follow_the_conventions() {
     assert!(lines.is_empty(), "code conventions are violated:\n{}", lines.join("\n"));
 }
 
-/// No two folders of a crate import each other.
+/// No two directories of a crate import each other.
 #[test]
-fn folders_import_one_way() {
+fn directories_import_one_way() {
     let files = all_files();
     let cycles: Vec<String> = directory_cycles::directory_cycles(&files).into_iter().collect();
     assert!(cycles.is_empty(), "imports go both ways:\n{}", cycles.join("\n"));
@@ -458,7 +460,7 @@ fn the_test_command_is_the_same_everywhere() {
     assert_eq!(command("README.md"), command("check"));
 }
 
-/// Each rule finds an example of what it forbids.
+/// Each rule detects an example violation.
 #[test]
 fn each_rule_finds_violations() {
     let cases: [(Rule, &str, &str, usize); 20] = [

@@ -42,7 +42,8 @@ pub fn module_path(file: &File) -> Option<ModulePath<'_>> {
     Some(parts)
 }
 
-/// Resolves a path that appears in `module`. `None` unless it starts with `crate`, `self` or `super`.
+/// Resolves a path that appears in `module`. `None` unless it starts with `crate`, `self` or
+/// `super`.
 pub fn absolute<'a>(module: &[&'a str], path: &'a str) -> Option<ModulePath<'a>> {
     let mut parts = path.split("::").peekable();
     let mut start = match *parts.peek()? {

@@ -1,7 +1,7 @@
-//! What release 0.1.0 wrote: this version must read all of it, and write the same, as long as members of both
-//! can be in a cluster.
+//! Checks data written by release 0.1.0. For as long as members of both versions can share a
+//! cluster, this version must read all of it and write identical bytes.
 //!
-//! `tests/golden/README.md` says how the files were made.
+//! `tests/golden/README.md` describes how the files were generated.
 
 mod commands;
 mod frames;
@@ -40,9 +40,9 @@ use crate::support::released;
 
 const DIR: &str = "/snapshots";
 
-/// Names the golden command of this kind.
+/// Returns the name of the golden command of this kind.
 ///
-/// A new kind must have its bytes in `tests/golden/formats/commands-v1` before it gets a line here.
+/// Before you add a kind here, add its bytes to `tests/golden/formats/commands-v1`.
 fn golden_command(command: &Command) -> &'static str {
     match command {
         Command::V2(write) => match write.op {
@@ -102,7 +102,7 @@ fn golden_auth_change(change: &AuthChange) -> &'static str {
     }
 }
 
-/// Members of both versions must come to the same state after each command.
+/// Members of both versions must reach the same state after each command.
 #[test]
 fn commands_are_read_and_have_the_same_effect() {
     let golden = released::values("commands.txt");
@@ -126,7 +126,7 @@ fn commands_are_read_and_have_the_same_effect() {
         names.insert(name.to_owned());
     });
     released::assert_same_text("state-hashes.txt", &hashes);
-    assert!(names.iter().eq(golden.keys()), "each command is in the file, and no other");
+    assert!(names.iter().eq(golden.keys()), "the file has exactly these commands");
     assert!(member_changes.is_empty(), "{member_changes:?}");
 }
 
@@ -140,13 +140,13 @@ fn saved(state: &State) -> Vec<u8> {
 }
 
 #[test]
-fn snapshots_are_read_and_written_in_the_same_bytes() {
+fn snapshots_round_trip_byte_for_byte() {
     let mut golden = released::values("snapshots.txt");
     let mut record_kinds = BTreeSet::new();
     commands::apply_all(&mut |step| {
         let Step::Snapshot { name, state } = step else { return };
         let bytes = golden.remove(name).expect(name);
-        assert!(saved(state) == bytes, "{name} is written in another way");
+        assert!(saved(state) == bytes, "{name} is encoded differently");
         let disk = SimDisk::new();
         let meta = state_file::meta_of(state, CLUSTER, N1);
         let path = meta.name().path(Path::new(DIR));
@@ -154,7 +154,7 @@ fn snapshots_are_read_and_written_in_the_same_bytes() {
         let mut reader = SnapshotReader::open(&disk, &path).unwrap();
         assert_eq!(*reader.meta(), meta, "{name}");
         let loaded = state_file::load(&mut reader, |_, _| {}).expect(name);
-        assert!(saved(&loaded) == bytes, "{name} is read in another way");
+        assert!(saved(&loaded) == bytes, "{name} is decoded differently");
         let mut reader = SnapshotReader::open(&disk, &path).unwrap();
         while let Some(record) = reader.next().unwrap() {
             record_kinds.insert(record[1]);
@@ -165,7 +165,7 @@ fn snapshots_are_read_and_written_in_the_same_bytes() {
 }
 
 #[test]
-fn frames_between_members_are_read_and_written_in_the_same_bytes() {
+fn peer_frames_round_trip_byte_for_byte() {
     let mut golden = released::values("peer-frames.txt");
     for (name, frame) in frames::stream_frames() {
         let bytes = golden.remove(name).expect(name);
@@ -209,7 +209,7 @@ fn frames_between_members_are_read_and_written_in_the_same_bytes() {
 
 /// The headers with which a member connects to another.
 #[test]
-fn handshakes_are_read_and_written_in_the_same_way() {
+fn handshakes_round_trip_unchanged() {
     let text = released::text("peer-http.txt");
     let (request, _) = text.split_once("\n----\n").unwrap();
     let headers: BTreeMap<&str, &str> =
@@ -225,7 +225,7 @@ fn handshakes_are_read_and_written_in_the_same_way() {
     }
 }
 
-/// `tests/server/released_data_dirs.rs` compares everything in them.
+/// `tests/server/released_data_dirs.rs` compares their complete contents.
 #[test]
 fn data_directories_are_recovered_to_the_same_state() {
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);

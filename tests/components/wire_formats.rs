@@ -1,5 +1,5 @@
-//! The format of messages between members: bytes of old versions stay readable, everything written can
-//! be read back, and no input makes the decoder panic or allocate much more memory than its length.
+//! The peer message format: bytes from old versions remain readable, every message round-trips, and
+//! no input makes the decoder panic or allocate much more memory than its length.
 //!
 //! `UPDATE_GOLDEN=1` writes missing files; it never changes existing ones.
 
@@ -256,7 +256,7 @@ fn every_flipped_bit_is_detected() {
 }
 
 #[test]
-fn unknown_and_too_long_frames_are_permanent_errors() {
+fn unknown_and_oversized_frames_are_permanent_errors() {
     let error = |bytes: &[u8]| decode_frames(bytes, 7, 100).unwrap_err();
     for (kind, version) in [(0, 1), (9, 1), (255, 1), (1, 0), (4, 2)] {
         assert_eq!(error(&build_frame(kind, version, &[1])), WireError::Unknown { kind, version });
@@ -299,9 +299,10 @@ fn heap_bytes(frame: &PeerFrame) -> usize {
 }
 
 /// Random payloads after a valid header, and valid payloads with a few bytes changed. Each gives a
-/// frame or a typed error, and uses no more memory than the shortest records that fit into the payload.
+/// frame or a typed error, and uses no more memory than the shortest records that fit into the
+/// payload.
 #[test]
-fn no_payload_causes_a_panic_or_much_memory() {
+fn no_payload_causes_a_panic_or_a_large_allocation() {
     let mut random = Random(1);
     let valid: Vec<Vec<u8>> = frames().iter().map(|(_, frame)| encode_frame(frame)).collect();
     let valid: Vec<&Vec<u8>> = valid.iter().filter(|bytes| bytes.len() < 2000).collect();
@@ -344,7 +345,7 @@ fn no_payload_causes_a_panic_or_much_memory() {
     assert!(read > 20_000 && rejected > 20_000, "{read} read, {rejected} refused");
 }
 
-/// Random bytes are refused as soon as a whole header has arrived.
+/// Random bytes are rejected as soon as a complete header has arrived.
 #[test]
 fn random_streams_never_cause_a_panic() {
     let mut random = Random(2);
@@ -355,7 +356,8 @@ fn random_streams_never_cause_a_panic() {
     }
 }
 
-/// Headers that announce long payloads, and arrays that announce more elements than there are bytes.
+/// Headers that announce long payloads, and arrays that announce more elements than there are
+/// bytes.
 #[test]
 fn announced_lengths_allocate_no_memory() {
     let peak = || {

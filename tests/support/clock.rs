@@ -1,11 +1,11 @@
-//! Reads the clock and waits, for tests of real processes. No other test file does either.
+//! The only test module that reads the clock or sleeps, for tests of real processes.
 //!
-//! Rule: wait for an event, with a deadline after which the test fails. [`pause`] is only for polling
-//! something that sends no notification: a port that is not open yet, a counter.
+//! Tests wait for events, with a deadline after which they fail. Use [`pause`] only to poll for
+//! something that sends no notification, such as a port opening or a counter changing.
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-/// A point in time after which waiting counts as a failure.
+/// The time at which a wait fails.
 #[derive(Clone, Copy, Debug)]
 pub struct Deadline(Instant);
 
@@ -21,7 +21,7 @@ impl Deadline {
     }
 }
 
-/// Returns the time of the monotonic clock.
+/// Returns the monotonic time.
 #[allow(clippy::disallowed_methods, reason = "a real process runs in real time")]
 pub fn now() -> Instant {
     Instant::now()

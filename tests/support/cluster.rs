@@ -10,8 +10,8 @@ use super::json::Json;
 use super::links::Links;
 use super::server::{Server, free_addrs};
 
-/// Limit for an election, a catch-up or an agreement; generous, because other processes may be
-/// compiling.
+/// The timeout for an election, catch-up or convergence. It is generous because the machine may be
+/// busy.
 pub const SETTLE: Duration = Duration::from_secs(30);
 
 /// A cluster. Members are numbered from 0; member `n` is named `n<n>`.
@@ -20,11 +20,11 @@ pub struct Cluster {
     /// The network between the members.
     pub links: Links,
     flags: Vec<String>,
-    /// The `initial-cluster` of the members that started the cluster.
+    /// The `initial-cluster` value of the founding members.
     initial_members: String,
 }
 
-/// Ten times shorter election timeouts, to keep tests short.
+/// Election timeouts reduced tenfold, to keep tests short.
 pub const FAST: [&str; 2] = ["--heartbeat-interval=20", "--election-timeout=200"];
 
 impl Cluster {
@@ -36,7 +36,7 @@ impl Cluster {
         cluster
     }
 
-    /// Configures a new cluster of `size` members, and starts none of them.
+    /// Configures a new cluster of `size` members without starting them.
     pub fn stopped(size: usize, flags: &[&str]) -> Cluster {
         let links = Links::default();
         let addresses: Vec<[SocketAddr; 2]> = (0..size).map(|_| free_addrs()).collect();
@@ -80,8 +80,9 @@ impl Cluster {
         })
     }
 
-    /// Adds a member by a request to member `via`, starts it with an empty directory and returns its
-    /// number. `body` is added to the request's JSON after the peer URL, such as `,"isLearner":true`.
+    /// Adds a member through member `via`, starts it with an empty directory and returns its
+    /// number. `body` is appended to the request's JSON after the peer URL, such as
+    /// `,"isLearner":true`.
     pub fn join(&mut self, via: usize, body: &str) -> usize {
         let n = self.members.len();
         let addresses: [SocketAddr; 2] = free_addrs();
@@ -118,12 +119,12 @@ impl Cluster {
         self.members.len()
     }
 
-    /// Returns the numbers of the running members.
+    /// Returns the indexes of the running members.
     pub fn running(&self) -> Vec<usize> {
         (0..self.len()).filter(|&n| self.members[n].is_running()).collect()
     }
 
-    /// Returns a new client of a member.
+    /// Returns a new client for a member.
     pub fn client(&self, n: usize) -> Client {
         Client::new(self.members[n].client_addr())
     }
@@ -143,7 +144,7 @@ impl Cluster {
         members.iter().map(ListedMember::of).collect()
     }
 
-    /// Returns the id of a member in hex.
+    /// Returns a member's ID in hexadecimal.
     pub fn id(&self, n: usize) -> String {
         let via = self.running()[0];
         let name = format!("n{n}");
@@ -154,12 +155,12 @@ impl Cluster {
         id.unwrap_or_else(|| panic!("no member is named {name}"))
     }
 
-    /// Waits until all members in `among` name the same one of them as leader, and returns it.
+    /// Waits until all members in `among` agree that one of them is the leader, and returns it.
     pub fn leader_among(&self, among: &[usize]) -> usize {
         agreed_leader(among, |n, target| Some(self.client(n).get(target).ok()?.text()))
     }
 
-    /// Waits until all running members name the same leader, and returns it.
+    /// Waits until all running members agree on the leader, and returns it.
     pub fn leader(&self) -> usize {
         self.leader_among(&self.running())
     }
@@ -181,7 +182,7 @@ impl Cluster {
         })
     }
 
-    /// Returns the value of a key by a linearizable read.
+    /// Returns the value of a key, using a linearizable read.
     pub fn get(&self, n: usize, key: &str) -> Option<String> {
         let response = self.eventually(n, |client| {
             let response = client.get(&format!("/v2/keys{key}?quorum=true")).ok()?;
@@ -190,8 +191,8 @@ impl Cluster {
         value_of(&response)
     }
 
-    /// Waits until local reads of all running members return the same complete keyspace, and returns
-    /// it.
+    /// Waits until local reads of all running members return the same complete keyspace, and
+    /// returns it.
     pub fn agree(&self) -> String {
         let same = poll(SETTLE, || {
             let shown = self.running().into_iter().map(|n| {
@@ -205,13 +206,13 @@ impl Cluster {
         same.expect("all members return the same keyspace")
     }
 
-    /// Returns the `initial-cluster` of the members that started the cluster.
+    /// Returns the `initial-cluster` value of the founding members.
     pub fn initial_cluster(&self) -> &str {
         &self.initial_members
     }
 }
 
-/// Returns the value in a response of `/v2/keys`.
+/// Returns the value in a `/v2/keys` response.
 pub fn value_of(response: &Response) -> Option<String> {
     let json = Json::parse(response.text().trim_end())?;
     json.get("node")?.get("value")?.as_str().map(str::to_owned)
@@ -220,7 +221,7 @@ pub fn value_of(response: &Response) -> Option<String> {
 /// A member as `/v2/members` lists it.
 #[derive(Clone, Debug)]
 pub struct ListedMember {
-    /// The member id in hex.
+    /// The member ID in hexadecimal.
     pub id: String,
     /// Empty until the member has started.
     pub name: String,
@@ -239,8 +240,8 @@ impl ListedMember {
     }
 }
 
-/// Waits until all members in `among` name the same one of them as leader, and returns it. `get` requests a path from a
-/// member.
+/// Waits until all members in `among` agree that one of them is the leader, and returns it. `get`
+/// requests a path from a member.
 pub fn agreed_leader(among: &[usize], get: impl Fn(usize, &str) -> Option<String>) -> usize {
     let leader = poll(SETTLE, || {
         let named = among.iter().map(|&n| {

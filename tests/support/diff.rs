@@ -1,6 +1,6 @@
-//! Shows two texts as one, line by line: ` ` in both, `-` only expected, `+` only received.
+//! A line-by-line diff: ` ` marks common lines, `-` expected lines, and `+` received lines.
 
-/// The difference between `expected` and `received`. Meant for conversations of some dozen lines.
+/// Returns the diff between `expected` and `received`. Intended for a few dozen lines.
 pub fn lines(expected: &str, received: &str) -> String {
     let (old, new): (Vec<_>, Vec<_>) = (expected.lines().collect(), received.lines().collect());
     // common[i][j]: the length of the longest common subsequence of old[i..] and new[j..]

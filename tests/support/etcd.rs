@@ -86,8 +86,8 @@ impl Drop for Etcd {
 }
 
 /// Returns etcd's tool for `snapshot status` and `snapshot restore`: `etcdutl`, or `etcdctl` before
-/// etcd 3.5. It must be in the same directory as `$ETCD`, or else in `PATH`. `None` means that it is
-/// not installed and the test is to be skipped.
+/// etcd 3.5. It must be in the same directory as `$ETCD`, or else in `PATH`. `None` means that it
+/// is not installed and the test is to be skipped.
 pub fn snapshot_tool() -> Option<PathBuf> {
     let mut tools = ["etcdutl", "etcdctl"].into_iter().map(|name| etcd_path().with_file_name(name));
     let tool = tools.find(|tool| runs(Command::new(tool).arg("version")));

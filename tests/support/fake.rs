@@ -22,7 +22,7 @@ impl Default for FakeEndpoint {
 }
 
 impl FakeEndpoint {
-    /// Starts to listen on a loopback port, until the test process ends.
+    /// Listens on a loopback port until the test process exits.
     pub fn new() -> FakeEndpoint {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let addr = listener.local_addr().unwrap();
@@ -40,12 +40,12 @@ impl FakeEndpoint {
         FakeEndpoint { addr, requests }
     }
 
-    /// Returns the address on which it listens.
+    /// Returns the listen address.
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }
 
-    /// Passes all requests to `respond`, one after the other, until the test process ends. Returns the address.
+    /// Passes each request to `respond` in turn until the test process exits. Returns the address.
     pub fn serve(self, respond: impl Fn(ReceivedRequest) + Send + 'static) -> SocketAddr {
         let addr = self.addr;
         thread::spawn(move || self.requests.into_iter().for_each(respond));
@@ -62,13 +62,13 @@ impl FakeEndpoint {
         self.requests.try_recv().ok()
     }
 
-    /// Returns whether a request has arrived that the test has not received yet. Removes that request.
+    /// Returns whether an unreceived request has arrived, and discards it.
     pub fn has_more(&self) -> bool {
         self.try_next().is_some()
     }
 }
 
-/// A request that waits for its response. Its connection closes when it is dropped.
+/// A request awaiting its response. Dropping it closes the connection.
 #[derive(Debug)]
 pub struct ReceivedRequest {
     /// The request line and the header lines.
@@ -120,7 +120,7 @@ impl ReceivedRequest {
         &mut self.stream
     }
 
-    /// Sends bytes as they are.
+    /// Sends raw bytes.
     pub fn send_raw(&mut self, bytes: &str) {
         self.stream.write_all(bytes.as_bytes()).unwrap();
     }
@@ -133,7 +133,7 @@ impl ReceivedRequest {
         ));
     }
 
-    /// Sends the head of the response to a watch.
+    /// Sends the head of a watch response.
     pub fn begin_watch_response(&mut self, index: u64) {
         self.send_raw(&format!(
             "HTTP/1.1 200 OK\r\nX-Etcd-Index: {index}\r\nX-Etcd-Cluster-Id: 7\r\nTransfer-Encoding: chunked\r\n\r\n"

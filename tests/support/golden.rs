@@ -4,12 +4,12 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
 
-/// Returns the path of a golden file or folder.
+/// Returns the path of a golden file or directory.
 pub fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden").join(name)
 }
 
-/// Returns the text files of a folder, sorted. `GOLDEN_FILES=ttl,post` selects files by name.
+/// Returns the sorted text files in a directory. `GOLDEN_FILES=ttl,post` selects files by name.
 pub fn conversations(folder: &str) -> Vec<PathBuf> {
     let only = env::var("GOLDEN_FILES").unwrap_or_default();
     let only: Vec<_> = only.split(',').filter(|name| !name.is_empty()).collect();
@@ -25,8 +25,8 @@ pub fn conversations(folder: &str) -> Vec<PathBuf> {
     files
 }
 
-/// Compares a text with a file of `formats/`. With `UPDATE_GOLDEN` the file is written if it is missing, but never
-/// changed: old formats must stay readable.
+/// Compares text with a file in `formats/`. `UPDATE_GOLDEN` writes the file if it is missing but
+/// never changes it, because old formats must remain readable.
 pub fn check_format(name: &str, actual: &str) {
     let path = path("formats").join(name);
     if !path.exists() && env::var_os("UPDATE_GOLDEN").is_some() {

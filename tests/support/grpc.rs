@@ -1,5 +1,5 @@
-//! A small gRPC client for tests of the v3 API, directly on h2 and Protobuf. It can also send invalid
-//! requests, and shows exactly what the server sent.
+//! A small gRPC client for tests of the v3 API, directly on h2 and Protobuf. It can also send
+//! invalid requests, and shows exactly what the server sent.
 //!
 //! - [`Grpc`]: one connection. Calls may be made from any thread; each blocks at most [`TIMEOUT`].
 //! - [`Call`]: one running RPC, with messages in both directions.
@@ -46,8 +46,8 @@ impl Status {
         Status { code, message: message.into_owned(), http }
     }
 
-    /// Status of a call whose stream was reset or whose connection was lost: no code, the message says
-    /// why.
+    /// The status of a call whose stream was reset or whose connection was lost. It has no code,
+    /// and its message gives the cause.
     fn lost(error: &h2::Error) -> Status {
         Status { code: None, message: error.to_string(), http: 0 }
     }
@@ -149,7 +149,8 @@ impl Grpc {
         self.request(Method::POST, metadata, path, false).expect("the connection is open")
     }
 
-    /// Starts any HTTP/2 request. Metadata replaces the headers that a correct gRPC client sends.
+    /// Starts an arbitrary HTTP/2 request. Metadata replaces the headers that a correct gRPC client
+    /// sends.
     pub fn request(
         &self,
         method: Method,
@@ -189,7 +190,8 @@ impl Grpc {
         answered.map(drop)
     }
 
-    /// Waits until the server has closed the connection, and returns the error if the server sent one.
+    /// Waits until the server has closed the connection, and returns the error if the server sent
+    /// one.
     pub fn wait_closed(&mut self) -> Option<h2::Error> {
         let closed = self.closed.take().expect("it closes once");
         self.wait("the end of the connection", closed).expect("its thread says")
@@ -211,7 +213,7 @@ enum PartialResponse {
     Body(u16, RecvStream),
 }
 
-/// A running RPC. It is cancelled when dropped.
+/// An RPC in progress. Dropping it cancels the call.
 pub struct Call {
     runtime: Handle,
     sending: SendStream<Bytes>,
@@ -226,7 +228,7 @@ impl Call {
         self.send_bytes(framed(message), false);
     }
 
-    /// Sends bytes as they are, framed or not.
+    /// Sends raw bytes, framed or not.
     pub fn send_bytes(&mut self, bytes: Bytes, end: bool) {
         _ = self.sending.send_data(bytes, end); // fails when the server has ended the call: the response says why
     }
@@ -268,7 +270,7 @@ impl Call {
         wait(&runtime, "a message or the end of the call", self.next())
     }
 
-    /// Returns HTTP status, headers and whole body, for responses that are not gRPC.
+    /// Returns the HTTP status, headers and complete body of a non-gRPC response.
     pub fn http_response(self) -> (u16, HeaderMap, Vec<u8>) {
         let PartialResponse::Head(response) = self.incoming else {
             panic!("the head was read already")
@@ -333,7 +335,7 @@ pub fn framed<M: Message>(message: &M) -> Bytes {
     frame(0, &message.encode_to_vec())
 }
 
-/// Puts any bytes into a gRPC frame.
+/// Wraps arbitrary bytes in a gRPC frame.
 pub fn frame(compressed: u8, bytes: &[u8]) -> Bytes {
     let mut out = BytesMut::new();
     out.put_u8(compressed);

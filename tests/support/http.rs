@@ -1,10 +1,11 @@
 //! A small HTTP/1.1 client on a plain socket, for tests that check exact bytes.
 //!
-//! It sends exactly what it is given, valid or not, returns exactly what the server sent, and can read
-//! a response step by step, as a watch needs. No call blocks longer than its timeout.
+//! It sends exactly what it is given, valid or not, returns exactly what the server sent, and can
+//! read a response step by step, as a watch needs. No call blocks longer than its timeout.
 //!
 //! - [`Client`]: one keep-alive connection for requests and complete responses.
-//! - [`StreamingResponse`]: a response whose head has arrived and whose body is still being received.
+//! - [`StreamingResponse`]: a response whose head has arrived and whose body is still being
+//!   received.
 //! - [`exchange_raw`]: sends any bytes and returns whatever comes back.
 
 use std::fmt::Write as _;
@@ -14,13 +15,13 @@ use std::time::Duration;
 
 use super::clock::Deadline;
 
-/// How long a test waits for something that should happen at once.
+/// How long a test waits for something that should happen immediately.
 pub const TIMEOUT: Duration = Duration::from_secs(15);
 
-/// Longer bodies are an error, so that a faulty server cannot fill the memory.
+/// Longer bodies are an error, so that a faulty server cannot exhaust memory.
 const BODY_BYTES_MAX: usize = 256 << 20;
 
-/// A request, sent as it is: nothing is escaped, checked or corrected.
+/// A request that is sent verbatim: nothing is escaped, checked or corrected.
 #[derive(Clone, Debug)]
 pub struct Request {
     method: String,
@@ -49,7 +50,7 @@ impl Request {
         self
     }
 
-    /// Sets a form as body, with its content type.
+    /// Sets a form as the body, with its content type.
     #[must_use]
     pub fn form(self, fields: &[(&str, &str)]) -> Self {
         let pairs: Vec<_> =
@@ -85,7 +86,7 @@ impl Request {
     }
 }
 
-/// Escapes a name or value of a form; a space becomes `+`.
+/// Escapes a form name or value; a space becomes `+`.
 pub fn escape(text: &str) -> String {
     let mut out = String::with_capacity(text.len());
     for &byte in text.as_bytes() {
@@ -156,7 +157,8 @@ impl Response {
 enum Framing {
     /// After this number of bytes.
     Length(usize),
-    /// Chunked: this number of bytes is left in the current chunk; 0 means that a size line comes next.
+    /// Chunked: this number of bytes is left in the current chunk; 0 means that a size line comes
+    /// next.
     Chunked(usize),
     /// When the server closes the connection.
     UntilClose,
@@ -164,7 +166,7 @@ enum Framing {
     Done,
 }
 
-/// A response whose head was received and whose body is read step by step.
+/// A response whose head has been received and whose body is read incrementally.
 #[derive(Debug)]
 pub struct StreamingResponse {
     /// Status line and headers.
@@ -210,7 +212,8 @@ impl StreamingResponse {
         Ok(Self { head, connection, framing, reusable, decoded: Vec::new() })
     }
 
-    /// Returns the next line of the body without its newline, or `None` if the body ends before one.
+    /// Returns the next line of the body without its newline, or `None` if the body ends before
+    /// one.
     pub fn next_line(&mut self, wait: Duration) -> io::Result<Option<Vec<u8>>> {
         let deadline = Deadline::after(wait);
         loop {
@@ -225,7 +228,7 @@ impl StreamingResponse {
         }
     }
 
-    /// Reads the body up to its end.
+    /// Reads the rest of the body.
     pub fn read_rest(&mut self, wait: Duration) -> io::Result<Vec<u8>> {
         let deadline = Deadline::after(wait);
         while self.read_more(deadline)? {}
@@ -298,7 +301,7 @@ pub struct Client {
 }
 
 impl Client {
-    /// Creates a client of the server at `addr`. Connects on the first request.
+    /// Creates a client for the server at `addr`. It connects on the first request.
     pub fn new(addr: SocketAddr) -> Self {
         Self { addr, connection: None }
     }
@@ -338,7 +341,7 @@ impl Client {
     }
 }
 
-/// What the server sent in response to raw bytes.
+/// The server's response to raw bytes.
 #[derive(Debug)]
 pub struct RawResponse {
     /// Every byte until the server closed the connection or stopped sending.
@@ -365,8 +368,8 @@ impl RawResponse {
 }
 
 /// Sends bytes on a new connection and collects the response until the server closes, is silent for
-/// `quiet` after the first byte, or sends nothing for [`TIMEOUT`]. With `half_close` the sending side
-/// is closed after the last byte.
+/// `quiet` after the first byte, or sends nothing for [`TIMEOUT`]. With `half_close` the sending
+/// side is closed after the last byte.
 ///
 /// A server may respond and close before it has read everything, so a failed send is not an error.
 pub fn exchange_raw(
@@ -396,7 +399,7 @@ pub fn exchange_raw(
     Ok(RawResponse { bytes: connection.unread, closed })
 }
 
-/// A socket, and the bytes that were read from it but not used yet.
+/// A socket with a buffer of unconsumed bytes.
 #[derive(Debug)]
 struct Connection {
     stream: TcpStream,
@@ -434,7 +437,7 @@ impl Connection {
         }
     }
 
-    /// Returns the bytes before `end`, and removes `end` too.
+    /// Returns the bytes before `end`, and consumes `end` too.
     fn take_until(&mut self, end: &[u8], deadline: Deadline) -> io::Result<Vec<u8>> {
         loop {
             if let Some(at) = self.unread.windows(end.len()).position(|w| w == end) {
@@ -446,7 +449,7 @@ impl Connection {
         }
     }
 
-    /// Moves between 1 and `limit` bytes to `into`, as soon as any are there.
+    /// Moves between 1 and `limit` bytes to `into` as soon as any are available.
     fn take_some(
         &mut self,
         limit: usize,

@@ -1,5 +1,5 @@
-//! A JSON tree that keeps the order of object members and the spelling of scalars: written again, it is
-//! byte for byte what was read (if that had no whitespace).
+//! A JSON tree that preserves the order of object members and the spelling of scalars, so that
+//! input without whitespace round-trips byte for byte.
 
 /// A JSON value. Strings keep their quotes and escapes, numbers their digits.
 #[derive(Clone, Debug, PartialEq)]
@@ -32,13 +32,13 @@ impl Json {
         text.strip_prefix('"')?.strip_suffix('"')
     }
 
-    /// Returns a whole number.
+    /// Returns an integer.
     pub fn as_i64(&self) -> Option<i64> {
         let Self::Scalar(text) = self else { return None };
         text.parse().ok()
     }
 
-    /// Makes a string value; `text` must need no escapes.
+    /// Creates a string value; `text` must not need escaping.
     pub fn string(text: &str) -> Self {
         Self::Scalar(format!("\"{text}\""))
     }

@@ -1,7 +1,7 @@
 //! TCP proxies between the members of a cluster, which a test can cut to simulate network failures.
 //!
-//! Each member has one proxy, whose address the other members use as its peer URL. The proxy reads from
-//! the handshake which member is calling.
+//! Each member has one proxy, whose address the other members use as its peer URL. The proxy reads
+//! from the handshake which member is calling.
 
 use std::collections::BTreeSet;
 use std::io::{Read, Write};
@@ -9,13 +9,13 @@ use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpListener, TcpStream};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread;
 
-/// Reading stops at this length: a handshake is much shorter.
+/// The maximum number of bytes read for a handshake, which is much shorter.
 const HEAD_MAX: usize = 16 << 10;
 
 /// The cut links and the open connections.
 #[derive(Debug, Default)]
 struct Shared {
-    /// Pairs (from, to) of member ids in hex whose link is cut.
+    /// The cut links, as (from, to) pairs of hexadecimal member IDs.
     cut: BTreeSet<(String, String)>,
     open: Vec<(String, String, TcpStream, TcpStream)>,
 }
@@ -25,8 +25,8 @@ struct Shared {
 pub struct Links(Arc<Mutex<Shared>>);
 
 impl Links {
-    /// Starts a proxy to a member's peer port and returns the proxy's address. The handshake names both
-    /// members.
+    /// Starts a proxy to a member's peer port and returns the proxy's address. The handshake names
+    /// both members.
     pub fn proxy_to(&self, target: SocketAddr) -> SocketAddr {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).unwrap();
         let address = listener.local_addr().unwrap();

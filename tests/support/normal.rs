@@ -1,8 +1,9 @@
-//! Normalizes responses: values that differ from run to run or from server to server are checked and
-//! then replaced by a placeholder, so that a golden file is valid for any server with the same API.
+//! Normalizes responses: values that differ from run to run or from server to server are checked
+//! and then replaced by a placeholder, so that a golden file is valid for any server with the same
+//! API.
 //!
-//! Indexes become relative to the index at the start of their case, ids and addresses become names, and
-//! times become `<time>` after a check that they are right.
+//! Indexes become relative to the index at the start of their case, ids and addresses become names,
+//! and times become `<time>` after a check that they are right.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -11,13 +12,13 @@ use super::clock::unix_seconds;
 use super::http::Head;
 use super::json::Json;
 
-/// Repetitions of one character from this length on are written `<c*N>`.
+/// The minimum length of a run of one character that is abbreviated as `<c*N>`.
 const RUN_LEN_MIN: usize = 100;
 
-/// Values of the tested server that a golden file refers to by name.
+/// Server-specific values that a golden file refers to by name.
 #[derive(Clone, Debug, Default)]
 pub struct ServerNames {
-    /// Text and its placeholder: member id, URLs.
+    /// Each text and its placeholder: the member ID and URLs.
     pub literals: Vec<(String, &'static str)>,
     /// The member's name; replaced only where it is the value of `name`.
     pub member_name: String,
@@ -153,8 +154,8 @@ pub fn all_headers(head: &Head, base: &Base) -> Vec<String> {
     let mut lines = Vec::new();
     for (name, value) in &head.headers {
         let value = match name.as_str() {
-            // These depend on the connection, or are headers for browsers and proxies that etcd does
-            // not send.
+            // These depend on the connection, or are headers for browsers and proxies that etcd
+            // does not send.
             "Connection"
             | "Vary"
             | "Access-Control-Expose-Headers"
@@ -178,7 +179,7 @@ pub fn all_headers(head: &Head, base: &Base) -> Vec<String> {
     lines
 }
 
-/// Returns a body, or a part of one, as lines none of which is blank.
+/// Returns a body, or part of one, as non-blank lines.
 pub fn body(bytes: &[u8], base: &Base, names: &ServerNames, request: &RequestInfo) -> String {
     if bytes.is_empty() {
         return "(empty)".into();
@@ -300,7 +301,7 @@ impl Normalizer<'_> {
                 });
                 Json::Array(nodes)
             }
-            // etcd sorts members by id, which depends on the time of their creation.
+            // etcd sorts members by ID, which depends on when they were created.
             ("members", Json::Array(mut members)) => {
                 members.sort_by_key(|member| member.get("peerURLs").map(ToString::to_string));
                 Json::Array(members)
@@ -309,13 +310,13 @@ impl Normalizer<'_> {
         }
     }
 
-    /// Returns the TTL that the case requested, if `left` can be what remains of it.
+    /// Returns the TTL that the case requested, if `left` is a plausible remainder of it.
     fn ttl(&self, left: i64) -> i64 {
         let may_be = |request: &&i64| (left..=left + self.request.elapsed).contains(*request);
         self.request.ttls.iter().filter(may_be).min().copied().unwrap_or(left)
     }
 
-    /// Returns `<time>` if `text` is a time in UTC that matches the TTL beside it. Without a TTL it
+    /// Returns `<time>` if `text` is a UTC time that matches the adjacent TTL. Without a TTL, it
     /// must be in the past.
     fn expiration(&self, text: &str, node: &Json) -> String {
         let ttl = node.get("ttl").and_then(Json::as_i64).unwrap_or(0);

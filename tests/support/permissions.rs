@@ -1,6 +1,7 @@
-//! Sample requests for every RPC, with the access that each needs. They change nothing that matters.
+//! Sample requests for every RPC, with the access that each requires. They have no significant side
+//! effects.
 //!
-//! The users are root, bob (reads and writes keys below `in/`) and eve, who has no role.
+//! The users are root, bob (who can read and write keys below `in/`) and eve (who has no role).
 
 use bytes::Bytes;
 use callboard::http::v3::{
@@ -15,7 +16,7 @@ use callboard::http::v3::{
 use prost::Message;
 use serde::Serialize;
 
-/// The least access that a request needs.
+/// The minimum access that a request requires.
 #[derive(Clone, Copy, Debug, PartialEq, PartialOrd)]
 pub enum Access {
     /// None: works without a user name.
@@ -161,7 +162,8 @@ pub fn sample_request(rpc: Unary, name: &str) -> SampleRequest {
     }
 }
 
-/// Returns a request to keys outside `in/`, which only root may access; `None` for RPCs without keys.
+/// Returns a request to keys outside `in/`, which only root may access; `None` for RPCs without
+/// keys.
 pub fn forbidden_request(rpc: Unary, name: &str) -> Option<SampleRequest> {
     let key = || Bytes::from("out/k");
     macro_rules! of {

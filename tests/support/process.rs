@@ -1,5 +1,5 @@
-//! Runs any command of `callboard` other than `serve` (`proxy`, `gateway`) as a process. It is killed
-//! at the latest when dropped.
+//! Runs a `callboard` command other than `serve`, such as `proxy` or `gateway`, as a process that
+//! is killed when dropped.
 
 use std::fs::{self, File};
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
@@ -22,7 +22,7 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts `callboard` with these arguments in the working directory `dir`, which also gets the log.
+    /// Starts `callboard` with these arguments in the working directory `dir`, where it also logs.
     #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
     pub fn spawn(dir: &Path, args: &[&str]) -> Process {
         let log = dir.join(format!("log-{}", fs::read_dir(dir).unwrap().count()));
@@ -38,7 +38,8 @@ impl Process {
         Process { child, log }
     }
 
-    /// Waits until the process accepts connections at `addr`. Panics with the log if it exits first.
+    /// Waits until the process accepts connections at `addr`. Panics with the log if it exits
+    /// first.
     pub fn wait_listening(&mut self, addr: SocketAddr) {
         let listening = poll(WAIT, || {
             if let Some(status) = self.child.try_wait().unwrap() {
@@ -46,7 +47,7 @@ impl Process {
             }
             TcpStream::connect(addr).ok()
         });
-        assert!(listening.is_some(), "the process does not listen\n{}", self.log());
+        assert!(listening.is_some(), "the process is not listening\n{}", self.log());
     }
 
     /// Sends SIGTERM and does not wait.
@@ -75,9 +76,9 @@ impl Drop for Process {
     }
 }
 
-/// Returns a free loopback address. Each address is returned once, and its port is outside the range
-/// from which the system picks ports for outgoing connections, so it is still free when a process that
-/// starts later binds it.
+/// Returns a free loopback address. Each address is returned once, and its port is outside the
+/// range from which the system picks ports for outgoing connections, so it is still free when a
+/// process that starts later binds it.
 pub fn free_addr() -> SocketAddr {
     const FIRST: u32 = 10_000;
     const COUNT: u32 = 22_000;

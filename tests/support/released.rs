@@ -1,4 +1,4 @@
-//! The files of release 0.1.0 under `tests/golden/formats/`. They are never changed.
+//! Access to the files written by release 0.1.0 under `tests/golden/formats/`, which never change.
 
 use std::{
     collections::BTreeMap,

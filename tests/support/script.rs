@@ -32,8 +32,8 @@ impl Case {
     }
 }
 
-/// Replays all cases of a golden file. `run` returns the responses of a case. Returns the file with these responses, and the
-/// differences from the expected ones.
+/// Replays all cases of a golden file. `run` returns the responses of a case. Returns the file with
+/// these responses, and the differences from the expected ones.
 pub fn replay(file: &str, mut run: impl FnMut(&Case) -> String) -> (String, String) {
     let (mut blocks, mut differences) = (Vec::new(), String::new());
     for case in cases(file) {

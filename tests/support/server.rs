@@ -1,7 +1,7 @@
 //! Runs a real `callboard serve` process on free loopback ports.
 //!
-//! Its data directory and log are in a temporary directory. The process is killed at the latest when
-//! dropped. When a test fails, the end of the log is printed.
+//! Its data directory and log are in a temporary directory. The process is killed when dropped. If
+//! a test fails, the end of the log is printed.
 
 use std::fs::{self, OpenOptions};
 use std::net::SocketAddr;
@@ -15,13 +15,13 @@ use super::clock::poll;
 use super::http::Client;
 use super::process::free_addr;
 
-/// Limit for a start or an orderly stop; generous, because other processes may be compiling.
+/// The timeout for startup and graceful shutdown. It is generous because the machine may be busy.
 const START_WAIT: Duration = Duration::from_secs(30);
 
 /// Number of log lines printed when a test fails.
 const LOG_LINES_SHOWN: usize = 60;
 
-/// A server process with its ports and directory, which stay the same over restarts.
+/// A server process whose ports and directory are preserved across restarts.
 #[derive(Debug)]
 pub struct Server {
     dir: tempfile::TempDir,
@@ -30,7 +30,7 @@ pub struct Server {
     client: SocketAddr,
     peer: SocketAddr,
     child: Option<Child>,
-    /// Environment variables besides those of the test.
+    /// Additional environment variables.
     variables: Vec<(&'static str, String)>,
 }
 
@@ -77,8 +77,8 @@ impl Server {
         Self { dir, binary, args, client, peer, child: None, variables: Vec::new() }
     }
 
-    /// Starts a single member with an http and an https listener for clients. Returns it with the address for https. `flags`
-    /// must name the certificate.
+    /// Starts a single member with HTTP and HTTPS client listeners, and returns it with the HTTPS
+    /// address. `flags` must specify the certificate.
     pub fn start_with_tls(flags: Vec<String>) -> (Self, SocketAddr) {
         let [tls, plain, peer] = free_addrs();
         let mut server = Self::of_flags(plain, peer, |data_dir| {
@@ -103,14 +103,14 @@ impl Server {
         kill_process(Pid::from_child(self.child.as_ref().expect("it runs")), signal).unwrap();
     }
 
-    /// Waits until the process exits by itself.
+    /// Waits until the process exits on its own.
     pub fn wait_exit(&mut self) -> ExitStatus {
         let status = poll(START_WAIT, || self.exited()).expect("it ends by itself");
         self.child = None;
         status
     }
 
-    /// Returns whether the process was started and not killed since.
+    /// Returns whether the process has been started and not killed.
     pub fn is_running(&self) -> bool {
         self.child.is_some()
     }
@@ -120,13 +120,13 @@ impl Server {
         binary.clone_into(&mut self.binary);
     }
 
-    /// Waits until the log of all starts contains `text`.
+    /// Waits until the cumulative log contains `text`.
     pub fn wait_for_log(&self, text: &str) {
         let logged = poll(START_WAIT, || self.log().contains(text).then_some(()));
         assert!(logged.is_some(), "{text:?} is not logged within {START_WAIT:?}");
     }
 
-    /// Starts the process and returns at once.
+    /// Starts the process without waiting for it.
     pub fn spawn(&mut self) {
         self.spawn_with(&[]);
     }
@@ -178,22 +178,22 @@ impl Server {
         assert!(listening.is_some(), "not listening within {START_WAIT:?}");
     }
 
-    /// Returns the address for clients.
+    /// Returns the client address.
     pub fn client_addr(&self) -> SocketAddr {
         self.client
     }
 
-    /// Returns the address for other members.
+    /// Returns the peer address.
     pub fn peer_addr(&self) -> SocketAddr {
         self.peer
     }
 
-    /// Returns the data directory, for tests that inspect or damage it.
+    /// Returns the data directory, for tests that inspect or corrupt it.
     pub fn data_dir(&self) -> PathBuf {
         self.dir.path().join("data")
     }
 
-    /// Returns the process id.
+    /// Returns the process ID.
     pub fn pid(&self) -> u32 {
         self.child.as_ref().expect("it runs").id()
     }
@@ -203,7 +203,7 @@ impl Server {
         self.child.as_mut()?.try_wait().unwrap()
     }
 
-    /// Kills the process with SIGKILL: it cannot sync or log anything more.
+    /// Kills the process with SIGKILL, so that it cannot sync or log anything further.
     pub fn kill(&mut self) {
         if let Some(mut child) = self.child.take() {
             _ = child.kill();
@@ -211,7 +211,7 @@ impl Server {
         }
     }
 
-    /// Sends SIGTERM and waits for the orderly stop.
+    /// Sends SIGTERM and waits for the graceful shutdown.
     pub fn terminate(&mut self) -> ExitStatus {
         let mut child = self.child.take().expect("it runs");
         kill_process(Pid::from_child(&child), Signal::TERM).unwrap();
@@ -222,14 +222,14 @@ impl Server {
         status.expect("the process ends after SIGTERM")
     }
 
-    /// Starts the process again with the same directory and ports, after killing it if it still runs.
+    /// Restarts the process with the same directory and ports, killing it first if necessary.
     pub fn restart(&mut self) {
         self.kill();
         self.spawn();
         self.wait_ready();
     }
 
-    /// Returns the log of all starts.
+    /// Returns the log, accumulated over all restarts.
     pub fn log(&self) -> String {
         fs::read(self.log_path()).map_or_else(
             |e| format!("(no log: {e})"),

@@ -1,5 +1,5 @@
-//! Makes certificates, and connects plain-text clients to a TLS port through a local tunnel that shows
-//! a client certificate or none.
+//! Generates certificates, and connects plaintext clients to a TLS port through a local tunnel that
+//! can present a client certificate.
 
 use std::{fs, net::SocketAddr, path::Path, sync::Arc, thread};
 
@@ -12,7 +12,7 @@ use tokio::{
 };
 use tokio_rustls::TlsConnector;
 
-/// Writes certificates for tests into `dir`: `ca.crt`, and for each name `NAME.crt` and `NAME.key`.
+/// Writes test certificates to `dir`: `ca.crt`, and `NAME.crt` and `NAME.key` for each name.
 pub fn make_certificates(dir: &Path, names: &[&str]) {
     let mut params = CertificateParams::default();
     params.distinguished_name.push(DnType::CommonName, "root"); // the CA's name is not a user name
@@ -35,8 +35,8 @@ pub fn make_certificates(dir: &Path, names: &[&str]) {
     }
 }
 
-/// Opens a tunnel to `target` that shows the certificate `NAME.crt`, and returns its local address. It
-/// lasts until the test process ends.
+/// Opens a tunnel to `target` that presents the certificate `NAME.crt`, and returns its local
+/// address. It runs until the test process exits.
 pub fn tunnel(target: SocketAddr, dir: &Path, name: &str) -> SocketAddr {
     let file = |name: &'static str, file: String| Some(FileSetting { name, path: dir.join(file) });
     let settings = TlsConfig {
@@ -45,7 +45,7 @@ pub fn tunnel(target: SocketAddr, dir: &Path, name: &str) -> SocketAddr {
         key_file: file("key", format!("{name}.key")),
         ..TlsConfig::default()
     };
-    // The server detects the protocol by itself.
+    // The server detects the protocol automatically.
     let config = client_config(&settings, &[b"h2", b"http/1.1"]).unwrap();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     listener.set_nonblocking(true).unwrap();

@@ -1,7 +1,7 @@
-//! Replays the conversations in `tests/golden/store` and `tests/golden/raft_node` directly with the
-//! engines: no actor, no clock, no disk. `UPDATE_GOLDEN=1` rewrites the responses.
+//! Replays the conversations in `tests/golden/store` and `tests/golden/raft_node` directly against
+//! the engines, without actors, a clock or a disk. `UPDATE_GOLDEN=1` rewrites the responses.
 //!
-//! A file holds cases between blank lines, and one engine runs through all of them.
+//! A file contains cases separated by blank lines, all of which run against one engine.
 //! `tests/golden/README.md` describes the commands.
 
 mod raft_node;

@@ -41,7 +41,8 @@ fn text_of(data: &[u8]) -> String {
 
 fn start(voters: &str, log: &str) -> Result<RaftEngine, String> {
     let log = if log.is_empty() { Vec::new() } else { numbers(log)? };
-    // The log is applied up to the first number, committed up to the second, and ends with the third.
+    // The log is applied up to the first number, committed up to the second, and ends with the
+    // third.
     let [applied, commit, last] = log.try_into().unwrap_or([0; 3]);
     let entries = (applied + 1..=last).map(|index| {
         let data = format!("entry {index}").into();

@@ -1,5 +1,5 @@
-//! One command of each kind, with every optional field both set and missing, in an order in which a member
-//! can apply them.
+//! One command of each kind, with every optional field both present and absent, in an order in
+//! which a member can apply them.
 
 use bytes::Bytes;
 use callboard::{
@@ -33,7 +33,7 @@ pub enum Step<'a> {
     Snapshot { name: &'a str, state: &'a State },
 }
 
-/// A state, and the function that is told of each command applied to it.
+/// A state, and a callback for each command applied to it.
 struct Replay<'a> {
     state: State,
     report: &'a mut dyn FnMut(Step<'_>),
@@ -132,7 +132,7 @@ fn strings(list: &[&str]) -> Vec<String> {
     list.iter().map(|text| (*text).to_owned()).collect()
 }
 
-/// Applies all commands, from a new cluster on.
+/// Applies all commands, starting from a new cluster.
 pub fn apply_all(report: &mut dyn FnMut(Step<'_>)) {
     let first = |id, url| Member { id, peer_urls: strings(&[url]), ..Member::default() };
     let joining = State::new(vec![]);

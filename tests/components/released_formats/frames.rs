@@ -15,7 +15,7 @@ use super::commands::{N1, N2};
 
 const TERM: u64 = 70_000;
 const OLDER_TERM: u64 = 300;
-/// Names a read.
+/// Identifies a read.
 const READ: &[u8] = b"12345678";
 
 fn message(kind: MessageType) -> Message {
@@ -28,7 +28,7 @@ fn entry(term: u64, index: u64, data: Bytes) -> Entry {
     Entry { term, index, data, ..Entry::default() }
 }
 
-/// A `Checkpoint` of the sender.
+/// A `Checkpoint` proposed by the sender.
 fn proposal() -> Bytes {
     let (id, time) = (ProposalId::first_of(7), UnixNanos(1_767_225_600_000_000_000));
     let proposal = Proposal { id, member: N2, time, command: Command::Checkpoint };

@@ -1,5 +1,5 @@
-//! A test member that consists only of storage: it runs random operations on a simulated disk, and a
-//! model knows which data must exist afterwards.
+//! A test member that consists only of storage. It runs random operations on a simulated disk,
+//! while a model tracks which data must exist afterward.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -23,7 +23,7 @@ pub const ROOT: &str = "/data";
 pub const SEGMENT_BYTES: u64 = 4096;
 const SNAPSHOTS_KEPT: usize = 2;
 
-/// How many times longer than usual the tests run.
+/// The factor by which the tests are scaled up.
 pub fn scale() -> u64 {
     let scale = std::env::var("CALLBOARD_CRASH_SCALE").ok();
     scale.and_then(|text| text.parse().ok()).unwrap_or(1)
@@ -46,12 +46,12 @@ pub fn wal_meta() -> WalMeta {
     WalMeta { cluster_id: ClusterId(42), member_id: MemberId(7), voters, learners: vec![] }
 }
 
-/// Returns a handle to the disk, as the storage modules take it.
+/// Returns the disk in the form that the storage modules expect.
 pub fn shared(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }
 
-/// Any error of the storage modules.
+/// Any storage error.
 #[derive(Debug, thiserror::Error)]
 pub enum Failure {
     #[error(transparent)]
@@ -103,7 +103,7 @@ impl LogState {
         self.hard_state = batch.hard_state.unwrap_or(self.hard_state);
     }
 
-    /// Returns what a start from this snapshot must find.
+    /// Returns the state that recovery from this snapshot must find.
     pub fn visible_from(&self, from: Index, from_term: Term) -> (Vec<Entry>, HardState) {
         let mut hard_state = self.hard_state;
         if hard_state.term < from_term {
@@ -116,8 +116,8 @@ impl LogState {
     }
 }
 
-/// The allowed results of a recovery: all log states since the last acknowledged one, and the same for
-/// snapshots.
+/// The allowed results of a recovery: all log states since the last acknowledged one, and the same
+/// for snapshots.
 #[derive(Clone, Debug)]
 pub struct Model {
     pub states: Vec<LogState>,
@@ -176,7 +176,7 @@ impl Model {
     }
 }
 
-/// The result of a successful start.
+/// The result of a successful startup.
 pub struct Recovered {
     pub wal: Wal,
     pub log: RecoveredLog,
@@ -188,7 +188,7 @@ fn snapshot_records(index: Index, term: Term) -> impl Iterator<Item = Vec<u8>> {
     (0..6).map(move |part| format!("{index} {term} {part} ").into_bytes().repeat(40))
 }
 
-/// Starts from the data on the disk, as a member does.
+/// Recovers from the data on the disk, as a member does at startup.
 pub fn recover(disk: &SimDisk) -> Result<Option<Recovered>, Failure> {
     let shared = shared(disk);
     let _data_dir = DataDir::open(disk, Path::new(ROOT), None)?;
@@ -222,7 +222,7 @@ pub struct StorageMember {
     pub disk: SimDisk,
     pub model: Model,
     pub wal: Option<Wal>,
-    /// Whether an append is repeated when the disk is full, as the process does.
+    /// Whether an append is retried when the disk is full, as in the real process.
     pub retries_no_space: bool,
     random: Random,
     term: u64,
@@ -287,7 +287,7 @@ impl StorageMember {
         self.wal.as_mut().expect("started")
     }
 
-    /// Appends a batch and sometimes writes it at once. A recovery may find it from now on.
+    /// Appends a batch and sometimes writes it immediately. From then on, recovery may find it.
     pub fn append(&mut self, batch: &WalBatch<'_>) -> Result<(), Failure> {
         let mut state = self.model.current().clone();
         state.apply(batch);
@@ -414,8 +414,8 @@ impl StorageMember {
         self.release()
     }
 
-    /// Installs a snapshot from a peer, which is ahead of the log or belongs to another term than the
-    /// uncommitted part of the log.
+    /// Installs a snapshot from a peer, which is ahead of the log or belongs to another term than
+    /// the uncommitted part of the log.
     fn install(&mut self) -> Result<(), Failure> {
         let current = self.model.current();
         let (last, commit) = (current.last().0, current.hard_state.commit.0.max(current.base.0));

@@ -1,6 +1,6 @@
-//! Torn writes, flipped bits and misplaced sectors. A torn tail is cut off, but nothing else. Damage is
-//! reported as an error and never causes wrong data, a lost record or a panic. Random bytes never cause
-//! a panic. `CALLBOARD_CRASH_SCALE=10` runs ten times as many cases.
+//! Torn writes, flipped bits and misplaced sectors. A torn tail is truncated, but nothing else is.
+//! Corruption is reported as an error and never causes wrong data, a lost record or a panic. Random
+//! bytes never cause a panic. `CALLBOARD_CRASH_SCALE=10` runs ten times as many cases.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -40,8 +40,8 @@ fn files(disk: &SimDisk, dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     paths.map(|path| (path.clone(), disk.contents(&path).unwrap())).collect()
 }
 
-/// Starts from the disk, which must either be refused or have everything acknowledged. Returns whether
-/// it was refused.
+/// Recovers from the disk, which must either be rejected or contain everything acknowledged.
+/// Returns whether it was rejected.
 fn is_rejected_or_correct(member: &StorageMember, disk: &SimDisk, context: &str) -> bool {
     match recover(disk) {
         Err(error) => {
@@ -64,7 +64,8 @@ fn a_torn_write_loses_only_itself() {
         let mut member = StorageMember::new(SimDisk::new(), seed);
         member.start().unwrap();
         member.run(5 + seed as usize % 40).unwrap();
-        // The last three entries are written separately, so that only the third is torn, or in one batch.
+        // The last three entries are written separately, so that only the third is torn, or in one
+        // batch.
         let one_batch = seed % 2 == 0;
         let first = member.model.current().last().next();
         let entries = member.entries(first, 3);
@@ -81,7 +82,8 @@ fn a_torn_write_loses_only_itself() {
             let context = format!("seed {seed}, {bytes} of {written} bytes");
             let recovered = recover(&disk).unwrap_or_else(|e| panic!("{context}: {e}")).unwrap();
             member.model.check(&recovered).unwrap_or_else(|error| panic!("{context}: {error}"));
-            // If only a part of a sector's stamp is missing, the sector may count as written or not.
+            // If only a part of a sector's stamp is missing, the sector may count as written or
+            // not.
             if one_batch && bytes % SECTOR <= SECTOR - STAMP {
                 let whole = bytes == written as usize;
                 assert_eq!(
@@ -171,9 +173,9 @@ fn misplaced_and_lost_sectors_are_rejected_or_harmless() {
     assert!(rejected > 50);
 }
 
-/// A case that etcd's rule for torn tails gets wrong: a value of zeros, with damage beside it.
+/// A case that etcd's rule for torn tails gets wrong: corruption next to a value of zeros.
 #[test]
-fn corruption_beside_a_value_of_zeros_is_not_a_torn_tail() {
+fn corruption_next_to_a_value_of_zeros_is_not_a_torn_tail() {
     for offset in 0..40 {
         let mut member = StorageMember::new(SimDisk::new(), 1);
         member.start().unwrap();
@@ -272,8 +274,8 @@ proptest! {
         read_as_log_and_snapshot(&segment, &snapshot);
     }
 
-    /// Frames with correct checksums and invalid contents, as a malicious or newer program could write
-    /// them.
+    /// Frames with correct checksums and invalid contents, as a malicious or newer program could
+    /// write them.
     #[test]
     fn invalid_records_in_valid_frames_never_cause_a_panic(
         kind in 1..9_u8,
@@ -281,8 +283,8 @@ proptest! {
         payload in prop::collection::vec(any::<u8>(), 0..200),
     ) {
         let (mut segment, mut snapshot) = valid_files();
-        // In a segment the second frame starts in the next sector; each sector ends with a stamp of 4
-        // bytes.
+        // In a segment the second frame starts in the next sector; each sector ends with a stamp of
+        // 4 bytes.
         let header = u32::from_le_bytes([snapshot[4], snapshot[5], snapshot[6], snapshot[7]]);
         let after = header as usize + frame::HEADER_LEN;
         let corruption = |file: &mut Vec<u8>, salts: [Salt; 2], [offset_in_file, offset]: [usize; 2]| {

@@ -1,6 +1,6 @@
-//! Stops storage at every step of a series of operations, in every way in which a disk can lose data.
-//! It must recover everything that was acknowledged and, of unfinished operations, only a prefix.
-//! `CALLBOARD_CRASH_SCALE=10` runs ten times as many operations.
+//! Crashes storage at every step of a series of operations, in every way that a disk can lose data.
+//! It must recover everything that was acknowledged, and only a prefix of the unfinished
+//! operations. `CALLBOARD_CRASH_SCALE=10` runs ten times as many operations.
 
 use super::common::{Failure, Recovered, StorageMember, recover, scale};
 use callboard::storage::disk::Operation;
@@ -8,7 +8,7 @@ use callboard::storage::sim_disk::{Crash, InjectedFault, SimDisk};
 use callboard::storage::wal::WalError;
 use callboard::types::Index;
 
-/// Number of operations; each takes a few steps of the disk.
+/// The number of operations, each of which takes a few disk steps.
 fn operation_count() -> usize {
     40 * scale() as usize
 }
@@ -19,10 +19,10 @@ fn crashes(step: u64) -> Vec<Crash> {
     [Crash::Process, Crash::LoseAll, Crash::KeepAll].into_iter().chain(random).chain(torn).collect()
 }
 
-/// Starts from the disk and compares the result with the model.
+/// Recovers from the disk and compares the result with the model.
 fn recover_and_check(member: &StorageMember, disk: &SimDisk, context: &str) -> Option<Recovered> {
     let recovered =
-        recover(disk).unwrap_or_else(|error| panic!("{context}: start refused: {error}"));
+        recover(disk).unwrap_or_else(|error| panic!("{context}: startup failed: {error}"));
     let Some(recovered) = recovered else {
         assert!(!member.model.created, "{context}: the WAL is gone");
         return None;
@@ -31,8 +31,9 @@ fn recover_and_check(member: &StorageMember, disk: &SimDisk, context: &str) -> O
     Some(recovered)
 }
 
-/// Crashes a copy of the disk, starts and checks. Then it loses everything that the start did not sync,
-/// starts again and must find the same. Finally the start itself is stopped at each step.
+/// Crashes a copy of the disk, recovers and checks the result. It then discards everything that
+/// recovery did not sync and recovers again, which must give the same result. Finally, it crashes
+/// recovery itself at each step.
 fn crash_and_check(member: &StorageMember, crash: Crash, context: &str) -> u64 {
     let disk = member.disk.fork();
     disk.crash(crash);
@@ -47,7 +48,7 @@ fn crash_and_check(member: &StorageMember, crash: Crash, context: &str) -> u64 {
     assert_eq!(second.log, log, "{context}: the second start finds a different log");
     assert!(second.report.torn.is_none(), "{context}: the torn tail came back");
 
-    // New entries can be appended, whatever was cut off.
+    // New entries can be appended regardless of what was truncated.
     let mut continued = StorageMember::resume(disk.clone(), 1, &member.model, second.wal, &log);
     continued
         .group_commit(2)
@@ -55,7 +56,7 @@ fn crash_and_check(member: &StorageMember, crash: Crash, context: &str) -> u64 {
     disk.crash(Crash::LoseAll);
     recover_and_check(&continued, &disk, context);
 
-    // The same when power is lost much later, after several further segments.
+    // The same holds if power is lost much later, after several more segments.
     let disk = crashed.fork();
     if let Some(first) = recover_and_check(member, &disk, context) {
         let mut continued =
@@ -97,7 +98,8 @@ fn a_crash_at_any_step_loses_nothing_acknowledged() {
     eprintln!("{steps} steps, {cases} starts");
 }
 
-/// Runs operations, one of which fails with this fault. A process stops when its WAL reports an error.
+/// Runs operations, one of which fails with this fault. A process stops when its WAL reports an
+/// error.
 fn run_with_fault(
     step: u64,
     fault: InjectedFault,

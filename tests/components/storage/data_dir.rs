@@ -37,7 +37,7 @@ fn a_new_directory_is_only_accessible_to_its_owner() {
 }
 
 #[test]
-fn a_second_process_gets_the_pid_of_the_first() {
+fn lock_error_names_the_owning_pid() {
     let temporary = tempfile::tempdir().unwrap();
     let first = DataDir::open(&RealDisk, temporary.path(), None).unwrap();
     for second in [

@@ -1,5 +1,5 @@
-//! Old files must always stay readable: files of each format version are kept as hex, with their
-//! decoded contents.
+//! Checks that old files remain readable. Files of each format version are stored as hex, together
+//! with their decoded contents.
 //!
 //! `UPDATE_GOLDEN=1` writes missing files; it never changes existing ones.
 
@@ -20,7 +20,7 @@ use callboard::types::{ClusterId, Index, MemberId, Revision, Term};
 
 use crate::support::golden::{self, check_format, from_hex, to_hex};
 
-/// Returns the length, and the bytes in hex without the zeros at the end.
+/// Returns the length, and the bytes in hex without trailing zeros.
 fn file_to_hex(bytes: &[u8]) -> String {
     let written = bytes.iter().rposition(|byte| *byte != 0).map_or(0, |last| last + 1);
     format!("length {}\n{}", bytes.len(), to_hex(&bytes[..written]))
@@ -33,7 +33,7 @@ fn file_from_hex(text: &str) -> Vec<u8> {
     bytes
 }
 
-/// Copies the golden files of a folder to `dir` on a simulated disk.
+/// Copies the golden files in a directory to `dir` on a simulated disk.
 fn load(folder: &str, dir: &Path) -> SimDisk {
     let disk = SimDisk::new();
     for entry in fs::read_dir(golden::path("formats").join(folder)).unwrap() {
@@ -68,8 +68,8 @@ fn format_record(record: &Record) -> String {
     }
 }
 
-/// Writes the log that was recorded for format version 1: every record kind, two segments, an entry of
-/// zeros, a batch without records.
+/// Writes the log that was recorded for format version 1: every record kind, two segments, an entry
+/// of zeros, a batch without records.
 fn write_wal(disk: &SimDisk) {
     let shared: Arc<dyn Disk> = Arc::new(disk.clone());
     disk.create_dir(Path::new(DIR)).unwrap();

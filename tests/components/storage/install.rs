@@ -1,6 +1,6 @@
-//! Installs a snapshot from a peer, which replaces state and log. The member is stopped at every step,
-//! in every way in which a disk can lose data. It must recover either the complete old state or the
-//! complete new one, the new one if it was acknowledged, and continue from there.
+//! Installs a snapshot from a peer, which replaces the state and the log. The member crashes at
+//! every step, in every way that a disk can lose data. It must recover either the complete old
+//! state or the complete new one (the latter if it was acknowledged), and continue from there.
 
 use std::path::Path;
 
@@ -141,7 +141,7 @@ fn check(
         // No entry of the replaced log is left.
         assert!(recovered.entries.iter().all(|entry| entry.term == Term(3)), "{context}");
     }
-    // The entries for peers that are behind lead exactly up to the last applied one.
+    // The entries retained for lagging peers end exactly at the last applied one.
     let RecentEntries { after, entries: recent } = &recovered.recent;
     assert!(recent.iter().map(|entry| entry.index.0).eq(after.0.0 + 1..=applied), "{context}");
     let term = if applied < 20 { Term(1) } else { Term(3) };

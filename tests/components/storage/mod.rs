@@ -1,4 +1,4 @@
-//! Storage on real and simulated disks: crashes, damage, formats, recovery.
+//! Storage on real and simulated disks: crashes, corruption, formats and recovery.
 
 mod common;
 mod corruption;

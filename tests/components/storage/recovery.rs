@@ -1,7 +1,7 @@
-//! Complete starts from disk: random proposals written through the WAL writer's engine, snapshots as
-//! the Snapshotter saves them, and a crash at some step. The recovered state must match the
-//! acknowledged entries, possibly with some unacknowledged ones after them. `CALLBOARD_CRASH_SCALE=10`
-//! runs ten times as many seeds.
+//! End-to-end recovery from disk: random proposals written through the WAL writer's engine,
+//! snapshots as the Snapshotter saves them, and a crash at some step. The recovered state must
+//! match the acknowledged entries, possibly followed by some unacknowledged ones.
+//! `CALLBOARD_CRASH_SCALE=10` runs ten times as many seeds.
 
 use std::path::Path;
 
@@ -33,7 +33,7 @@ struct Member {
     persisted: u64,
     committed: u64,
     snapshots: usize,
-    /// Whether a start has ever succeeded.
+    /// Whether startup has ever succeeded.
     started: bool,
 }
 
@@ -45,7 +45,7 @@ fn start(disk: &SimDisk) -> Result<(Recovered, Wal), Failure> {
     start::start(disk, initial_state)
 }
 
-/// Returns the result of a start in a comparable form.
+/// Returns the result of a startup in a comparable form.
 fn comparable(recovered: &Recovered) -> (Index, u32, Vec<Entry>, HardState) {
     let Recovered { state, entries, hard_state, .. } = recovered;
     (state.applied_index, codec::digest(state), entries.clone(), *hard_state)
@@ -67,7 +67,7 @@ impl Member {
         }
     }
 
-    /// Starts, compares the result with the acknowledged entries, and continues from there.
+    /// Recovers, compares the result with the acknowledged entries, and continues from there.
     fn start(&mut self, context: &str) -> Result<(), Failure> {
         let (recovered, wal) = start(&self.disk)?;
         self.check(&recovered, context);
@@ -236,13 +236,13 @@ fn apply(state: &mut State, entry: &Entry) {
 }
 
 #[test]
-fn a_start_recovers_exactly_the_acknowledged_entries() {
+fn startup_recovers_exactly_the_acknowledged_entries() {
     let (mut starts, mut snapshots, mut entries, mut tails) = (0, 0, 0, 0);
     for seed in 0..150 * scale() {
         let mut member = Member::new(seed);
         for run in 0..6 {
             let context = format!("seed {seed}, life {run}");
-            // Stops at a random step, during the start or after it.
+            // Crashes at a random step, during or after startup.
             let steps = if member.random.below(4) == 0 { 20 } else { 400 };
             member.disk.stop_at(member.disk.steps() + member.random.below(steps));
             let result = member.start(&context).and_then(|()| member.run(40));
@@ -256,7 +256,7 @@ fn a_start_recovers_exactly_the_acknowledged_entries() {
             member.check(&recovered, &context);
             tails += u64::from(recovered.report.torn.is_some());
             drop(wal);
-            // The next start must find the same, without any write in between.
+            // The next startup must find the same state, without any write in between.
             member.disk.crash(Crash::LoseAll);
             let (second, _) =
                 start(&member.disk).unwrap_or_else(|e| panic!("{context}, again: {e}"));
@@ -271,7 +271,7 @@ fn a_start_recovers_exactly_the_acknowledged_entries() {
 }
 
 #[test]
-fn a_start_falls_back_from_a_corrupt_snapshot() {
+fn startup_falls_back_from_a_corrupt_snapshot() {
     let (mut fallbacks, mut rejected) = (0, 0);
     for seed in 0..100 * scale() {
         let mut member = Member::new(seed);
@@ -299,7 +299,7 @@ fn a_start_falls_back_from_a_corrupt_snapshot() {
         assert_eq!(
             snapshot_dir(&member.disk).list().unwrap(),
             [older],
-            "the damaged snapshot is renamed"
+            "the corrupt snapshot is renamed"
         );
         fallbacks += 1;
 
@@ -317,18 +317,18 @@ fn a_start_falls_back_from_a_corrupt_snapshot() {
                 assert_eq!(
                     snapshot_dir(&member.disk).list().unwrap(),
                     [older],
-                    "a refused start changes nothing"
+                    "a failed startup changes nothing"
                 );
                 rejected += 1;
             }
         }
     }
-    eprintln!("{fallbacks} fell back, {rejected} refused");
-    assert!(fallbacks > 50 && rejected > 50, "{fallbacks} fell back, {rejected} refused");
+    eprintln!("{fallbacks} fell back, {rejected} rejected");
+    assert!(fallbacks > 50 && rejected > 50, "{fallbacks} fell back, {rejected} rejected");
 }
 
-/// After an installed snapshot the log begins at that snapshot. If the snapshot is damaged, the log
-/// alone is useless.
+/// After a snapshot is installed, the log begins at that snapshot. If the snapshot is corrupt, the
+/// log alone is useless.
 #[test]
 fn a_log_without_its_installed_snapshot_is_rejected() {
     let disk = SimDisk::new();

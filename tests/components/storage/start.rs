@@ -1,4 +1,4 @@
-//! Starts a member's storage as the program does, and writes batches as WalWriter does.
+//! Starts a member's storage as the server does, and writes batches as WalWriter does.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub fn snapshot_dir(disk: &SimDisk) -> SnapshotDir {
     SnapshotDir::new(shared(disk), &snap_dir())
 }
 
-/// Starts from the data on the disk. `initial` is the state before the first entry.
+/// Recovers from the data on the disk. `initial` is the state before the first entry.
 pub fn start(disk: &SimDisk, initial: fn() -> State) -> Result<(Recovered, Wal), Failure> {
     let _data_dir = DataDir::open(disk, Path::new(ROOT), None)?;
     if !Wal::exists(disk, &wal_dir())? {

@@ -113,7 +113,8 @@ fn a_later_entry_replaces_its_index_and_all_after_it() {
         let expected = [entries(1, 1..=10, 300), entries(2, 11..=12, 300)].concat();
         drop(wal);
         assert_eq!(log_dir.reopen(0, 0).unwrap().1.entries, expected);
-        // From a snapshot in the replaced part no entry of the old term may appear.
+        // When replaying from a snapshot in the replaced range, no entry from the old term may
+        // appear.
         assert_eq!(log_dir.reopen(12, 2).unwrap().1.entries, []);
         assert_eq!(log_dir.reopen(11, 2).unwrap().1.entries, expected[11..]);
     }
@@ -190,7 +191,7 @@ fn the_open_segment_is_prefilled_when_idle() {
 }
 
 #[test]
-fn under_load_space_is_filled_ahead_of_small_batches_only() {
+fn space_is_prefilled_under_load_only_for_small_batches() {
     for (bytes, is_filled) in [(10_000, true), (100_000, false)] {
         let [log_dir, _] = test_logs();
         let options = WalOptions { segment_bytes: 8 << 20, fsync: true };
@@ -205,7 +206,8 @@ fn under_load_space_is_filled_ahead_of_small_batches_only() {
                 fills += 1;
             }
         }
-        // Nothing in the first MiB, then 128 KiB at a time. Only once if the file system reports no unwritten space.
+        // Nothing in the first MiB, then 128 KiB at a time. Only once if the file system reports no
+        // unwritten space.
         let expected = if is_filled { 1..=18 } else { 0..=0 };
         assert!(expected.contains(&fills), "{fills} fills between batches of {bytes} bytes");
         let name = log_dir.disk.list(&log_dir.dir).unwrap().remove(0);

@@ -71,7 +71,7 @@ struct Watcher {
 struct Comparison {
     model: Store,
     engine: StoreEngine,
-    /// The same state, with the current batch already applied, to choose further commands.
+    /// The same state with the current batch already applied, used to choose further commands.
     ahead: State,
     clock: Clock,
     watchers: BTreeMap<u64, Watcher>,

@@ -23,7 +23,7 @@ pub struct Version {
 /// All keys at one revision.
 pub type Keys = BTreeMap<Vec<u8>, Version>;
 
-/// The result of an operation. A number in the first position is a revision.
+/// The result of an operation. A leading number is a revision.
 #[derive(Debug, PartialEq)]
 pub enum Outcome {
     Range(u64, Vec<Version>, bool, u64),

@@ -131,8 +131,8 @@ fn members(raft: &Raft<Store>, random: &mut Random) -> ConfState {
     state
 }
 
-/// Returns a forged message. With `is_calm` most messages have the member's own term, so that it can
-/// stay leader for a while.
+/// Returns a forged message. With `is_calm` most messages have the member's own term, so that it
+/// can stay leader for a while.
 pub fn message(raft: &Raft<Store>, is_calm: bool, random: &mut Random) -> Message {
     use MessageType as T;
     let kind = kind(raft, random);

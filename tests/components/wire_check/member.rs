@@ -1,5 +1,5 @@
-//! A test member that drives the `raft` crate like RaftNode: asynchronous Readies, a slow disk, a state
-//! machine that falls behind, and the message check in front.
+//! A test member that drives the `raft` crate as RaftNode does: with asynchronous Readies, a slow
+//! disk, a lagging state machine, and validation of incoming messages.
 
 use std::collections::VecDeque;
 
@@ -174,7 +174,7 @@ impl Member {
         }
     }
 
-    /// Does one random step of the member itself, such as a tick or a proposal.
+    /// Performs one random local step, such as a tick or a proposal.
     pub fn step(&mut self, random: &mut Random, counter: u64) {
         let is_leader = self.node.raft.state == StateRole::Leader;
         match random.below(100) {
@@ -288,7 +288,7 @@ impl Member {
     }
 }
 
-/// Returns the membership change that these context bytes stand for.
+/// Returns the membership change that these context bytes represent.
 fn change(context: &[u8]) -> Option<ConfChangeV2> {
     let &[kind, id] = context else { return None };
     let kinds =

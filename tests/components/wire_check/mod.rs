@@ -1,5 +1,5 @@
-//! Tests the check of incoming Raft messages: whatever message arrives, valid or forged, the `raft`
-//! crate must not panic, and messages of correct members must be accepted.
+//! Tests the validation of incoming Raft messages: no message, valid or forged, may make the `raft`
+//! crate panic, and messages from correct members must be accepted.
 //!
 //! `CALLBOARD_WIRE_MESSAGES` sets the number of forged messages.
 
@@ -114,7 +114,7 @@ fn forged_messages_never_cause_a_panic() {
     }
     let passed: u64 = counts.passed.values().sum();
     eprintln!(
-        "{passed} passed, {} refused, {} lost tails, dropped {:?}\n{:?}",
+        "{passed} passed, {} rejected, {} lost tails, dropped {:?}\n{:?}",
         counts.rejected, counts.lost_tails, counts.dropped, counts.passed
     );
     // Make sure that enough messages reached the crate:
@@ -158,8 +158,8 @@ fn without_the_check_the_crate_panics() {
     assert!(panics > 150, "{panics} of 200 members panicked");
 }
 
-/// Three correct members whose messages get lost, reordered and duplicated. No message may be refused,
-/// and entries must be committed.
+/// Three correct members whose messages are lost, reordered and duplicated. No message may be
+/// rejected, and entries must be committed.
 #[test]
 fn messages_of_correct_members_are_accepted() {
     let mut dropped: BTreeMap<DropReason, u64> = BTreeMap::new();
@@ -170,7 +170,8 @@ fn messages_of_correct_members_are_accepted() {
         let voters = vec![1, 2, 3];
         let member = |id| {
             let mut member = Member::new(id, voters.clone(), vec![], &[], 0);
-            // the crate does not support membership changes that are proposed this fast and applied this late
+            // The crate cannot handle membership changes that are proposed this fast and applied
+            // this late.
             member.proposes_changes = false;
             member
         };
