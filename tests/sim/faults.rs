@@ -69,6 +69,7 @@ impl World {
                 self.members[member].disk.set_full(true);
                 self.after(long, Event::Undo { number });
             }
+            Fault::LeaderDisk { is_full, long } => self.break_leader_disk(is_full, long),
             Fault::DiskError { member, steps, down } => {
                 let member = &mut self.members[member];
                 member.disk.fail_at(member.disk.steps() + steps, DiskFault::Eio);

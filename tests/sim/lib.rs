@@ -19,6 +19,7 @@ mod faults;
 mod healing;
 mod histories;
 pub mod invariants;
+mod leader_disk;
 mod ledger;
 pub mod linearizable;
 mod member;

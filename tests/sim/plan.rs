@@ -2,6 +2,7 @@
 
 use std::fmt;
 
+use super::leader_disk;
 use super::random::Random;
 use super::settings::{MS, SECOND, Settings};
 
@@ -118,6 +119,11 @@ pub enum Fault {
         member: usize,
         long: u64,
     },
+    /// The disk of the current leader is full, or else stalls.
+    LeaderDisk {
+        is_full: bool,
+        long: u64,
+    },
     /// A step of the disk fails, and the process stops.
     DiskError {
         member: usize,
@@ -187,6 +193,7 @@ impl Fault {
             Fault::Lossy { .. } => "lossy network",
             Fault::SlowDisk { .. } => "slow disk",
             Fault::FullDisk { .. } => "full disk",
+            Fault::LeaderDisk { .. } => "bad leader disk",
             Fault::DiskError { .. } => "disk error",
             Fault::BitRot { .. } => "bit rot",
             Fault::CopyDisk { .. } => "copied disk",
@@ -227,6 +234,7 @@ impl Plan {
         if !add_loss(r, settings, &mut plan) {
             add_older_disks(r, settings, &mut plan);
         }
+        plan.extend(leader_disk::draw(seed, settings));
         plan.sort_by_key(|planned| planned.at);
         Plan(plan)
     }
