@@ -3,7 +3,8 @@
 //!
 //! One round of messages serves all reads that arrived before it. With peers, only one round is in
 //! flight at a time, and reads that arrive meanwhile share the next. An unanswered round is retried
-//! with a new context, because the `raft` crate keeps the first index for a duplicate context.
+//! with a new context, because the `raft` crate keeps the first index for a duplicate context. A
+//! late response still counts, or no read would succeed while round trips exceed the retry delay.
 
 use std::{collections::BTreeMap, mem};
 
@@ -20,6 +21,8 @@ pub(super) struct PendingReads {
     waiting: Vec<(ReadId, u64)>,
     /// Rounds without a response, each with the tick at which it began.
     rounds: BTreeMap<u64, (u64, Vec<(ReadId, u64)>)>,
+    /// Rounds that were retried, each with the tick at which it began and its newest read.
+    retried: BTreeMap<u64, (u64, ReadId)>,
     next_round: u64,
     /// The term of the last committed entry.
     committed_term: Term,
@@ -35,6 +38,7 @@ impl PendingReads {
             boot,
             waiting: Vec::new(),
             rounds: BTreeMap::new(),
+            retried: BTreeMap::new(),
             next_round: 0,
             committed_term: Term(0),
             to_apply: BTreeMap::new(),
@@ -64,14 +68,28 @@ impl PendingReads {
         let mut numbers = context.chunks_exact(8).filter_map(|number| number.try_into().ok());
         let mut next = || numbers.next().map(u64::from_be_bytes);
         let own = next() == Some(self.member.0) && next() == Some(self.boot);
-        let round = own.then(next).flatten().and_then(|round| self.rounds.remove(&round));
-        let Some((_, reads)) = round else { return Vec::new() };
+        let round = own.then(next).flatten();
+        let Some(reads) = round.and_then(|round| self.take_reads(round)) else { return Vec::new() };
         let ids: Vec<ReadId> = reads.into_iter().map(|(id, _)| id).collect();
         if index > applied {
             self.to_apply.entry(index).or_default().extend(ids);
             return Vec::new();
         }
         ids
+    }
+
+    /// Removes the reads that a round's response serves. Read IDs ascend, so all reads up to the
+    /// newest of a retried round had arrived before that round began.
+    fn take_reads(&mut self, round: u64) -> Option<Vec<(ReadId, u64)>> {
+        if let Some((_, reads)) = self.rounds.remove(&round) {
+            return Some(reads);
+        }
+        let (_, newest) = self.retried.remove(&round)?;
+        let mut served = Vec::new();
+        for reads in self.rounds.values_mut().map(|round| &mut round.1).chain([&mut self.waiting]) {
+            served.extend(reads.extract_if(.., |read| read.0 <= newest));
+        }
+        (!served.is_empty()).then_some(served)
     }
 
     /// Returns the reads that can be served now that `index` is applied, by read index.
@@ -94,9 +112,31 @@ impl PendingReads {
     /// reads that have no index after `timeout` ticks.
     pub fn expire(&mut self, now: u64, round_timeout: u64, timeout: u64) -> Vec<ReadId> {
         let old = self.rounds.extract_if(.., |_, round| now - round.0 >= round_timeout);
-        let old: Vec<_> = old.flat_map(|(_, (_, reads))| reads).collect();
-        self.waiting.extend(old);
+        for (round, (began, reads)) in old {
+            let newest = reads.iter().map(|read| read.0).max();
+            self.retried.extend(newest.map(|newest| (round, (began, newest))));
+            self.waiting.extend(reads);
+        }
+        self.retried.retain(|_, (began, _)| now - *began < timeout);
         let late = |&mut (_, since): &mut (ReadId, u64)| now - since >= timeout;
         self.waiting.extract_if(.., late).map(|(id, _)| id).collect()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_late_response_serves_only_the_reads_that_preceded_its_round() {
+        let mut reads = PendingReads::new(MemberId(1), 1);
+        reads.add(ReadId(1), 0);
+        let first = reads.start_round(0);
+        reads.add(ReadId(2), 1);
+        assert!(reads.expire(2, 2, 70).is_empty());
+        let second = reads.start_round(2);
+        assert_eq!(reads.round_done(&first, Index(5), Index(5)), [ReadId(1)]);
+        assert!(reads.round_done(&first, Index(5), Index(5)).is_empty());
+        assert_eq!(reads.round_done(&second, Index(5), Index(5)), [ReadId(2)]);
     }
 }
