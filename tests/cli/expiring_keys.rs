@@ -114,3 +114,20 @@ fn lease_ids_may_be_decimal() {
     grant(0x10);
     assert_eq!(described("10"), "0000000000000010");
 }
+
+#[test]
+fn the_client_and_kv_renew_each_others_keys() {
+    let server = Server::start(&[]);
+    let mut client = Client::new(server.endpoint().parse().unwrap());
+    let mut put = |key: &str| {
+        let request = Request::new("PUT", &format!("/kv/{key}?ttl=600")).body("up");
+        client.send(&request).unwrap().status()
+    };
+    assert_eq!(put("a"), 201);
+    for key in ["/a", "/b"] {
+        assert_eq!(run(&server, &["put", key, "up", "--ttl=600"]).stdout, "OK\n");
+    }
+    assert_eq!(put("b"), 200);
+    let fields = run(&server, &["get", "--prefix", "/", "-w", "fields"]).stdout;
+    assert_eq!(fields.matches("\"Version\" : 1\n").count(), 2, "{fields}");
+}

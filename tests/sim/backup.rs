@@ -267,7 +267,8 @@ impl World {
                 "the lag is 0 with {restorable:?} of {applied:?} restorable"
             )));
         }
-        if self.ending {
+        // Without any log in memory, every entry leaves a gap and restarts the full backup.
+        if self.ending && self.settings.log_memory_bytes > 0 {
             let stopped_at = *self.backups.clients_stopped_at.get_or_insert(self.now);
             if applied.is_some() && self.now > stopped_at + CATCH_UP && lag * SECOND > CATCH_UP {
                 return Err(broken(format!("the backup does not catch up; the lag is {lag} s")));
