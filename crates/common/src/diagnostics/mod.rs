@@ -86,6 +86,7 @@ const CHECKS: &[Check] = &[
     storage::compaction,
     storage::full_disk,
     storage::slow_disk,
+    storage::scrubbing,
     backup::check,
     overload::full_mailboxes,
     overload::rejected_requests,

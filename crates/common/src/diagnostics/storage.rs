@@ -1,6 +1,6 @@
 //! Storage checks: alarms, quota, history and disks.
 
-use super::{Problem, Severity, names};
+use super::{Problem, Severity, count, names};
 use crate::{
     cluster::{ClusterState, MemberState, Metrics},
     sizes::format_size,
@@ -115,6 +115,23 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     let problem = Problem::new(Severity::Error, "disk-full", message)
         .because("It rejects writes until space is freed, then recovers automatically");
     vec![problem.on(members, "df -h /var/lib/callboard")]
+}
+
+/// Corruption that scrubbing has found indicates a failing disk.
+pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
+    let problems = state.members.iter().filter_map(|member| {
+        let value = |name| member.metrics.value(name).filter(|value| *value > 0.0);
+        let files = count(value("callboard_scrub_corrupt_files_total")? as usize, "corrupt file");
+        let (severity, status) = match value("callboard_scrub_repair_pending") {
+            Some(_) => (Severity::Error, "The repair is incomplete, so a restart may fail"),
+            None => (Severity::Advice, "The member has repaired the data from memory"),
+        };
+        let message = format!("scrubbing found {files} on {}", member.label());
+        let problem = Problem::new(severity, "scrubbing", message)
+            .because(format!("{status}. The disk may be failing"));
+        Some(problem.on([member], "journalctl -u callboard --grep scrubbing; dmesg | tail"))
+    });
+    problems.collect()
 }
 
 /// The backup should not lag far behind.

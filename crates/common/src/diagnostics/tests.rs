@@ -395,6 +395,14 @@ fn problems_are_detected_from_metrics() {
             "warning: n2 is running out of file descriptors: 19000 of 20000 are open",
         ),
         (&["process_max_fds 1024"], "advice: n2 has a low open file limit: 30 of 1024 are open"),
+        (
+            &["callboard_scrub_corrupt_files_total{file=\"wal\"} 1"],
+            "advice: scrubbing found 1 corrupt file on n2",
+        ),
+        (
+            &["callboard_scrub_corrupt_files_total 2", "callboard_scrub_repair_pending 1"],
+            "error: scrubbing found 2 corrupt files on n2",
+        ),
         (&["callboard_audit_dropped_total 3"], "advice: the audit log on n2 has dropped 3 lines"),
         (
             &["callboard_tls_reload_failures_total{of=\"client\"} 1"],
