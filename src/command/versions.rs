@@ -1,6 +1,6 @@
 //! Maps commands to the version that introduced them, so that a cluster can run mixed versions.
 //!
-//! A command added after 0.2.0 is a new variant of [`super::Command`] whose serialized name ends
+//! A command added after 0.1.0 is a new variant of [`super::Command`] whose serialized name ends
 //! with that version, such as `#[serde(rename = "Rejoin@0.3.0")]`. Any member can read the version
 //! without knowing the command: the leader to check that all members support it, and a member that
 //! cannot decode it to tell the operator what to install.

@@ -159,7 +159,7 @@ impl Context {
 
     /// Whether the user can answer prompts.
     pub fn is_interactive(&self) -> bool {
-        io::stdin().is_terminal() && io::stderr().is_terminal() && self.output.is_for_person
+        io::stdin().is_terminal() && io::stderr().is_terminal() && self.output.is_human_readable
     }
 
     /// Prompts for confirmation. Assumes yes when not interactive, so that scripts proceed.

@@ -154,7 +154,7 @@ pub fn go_cause(error: &io::Error) -> String {
 impl From<RpcError> for CommandError {
     fn from(error: RpcError) -> CommandError {
         let status = match &error {
-            RpcError::Settings(_) | RpcError::Login { .. } => ExitStatus::BadConnection,
+            RpcError::InvalidConfig(_) | RpcError::Login { .. } => ExitStatus::BadConnection,
             _ => ExitStatus::Error,
         };
         let explanation = match &error {
@@ -174,7 +174,7 @@ impl From<RpcError> for CommandError {
                 "lost the connection to {endpoint}: {cause}\n\
                  the request may have been applied; check that before you repeat the command"
             )),
-            RpcError::Settings(_) => None,
+            RpcError::InvalidConfig(_) => None,
         };
         let server_error = error.server_error();
         CommandError { explanation, server_error, ..CommandError::new(status, error.to_string()) }

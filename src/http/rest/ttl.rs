@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use actix_http::StatusCode;
 use bytes::Bytes;
-use rand::Rng as _;
+use callboard_common::key_lease::{is_key_lease, key_lease_id};
 
 use super::{
     RestError, RestRequest,
@@ -35,22 +35,8 @@ use crate::{
     wire::{LeaseRequest, LeaseState, lease::LEASE_REQUESTS_MAX},
 };
 
-/// Set in the IDs of keys' own leases. Generated v3 IDs are lower, and v2 IDs are higher.
-const OWN_LEASE_BIT: i64 = 1 << 61;
-/// The number of random bits below the key's 32-bit checksum.
-const RANDOM_BITS: u32 = 29;
 /// After this many lost races with other writers of the key, a write no longer checks for them.
 const GUARDED_ATTEMPTS_MAX: usize = 3;
-
-/// Returns the lowest ID that a lease of this key can have.
-fn first_own_lease(key: &[u8]) -> i64 {
-    OWN_LEASE_BIT | i64::from(crc32c::crc32c(key)) << RANDOM_BITS
-}
-
-/// Whether a lease was granted for this key by `PUT ?ttl=`.
-fn is_own_lease(key: &[u8], lease: i64) -> bool {
-    lease != 0 && lease >> RANDOM_BITS << RANDOM_BITS == first_own_lease(key)
-}
 
 /// A write of a key with a TTL.
 struct TtlPut {
@@ -133,7 +119,7 @@ impl RestRequest {
         }
         let old_lease = current.map_or(0, |record| record.lease.0);
         let is_same_value = current.is_some_and(|record| put.value == record.value());
-        let is_reusable = is_own_lease(&put.key, old_lease)
+        let is_reusable = is_key_lease(&put.key, old_lease)
             && state.lease(LeaseId(old_lease)).is_some_and(|lease| lease.ttl as i64 == put.ttl)
             && self.authorize_put(&put.key, old_lease).is_ok();
         drop(state); // do not keep old versions alive while waiting
@@ -176,7 +162,7 @@ impl RestRequest {
         } else {
             (self.services.put(&self.caller, request).await?.header, Some(old_lease))
         };
-        self.revoke_if_unused(previous_lease.filter(|&old| is_own_lease(&put.key, old))).await;
+        self.revoke_if_unused(previous_lease.filter(|&old| is_key_lease(&put.key, old))).await;
         let revision = header.map_or(0, |header| header.revision);
         let is_created = previous_lease.is_none();
         Ok(Some(Outcome::Stored { is_created, lease, mod_revision: revision, revision }))
@@ -203,7 +189,7 @@ impl RestRequest {
             return Ok(lease);
         }
         loop {
-            let id = first_own_lease(&put.key) | rand::rng().random_range(0..1_i64 << RANDOM_BITS);
+            let id = key_lease_id(&put.key, rand::random());
             let request = LeaseGrantRequest { ttl: put.ttl, id };
             match self.services.lease_grant(&self.caller, request).await {
                 Ok(_) => return Ok(*put.granted.insert(id)),
@@ -216,7 +202,7 @@ impl RestRequest {
     /// Returns the key's own lease according to this member's state, if it has one.
     pub(super) fn own_lease(&self, key: &[u8]) -> Option<i64> {
         let lease = self.api.published.state.load().key(key)?.lease.0;
-        is_own_lease(key, lease).then_some(lease)
+        is_key_lease(key, lease).then_some(lease)
     }
 
     /// Revokes a key's own lease if it has no keys. If that fails, the lease expires by itself.
@@ -297,23 +283,5 @@ fn has_lease(key: &Bytes, lease: i64) -> Compare {
         key: key.clone(),
         target_union: Some(TargetUnion::Lease(lease)),
         ..Compare::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Members of different versions must agree on these IDs.
-    #[test]
-    fn own_leases_are_recognized_by_their_ids() {
-        let key = b"123456789"; // its CRC-32C is 0xe3069283
-        let (first, last) = (0x3c60_d250_6000_0000, 0x3c60_d250_7fff_ffff);
-        assert_eq!(first_own_lease(key), first);
-        assert!(is_own_lease(key, first) && is_own_lease(key, last));
-        for lease in [0, 1, -1, first - 1, last + 1, first | 1 << 62, first | i64::MIN] {
-            assert!(!is_own_lease(key, lease), "{lease:x}");
-        }
-        assert!(!is_own_lease(b"other", first));
     }
 }

@@ -74,7 +74,7 @@ pub async fn probe_cluster(
     let events: Events<'_> = FuturesUnordered::new();
     for endpoint in client.endpoints() {
         let address = metrics.address_of(endpoint).ok_or_else(|| {
-            RpcError::Settings(format!("endpoint {endpoint:?} is not a URL or host:port"))
+            RpcError::InvalidConfig(format!("endpoint {endpoint:?} is not a URL or host:port"))
         })?;
         if !probed.contains(&address) {
             probed.push(address.clone());

@@ -8,7 +8,7 @@ use crate::{
     context::Context,
     error::CommandError,
     input::arguments::exactly,
-    output::{Colour, Report, Table, Text, responses::header_fields, to_json},
+    output::{Report, Table, Text, TextColor, responses::header_fields, to_json},
     rpc::api::etcdserverpb::{
         AlarmMember, AlarmRequest, AlarmResponse, AlarmType, Member, MemberListRequest,
         alarm_request::AlarmAction,
@@ -53,7 +53,7 @@ pub async fn run(context: &Context, args: AlarmArgs) -> Result<(), CommandError>
         }
     };
     let mut members = Vec::new();
-    if context.output.is_for_person && !response.alarms.is_empty() {
+    if context.output.is_human_readable && !response.alarms.is_empty() {
         members = context.call(MemberListRequest { linearizable: false }).await?.members;
     }
     context.print(&Alarms { response, is_list, members })
@@ -87,7 +87,7 @@ impl Report for Alarms {
 
     fn terminal(&self, text: &mut Text) {
         if self.response.alarms.is_empty() {
-            text.coloured(Colour::Green, "no alarms");
+            text.colored(TextColor::Green, "no alarms");
             _ = writeln!(text);
             return;
         }
@@ -110,7 +110,7 @@ impl Report for Alarms {
         });
         let headings = ["Member", "ID", "Alarm", "Next step"].map(str::to_owned).into();
         text.table(&Table { headings, rows: rows.collect() }, |heading, _| {
-            (heading == "Alarm" && self.is_list).then_some(Colour::Red)
+            (heading == "Alarm" && self.is_list).then_some(TextColor::Red)
         });
     }
 

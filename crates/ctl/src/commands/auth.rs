@@ -8,7 +8,7 @@ use crate::{
     context::Context,
     error::CommandError,
     input::arguments::exactly,
-    output::{Colour, Report, Text, to_json},
+    output::{Report, Text, TextColor, to_json},
     rpc::{
         api::etcdserverpb::{
             AuthDisableRequest, AuthEnableRequest, AuthRoleAddRequest, AuthStatusRequest,
@@ -103,13 +103,13 @@ impl Report for AuthStatusResponse {
 
     fn terminal(&self, text: &mut Text) {
         if self.enabled {
-            text.coloured(Colour::Green, "on");
+            text.colored(TextColor::Green, "on");
             _ = writeln!(
                 text,
                 ": clients must log in, and are limited to the permissions of their roles"
             );
         } else {
-            text.coloured(Colour::Yellow, "off");
+            text.colored(TextColor::Yellow, "off");
             _ = writeln!(text, ": anyone who can reach the cluster has full access");
         }
     }

@@ -103,7 +103,7 @@ pub async fn run(context: &Context, args: ContextArgs) -> Result<(), CommandErro
             }
             Ok(())
         }
-        ContextCommand::List if saved.contexts.is_empty() && context.output.is_for_person => {
+        ContextCommand::List if saved.contexts.is_empty() && context.output.is_human_readable => {
             eprintln!("no contexts: `callboard context save NAME --endpoints URLS` saves one");
             Ok(())
         }
@@ -161,7 +161,7 @@ fn save(
     saved.contexts.insert(name.to_owned(), new);
     files.store(&saved)?;
     say(context, &format!("saved {name}"))?;
-    if context.output.is_for_person && !is_current {
+    if context.output.is_human_readable && !is_current {
         eprintln!("`callboard context use {name}` makes it the default");
     }
     Ok(())

@@ -69,7 +69,7 @@ pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> 
         }
         context.output.write(&text.into_bytes())?;
     }
-    if context.output.is_for_person && (target.is_folder || summary.total() == 0) {
+    if context.output.is_human_readable && (target.is_folder || summary.total() == 0) {
         let mut text = context.output.text();
         _ = writeln!(text, "{summary} since revision {from}");
         context.output.write(&text.into_bytes())?;

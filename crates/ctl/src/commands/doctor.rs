@@ -10,7 +10,7 @@ use crate::{
     cluster::{MetricsClient, Scope, measure_changes, probe_cluster},
     context::Context,
     error::CommandError,
-    output::{Colour, Report, Table, Text, to_json},
+    output::{Report, Table, Text, TextColor, to_json},
 };
 
 /// The line width for problem explanations.
@@ -83,8 +83,8 @@ impl Report for Diagnosis {
             if index > 0 {
                 text.line("");
             }
-            let (name, colour) = described(problem.severity);
-            text.coloured(colour, name);
+            let (name, color) = described(problem.severity);
+            text.colored(color, name);
             text.label(format!("  {}\n", problem.message));
             for line in wrapped(&problem.explanation, EXPLANATION_WIDTH) {
                 text.label(format!("         {line}\n"));
@@ -102,7 +102,7 @@ impl Report for Diagnosis {
                 format!("All {} members", self.members)
             };
             let verb = if self.members == 1 { "is" } else { "are" };
-            text.coloured(Colour::Green, &format!("{members} {verb} healthy."));
+            text.colored(TextColor::Green, &format!("{members} {verb} healthy."));
             text.line("");
         }
         if !self.not_known.is_empty() {
@@ -166,11 +166,11 @@ fn wrapped(text: &str, width: usize) -> Vec<String> {
 }
 
 /// Returns a severity's fixed-width label and its color.
-fn described(severity: Severity) -> (&'static str, Colour) {
+fn described(severity: Severity) -> (&'static str, TextColor) {
     match severity {
-        Severity::Error => ("ERROR  ", Colour::Red),
-        Severity::Warning => ("WARNING", Colour::Yellow),
-        Severity::Advice => ("ADVICE ", Colour::Green),
+        Severity::Error => ("ERROR  ", TextColor::Red),
+        Severity::Warning => ("WARNING", TextColor::Yellow),
+        Severity::Advice => ("ADVICE ", TextColor::Green),
     }
 }
 

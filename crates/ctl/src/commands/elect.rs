@@ -84,7 +84,7 @@ async fn lead(
         _ = signals.next() => return Err(interrupted()),
     };
     let elected = session.get(turn.key).await?;
-    if context.output.is_for_person && context.output.format == Format::Simple {
+    if context.output.is_human_readable && context.output.format == Format::Simple {
         let name = without_control_characters(name);
         context.note(format_args!("elected leader of {name}; press Ctrl-C to resign"));
     } else {
@@ -138,7 +138,7 @@ async fn follow_leader(context: &Context, name: &[u8]) -> Result<(), CommandErro
     let leader = if let Some(leader) = response.kvs.pop() {
         leader
     } else {
-        if context.output.is_for_person {
+        if context.output.is_human_readable {
             context.note("there is no leader yet");
         }
         let mut watcher = watch(queue, range_end, header.revision + 1);

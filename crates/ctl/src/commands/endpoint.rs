@@ -16,7 +16,7 @@ use crate::{
     context::Context,
     error::CommandError,
     input::arguments::reject_extra,
-    output::{Colour, Report, Table, Text, responses::header_fields, to_json},
+    output::{Report, Table, Text, TextColor, responses::header_fields, to_json},
     rpc::{
         RpcError,
         api::{
@@ -131,7 +131,7 @@ async fn call<R: Rpc>(
     request: R,
 ) -> Result<R::Response, RpcError> {
     let timeout = context.global.command_timeout();
-    if context.output.is_for_person {
+    if context.output.is_human_readable {
         client.call_endpoint(endpoint, request, timeout).await
     } else {
         let client = client.with_endpoints(vec![endpoint.to_owned()]).waiting_for_startup();
@@ -168,7 +168,7 @@ async fn health(context: &Context, endpoints: Vec<String>) -> Result<(), Command
         endpoints.into_iter().map(|endpoint| check(context, client, endpoint)).collect();
     let results = HealthChecks(checks.collect().await);
     // etcdctl reports unhealthy members on standard error.
-    if context.output.format == Format::Simple && !context.output.is_for_person {
+    if context.output.format == Format::Simple && !context.output.is_human_readable {
         for check in results.0.iter().filter(|check| !check.health) {
             let HealthCheck { endpoint, error, .. } = check;
             eprintln!("{endpoint} is unhealthy: failed to commit proposal: {error}");
@@ -248,8 +248,8 @@ impl Report for HealthChecks {
         let headings = ["Endpoint", "Health", "Took", "Error"].map(str::to_owned).into();
         let table = Table { headings, rows: rows.collect() };
         text.table(&table, |heading, content| match (heading, content) {
-            ("Health", "healthy") => Some(Colour::Green),
-            ("Health" | "Error", _) => Some(Colour::Red),
+            ("Health", "healthy") => Some(TextColor::Green),
+            ("Health" | "Error", _) => Some(TextColor::Red),
             _ => None,
         });
     }
@@ -350,9 +350,9 @@ impl Report for Statuses {
         ];
         let table = Table { headings: headings.map(str::to_owned).into(), rows: rows.collect() };
         text.table(&table, |heading, content| match (heading, content) {
-            ("Role", "leader") => Some(Colour::Green),
-            ("Role", "learner") => Some(Colour::Yellow),
-            ("Role", "no leader") | ("Errors", _) => Some(Colour::Red),
+            ("Role", "leader") => Some(TextColor::Green),
+            ("Role", "learner") => Some(TextColor::Yellow),
+            ("Role", "no leader") | ("Errors", _) => Some(TextColor::Red),
             _ => None,
         });
     }

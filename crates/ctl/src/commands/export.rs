@@ -123,7 +123,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
             writer.commit().map_err(failed)?;
         }
     }
-    if let (Some(target), true) = (target, context.output.is_for_person) {
+    if let (Some(target), true) = (target, context.output.is_human_readable) {
         let noun = if count == 1 { "key" } else { "keys" };
         context.note(format_args!("wrote {count} {noun} to {}", target.display()));
     }

@@ -139,7 +139,7 @@ impl GetArgs {
 /// Runs the command.
 pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
     let output = &context.output;
-    if output.is_for_person && args.keys.len() > 2 {
+    if output.is_human_readable && args.keys.len() > 2 {
         let message = "get takes one key, or the start and the end of a range\n\
                        use --prefix for all keys with a common prefix";
         return Err(CommandError::arguments(message));
@@ -171,7 +171,7 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
             Format::Simple if args.print_value_only => {
                 response.kvs.iter().for_each(|key_value| text.data_line(&key_value.value));
             }
-            Format::Simple if output.is_for_person => response.terminal(&mut text),
+            Format::Simple if output.is_human_readable => response.terminal(&mut text),
             Format::Simple => response.simple(&mut text),
             Format::Fields => page.fields(&mut text),
             Format::Json => text = page.json().unwrap_or_default().into(),
@@ -184,7 +184,8 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
     if is_truncated {
         note_truncation(context, request.limit);
     }
-    if count == 0 && output.is_for_person && output.format == Format::Simple && !args.count_only {
+    if count == 0 && output.is_human_readable && output.format == Format::Simple && !args.count_only
+    {
         explain_nothing(context, request).await;
     }
     Ok(())
@@ -208,7 +209,7 @@ async fn print_table(context: &Context, request: RangeRequest) -> Result<(), Com
 
 /// Tells an interactive user that `--limit` has cut the output short.
 fn note_truncation(context: &Context, limit: i64) {
-    if context.output.is_for_person {
+    if context.output.is_human_readable {
         context.note(format_args!("more keys match than --limit {limit} shows"));
     }
 }

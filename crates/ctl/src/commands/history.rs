@@ -77,7 +77,7 @@ async fn print_list(
     is_complete: bool,
 ) -> Result<(), CommandError> {
     let revisions: Vec<i64> = events.iter().map(revision_of).collect();
-    let times = if context.output.is_for_person {
+    let times = if context.output.is_human_readable {
         revision_times::times(context, &revisions).await
     } else {
         HashMap::new()
@@ -89,7 +89,7 @@ async fn print_patches(context: &Context, events: &[Event]) -> Result<(), Comman
     for event in events {
         let mut text = context.output.text();
         let revision = revision_of(event);
-        let bold = if context.output.has_colours { ("\x1b[33m", "\x1b[0m") } else { ("", "") };
+        let bold = if context.output.has_colors { ("\x1b[33m", "\x1b[0m") } else { ("", "") };
         _ = writeln!(text, "{}revision {revision}{}", bold.0, bold.1);
         let key_value = event.kv.clone().unwrap_or_default();
         let before = match read_keys(context, [key_value.key.clone()], revision - 1).await {

@@ -134,7 +134,7 @@ async fn hold(
     if held.kvs.is_empty() {
         return Err(CommandError::failure("lock lost on init"));
     }
-    if context.output.is_for_person && context.output.format == Format::Simple {
+    if context.output.is_human_readable && context.output.format == Format::Simple {
         let name = without_control_characters(name);
         context.note(format_args!("acquired {name}; press Ctrl-C to release it"));
     } else {

@@ -26,7 +26,7 @@ use crate::{
 /// The maximum number of entries to arrange in columns on a terminal.
 const COLUMN_ENTRIES_MAX: usize = 1000;
 
-const FOLDER_COLOUR: &str = "\x1b[1;34m";
+const FOLDER_COLOR: &str = "\x1b[1;34m";
 const PLAIN: &str = "\x1b[0m";
 
 /// List the keys and folders in a folder
@@ -71,7 +71,7 @@ pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
         is_full: args.full,
         is_first: true,
         columns: Vec::new(),
-        has_columns: context.output.is_for_person && !is_long,
+        has_columns: context.output.is_human_readable && !is_long,
         table: Table::default(),
     };
     printer.check_format()?;
@@ -247,9 +247,10 @@ impl Printer<'_> {
     }
 
     fn print_long(&mut self, rows: &[Row], text: &mut Text) {
-        let is_for_person = self.context.output.is_for_person;
-        let cells: Vec<[String; 5]> = rows.iter().map(|row| details(row, is_for_person)).collect();
-        if !is_for_person {
+        let is_human_readable = self.context.output.is_human_readable;
+        let cells: Vec<[String; 5]> =
+            rows.iter().map(|row| details(row, is_human_readable)).collect();
+        if !is_human_readable {
             for (row, cells) in rows.iter().zip(cells) {
                 _ = write!(text, "{}\t", cells.map(or_dash).join("\t"));
                 self.print_name(row, text);
@@ -284,9 +285,9 @@ impl Printer<'_> {
 const HEADINGS: [&str; 6] = ["KEYS", "SIZE", "REVISION", "VERSION", "LEASE", "NAME"];
 
 /// Returns the cells before the name. Those without a value are empty.
-fn details(row: &Row, is_for_person: bool) -> [String; 5] {
+fn details(row: &Row, is_human_readable: bool) -> [String; 5] {
     let size = match row.size {
-        Some(size) if is_for_person => format_size(size),
+        Some(size) if is_human_readable => format_size(size),
         Some(size) => size.to_string(),
         None => String::new(),
     };
@@ -305,15 +306,15 @@ fn or_dash(cell: String) -> String {
 /// Adds a key or folder name. On a terminal, names are kept on one line and folders have a distinct
 /// color.
 pub(super) fn print_name(name: &[u8], is_folder: bool, text: &mut Text) {
-    let colour = if is_folder && text.has_colours { FOLDER_COLOUR } else { "" };
-    _ = text.write_str(colour);
+    let color = if is_folder && text.has_colors { FOLDER_COLOR } else { "" };
+    _ = text.write_str(color);
     if text.is_terminal {
         let name = text.compact(name);
         _ = text.write_str(&name);
     } else {
         text.data(name);
     }
-    _ = text.write_str(if colour.is_empty() { "" } else { PLAIN });
+    _ = text.write_str(if color.is_empty() { "" } else { PLAIN });
 }
 
 /// Returns the minimum number of lines needed to fit cells of these widths into columns.

@@ -330,7 +330,7 @@ impl Mirror<'_> {
     async fn print_counts(&self) {
         loop {
             sleep(REPORT_INTERVAL).await;
-            if !self.context.output.is_for_person {
+            if !self.context.output.is_human_readable {
                 _ = writeln!(std::io::stdout(), "{}", self.count.get());
             }
         }
@@ -353,6 +353,6 @@ fn is_temporary(error: &RpcError) -> bool {
         RpcError::Interrupted { .. } | RpcError::Unreachable { .. } | RpcError::Timeout { .. } => {
             true
         }
-        RpcError::Login { .. } | RpcError::Settings(_) => false,
+        RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
     }
 }

@@ -107,7 +107,7 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     changes::write(context, &changes, true).await?;
     let present = comparison.first_revision();
     print(context, &format!("reverted {name} to revision {revision} ({summary})"))?;
-    if context.output.is_for_person {
+    if context.output.is_human_readable {
         print(context, &format!("to undo this: callboard revert {name} --to {present}"))?;
     }
     Ok(())

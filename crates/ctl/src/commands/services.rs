@@ -73,7 +73,7 @@ pub async fn run(context: &Context, args: ServicesArgs) -> Result<(), CommandErr
             }
         }
     }
-    if counts.is_empty() && instances.is_empty() && context.output.is_for_person {
+    if counts.is_empty() && instances.is_empty() && context.output.is_human_readable {
         context.note(format_args!("no matching instances under {}", shown(folder.as_bytes())));
     }
     if args.name.is_some() {

@@ -12,7 +12,7 @@ use crate::{
     cluster::{MetricsClient, Scope, measure_changes, probe_cluster},
     context::Context,
     error::CommandError,
-    output::{Colour, Report, Table, Text, to_json},
+    output::{Report, Table, Text, TextColor, to_json},
 };
 
 const EXAMPLES: &str = "\
@@ -154,9 +154,9 @@ impl Overview<'_> {
 impl Report for Overview<'_> {
     fn simple(&self, text: &mut Text) {
         text.table(&self.members(), |heading, content| match (heading, content) {
-            ("Role", "leader" | "follower") => Some(Colour::Green),
-            ("Role", "learner" | "unknown" | "not started" | RECEIVING) => Some(Colour::Yellow),
-            ("Role", _) | ("Latency", "failed") => Some(Colour::Red),
+            ("Role", "leader" | "follower") => Some(TextColor::Green),
+            ("Role", "learner" | "unknown" | "not started" | RECEIVING) => Some(TextColor::Yellow),
+            ("Role", _) | ("Latency", "failed") => Some(TextColor::Red),
             _ => None,
         });
         text.line("");
@@ -164,7 +164,7 @@ impl Report for Overview<'_> {
             text.label(self.summary() + "\n");
         }
         for transfer in &self.transfers {
-            text.coloured(Colour::Yellow, &transfer.message);
+            text.colored(TextColor::Yellow, &transfer.message);
             text.line("");
         }
         for missing in self.state.missing() {
@@ -172,19 +172,19 @@ impl Report for Overview<'_> {
         }
         if self.problems.is_empty() {
             if self.state.missing().is_empty() {
-                text.coloured(Colour::Green, "The cluster is healthy.");
+                text.colored(TextColor::Green, "The cluster is healthy.");
             } else {
-                text.coloured(Colour::Yellow, "No problems found in the available information.");
+                text.colored(TextColor::Yellow, "No problems found in the available information.");
             }
             text.line("");
             return;
         }
         for problem in &self.problems {
-            let colour = match problem.severity {
-                Severity::Error => Colour::Red,
-                _ => Colour::Yellow,
+            let color = match problem.severity {
+                Severity::Error => TextColor::Red,
+                _ => TextColor::Yellow,
             };
-            text.coloured(colour, &problem.message);
+            text.colored(color, &problem.message);
             text.line("");
         }
         text.line("Run `callboard doctor` for details and fixes.");

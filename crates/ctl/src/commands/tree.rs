@@ -79,7 +79,7 @@ pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> 
         text = context.output.text();
         rows = next_rows(context, &mut walk, args.long, false).await?;
     }
-    if context.output.is_for_person {
+    if context.output.is_human_readable {
         let folders = if folder_count == 1 { "folder" } else { "folders" };
         _ = write!(text, "\n{folder_count} {folders}, {}", number_of_keys(key_count));
         if hidden_count > 0 {

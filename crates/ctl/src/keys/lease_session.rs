@@ -223,7 +223,7 @@ impl<'a> LeaseSession<'a> {
         loop {
             let response = self.call(earlier.clone()).await?;
             let Some(last) = response.kvs.first() else { break };
-            if !has_waited && self.context.output.is_for_person {
+            if !has_waited && self.context.output.is_human_readable {
                 let last = without_control_characters(&last.key);
                 self.context.note(format_args!(
                     "waiting for {last} to be released; press Ctrl-C to cancel"

@@ -124,7 +124,7 @@ async fn send(
 ) -> Result<RevisionTimesResponse, RpcError> {
     let client = match context.client().await {
         Ok(client) => client,
-        Err(error) => return Err(RpcError::Settings(error.message)),
+        Err(error) => return Err(RpcError::InvalidConfig(error.message)),
     };
     client.call(request, context.global.command_timeout()).await
 }

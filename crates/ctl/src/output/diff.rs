@@ -58,7 +58,7 @@ impl KeyDiff<'_> {
             return;
         }
         let printer =
-            DiffPrinter { has_colours: output.has_colours, is_short: output.is_for_person };
+            DiffPrinter { has_colors: output.has_colors, is_short: output.is_human_readable };
         printer.print(self, text);
     }
 }
@@ -95,7 +95,7 @@ impl fmt::Display for DiffSummary {
 }
 
 struct DiffPrinter {
-    has_colours: bool,
+    has_colors: bool,
     /// The terminal format: one header line per diff and no line numbers.
     is_short: bool,
 }
@@ -142,13 +142,13 @@ impl DiffPrinter {
         let is_simple = !text.is_hex && !key.is_empty() && !key.iter().any(u8::is_ascii_control);
         let name = if is_simple { Cow::Borrowed(key) } else { Cow::Owned(quoted(key, text)) };
         if self.is_short {
-            let (colour, change) = match (is_before, is_after) {
+            let (color, change) = match (is_before, is_after) {
                 (false, _) => (GREEN, "new"),
                 (_, false) => (RED, "deleted"),
                 _ => ("", "changed"),
             };
-            let colour = format!("{BOLD}{colour}");
-            return self.print_line(&colour, &format!("{change} "), &name, text);
+            let color = format!("{BOLD}{color}");
+            return self.print_line(&color, &format!("{change} "), &name, text);
         }
         let is_hex = text.is_hex;
         for (is_there, sign) in [(is_before, "--- "), (is_after, "+++ ")] {
@@ -181,14 +181,14 @@ impl DiffPrinter {
                 self.print_line(DIM, "  ", "…".as_bytes(), text);
             }
             for change in hunk.iter().flat_map(|op| difference.iter_changes(op)) {
-                let (colour, sign) = match change.tag() {
+                let (color, sign) = match change.tag() {
                     ChangeTag::Equal => ("", " "),
                     ChangeTag::Delete => (RED, "-"),
                     ChangeTag::Insert => (GREEN, "+"),
                 };
                 let line = change.value().strip_suffix('\n').unwrap_or(change.value());
                 let sign = if self.is_short { format!("  {sign}") } else { sign.to_owned() };
-                self.print_line(colour, &sign, line.as_bytes(), text);
+                self.print_line(color, &sign, line.as_bytes(), text);
                 if change.missing_newline() && (!self.is_short || is_about_end) {
                     let indent = if self.is_short { "  " } else { "" };
                     self.print_line(DIM, indent, b"\\ No newline at end of file", text);
@@ -197,11 +197,11 @@ impl DiffPrinter {
         }
     }
 
-    fn print_line(&self, colour: &str, start: &str, line: &[u8], text: &mut Text) {
-        let colour = if self.has_colours { colour } else { "" };
-        _ = write!(text, "{colour}{start}");
+    fn print_line(&self, color: &str, start: &str, line: &[u8], text: &mut Text) {
+        let color = if self.has_colors { color } else { "" };
+        _ = write!(text, "{color}{start}");
         text.data(line);
-        _ = writeln!(text, "{}", if colour.is_empty() { "" } else { PLAIN });
+        _ = writeln!(text, "{}", if color.is_empty() { "" } else { PLAIN });
     }
 }
 
@@ -218,7 +218,7 @@ mod tests {
         let mut text = Text::default();
         let (before, after) = (before.map(str::as_bytes), after.map(str::as_bytes));
         let difference = KeyDiff { key: b"/app/host", before, after };
-        DiffPrinter { has_colours: false, is_short }.print(&difference, &mut text);
+        DiffPrinter { has_colors: false, is_short }.print(&difference, &mut text);
         String::from_utf8(text.into_bytes()).unwrap()
     }
 

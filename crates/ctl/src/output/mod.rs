@@ -111,7 +111,7 @@ pub struct Table {
 
 /// A terminal text color.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Colour {
+pub enum TextColor {
     /// Something is wrong.
     Red,
     /// Something needs attention.
@@ -129,7 +129,7 @@ pub struct Text {
     /// The output is a terminal, so control characters in keys and values must be escaped.
     pub is_terminal: bool,
     /// Whether to use colors.
-    pub has_colours: bool,
+    pub has_colors: bool,
 }
 
 impl Text {
@@ -155,7 +155,7 @@ impl Text {
 
     /// Adds a key, colored if colors are enabled.
     pub fn key(&mut self, key: &[u8]) {
-        if self.has_colours {
+        if self.has_colors {
             self.bytes.extend_from_slice(b"\x1b[36m");
             self.data(key);
             self.bytes.extend_from_slice(b"\x1b[0m");
@@ -166,7 +166,7 @@ impl Text {
 
     /// Returns the printed width of a key or value in characters.
     pub fn width(&self, bytes: &[u8]) -> usize {
-        let mut text = Text { has_colours: false, bytes: Vec::new(), ..*self };
+        let mut text = Text { has_colors: false, bytes: Vec::new(), ..*self };
         text.data(bytes);
         String::from_utf8_lossy(&text.bytes).chars().count()
     }
@@ -199,25 +199,25 @@ impl Text {
     }
 
     /// Adds a colored message.
-    pub fn coloured(&mut self, colour: Colour, message: &str) {
-        let code = match colour {
-            _ if !self.has_colours => return self.label(message),
-            Colour::Red => 31,
-            Colour::Yellow => 33,
-            Colour::Green => 32,
+    pub fn colored(&mut self, color: TextColor, message: &str) {
+        let code = match color {
+            _ if !self.has_colors => return self.label(message),
+            TextColor::Red => 31,
+            TextColor::Yellow => 33,
+            TextColor::Green => 32,
         };
         _ = write!(self, "\x1b[{code}m");
         self.label(message);
         _ = write!(self, "\x1b[0m");
     }
 
-    /// Adds a human-readable table. `colour_of` receives the column heading and the cell content.
-    pub fn table(&mut self, table: &Table, colour_of: impl Fn(&str, &str) -> Option<Colour>) {
-        self.add_table(table, &colour_of);
+    /// Adds a human-readable table. `color_of` receives the column heading and the cell content.
+    pub fn table(&mut self, table: &Table, color_of: impl Fn(&str, &str) -> Option<TextColor>) {
+        self.add_table(table, &color_of);
     }
 
     /// Not generic, to avoid monomorphizing it for every command.
-    fn add_table(&mut self, table: &Table, colour_of: &dyn Fn(&str, &str) -> Option<Colour>) {
+    fn add_table(&mut self, table: &Table, color_of: &dyn Fn(&str, &str) -> Option<TextColor>) {
         let mut shown = comfy_table::Table::new();
         shown.load_style(presets::NOTHING);
         if shown.width().is_some_and(|width| width >= WRAPPED_WIDTH_MIN) {
@@ -225,18 +225,18 @@ impl Text {
         }
         shown.set_header(table.headings.iter().map(|heading| {
             let cell = Cell::new(heading.to_uppercase());
-            if self.has_colours { cell.add_attribute(Attribute::Bold) } else { cell }
+            if self.has_colors { cell.add_attribute(Attribute::Bold) } else { cell }
         }));
         for row in &table.rows {
             shown.add_row(table.headings.iter().zip(row).map(|(heading, content)| {
                 let text = without_control_characters(content.as_bytes()).replace('\n', "\\n");
                 let cell = Cell::new(text.replace('\t', "\\t"));
-                let has_colour = self.has_colours && !content.is_empty();
-                match colour_of(heading, content).filter(|_| has_colour) {
+                let has_color = self.has_colors && !content.is_empty();
+                match color_of(heading, content).filter(|_| has_color) {
                     None => cell,
-                    Some(Colour::Red) => cell.fg(Color::DarkRed),
-                    Some(Colour::Yellow) => cell.fg(Color::DarkYellow),
-                    Some(Colour::Green) => cell.fg(Color::DarkGreen),
+                    Some(TextColor::Red) => cell.fg(Color::DarkRed),
+                    Some(TextColor::Yellow) => cell.fg(Color::DarkYellow),
+                    Some(TextColor::Green) => cell.fg(Color::DarkGreen),
                 }
             }));
         }
@@ -349,9 +349,9 @@ pub struct Output {
     pub is_terminal: bool,
     /// Whether to print human-friendly output: standard output is a terminal and the binary was not
     /// invoked as `etcdctl`.
-    pub is_for_person: bool,
+    pub is_human_readable: bool,
     /// Whether to use colors.
-    pub has_colours: bool,
+    pub has_colors: bool,
     /// Whether the binary was invoked as `etcdctl` or `etcdutl`.
     pub is_etcdctl: bool,
 }
@@ -360,9 +360,9 @@ impl Output {
     /// Creates the output of a process.
     pub fn new(format: Format, is_hex: bool, is_etcdctl: bool, no_color: bool) -> Output {
         let is_terminal = io::stdout().is_terminal();
-        let is_for_person = is_terminal && !is_etcdctl;
-        let has_colours = is_for_person && !no_color;
-        Output { format, is_hex, is_terminal, is_for_person, has_colours, is_etcdctl }
+        let is_human_readable = is_terminal && !is_etcdctl;
+        let has_colors = is_human_readable && !no_color;
+        Output { format, is_hex, is_terminal, is_human_readable, has_colors, is_etcdctl }
     }
 
     /// Returns an empty text with the settings of this output.
@@ -371,13 +371,13 @@ impl Output {
             bytes: Vec::new(),
             is_hex: self.is_hex,
             is_terminal: self.is_terminal,
-            has_colours: self.has_colours,
+            has_colors: self.has_colors,
         }
     }
 
     /// Fails if binary data would be written to a user's terminal.
     pub fn check_destination(&self) -> Result<(), CommandError> {
-        if self.format == Format::Protobuf && self.is_for_person {
+        if self.format == Format::Protobuf && self.is_human_readable {
             let message = "cannot print protobuf to a terminal\nredirect it to a file with > FILE";
             return Err(CommandError::arguments(message));
         }
@@ -388,7 +388,7 @@ impl Output {
     pub fn print(&self, report: &dyn Report) -> Result<(), CommandError> {
         let mut text = self.text();
         let is_supported = match self.format {
-            Format::Simple if self.is_for_person => {
+            Format::Simple if self.is_human_readable => {
                 report.terminal(&mut text);
                 Some(())
             }

@@ -472,7 +472,8 @@ impl Client {
         let response = self.send(endpoint, &request, None).await;
         match response.and_then(EncodedResponse::decode::<AuthenticateResponse>) {
             Ok(response) => {
-                let invalid = |_| RpcError::Settings("the server sent an invalid token".to_owned());
+                let invalid =
+                    |_| RpcError::InvalidConfig("the server sent an invalid token".to_owned());
                 let token: MetadataValue<Ascii> = response.token.parse().map_err(invalid)?;
                 *self.token.borrow_mut() = Some(token.clone());
                 Ok(Some(token))

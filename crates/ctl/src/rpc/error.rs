@@ -53,7 +53,7 @@ pub enum RpcError {
     },
     /// The connection options are invalid.
     #[error("{0}")]
-    Settings(String),
+    InvalidConfig(String),
 }
 
 /// Why a client cannot be created from the connection options.
@@ -82,7 +82,7 @@ pub enum ClientConfigError {
 
 impl From<ClientConfigError> for RpcError {
     fn from(error: ClientConfigError) -> RpcError {
-        RpcError::Settings(error.to_string())
+        RpcError::InvalidConfig(error.to_string())
     }
 }
 
@@ -117,7 +117,7 @@ impl RpcError {
                 code,
                 Code::Unavailable | Code::Internal | Code::Cancelled | Code::DeadlineExceeded
             ),
-            RpcError::Login { .. } | RpcError::Settings(_) => false,
+            RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
         }
     }
 

@@ -30,7 +30,7 @@ impl DialError {
     /// Returns the error of a request to `endpoint`.
     pub fn for_endpoint(&self, endpoint: &str) -> RpcError {
         match self {
-            DialError::Invalid => RpcError::Settings(format!(
+            DialError::Invalid => RpcError::InvalidConfig(format!(
                 "invalid endpoint {endpoint:?}: expected a URL or host:port"
             )),
             DialError::Connect(error) => RpcError::unreachable(endpoint, error),

@@ -12,7 +12,7 @@ use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
     keys::range::prefix_end,
-    output::{Colour, go_quoted},
+    output::{TextColor, go_quoted},
     rpc::{
         RpcError,
         api::etcdserverpb::{
@@ -146,7 +146,7 @@ async fn delete_all(client: &Client, prefix: &str) -> Result<i64, RpcError> {
 /// Prints a result, colored in interactive use.
 fn print_result(context: &Context, is_good: bool, line: &str) -> Result<(), CommandError> {
     let mut text = context.output.text();
-    text.coloured(if is_good { Colour::Green } else { Colour::Red }, line);
+    text.colored(if is_good { TextColor::Green } else { TextColor::Red }, line);
     text.label("\n");
     context.output.write(&text.into_bytes())
 }

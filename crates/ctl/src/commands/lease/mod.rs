@@ -152,7 +152,7 @@ async fn revoke(context: &Context, id: i64, yes: bool) -> Result<(), CommandErro
 
 async fn list(context: &Context, response: LeaseLeasesResponse) -> Result<(), CommandError> {
     let is_table = match context.output.format {
-        Format::Simple => context.output.is_for_person,
+        Format::Simple => context.output.is_human_readable,
         Format::Table => !context.output.is_etcdctl,
         _ => false,
     };

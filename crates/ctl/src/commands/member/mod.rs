@@ -12,7 +12,7 @@ use crate::{
     error::CommandError,
     input::arguments::{exactly, is_serializable, reject_extra},
     output::{
-        Colour, Report, Table, Text, go_quoted,
+        Report, Table, Text, TextColor, go_quoted,
         responses::{Confirmation, header_fields},
         to_json,
     },
@@ -199,7 +199,7 @@ impl Report for MemberList {
     fn terminal(&self, text: &mut Text) {
         if let Some(table) = self.table() {
             text.table(&table, |heading, content| match (heading, content) {
-                ("Status", "unstarted") | ("Is Learner", "true") => Some(Colour::Yellow),
+                ("Status", "unstarted") | ("Is Learner", "true") => Some(TextColor::Yellow),
                 _ => None,
             });
         }

@@ -358,7 +358,7 @@ fn is_temporary(error: &RpcError) -> bool {
     match error {
         RpcError::Rejected { code, .. } => *code == Code::Unavailable,
         RpcError::Interrupted { .. } | RpcError::Unreachable { .. } => true,
-        RpcError::Timeout { .. } | RpcError::Login { .. } | RpcError::Settings(_) => false,
+        RpcError::Timeout { .. } | RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
     }
 }
 

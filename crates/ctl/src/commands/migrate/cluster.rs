@@ -348,7 +348,7 @@ pub fn is_temporary(error: &RpcError) -> bool {
         RpcError::Interrupted { .. } | RpcError::Unreachable { .. } | RpcError::Timeout { .. } => {
             true
         }
-        RpcError::Login { .. } | RpcError::Settings(_) => false,
+        RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
     }
 }
 

@@ -95,7 +95,7 @@ impl Status {
                 at.elapsed() >= LINE_INTERVAL || phase != self.phase.get()
             });
             let is_first = is_current && when_current.is_some();
-            if (is_due || is_first) && !context.output.is_for_person {
+            if (is_due || is_first) && !context.output.is_human_readable {
                 printed = Some((Instant::now(), self.phase.get()));
                 let line = if context.output.format == Format::Json {
                     serde_json::to_string(&self.line(rate)).unwrap_or_default()

@@ -171,7 +171,7 @@ impl<'a> Registration<'a> {
 
 /// Whether retrying is pointless unless the options, the user or the permissions are changed.
 fn is_permanent(error: &RpcError) -> bool {
-    matches!(error, RpcError::Login { .. } | RpcError::Settings(_))
+    matches!(error, RpcError::Login { .. } | RpcError::InvalidConfig(_))
         || error.is(ServerErrorKind::NoUser)
         || matches!(
             error.code(),

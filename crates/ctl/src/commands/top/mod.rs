@@ -86,7 +86,7 @@ pub async fn run(context: &Context, args: TopArgs) -> Result<(), CommandError> {
     }
     context.is_quiet.set(true);
     let folders = Folders::new(context, client, !args.no_folders);
-    if args.once || !context.output.is_for_person || context.output.format != Format::Simple {
+    if args.once || !context.output.is_human_readable || context.output.format != Format::Simple {
         return measure_once(context, &metrics, state, folders).await;
     }
     show(context, &metrics, state, folders).await
@@ -127,7 +127,7 @@ async fn show(
 ) -> Result<(), CommandError> {
     let failed = |error| CommandError::io("the terminal", &error);
     let mut terminal = Terminal::open().map_err(failed)?;
-    let mut screen = Screen::new(tables(&state, folders.table()), context.output.has_colours);
+    let mut screen = Screen::new(tables(&state, folders.table()), context.output.has_colors);
     let mut measurements = Measurements::new(context, metrics, state);
     loop {
         terminal.draw(|frame| screen.draw(frame)).map_err(failed)?;

@@ -52,15 +52,15 @@ pub struct Screen {
     /// The index of the table that the sort keys apply to.
     selected: usize,
     has_help: bool,
-    has_colours: bool,
+    has_colors: bool,
 }
 
 impl Screen {
     /// Creates a screen with the first table selected.
-    pub fn new(tables: Vec<MetricsTable>, has_colours: bool) -> Screen {
+    pub fn new(tables: Vec<MetricsTable>, has_colors: bool) -> Screen {
         let orders = tables.iter().map(default_order).collect();
         let mut screen =
-            Screen { tables: Vec::new(), orders, selected: 0, has_help: false, has_colours };
+            Screen { tables: Vec::new(), orders, selected: 0, has_help: false, has_colors };
         screen.update(tables);
         screen
     }
@@ -228,7 +228,7 @@ impl Screen {
             |column: usize, text: String| Cell::new(Text::from(text).alignment(alignment(column)));
         let rows = formatted.rows.iter().map(|row| {
             Row::new(row.iter().enumerate().map(|(column, text)| {
-                let style = self.colour_of(table.columns[column].field, text);
+                let style = self.color_of(table.columns[column].field, text);
                 cell(column, text.clone()).style(style)
             }))
         });
@@ -239,15 +239,15 @@ impl Screen {
         frame.render_widget(widget, body);
     }
 
-    fn colour_of(&self, field: &str, text: &str) -> Style {
-        let colour = match (field, text) {
-            _ if !self.has_colours || matches!(text, "0" | "-") => return Style::new(),
+    fn color_of(&self, field: &str, text: &str) -> Style {
+        let color = match (field, text) {
+            _ if !self.has_colors || matches!(text, "0" | "-") => return Style::new(),
             ("role", "leader") => Color::Green,
             ("role", "down" | "no leader")
             | ("failed_per_second" | "refused_per_second" | "message", _) => Color::Red,
             _ => return Style::new(),
         };
-        Style::new().fg(colour)
+        Style::new().fg(color)
     }
 }
 

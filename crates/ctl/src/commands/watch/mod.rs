@@ -145,7 +145,7 @@ impl Watch {
                 "--prefix takes exactly one key\nto run a program for each change, put -- before it",
             );
         }
-        if keys.len() > 2 && context.output.is_for_person {
+        if keys.len() > 2 && context.output.is_human_readable {
             return rejected(
                 "bad number of arguments",
                 "watch takes one key, or the start and the end of a range\n\
@@ -255,7 +255,9 @@ fn print_end(
         }
         Ok(response) => return Ok(WatchEnd { explanation: Some(response.cancel_reason) }),
         Err(
-            error @ (RpcError::Login { .. } | RpcError::Settings(_) | RpcError::Unreachable { .. }),
+            error @ (RpcError::Login { .. }
+            | RpcError::InvalidConfig(_)
+            | RpcError::Unreachable { .. }),
         ) => return Err(error.into()),
         Err(error) => {
             let response = WatchResponse { canceled: true, ..WatchResponse::default() };

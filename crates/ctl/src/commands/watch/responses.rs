@@ -7,7 +7,7 @@ use serde::Serialize;
 
 use crate::{
     output::{
-        Colour, Report, Table, Text,
+        Report, Table, Text, TextColor,
         responses::{header_fields, key_value_fields, key_value_lines},
         to_json,
     },
@@ -107,9 +107,9 @@ impl Report for WatchReport<'_> {
 fn terminal_event(text: &mut Text, event: &Event) {
     let key_value = event.kv.clone().unwrap_or_default();
     let is_put = event.r#type() == EventType::Put;
-    let colour = if is_put { Colour::Green } else { Colour::Red };
+    let color = if is_put { TextColor::Green } else { TextColor::Red };
     _ = write!(text, "{:>8}  ", key_value.mod_revision);
-    text.coloured(colour, &format!("{:<6}", event.r#type().as_str_name()));
+    text.colored(color, &format!("{:<6}", event.r#type().as_str_name()));
     text.label("  ");
     text.key(&key_value.key);
     match &event.prev_kv {
