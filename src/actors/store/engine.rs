@@ -270,10 +270,11 @@ impl StoreEngine {
         if self.is_corrupt() {
             effects.push(self.end_all());
         }
-        for record in records {
-            self.notify(&record, &mut effects);
+        for record in &records {
+            self.notify(record, &mut effects);
         }
-        self.state.free_compacted(2 * entries.len() + 16);
+        // An entry that expires leases creates a revision for each of them.
+        self.state.free_compacted(2 * entries.len().max(records.len()) + 16);
         effects
     }
 
@@ -390,10 +391,6 @@ impl StoreEngine {
     fn tick(&mut self, is_leader: bool, term: Term) -> Vec<StoreEffect> {
         let mut effects = Vec::new();
         self.tick_leases(is_leader.then_some(term), &mut effects);
-        let leases = self.lessor.tick(is_leader);
-        if !leases.is_empty() {
-            effects.push(StoreEffect::Propose(Command::Expire { leases }));
-        }
         let size = HistorySize {
             revision: self.state.revision,
             compacted: self.state.compacted,

@@ -11,8 +11,11 @@ use crate::types::LeaseId;
 
 /// A revocation is proposed again after this many ticks, in case the proposal was lost.
 const RETRY_TICKS: u64 = 2 * TICKS_PER_SECOND;
-/// The maximum number of leases per proposal.
-const ENDS_MAX: usize = 512;
+/// The maximum number of leases per proposal. Applying it takes a few milliseconds.
+pub(super) const EXPIRATIONS_MAX: usize = 512;
+/// The maximum number of expiry proposals per tick. Each waits until the previous one is applied, so
+/// that client writes run in between, and the limit lets watchers and followers keep up.
+pub(super) const BATCHES_PER_TICK: usize = 10;
 
 /// Tracks the expiry of v2 leases.
 #[derive(Debug, Default)]
@@ -22,6 +25,8 @@ pub struct Lessor {
     ends: BTreeMap<LeaseId, u64>,
     /// The same leases, ordered by expiry tick.
     queue: BTreeSet<(u64, LeaseId)>,
+    /// How many more batches may be proposed before the next tick.
+    batches_left: usize,
 }
 
 impl Lessor {
@@ -48,19 +53,26 @@ impl Lessor {
     /// members they remain due.
     pub fn tick(&mut self, is_leader: bool) -> Vec<LeaseId> {
         self.now += 1;
-        if !is_leader {
+        self.batches_left = if is_leader { BATCHES_PER_TICK } else { 0 };
+        self.next_batch()
+    }
+
+    /// Returns more expired leases if the previous batch of this tick was full.
+    pub fn next_batch(&mut self) -> Vec<LeaseId> {
+        if self.batches_left == 0 {
             return Vec::new();
         }
         let due: Vec<LeaseId> = self
             .queue
             .iter()
             .take_while(|(end, _)| *end <= self.now)
-            .take(ENDS_MAX)
+            .take(EXPIRATIONS_MAX)
             .map(|&(_, id)| id)
             .collect();
         for &id in &due {
             self.set(id, self.now + RETRY_TICKS); // in case the proposal is lost
         }
+        self.batches_left = if due.len() == EXPIRATIONS_MAX { self.batches_left - 1 } else { 0 };
         due
     }
 

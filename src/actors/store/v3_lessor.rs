@@ -15,18 +15,19 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TICKS_PER_SECOND;
+use super::{
+    TICKS_PER_SECOND,
+    lessor::{BATCHES_PER_TICK, EXPIRATIONS_MAX},
+};
 use crate::types::{LeaseId, Term};
 
 /// A revocation is proposed again after this many ticks, in case the proposal was lost.
 const RETRY_TICKS: u64 = 2 * TICKS_PER_SECOND;
-/// The maximum number of leases revoked per proposal.
-const ENDS_MAX: usize = 512;
 /// The checkpoint interval of a lease, as in etcd. Leases with less time left are not checkpointed.
 const CHECKPOINT_TICKS: u64 = 300 * TICKS_PER_SECOND;
 /// The maximum number of checkpoints per proposal.
 const CHECKPOINTS_MAX: usize = 1000;
-/// The maximum number of leases checked per tick. This takes a few milliseconds.
+/// The maximum number of leases checked per batch. This takes a few milliseconds.
 const CHECKS_MAX: usize = 20_000;
 
 /// Tracks the expiry of v3 leases.
@@ -43,6 +44,8 @@ pub struct V3Lessor {
     /// One entry per lease, with the tick of its next check, which is never later than its expiry
     /// or checkpoint.
     queue: BTreeSet<(u64, LeaseId)>,
+    /// How many more batches may be proposed before the next tick.
+    batches_left: usize,
 }
 
 #[derive(Debug)]
@@ -107,6 +110,7 @@ impl V3Lessor {
             term: Term(0),
             leases: BTreeMap::new(),
             queue: BTreeSet::new(),
+            batches_left: 0,
         }
     }
 
@@ -157,7 +161,13 @@ impl V3Lessor {
     /// Handles a tick. Nothing is due unless this member is the leader.
     pub fn tick(&mut self) -> DueLeases {
         self.now += 1;
-        if !self.is_leader {
+        self.batches_left = BATCHES_PER_TICK;
+        self.next_batch()
+    }
+
+    /// Returns more due leases if the previous batch of this tick was full.
+    pub fn next_batch(&mut self) -> DueLeases {
+        if !self.is_leader || self.batches_left == 0 {
             return DueLeases::default();
         }
         let mut due = DueLeases { term: self.term, ..DueLeases::default() };
@@ -169,7 +179,7 @@ impl V3Lessor {
                 unreachable!("a removed lease is not in the queue")
             };
             if lease.end <= self.now {
-                if due.ended.len() == ENDS_MAX {
+                if due.ended.len() == EXPIRATIONS_MAX {
                     break;
                 }
                 due.ended.push(id);
@@ -187,6 +197,8 @@ impl V3Lessor {
             lease.queued = lease.due();
             self.queue.insert((lease.queued, id));
         }
+        let is_full = due.ended.len() == EXPIRATIONS_MAX;
+        self.batches_left = if is_full { self.batches_left - 1 } else { 0 };
         due
     }
 
@@ -339,8 +351,8 @@ mod tests {
         let ids: Vec<_> = (1..=600).map(|id| (LeaseId(id), 1, 1)).collect();
         let mut lessor = leading(&ids);
         let (ticks, due) = next_due(&mut lessor).unwrap();
-        assert_eq!((ticks, due.ended.len()), (12, ENDS_MAX));
-        assert_eq!(lessor.tick().ended.len(), 600 - ENDS_MAX);
+        assert_eq!((ticks, due.ended.len()), (12, EXPIRATIONS_MAX));
+        assert_eq!(lessor.tick().ended.len(), 600 - EXPIRATIONS_MAX);
     }
 
     #[test]

@@ -3,7 +3,11 @@
 
 use super::{LeaseEvent, StatEvent, StoreEffect, StoreEngine};
 use crate::{
-    actors::store::{TICKS_PER_SECOND, lessor::Lessor, v3_lessor::V3Lessor},
+    actors::store::{
+        TICKS_PER_SECOND,
+        lessor::Lessor,
+        v3_lessor::{DueLeases, V3Lessor},
+    },
     command::{Command, Proposal, V3Command, V3Op},
     storage::{
         apply::{ApplyOutcome, LeaseChange},
@@ -71,23 +75,14 @@ impl StoreEngine {
         self.v3_lessor.expiries().collect()
     }
 
-    /// Handles a tick for v3 leases. `is_leader` is the term in which this member is the leader.
+    /// Handles a tick for leases. `is_leader` is the term in which this member is the leader.
     pub(super) fn tick_leases(&mut self, is_leader: Option<Term>, effects: &mut Vec<StoreEffect>) {
         match is_leader {
             Some(term) => self.lead_leases(term),
             None => self.v3_lessor.follow(),
         }
-        let due = self.v3_lessor.tick();
-        let term = due.term;
-        let mut propose = |op| {
-            effects.push(StoreEffect::Propose(Command::V3(V3Command { caller: None, op })));
-        };
-        if !due.ended.is_empty() {
-            propose(V3Op::LeaseExpire { leases: due.ended, term });
-        }
-        if !due.checkpoints.is_empty() {
-            propose(V3Op::LeaseCheckpoint { leases: due.checkpoints, term });
-        }
+        propose_v3(self.v3_lessor.tick(), effects);
+        propose_v2(self.lessor.tick(is_leader.is_some()), effects);
     }
 
     /// Starts the leader's clock once all entries of earlier terms are applied. At that point the
@@ -126,8 +121,8 @@ impl StoreEngine {
         }
     }
 
-    /// Handles the leader's internal v3 lease commands: checkpoints and revocations of expired
-    /// leases.
+    /// Handles the leader's internal lease commands: checkpoints and revocations of expired leases.
+    /// An applied revocation makes room for the next batch.
     pub(super) fn handle_leader_command(
         &mut self,
         proposal: &Proposal,
@@ -150,10 +145,33 @@ impl StoreEngine {
                 if proposal.member == self.member {
                     let expired = LeaseEvent::Expired(outcome.leases.len());
                     effects.push(StoreEffect::Count(StatEvent::Lease(expired)));
+                    propose_v3(self.v3_lessor.next_batch(), effects);
                 }
+            }
+            Command::Expire { .. } if proposal.member == self.member => {
+                propose_v2(self.lessor.next_batch(), effects);
             }
             _ => {}
         }
+    }
+}
+
+fn propose_v2(leases: Vec<LeaseId>, effects: &mut Vec<StoreEffect>) {
+    if !leases.is_empty() {
+        effects.push(StoreEffect::Propose(Command::Expire { leases }));
+    }
+}
+
+fn propose_v3(due: DueLeases, effects: &mut Vec<StoreEffect>) {
+    let DueLeases { term, ended, checkpoints } = due;
+    let mut propose = |op| {
+        effects.push(StoreEffect::Propose(Command::V3(V3Command { caller: None, op })));
+    };
+    if !ended.is_empty() {
+        propose(V3Op::LeaseExpire { leases: ended, term });
+    }
+    if !checkpoints.is_empty() {
+        propose(V3Op::LeaseCheckpoint { leases: checkpoints, term });
     }
 }
 

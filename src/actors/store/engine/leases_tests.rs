@@ -6,8 +6,9 @@ use crate::{
     actors::store::{
         compactor::{Compactor, Retention},
         engine::{Committed, StoreInput},
+        lessor::{BATCHES_PER_TICK, EXPIRATIONS_MAX},
     },
-    command::{ProposalId, V3Put},
+    command::{ProposalId, V2Command, V2Op, V2Write, V3Put},
     types::{MemberId, UnixNanos},
 };
 
@@ -51,11 +52,7 @@ impl Member {
     fn next_proposal(&mut self, term: u64, ticks: u64) -> Option<(u64, Command)> {
         (1..=ticks).find_map(|tick| {
             let effects = self.0.handle(StoreInput::Tick { is_leader: true, term: Term(term) });
-            let proposed = effects.into_iter().find_map(|effect| match effect {
-                StoreEffect::Propose(command) => Some(command),
-                _ => None,
-            });
-            proposed.map(|command| (tick, command))
+            proposal_in(effects).map(|command| (tick, command))
         })
     }
 
@@ -77,6 +74,13 @@ impl Member {
     fn has_lease(&self) -> bool {
         self.0.state().lease(ID).is_some()
     }
+}
+
+fn proposal_in(effects: Vec<StoreEffect>) -> Option<Command> {
+    effects.into_iter().find_map(|effect| match effect {
+        StoreEffect::Propose(command) => Some(command),
+        _ => None,
+    })
 }
 
 fn response(state: LeaseState) -> LocalLeaseResponse {
@@ -188,4 +192,27 @@ fn leases_are_counted() {
             StatEvent::Lease(LeaseEvent::Expired(1)),
         ]
     );
+}
+
+#[test]
+fn a_backlog_of_expired_leases_is_revoked_batch_by_batch_within_a_tick() {
+    let v3: fn(usize) -> Command =
+        |number| propose(V3Op::LeaseGrant { id: LeaseId(number as i64 + 1), ttl: 1 });
+    let v2: fn(usize) -> Command = |number| {
+        let op = V2Op::Set(V2Write { ttl: Some(1), ..V2Write::default() });
+        Command::V2(V2Command { path: format!("/{number}").into(), op, caller: None })
+    };
+    for grant in [v3, v2] {
+        let mut member = Member::new();
+        for number in 0..=BATCHES_PER_TICK * EXPIRATIONS_MAX {
+            member.apply(1, Some(grant(number)));
+        }
+        for (batches, left) in [(BATCHES_PER_TICK, 1), (1, 0)] {
+            let mut next = member.next_proposal(1, 100).map(|(_, command)| command);
+            for _ in 0..batches {
+                next = proposal_in(member.apply(1, Some(next.expect("another batch"))));
+            }
+            assert_eq!((next, member.0.state().leases().count()), (None, left));
+        }
+    }
 }
