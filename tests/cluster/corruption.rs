@@ -63,9 +63,6 @@ fn a_member_with_different_data_stops_serving() {
     }
     let write = cluster.client(corrupt_member).put("/k", &[("value", "more")]).unwrap();
     assert_eq!(write.status(), 500);
-    let export = Request::new("POST", "/v3/maintenance/snapshot").body("{}");
-    let export = cluster.client(corrupt_member).send(&export).unwrap().text();
-    assert!(export.contains("etcdserver: corrupt cluster"), "{export}");
 
     // The others know of the alarm and still serve.
     for &n in &others {

@@ -171,10 +171,6 @@ impl Services {
         let authorization = self.api.stream_authorization(caller, Access::Root);
         let permit = STREAMS.try_acquire().map_err(|_| error::TOO_MANY_REQUESTS)?;
         let state = self.api.published.state.load_full();
-        // Otherwise a scheduled backup would silently save data that is known to be wrong.
-        if self.api.is_corrupt(&state) {
-            return Err(error::CORRUPT);
-        }
         let identity = &self.api.published.identity;
         let meta = state_file::meta_of(&state, identity.cluster_id, identity.member_id);
         // An estimate: the database is roughly the size of the in-memory state.

@@ -22,7 +22,10 @@ use crate::{
     input::arguments::exactly,
     local_data::{RestoreRequest, SnapshotStatus},
     output::{Report, Table, Text},
-    rpc::{api::etcdserverpb::SnapshotRequest, client::Client},
+    rpc::{
+        api::etcdserverpb::{SnapshotRequest, StatusRequest},
+        client::Client,
+    },
 };
 
 /// Save, inspect and restore snapshots
@@ -176,7 +179,20 @@ async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), Com
     folder
         .and_then(|folder| folder.sync_all())
         .map_err(|error| CommandError::io(path.display(), &error))?;
+    if is_corrupt(context, client, &endpoint).await {
+        context.note("warning: this member has a CORRUPT alarm, so its data may be wrong");
+    }
     context.output.write(format!("Snapshot saved at {}\n", path.display()).as_bytes())
+}
+
+/// Whether the member at `endpoint` reports a `CORRUPT` alarm for itself.
+async fn is_corrupt(context: &Context, client: &Client, endpoint: &str) -> bool {
+    let status = client.call_endpoint(endpoint, StatusRequest {}, context.global.command_timeout());
+    status.await.is_ok_and(|status| {
+        let member = status.header.map_or(0, |header| header.member_id);
+        let alarm = format!("memberID:{member} alarm:CORRUPT");
+        status.errors.iter().any(|error| error.trim_end() == alarm)
+    })
 }
 
 fn progress_bar() -> ProgressBar {
