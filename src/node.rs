@@ -164,6 +164,7 @@ async fn serve(
     let authenticator = http_setup::authenticator(config)?;
     let audit = http_setup::open_audit_log(config)?;
     let certificate_metrics = certificates.metrics(&dialer);
+    backup::export_problems(&runtime.metrics);
     let backup = config.backup.as_ref().map(|settings| runtime.start_backup(settings, &disk));
     let backup = backup.transpose().map_err(system("starting the backup"))?;
     let api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);

@@ -265,7 +265,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "scrubbing found a corrupt file on {{ $labels.instance }}"
-          description: "The member rewrites the file from memory, but its disk may be failing."
+          description: "The member rewrites the file that scrubbing found corrupt, but its disk may be failing."
           command: "callboard doctor"
       - alert: CallboardNoBackup
         # Counts downloads by `callboard snapshot save`. Remove this rule if you back up another

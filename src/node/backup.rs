@@ -172,3 +172,10 @@ fn verify(settings: &BackupSettings, scratch: &Path, backup: &FileName) -> Resul
     };
     Err(BackupError::Unverified(backup.to_string(), message))
 }
+
+/// Exports every problem as absent, so that the series exist even without a backup.
+pub(super) fn export_problems(metrics: &Metrics) {
+    for (_, reason) in Problem::LABELS {
+        metrics.backup.problems.with_label_values(&[reason]).set(0);
+    }
+}

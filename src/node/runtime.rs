@@ -94,7 +94,7 @@ pub(super) struct MemberRuntime {
     pub(super) peering: peering::PeerRuntime,
     pub(super) published: Arc<PublishedState>,
     stats: Arc<V2Stats>,
-    metrics: Arc<Metrics>,
+    pub(super) metrics: Arc<Metrics>,
     /// Keeps the data directory locked.
     data_dir: DataDir,
 }
