@@ -288,3 +288,43 @@ fn encodings_and_line_endings_do_not_matter() {
         "{latin1}"
     );
 }
+
+/// Set `CALLBOARD_FUZZ_CASES` for a longer run.
+#[test]
+fn mutated_documents_are_read_or_rejected_without_a_panic() {
+    const DOCUMENTS: [&str; 7] = [
+        "a: &x {b: [1, ~, 'é']}\nc:\n  <<: [*x]\n  d: |\n    text\n---\n? e\n: !!binary AA==\n",
+        "{\"a\": {\"b\": [1e3, null, \"\\u00e9\"],}, /* c */ \"d\": {\"$base64\": \"AA==\"}} // e",
+        "[{\"key\": \"a/b\", \"flags\": 0, \"value\": \"AA==\"}]",
+        "{\"header\": {}, \"kvs\": [{\"key\": \"YQ==\", \"value\": \"AA==\"}], \"count\": 1}",
+        "a.b = 1979-05-27\n[c]\nd = [{e = 'é'}]\n[[f]]\ng = \"\"\"\n\"\"\"\n",
+        "export A=\"$B \\n é\" # c\nD='1\n2'\nE= x #y\n",
+        "a\\ b : c\\\n  d\n! e\nf=\\ud83d\\ude00 é\n",
+    ];
+    let special: Vec<char> = "\"'\\#=:[]{},&*$-\n\r\t \0é\u{a0}\u{feff}😀".chars().collect();
+    let cases = std::env::var("CALLBOARD_FUZZ_CASES").map_or(3000, |text| text.parse().unwrap());
+    let mut seed = 1_u64;
+    let mut below = |limit: usize| {
+        seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
+        (seed >> 33) as usize % limit
+    };
+    let mut accepted = 0;
+    for case in 0..cases {
+        let mut text: Vec<char> = DOCUMENTS[case % DOCUMENTS.len()].chars().collect();
+        for _ in 0..=below(4) {
+            let at = below(text.len() + 1);
+            match below(8) {
+                0 => text.truncate(at),
+                1..=3 if at < text.len() => _ = text.remove(at),
+                _ => text.insert(at, special[below(special.len())]),
+            }
+        }
+        let text: String = text.into_iter().collect();
+        for format in [None, Some(Yaml), Some(Json), Some(Toml), Some(Env), Some(Properties)] {
+            let read = std::panic::catch_unwind(|| result(text.as_bytes(), format, &[]));
+            let read = read.unwrap_or_else(|_| panic!("{format:?}: {text:?}"));
+            accepted += usize::from(!read.starts_with("error"));
+        }
+    }
+    assert!(accepted > cases / 2, "the mutations must leave some documents valid");
+}
