@@ -60,7 +60,7 @@ pub struct GatewayConfig {
 #[derive(Debug, thiserror::Error)]
 pub enum GatewayError {
     /// The listener could not be opened.
-    #[error("setting --listen-addr: value {address:?}: {error}")]
+    #[error("cannot listen on {address:?} (--listen-addr): {error}")]
     Listen {
         /// The address.
         address: String,
@@ -68,7 +68,7 @@ pub enum GatewayError {
         error: io::Error,
     },
     /// DNS discovery found no usable endpoint.
-    #[error("setting --discovery-srv: value {domain:?}: {reason}")]
+    #[error("no endpoints found for {domain:?} (--discovery-srv): {reason}")]
     Discovery {
         /// The domain.
         domain: String,

@@ -73,7 +73,7 @@ const CONNECTIONS_MAX: usize = 50_000;
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// A listener could not be opened.
-    #[error("setting listen-client-urls: value {url:?}: {error}")]
+    #[error("cannot listen on {url:?} (listen-client-urls): {error}")]
     Listen {
         /// The URL.
         url: String,

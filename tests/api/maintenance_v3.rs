@@ -228,7 +228,7 @@ fn an_alarm_is_cleared_when_there_is_space_again() {
     let accepted = poll(SETTLE, || put(&grpc, "a", "1").ok());
     accepted.expect("writes are accepted again");
     assert_eq!(alarm(&grpc, GET, 0, 0).unwrap(), []);
-    assert!(server.log().contains("there is room again"));
+    assert!(server.log().contains("space is available again"));
 }
 
 /// Alarm, health status and rejected writes agree until there is room for the rejected write.

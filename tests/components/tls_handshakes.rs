@@ -205,12 +205,9 @@ async fn versions_and_cipher_suites_are_respected() {
         Err(error) => error.to_string(),
     };
     let text = rejected(suites(v12, v13, &["TLS_RSA_WITH_AES_128_CBC_SHA"]));
-    assert!(
-        text.starts_with("setting cipher-suites: expected at least one of TLS_ECDHE"),
-        "{text}"
-    );
+    assert!(text.starts_with("cipher-suites: expected at least one of TLS_ECDHE"), "{text}");
     let text = rejected(suites(v13, v12, &[]));
-    assert_eq!(text, "setting tls-max-version: must not be lower than tls-min-version");
+    assert_eq!(text, "tls-max-version: must not be lower than tls-min-version");
 }
 
 #[tokio::test]
@@ -291,15 +288,12 @@ fn configuration_errors_are_one_line() {
     let missing = Some(FileSetting { name: "cert-file", path: dir.path().join("none") });
     let garbage = write(dir.path(), "cert-file", "garbage");
     for (settings, expected) in [
-        (TlsConfig { key_file: None, ..valid_key.clone() }, "setting key-file: required"),
-        (TlsConfig { cert_file: None, ..valid_key.clone() }, "setting cert-file: required"),
-        (TlsConfig { cert_file: missing, ..valid_key.clone() }, "setting cert-file: \""),
-        (TlsConfig { cert_file: garbage, ..valid_key.clone() }, "setting cert-file: \""),
-        (TlsConfig { key_file: other.key_file, ..valid_key.clone() }, "setting key-file: \""),
-        (
-            TlsConfig { client_cert_auth: true, ..valid_key.clone() },
-            "setting trusted-ca-file: required",
-        ),
+        (TlsConfig { key_file: None, ..valid_key.clone() }, "key-file: required"),
+        (TlsConfig { cert_file: None, ..valid_key.clone() }, "cert-file: required"),
+        (TlsConfig { cert_file: missing, ..valid_key.clone() }, "cert-file: \""),
+        (TlsConfig { cert_file: garbage, ..valid_key.clone() }, "cert-file: \""),
+        (TlsConfig { key_file: other.key_file, ..valid_key.clone() }, "key-file: \""),
+        (TlsConfig { client_cert_auth: true, ..valid_key.clone() }, "trusted-ca-file: required"),
     ] {
         let error: TlsError = server_config(&settings, PROTOCOLS).unwrap_err();
         let text = error.to_string();

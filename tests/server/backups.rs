@@ -121,7 +121,7 @@ fn any_revision_can_be_restored_from_a_directory() {
         (&["list", "--from", "/nowhere"], "/nowhere has no backup"),
         (&["verify", "--from", &target], "file is encrypted; specify the key"),
         (&["verify", "--from", &target, "--to", "900"], "revision 900 is outside the backup's"),
-        (&["verify", "--from", &target, "--to", "soon"], "--to: allowed: a revision"),
+        (&["verify", "--from", &target, "--to", "soon"], "--to: expected a revision"),
         (&["verify", "--from", &target, "--time", "5"], "for a revision use --revision"),
         (&["verify", "--from", &target, "--time", "1h"], "is outside the backup's range"),
         (&["restore", "--from", &target], "--data-dir DIR or --only PREFIX"),

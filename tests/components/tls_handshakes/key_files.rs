@@ -68,7 +68,7 @@ async fn every_key_format_is_accepted() {
         let client_error = client_config(&settings, PROTOCOLS).map(|_| ()).unwrap_err().to_string();
         for message in [server_error, client_error] {
             let (before, reason) = message.split_once("\": ").unwrap();
-            let setting = before.strip_prefix("setting ").unwrap().split(':').next().unwrap();
+            let setting = before.split(':').next().unwrap();
             assert!(format!("{setting}: {reason}").starts_with(expected), "{expected}: {message}");
         }
     }

@@ -79,7 +79,7 @@ fn alert_text(alert: AlertDescription) -> String {
 #[derive(Debug, thiserror::Error)]
 pub enum TlsError {
     /// A file cannot be read or written.
-    #[error("setting {setting}: {path:?}: {error}")]
+    #[error("{setting}: {path:?}: {error}")]
     File {
         /// The option that specifies the file.
         setting: &'static str,
@@ -89,7 +89,7 @@ pub enum TlsError {
         error: io::Error,
     },
     /// A file has invalid contents.
-    #[error("setting {setting}: {path:?}: {error}")]
+    #[error("{setting}: {path:?}: {error}")]
     Content {
         /// The option that specifies the file.
         setting: &'static str,
@@ -99,7 +99,7 @@ pub enum TlsError {
         error: ContentError,
     },
     /// An option is invalid or missing.
-    #[error("setting {setting}: {error}")]
+    #[error("{setting}: {error}")]
     Setting {
         /// The option name.
         setting: &'static str,
