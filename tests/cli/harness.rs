@@ -17,7 +17,7 @@ use std::{
 use crate::support::{clock::poll, process::free_addr};
 
 /// The binary of this build.
-const BINARY: &str = env!("CARGO_BIN_EXE_callboard");
+pub const BINARY: &str = env!("CARGO_BIN_EXE_callboard");
 
 /// How long a test waits for an event before it fails.
 const WAIT: Duration = Duration::from_secs(30);
@@ -293,7 +293,7 @@ pub fn output_of(command: &mut Command, input: &[u8]) -> Output {
 }
 
 /// Isolates a command from the environment and home directory of whoever runs the tests.
-fn prepared(program: impl AsRef<OsStr>, server: &Server, args: &[&str]) -> Command {
+pub fn prepared(program: impl AsRef<OsStr>, server: &Server, args: &[&str]) -> Command {
     let mut command = Command::new(program);
     command
         .args(args)

@@ -11,7 +11,7 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
-    harness::{Server, command, eventually},
+    harness::{BINARY, Server, command, eventually, prepared},
     support::clock::poll,
 };
 
@@ -26,9 +26,10 @@ pub struct Running {
 }
 
 impl Running {
-    /// Starts a client command.
+    /// Starts a client command. It does not inherit ignored signals, in case the tests run under
+    /// `nohup` or in the background.
     pub fn start(server: &Server, args: &[&str]) -> Running {
-        Running::spawn(&mut command(server, args))
+        Running::spawn(prepared("env", server, &["--default-signal", BINARY]).args(args))
     }
 
     /// Starts any command.

@@ -17,6 +17,8 @@ fn cluster_with_lagging_follower(keys: usize, value_bytes: usize) -> (Cluster, u
         Cluster::start(3, &["--snapshot-catchup-entries=2", "--election-timeout=2000"]);
     let leader = cluster.leader();
     let follower = (leader + 1) % 3;
+    cluster.put(leader, "/first", "x");
+    cluster.agree();
     cluster.member(follower).kill();
     for n in 0..keys {
         cluster.put(leader, &format!("/d{}/k{n}", n % 7), &"x".repeat(value_bytes));
@@ -24,9 +26,17 @@ fn cluster_with_lagging_follower(keys: usize, value_bytes: usize) -> (Cluster, u
     (cluster, leader, follower)
 }
 
+/// Counts the occurrences of `text` in a member's log. With so little log retained, a founder that
+/// starts late may already have needed a snapshot.
+fn logged(cluster: &mut Cluster, member: usize, text: &str) -> usize {
+    cluster.member(member).log().matches(text).count()
+}
+
 #[test]
 fn follower_catches_up_with_one_snapshot_under_load() {
     let (mut cluster, leader, follower) = cluster_with_lagging_follower(200, 20_000);
+    let texts = ["saved snapshot", "sent snapshot"];
+    let before = texts.map(|text| logged(&mut cluster, leader, text));
     let (mut client, is_done) = (cluster.client(leader), AtomicBool::new(false));
     thread::scope(|scope| {
         scope.spawn(|| {
@@ -41,9 +51,7 @@ fn follower_catches_up_with_one_snapshot_under_load() {
         assert!(ready.is_some(), "the follower has not caught up");
     });
     cluster.agree();
-    let log = cluster.member(leader).log();
-    assert_eq!(log.matches("saved snapshot").count(), 1);
-    assert_eq!(log.matches("sent snapshot").count(), 1);
+    assert_eq!(texts.map(|text| logged(&mut cluster, leader, text)), before.map(|n| n + 1));
     // It then continues with entries, also after a restart.
     cluster.put(follower, "/after", "it");
     cluster.member(follower).restart();
@@ -53,8 +61,10 @@ fn follower_catches_up_with_one_snapshot_under_load() {
 #[test]
 fn leader_replaces_a_corrupt_snapshot_file() {
     let (mut cluster, leader, follower) = cluster_with_lagging_follower(50, 1000);
+    let before = logged(&mut cluster, leader, "saved snapshot");
     cluster.member(leader).signal(Signal::USR1);
-    cluster.member(leader).wait_for_log("saved snapshot");
+    let is_saved = || (logged(&mut cluster, leader, "saved snapshot") > before).then_some(());
+    poll(SETTLE, is_saved).expect("a new snapshot");
     let files = fs::read_dir(cluster.member(leader).data_dir().join("member/snap")).unwrap();
     let newest = files.map(|file| file.unwrap().path()).max().unwrap();
     let mut bytes = fs::read(&newest).unwrap();
