@@ -38,7 +38,9 @@ impl Fixture {
     fn new(applied: u64, interval: Duration) -> Fixture {
         let sim = SimDisk::new();
         let disk: Arc<dyn Disk> = Arc::new(sim.clone());
-        ["/wal", "/snap"].iter().for_each(|dir| disk.create_dir(Path::new(dir)).unwrap());
+        for dir in ["/wal", "/snap"] {
+            disk.create_dir(Path::new(dir)).unwrap();
+        }
         disk.sync_dir(Path::new("/")).unwrap();
         let meta = WalMeta { cluster_id: ClusterId(1), ..WalMeta::default() };
         let mut wal = Wal::create(Arc::clone(&disk), Path::new("/wal"), meta, OPTIONS).unwrap();
@@ -96,7 +98,7 @@ impl Fixture {
             for command in self.commands.try_iter() {
                 match command {
                     Control::Snapshotted { mark, release } => {
-                        self.wal.snapshotted(mark, release)?
+                        self.wal.snapshotted(mark, release)?;
                     }
                     Control::Discard(sequence) => self.wal.discard_through(sequence)?,
                     Control::Stop => unreachable!("Snapshotter does not stop WalWriter"),

@@ -124,7 +124,7 @@ impl RejoinHandler {
             let is_removal = matches!(change, MemberChange::Remove { .. });
             match self.api.propose(Command::Members(change)).await {
                 Ok(Applied::Members(Ok(()))) if is_removal => {
-                    log.report(RejoinEvent::Removed, None)
+                    log.report(RejoinEvent::Removed, None);
                 }
                 Ok(Applied::Members(Ok(()))) => log.report(RejoinEvent::Added, None),
                 _ => role = Role::UnconfirmedLeader, // the next request continues from here

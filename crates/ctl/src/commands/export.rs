@@ -108,7 +108,7 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
     drop(progress);
     match export {
         Export::Document(writer) => {
-            writer.finish().and_then(Destination::commit).map_err(failed)?
+            writer.finish().and_then(Destination::commit).map_err(failed)?;
         }
         Export::Flat(writer) => {
             if let Some((key, name)) = &writer.first_renamed {

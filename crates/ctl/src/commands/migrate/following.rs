@@ -84,7 +84,7 @@ impl<'a> Follower<'a> {
     ) -> Self {
         sent.is_renumbered |= sent.revision != target_revision;
         let is_serial = migration.is_contended.get() && sent.is_renumbered;
-        Follower { migration, initial_stage, sent, target_revision, unmerged_since, is_serial }
+        Follower { migration, sent, target_revision, initial_stage, unmerged_since, is_serial }
     }
 
     /// Replicates changes.

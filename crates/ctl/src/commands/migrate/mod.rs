@@ -16,7 +16,6 @@ mod operations;
 mod pairs;
 mod passwords;
 mod replication;
-mod signals;
 mod start;
 mod status;
 mod switchover;
@@ -26,6 +25,8 @@ mod watch;
 mod write_access;
 
 use std::cell::{Cell, RefCell};
+
+use rustix::process::Signal;
 
 pub use self::args::MigrateArgs;
 use self::{
@@ -41,6 +42,7 @@ use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
     rpc::RpcError,
+    system::signals::StopSignals,
 };
 
 /// Runs the command. Once the options have been accepted, every exit reports which cluster accepts
@@ -81,11 +83,11 @@ async fn run_until_interrupted<'a>(
             return Err(CommandError::failure("nothing was changed"));
         }
     }
-    let interruption = signals::interruption()
+    let mut signals = StopSignals::all(&[Signal::INT, Signal::TERM])
         .map_err(|error| CommandError::io("cannot install signal handlers", &error))?;
     tokio::select! {
         biased;
-        () = interruption => {
+        _ = signals.next() => {
             let error = CommandError::new(ExitStatus::Interrupted, "interrupted");
             if args.verify || args.finish {
                 return Err(error);
