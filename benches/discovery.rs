@@ -14,7 +14,7 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
 use std::{
-    net::{SocketAddr, TcpListener, UdpSocket},
+    net::{SocketAddr, UdpSocket},
     ops::Range,
     path::Path,
     process::{Child, Command, Stdio},
@@ -33,7 +33,7 @@ mod support;
 use support::{
     http::Connection,
     is_wanted, now, pause, process,
-    server::{Program, Server},
+    server::{Program, Server, free_addresses},
     setting,
     stats::{median, print_heading, print_values},
 };
@@ -68,7 +68,7 @@ fn main() {
 
 /// Renews each instance three times per TTL, evenly spread over time.
 async fn heartbeats(parent: &Path, instances: usize, time: Duration) {
-    let server = Server::start(&Program::callboard(), parent);
+    let server = Server::start(&Program::callboard(), parent, &[]);
     let request = |n| {
         let (service, ttl) = (n / INSTANCES_PER_SERVICE, TTL.as_secs());
         http_request("PUT", &format!("/kv/services/s{service}/{n}?ttl={ttl}"), &value(n))
@@ -210,10 +210,10 @@ struct CoreDns {
 
 impl CoreDns {
     async fn start(parent: &Path, instances: usize) -> Option<CoreDns> {
-        let etcd = Server::start(&Program::etcd()?, parent);
+        let etcd = Server::start(&Program::etcd()?, parent, &[]);
         fill(&etcd, "/skydns/callboard/service", 0..instances).await;
         let (address, directory) =
-            (free_address(), tempfile::tempdir_in(parent).expect("a directory"));
+            (free_addresses(1)[0], tempfile::tempdir_in(parent).expect("a directory"));
         let (port, endpoint) = (address.port(), etcd.address());
         let corefile = format!(
             "callboard:{port} {{\nbind 127.0.0.1\netcd {{\nendpoint http://{endpoint}\n}}\n}}\n"
@@ -242,10 +242,8 @@ impl Drop for CoreDns {
 }
 
 fn start_with_dns(parent: &Path) -> (Server, SocketAddr) {
-    let (mut server, address) = (Server::start(&Program::callboard(), parent), free_address());
-    server.kill();
-    server.restart(&[&format!("--listen-dns={address}")]);
-    (server, address)
+    let address = free_addresses(1)[0];
+    (Server::start(&Program::callboard(), parent, &[format!("--listen-dns={address}")]), address)
 }
 
 /// Registers permanent instances through the JSON gateway, which etcd has too.
@@ -281,8 +279,4 @@ fn http_request(method: &str, target: &str, body: &str) -> Vec<u8> {
         "{method} {target} HTTP/1.1\r\nHost: localhost\r\nContent-Length: {length}\r\n\r\n{body}"
     )
     .into_bytes()
-}
-
-fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a port")
 }

@@ -4,9 +4,13 @@
 //! It runs on one tokio thread and makes about two system calls per request, so that on two cores
 //! the server is the bottleneck and not the client.
 
-use std::{io, net::SocketAddr, ops::Range};
+use std::{
+    io,
+    net::{Ipv4Addr, SocketAddr},
+    ops::Range,
+};
 
-use tokio::net::TcpStream;
+use tokio::net::{TcpSocket, TcpStream};
 
 /// A keep-alive connection.
 pub struct Connection {
@@ -19,7 +23,6 @@ pub struct Connection {
 /// The positions of a response's parts in the buffer.
 pub struct Response {
     pub status: u16,
-    head: usize,
     body: Range<usize>,
 }
 
@@ -31,7 +34,17 @@ enum Length {
 impl Connection {
     /// Connects to `address`.
     pub async fn open(address: SocketAddr) -> io::Result<Connection> {
-        let stream = TcpStream::connect(address).await?;
+        Connection::over(TcpStream::connect(address).await?)
+    }
+
+    /// Connects to `address` from a given local address.
+    pub async fn open_from(local: Ipv4Addr, address: SocketAddr) -> io::Result<Connection> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind((local, 0).into())?;
+        Connection::over(socket.connect(address).await?)
+    }
+
+    fn over(stream: TcpStream) -> io::Result<Connection> {
         stream.set_nodelay(true)?;
         Ok(Connection { stream, buffer: Vec::new(), filled: 0 })
     }
@@ -85,15 +98,10 @@ impl Connection {
                 _ => None,
             };
             if let Some(body) = body {
-                return Ok(Response { status, head, body });
+                return Ok(Response { status, body });
             }
             self.receive().await?;
         }
-    }
-
-    /// The head of `response`.
-    pub fn head_of(&self, response: &Response) -> &[u8] {
-        &self.buffer[..response.head]
     }
 
     /// The body of `response`, or its first chunk if it is chunked.

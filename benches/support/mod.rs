@@ -1,20 +1,16 @@
-//! Code shared by the benchmarks: a clock, medians, process statistics, tables, a null disk, HTTP
-//! and gRPC clients, and a server process.
+//! Code shared by the benchmarks: a clock, medians, process statistics, tables, a null disk, an
+//! HTTP client, and a server process.
 //!
 //! Each benchmark is a separate binary and uses only part of this module. Results are printed and
 //! never asserted, because they depend on the machine. An incorrect response is always reported as
 //! an error.
 #![allow(dead_code, reason = "each bench uses only a part of this module")]
 
-pub mod comparison;
-pub mod grpc;
 pub mod http;
-pub mod load;
 pub mod null_disk;
 pub mod process;
 pub mod server;
 pub mod stats;
-pub mod v2;
 
 use std::time::{Duration, Instant};
 

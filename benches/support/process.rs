@@ -15,6 +15,13 @@ pub fn resident(process: &str) -> u64 {
     pages * PAGE_BYTES
 }
 
+/// The highest resident memory of a process so far, in bytes.
+pub fn peak_resident(process: u32) -> u64 {
+    let text = fs::read_to_string(format!("/proc/{process}/status")).unwrap_or_default();
+    let line = text.lines().find_map(|line| line.strip_prefix("VmHWM:")).unwrap_or_default();
+    line.split_whitespace().next().and_then(|kib| kib.parse().ok()).unwrap_or(0) * 1024
+}
+
 /// The user and system CPU seconds of all threads of a process, including those that have exited.
 pub fn cpu(process: u32) -> f64 {
     let text = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();

@@ -7,6 +7,7 @@ use std::{
     net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
+    sync::atomic::{AtomicU16, Ordering},
     time::Duration,
 };
 
@@ -51,7 +52,9 @@ pub struct Server {
     program: Program,
     dir: tempfile::TempDir,
     client: SocketAddr,
+    tls: Option<SocketAddr>,
     peer: SocketAddr,
+    flags: Vec<String>,
     child: Option<Child>,
     pid: u32,
     /// The peer addresses of all members.
@@ -66,24 +69,36 @@ const START_TIMEOUT: Duration = Duration::from_secs(120);
 impl Server {
     /// Starts the server with an empty directory below `parent`, and waits until it serves
     /// requests.
-    pub fn start(program: &Program, parent: &Path) -> Server {
-        Server::start_cluster(program, parent, 1)
+    pub fn start(program: &Program, parent: &Path, flags: &[String]) -> Server {
+        Server::start_cluster(program, parent, 1, flags)
+    }
+
+    /// Like [`Server::start`], with an additional TLS listener. `flags` must name its certificates.
+    pub fn start_with_tls(
+        program: &Program,
+        parent: &Path,
+        tls: SocketAddr,
+        flags: &[String],
+    ) -> Server {
+        let peers = free_addresses(1);
+        let mut server = Server::new(program, parent, peers[0], peers, flags);
+        server.tls = Some(tls);
+        server.restart();
+        server
     }
 
     /// Starts a cluster and returns the leader, whose CPU time and memory figures include the
     /// followers'.
-    pub fn start_cluster(program: &Program, parent: &Path, size: usize) -> Server {
-        let addresses = free_addresses(2 * size);
-        let (clients, cluster) = addresses.split_at(size);
-        let mut members = Vec::new();
-        for (&client, &peer) in clients.iter().zip(cluster) {
-            let dir = tempfile::tempdir_in(parent).expect("a temporary directory");
-            let (program, cluster, followers) = (program.clone(), cluster.to_vec(), Vec::new());
-            let mut member =
-                Server { program, dir, client, peer, child: None, pid: 0, cluster, followers };
-            member.spawn(&[]);
-            members.push(member);
-        }
+    pub fn start_cluster(
+        program: &Program,
+        parent: &Path,
+        size: usize,
+        flags: &[String],
+    ) -> Server {
+        let peers = free_addresses(size);
+        let new = |&peer| Server::new(program, parent, peer, peers.clone(), flags);
+        let mut members: Vec<_> = peers.iter().map(new).collect();
+        members.iter_mut().for_each(Server::spawn);
         members.iter_mut().for_each(Server::wait_until_serving);
         let leader = members.iter().position(|member| member.metric("etcd_server_is_leader") > 0.0);
         let mut leader = members.remove(leader.expect("a leader"));
@@ -91,16 +106,47 @@ impl Server {
         leader
     }
 
-    /// Restarts the server after [`Server::kill`] with additional flags. Returns the time until it
-    /// served a linearizable read.
-    pub fn restart(&mut self, flags: &[&str]) -> Duration {
+    /// Starts a member that has been added to this server's cluster, without waiting for it.
+    pub fn spawn_joiner(&self, parent: &Path, peer: SocketAddr) -> Server {
+        let cluster = self.cluster.iter().copied().chain([peer]).collect();
+        let mut joiner = Server::new(&self.program, parent, peer, cluster, &self.flags);
+        joiner.flags.push("--initial-cluster-state=existing".to_owned());
+        joiner.spawn();
+        joiner
+    }
+
+    fn new(
+        program: &Program,
+        parent: &Path,
+        peer: SocketAddr,
+        cluster: Vec<SocketAddr>,
+        flags: &[String],
+    ) -> Server {
+        Server {
+            program: program.clone(),
+            dir: tempfile::tempdir_in(parent).expect("a temporary directory"),
+            client: free_addresses(1)[0],
+            tls: None,
+            peer,
+            flags: flags.to_vec(),
+            child: None,
+            pid: 0,
+            cluster,
+            followers: Vec::new(),
+        }
+    }
+
+    /// Starts the server again after [`Server::kill`]. Returns the time until it served a
+    /// linearizable read.
+    pub fn restart(&mut self) -> Duration {
         let started = now();
-        self.spawn(flags);
+        self.spawn();
         self.wait_until_serving();
         started.elapsed()
     }
 
-    fn spawn(&mut self, flags: &[&str]) {
+    fn spawn(&mut self) {
+        let tls = self.tls.map(|address| format!(",https://{address}")).unwrap_or_default();
         let (client, peer) = (self.client, self.peer);
         let cluster = self.cluster.iter().map(|peer| format!("n{}=http://{peer}", peer.port()));
         let log_path = self.dir.path().join("log");
@@ -115,12 +161,12 @@ impl Server {
         command
             .arg(format!("--name=n{}", peer.port()))
             .arg(format!("--data-dir={}", self.dir.path().join("data").display()))
-            .arg(format!("--listen-client-urls=http://{client}"))
+            .arg(format!("--listen-client-urls=http://{client}{tls}"))
             .arg(format!("--advertise-client-urls=http://{client}"))
             .arg(format!("--listen-peer-urls=http://{peer}"))
             .arg(format!("--initial-advertise-peer-urls=http://{peer}"))
             .arg(format!("--initial-cluster={}", cluster.collect::<Vec<_>>().join(",")))
-            .args(flags)
+            .args(&self.flags)
             .stdin(Stdio::null())
             .stdout(log.try_clone().expect("a log"))
             .stderr(log);
@@ -168,6 +214,16 @@ impl Server {
             + self.followers.iter().map(Server::resident).sum::<u64>()
     }
 
+    /// This member's highest resident memory so far, in bytes.
+    pub fn peak_resident(&self) -> u64 {
+        process::peak_resident(self.pid)
+    }
+
+    /// The other members of the cluster.
+    pub fn followers(&self) -> &[Server] {
+        &self.followers
+    }
+
     /// The sum of all samples of a metric, or 0 if it does not exist.
     pub fn metric(&self, name: &str) -> f64 {
         let page = get(self.client, "/metrics").unwrap_or_default();
@@ -177,11 +233,6 @@ impl Server {
             .filter(|(labels, _)| labels.is_empty() || labels.starts_with('{'))
             .filter_map(|(_, value)| value.parse::<f64>().ok())
             .sum()
-    }
-
-    /// Requests a snapshot from Callboard without waiting for it.
-    pub fn request_snapshot(&self) {
-        self.signal(Signal::USR1);
     }
 
     /// Kills the process with SIGKILL.
@@ -214,7 +265,7 @@ impl Drop for Server {
 }
 
 fn is_serving(address: SocketAddr) -> bool {
-    get(address, "/v2/keys/?quorum=true").is_some_and(|response| response.contains("200 OK"))
+    get(address, "/v2/keys/absent?quorum=true").is_some_and(|response| response.contains("404 Not"))
 }
 
 /// Sends one request on a new connection and returns head and body. It uses HTTP/1.0, so the
@@ -229,9 +280,11 @@ fn get(address: SocketAddr, target: &str) -> Option<String> {
     Some(String::from_utf8_lossy(&response).into_owned())
 }
 
-/// Returns loopback addresses whose ports are not in use.
-fn free_addresses(count: usize) -> Vec<SocketAddr> {
-    let bind = |_| TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("a port");
-    let listeners: Vec<_> = (0..count).map(bind).collect();
-    listeners.iter().map(|listener| listener.local_addr().expect("its address")).collect()
+/// Returns loopback addresses whose ports are not in use and have not been returned recently. They
+/// are below the ephemeral range, so no client connection can take them.
+pub fn free_addresses(count: usize) -> Vec<SocketAddr> {
+    static NEXT: AtomicU16 = AtomicU16::new(0);
+    let port = || 20_000 + NEXT.fetch_add(1, Ordering::Relaxed) % 10_000;
+    let addresses = std::iter::repeat_with(|| SocketAddr::from((Ipv4Addr::LOCALHOST, port())));
+    addresses.filter(|address| TcpListener::bind(address).is_ok()).take(count).collect()
 }

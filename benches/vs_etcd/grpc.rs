@@ -11,7 +11,11 @@ use h2::{
 };
 use http::{HeaderMap, Method, Request, header::CONTENT_TYPE};
 use prost::Message;
-use tokio::{net::TcpStream, task::spawn_local};
+use tokio::{
+    io::{AsyncRead, AsyncWrite},
+    net::TcpStream,
+    task::spawn_local,
+};
 
 /// A flow control window large enough that no response fills it.
 const WINDOW_BYTES: u32 = 64 << 20;
@@ -23,17 +27,22 @@ const HEAD_BYTES: usize = 5;
 pub struct Channel(SendRequest<Bytes>);
 
 impl Channel {
-    /// Connects to `address`.
-    pub async fn open(address: SocketAddr) -> Result<Channel, String> {
-        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
-        stream.set_nodelay(true).map_err(|error| error.to_string())?;
+    /// Connects to `address` without TLS.
+    pub async fn open(address: SocketAddr) -> Channel {
+        let stream = TcpStream::connect(address).await.expect("a connection");
+        stream.set_nodelay(true).expect("a socket option");
+        Channel::over(stream).await
+    }
+
+    /// Starts HTTP/2 on an open connection.
+    pub async fn over(stream: impl AsyncRead + AsyncWrite + Unpin + 'static) -> Channel {
         let mut builder = Builder::new();
         builder.initial_window_size(WINDOW_BYTES).initial_connection_window_size(WINDOW_BYTES);
-        let (requests, connection) = builder.handshake(stream).await.map_err(text)?;
+        let (requests, connection) = builder.handshake(stream).await.expect("HTTP/2");
         spawn_local(async move {
             _ = connection.await; // the calls report its error
         });
-        Ok(Channel(requests))
+        Channel(requests)
     }
 
     /// Calls a unary RPC.

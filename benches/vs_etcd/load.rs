@@ -1,0 +1,96 @@
+//! Clients that run until they are stopped, and the statistics of a measured interval.
+//!
+//! The clients are local tasks of a current-thread runtime, so the counters need no lock.
+
+use std::{
+    cell::{Cell, RefCell},
+    rc::Rc,
+    time::{Duration, Instant},
+};
+
+use tokio::task::{JoinHandle, spawn_local};
+
+use crate::support::{now, server::Server, stats::percentile};
+
+/// The warm-up time before measuring, during which connections open and buffers grow.
+const WARM_UP: Duration = Duration::from_millis(500);
+
+/// The result of a measured interval.
+#[derive(Clone, Copy)]
+pub struct Measurement {
+    pub per_second: f64,
+    pub p50_millis: f64,
+    pub p99_millis: f64,
+    /// The user and system CPU time of all server threads per operation.
+    pub cpu_micros: f64,
+}
+
+/// The state that all clients of a workload share.
+#[derive(Default)]
+pub struct Recorder {
+    is_stopped: Cell<bool>,
+    is_measuring: Cell<bool>,
+    latencies_micros: RefCell<Vec<u32>>,
+}
+
+impl Recorder {
+    /// Whether the clients should stop.
+    pub fn is_stopped(&self) -> bool {
+        self.is_stopped.get()
+    }
+
+    /// Records a finished operation.
+    pub fn record(&self, started: Instant) {
+        if self.is_measuring.get() {
+            self.latencies_micros.borrow_mut().push(started.elapsed().as_micros() as u32);
+        }
+    }
+}
+
+/// A set of running clients.
+#[derive(Default)]
+pub struct Load {
+    recorder: Rc<Recorder>,
+    clients: Vec<JoinHandle<()>>,
+}
+
+impl Load {
+    /// Starts a client, which must return once the recorder is stopped.
+    pub fn spawn(&mut self, client: impl AsyncFnOnce(&Recorder) + 'static) {
+        let recorder = Rc::clone(&self.recorder);
+        self.clients.push(spawn_local(async move { client(&recorder).await }));
+    }
+
+    /// Warms up, measures for `time`, and stops the clients.
+    pub async fn measure(self, server: &Server, time: Duration) -> Measurement {
+        tokio::time::sleep(WARM_UP).await;
+        self.measure_during(server, tokio::time::sleep(time)).await.0
+    }
+
+    /// Measures until `interval` completes, and stops the clients.
+    pub async fn measure_during<T>(
+        self,
+        server: &Server,
+        interval: impl Future<Output = T>,
+    ) -> (Measurement, T) {
+        let (cpu_before, started) = (server.cpu(), now());
+        self.recorder.is_measuring.set(true);
+        let output = interval.await;
+        self.recorder.is_measuring.set(false);
+        let (cpu, elapsed) = (server.cpu() - cpu_before, started.elapsed());
+        self.recorder.is_stopped.set(true);
+        for client in self.clients {
+            client.await.expect("every response is correct");
+        }
+        let mut latencies = self.recorder.latencies_micros.take();
+        latencies.sort_unstable();
+        let count = latencies.len() as f64;
+        let measurement = Measurement {
+            per_second: count / elapsed.as_secs_f64(),
+            p50_millis: f64::from(percentile(&latencies, 500)) / 1e3,
+            p99_millis: f64::from(percentile(&latencies, 990)) / 1e3,
+            cpu_micros: cpu * 1e6 / count,
+        };
+        (measurement, output)
+    }
+}

@@ -1,0 +1,164 @@
+//! Collects the results of all rounds and prints them as Markdown tables.
+//!
+//! A cell is the median of the rounds. A ratio is the quotient of two medians, followed by the range
+//! of the ratios in the individual rounds.
+
+use crate::{
+    load::Measurement,
+    support::{server::Program, stats::median},
+};
+
+/// The results of one workload: one entry per round for each of the two sides.
+pub struct Row<T> {
+    pub name: String,
+    /// etcd, or Callboard without the feature.
+    pub baseline: Vec<T>,
+    pub subject: Vec<T>,
+}
+
+/// The results of a run.
+#[derive(Default)]
+pub struct Results {
+    /// The name and version of the etcd that was measured.
+    pub etcd: Option<String>,
+    pub loads: Vec<Row<Measurement>>,
+    figures: Vec<Row<f64>>,
+    overheads: Vec<Row<f64>>,
+}
+
+impl Results {
+    /// Adds a round of a throughput workload.
+    pub fn add_load(&mut self, name: &str, program: &Program, load: Measurement) {
+        let (rate, cpu) = (load.per_second, load.cpu_micros);
+        eprintln!("{name}, {}: {rate:.0}/s, {cpu:.1} µs of CPU each", program.name);
+        self.note_program(program);
+        add(&mut self.loads, name, program.is_etcd(), load);
+    }
+
+    /// Adds a round of a single figure. `name` includes the unit.
+    pub fn add_figure(&mut self, name: &str, program: &Program, value: f64) {
+        eprintln!("{name}, {}: {}", program.name, number(value));
+        self.note_program(program);
+        add(&mut self.figures, name, program.is_etcd(), value);
+    }
+
+    /// Adds the CPU time per operation without and with a feature.
+    pub fn add_overhead(&mut self, name: &str, without: f64, with: f64) {
+        eprintln!("{name}: {without:.1} µs without, {with:.1} µs with");
+        add(&mut self.overheads, name, true, without);
+        add(&mut self.overheads, name, false, with);
+    }
+
+    fn note_program(&mut self, program: &Program) {
+        if program.is_etcd() {
+            self.etcd = Some(program.name.clone());
+        }
+    }
+
+    /// Prints the tables that have rows.
+    pub fn print(&self) {
+        let etcd = self.etcd.as_deref().unwrap_or("etcd");
+        let heading = [
+            "Workload",
+            &format!("{etcd}, per second"),
+            "Callboard, per second",
+            "p99 (ms), etcd / Callboard",
+            "CPU (µs), etcd / Callboard",
+            "CPU ratio",
+        ];
+        print_table(heading, &self.loads, |row| {
+            let [rates, p99, cpu]: [_; 3] = [
+                row.select(|load| load.per_second),
+                row.select(|load| load.p99_millis),
+                row.select(|load| load.cpu_micros),
+            ];
+            let both = |row: &Row<f64>| row.medians().map(number).join(" / ");
+            let [theirs, ours] = rates.medians().map(number);
+            [row.name.clone(), theirs, ours, both(&p99), both(&cpu), cpu.ratio()]
+        });
+        print_table(["Measure", etcd, "Callboard"], &self.figures, |row| {
+            [row.name.clone(), with_range(&row.baseline), with_range(&row.subject)]
+        });
+        let heading = ["Workload", "CPU without (µs)", "CPU with (µs)", "Ratio"];
+        print_table(heading, &self.overheads, |row| {
+            let [without, with] = row.medians().map(number);
+            [row.name.clone(), without, with, row.ratio()]
+        });
+    }
+}
+
+impl<T> Row<T> {
+    /// Returns the row of one part of the results.
+    pub fn select(&self, part: impl Fn(&T) -> f64) -> Row<f64> {
+        Row {
+            name: self.name.clone(),
+            baseline: self.baseline.iter().map(&part).collect(),
+            subject: self.subject.iter().map(&part).collect(),
+        }
+    }
+}
+
+impl Row<f64> {
+    /// Returns the medians of the baseline and the subject. A side without results is NaN.
+    pub fn medians(&self) -> [f64; 2] {
+        [median(&self.baseline), median(&self.subject)]
+    }
+
+    fn ratio(&self) -> String {
+        let rounds = self.subject.iter().zip(&self.baseline).map(|(ours, theirs)| ours / theirs);
+        let Some((min, max)) = range(rounds) else { return number(f64::NAN) };
+        let [baseline, subject] = self.medians();
+        format!("{:.2} ({min:.2}–{max:.2})", subject / baseline)
+    }
+}
+
+fn add<T>(rows: &mut Vec<Row<T>>, name: &str, is_baseline: bool, value: T) {
+    let at = rows.iter().position(|row| row.name == name).unwrap_or_else(|| {
+        rows.push(Row { name: name.to_owned(), baseline: Vec::new(), subject: Vec::new() });
+        rows.len() - 1
+    });
+    let row = &mut rows[at];
+    if is_baseline { &mut row.baseline } else { &mut row.subject }.push(value);
+}
+
+fn print_table<T, const N: usize>(
+    heading: [&str; N],
+    rows: &[Row<T>],
+    cells: impl Fn(&Row<T>) -> [String; N],
+) {
+    if !rows.is_empty() {
+        println!("\n| {} |\n|---|{}", heading.join(" | "), "--:|".repeat(N - 1));
+    }
+    for row in rows {
+        println!("| {} |", cells(row).join(" | "));
+    }
+}
+
+fn range(values: impl Iterator<Item = f64>) -> Option<(f64, f64)> {
+    values.map(|value| (value, value)).reduce(|a, b| (a.0.min(b.0), a.1.max(b.1)))
+}
+
+fn with_range(values: &[f64]) -> String {
+    let median = number(median(values));
+    match range(values.iter().copied()).map(|(min, max)| (number(min), number(max))) {
+        Some((min, max)) if min != max => format!("{median} ({min}–{max})"),
+        _ => median,
+    }
+}
+
+/// Formats a number with about three significant digits and thousands separators, and NaN as a
+/// dash.
+pub fn number(value: f64) -> String {
+    if value.is_nan() {
+        return "–".to_owned();
+    }
+    if value < 99.95 {
+        return format!("{value:.*}", if value < 9.995 { 2 } else { 1 });
+    }
+    let unit = 10_u64.pow((value.round() as u64).ilog10() - 2);
+    let mut text = ((value / unit as f64).round() as u64 * unit).to_string();
+    for at in (1..text.len()).rev().skip(2).step_by(3) {
+        text.insert(at, ',');
+    }
+    text
+}
