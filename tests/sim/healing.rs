@@ -259,12 +259,14 @@ impl World {
             }
         }
         let process = self.healing.process;
-        for url in rejoin.peer_urls() {
-            if let Some(to) = self.reachable_at(m, url) {
-                self.receive_request(to, process, rejoin.request().clone());
+        let (urls, request) = (rejoin.peer_urls().clone(), rejoin.request().clone());
+        // Followers respond at once, and only a rejoin in progress receives responses.
+        self.healing.rejoin = Some(rejoin);
+        for url in urls {
+            if let Some(to) = self.reachable_at(m, &url) {
+                self.receive_request(to, process, request.clone());
             }
         }
-        self.healing.rejoin = Some(rejoin);
         self.after(RETRY_DELAY, Event::Healing(Box::new(HealingEvent::Round { process })));
     }
 
