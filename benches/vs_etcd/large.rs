@@ -11,7 +11,7 @@ use tokio::time::sleep;
 use crate::{
     Bench,
     grpc::Channel,
-    overhead::compare_targets,
+    overhead::compare,
     results::number,
     support::{
         now,
@@ -36,8 +36,8 @@ pub async fn run(bench: &mut Bench, keys: usize) {
     let small_server = bench.start(&program, &[]);
     let small = Target::filled(&small_server).await;
     let large = Target { server: &server, keys, tls: None };
-    compare_targets(bench, &format!("Put with {count} keys"), Op::Put, small, large).await;
-    compare_targets(bench, &format!("Get with {count} keys"), Op::Range(1), small, large).await;
+    compare(bench, &format!("Put with {count} keys"), Op::Put, [small, large]).await;
+    compare(bench, &format!("Get with {count} keys"), Op::Range(1), [small, large]).await;
 
     server.kill();
     let seconds = server.restart().as_secs_f64();

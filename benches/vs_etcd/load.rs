@@ -5,6 +5,7 @@
 use std::{
     cell::{Cell, RefCell},
     rc::Rc,
+    sync::atomic::{AtomicU64, Ordering},
     time::{Duration, Instant},
 };
 
@@ -18,6 +19,7 @@ const WARM_UP: Duration = Duration::from_millis(500);
 /// The result of a measured interval.
 #[derive(Clone, Copy)]
 pub struct Measurement {
+    pub count: f64,
     pub per_second: f64,
     pub p50_millis: f64,
     pub p99_millis: f64,
@@ -28,6 +30,8 @@ pub struct Measurement {
 /// The state that all clients of a workload share.
 #[derive(Default)]
 pub struct Recorder {
+    /// Differs between loads, so that a later one does not find its keys in the CPU cache.
+    pub seed: u64,
     is_stopped: Cell<bool>,
     is_measuring: Cell<bool>,
     latencies_micros: RefCell<Vec<u32>>,
@@ -48,10 +52,17 @@ impl Recorder {
 }
 
 /// A set of running clients.
-#[derive(Default)]
 pub struct Load {
     recorder: Rc<Recorder>,
     clients: Vec<JoinHandle<()>>,
+}
+
+impl Default for Load {
+    fn default() -> Load {
+        static LOADS: AtomicU64 = AtomicU64::new(0);
+        let seed = LOADS.fetch_add(1, Ordering::Relaxed) << 16;
+        Load { recorder: Rc::new(Recorder { seed, ..Recorder::default() }), clients: Vec::new() }
+    }
 }
 
 impl Load {
@@ -86,6 +97,7 @@ impl Load {
         latencies.sort_unstable();
         let count = latencies.len() as f64;
         let measurement = Measurement {
+            count,
             per_second: count / elapsed.as_secs_f64(),
             p50_millis: f64::from(percentile(&latencies, 500)) / 1e3,
             p99_millis: f64::from(percentile(&latencies, 990)) / 1e3,

@@ -4,11 +4,11 @@
 //! `cargo bench --bench vs_etcd`, with these environment variables:
 //! - `ETCD`: the etcd binary (3.4 or 3.5) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
-//! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `handshakes`, `cluster`, `leases`,
-//!   `overhead` and `large`, separated by commas
+//! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `handshakes`, `cluster`, `memory`,
+//!   `leases`, `overhead` and `large`, separated by commas
 //! - `BENCH_SECONDS`: how long each workload runs in each round (2)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (5)
-//! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 12 GB of memory)
+//! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
 //! - `BENCH_CHART`: an SVG file to write the chart to
 //! - `BENCH_PROGRAM`: the binary to measure, by default the release build
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
@@ -87,23 +87,17 @@ fn main() {
 async fn run(bench: &mut Bench) {
     let mut programs: Vec<_> = Program::etcd().into_iter().chain([Program::callboard()]).collect();
     for _ in 0..bench.rounds {
-        macro_rules! compare {
-            ($group:literal, $workloads:path) => {
-                for program in programs.iter().filter(|_| is_wanted($group)) {
-                    $workloads(bench, program).await;
-                }
-            };
-        }
-        compare!("v3", v3::throughput);
-        compare!("v2", v2::throughput);
-        compare!("latency", v3::latency);
-        compare!("polls", long_polls::woken);
-        compare!("polls", long_polls::parked);
-        compare!("handshakes", tls::handshakes);
-        compare!("cluster", cluster::throughput);
-        compare!("cluster", cluster::failover);
+        compare(bench, &programs, "v3", v3::throughput).await;
+        compare(bench, &programs, "v2", v2::throughput).await;
+        compare(bench, &programs, "latency", v3::latency).await;
+        compare(bench, &programs, "polls", long_polls::woken).await;
+        compare(bench, &programs, "polls", long_polls::parked).await;
+        compare(bench, &programs, "handshakes", tls::handshakes).await;
+        compare(bench, &programs, "cluster", cluster::throughput).await;
+        compare(bench, &programs, "cluster", cluster::failover).await;
         programs.reverse(); // so that drift in the machine's speed affects both equally
     }
+    compare(bench, &programs, "memory", v3::memory).await;
     if is_wanted("leases") {
         leases::expire_together(bench).await;
     }
@@ -112,5 +106,17 @@ async fn run(bench: &mut Bench) {
     }
     if is_wanted("large") {
         large::run(bench, setting("BENCH_KEYS", 10_000_000) as usize).await;
+    }
+}
+
+/// Runs workloads on each program, if their group is selected.
+async fn compare(
+    bench: &mut Bench,
+    programs: &[Program],
+    group: &str,
+    workloads: impl AsyncFn(&mut Bench, &Program),
+) {
+    for program in programs.iter().filter(|_| is_wanted(group)) {
+        workloads(bench, program).await;
     }
 }

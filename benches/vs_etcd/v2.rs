@@ -34,7 +34,7 @@ pub async fn throughput(bench: &mut Bench, program: &Program) {
             let (paths, requests) = (Rc::clone(&paths), Rc::clone(&requests));
             load.spawn(async move |recorder| {
                 let mut connection = Connection::open(address).await.expect("a connection");
-                let mut random = Random::new(client as u64 + 1);
+                let mut random = Random::new(recorder.seed + client as u64);
                 while !recorder.is_stopped() {
                     let (key, started) = (random.below(KEYS), now());
                     call(&mut connection, &requests[key], action, &paths[key]).await;

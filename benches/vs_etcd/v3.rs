@@ -62,8 +62,8 @@ impl<'a> Target<'a> {
         Target { server, keys: KEYS, tls: None }
     }
 
-    /// Starts closed-loop clients.
-    pub async fn start(self, clients: usize, op: Op) -> Load {
+    /// Opens the connections for this many clients.
+    pub async fn connect(self, clients: usize) -> Vec<Channel> {
         let mut channels = Vec::new();
         for _ in 0..clients.div_ceil(CLIENTS_PER_CONNECTION) {
             channels.push(match self.tls {
@@ -71,6 +71,16 @@ impl<'a> Target<'a> {
                 None => Channel::open(self.server.address()).await,
             });
         }
+        channels
+    }
+
+    /// Starts closed-loop clients on new connections.
+    pub async fn start(self, clients: usize, op: Op) -> Load {
+        self.start_on(&self.connect(clients).await, clients, op)
+    }
+
+    /// Starts closed-loop clients on open connections.
+    pub fn start_on(self, channels: &[Channel], clients: usize, op: Op) -> Load {
         let (mut load, keys) = (Load::default(), self.keys);
         for client in 0..clients {
             let channel = channels[client % channels.len()].clone();
@@ -89,25 +99,29 @@ impl<'a> Target<'a> {
 pub async fn throughput(bench: &mut Bench, program: &Program) {
     let server = bench.start(program, &[]);
     let target = Target::filled(&server).await;
-    for (at, (name, clients, op)) in [
+    for (name, clients, op) in [
         ("Put, 64 clients", 64, Op::Put),
         ("Put, 1,000 clients", 1000, Op::Put),
         ("Conditional put, 64 clients", 64, Op::Update),
         ("Linearizable get, 64 clients", 64, Op::Range(1)),
         ("Range of 100 keys, 64 clients", 64, Op::Range(100)),
         ("Lease keep-alive, 64 clients", 64, Op::KeepAlive),
-    ]
-    .into_iter()
-    .enumerate()
-    {
+    ] {
         bench.results.add_load(name, program, target.measure(clients, op, bench.time).await);
-        if at == 0 {
-            let peak = server.peak_resident() as f64 / f64::from(1 << 20);
-            bench.results.add_figure("Peak memory under puts, 64 clients (MiB)", program, peak);
-        }
     }
     let events = watches_of_one_key(&server).await.measure(&server, bench.time).await;
     bench.results.add_load("Watch event, 1,000 watches of one key", program, events);
+}
+
+/// Measures the peak memory of a member while its keys are overwritten for long enough to fill the
+/// default history several times and to cause snapshots.
+pub async fn memory(bench: &mut Bench, program: &Program) {
+    let server = bench.start(program, &[]);
+    let channel = Channel::open(server.address()).await;
+    let puts = stream::iter(0..500_000);
+    puts.for_each_concurrent(64, |number| put(&channel, key(number % KEYS), 0)).await;
+    let peak = server.peak_resident() as f64 / f64::from(1 << 20);
+    bench.results.add_figure("Peak memory during 500,000 puts (MiB)", program, peak);
 }
 
 /// Measures a single client that waits for each put.
@@ -156,7 +170,7 @@ pub async fn grant(channel: &Channel, ttl: i64) -> i64 {
 
 /// Runs operations in a closed loop until the clients are stopped.
 async fn run(channel: &Channel, recorder: &Recorder, client: usize, op: Op, keys: usize) {
-    let mut random = Random::new(client as u64 + 1);
+    let mut random = Random::new(recorder.seed + client as u64);
     let (mut revision, mut lease) = (None, None);
     while !recorder.is_stopped() {
         let started = now();
