@@ -34,7 +34,8 @@ pub(super) fn run(
     environment: &[(OsString, OsString)],
     streams: &mut StdStreams<'_>,
 ) -> u8 {
-    let matches = match command().no_binary_name(true).try_get_matches_from(args) {
+    let parser = command().bin_name("callboard backup").no_binary_name(true);
+    let matches = match parser.try_get_matches_from(args) {
         Ok(matches) => matches,
         Err(error) if error.use_stderr() => {
             let text = match error.kind() {

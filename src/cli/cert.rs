@@ -57,6 +57,7 @@ pub(super) fn command() -> Command {
                 .arg(
                     Arg::new("host")
                         .long("host")
+                        .value_name("HOSTS")
                         .required(true)
                         .value_delimiter(',')
                         .action(ArgAction::Append)
@@ -77,6 +78,7 @@ fn subcommand(name: &'static str, days: &'static str) -> Command {
         .arg(
             Arg::new("dir")
                 .long("dir")
+                .value_name("DIR")
                 .required(true)
                 .value_parser(value_parser!(PathBuf))
                 .help("Directory for the CA files and the new certificate"),
@@ -84,6 +86,7 @@ fn subcommand(name: &'static str, days: &'static str) -> Command {
         .arg(
             Arg::new("days")
                 .long("days")
+                .value_name("DAYS")
                 .default_value(days)
                 .value_parser(value_parser!(u32).range(1..=i64::from(DAYS_MAX)))
                 .help("Validity period in days"),
@@ -97,7 +100,7 @@ fn subcommand(name: &'static str, days: &'static str) -> Command {
 }
 
 fn name(help: &'static str) -> Arg {
-    Arg::new("name").long("name").required(true).help(help)
+    Arg::new("name").long("name").value_name("NAME").required(true).help(help)
 }
 
 pub(super) fn help() -> String {

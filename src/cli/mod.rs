@@ -271,6 +271,7 @@ fn server_commands() -> Vec<Command> {
 fn wal_dir_arg() -> Arg {
     Arg::new("wal-dir")
         .long("wal-dir")
+        .value_name("DIR")
         .value_parser(value_parser!(PathBuf))
         .help("The WAL directory, if it is outside the data directory")
 }

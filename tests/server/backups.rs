@@ -115,6 +115,7 @@ fn any_revision_can_be_restored_from_a_directory() {
         ("4".to_owned(), true)
     );
 
+    assert!(text(&backup(&["list", "--help"], &[])).contains("Usage: callboard backup list"));
     let occupied = server.data_dir().display().to_string();
     for (args, expected) in [
         (&["list"][..], "no backup location specified"),

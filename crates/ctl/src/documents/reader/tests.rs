@@ -289,7 +289,7 @@ fn encodings_and_line_endings_do_not_matter() {
     );
 }
 
-/// Set `CALLBOARD_FUZZ_CASES` for a longer run.
+/// Set `CALLBOARD_FUZZ_RUNS` for a longer run.
 #[test]
 fn mutated_documents_are_read_or_rejected_without_a_panic() {
     const DOCUMENTS: [&str; 7] = [
@@ -302,7 +302,7 @@ fn mutated_documents_are_read_or_rejected_without_a_panic() {
         "a\\ b : c\\\n  d\n! e\nf=\\ud83d\\ude00 é\n",
     ];
     let special: Vec<char> = "\"'\\#=:[]{},&*$-\n\r\t \0é\u{a0}\u{feff}😀".chars().collect();
-    let cases = std::env::var("CALLBOARD_FUZZ_CASES").map_or(3000, |text| text.parse().unwrap());
+    let cases = std::env::var("CALLBOARD_FUZZ_RUNS").map_or(3000, |text| text.parse().unwrap());
     let mut seed = 1_u64;
     let mut below = |limit: usize| {
         seed = seed.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1);
