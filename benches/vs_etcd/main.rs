@@ -7,7 +7,7 @@
 //! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `handshakes`, `cluster`, `memory`,
 //!   `leases`, `overhead` and `large`, separated by commas
 //! - `BENCH_SECONDS`: how long each workload runs in each round (2)
-//! - `BENCH_ROUNDS`: how many times each server is started from scratch (5)
+//! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
 //! - `BENCH_CHART`: an SVG file to write the chart to
 //! - `BENCH_PROGRAM`: the binary to measure, by default the release build
@@ -73,7 +73,7 @@ fn main() {
     let mut bench = Bench {
         parent: parent.into(),
         time: Duration::from_secs(setting("BENCH_SECONDS", 2)),
-        rounds: setting("BENCH_ROUNDS", 5) as usize,
+        rounds: setting("BENCH_ROUNDS", 3) as usize,
         results: Results::default(),
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();

@@ -2,7 +2,7 @@
 //! background.
 //!
 //! The leader periodically proposes a checkpoint. Each member that applies it clones its state
-//! (which is cheap), hashes it on a dedicated thread ([`digest`]), and sends the hash to the
+//! (which is cheap), hashes it on a dedicated thread ([`hasher`]), and sends the hash to the
 //! leader, whose [`engine`] compares the hashes. The state on which a majority of voters agree is
 //! considered correct. An alarm is raised for any member that differs, and that member stops
 //! serving.

@@ -380,7 +380,7 @@ impl RaftEngine {
             && self.limit_vote(&mut message)
             && self.admit_vote_request(&message)
         {
-            self.step_node(message);
+            self.step_keeping_timer(message);
         }
         self.check_candidacy();
     }

@@ -21,7 +21,10 @@ pub fn is_durable(message: &Message, persisted: Durable) -> Result<(), Violation
     let is_durable = match message.get_msg_type() {
         MessageType::MsgRequestVoteResponse if !message.reject => votes_for(message.to),
         MessageType::MsgRequestVote => votes_for(message.from),
-        MessageType::MsgAppendResponse if !message.reject => message.index <= persisted.last.1,
+        // A later leader may have replaced the entries between their write and the response.
+        MessageType::MsgAppendResponse if !message.reject => {
+            message.index <= persisted.last.1 || persisted.last.0 > message.term
+        }
         _ => true,
     };
     if is_durable {

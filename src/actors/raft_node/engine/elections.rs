@@ -96,6 +96,20 @@ impl RaftEngine {
         self.node.raft.raft_log.last_term() > 0 // with an empty log the crate would grant it
     }
 
+    /// Passes a message to the crate, which restarts the election timer for every higher term.
+    /// Without pre-vote, a candidate with a short log and a fast clock could thereby keep the
+    /// electable members from ever campaigning, so a rejected request leaves the timer running.
+    pub(super) fn step_keeping_timer(&mut self, message: Message) {
+        let raft = &self.node.raft;
+        let is_vote = message.get_msg_type() == MessageType::MsgRequestVote;
+        let may_disrupt = is_vote && !raft.pre_vote && raft.state != StateRole::Leader;
+        let (candidate, elapsed) = (message.from, raft.election_elapsed);
+        self.step_node(message);
+        if may_disrupt && self.node.raft.vote != candidate {
+            self.node.raft.election_elapsed = elapsed;
+        }
+    }
+
     /// Makes a leader or candidate step down if it lacks a committed entry.
     pub(super) fn check_candidacy(&mut self) {
         if self.node.raft.state != StateRole::Follower && !self.has_committed() {

@@ -188,3 +188,29 @@ fn useless_snapshots_are_sent_at_growing_intervals() {
     }
     assert!((5..=14).contains(&times.len()), "{times:?}");
 }
+
+#[test]
+fn without_pre_vote_a_rejected_candidate_does_not_postpone_elections() {
+    let mut engine = start(RaftStartState {
+        pre_vote: false,
+        applied: Index(5),
+        before: (Index(5), Term(2)),
+        hard_state: HardState { term: 2, commit: 5, ..HardState::default() },
+        membership: members(&[7, 8, 9]),
+        ..boot()
+    });
+    let mut last_campaign = None;
+    for tick in 0..200 {
+        engine.handle(RaftInput::Tick);
+        let requests = sent(&settle(&mut engine));
+        if requests.iter().any(|request| request.get_msg_type() == MessageType::MsgRequestVote) {
+            last_campaign = Some(tick);
+        }
+        if tick % 5 == 0 {
+            let mut request = message(MessageType::MsgRequestVote, engine.term().0 + 1, 3);
+            request.log_term = 2;
+            engine.handle(RaftInput::Step(request));
+        }
+    }
+    assert!(last_campaign >= Some(170), "{last_campaign:?}");
+}
