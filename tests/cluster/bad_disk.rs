@@ -119,6 +119,15 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
         assert_eq!(client(full).get(path).unwrap().status(), status, "{path}");
     }
 
+    let put = |endpoints: String| {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        command.env_clear().args(["--endpoints", &endpoints, "put", "/cli", "v"]).output().unwrap()
+    };
+    let rejected = put(full.client_addr().to_string());
+    assert!(String::from_utf8_lossy(&rejected.stderr).contains(UNWRITABLE), "{rejected:?}");
+    let redirected = put(format!("{},{}", full.client_addr(), healthy.client_addr()));
+    assert!(redirected.status.success(), "{redirected:?}");
+
     fs::remove_file(filler).unwrap();
     members[0].wait_ready();
     assert_eq!(client(&members[0]).put("/k", &[("value", "v")]).unwrap().status(), 201);

@@ -285,6 +285,12 @@ impl Client {
                 {
                     message
                 }
+                Err(error)
+                    if error.is(ServerErrorKind::Unwritable)
+                        && failures + 1 < self.endpoints().len() =>
+                {
+                    error.to_string()
+                }
                 Err(RpcError::Timeout { attempts: mut last, .. }) => {
                     self.pool.leave(endpoint);
                     attempts.record(endpoint, last.pop().unwrap_or_default().1);

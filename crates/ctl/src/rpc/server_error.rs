@@ -48,6 +48,8 @@ pub enum ServerErrorKind {
     TooManyOperations,
     /// The member is overloaded.
     TooManyRequests,
+    /// The member cannot write to its disk, and has not proposed the request.
+    Unwritable,
 }
 
 /// Substrings of the messages, whose prefixes vary between etcd versions. The first match wins.
@@ -75,6 +77,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("request is too large", ServerErrorKind::RequestTooLarge),
     ("too many operations in txn request", ServerErrorKind::TooManyOperations),
     ("too many requests", ServerErrorKind::TooManyRequests),
+    ("this member cannot write to its disk", ServerErrorKind::Unwritable),
 ];
 
 impl ServerErrorKind {
