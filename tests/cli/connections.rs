@@ -228,6 +228,19 @@ fn connection_failures_are_reported_without_waiting() {
         }
     }
 
+    // The advice names the options of the cluster that failed.
+    let (ca, url) = (path("ca.crt"), format!("https://{secure}"));
+    for (command, advice) in [
+        (format!("migrate --from={url}"), "with --from-cacert"),
+        (format!("migrate --from={url} --from-cacert={ca}"), "--from-cert and --from-key"),
+        (format!("migrate-v2 --from={url} --from-cert={ca}"), "--from-cert and --from-key"),
+        (format!("make-mirror {url} --dest-cacert={ca}"), "--dest-cert and --dest-key"),
+    ] {
+        let line = format!("--endpoints={plain} {command}");
+        let output = run(&server, &line.split(' ').collect::<Vec<_>>());
+        assert!(output.status != 0 && output.stderr.contains(advice), "{line}: {output:?}");
+    }
+
     let line = format!("--command-timeout=1h --endpoints={secure} {trusted} get k");
     let output = run_as_etcdctl(&server, &line.split(' ').collect::<Vec<_>>());
     assert!(output.stderr.contains("certificate required"), "{}", output.stderr);

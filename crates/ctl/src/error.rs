@@ -105,6 +105,22 @@ impl CommandError {
         self.explanation = Some(format!("{explanation}\n{hint}"));
         self
     }
+
+    /// Adapts the explanation to a command's second cluster, whose options have a prefix:
+    /// `--cacert` becomes `--PREFIX-cacert`, and `--endpoints` becomes `endpoints`.
+    #[must_use]
+    pub fn for_other_cluster(mut self, prefix: &str, endpoints: &str) -> CommandError {
+        let rename = |word: &str| match word.trim_end_matches([',', ' ', '\n']) {
+            "--endpoints" => word.replace("--endpoints", endpoints),
+            "--cacert" | "--cert" | "--key" | "--user" | "--password" => {
+                format!("--{prefix}{}", &word[1..])
+            }
+            _ => word.to_owned(),
+        };
+        self.explanation =
+            self.explanation.map(|text| text.split_inclusive([' ', '\n']).map(rename).collect());
+        self
+    }
 }
 
 impl fmt::Display for CommandError {

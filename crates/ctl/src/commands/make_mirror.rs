@@ -100,8 +100,9 @@ pub async fn run(context: &Context, args: MakeMirrorArgs) -> Result<(), CommandE
     let keeps_prefix = !args.no_dest_prefix && args.dest_prefix.is_empty();
     let prefix = to_bytes(&args.prefix);
     let new_prefix = if keeps_prefix { prefix.clone() } else { to_bytes(&args.dest_prefix) };
-    let destination = destination(context, &args, &endpoint)?;
-    connect(context, &destination).await?;
+    let for_destination = |error: CommandError| error.for_other_cluster("dest", "the destination");
+    let destination = destination(context, &args, &endpoint).map_err(for_destination)?;
+    connect(context, &destination).await.map_err(|error| for_destination(error.into()))?;
     let is_first_copy = args.rev <= 0;
     if is_first_copy && !args.yes && context.is_interactive() {
         let is_allowed = may_overwrite(context, &destination, &new_prefix).await?;

@@ -128,6 +128,11 @@ impl<'a> Cluster<'a> {
         }
     }
 
+    /// Returns the connection settings.
+    pub fn settings(&self) -> &GlobalArgs {
+        self.settings
+    }
+
     /// Returns the client.
     pub fn client(&self) -> &Client {
         self.next_client.get().filter(|_| self.uses_next_client.get()).unwrap_or(self.first_client)

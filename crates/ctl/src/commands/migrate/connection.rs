@@ -69,7 +69,7 @@ pub async fn connect(context: &Context, cluster: &mut Cluster<'_>) -> Result<(),
     let response = match response {
         Ok(response) => response,
         Err(error) => {
-            let error = match version_over_http(context, client).await {
+            let error = match version_over_http(cluster.settings(), client).await {
                 Some(version) if version.starts_with(['0', '1', '2']) => CommandError::failure(
                     format!("{endpoint} runs etcd {version}, which has no v3 API"),
                 )
@@ -96,9 +96,9 @@ pub async fn connect(context: &Context, cluster: &mut Cluster<'_>) -> Result<(),
 }
 
 /// Queries the version in a way that all etcd releases support.
-async fn version_over_http(context: &Context, client: &Client) -> Option<String> {
-    let http = http_client::from_settings(&context.global).ok()?;
-    let get = http_client::get(&http, &context.global, client.current_endpoint(), "/version");
+async fn version_over_http(settings: &GlobalArgs, client: &Client) -> Option<String> {
+    let http = http_client::from_settings(settings).ok()?;
+    let get = http_client::get(&http, settings, client.current_endpoint(), "/version");
     let response = tokio::time::timeout(Duration::from_secs(2), get).await.ok()?.ok()?;
     let version: serde_json::Value = serde_json::from_slice(response.body()).ok()?;
     Some(version.get("etcdserver")?.as_str()?.to_owned())

@@ -51,7 +51,7 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
     if args.switch_timeout.is_zero() {
         return Err(CommandError::arguments("--switch-timeout must be greater than 0"));
     }
-    let (old_client, old_settings) = connection::old_client(context, &args)?;
+    let (old_client, old_settings) = connection::old_client(context, &args).map_err(for_old)?;
     let mut old = Cluster::new(context, &old_client, &old_settings);
     let mut new = Cluster::new(context, context.client().await?, &context.global);
     let result = run_until_interrupted(context, &args, &mut old, &mut new).await;
@@ -104,7 +104,7 @@ async fn execute<'a>(
     old: &mut Cluster<'a>,
     new: &mut Cluster<'a>,
 ) -> Result<(), CommandError> {
-    connection::connect(context, old).await?;
+    connection::connect(context, old).await.map_err(for_old)?;
     // This fails without credentials or without permission to read everything.
     let old_run = last_run(old).await.map_err(|error| {
         CommandError::failure(format!("{}: {error}", old.name()))
@@ -124,6 +124,10 @@ async fn execute<'a>(
     let run = old_run.max(last_run(new).await?) + if args.switch { 2 } else { 1 };
     let (source, target) = if args.reverse { (new, old) } else { (old, new) };
     migrate(context, args, source, target, run).await
+}
+
+fn for_old(error: CommandError) -> CommandError {
+    error.for_other_cluster("from", "--from")
 }
 
 async fn last_run(cluster: &Cluster<'_>) -> Result<i64, RpcError> {

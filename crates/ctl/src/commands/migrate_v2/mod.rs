@@ -121,7 +121,8 @@ pub async fn migrate(
         let credentials = password::credentials(context.program, user, password, prompt)?;
         Cluster::new(settings, credentials)
     };
-    let old = connect(old, "Password for the old cluster: ")?;
+    let old = connect(old, "Password for the old cluster: ")
+        .map_err(|error| error.for_other_cluster("from", "--from"))?;
     let new = GlobalArgs { endpoints: context.endpoints().await?, ..context.global.clone() };
     let new = connect(&new, "Password: ")?;
     let (source, target) = if options.reverse { (&new, &old) } else { (&old, &new) };
