@@ -5,8 +5,6 @@
 //! `cargo bench --bench apply`. `BENCH_KEYS` is the number of keys in the large state (1,000,000);
 //! values are 256 bytes. The tables show the median over chunks of 1,024 operations, and the
 //! slowest chunk.
-//!
-//! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
 use std::{convert::Infallible, hint::black_box, sync::Arc, time::Duration};

@@ -119,9 +119,6 @@ async fn compare_dns(parent: &Path, instances: usize, time: Duration) {
             theirs.push(query_dns(coredns.address, services, time, cpu));
         }
     }
-    let medians = |rounds: &[[f64; 2]]| {
-        [0, 1].map(|at| median(&rounds.iter().map(|round| round[at]).collect::<Vec<_>>()))
-    };
     print_heading(&format!("DNS, {services} services"), &["queries/s", "CPU us/query"]);
     print_values("callboard", &medians(&ours));
     if coredns.is_some() {
@@ -131,34 +128,48 @@ async fn compare_dns(parent: &Path, instances: usize, time: Duration) {
     }
 }
 
-/// Queries one service while the number of other services grows.
+/// Queries one service on members with different numbers of other services. The members take short
+/// turns, so that changes in the machine's speed affect all of them equally.
 async fn growth(parent: &Path, instances: usize, time: Duration) {
-    let (server, address) = start_with_dns(parent);
-    let request = http_request("GET", "/services/s0", "");
-    print_heading("one service among", &["DNS/s", "CPU us/DNS", "HTTP/s", "CPU us/HTTP"]);
-    let mut registered = 0;
+    const TURNS: u32 = 50;
+    let mut members = Vec::new();
     for total in [INSTANCES_PER_SERVICE, instances, 10 * instances] {
-        fill(&server, "/services", registered..total).await;
-        registered = total;
-        let [dns_rate, dns_cpu] = query_dns(address, 1, time, || server.cpu());
-        let (started, cpu_before) = (now(), server.cpu());
-        let clients = (0..CONNECTIONS).map(|_| async {
-            let mut connection = Connection::open(server.address()).await.expect("a connection");
-            let mut count = 0.0;
-            while started.elapsed() < time {
-                assert_eq!(connection.call(&request).await.expect("a response").status, 200);
-                count += 1.0;
-            }
-            count
-        });
-        let count: f64 = join_all(clients).await.into_iter().sum();
-        let http_cpu = 1e6 * (server.cpu() - cpu_before) / count;
-        let http_rate = count / started.elapsed().as_secs_f64();
-        print_values(
-            &format!("{} services", total / INSTANCES_PER_SERVICE),
-            &[dns_rate, dns_cpu, http_rate, http_cpu],
-        );
+        let (server, address) = start_with_dns(parent);
+        fill(&server, "/services", 0..total).await;
+        members.push((total / INSTANCES_PER_SERVICE, server, address, Vec::new()));
     }
+    for _ in 0..TURNS {
+        for (_, server, address, turns) in &mut members {
+            let [dns_rate, dns_cpu] = query_dns(*address, 1, time / TURNS, || server.cpu());
+            let [http_rate, http_cpu] = query_http(server, time / TURNS).await;
+            turns.push([dns_rate, dns_cpu, http_rate, http_cpu]);
+        }
+    }
+    print_heading("one service among", &["DNS/s", "CPU us/DNS", "HTTP/s", "CPU us/HTTP"]);
+    for (services, _, _, turns) in &members {
+        print_values(&format!("{services} services"), &medians(turns));
+    }
+}
+
+fn medians<const N: usize>(rows: &[[f64; N]]) -> [f64; N] {
+    std::array::from_fn(|at| median(&rows.iter().map(|row| row[at]).collect::<Vec<_>>()))
+}
+
+/// Lists the first service. Returns requests per second and CPU microseconds per request.
+async fn query_http(server: &Server, time: Duration) -> [f64; 2] {
+    let request = http_request("GET", "/services/s0", "");
+    let connections = join_all((0..CONNECTIONS).map(|_| Connection::open(server.address()))).await;
+    let (started, cpu_before) = (now(), server.cpu());
+    let clients = connections.into_iter().map(async |connection| {
+        let (mut connection, mut count) = (connection.expect("a connection"), 0.0);
+        while started.elapsed() < time {
+            assert_eq!(connection.call(&request).await.expect("a response").status, 200);
+            count += 1.0;
+        }
+        count
+    });
+    let count: f64 = join_all(clients).await.into_iter().sum();
+    [count / started.elapsed().as_secs_f64(), 1e6 * (server.cpu() - cpu_before) / count]
 }
 
 /// Keeps [`WINDOW`] queries in flight. Returns queries per second and CPU microseconds per query.

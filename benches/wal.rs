@@ -3,8 +3,6 @@
 //!
 //! `cargo bench --bench wal`. The real disk is the one that holds the target directory, or
 //! `BENCH_DIR`.
-//!
-//! The results are in docs/performance.md.
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
 use std::{path::Path, sync::Arc};
