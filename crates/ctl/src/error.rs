@@ -106,8 +106,8 @@ impl CommandError {
         self
     }
 
-    /// Adapts the explanation to a command's second cluster, whose options have a prefix:
-    /// `--cacert` becomes `--PREFIX-cacert`, and `--endpoints` becomes `endpoints`.
+    /// Renames the options in the explanation to those of a command's second cluster. With the
+    /// prefix `from`, `--cacert` becomes `--from-cacert`. `endpoints` replaces `--endpoints`.
     #[must_use]
     pub fn for_other_cluster(mut self, prefix: &str, endpoints: &str) -> CommandError {
         let rename = |word: &str| match word.trim_end_matches([',', ' ', '\n']) {

@@ -285,6 +285,7 @@ impl Client {
                 {
                     message
                 }
+                // The write was not proposed, so it is safe to try each of the other endpoints.
                 Err(error)
                     if error.is(ServerErrorKind::Unwritable)
                         && failures + 1 < self.endpoints().len() =>

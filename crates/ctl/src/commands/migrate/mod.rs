@@ -51,7 +51,8 @@ pub async fn run(context: &Context, args: MigrateArgs) -> Result<(), CommandErro
     if args.switch_timeout.is_zero() {
         return Err(CommandError::arguments("--switch-timeout must be greater than 0"));
     }
-    let (old_client, old_settings) = connection::old_client(context, &args).map_err(for_old)?;
+    let (old_client, old_settings) =
+        connection::old_client(context, &args).map_err(for_old_cluster)?;
     let mut old = Cluster::new(context, &old_client, &old_settings);
     let mut new = Cluster::new(context, context.client().await?, &context.global);
     let result = run_until_interrupted(context, &args, &mut old, &mut new).await;
@@ -104,7 +105,7 @@ async fn execute<'a>(
     old: &mut Cluster<'a>,
     new: &mut Cluster<'a>,
 ) -> Result<(), CommandError> {
-    connection::connect(context, old).await.map_err(for_old)?;
+    connection::connect(context, old).await.map_err(for_old_cluster)?;
     // This fails without credentials or without permission to read everything.
     let old_run = last_run(old).await.map_err(|error| {
         CommandError::failure(format!("{}: {error}", old.name()))
@@ -126,7 +127,7 @@ async fn execute<'a>(
     migrate(context, args, source, target, run).await
 }
 
-fn for_old(error: CommandError) -> CommandError {
+fn for_old_cluster(error: CommandError) -> CommandError {
     error.for_other_cluster("from", "--from")
 }
 
