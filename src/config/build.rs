@@ -72,6 +72,7 @@ pub(super) fn build(
             _ => ClusterState::New,
         },
         initial_cluster_token: raw.text("initial-cluster-token"),
+        wait_for_all_founders: raw.bool("wait-for-all-founders")?,
         unsafe_quorum_bootstrap: raw.bool("unsafe-quorum-bootstrap")?,
         strict_reconfig_check: raw.bool("strict-reconfig-check")?,
         max_learners: raw.count("max-learners")?,

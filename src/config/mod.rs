@@ -77,7 +77,9 @@ pub struct Config {
     pub initial_cluster_state: ClusterState,
     /// An input to the cluster ID and the member IDs. Used only at bootstrap.
     pub initial_cluster_token: String,
-    /// Start without data after reports from a quorum rather than from all voters.
+    /// Found a new cluster only when all initial members are running.
+    pub wait_for_all_founders: bool,
+    /// Start without data after reports from a quorum, whatever else is configured.
     pub unsafe_quorum_bootstrap: bool,
     /// Reject membership changes that would cause a loss of quorum.
     pub strict_reconfig_check: bool,

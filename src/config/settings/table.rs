@@ -171,6 +171,8 @@ pub const SETTINGS: &[Setting] = &[
         "Maximum number of learners in the cluster.").aliases(&["experimental-max-learners"]).cluster_wide(),
     setting(Section::Clustering, "promote-learners", Kind::Bool, "false",
         "Promote learners to voting members as soon as they have caught up.").not_in_etcd().cluster_wide(),
+    setting(Section::Clustering, "wait-for-all-founders", Kind::Bool, "false",
+        "Found a new cluster only when every initial member is running, rather than a quorum. auto-rejoin implies this.").not_in_etcd(),
     setting(Section::Clustering, "auto-rejoin", Kind::Bool, "false",
         "If this member's data is lost or corrupt at startup, ask the leader to replace it under a new ID. Needs at least three voting members.").not_in_etcd(),
 
@@ -395,7 +397,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(Section::Unsafe, "unsafe-no-fsync", Kind::Bool, "false",
         "Disable fsync. Acknowledged writes can be lost, so use this only for disposable data."),
     setting(Section::Unsafe, "unsafe-quorum-bootstrap", Kind::Bool, "false",
-        "Start without data once a quorum, rather than every voting member, has confirmed that this member's ID has never started. If this member has lost its data, acknowledged writes can be lost.").not_in_etcd(),
+        "Start without data once a quorum has confirmed that this member's ID has never started, even with wait-for-all-founders or auto-rejoin, or when joining an existing cluster. If this member has lost its data, acknowledged writes can be lost.").not_in_etcd(),
     setting(Section::Unsafe, "force-new-cluster", Kind::Bool, "false",
         "Start a new single-member cluster from this member's data, after the other members are permanently lost. Remove this option once the member has started."),
 
