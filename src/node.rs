@@ -177,6 +177,11 @@ async fn serve(
     }
     runtime.peering.accept_rejoins(&api);
     actix::spawn(joining::report_promotion(Arc::clone(&api)));
+    // DNS needs no leader, so it starts as soon as the data is loaded.
+    let _dns = match dns {
+        Some(dns) => Some(dns.start(config, &api).await?),
+        None => None,
+    };
     let raft_node = runtime.raft_node.clone();
     let publishing = publish::publish(config, &runtime.published, raft_node, &runtime.raft_limiter);
     tokio::pin!(publishing);
@@ -206,10 +211,6 @@ async fn serve(
         })
     };
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
-    let _dns = match dns {
-        Some(dns) => Some(dns.start(config, &api).await?),
-        None => None,
-    };
     probe_server.shutdown().await;
     let start = http::server::Start { clients, http, probes, local };
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;

@@ -17,6 +17,7 @@ use tokio::sync::{Notify, watch};
 pub use self::{
     catalog::SharedCatalog,
     disk::DiskStatus,
+    leader_absence::LeaderAbsence,
     sessions::{Sessions, TokenSession},
 };
 
@@ -27,6 +28,7 @@ use crate::{
 
 mod catalog;
 mod disk;
+mod leader_absence;
 mod sessions;
 
 /// The identity of this member. Fixed while the process runs.
@@ -101,6 +103,8 @@ pub struct RaftStatus {
     pub applied: AtomicU64,
     /// The leader's ID, or 0 if there is none.
     pub leader: AtomicU64,
+    /// How long there has been no leader.
+    pub leader_absence: LeaderAbsence,
     /// The number of leader changes seen.
     pub leader_changes: AtomicU64,
     /// How often the leader appeared to have exited.

@@ -298,6 +298,7 @@ impl RaftDriver {
         if status.leader.swap(leader, Ordering::AcqRel) == leader {
             return;
         }
+        status.leader_absence.set_has_leader(leader != 0);
         if leader == 0 {
             tracing::warn!(term = %self.engine.term(), "lost leader");
             return;

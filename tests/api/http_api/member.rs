@@ -151,6 +151,7 @@ impl Member {
         }]);
         let published = PublishedState::new(identity, state.clone());
         published.raft.leader.store(0xa, Ordering::Release);
+        published.raft.leader_absence.set_has_leader(true);
         published.raft.term.store(2, Ordering::Release);
         published.raft.commit.store(5, Ordering::Release);
         let stats = Arc::new(V2Stats::default());
