@@ -51,12 +51,13 @@ fn top_module(path: &str) -> Option<&str> {
 /// Returns whether a file must be pure: no clock, I/O, threads, runtime, or collections with
 /// nondeterministic order.
 fn is_pure(path: &str) -> bool {
-    const BESIDE_ENGINES: [&str; 13] = [
+    const BESIDE_ENGINES: [&str; 14] = [
         "src/actors/raft_node/conf_change.rs",
         "src/actors/raft_node/contract.rs",
         "src/actors/raft_node/driver.rs",
         "src/actors/raft_node/log.rs",
         "src/actors/raft_node/proposals.rs",
+        "src/actors/raft_node/raft_core.rs",
         "src/actors/raft_node/reads.rs",
         "src/actors/raft_node/wal_entry.rs",
         "src/actors/snapshotter/driver.rs",

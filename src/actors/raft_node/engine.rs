@@ -20,21 +20,23 @@ mod proposing;
 mod startup_guard;
 mod transfers;
 
-use std::{
-    collections::{BTreeMap, VecDeque},
-    mem,
-    sync::Arc,
-};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
 use raft::{
     Config, Error, GetEntriesContext, RawNode, ReadOnlyOption, StateRole, Storage as _,
-    eraftpb::{Entry, HardState, Message},
+    eraftpb::{Entry, Message},
 };
 
 pub use self::catch_up::RetentionLimits;
 use self::{
-    catch_up::Followers, disk_health::DiskHealth, elections::ElectionLimits, failover::Failover,
-    promotion::Promotions, startup_guard::StartupGuard, transfers::Transfers,
+    batches::Batches,
+    catch_up::{Followers, Retention},
+    disk_health::DiskHealth,
+    elections::ElectionLimits,
+    failover::Failover,
+    promotion::Promotions,
+    startup_guard::StartupGuard,
+    transfers::Transfers,
 };
 pub use super::contract::{DiskFault, Notice, RaftEffect, RaftInput, RaftStartState, ReadId};
 use super::{
@@ -42,69 +44,66 @@ use super::{
     conf_change::conf_state,
     log::LogStorage,
     proposals::{AbandonedProposal, ForwardDedup, Proposals},
+    raft_core::RaftCore,
     reads::PendingReads,
 };
 use crate::{
     actors::proposal::ProposeError,
     storage::mvcc::Membership,
     types::{Index, MemberId, Term, Version},
-    wire::check::{self, Verdict},
+    wire::check::Verdict,
 };
 
 /// The Raft state machine of a member; see the module documentation.
 pub struct RaftEngine {
-    node: RawNode<LogStorage>,
-    id: MemberId,
-    seed: u64,
-    election_ticks: usize,
-    promotions: Promotions,
-    proposal_ticks: u64,
-    pending_bytes_max: u64,
-    catch_up_entries: u64,
-    /// The first entry that BackupWriter may still request. `None` if backup is disabled.
-    backup_from: Option<Index>,
+    node: RaftCore,
+    config: EngineConfig,
+    /// The number of ticks since startup.
     now: u64,
     applied: Index,
     membership: Arc<Membership>,
+    /// The version that each peer last advertised.
+    peer_versions: BTreeMap<MemberId, Version>,
     effects: Vec<RaftEffect>,
-    /// Batches not yet known to be durable, and whether each is actually written.
-    unpersisted: VecDeque<(u64, bool)>,
-    /// The hard state of a skipped batch. It is written with the next batch or after an idle
-    /// period.
-    hard_state: Option<HardState>,
-    /// The tick at which the hard state was deferred.
-    hard_state_since: u64,
-    /// The hard state must be written at the end of this turn.
-    hard_state_due: bool,
-    /// The number of the last Ready.
-    last_ready: u64,
-    /// Messages are held until this batch is durable, because it contains a term, a vote or a
-    /// membership change.
-    hold_messages_until: Option<u64>,
-    /// [`RaftEffect::Membership`] waits for that batch too.
-    membership_due: bool,
-    /// Messages to send once the batch with this number is durable.
-    held: VecDeque<(u64, Vec<Message>)>,
-    /// Index and membership of the last received snapshot.
-    received_membership: Option<(Index, Arc<Membership>)>,
-    /// The batch that installs a received snapshot, until it is on disk.
-    installing: Option<u64>,
+    requests: Requests,
+    batches: Batches,
+    disk: DiskHealth,
+    elections: Elections,
+    replication: Replication,
+}
+
+/// The parts of [`RaftStartState`] that never change.
+struct EngineConfig {
+    id: MemberId,
+    seed: u64,
+    election_ticks: usize,
+    proposal_ticks: u64,
+    pending_bytes_max: u64,
+}
+
+/// The proposals and reads that have not finished.
+struct Requests {
     proposals: Proposals,
     forwarded: ForwardDedup,
     reads: PendingReads,
-    /// The tick of the last [`RaftEffect::TakeSnapshot`].
-    snapshot_requested_at: Option<u64>,
-    /// Term and index of the last acknowledgement of entries to a leader.
-    acknowledged: (u64, u64),
+}
+
+/// The extensions to the crate's election rules.
+#[derive(Default)]
+struct Elections {
     limits: ElectionLimits,
     guard: StartupGuard,
     failover: Failover,
-    disk: DiskHealth,
-    transfers: Transfers,
+}
+
+/// The state of log replication, beyond the crate's.
+struct Replication {
     followers: Followers,
-    retention: RetentionLimits,
-    /// The version that each peer last advertised.
-    peer_versions: BTreeMap<MemberId, Version>,
+    retention: Retention,
+    transfers: Transfers,
+    promotions: Promotions,
+    /// Term and index of the last acknowledgement of entries to a leader.
+    acknowledged: (u64, u64),
 }
 
 impl RaftEngine {
@@ -134,47 +133,39 @@ impl RaftEngine {
         let mut log = LogStorage::new(before, before_term, boot.hard_state, conf_state);
         log.append(&boot.entries);
         let mut engine = RaftEngine {
-            node: RawNode::new(&config, log, logger)?,
-            id: boot.id,
-            seed: boot.seed,
-            election_ticks: boot.election_ticks,
-            promotions: Promotions::new(boot.promote_learners),
-            proposal_ticks: boot.proposal_ticks,
-            pending_bytes_max: boot.uncommitted_bytes_max,
-            catch_up_entries: boot.catch_up_entries,
-            backup_from: boot.keeps_log.then_some(Index(0)),
+            node: RaftCore::new(&config, log, logger)?,
+            config: EngineConfig {
+                id: boot.id,
+                seed: boot.seed,
+                election_ticks: boot.election_ticks,
+                proposal_ticks: boot.proposal_ticks,
+                pending_bytes_max: boot.uncommitted_bytes_max,
+            },
             now: 0,
             applied: boot.applied,
             membership: boot.membership,
-            effects: Vec::new(),
-            unpersisted: VecDeque::new(),
-            hard_state: None,
-            hard_state_since: 0,
-            hard_state_due: false,
-            last_ready: 0,
-            hold_messages_until: None,
-            membership_due: false,
-            held: VecDeque::new(),
-            received_membership: None,
-            installing: None,
-            proposals: Proposals::default(),
-            forwarded: ForwardDedup::default(),
-            reads: PendingReads::new(boot.id, boot.seed),
-            snapshot_requested_at: None,
-            acknowledged: (0, 0),
-            limits: ElectionLimits::default(),
-            guard: StartupGuard::default(),
-            failover: Failover::default(),
-            disk: DiskHealth::default(),
-            transfers: Transfers::new(),
-            followers: Followers::default(),
-            retention: RetentionLimits::default(),
             peer_versions: BTreeMap::new(),
+            effects: Vec::new(),
+            requests: Requests {
+                proposals: Proposals::default(),
+                forwarded: ForwardDedup::default(),
+                reads: PendingReads::new(boot.id, boot.seed),
+            },
+            batches: Batches::default(),
+            disk: DiskHealth::default(),
+            elections: Elections::default(),
+            replication: Replication {
+                followers: Followers::default(),
+                retention: Retention::new(boot.catch_up_entries, boot.keeps_log),
+                transfers: Transfers::default(),
+                promotions: Promotions::new(boot.promote_learners),
+                acknowledged: (0, 0),
+            },
         };
         engine.start_guard();
         engine.set_election_timeout();
         if alone {
-            engine.node.campaign()?;
+            engine.node.campaign();
             engine.set_election_timeout();
         }
         Ok(engine)
@@ -190,7 +181,13 @@ impl RaftEngine {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::Unsupported(version)));
                 } else if self.unwritable().is_some() {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::Unwritable));
-                } else if !self.proposals.add(id, data, members, self.now, self.pending_bytes_max) {
+                } else if !self.requests.proposals.add(
+                    id,
+                    data,
+                    members,
+                    self.now,
+                    self.config.pending_bytes_max,
+                ) {
                     self.effects.push(RaftEffect::Reject(id, ProposeError::TooManyRequests));
                 }
                 return; // the node takes it at the end of the turn
@@ -199,12 +196,12 @@ impl RaftEngine {
             RaftInput::Read { id } if !self.is_leader() && self.unwritable().is_some() => {
                 self.effects.push(RaftEffect::ReadFailed(vec![id], ReadError::Unwritable));
             }
-            RaftInput::Read { id } => return self.reads.add(id, self.now),
+            RaftInput::Read { id } => return self.requests.reads.add(id, self.now),
             RaftInput::Step(message) => self.step(message),
             RaftInput::Snapshot { message, membership } => {
                 if !self.has_snapshot_to_install() {
                     let index = Index(message.get_snapshot().get_metadata().index);
-                    self.received_membership = Some((index, membership));
+                    self.batches.received_membership = Some((index, membership));
                     self.step(message);
                 }
             }
@@ -242,7 +239,7 @@ impl RaftEngine {
                 break; // only the caller knows whether there is room for another batch
             }
         }
-        if may_append && mem::take(&mut self.hard_state_due) {
+        if may_append && mem::take(&mut self.batches.hard_state_due) {
             self.write_hard_state();
         }
         if !may_append {
@@ -256,33 +253,32 @@ impl RaftEngine {
 
     /// Returns the current term.
     pub fn term(&self) -> Term {
-        Term(self.node.raft.term)
+        Term(self.node.term())
     }
 
     /// Returns the highest index that is known to be committed.
     pub fn commit(&self) -> Index {
-        Index(self.node.raft.raft_log.committed)
+        Index(self.node.committed())
     }
 
     /// Returns the last index of the log.
     pub fn last_index(&self) -> Index {
-        Index(self.node.raft.raft_log.last_index())
+        Index(self.node.last_index())
     }
 
     /// Returns the leader, if one is known. One that is merely suspected to be down still counts.
     pub fn leader(&self) -> Option<MemberId> {
-        let leader = Some(self.node.raft.leader_id).filter(|&id| id != 0).map(MemberId);
-        leader.or_else(|| self.suspected_leader())
+        self.node.leader().map(MemberId).or_else(|| self.suspected_leader())
     }
 
     /// Returns whether this member is the leader.
     pub fn is_leader(&self) -> bool {
-        self.node.raft.state == StateRole::Leader
+        self.node.role() == StateRole::Leader
     }
 
     /// Returns whether all proposals of this member are applied or have failed.
     pub fn is_settled(&self) -> bool {
-        self.proposals.is_empty()
+        self.requests.proposals.is_empty()
     }
 
     /// Returns the size of the in-memory log, in bytes.
@@ -293,7 +289,7 @@ impl RaftEngine {
     /// Returns whether a received snapshot is awaiting its [`RaftEffect::Install`]. If so, another
     /// would be ignored.
     pub fn has_snapshot_to_install(&self) -> bool {
-        self.node.snap().is_some()
+        self.node.has_snapshot_to_install()
     }
 
     /// Returns the membership as of the last committed entry.
@@ -303,14 +299,13 @@ impl RaftEngine {
 
     /// Returns each peer's match index. Empty unless this member is the leader.
     pub fn matched(&self) -> impl Iterator<Item = (MemberId, Index)> {
-        let progress = self.is_leader().then(|| self.node.raft.prs().iter());
-        let others = progress.into_iter().flatten().filter(|&(&id, _)| id != self.id.0);
-        others.map(|(&id, progress)| (MemberId(id), Index(progress.matched)))
+        let peers = self.is_leader().then(|| self.node.peers()).into_iter().flatten();
+        peers.map(|(id, progress)| (MemberId(id), Index(progress.matched)))
     }
 
     /// Returns the node, for tests that check invariants.
     pub fn node(&self) -> &RawNode<LogStorage> {
-        &self.node
+        self.node.raw()
     }
 
     fn tick(&mut self) {
@@ -324,8 +319,8 @@ impl RaftEngine {
         self.probe_voters();
         self.check_followers();
         self.release_transfers();
-        self.hard_state_due = self.is_quiet();
-        for abandoned in self.proposals.expire(self.now, self.proposal_ticks) {
+        self.batches.hard_state_due = self.is_quiet();
+        for abandoned in self.requests.proposals.expire(self.now, self.config.proposal_ticks) {
             self.effects.push(match abandoned {
                 AbandonedProposal::NeverProposed(id) => {
                     RaftEffect::Reject(id, ProposeError::NoLeader)
@@ -334,12 +329,12 @@ impl RaftEngine {
             });
         }
         if !self.is_leader() {
-            let timeout = (self.election_ticks as u64 / 2).max(2);
-            self.proposals.resend(self.term(), self.now, timeout);
+            let timeout = (self.config.election_ticks as u64 / 2).max(2);
+            self.requests.proposals.resend(self.term(), self.now, timeout);
         }
         self.promote_learner();
-        let round_timeout = (self.election_ticks as u64 / 4).max(2);
-        let late = self.reads.expire(self.now, round_timeout, self.proposal_ticks);
+        let round_timeout = (self.config.election_ticks as u64 / 4).max(2);
+        let late = self.requests.reads.expire(self.now, round_timeout, self.config.proposal_ticks);
         if !late.is_empty() {
             let error =
                 if self.leader().is_some() { ReadError::TimedOut } else { ReadError::NoLeader };
@@ -350,15 +345,8 @@ impl RaftEngine {
     /// Returns whether the crate may be ticked. During a snapshot install, an election would read
     /// replaced entries. A sole voter would win an election before its log is durable.
     fn may_tick(&self) -> bool {
-        let raft = &self.node.raft;
-        let alone = raft.promotable() && raft.prs().is_singleton();
-        let wins_too_early = alone && !self.is_leader() && self.is_writing();
-        !check::is_installing(&raft.raft_log) && !wins_too_early
-    }
-
-    /// Returns whether a batch is being written.
-    fn is_writing(&self) -> bool {
-        self.unpersisted.iter().any(|&(_, written)| written)
+        let wins_too_early = self.node.is_sole_voter() && !self.is_leader() && self.is_writing();
+        !self.node.is_installing() && !wins_too_early
     }
 
     fn step(&mut self, mut message: Message) {
@@ -366,7 +354,7 @@ impl RaftEngine {
         if self.intercept_for_guard(&message) {
             return;
         }
-        let verdict = check::check_state(&self.node.raft, &message, self.is_writing());
+        let verdict = self.node.check(&message, self.is_writing());
         if let Verdict::Drop(reason) = verdict {
             return self.message_dropped(&message, reason);
         }
@@ -389,14 +377,14 @@ impl RaftEngine {
         assert!(index >= self.applied, "applied falls from {} to {index}", self.applied);
         self.applied = index;
         self.advance_applied();
-        let served = self.reads.applied(index);
+        let served = self.requests.reads.applied(index);
         self.effects.extend(served.into_iter().map(|(ids, at)| RaftEffect::ReadReady(ids, at)));
     }
 
     /// Advances the crate's applied index and frees old entries. An installed snapshot counts only
     /// once it is durable.
     fn advance_applied(&mut self) {
-        if self.installing.is_some() {
+        if self.batches.installing.is_some() {
             return;
         }
         self.node.advance_apply_to(self.applied.0);
@@ -406,7 +394,7 @@ impl RaftEngine {
     /// Returns applied entries for BackupWriter, up to `bytes_max` but at least one. Returns `None`
     /// if the first is no longer in memory. Entries before `from` may then be dropped from memory.
     pub fn read_log(&mut self, from: Index, to: Index, bytes_max: u64) -> Option<Vec<Entry>> {
-        self.backup_from = self.backup_from.max(Some(from));
+        self.replication.retention.archive_from(from);
         let log = self.node.store();
         let context = GetEntriesContext::empty(false);
         let end = to.min(self.applied).next();
@@ -418,25 +406,25 @@ impl RaftEngine {
 
     /// Returns whether there are other members.
     fn has_peers(&self) -> bool {
-        self.node.raft.prs().iter().any(|(&id, _)| id != self.id.0)
+        self.node.peers().next().is_some()
     }
 
     /// Starts one round for all queued reads. The crate silently drops a round that a new leader
     /// cannot serve yet, so a leader waits until it can. Rounds from other members may be lost in
     /// transit.
     fn start_read_round(&mut self) {
-        if !self.reads.wants_round(self.has_peers()) {
+        if !self.requests.reads.wants_round(self.has_peers()) {
             return;
         }
         let can_start = match self.leader() {
             None => false,
-            Some(leader) if leader == self.id => {
-                self.is_leader() && self.node.raft.commit_to_current_term()
+            Some(leader) if leader == self.config.id => {
+                self.is_leader() && self.node.has_committed_in_term()
             }
             Some(_) => true,
         };
         if can_start {
-            let context = self.reads.start_round(self.now);
+            let context = self.requests.reads.start_round(self.now);
             self.node.read_index(context);
         }
     }
@@ -444,9 +432,9 @@ impl RaftEngine {
     /// Completes the rounds that have a read index. They bypass the Ready so that reads do not wait
     /// for the disk.
     fn end_read_rounds(&mut self) {
-        for state in mem::take(&mut self.node.raft.read_states) {
+        for state in self.node.take_read_states() {
             let index = Index(state.index);
-            let served = self.reads.round_done(&state.request_ctx, index, self.applied);
+            let served = self.requests.reads.round_done(&state.request_ctx, index, self.applied);
             if !served.is_empty() {
                 self.effects.push(RaftEffect::ReadReady(served, index));
             }
@@ -455,10 +443,10 @@ impl RaftEngine {
 
     /// Replaces the crate's random election timeout.
     fn set_election_timeout(&mut self) {
-        let raft = &mut self.node.raft;
-        let (min, max) = (self.election_ticks, 2 * self.election_ticks);
-        let drawn = mix(self.seed ^ mix(self.id.0) ^ mix(raft.term.rotate_left(32)));
-        raft.set_randomized_election_timeout(min + (drawn % (max - min) as u64) as usize);
+        let (min, max) = (self.config.election_ticks, 2 * self.config.election_ticks);
+        let drawn =
+            mix(self.config.seed ^ mix(self.config.id.0) ^ mix(self.node.term().rotate_left(32)));
+        self.node.set_election_timeout(min + (drawn % (max - min) as u64) as usize);
     }
 }
 

@@ -1,7 +1,10 @@
 //! Tests of RaftNode's engine: inputs and their effects.
 
 use bytes::Bytes;
-use raft::{Storage, eraftpb::MessageType};
+use raft::{
+    Storage,
+    eraftpb::{HardState, MessageType},
+};
 
 use super::*;
 use crate::{

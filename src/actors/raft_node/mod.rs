@@ -17,6 +17,7 @@ mod evicted;
 pub mod log;
 mod output;
 mod proposals;
+mod raft_core;
 mod reads;
 pub mod wal_entry;
 

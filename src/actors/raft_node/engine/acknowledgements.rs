@@ -16,20 +16,20 @@ impl RaftEngine {
     /// A leader that missed that acknowledgement retries after each heartbeat. Soon a retry carries
     /// no new commit index and gets a response.
     pub(super) fn step_node(&mut self, message: Message) {
-        let (commit, queued) = (self.commit(), self.node.raft.msgs.len());
-        // An error means that the crate ignored the message, for example one from a removed member.
-        _ = self.node.step(message);
+        let (commit, queued) = (self.commit(), self.node.queue_len());
+        self.node.step(message);
         self.drop_stalled_responses(queued);
         self.report_applied(queued);
         let is_commit_new = self.commit() > commit;
-        let messages = &mut self.node.raft.msgs;
-        if let Some([response]) = messages.get(queued..)
+        if let [response] = self.node.queued_from(queued)
             && response.get_msg_type() == MessageType::MsgAppendResponse
             && !response.reject
         {
             let acknowledged = (response.term, response.index);
-            if mem::replace(&mut self.acknowledged, acknowledged) == acknowledged && is_commit_new {
-                messages.pop();
+            if mem::replace(&mut self.replication.acknowledged, acknowledged) == acknowledged
+                && is_commit_new
+            {
+                self.node.take_queued(queued, |_| true);
             }
         }
     }

@@ -1,40 +1,73 @@
 //! Disk batches: what each Ready writes, and what must wait until it is durable.
 
-use std::mem;
+use std::{collections::VecDeque, mem, sync::Arc};
 
-use raft::eraftpb::{Entry, EntryType, HardState};
+use raft::eraftpb::{Entry, EntryType, HardState, Message};
 
 use super::{RaftEffect, RaftEngine};
+use crate::{storage::mvcc::Membership, types::Index};
 
 /// The number of ticks after which a new commit index is written even without new entries.
 const QUIET_TICKS: u64 = 2;
 
+/// The batches on their way to the disk, and what is waiting for them.
+#[derive(Debug, Default)]
+pub(super) struct Batches {
+    /// Batches not yet known to be durable, and whether each is actually written.
+    unpersisted: VecDeque<(u64, bool)>,
+    /// The hard state of a skipped batch. It is written with the next batch or after an idle
+    /// period.
+    hard_state: Option<HardState>,
+    /// The tick at which the hard state was deferred.
+    hard_state_since: u64,
+    /// The hard state must be written at the end of this turn.
+    pub hard_state_due: bool,
+    /// The number of the last Ready.
+    last_ready: u64,
+    /// Messages are held until this batch is durable, because it contains a term, a vote or a
+    /// membership change.
+    pub hold_messages_until: Option<u64>,
+    /// [`RaftEffect::Membership`] waits for that batch too.
+    pub membership_due: bool,
+    /// Messages to send once the batch with this number is durable.
+    pub held: VecDeque<(u64, Vec<Message>)>,
+    /// Index and membership of the last received snapshot.
+    pub received_membership: Option<(Index, Arc<Membership>)>,
+    /// The batch that installs a received snapshot, until it is on disk.
+    pub installing: Option<u64>,
+}
+
 impl RaftEngine {
+    /// Returns whether a batch is being written.
+    pub(super) fn is_writing(&self) -> bool {
+        self.batches.unpersisted.iter().any(|&(_, written)| written)
+    }
+
     /// Marks a batch as durable, along with all earlier batches and the skipped ones that follow
     /// it.
     pub(super) fn persisted(&mut self, mut number: u64) {
-        while let Some(&(next, written)) = self.unpersisted.front()
+        while let Some(&(next, written)) = self.batches.unpersisted.front()
             && (next <= number || !written)
         {
-            self.unpersisted.pop_front();
+            self.batches.unpersisted.pop_front();
             number = number.max(next);
         }
         self.node.on_persist_ready(number);
         let mut messages = Vec::new();
-        while let Some((_, held)) = self.held.pop_front_if(|(held, _)| *held <= number) {
+        while let Some((_, held)) = self.batches.held.pop_front_if(|(held, _)| *held <= number) {
             messages.extend(held);
         }
-        if self.hold_messages_until.is_some_and(|until| until <= number) {
-            self.hold_messages_until = None;
-            if mem::take(&mut self.membership_due) {
+        if self.batches.hold_messages_until.is_some_and(|until| until <= number) {
+            self.batches.hold_messages_until = None;
+            if mem::take(&mut self.batches.membership_due) {
                 self.publish_membership(mem::take(&mut messages));
             }
         }
         if !messages.is_empty() {
             self.effects.push(RaftEffect::Send(messages));
         }
-        if self.installing.is_some_and(|installing| installing <= number) {
-            self.installing = None;
+        if self.batches.installing.is_some_and(|installing| installing <= number) {
+            self.batches.installing = None;
             self.advance_applied();
         }
     }
@@ -57,30 +90,30 @@ impl RaftEngine {
         let changes_members = ready.committed_entries().iter().any(is_change);
         let must_sync = ready.must_sync() || changes_members;
         if has_voted || changes_members {
-            self.hold_messages_until = Some(number);
+            self.batches.hold_messages_until = Some(number);
         }
         if messages.is_empty() {
-        } else if self.hold_messages_until.is_some() {
-            self.held.push_back((number, messages));
+        } else if self.batches.hold_messages_until.is_some() {
+            self.batches.held.push_back((number, messages));
         } else {
             self.effects.push(RaftEffect::Send(messages)); // a leader's messages need not wait for its own disk
         }
         if ready.hs().is_some() {
-            self.hard_state_since = self.now;
+            self.batches.hard_state_since = self.now;
         }
-        self.last_ready = number;
+        self.batches.last_ready = number;
         let installed = self.install(&ready);
         let entries = ready.take_entries();
-        self.hard_state = ready.hs().cloned().or(self.hard_state.take());
+        self.batches.hard_state = ready.hs().cloned().or(self.batches.hard_state.take());
         let held = ready.take_persisted_messages();
         let committed = ready.take_committed_entries();
         self.node.mut_store().append(&entries);
-        if let Some(hard_state) = &self.hard_state {
+        if let Some(hard_state) = &self.batches.hard_state {
             self.node.mut_store().set_hard_state(hard_state.clone());
         }
         self.node.advance_append_async(ready);
         if !held.is_empty() {
-            self.held.push_back((number, held));
+            self.batches.held.push_back((number, held));
         }
         if !committed.is_empty() {
             self.committed(committed);
@@ -88,9 +121,9 @@ impl RaftEngine {
         // A commit index update may safely be lost, so it is deferred to the next entries. This
         // halves the number of batches.
         let written = must_sync || !entries.is_empty();
-        self.unpersisted.push_back((number, written));
+        self.batches.unpersisted.push_back((number, written));
         if written {
-            let hard_state = self.hard_state.take();
+            let hard_state = self.batches.hard_state.take();
             self.effects.push(RaftEffect::Append {
                 number,
                 installed,
@@ -98,7 +131,7 @@ impl RaftEngine {
                 hard_state,
                 must_sync,
             });
-        } else if self.unpersisted.len() == 1 {
+        } else if self.batches.unpersisted.len() == 1 {
             self.persisted(number); // no earlier batch is pending
         }
         written
@@ -107,23 +140,23 @@ impl RaftEngine {
     /// Returns whether a deferred commit index has waited long enough for new entries. A member
     /// without peers recomputes the index after a restart, so it never writes the index alone.
     pub(super) fn is_quiet(&self) -> bool {
-        self.now - self.hard_state_since >= QUIET_TICKS && self.has_peers()
+        self.now - self.batches.hard_state_since >= QUIET_TICKS && self.has_peers()
     }
 
     /// Writes a deferred commit index at the end of the turn.
     pub fn flush(&mut self) {
-        self.hard_state_due = true;
+        self.batches.hard_state_due = true;
     }
 
     /// Writes the deferred commit index without a sync, so that a process that restarts without a
     /// quorum still serves all acknowledged writes.
     pub(super) fn write_hard_state(&mut self) {
-        if !self.unpersisted.is_empty() {
+        if !self.batches.unpersisted.is_empty() {
             return; // it may change again with the batches that are being written
         }
-        let Some(hard_state) = self.hard_state.take() else { return };
-        let number = self.last_ready;
-        self.unpersisted.push_back((number, true));
+        let Some(hard_state) = self.batches.hard_state.take() else { return };
+        let number = self.batches.last_ready;
+        self.batches.unpersisted.push_back((number, true));
         self.effects.push(RaftEffect::Append {
             number,
             installed: None,

@@ -34,6 +34,28 @@ impl Default for RetentionLimits {
     }
 }
 
+/// Determines which applied entries are retained.
+#[derive(Debug)]
+pub(super) struct Retention {
+    limits: RetentionLimits,
+    /// The number of applied entries kept in memory for slow peers.
+    catch_up_entries: u64,
+    /// The first entry that BackupWriter may still request. `None` if backup is disabled.
+    backup_from: Option<Index>,
+}
+
+impl Retention {
+    pub(super) fn new(catch_up_entries: u64, has_backup: bool) -> Retention {
+        let backup_from = has_backup.then_some(Index(0));
+        Retention { limits: RetentionLimits::default(), catch_up_entries, backup_from }
+    }
+
+    /// Records that BackupWriter no longer needs the entries before `from`.
+    pub(super) fn archive_from(&mut self, from: Index) {
+        self.backup_from = self.backup_from.max(Some(from));
+    }
+}
+
 /// A follower that has responded recently.
 #[derive(Debug, Default)]
 struct Follower {
@@ -72,22 +94,28 @@ impl RaftEngine {
             MessageType::MsgAppendResponse | MessageType::MsgHeartbeatResponse
         );
         if is_response && self.is_leader() {
-            self.followers.by_id.entry(message.from).or_default().responded_at = self.now;
+            self.replication.followers.by_id.entry(message.from).or_default().responded_at =
+                self.now;
         }
     }
 
     /// Returns the ticks since a follower's last response, or `None` if it is unreachable.
     pub(super) fn silent_ticks(&self, peer: MemberId) -> Option<u64> {
-        self.followers.by_id.get(&peer.0).map(|follower| self.now - follower.responded_at)
+        self.replication
+            .followers
+            .by_id
+            .get(&peer.0)
+            .map(|follower| self.now - follower.responded_at)
     }
 
     /// Forgets silent followers and records which have caught up. Called on every tick.
     pub(super) fn check_followers(&mut self) {
-        let (is_leader, now, timeout) = (self.is_leader(), self.now, self.election_ticks as u64);
-        let Followers { by_id, caught_up_at } = &mut self.followers;
-        let tracker = self.node.raft.prs();
+        let (is_leader, now, timeout) =
+            (self.is_leader(), self.now, self.config.election_ticks as u64);
+        let Followers { by_id, caught_up_at } = &mut self.replication.followers;
+
         by_id.retain(|&id, follower| {
-            let Some(progress) = tracker.get(id).filter(|_| is_leader) else { return false };
+            let Some(progress) = self.node.progress(id).filter(|_| is_leader) else { return false };
             if progress.state == ProgressState::Replicate && progress.matched >= caught_up_at.0 {
                 (follower.is_catching_up, follower.needed_snapshot) = (false, false);
             }
@@ -104,19 +132,21 @@ impl RaftEngine {
     /// Drops the applied entries that neither followers nor BackupWriter need, or that exceed the
     /// limits.
     pub(super) fn compact_log(&mut self) {
-        if self.installing.is_some() {
+        if self.batches.installing.is_some() {
             return;
         }
-        let tracker = self.node.raft.prs();
-        let progress = self.followers.by_id.keys().filter_map(|&id| tracker.get(id));
+
+        let progress =
+            self.replication.followers.by_id.keys().filter_map(|&id| self.node.progress(id));
         let replicated = progress.map(|peer| peer.matched.max(peer.pending_snapshot)).min();
         let replicated = replicated.unwrap_or(u64::MAX);
-        let keep = if self.has_peers() { self.catch_up_entries } else { 0 };
-        let archived = self.backup_from.map_or(u64::MAX, |from| from.0.saturating_sub(1));
+        let retention = &self.replication.retention;
+        let keep = if self.has_peers() { retention.catch_up_entries } else { 0 };
+        let archived = retention.backup_from.map_or(u64::MAX, |from| from.0.saturating_sub(1));
         let log = self.node.mut_store();
         log.compact(Index(self.applied.0.saturating_sub(keep).min(archived).min(replicated)));
-        log.evict(self.applied, self.retention.memory_bytes);
-        log.compact_evicted(Index(replicated), self.retention.wal_bytes);
+        log.evict(self.applied, retention.limits.memory_bytes);
+        log.compact_evicted(Index(replicated), retention.limits.wal_bytes);
     }
 
     /// Requests the next chunk of the WAL for each follower that needs one.
@@ -124,9 +154,9 @@ impl RaftEngine {
         if !self.is_leader() {
             return;
         }
-        let (log, tracker) = (self.node.store(), self.node.raft.prs());
-        for (&id, follower) in &mut self.followers.by_id {
-            let Some(progress) = tracker.get(id) else { continue };
+        let log = self.node.store();
+        for (&id, follower) in &mut self.replication.followers.by_id {
+            let Some(progress) = self.node.progress(id) else { continue };
             let next = Index(progress.next_idx);
             if next > log.offset() {
                 continue;
@@ -138,7 +168,7 @@ impl RaftEngine {
             };
             // Two chunks are kept in flight, which fits the peer's send buffer. If both are lost,
             // it takes a third for the follower to report the loss.
-            let is_overdue = self.now - follower.read_at >= self.election_ticks as u64;
+            let is_overdue = self.now - follower.read_at >= self.config.election_ticks as u64;
             let is_due = log.chunk_of(id).is_none_or(|chunk| {
                 let is_acknowledged = progress.matched + 1 >= *chunk.start();
                 let is_streaming = progress.state == ProgressState::Replicate;
@@ -154,33 +184,34 @@ impl RaftEngine {
     /// Sends a follower the entries that were read for it. If there are none, the WAL is unreadable
     /// or has been released, and the follower needs a snapshot.
     pub(super) fn wal_read(&mut self, peer: MemberId, entries: Vec<Entry>) {
-        let Some(follower) = self.followers.by_id.get_mut(&peer.0) else { return };
+        let Some(follower) = self.replication.followers.by_id.get_mut(&peer.0) else { return };
         follower.is_reading = false;
         if entries.is_empty() {
             self.node.mut_store().compact_evicted(Index(u64::MAX), 0);
-        } else if self.is_leader() && self.node.raft.prs().get(peer.0).is_some() {
+        } else if self.is_leader() && self.node.progress(peer.0).is_some() {
             self.node.mut_store().set_chunk(peer.0, entries);
-            self.node.raft.send_append(peer.0);
+            self.node.send_append(peer.0);
         }
     }
 
     /// Returns the first entry that followers may need. The WAL must keep it and all later ones.
     pub fn retained_from(&self) -> Option<Index> {
-        let is_needed = self.followers.by_id.values().any(|follower| follower.is_catching_up)
-            || self.node.store().has_evicted();
-        is_needed.then(|| Index(self.node.raft.raft_log.first_index()))
+        let is_needed =
+            self.replication.followers.by_id.values().any(|follower| follower.is_catching_up)
+                || self.node.store().has_evicted();
+        is_needed.then(|| Index(self.node.first_index()))
     }
 
     /// Returns whether this member is the leader and is bringing `peer` up to date by a snapshot.
     pub fn is_sending_snapshot_to(&self, peer: MemberId) -> bool {
-        self.followers.by_id.get(&peer.0).is_some_and(|follower| {
+        self.replication.followers.by_id.get(&peer.0).is_some_and(|follower| {
             follower.needed_snapshot
-                && self.now - follower.responded_at < self.election_ticks as u64
+                && self.now - follower.responded_at < self.config.election_ticks as u64
         })
     }
 
     /// Returns a mutable reference to the retention limits.
     pub fn retention_mut(&mut self) -> &mut RetentionLimits {
-        &mut self.retention
+        &mut self.replication.retention.limits
     }
 }

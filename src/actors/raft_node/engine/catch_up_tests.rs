@@ -38,7 +38,7 @@ fn log_after_a_snapshot_is_retained_until_the_follower_has_it() {
         let engine = cluster.engine(leader);
         assert!(!engine.is_sending_snapshot_to(MemberId(follower as u64 + 1)));
         assert_eq!(engine.retained_from(), None);
-        assert!(engine.last_index().0 - engine.node.raft.raft_log.first_index() < 5);
+        assert!(engine.last_index().0 - engine.node().raft.raft_log.first_index() < 5);
     }
 }
 
@@ -60,7 +60,7 @@ fn log_is_not_retained_for_a_follower_that_has_failed() {
     cluster.run(101);
     let engine = cluster.engine(leader);
     assert_eq!(engine.retained_from(), None);
-    assert!(engine.last_index().0 - engine.node.raft.raft_log.first_index() < 5);
+    assert!(engine.last_index().0 - engine.node().raft.raft_log.first_index() < 5);
 }
 
 #[test]

@@ -24,14 +24,15 @@ impl RaftEngine {
             return None;
         }
         let meta = ready.snapshot().get_metadata().clone();
-        self.installing = Some(ready.number());
+        self.batches.installing = Some(ready.number());
         self.node.mut_store().reset(&meta);
-        for id in self.proposals.skipped() {
+        for id in self.requests.proposals.skipped() {
             self.effects.push(RaftEffect::Reject(id, ProposeError::TimedOut));
         }
         let mark =
             SnapshotMark { index: Index(meta.index), term: Term(meta.term), installed: true };
-        let received = self.received_membership.take().filter(|(index, _)| *index == mark.index);
+        let received =
+            self.batches.received_membership.take().filter(|(index, _)| *index == mark.index);
         let (_, membership) = received.expect("the crate installs the last received snapshot");
         self.membership = membership;
         self.effects.push(RaftEffect::Install(meta));
@@ -44,14 +45,14 @@ impl RaftEngine {
             let changes_members = entry.get_entry_type() != EntryType::EntryNormal;
             let proposal = if changes_members { &entry.context } else { &entry.data };
             let proposer = proposer(proposal);
-            let own = proposer.filter(|&(_, member)| member == self.id).map(|(id, _)| id);
-            self.proposals.committed(Term(entry.term), own);
+            let own = proposer.filter(|&(_, member)| member == self.config.id).map(|(id, _)| id);
+            self.requests.proposals.committed(Term(entry.term), own);
             if changes_members {
                 self.change_members(entry);
             }
         }
         if let Some(last) = entries.last() {
-            self.reads.committed(Term(last.term));
+            self.requests.reads.committed(Term(last.term));
         }
         self.effects.push(RaftEffect::Apply(entries));
     }
@@ -63,10 +64,7 @@ impl RaftEngine {
             return;
         }
         if let Some(conf_change) = conf_change(&change) {
-            match self.node.apply_conf_change(&conf_change) {
-                Ok(conf_state) => self.node.mut_store().set_conf_state(conf_state),
-                Err(error) => panic!("the crate rejected a valid membership change: {error}"),
-            }
+            self.node.apply_conf_change(&conf_change);
         }
         self.membership_changed();
     }
@@ -75,11 +73,10 @@ impl RaftEngine {
     fn membership_changed(&mut self) {
         // A removed member must step down, or the crate would still count its vote.
         if self.is_leader() && self.is_removed() {
-            let term = self.node.raft.term;
-            self.node.raft.become_follower(term, raft::INVALID_ID);
+            self.node.step_down();
         }
-        self.membership_due = self.hold_messages_until.is_some();
-        if !self.membership_due {
+        self.batches.membership_due = self.batches.hold_messages_until.is_some();
+        if !self.batches.membership_due {
             self.publish_membership(Vec::new());
         }
     }
@@ -98,6 +95,6 @@ impl RaftEngine {
     }
 
     fn is_removed(&self) -> bool {
-        self.membership.removed().contains(&self.id)
+        self.membership.removed().contains(&self.config.id)
     }
 }

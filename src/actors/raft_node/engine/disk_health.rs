@@ -46,8 +46,8 @@ impl RaftEngine {
     /// Moving all watches is expensive, so a stall counts only after a third of the request
     /// timeout.
     pub fn unwritable(&self) -> Option<DiskFault> {
-        let has_other_voters = || self.membership.voters().any(|id| id != self.id);
-        self.disk_fault(self.proposal_ticks / 3).filter(|_| has_other_voters())
+        let has_other_voters = || self.membership.voters().any(|id| id != self.config.id);
+        self.disk_fault(self.config.proposal_ticks / 3).filter(|_| has_other_voters())
     }
 
     fn disk_fault(&self, stalled_ticks_max: u64) -> Option<DiskFault> {
@@ -64,14 +64,14 @@ impl RaftEngine {
         }
         self.disk.stalled_ticks += 1;
         let successor = self.better_voter();
-        let timeout = self.election_ticks as u64;
+        let timeout = self.config.election_ticks as u64;
         let is_too_soon = self
             .disk
             .stepped_aside_at
             .is_some_and(|at| self.now - at < STEP_ASIDE_TIMEOUTS * timeout);
         if let Some((to, fault)) = successor.zip(self.disk_fault(timeout / 2))
             && !is_too_soon
-            && self.node.raft.lead_transferee.is_none()
+            && self.node.transferee().is_none()
         {
             self.disk.stepped_aside_at = Some(self.now);
             self.effects.push(RaftEffect::Notice(Notice::SteppingAside { to, fault }));
@@ -82,9 +82,9 @@ impl RaftEngine {
     /// Updates the comparison with the other voters. Returns the most up-to-date of those that are
     /// clearly better, if they are a quorum: this member cannot persist its own vote.
     fn better_voter(&mut self) -> Option<MemberId> {
-        let (timeout, log) = (self.election_ticks as u64, &self.node.raft.raft_log);
+        let timeout = self.config.election_ticks as u64;
         let (pending, silence_max) =
-            (log.last_index().min(log.persisted + 1), (timeout / 4).max(2));
+            (self.node.last_index().min(self.node.persisted() + 1), (timeout / 4).max(2));
         let matched: BTreeMap<MemberId, u64> = self.matched().map(|(id, at)| (id, at.0)).collect();
         let better = self.membership.voters().filter(|id| {
             matched.get(id).is_some_and(|&matched| matched >= pending)
@@ -104,24 +104,24 @@ impl RaftEngine {
     /// leader falls silent and the others elect a new one.
     pub(super) fn send_without_ready(&mut self) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgReadIndexResp, MsgTimeoutNow};
-        let raft = &self.node.raft;
-        let is_wanted = (1..=self.election_ticks as u64).contains(&self.disk.stalled_ticks)
-            || raft.lead_transferee.is_some();
+
+        let is_wanted = (1..=self.config.election_ticks as u64).contains(&self.disk.stalled_ticks)
+            || self.node.transferee().is_some();
         // As in `take_ready`, the vote and the commit of a membership change must be durable first.
         let stored = self.node.store().hard_state();
-        let is_allowed = (stored.term, stored.vote) == (raft.term, raft.vote)
-            && self.hold_messages_until.is_none()
-            && !raft.has_pending_conf();
+        let is_allowed = (stored.term, stored.vote) == (self.node.term(), self.node.vote())
+            && self.batches.hold_messages_until.is_none()
+            && !self.node.has_pending_change();
         if !(self.is_leader() && is_wanted && is_allowed) {
             return;
         }
-        let term = raft.term;
-        let needs_no_disk = |message: &mut Message| {
+        let term = self.node.term();
+        let needs_no_disk = |message: &Message| {
             let kind = message.get_msg_type();
             matches!(kind, MsgAppend | MsgHeartbeat | MsgReadIndexResp | MsgTimeoutNow)
                 && message.term == term
         };
-        let messages: Vec<Message> = self.node.raft.msgs.extract_if(.., needs_no_disk).collect();
+        let messages = self.node.take_queued(0, needs_no_disk);
         if !messages.is_empty() {
             self.effects.push(RaftEffect::Send(messages));
         }
@@ -130,10 +130,10 @@ impl RaftEngine {
     /// Drops the heartbeat responses that follow the first `queued` messages during a long stall.
     /// They would wait for the disk, so their number would grow with every read in the cluster.
     pub(super) fn drop_stalled_responses(&mut self, queued: usize) {
-        if self.disk.stalled_ticks > self.proposal_ticks {
+        if self.disk.stalled_ticks > self.config.proposal_ticks {
             let is_response =
-                |message: &mut Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
-            self.node.raft.msgs.extract_if(queued.., is_response).for_each(drop);
+                |message: &Message| message.get_msg_type() == MessageType::MsgHeartbeatResponse;
+            self.node.take_queued(queued, is_response);
         }
     }
 }

@@ -127,7 +127,7 @@ fn responses_do_not_pile_up_behind_a_stalled_disk() {
     cluster.put(1);
     let mut held_after = |ticks| {
         cluster.run(ticks);
-        let held = cluster.engine(follower).held.iter();
+        let held = cluster.engine(follower).batches.held.iter();
         held.map(|(_, messages)| messages.len()).sum::<usize>()
     };
     assert_eq!(held_after(80), held_after(80));

@@ -8,11 +8,11 @@
 use std::mem;
 
 use raft::{
-    INVALID_ID, ProgressState, StateRole,
+    StateRole,
     eraftpb::{Message, MessageType},
 };
 
-use super::{RaftEffect, RaftEngine, startup_guard::LogEnd};
+use super::{super::raft_core::LogEnd, RaftEffect, RaftEngine};
 use crate::{
     types::{Index, MemberId, Term},
     wire::check::DropReason,
@@ -52,7 +52,7 @@ impl RaftEngine {
             MessageType::MsgReadIndexResp => (message.index, 0),
             _ => (message.commit, message.commit_term),
         };
-        let limits = &mut self.limits;
+        let limits = &mut self.elections.limits;
         let is_news = Index(index) > limits.committed || Term(term) > limits.committed_term;
         // A removed member may be part of another cluster by now.
         if is_news && !self.membership.removed().contains(&MemberId(message.from)) {
@@ -67,10 +67,10 @@ impl RaftEngine {
     pub(super) fn message_dropped(&mut self, message: &Message, reason: DropReason) {
         let from_leader =
             matches!(message.get_msg_type(), MessageType::MsgAppend | MessageType::MsgSnapshot)
-                && message.term >= self.node.raft.term;
+                && message.term >= self.node.term();
         if reason == DropReason::Committed
             && from_leader
-            && !mem::replace(&mut self.limits.is_contradiction_reported, true)
+            && !mem::replace(&mut self.elections.limits.is_contradiction_reported, true)
         {
             let leader = MemberId(message.from);
             self.effects.push(RaftEffect::Contradicts { leader, committed: self.commit() });
@@ -84,72 +84,71 @@ impl RaftEngine {
             MessageType::MsgRequestVote => true,
             MessageType::MsgRequestPreVote => false,
             // The leader has the whole log, and transfers leadership only to a member that matches.
-            MessageType::MsgTimeoutNow => return self.has_committed() && !self.guard.is_waiting(),
+            MessageType::MsgTimeoutNow => {
+                return self.has_committed() && !self.elections.guard.is_waiting();
+            }
             _ => return true,
         };
         let candidate = LogEnd { term: message.log_term, index: message.index };
-        let may_have_voted = is_vote && self.guard.may_have_voted_in(message.term);
-        if !may_have_voted && self.limits.allows(candidate) && self.guard.allows(candidate) {
+        let may_have_voted = is_vote && self.elections.guard.may_have_voted_in(message.term);
+        if !may_have_voted
+            && self.elections.limits.allows(candidate)
+            && self.elections.guard.allows(candidate)
+        {
             return true;
         }
         (message.index, message.log_term) = (0, 0);
-        self.node.raft.raft_log.last_term() > 0 // with an empty log the crate would grant it
+        self.node.log_end().term > 0 // with an empty log the crate would grant it
     }
 
     /// Passes a message to the crate, which restarts the election timer for every higher term.
     /// Without pre-vote, a candidate with a short log and a fast clock could thereby keep the
     /// electable members from ever campaigning, so a rejected request leaves the timer running.
     pub(super) fn step_keeping_timer(&mut self, message: Message) {
-        let raft = &self.node.raft;
         let is_vote = message.get_msg_type() == MessageType::MsgRequestVote;
-        let may_disrupt = is_vote && !raft.pre_vote && raft.state != StateRole::Leader;
-        let (candidate, elapsed) = (message.from, raft.election_elapsed);
+        let may_disrupt = is_vote && !self.node.has_pre_vote() && !self.is_leader();
+        let (candidate, elapsed) = (message.from, self.node.election_elapsed());
         self.step_node(message);
-        if may_disrupt && self.node.raft.vote != candidate {
-            self.node.raft.election_elapsed = elapsed;
+        if may_disrupt && self.node.vote() != candidate {
+            self.node.set_election_elapsed(elapsed);
         }
     }
 
     /// Makes a leader or candidate step down if it lacks a committed entry.
     pub(super) fn check_candidacy(&mut self) {
-        if self.node.raft.state != StateRole::Follower && !self.has_committed() {
-            let term = self.node.raft.term;
-            self.node.raft.become_follower(term, INVALID_ID);
+        if self.node.role() != StateRole::Follower && !self.has_committed() {
+            self.node.step_down();
         }
     }
 
     /// Returns whether this member's log can have all entries that are known to be committed.
     fn has_committed(&self) -> bool {
-        self.commit() >= self.limits.committed || self.limits.allows(self.log_end())
+        self.commit() >= self.elections.limits.committed
+            || self.elections.limits.allows(self.node.log_end())
     }
 
     /// Returns whether this member's log is complete enough for it to become the leader.
     pub(super) fn may_campaign(&self) -> bool {
-        self.has_committed() && self.guard.allows(self.log_end())
+        self.has_committed() && self.elections.guard.allows(self.node.log_end())
     }
 
     /// Ticks the crate. If that would start a campaign that is not allowed, resets the election
     /// timeout instead, leaving this member's vote available to another candidate.
     pub(super) fn tick_node(&mut self) {
         if self.leader().is_some() {
-            self.limits.skipped_elections = 0;
+            self.elections.limits.skipped_elections = 0;
         }
-        let raft = &self.node.raft;
-        let is_due = raft.state != StateRole::Leader
-            && raft.promotable()
-            && raft.election_elapsed + 1 >= raft.randomized_election_timeout();
-        if !is_due || self.may_campaign() {
+        if !self.node.is_campaign_due() || self.may_campaign() {
             self.node.tick();
             return;
         }
-        let (term, last) = (raft.term, self.last_index());
-        self.node.raft.become_follower(term, INVALID_ID);
+        self.node.step_down();
         if self.has_committed() {
             return;
         }
-        self.limits.skipped_elections += 1;
-        if self.limits.skipped_elections == SKIPPED_ELECTIONS_MAX {
-            let committed = self.limits.committed;
+        self.elections.limits.skipped_elections += 1;
+        if self.elections.limits.skipped_elections == SKIPPED_ELECTIONS_MAX {
+            let (last, committed) = (self.last_index(), self.elections.limits.committed);
             self.effects.push(RaftEffect::LacksCommitted { last, committed });
         }
     }
@@ -158,53 +157,34 @@ impl RaftEngine {
     /// longer count, and it is probed.
     pub(super) fn unreachable(&mut self, peer: MemberId) {
         self.node.report_unreachable(peer.0);
-        if self.is_leader()
-            && let Some(progress) = self.node.raft.mut_prs().get_mut(peer.0)
-        {
-            progress.matched = 0;
-        }
-        self.followers.unreachable(peer);
+        self.replication.followers.unreachable(peer);
     }
 
     /// Handles a peer that reports the loss of acknowledged entries: it gets the entries after its
     /// log, or a snapshot if they are gone. Returns whether the message was such a report.
     pub(super) fn sends_lost_entries(&mut self, message: &Message) -> bool {
-        let raft = &mut self.node.raft;
-        if message.request_snapshot == 0
-            || raft.state != StateRole::Leader
-            || message.term != raft.term
-        {
-            return false;
-        }
-        let last = raft.raft_log.last_index();
-        let Some(progress) = raft.mut_prs().get_mut(message.from) else { return false };
-        progress.matched = 0;
-        progress.recent_active = true;
-        if progress.state != ProgressState::Snapshot {
-            progress.become_probe();
-            progress.next_idx = message.reject_hint.min(last) + 1;
-            raft.send_append(message.from);
-        }
-        true
+        message.request_snapshot != 0
+            && self.is_leader()
+            && message.term == self.node.term()
+            && self.node.resend_after(message.from, message.reject_hint)
     }
 
     /// Requests from the leader the entries that this member acknowledged and then lost with its
     /// disk. The message is a snapshot request, but the leader sends entries if it still has them.
     pub(super) fn request_lost_tail(&mut self, message: &Message, commit: u64) {
-        let raft = &self.node.raft;
-        if message.term < raft.term {
+        if message.term < self.node.term() {
             return;
         }
         self.effects.push(RaftEffect::Send(vec![Message {
             msg_type: MessageType::MsgAppendResponse,
             to: message.from,
-            from: self.id.0,
+            from: self.config.id.0,
             term: message.term,
             index: commit,
             reject: true,
-            reject_hint: raft.raft_log.last_index(),
+            reject_hint: self.node.last_index(),
             request_snapshot: commit,
-            commit: raft.raft_log.committed,
+            commit: self.node.committed(),
             ..Message::default()
         }]));
     }

@@ -150,7 +150,7 @@ fn a_member_that_lost_entries_gets_them_and_no_snapshot() {
     let indexes: Vec<u64> = sent.iter().flat_map(|m| m.entries.iter().map(|e| e.index)).collect();
     assert_eq!(indexes, (4..=last).collect::<Vec<_>>());
     // Its earlier acknowledgements no longer count.
-    assert_eq!(engine.node.raft.prs().get(8).unwrap().matched, 0);
+    assert_eq!(engine.node().raft.prs().get(8).unwrap().matched, 0);
 }
 
 #[test]

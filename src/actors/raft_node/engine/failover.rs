@@ -17,11 +17,11 @@
 use std::{cmp::Reverse, collections::BTreeMap};
 
 use raft::{
-    INVALID_ID, StateRole,
+    StateRole,
     eraftpb::{Message, MessageType},
 };
 
-use super::{Notice, RaftEffect, RaftEngine, startup_guard::LogEnd};
+use super::{super::raft_core::LogEnd, Notice, RaftEffect, RaftEngine};
 use crate::{actors::peer::LinkEvent, types::MemberId};
 
 /// The recent failures of the connections with one peer.
@@ -66,17 +66,17 @@ impl RaftEngine {
 
     /// Returns the suspicion, unless an election has superseded it.
     fn suspicion(&self) -> Option<Suspicion> {
-        self.failover.suspicion.filter(|suspicion| suspicion.term == self.node.raft.term)
+        self.elections.failover.suspicion.filter(|suspicion| suspicion.term == self.node.term())
     }
 
     /// Returns whether an event at this tick is recent enough to act on.
     fn is_recent(&self, tick: u64) -> bool {
-        self.now - tick < (self.election_ticks as u64 / 2).max(3)
+        self.now - tick < (self.config.election_ticks as u64 / 2).max(3)
     }
 
     /// Handles a change of the connections with a peer.
     pub(super) fn link_changed(&mut self, peer: MemberId, event: LinkEvent) {
-        let link = self.failover.links.entry(peer).or_default();
+        let link = self.elections.failover.links.entry(peer).or_default();
         match event {
             LinkEvent::Opened => *link = Link::default(),
             LinkEvent::Closed => link.closed_at = Some(self.now),
@@ -94,13 +94,13 @@ impl RaftEngine {
     /// Records that a peer is running. A message that only a leader sends refutes the suspicion.
     pub(super) fn note_peer_message(&mut self, message: &Message) {
         use MessageType::{MsgAppend, MsgHeartbeat, MsgSnapshot};
-        if let Some(link) = self.failover.links.get_mut(&MemberId(message.from)) {
+        if let Some(link) = self.elections.failover.links.get_mut(&MemberId(message.from)) {
             link.closed_at = None;
         }
         if matches!(message.get_msg_type(), MsgAppend | MsgHeartbeat | MsgSnapshot)
-            && message.term >= self.node.raft.term
+            && message.term >= self.node.term()
         {
-            self.failover.suspicion = None;
+            self.elections.failover.suspicion = None;
         }
     }
 
@@ -108,27 +108,30 @@ impl RaftEngine {
     /// Returns `None` if it is not a voter, or if they are not a quorum, which suggests that the
     /// network has failed rather than the leader.
     fn rank(&self, leader: MemberId) -> Option<u64> {
-        let is_closed = |id| self.failover.links.get(&id).is_some_and(|it| it.closed_at.is_some());
+        let is_closed =
+            |id| self.elections.failover.links.get(&id).is_some_and(|it| it.closed_at.is_some());
         let successors = || self.membership.voters().filter(|&id| id != leader && !is_closed(id));
         let is_quorum = successors().count() > (self.membership.voters().count() / 2).max(1);
-        successors().position(|id| id == self.id).filter(|_| is_quorum).map(|rank| rank as u64)
+        successors()
+            .position(|id| id == self.config.id)
+            .filter(|_| is_quorum)
+            .map(|rank| rank as u64)
     }
 
     fn suspect(&mut self, leader: MemberId) {
-        let raft = &self.node.raft;
         // Without pre-vote, a campaign raises the term and deposes even a healthy leader.
-        let Some(rank) = self.rank(leader).filter(|_| raft.pre_vote) else { return };
-        self.failover.suspicion = Some(Suspicion {
+        let Some(rank) = self.rank(leader).filter(|_| self.node.has_pre_vote()) else { return };
+        self.elections.failover.suspicion = Some(Suspicion {
             leader,
-            term: raft.term,
+            term: self.node.term(),
             since: self.now,
-            heard_at: self.now.saturating_sub(raft.election_elapsed as u64),
+            heard_at: self.now.saturating_sub(self.node.election_elapsed() as u64),
             supported: None,
             has_granted: false,
         });
-        self.failover.links.entry(leader).or_default().refused_at = None;
+        self.elections.failover.links.entry(leader).or_default().refused_at = None;
         self.effects.push(RaftEffect::Notice(Notice::LeaderDown(leader)));
-        if let Some((request, tick)) = self.failover.early_request.take()
+        if let Some((request, tick)) = self.elections.failover.early_request.take()
             && self.is_recent(tick)
         {
             self.step(request);
@@ -141,13 +144,13 @@ impl RaftEngine {
     /// Campaigns if it is this member's turn, and ends a suspicion that has led nowhere. Called on
     /// every tick.
     pub(super) fn tick_failover(&mut self) {
-        self.failover.links.retain(|&id, _| self.membership.member(id).is_some());
+        self.elections.failover.links.retain(|&id, _| self.membership.member(id).is_some());
         let Some(suspicion) = self.suspicion() else { return };
         let rank = self.rank(suspicion.leader).filter(|_| self.is_recent(suspicion.since));
         let Some(rank) = rank else { return self.end_suspicion() };
-        self.failover.suspicion = Some(Suspicion { supported: None, ..suspicion });
-        let is_waiting_for_other = suspicion.supported.is_some_and(|id| id != self.id.0);
-        let has_begun = self.node.raft.state == StateRole::PreCandidate;
+        self.elections.failover.suspicion = Some(Suspicion { supported: None, ..suspicion });
+        let is_waiting_for_other = suspicion.supported.is_some_and(|id| id != self.config.id.0);
+        let has_begun = self.node.role() == StateRole::PreCandidate;
         if !is_waiting_for_other && (has_begun || self.now - suspicion.since > rank) {
             self.campaign_early();
         }
@@ -156,11 +159,11 @@ impl RaftEngine {
     /// Starts a pre-vote, unless this member already supports a pre-candidate or may not campaign.
     fn campaign_early(&mut self) {
         let Some(suspicion) = self.suspicion().filter(|it| it.supported.is_none()) else { return };
-        if self.node.raft.promotable() && self.may_tick() && self.may_campaign() {
-            _ = self.node.campaign(); // a local message is never rejected
-            if self.node.raft.state == StateRole::PreCandidate {
-                let supported = Some(self.id.0);
-                self.failover.suspicion = Some(Suspicion { supported, ..suspicion });
+        if self.node.is_voter() && self.may_tick() && self.may_campaign() {
+            self.node.campaign();
+            if self.node.role() == StateRole::PreCandidate {
+                let supported = Some(self.config.id.0);
+                self.elections.failover.suspicion = Some(Suspicion { supported, ..suspicion });
             }
         }
     }
@@ -173,51 +176,54 @@ impl RaftEngine {
             MessageType::MsgRequestVote => false,
             _ => return true,
         };
-        if request.term <= self.node.raft.term {
+        if request.term <= self.node.term() {
             return true;
         }
         let Some(suspicion) = self.suspicion() else {
             if is_pre_vote {
-                self.failover.early_request = Some((request.clone(), self.now));
+                self.elections.failover.early_request = Some((request.clone(), self.now));
             }
             return true;
         };
         let (own, other) =
-            (self.log_end(), LogEnd { term: request.log_term, index: request.index });
+            (self.node.log_end(), LogEnd { term: request.log_term, index: request.index });
         if is_pre_vote && other < own {
             self.campaign_early();
             return true; // the crate does not grant it
         }
         if is_pre_vote {
             let is_acceptable = match suspicion.supported {
-                Some(id) if id == self.id.0 => (other, Reverse(request.from)) > (own, Reverse(id)),
+                Some(id) if id == self.config.id.0 => {
+                    (other, Reverse(request.from)) > (own, Reverse(id))
+                }
                 supported => supported.is_none_or(|id| id == request.from),
             };
             if !is_acceptable {
                 return false;
             }
             let supported = Some(request.from);
-            self.failover.suspicion = Some(Suspicion { supported, has_granted: true, ..suspicion });
+            self.elections.failover.suspicion =
+                Some(Suspicion { supported, has_granted: true, ..suspicion });
         }
-        self.follow(INVALID_ID, suspicion);
+        self.follow(None, suspicion);
         true
     }
 
     /// Gives the leader the rest of its lease back, unless an election may be in progress.
     fn end_suspicion(&mut self) {
         let suspicion = self.suspicion();
-        self.failover.suspicion = None;
+        self.elections.failover.suspicion = None;
         if let Some(suspicion) = suspicion
             && !suspicion.has_granted
-            && self.now - suspicion.heard_at < self.election_ticks as u64
+            && self.now - suspicion.heard_at < self.config.election_ticks as u64
         {
-            self.follow(suspicion.leader.0, suspicion);
+            self.follow(Some(suspicion.leader.0), suspicion);
         }
     }
 
     /// Becomes a follower without postponing the regular election timeout.
-    fn follow(&mut self, leader: u64, suspicion: Suspicion) {
-        self.node.raft.become_follower(suspicion.term, leader);
-        self.node.raft.election_elapsed = (self.now - suspicion.heard_at) as usize;
+    fn follow(&mut self, leader: Option<u64>, suspicion: Suspicion) {
+        self.node.become_follower(suspicion.term, leader);
+        self.node.set_election_elapsed((self.now - suspicion.heard_at) as usize);
     }
 }

@@ -95,7 +95,7 @@ fn weaker_evidence_waits_for_the_election_timeout() {
         let term = cluster.engine(leader).term();
         cluster.stop(leader);
         for &follower in &followers {
-            cluster.engine(follower).node.raft.pre_vote = has_pre_vote;
+            cluster.engine(follower).node.set_pre_vote(has_pre_vote);
             report(&mut cluster, follower, leader, events);
         }
         cluster.run(9);

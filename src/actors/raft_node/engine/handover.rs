@@ -9,15 +9,13 @@ impl RaftEngine {
         if !self.is_leader() {
             return;
         }
-        let voters = &self.membership;
-        let others = self.node.raft.prs().iter().filter(|&(&id, _)| {
-            id != self.id.0 && voters.member(MemberId(id)).is_some_and(|member| !member.learner)
-        });
+        let is_voter = |id| self.membership.member(MemberId(id)).is_some_and(|it| !it.learner);
+        let others = self.node.peers().filter(|&(id, _)| is_voter(id));
         // Once per election timeout, no peer is `recent_active`. Fall back to the most up-to-date
         // one.
         let furthest =
-            others.max_by_key(|&(&id, progress)| (progress.recent_active, progress.matched, id));
-        if let Some(to) = to.map(|id| id.0).or(furthest.map(|(&id, _)| id)) {
+            others.max_by_key(|&(id, progress)| (progress.recent_active, progress.matched, id));
+        if let Some(to) = to.map(|id| id.0).or(furthest.map(|(id, _)| id)) {
             self.node.transfer_leader(to);
         }
     }
@@ -25,11 +23,10 @@ impl RaftEngine {
     /// Repeats the request to campaign, which the successor drops while it is writing to its disk.
     /// Otherwise, proposals would wait until the transfer times out. Called on every tick.
     pub(super) fn remind_successor(&mut self) {
-        let raft = &mut self.node.raft;
-        if let Some(to) = raft.lead_transferee
-            && raft.prs().get(to).is_some_and(|it| it.matched == raft.raft_log.last_index())
+        if let Some(to) = self.node.transferee()
+            && self.node.progress(to).is_some_and(|it| it.matched == self.node.last_index())
         {
-            raft.send_timeout_now(to);
+            self.node.send_timeout_now(to);
         }
     }
 }

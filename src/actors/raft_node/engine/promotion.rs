@@ -16,7 +16,6 @@ use super::{RaftEffect, RaftEngine};
 use crate::{
     identity::replaces_voter,
     types::{Index, MemberId},
-    wire::check,
 };
 
 /// The maximum number of entries by which a learner may lag.
@@ -59,12 +58,11 @@ impl RaftEngine {
     /// Adds a learner's progress to the heartbeat responses that follow the first `queued`
     /// messages. The value is the next index to apply, because 0 means that nothing was reported.
     pub(super) fn report_applied(&mut self, queued: usize) {
-        let raft = &mut self.node.raft;
-        if raft.promotable() {
+        if self.node.is_voter() {
             return;
         }
-        let applied = if check::is_installing(&raft.raft_log) { Index(0) } else { self.applied };
-        for message in raft.msgs.iter_mut().skip(queued) {
+        let applied = if self.node.is_installing() { Index(0) } else { self.applied };
+        for message in self.node.queued_from(queued) {
             if message.get_msg_type() == MessageType::MsgHeartbeatResponse {
                 message.index = applied.next().0;
             }
@@ -76,10 +74,10 @@ impl RaftEngine {
         let from = MemberId(message.from);
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && self.is_leader()
-            && message.term == self.node.raft.term
+            && message.term == self.node.term()
             && self.membership.member(from).is_some_and(|member| member.learner)
         {
-            let learner = self.promotions.learners.entry(from).or_default();
+            let learner = self.replication.promotions.learners.entry(from).or_default();
             // Release 0.1.0 reports only its commit index.
             learner.applied = message.index.checked_sub(1).unwrap_or(message.commit);
             learner.responded_at = self.now;
@@ -89,7 +87,8 @@ impl RaftEngine {
     /// Proposes to promote a learner that has kept up for long enough. Called on every tick.
     pub(super) fn promote_learner(&mut self) {
         self.track_learners();
-        let (promotions, timeout) = (&self.promotions, self.election_ticks as u64);
+        let (promotions, timeout) =
+            (&self.replication.promotions, self.config.election_ticks as u64);
         if promotions.proposed_at.is_some_and(|at| self.now - at < timeout) {
             return;
         }
@@ -99,7 +98,7 @@ impl RaftEngine {
                 && self.has_most_of_log(*id)
         });
         if let Some((&id, _)) = ready {
-            self.promotions.proposed_at = Some(self.now);
+            self.replication.promotions.proposed_at = Some(self.now);
             self.effects.push(RaftEffect::Promote(id));
         }
     }
@@ -108,14 +107,14 @@ impl RaftEngine {
     /// learners.
     fn track_learners(&mut self) {
         let (is_leader, now) = (self.is_leader(), self.now);
-        let silence_max = (self.election_ticks as u64 / 2).max(2);
-        let Promotions { learners, applied_before, .. } = &mut self.promotions;
-        let (membership, tracker) = (&self.membership, self.node.raft.prs());
+        let silence_max = (self.config.election_ticks as u64 / 2).max(2);
+        let Promotions { learners, applied_before, .. } = &mut self.replication.promotions;
+        let membership = &self.membership;
         let is_learner = |id: MemberId| membership.member(id).map(|member| member.learner);
         learners.retain(|&id, _| is_leader && is_learner(id) == Some(true));
         for (id, learner) in learners {
             let is_replicating =
-                tracker.get(id.0).is_some_and(|it| it.state == ProgressState::Replicate);
+                self.node.progress(id.0).is_some_and(|it| it.state == ProgressState::Replicate);
             let keeps_up = is_replicating
                 && learner.applied > 0
                 && learner.applied + LAG_ENTRIES_MAX >= applied_before.0
@@ -128,6 +127,6 @@ impl RaftEngine {
     /// Returns whether a peer has 90% of the log, which etcd requires for any promotion.
     pub(super) fn has_most_of_log(&self, peer: MemberId) -> bool {
         let last = self.last_index().0;
-        self.node.raft.prs().get(peer.0).map_or(0, |progress| progress.matched) >= last - last / 10
+        self.node.progress(peer.0).map_or(0, |progress| progress.matched) >= last - last / 10
     }
 }

@@ -3,7 +3,7 @@
 
 use std::mem;
 
-use raft::eraftpb::{Entry, Message, MessageType};
+use raft::eraftpb::Entry;
 
 use super::{
     super::conf_change::{entry_of, membership_change},
@@ -20,22 +20,24 @@ const FORWARD_BYTES: usize = 1 << 20;
 
 impl RaftEngine {
     pub(super) fn propose_waiting(&mut self) {
-        if !self.proposals.any_waiting() {
+        if !self.requests.proposals.any_waiting() {
             return;
         }
         let Some(leader) = self.leader() else { return };
-        if leader != self.id {
-            while let Some(forward) = self.proposals.forward(self.term(), self.now, FORWARD_BYTES) {
+        if leader != self.config.id {
+            while let Some(forward) =
+                self.requests.proposals.forward(self.term(), self.now, FORWARD_BYTES)
+            {
                 self.effects.push(RaftEffect::Forward { to: leader, forward });
             }
             return;
         }
-        if !self.is_leader() || self.node.raft.lead_transferee.is_some() {
+        if !self.is_leader() || self.node.transferee().is_some() {
             return; // they wait until the leadership transfer ends
         }
         let (mut ids, mut entries, mut later) = (Vec::new(), Vec::new(), Vec::new());
-        for (id, pending) in self.proposals.take_waiting(self.term()) {
-            if pending.members && (self.node.raft.has_pending_conf() || !entries.is_empty()) {
+        for (id, pending) in self.requests.proposals.take_waiting(self.term()) {
+            if pending.members && (self.node.has_pending_change() || !entries.is_empty()) {
                 later.push(id); // one membership change at a time, in a batch of its own
                 continue;
             }
@@ -44,7 +46,7 @@ impl RaftEngine {
             if let Some(error) =
                 unsupported.or(is_too_early.then_some(ProposeError::LearnerNotReady))
             {
-                self.proposals.settle(id);
+                self.requests.proposals.settle(id);
                 self.effects.push(RaftEffect::Reject(id, error));
                 continue;
             }
@@ -55,13 +57,14 @@ impl RaftEngine {
             }
         }
         self.append(entries, &ids);
-        self.proposals.put_back(later);
+        self.requests.proposals.put_back(later);
     }
 
     /// Returns the version that a proposal requires, if another member is not known to run it.
     pub(super) fn missing_version(&self, proposal: &[u8]) -> Option<Version> {
         let required = required_version(proposal)?;
-        let mut peers = self.membership.members().iter().filter(|member| member.id != self.id);
+        let mut peers =
+            self.membership.members().iter().filter(|member| member.id != self.config.id);
         let is_supported = peers.all(|peer| {
             self.peer_versions.get(&peer.id).is_some_and(|&version| version >= required)
         });
@@ -78,7 +81,7 @@ impl RaftEngine {
 
     /// Handles proposals that the leader rejected.
     pub(super) fn rejected(&mut self, rejection: &ForwardRejected) {
-        for (id, pending) in self.proposals.rejected(rejection) {
+        for (id, pending) in self.requests.proposals.rejected(rejection) {
             let promotion = pending.members
                 && matches!(membership_change(&pending.data), Some(MemberChange::Promote { .. }));
             // A rejection carries no reason, so report the most likely one.
@@ -97,40 +100,31 @@ impl RaftEngine {
             return;
         }
         let (term, now) = (self.term(), self.now);
-        if self.propose(entries) {
+        if self.node.propose(entries) {
             for &id in ids {
-                self.proposals.sent(id, term, now);
+                self.requests.proposals.sent(id, term, now);
             }
         } else {
             for &id in ids {
-                self.proposals.settle(id);
+                self.requests.proposals.settle(id);
                 self.effects.push(RaftEffect::Reject(id, ProposeError::TooManyRequests));
             }
         }
     }
 
-    /// Appends entries to the log. Returns false, and does nothing, if too much is uncommitted.
-    fn propose(&mut self, entries: Vec<Entry>) -> bool {
-        let mut message = Message::default();
-        message.set_msg_type(MessageType::MsgPropose);
-        message.from = self.id.0;
-        message.entries = entries.into();
-        self.node.raft.step(message).is_ok()
-    }
-
     /// Appends a peer's proposals if this member is the leader of the term that the peer expects.
     /// During a leadership transfer they are dropped, and the peer resends them to the next leader.
     pub(super) fn forwarded(&mut self, checked: CheckedForward) {
-        if !self.is_leader() || self.node.raft.lead_transferee.is_some() {
+        if !self.is_leader() || self.node.transferee().is_some() {
             return;
         }
         let term = self.term();
         let from = checked.from();
-        let new = self.forwarded.take(checked, term);
+        let new = self.requests.forwarded.take(checked, term);
         let mut rejected = Vec::new();
         let (mut ids, mut entries) = (Vec::new(), Vec::new());
         for proposal in new {
-            let busy = self.node.raft.has_pending_conf() || !entries.is_empty();
+            let busy = self.node.has_pending_change() || !entries.is_empty();
             let is_too_early =
                 proposal.members && (busy || self.promotes_too_early(&proposal.data));
             if is_too_early || self.missing_version(&proposal.data).is_some() {
@@ -139,11 +133,11 @@ impl RaftEngine {
             }
             ids.push(proposal.id);
             entries.push(entry_of(proposal.data, proposal.members));
-            if proposal.members && !self.propose(mem::take(&mut entries)) {
+            if proposal.members && !self.node.propose(mem::take(&mut entries)) {
                 rejected.append(&mut ids);
             }
         }
-        if !entries.is_empty() && !self.propose(entries) {
+        if !entries.is_empty() && !self.node.propose(entries) {
             rejected.append(&mut ids);
         }
         if !rejected.is_empty() {

@@ -17,20 +17,13 @@ use std::{collections::BTreeMap, mem};
 use bytes::Bytes;
 use raft::eraftpb::{Message, MessageType};
 
-use super::{RaftEffect, RaftEngine};
+use super::{super::raft_core::LogEnd, RaftEffect, RaftEngine};
 use crate::types::MemberId;
 
 /// The number of election timeouts without a leader after which longer logs no longer count.
 const LEADERLESS_TIMEOUTS_MAX: u64 = 5;
 /// The context prefix of probes and their responses.
 const PROBE_PREFIX: &[u8] = b"probe";
-
-/// The position of a log's last entry. A greater value means a more up-to-date log.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) struct LogEnd {
-    pub term: u64,
-    pub index: u64,
-}
 
 /// A voter that has not responded yet, or whose log is ahead of this member's.
 #[derive(Debug, Default)]
@@ -74,31 +67,26 @@ impl StartupGuard {
 impl RaftEngine {
     /// Starts probing the other voters. A member that has just joined knows of none.
     pub(super) fn start_guard(&mut self) {
-        let others = self.membership.voters().filter(|&id| id != self.id);
+        let others = self.membership.voters().filter(|&id| id != self.config.id);
         let voters: BTreeMap<_, _> = others.map(|id| (id.0, ProbedVoter::default())).collect();
-        self.guard = StartupGuard {
+        self.elections.guard = StartupGuard {
             is_waiting: !voters.is_empty(),
             voters,
-            context: [PROBE_PREFIX, &self.seed.to_le_bytes()].concat().into(),
+            context: [PROBE_PREFIX, &self.config.seed.to_le_bytes()].concat().into(),
             ..StartupGuard::default()
         };
-    }
-
-    /// Returns the end of this member's log.
-    pub(super) fn log_end(&self) -> LogEnd {
-        let log = &self.node.raft.raft_log;
-        LogEnd { term: log.last_term(), index: log.last_index() }
     }
 
     /// Probes the voters that still matter, and gives up on those that have timed out. Called with
     /// each tick.
     pub(super) fn probe_voters(&mut self) {
-        if self.guard.voters.is_empty() {
+        if self.elections.guard.voters.is_empty() {
             return;
         }
-        let (own, now, timeout) = (self.log_end(), self.now, self.election_ticks as u64);
+        let (own, now, timeout) =
+            (self.node.log_end(), self.now, self.config.election_ticks as u64);
         let has_leader = self.leader().is_some();
-        let guard = &mut self.guard;
+        let guard = &mut self.elections.guard;
         guard.leaderless_ticks = if has_leader { 0 } else { guard.leaderless_ticks + 1 };
         let is_stuck = guard.leaderless_ticks >= LEADERLESS_TIMEOUTS_MAX * timeout;
         guard.voters.retain(|&id, voter| {
@@ -114,16 +102,16 @@ impl RaftEngine {
         });
         self.check_responses();
         // A pre-vote request with an empty log, which release 0.1.0 rejects with its term.
-        let raft = &self.node.raft;
-        let (commit, commit_term) = raft.raft_log.commit_info();
-        let probes = self.guard.voters.keys().map(|&to| Message {
+
+        let (commit, commit_term) = self.node.commit_info();
+        let probes = self.elections.guard.voters.keys().map(|&to| Message {
             msg_type: MessageType::MsgRequestPreVote,
             to,
-            from: self.id.0,
-            term: raft.term + 1,
+            from: self.config.id.0,
+            term: self.node.term() + 1,
             commit,
             commit_term,
-            context: self.guard.context.clone(),
+            context: self.elections.guard.context.clone(),
             ..Message::default()
         });
         let probes: Vec<Message> = probes.collect();
@@ -139,17 +127,18 @@ impl RaftEngine {
         match message.get_msg_type() {
             MessageType::MsgRequestPreVote if is_probe => self.respond_to_probe(message),
             MessageType::MsgRequestPreVoteResponse if is_probe => {
-                if message.context == self.guard.context {
+                if message.context == self.elections.guard.context {
                     let log_end = LogEnd { term: message.log_term, index: message.index };
                     self.record_response(message, log_end);
                 }
             }
             // Release 0.1.0 neither returns the context nor reports the end of its log.
-            MessageType::MsgRequestPreVoteResponse if self.guard.is_waiting => {
+            MessageType::MsgRequestPreVoteResponse if self.elections.guard.is_waiting => {
                 self.record_response(message, LogEnd::default());
             }
             // The sender may be a deposed leader that this member has forgotten voting against.
-            MessageType::MsgAppend | MessageType::MsgHeartbeat if self.guard.is_waiting => {}
+            MessageType::MsgAppend | MessageType::MsgHeartbeat
+                if self.elections.guard.is_waiting => {}
             _ => return false,
         }
         self.learn_committed(message);
@@ -160,13 +149,13 @@ impl RaftEngine {
     /// Responds immediately. The crate would stay silent while it follows a leader, and the prober
     /// may be that leader.
     fn respond_to_probe(&mut self, probe: &Message) {
-        let (raft, end) = (&self.node.raft, self.log_end());
-        let (commit, commit_term) = raft.raft_log.commit_info();
+        let end = self.node.log_end();
+        let (commit, commit_term) = self.node.commit_info();
         self.effects.push(RaftEffect::Send(vec![Message {
             msg_type: MessageType::MsgRequestPreVoteResponse,
             to: probe.from,
-            from: self.id.0,
-            term: raft.term.max(1),
+            from: self.config.id.0,
+            term: self.node.term().max(1),
             reject: true,
             index: end.index,
             log_term: end.term,
@@ -178,22 +167,22 @@ impl RaftEngine {
     }
 
     fn record_response(&mut self, response: &Message, log_end: LogEnd) {
-        let Some(voter) = self.guard.voters.get_mut(&response.from) else { return };
+        let Some(voter) = self.elections.guard.voters.get_mut(&response.from) else { return };
         let is_first = voter.log_end.is_none();
         voter.log_end = Some(voter.log_end.map_or(log_end, |known| known.min(log_end)));
         voter.responded_at = self.now;
         // A granted pre-vote has the proposed term, not the sender's.
-        if is_first && response.reject && response.term > self.node.raft.term {
-            self.node.raft.become_follower(response.term, raft::INVALID_ID);
+        if is_first && response.reject && response.term > self.node.term() {
+            self.node.become_follower(response.term, None);
         }
         self.check_responses();
     }
 
     fn check_responses(&mut self) {
-        let guard = &mut self.guard;
+        let guard = &mut self.elections.guard;
         let have_all_responded = guard.voters.values().all(|voter| voter.log_end.is_some());
         if have_all_responded && mem::take(&mut guard.is_waiting) {
-            guard.voted_until = self.node.raft.term;
+            guard.voted_until = self.node.term();
         }
     }
 }

@@ -38,7 +38,7 @@ fn rolled_back_leader_does_not_elect_a_shorter_log() {
         cluster.run(45);
         assert!(cluster.leaders().is_empty(), "down for {down} ticks");
         cluster.is_lost = Box::new(|_| false);
-        cluster.engine(keeper).node.campaign().unwrap();
+        cluster.engine(keeper).node.campaign();
         cluster.settle();
         assert_eq!(cluster.leaders(), [keeper], "down for {down} ticks");
     }

@@ -187,7 +187,7 @@ impl Cluster {
             }
             RaftEffect::TakeSnapshot(_) => {
                 let index = disk.applied.0;
-                let term = engine.node.raft.raft_log.term(index).unwrap();
+                let term = engine.node().raft.raft_log.term(index).unwrap();
                 let mut taken = SnapshotMetadata { index, term, ..SnapshotMetadata::default() };
                 taken.set_conf_state(conf_state(&self.membership));
                 self.snapshots_taken += 1;
@@ -238,7 +238,7 @@ impl Cluster {
     }
 
     pub fn ticks_without_leader(&self, n: usize) -> usize {
-        self.nodes[n].engine.as_ref().map_or(0, |engine| engine.node.raft.election_elapsed)
+        self.nodes[n].engine.as_ref().map_or(0, |engine| engine.node().raft.election_elapsed)
     }
 
     pub fn leaders(&self) -> Vec<usize> {

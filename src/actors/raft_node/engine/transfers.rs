@@ -9,20 +9,25 @@ use crate::{actors::peer::UploadOutcome, types::MemberId};
 
 /// The uploads to one peer since it last accepted entries.
 #[derive(Debug)]
-pub(super) struct Transfer {
+struct Transfer {
     count: u32,
     /// The tick at which the next may begin.
     next_at: u64,
 }
 
-/// The uploads, by peer.
-pub(super) type Transfers = BTreeMap<u64, Transfer>;
+/// The snapshots that peers need.
+#[derive(Debug, Default)]
+pub(super) struct Transfers {
+    by_peer: BTreeMap<u64, Transfer>,
+    /// The tick of the last [`RaftEffect::TakeSnapshot`].
+    requested_at: Option<u64>,
+}
 
 impl RaftEngine {
     /// Requests a snapshot that a peer needs, at most once per tick.
     pub(super) fn request_snapshot(&mut self) {
         if let Some(index) = self.node.store().take_snapshot_request()
-            && self.snapshot_requested_at.replace(self.now) != Some(self.now)
+            && self.replication.transfers.requested_at.replace(self.now) != Some(self.now)
         {
             self.effects.push(RaftEffect::TakeSnapshot(index));
         }
@@ -41,10 +46,15 @@ impl RaftEngine {
             }
         };
         self.node.report_snapshot(to.0, status);
-        let transfer = self.transfers.entry(to.0).or_insert(Transfer { count: 0, next_at: 0 });
+        let transfer = self
+            .replication
+            .transfers
+            .by_peer
+            .entry(to.0)
+            .or_insert(Transfer { count: 0, next_at: 0 });
         transfer.count += 1;
         if transfer.count > 1 {
-            let delay = (1 << transfer.count.min(16)).min(2 * self.election_ticks as u64);
+            let delay = (1 << transfer.count.min(16)).min(2 * self.config.election_ticks as u64);
             transfer.next_at = self.now + delay;
             self.node.mut_store().hold_back(to.0);
         }
@@ -53,8 +63,8 @@ impl RaftEngine {
     /// Releases the peers whose delay has passed. Called with each tick.
     pub(super) fn release_transfers(&mut self) {
         let (node, now) = (&mut self.node, self.now);
-        self.transfers.retain(|&id, transfer| {
-            let progress = node.raft.prs().get(id).map(|progress| progress.state);
+        self.replication.transfers.by_peer.retain(|&id, transfer| {
+            let progress = node.progress(id).map(|progress| progress.state);
             let accepts_entries = progress.is_none_or(|state| state == ProgressState::Replicate);
             if accepts_entries || now >= transfer.next_at {
                 node.mut_store().release(id);
