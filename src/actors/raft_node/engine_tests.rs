@@ -565,6 +565,9 @@ mod elections;
 #[path = "engine/failover_tests.rs"]
 mod failover;
 
+#[path = "engine/proposing_tests.rs"]
+mod proposing;
+
 #[path = "engine/promotion_tests.rs"]
 mod promotion;
 

@@ -260,6 +260,13 @@ impl ForwardDedup {
         }
         new
     }
+
+    /// Forgets a proposal that was not appended, so that it counts as new when it is resent.
+    pub fn forget(&mut self, from: MemberId, id: ProposalId) {
+        if let Some(seen) = self.seen.get_mut(&(from, id.boot())) {
+            seen.ids.remove(&id);
+        }
+    }
 }
 
 #[cfg(test)]

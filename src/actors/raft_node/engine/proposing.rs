@@ -113,34 +113,34 @@ impl RaftEngine {
     }
 
     /// Appends a peer's proposals if this member is the leader of the term that the peer expects.
-    /// During a leadership transfer they are dropped, and the peer resends them to the next leader.
+    /// The peer resends those that are dropped: all during a leadership transfer, and a membership
+    /// change while another is pending.
     pub(super) fn forwarded(&mut self, checked: CheckedForward) {
         if !self.is_leader() || self.node.transferee().is_some() {
             return;
         }
-        let term = self.term();
-        let from = checked.from();
-        let new = self.requests.forwarded.take(checked, term);
+        let (term, from) = (self.term(), checked.from());
+        let mut new = self.requests.forwarded.take(checked, term);
         let mut rejected = Vec::new();
-        let (mut ids, mut entries) = (Vec::new(), Vec::new());
-        for proposal in new {
-            let busy = self.node.has_pending_change() || !entries.is_empty();
-            let is_too_early =
-                proposal.members && (busy || self.promotes_too_early(&proposal.data));
-            if is_too_early || self.missing_version(&proposal.data).is_some() {
-                rejected.push(proposal.id);
+        new.retain(|proposal| {
+            let is_too_early = proposal.members && self.promotes_too_early(&proposal.data);
+            let is_rejected = is_too_early || self.missing_version(&proposal.data).is_some();
+            rejected.extend(is_rejected.then_some(proposal.id));
+            !is_rejected
+        });
+        // A membership change is a batch of its own.
+        for batch in new.chunk_by(|one, next| !one.members && !next.members) {
+            if batch[0].members && self.node.has_pending_change() {
+                self.requests.forwarded.forget(from, batch[0].id);
                 continue;
             }
-            ids.push(proposal.id);
-            entries.push(entry_of(proposal.data, proposal.members));
-            if proposal.members && !self.node.propose(mem::take(&mut entries)) {
-                rejected.append(&mut ids);
+            let entries = batch.iter().map(|it| entry_of(it.data.clone(), it.members));
+            if !self.node.propose(entries.collect()) {
+                rejected.extend(batch.iter().map(|proposal| proposal.id));
             }
         }
-        if !entries.is_empty() && !self.node.propose(entries) {
-            rejected.append(&mut ids);
-        }
         if !rejected.is_empty() {
+            rejected.sort_unstable();
             let rejection = ForwardRejected { term, ids: rejected };
             self.effects.push(RaftEffect::RejectForward { to: from, rejection });
         }

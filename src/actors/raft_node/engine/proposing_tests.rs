@@ -1,0 +1,32 @@
+//! Tests of the leader's handling of forwarded proposals.
+
+use super::*;
+use crate::wire::{CheckedForward, Forward, ForwardedProposal};
+
+/// Returns a proposal of member 8: an ordinary write, or the addition of a learner.
+fn proposal(id: u64, members: bool) -> ForwardedProposal {
+    let peer_urls = vec![format!("http://m{id}:1")];
+    let add = MemberChange::Add { id: MemberId(id), peer_urls, learner: true, learners_max: None };
+    let command = if members { Command::Members(add) } else { Command::Checkpoint };
+    let (id, member, time) = (ProposalId(id), MemberId(8), UnixNanos(0));
+    let data = rmp_serde::to_vec(&Proposal { id, member, time, command }).unwrap().into();
+    ForwardedProposal { id, members, data }
+}
+
+#[test]
+fn membership_changes_among_writes_are_appended_one_at_a_time() {
+    let mut leader = start(boot());
+    settle(&mut leader);
+    let proposals = [(1, false), (2, true), (3, false), (4, true)];
+    let proposals = proposals.map(|(id, members)| proposal(id, members)).to_vec();
+    let forward = Forward { term: leader.term(), oldest: ProposalId(1), proposals };
+    for (last, learners) in [(4, 1), (5, 2), (5, 2)] {
+        leader.handle(RaftInput::Forwarded(CheckedForward::of(MemberId(8), forward.clone())));
+        let effects = settle(&mut leader);
+        assert!(!effects.iter().any(|effect| matches!(effect, RaftEffect::RejectForward { .. })));
+        assert_eq!(
+            (leader.commit(), leader.membership().learners().count()),
+            (Index(last), learners)
+        );
+    }
+}
