@@ -101,6 +101,8 @@ pub struct RaftStatus {
     pub commit: AtomicU64,
     /// Highest index applied and published.
     pub applied: AtomicU64,
+    /// The index of the last membership change in the log, which may not be applied yet.
+    pub membership_change: AtomicU64,
     /// The leader's ID, or 0 if there is none.
     pub leader: AtomicU64,
     /// How long there has been no leader.

@@ -4,11 +4,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::sync::Notify;
 
-/// Whether clients should use another member because this one's disk is full or has stalled. Never
-/// set on the only voter.
+/// Whether clients should use another member because this one's disk is full or has stalled, or its
+/// directory is detached. Only the last applies to the only voter.
 #[derive(Debug, Default)]
 pub struct DiskStatus {
     is_unwritable: AtomicBool,
+    is_detached: AtomicBool,
     waiters: Notify,
 }
 
@@ -28,6 +29,17 @@ impl DiskStatus {
             self.waiters.notify_waiters();
         }
         true
+    }
+
+    /// Returns whether the data or WAL directory is no longer at its path.
+    pub fn is_detached(&self) -> bool {
+        self.is_detached.load(Ordering::Acquire)
+    }
+
+    /// Sets whether the data or WAL directory is no longer at its path, and returns whether that
+    /// has changed.
+    pub fn set_detached(&self, is_detached: bool) -> bool {
+        self.is_detached.swap(is_detached, Ordering::AcqRel) != is_detached
     }
 
     /// Completes when the disk becomes unwritable, immediately if it already is.

@@ -6,7 +6,7 @@
 use callboard::actors::ascending_map::AscendingMap;
 use callboard::actors::mailbox::{MailboxError, ReplyReceiver, ReplySender};
 use callboard::actors::peer::OutboundMessage;
-use callboard::actors::raft_node::engine::{Notice, RaftInput};
+use callboard::actors::raft_node::engine::{Notice, RaftInput, Transfer};
 use callboard::actors::snapshotter::SnapshotterCommand;
 use callboard::actors::store::driver::StoreOutput;
 use callboard::actors::store::{LocalLeaseRequest, engine::Committed};
@@ -94,6 +94,14 @@ impl RaftOutput for Outputs<'_> {
         self.world.stats.installs += 1;
         self.world.trace.line(self.world.now, || format!("{} installs {index}", m + 1));
         self.world.tell_store(m, |store, outputs| store.install(state, outputs));
+    }
+
+    fn checkpoint_leases(&mut self, transfer: Transfer) {
+        self.world.tell_store(self.m, move |store, Outputs { world, m }| {
+            let ttls = store.checkpoint_leases(transfer.term);
+            world.stats.handed_over += ttls.leases.len() as u64;
+            world.tell_raft(*m, move |raft, outputs| raft.hand_over(transfer, ttls, outputs));
+        });
     }
 
     fn send(&mut self, to: MemberId, message: OutboundMessage) {

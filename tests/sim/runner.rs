@@ -123,7 +123,7 @@ impl Stats {
         }
     }
 
-    fn numbers(&mut self) -> [&mut u64; 28] {
+    fn numbers(&mut self) -> [&mut u64; 29] {
         [
             &mut self.virtual_micros,
             &mut self.events,
@@ -144,6 +144,7 @@ impl Stats {
             &mut self.entries,
             &mut self.kept_alive,
             &mut self.checkpointed,
+            &mut self.handed_over,
             &mut self.reconnects,
             &mut self.watches_compacted,
             &mut self.unproven,
@@ -165,7 +166,7 @@ impl Summary {
             "{} seeds, {:.1} virtual hours, {} events, {} operations ({} writes and {} reads answered, {} unknown), \
              {} entries\n{} elections, {} crashes, {} torn logs, {} snapshots taken, {} installed, {} membership changes, \
              {} changes of users and roles, {} operations denied, \
-             {} leases ran out, {} renewals, {} of them with a checkpoint, {} events watched, {} streams moved, \
+             {} leases ran out, {} renewals, {} of them with a checkpoint, {} handed over, {} events watched, {} streams moved, \
              {} watches compacted, {} searches without an end\n{} chunks read back from a WAL, \
              {} wiped members rejected, {} readmitted, {} members rejoined, {} corrupt files scrubbed, \
              {} runs exempt\nfaults:",
@@ -188,6 +189,7 @@ impl Summary {
             stats.expired,
             stats.kept_alive,
             stats.checkpointed,
+            stats.handed_over,
             stats.watched,
             stats.reconnects,
             stats.watches_compacted,

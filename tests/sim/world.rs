@@ -95,6 +95,8 @@ pub struct Stats {
     pub kept_alive: u64,
     /// Proposals of checkpoints that renewals needed.
     pub checkpointed: u64,
+    /// Leases whose remaining time a leadership transfer handed over.
+    pub handed_over: u64,
     pub reconnects: u64,
     pub watches_compacted: u64,
     /// Histories for which the search for an order took too long.

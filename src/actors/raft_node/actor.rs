@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use actix::{Actor, ActorFutureExt as _, Addr, AsyncContext, Context, Handler, Message};
 
+use messages::HandOver;
 pub use messages::{
     LinkChanged, PeerVersion, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken,
     StateHashed, Stop, StopAccepting, Tick, UnknownPeerConnected, Unreachable,
@@ -14,7 +15,7 @@ pub use messages::{
 
 use super::{
     driver::{RaftDriver, RaftOutput},
-    engine::{Notice, RaftInput},
+    engine::{Notice, RaftInput, Transfer},
     wal_entry::to_raft,
 };
 use crate::{
@@ -24,7 +25,7 @@ use crate::{
         peer::{Network, OutboundMessage},
         proposal::{ProposeError, ProposeReply},
         store::{
-            actor::{ApplyBatch, FailWaiting, Install, Store},
+            actor::{ApplyBatch, CheckpointLeases, FailWaiting, Install, Store},
             engine::Committed,
         },
         wal_writer::Append,
@@ -121,6 +122,12 @@ impl RaftOutput for ActorOutput<'_> {
 
     fn install(&mut self, state: State) {
         self.deps.store.do_send(Install(state));
+    }
+
+    fn checkpoint_leases(&mut self, transfer: Transfer) {
+        let raft_node = self.ctx.address();
+        let done = Box::new(move |ttls| raft_node.do_send(HandOver { transfer, ttls }));
+        self.deps.store.do_send(CheckpointLeases { term: transfer.term, done });
     }
 
     fn send(&mut self, to: MemberId, message: OutboundMessage) {

@@ -79,6 +79,13 @@ pub enum RaftInput {
     /// Transfer leadership to this voter, or to the most up-to-date one. Does nothing if this
     /// member is not the leader or no other member is eligible.
     Transfer(Option<MemberId>),
+    /// The result of a [`RaftEffect::CheckpointLeases`].
+    HandOver {
+        /// The transfer.
+        transfer: Transfer,
+        /// Encoded proposals that are valid at the current end of the log.
+        checkpoints: Vec<Bytes>,
+    },
     /// A heartbeat interval has passed.
     Tick,
     /// A batch and all earlier ones are on disk.
@@ -91,6 +98,15 @@ pub enum RaftInput {
         /// The last of them.
         index: Index,
     },
+}
+
+/// A leadership transfer that is being prepared.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Transfer {
+    /// The term in which this member is the leader.
+    pub term: Term,
+    /// The successor.
+    pub to: MemberId,
 }
 
 /// Identifies a read until it succeeds or fails.
@@ -161,6 +177,8 @@ pub enum RaftEffect {
     StoppedWaitingFor(MemberId),
     /// Connect to the members as of the last committed entry. Emitted on every change.
     Membership(Arc<Membership>),
+    /// Obtain the remaining TTLs from the Store. [`RaftInput::HandOver`] follows.
+    CheckpointLeases(Transfer),
     /// Propose to promote a learner that has caught up. Repeated until it is promoted.
     Promote(MemberId),
     /// Report that there is no leader and this member cannot become one, because its log lacks an
@@ -208,6 +226,9 @@ pub enum DiskFault {
     /// A write or sync has not returned.
     #[error("a write to the disk has stalled")]
     Stalled,
+    /// The data or WAL directory is no longer at its path, so a restart would not find new writes.
+    #[error("the data or WAL directory has been deleted, moved or mounted over")]
+    Detached,
 }
 
 /// The engine's initial state and configuration.

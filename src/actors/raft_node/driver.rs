@@ -5,6 +5,8 @@
 //! engine. They differ only in [`RaftOutput`], which provides the log, the Store, the peers and the
 //! wall clock.
 
+mod handover;
+
 use std::{
     collections::BTreeMap,
     mem,
@@ -21,7 +23,7 @@ use raft::eraftpb::{
 pub use super::output::RaftOutput;
 use super::{
     ReadError,
-    engine::{Notice, RaftEffect, RaftEngine, RaftInput, ReadId, RetentionLimits},
+    engine::{DiskFault, Notice, RaftEffect, RaftEngine, RaftInput, ReadId, RetentionLimits},
     wal_entry::{hard_state_to_wal, to_wal},
 };
 use crate::{
@@ -155,7 +157,7 @@ impl RaftDriver {
 
     fn end_turn(&mut self, output: &mut impl RaftOutput) {
         (self.turn_inputs, self.turn_bytes, self.turn_time) = (0, 0, None);
-        self.update_disk_full();
+        self.update_disk_fault();
         self.carry_out(output);
         self.publish(output);
         self.publish_disk();
@@ -268,6 +270,7 @@ impl RaftDriver {
                 counter.fetch_add(1, Ordering::Relaxed);
                 output.notice(notice);
             }
+            RaftEffect::CheckpointLeases(transfer) => output.checkpoint_leases(transfer),
             RaftEffect::Removed => output.removed(),
         }
     }
@@ -294,6 +297,7 @@ impl RaftDriver {
         let status = &self.config.published.raft;
         status.term.store(self.engine.term().0, Ordering::Release);
         status.commit.store(self.engine.commit().0, Ordering::Release);
+        status.membership_change.store(self.engine.last_membership_change().0, Ordering::Release);
         let leader = self.engine.leader().map_or(0, |id| id.0);
         if status.leader.swap(leader, Ordering::AcqRel) == leader {
             return;
@@ -309,10 +313,11 @@ impl RaftDriver {
         tracing::info!(leader = format!("{leader:x}"), term = %self.engine.term(), "elected leader");
     }
 
-    /// Tells the engine whether the disk is full, and returns the same.
-    fn update_disk_full(&mut self) -> bool {
+    /// Tells the engine about the state of the disk. Returns whether it is full.
+    fn update_disk_fault(&mut self) -> bool {
         let is_full = self.config.wal_status.no_space.load(Ordering::Acquire);
-        self.engine.set_disk_full(is_full);
+        let detached = self.config.published.disk.is_detached().then_some(DiskFault::Detached);
+        self.engine.set_disk_fault(detached.or(is_full.then_some(DiskFault::Full)));
         is_full
     }
 
@@ -360,29 +365,34 @@ impl RaftDriver {
         }
     }
 
-    /// Encodes a command as a proposal with the next ID. Also returns its size.
-    fn encode(
-        &mut self,
-        command: Command,
-        time: UnixNanos,
-    ) -> Result<(usize, RaftInput), ProposeError> {
+    /// Encodes a command as a proposal with the next ID.
+    fn next_proposal(&mut self, command: Command, time: UnixNanos) -> (ProposalId, Bytes) {
         let id = ProposalId(self.next_proposal);
         self.next_proposal += 1;
         let member = self.config.published.identity.member_id;
-        let members = matches!(command, Command::Members(_));
         let proposal = Proposal { id, member, time, command };
         self.buffer.clear();
         self.buffer.shrink_to(BUFFER_BYTES_MAX);
         rmp_serde::encode::write(&mut self.buffer, &proposal)
             .expect("plain data is encoded into memory");
-        let data = Bytes::copy_from_slice(&self.buffer);
+        (id, Bytes::copy_from_slice(&self.buffer))
+    }
+
+    /// Returns the size of a command's proposal and the engine's input, unless it is rejected.
+    fn encode(
+        &mut self,
+        command: Command,
+        time: UnixNanos,
+    ) -> Result<(usize, RaftInput), ProposeError> {
+        let members = matches!(command, Command::Members(_));
+        let (id, data) = self.next_proposal(command, time);
         if !self.is_accepting {
             return Err(ProposeError::Stopping);
         }
         if data.len() > self.config.proposal_bytes_max {
             return Err(ProposeError::TooLarge);
         }
-        if self.update_disk_full() && self.engine.unwritable().is_none() {
+        if self.update_disk_fault() && self.engine.unwritable().is_none() {
             return Err(ProposeError::NoSpace);
         }
         Ok((data.len(), RaftInput::Propose { id, data, members }))
@@ -408,7 +418,7 @@ impl RaftDriver {
     pub fn tick(&mut self, output: &mut impl RaftOutput) {
         self.check_for_corruption(output.wall_clock());
         self.track_catch_up();
-        self.update_disk_full();
+        self.update_disk_fault();
         self.handle(RaftInput::Tick, output);
     }
 

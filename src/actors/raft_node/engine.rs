@@ -36,9 +36,11 @@ use self::{
     failover::Failover,
     promotion::Promotions,
     startup_guard::StartupGuard,
-    transfers::Transfers,
+    transfers::SnapshotTransfers,
 };
-pub use super::contract::{DiskFault, Notice, RaftEffect, RaftInput, RaftStartState, ReadId};
+pub use super::contract::{
+    DiskFault, Notice, RaftEffect, RaftInput, RaftStartState, ReadId, Transfer,
+};
 use super::{
     ReadError,
     conf_change::conf_state,
@@ -100,7 +102,7 @@ struct Elections {
 struct Replication {
     followers: Followers,
     retention: Retention,
-    transfers: Transfers,
+    transfers: SnapshotTransfers,
     promotions: Promotions,
     /// Term and index of the last acknowledgement of entries to a leader.
     acknowledged: (u64, u64),
@@ -151,13 +153,13 @@ impl RaftEngine {
                 forwarded: ForwardDedup::default(),
                 reads: PendingReads::new(boot.id, boot.seed),
             },
-            batches: Batches::default(),
+            batches: Batches::new(&boot.entries),
             disk: DiskHealth::default(),
             elections: Elections::default(),
             replication: Replication {
                 followers: Followers::default(),
                 retention: Retention::new(boot.catch_up_entries, boot.keeps_log),
-                transfers: Transfers::default(),
+                transfers: SnapshotTransfers::default(),
                 promotions: Promotions::new(boot.promote_learners),
                 acknowledged: (0, 0),
             },
@@ -214,6 +216,7 @@ impl RaftEngine {
             RaftInput::WalRead { peer, entries } => self.wal_read(peer, entries),
             RaftInput::PeerVersion(peer, version) => _ = self.peer_versions.insert(peer, version),
             RaftInput::Transfer(to) => self.transfer(to),
+            RaftInput::HandOver { transfer, checkpoints } => self.hand_over(transfer, checkpoints),
             RaftInput::Tick => self.tick(),
             RaftInput::Persisted { number } => {
                 self.disk.persisted();
@@ -234,6 +237,7 @@ impl RaftEngine {
         self.propose_waiting();
         self.start_read_round();
         self.end_read_rounds();
+        self.send_without_ready(may_append);
         while may_append && self.node.has_ready() {
             if self.take_ready() {
                 break; // only the caller knows whether there is room for another batch
@@ -242,9 +246,7 @@ impl RaftEngine {
         if may_append && mem::take(&mut self.batches.hard_state_due) {
             self.write_hard_state();
         }
-        if !may_append {
-            self.send_without_ready();
-        }
+
         self.supply_followers();
         self.request_snapshot();
         self.set_election_timeout();
@@ -310,7 +312,7 @@ impl RaftEngine {
 
     fn tick(&mut self) {
         self.now += 1;
-        if self.may_tick() {
+        if self.may_tick() && !self.is_awaiting_votes() {
             self.tick_node();
         }
         self.tick_failover();
@@ -360,6 +362,7 @@ impl RaftEngine {
         }
         self.learn_committed(&message);
         self.note_response(&message);
+        self.note_latency(&message);
         self.note_learner_response(&message);
         if let Verdict::LostTail { commit } = verdict {
             return self.request_lost_tail(&message, commit);
@@ -443,10 +446,13 @@ impl RaftEngine {
 
     /// Replaces the crate's random election timeout.
     fn set_election_timeout(&mut self) {
-        let (min, max) = (self.config.election_ticks, 2 * self.config.election_ticks);
-        let drawn =
-            mix(self.config.seed ^ mix(self.config.id.0) ^ mix(self.node.term().rotate_left(32)));
-        self.node.set_election_timeout(min + (drawn % (max - min) as u64) as usize);
+        let ticks = self.config.election_ticks;
+        self.node.set_election_timeout(ticks + (self.draw() % ticks as u64) as usize);
+    }
+
+    /// Returns a number that is random, but the same throughout a term.
+    fn draw(&self) -> u64 {
+        mix(self.config.seed ^ mix(self.config.id.0) ^ mix(self.node.term().rotate_left(32)))
     }
 }
 

@@ -1,7 +1,7 @@
 //! The interface through which RaftNode's driver reaches the log, the Store, the peers and the wall
 //! clock.
 
-use super::engine::Notice;
+use super::engine::{Notice, Transfer};
 #[cfg(doc)]
 use super::engine::{RaftEffect, RaftInput};
 use crate::{
@@ -41,6 +41,9 @@ pub trait RaftOutput {
 
     /// Replaces the Store's state with that of a peer's snapshot. [`RaftInput::Applied`] follows.
     fn install(&mut self, state: State);
+
+    /// Asks the Store for the remaining TTLs. `RaftDriver::hand_over` follows.
+    fn checkpoint_leases(&mut self, transfer: Transfer);
 
     /// Sends a message to a peer, or drops it.
     fn send(&mut self, to: MemberId, message: OutboundMessage);

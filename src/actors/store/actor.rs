@@ -3,7 +3,7 @@
 use actix::{Actor, Context, Handler, Message, Recipient};
 
 use super::{
-    Cancel, ListLeaseExpiries, LocalLeaseRequest, Subscribe,
+    Cancel, ListLeaseExpiries, LocalLeaseRequest, RemainingTtls, Subscribe,
     driver::{StoreDriver, StoreOutput},
     engine::Committed,
     watch_channel::{RequestProgress, SubscribeRange},
@@ -18,7 +18,7 @@ use crate::{
     },
     command::{Command, ProposalId, UnsupportedCommand},
     storage::mvcc::State,
-    types::Index,
+    types::{Index, Term},
 };
 
 /// Connects the Store to RaftNode, whose address is known only after both actors have started.
@@ -130,6 +130,25 @@ impl Handler<Install> for Store {
 
     fn handle(&mut self, Install(state): Install, _ctx: &mut Self::Context) {
         self.driver.install(state, &mut self.raft_node);
+    }
+}
+
+/// RaftNode is about to transfer leadership, and needs the remaining TTLs.
+#[derive(Message)]
+#[rtype(result = "()")]
+pub struct CheckpointLeases {
+    /// The term in which this member is the leader.
+    pub term: Term,
+    /// Sends the result to RaftNode. A reply future could be overtaken by the checkpoint of a later
+    /// renewal.
+    pub done: Box<dyn FnOnce(RemainingTtls) + Send>,
+}
+
+impl Handler<CheckpointLeases> for Store {
+    type Result = ();
+
+    fn handle(&mut self, request: CheckpointLeases, _ctx: &mut Self::Context) {
+        (request.done)(self.driver.checkpoint_leases(request.term));
     }
 }
 

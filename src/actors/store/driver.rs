@@ -11,7 +11,7 @@ use std::{
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::{
-    EventSink, LocalLeaseRequest, Subscribe, SubscribeError, SubscriptionId,
+    EventSink, LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscriptionId,
     apply_timer::ApplyTimer,
     engine::{
         Committed, LeaseEvent, LocalLeaseResponse, StatEvent, StoreEffect, StoreEngine, StoreInput,
@@ -31,7 +31,7 @@ use crate::{
         mvcc::{State, watch::SharedEvent},
         v2_tree::stats::V2Stats,
     },
-    types::{Index, LeaseId},
+    types::{Index, LeaseId, Term},
     wire::{LeaseRequest, LeaseState},
 };
 
@@ -180,6 +180,11 @@ impl StoreDriver {
         });
         self.timer.metrics.leases.renewed.inc_by(renewed.count() as u64);
         responses
+    }
+
+    /// See [`StoreEngine::checkpoint_leases`].
+    pub fn checkpoint_leases(&mut self, term: Term) -> RemainingTtls {
+        self.engine.checkpoint_leases(term)
     }
 
     /// Returns all v3 leases, each with the tick at which it expires.

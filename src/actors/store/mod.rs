@@ -25,7 +25,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::{
     actors::mailbox::ActorRequest,
     storage::mvcc::watch::{SharedEvent, WatchPattern},
-    types::{LeaseId, Revision, Term},
+    types::{Index, LeaseId, Revision, Term},
     wire::LeaseRequest,
 };
 
@@ -76,6 +76,15 @@ impl ActorRequest for ListLeaseExpiries {
     type Response = Vec<(u64, LeaseId)>;
 }
 
+/// The v3 leases that have less than their full TTL left, for the next leader.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub struct RemainingTtls {
+    /// The last entry that the Store had applied.
+    pub applied: Index,
+    /// The leases, with their remaining seconds.
+    pub leases: Vec<(LeaseId, u64)>,
+}
+
 /// Receives the events of a subscription.
 #[derive(Debug)]
 pub enum EventSink {
@@ -118,4 +127,4 @@ pub struct ProposeInternal(pub crate::command::Command);
 /// Tells RaftNode that all entries up to this one are applied and published.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
-pub struct AppliedUpTo(pub crate::types::Index);
+pub struct AppliedUpTo(pub Index);

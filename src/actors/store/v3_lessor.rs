@@ -5,8 +5,9 @@
 //! A new leader resets every lease to its last checkpoint or its full TTL, so no lease expires
 //! early. Without checkpoints, every leader change could restore a long lease to its full TTL. The
 //! leader therefore commits the remaining TTL of unrenewed leases every `CHECKPOINT_TICKS`, and a
-//! leader change extends a lease by at most about that much. A renewal that follows a checkpoint
-//! needs another checkpoint before the client gets a response; see [`Renewed::needs_checkpoint`].
+//! leader change extends a lease by at most about that much. Before a leadership transfer, it
+//! checkpoints all leases. A renewal that follows a checkpoint needs another checkpoint before the
+//! client gets a response; see [`Renewed::needs_checkpoint`].
 //!
 //! Renewals are far more frequent than expirations, so a renewal only updates the lease. Its queue
 //! entry is repositioned lazily, when it comes due.
@@ -26,7 +27,7 @@ const RETRY_TICKS: u64 = 2 * TICKS_PER_SECOND;
 /// The checkpoint interval of a lease, as in etcd. Leases with less time left are not checkpointed.
 const CHECKPOINT_TICKS: u64 = 300 * TICKS_PER_SECOND;
 /// The maximum number of checkpoints per proposal.
-const CHECKPOINTS_MAX: usize = 1000;
+pub const CHECKPOINTS_MAX: usize = 1000;
 /// The maximum number of leases checked per batch. This takes a few milliseconds.
 const CHECKS_MAX: usize = 20_000;
 
@@ -61,8 +62,10 @@ struct Lease {
     queued: u64,
     /// Its revocation has been proposed, so it can no longer be renewed.
     is_ending: bool,
-    /// A checkpoint has been proposed for it.
-    is_checkpoint_pending: bool,
+    /// The number of checkpoints with less than its full TTL that are proposed but not applied.
+    pending_checkpoints: u32,
+    /// The remaining seconds when its timer was last set. They exclude [`GRACE_TICKS`].
+    left_max: u64,
     /// The last checkpoint in the log is less than its full TTL.
     has_reduced_ttl: bool,
 }
@@ -70,6 +73,15 @@ struct Lease {
 impl Lease {
     fn due(&self) -> u64 {
         self.checkpoint.map_or(self.end, |at| at.min(self.end))
+    }
+
+    /// Returns the seconds to record in a checkpoint, rounded up, and counts it as pending. Returns
+    /// `None` if they are the full TTL.
+    fn begin_checkpoint(&mut self, now: u64) -> Option<u64> {
+        let ticks = if self.is_ending { 0 } else { self.end.saturating_sub(now) };
+        let left = ticks.div_ceil(TICKS_PER_SECOND).min(self.left_max);
+        self.pending_checkpoints += u32::from(left < self.ttl);
+        (left < self.ttl).then_some(left)
     }
 }
 
@@ -134,7 +146,9 @@ impl V3Lessor {
     /// Handles an applied checkpoint from this leader that records `left` seconds.
     pub fn checkpointed(&mut self, id: LeaseId, left: u64) {
         if let Some(lease) = self.leases.get_mut(&id) {
-            (lease.is_checkpoint_pending, lease.has_reduced_ttl) = (false, left < lease.ttl);
+            lease.has_reduced_ttl = left < lease.ttl;
+            let applied = u32::from(lease.has_reduced_ttl);
+            lease.pending_checkpoints = lease.pending_checkpoints.saturating_sub(applied);
         }
     }
 
@@ -189,8 +203,7 @@ impl V3Lessor {
                 if due.checkpoints.len() == CHECKPOINTS_MAX {
                     break;
                 }
-                lease.is_checkpoint_pending = true;
-                due.checkpoints.push((id, (lease.end - self.now).div_ceil(TICKS_PER_SECOND)));
+                due.checkpoints.extend(lease.begin_checkpoint(self.now).map(|left| (id, left)));
                 lease.checkpoint = next_checkpoint(self.now, self.checkpoint_ticks, lease.end);
             }
             self.queue.remove(&(at, id));
@@ -202,10 +215,17 @@ impl V3Lessor {
         due
     }
 
+    /// Returns a checkpoint for each lease that has less than its full TTL left. Returns none
+    /// unless the timers are those of the leader of `term`.
+    pub fn checkpoint_all(&mut self, term: Term) -> Vec<(LeaseId, u64)> {
+        let leases = self.leases.iter_mut().filter(|_| self.term == term);
+        leases.filter_map(|(&id, lease)| Some((id, lease.begin_checkpoint(self.now)?))).collect()
+    }
+
     /// Renews a lease. Returns `None` if it does not exist or its revocation has been proposed.
     pub fn renew(&mut self, id: LeaseId) -> Option<Renewed> {
         let lease = self.leases.get_mut(&id).filter(|lease| !lease.is_ending)?;
-        lease.end = end_after(self.now, lease.ttl);
+        (lease.end, lease.left_max) = (end_after(self.now, lease.ttl), lease.ttl);
         lease.checkpoint = next_checkpoint(self.now, self.checkpoint_ticks, lease.end);
         if lease.due() < lease.queued {
             self.queue.remove(&(lease.queued, id)); // it now needs a checkpoint
@@ -214,7 +234,7 @@ impl V3Lessor {
         }
         Some(Renewed {
             ttl: lease.ttl,
-            needs_checkpoint: lease.is_checkpoint_pending || lease.has_reduced_ttl,
+            needs_checkpoint: lease.pending_checkpoints > 0 || lease.has_reduced_ttl,
         })
     }
 
@@ -244,7 +264,8 @@ impl V3Lessor {
             checkpoint,
             queued: 0,
             is_ending: false,
-            is_checkpoint_pending: false,
+            pending_checkpoints: 0,
+            left_max: left,
             has_reduced_ttl: left < ttl,
         };
         lease.queued = lease.due();
@@ -394,5 +415,23 @@ mod tests {
         lessor.checkpointed(ONE, 1000);
         assert_eq!(lessor.renew(ONE), Some(Renewed { ttl: 1000, needs_checkpoint: false }));
         assert_eq!(next_due(&mut lessor).map(|due| due.0), Some(3000), "counted anew");
+    }
+
+    #[test]
+    fn a_transfer_hands_over_the_remaining_time_and_never_adds_to_it() {
+        let mut lessor = leading(&[(ONE, 10, 10), (TWO, 10, 4)]);
+        assert_eq!(lessor.checkpoint_all(Term(1)), [(TWO, 4)]);
+        (0..45).for_each(|_| _ = lessor.tick());
+        assert_eq!(lessor.checkpoint_all(Term(1)), [(TWO, 0), (ONE, 6)]);
+        assert_eq!(lessor.checkpoint_all(Term(2)), []);
+    }
+
+    #[test]
+    fn an_earlier_full_checkpoint_does_not_hide_a_pending_one() {
+        let mut lessor = leading(&[(ONE, 10, 10)]);
+        (0..30).for_each(|_| _ = lessor.tick());
+        assert_eq!(lessor.checkpoint_all(Term(1)), [(ONE, 8)]);
+        lessor.checkpointed(ONE, 10);
+        assert_eq!(lessor.renew(ONE), Some(Renewed { ttl: 10, needs_checkpoint: true }));
     }
 }

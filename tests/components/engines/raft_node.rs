@@ -119,6 +119,7 @@ fn format_effect(effect: &RaftEffect) -> String {
             format!("leader {leader} contradicts the log, which is committed up to {committed}")
         }
         RaftEffect::Notice(notice) => format!("report {notice:?}"),
+        RaftEffect::CheckpointLeases(transfer) => format!("checkpoint leases for {}", transfer.to),
         RaftEffect::Removed => "removed".to_owned(),
         RaftEffect::Append { number, installed, entries, hard_state, must_sync } => {
             let mut line = format!("append #{number}");

@@ -6,8 +6,10 @@ use raft::eraftpb::{self, SnapshotMetadata};
 
 use super::{
     super::{
-        PeerMessageReceived, Propose, ReadIndex, TransferLeadership, driver::RaftOutput as _,
-        engine::RaftInput, wal_entry::to_wal,
+        PeerMessageReceived, Propose, ReadIndex, TransferLeadership,
+        driver::RaftOutput as _,
+        engine::{RaftInput, Transfer},
+        wal_entry::to_wal,
     },
     RaftNode,
 };
@@ -16,7 +18,7 @@ use crate::{
         backup_writer::ReadLog,
         mailbox::{Envelope, ReplySender},
         peer::{LinkEvent, OutboundMessage, UploadOutcome},
-        store::{AppliedUpTo, ProposeInternal},
+        store::{AppliedUpTo, ProposeInternal, RemainingTtls},
     },
     storage::mvcc::State,
     types::{Index, MemberId, Version},
@@ -254,6 +256,23 @@ impl Handler<TransferLeadership> for RaftNode {
 
     fn handle(&mut self, TransferLeadership(to): TransferLeadership, ctx: &mut Self::Context) {
         self.handle_input(RaftInput::Transfer(to), ctx);
+    }
+}
+
+/// The Store has reported the remaining TTLs for a leadership transfer.
+#[derive(Debug, Message)]
+#[rtype(result = "()")]
+pub(super) struct HandOver {
+    pub transfer: Transfer,
+    pub ttls: RemainingTtls,
+}
+
+impl Handler<HandOver> for RaftNode {
+    type Result = ();
+
+    fn handle(&mut self, HandOver { transfer, ttls }: HandOver, ctx: &mut Self::Context) {
+        let (driver, mut output) = self.parts(ctx);
+        driver.hand_over(transfer, ttls, &mut output);
     }
 }
 

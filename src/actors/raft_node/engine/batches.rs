@@ -35,9 +35,34 @@ pub(super) struct Batches {
     pub received_membership: Option<(Index, Arc<Membership>)>,
     /// The batch that installs a received snapshot, until it is on disk.
     pub installing: Option<u64>,
+    /// The highest index at which a membership change has been written.
+    last_change: Index,
+}
+
+impl Batches {
+    /// Creates the state for a log that has these entries.
+    pub(super) fn new(entries: &[Entry]) -> Batches {
+        let mut batches = Batches::default();
+        batches.note_changes(entries);
+        batches
+    }
+
+    fn note_changes(&mut self, entries: &[Entry]) {
+        let last = entries.iter().rfind(|entry| is_change(entry));
+        self.last_change = self.last_change.max(Index(last.map_or(0, |entry| entry.index)));
+    }
+}
+
+fn is_change(entry: &Entry) -> bool {
+    entry.get_entry_type() != EntryType::EntryNormal
 }
 
 impl RaftEngine {
+    /// Returns the index of the last membership change in the log, whether committed or not.
+    pub fn last_membership_change(&self) -> Index {
+        self.batches.last_change
+    }
+
     /// Returns whether a batch is being written.
     pub(super) fn is_writing(&self) -> bool {
         self.batches.unpersisted.iter().any(|&(_, written)| written)
@@ -59,6 +84,7 @@ impl RaftEngine {
         }
         if self.batches.hold_messages_until.is_some_and(|until| until <= number) {
             self.batches.hold_messages_until = None;
+            self.await_votes();
             if mem::take(&mut self.batches.membership_due) {
                 self.publish_membership(mem::take(&mut messages));
             }
@@ -86,7 +112,7 @@ impl RaftEngine {
         let has_voted = ready.hs().is_some_and(voted);
         // A member stops voting when it learns of its removal. If the remaining member of two
         // forgot that the removal was committed, it would request that vote forever.
-        let is_change = |entry: &Entry| entry.get_entry_type() != EntryType::EntryNormal;
+
         let changes_members = ready.committed_entries().iter().any(is_change);
         let must_sync = ready.must_sync() || changes_members;
         if has_voted || changes_members {
@@ -104,6 +130,7 @@ impl RaftEngine {
         self.batches.last_ready = number;
         let installed = self.install(&ready);
         let entries = ready.take_entries();
+        self.batches.note_changes(&entries);
         self.batches.hard_state = ready.hs().cloned().or(self.batches.hard_state.take());
         let held = ready.take_persisted_messages();
         let committed = ready.take_committed_entries();

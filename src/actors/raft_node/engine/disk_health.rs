@@ -1,10 +1,14 @@
-//! Tracks whether this member can write to its WAL, and moves leadership away if it cannot.
+//! Tracks whether this member can write to its WAL, and moves leadership away if another member is
+//! better off.
 //!
-//! A follower responds to the leader only after its earlier batches are durable. One that keeps
-//! responding, and has entries that the leader is still waiting to write, therefore has a better
-//! disk. This needs no extra messages and also holds for release 0.1.0.
+//! Heartbeats do not wait for the disk, so slow disks alone cause no election. Each heartbeat
+//! response reports the latency of the follower's disk, and each heartbeat that of the fastest
+//! quorum. A disk counts as bad only in comparison with those.
+//!
+//! Followers of releases before 0.3.0 report no latency, but respond only after their earlier
+//! batches are durable. One that keeps responding therefore has a good disk.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, mem};
 
 use raft::eraftpb::{Message, MessageType};
 
@@ -14,12 +18,19 @@ use crate::types::MemberId;
 /// The minimum number of election timeouts between two attempts to step aside.
 const STEP_ASIDE_TIMEOUTS: u64 = 10;
 
-/// The health of this member's disk, compared with that of its followers.
+/// The health of this member's disk, compared with that of the others. Latencies are in ticks.
 #[derive(Debug, Default)]
 pub(super) struct DiskHealth {
-    is_full: bool,
+    /// The fault that has been reported from outside the engine.
+    fault: Option<DiskFault>,
     /// The number of ticks for which a batch has been pending and none has become durable.
     stalled_ticks: u64,
+    /// The number of ticks that the last write took.
+    last_write_ticks: u64,
+    /// The latency that each follower has last reported to this member.
+    peer_latencies: BTreeMap<MemberId, u64>,
+    /// The latency of the slowest disk in the fastest quorum, according to the leader.
+    quorum_latency: u64,
     /// For each voter that is doing better, the number of consecutive ticks for which it has.
     better_ticks: BTreeMap<MemberId, u64>,
     /// The tick of the last attempt to step aside.
@@ -29,40 +40,74 @@ pub(super) struct DiskHealth {
 impl DiskHealth {
     /// Records that a batch has become durable.
     pub(super) fn persisted(&mut self) {
-        self.stalled_ticks = 0;
+        self.last_write_ticks = mem::take(&mut self.stalled_ticks);
         self.better_ticks.clear();
+    }
+
+    /// Returns the duration of the last write, or of the current one if that is longer.
+    pub(super) fn latency(&self) -> u64 {
+        self.stalled_ticks.max(self.last_write_ticks)
+    }
+
+    fn latency_of(&self, peer: MemberId) -> u64 {
+        self.peer_latencies.get(&peer).copied().unwrap_or(0)
     }
 }
 
 impl RaftEngine {
-    /// Records whether WalWriter is waiting for disk space.
-    pub fn set_disk_full(&mut self, is_full: bool) {
-        self.disk.is_full = is_full;
+    /// Records a fault that the engine cannot measure itself, or that there is none.
+    pub fn set_disk_fault(&mut self, fault: Option<DiskFault>) {
+        self.disk.fault = fault;
     }
 
     /// Returns why clients should use another member, if they should. The only voter has nowhere to
-    /// send them.
+    /// send them, unless its writes would be lost.
     ///
     /// Moving all watches is expensive, so a stall counts only after a third of the request
-    /// timeout.
+    /// timeout. If the other disks are slow too, it counts once requests time out.
     pub fn unwritable(&self) -> Option<DiskFault> {
-        let has_other_voters = || self.membership.voters().any(|id| id != self.config.id);
-        self.disk_fault(self.config.proposal_ticks / 3).filter(|_| has_other_voters())
+        let timeout = self.config.proposal_ticks;
+        let fault = self.disk_fault((2 * self.disk.quorum_latency).clamp(timeout / 3, timeout))?;
+        let has_other_voters = self.membership.voters().any(|id| id != self.config.id);
+        (has_other_voters || fault == DiskFault::Detached).then_some(fault)
     }
 
     fn disk_fault(&self, stalled_ticks_max: u64) -> Option<DiskFault> {
-        if self.disk.is_full {
-            return Some(DiskFault::Full);
+        let is_stalled = self.disk.stalled_ticks > stalled_ticks_max;
+        self.disk.fault.or(is_stalled.then_some(DiskFault::Stalled))
+    }
+
+    /// Returns whether a follower's disk is clearly slower than those of a quorum.
+    pub(super) fn has_slow_disk(&self, peer: MemberId) -> bool {
+        self.disk.latency_of(peer) > (2 * self.disk.quorum_latency).max(self.silence_max())
+    }
+
+    /// Returns the number of ticks for which a healthy follower may be silent.
+    fn silence_max(&self) -> u64 {
+        (self.config.election_ticks as u64 / 4).max(2)
+    }
+
+    /// Records the latency in a heartbeat or its response.
+    pub(super) fn note_latency(&mut self, message: &Message) {
+        let (from, latency) = (MemberId(message.from), message.reject_hint);
+        match message.get_msg_type() {
+            MessageType::MsgHeartbeat => self.disk.quorum_latency = latency,
+            MessageType::MsgHeartbeatResponse => _ = self.disk.peer_latencies.insert(from, latency),
+            _ => {}
         }
-        (self.disk.stalled_ticks > stalled_ticks_max).then_some(DiskFault::Stalled)
     }
 
     /// Measures a stall, and transfers leadership if the disk is bad. Called on every tick.
     pub(super) fn check_disk(&mut self) {
-        if !self.is_writing() {
-            return self.disk.persisted();
+        let is_writing = self.is_writing();
+        self.disk.stalled_ticks = if is_writing { self.disk.stalled_ticks + 1 } else { 0 };
+        self.disk.peer_latencies.retain(|&id, _| self.membership.member(id).is_some());
+        if self.is_leader() {
+            self.disk.quorum_latency = self.quorum_latency();
         }
-        self.disk.stalled_ticks += 1;
+        if !is_writing {
+            return self.disk.better_ticks.clear();
+        }
         let successor = self.better_voter();
         let timeout = self.config.election_ticks as u64;
         let is_too_soon = self
@@ -75,20 +120,33 @@ impl RaftEngine {
         {
             self.disk.stepped_aside_at = Some(self.now);
             self.effects.push(RaftEffect::Notice(Notice::SteppingAside { to, fault }));
-            self.node.transfer_leader(to.0);
+            self.transfer(Some(to));
         }
+    }
+
+    /// Returns the latency of the slowest disk in the fastest quorum of responsive voters, or 0 if
+    /// there is no such quorum.
+    fn quorum_latency(&self) -> u64 {
+        let latency = |id| match self.silent_ticks(id) {
+            _ if id == self.config.id => Some(self.disk.latency()),
+            silence => silence.map(|_| self.disk.latency_of(id)),
+        };
+        let mut latencies: Vec<u64> = self.membership.voters().filter_map(latency).collect();
+        latencies.sort_unstable();
+        latencies.get(self.membership.voters().count() / 2).copied().unwrap_or(0)
     }
 
     /// Updates the comparison with the other voters. Returns the most up-to-date of those that are
     /// clearly better, if they are a quorum: this member cannot persist its own vote.
     fn better_voter(&mut self) -> Option<MemberId> {
-        let timeout = self.config.election_ticks as u64;
-        let (pending, silence_max) =
-            (self.node.last_index().min(self.node.persisted() + 1), (timeout / 4).max(2));
+        let (timeout, silence_max) = (self.config.election_ticks as u64, self.silence_max());
+        let pending = self.node.last_index().min(self.node.persisted() + 1);
+        let latency_end = (self.disk.stalled_ticks / 2).max(silence_max);
         let matched: BTreeMap<MemberId, u64> = self.matched().map(|(id, at)| (id, at.0)).collect();
         let better = self.membership.voters().filter(|id| {
             matched.get(id).is_some_and(|&matched| matched >= pending)
                 && self.silent_ticks(*id).is_some_and(|ticks| ticks <= silence_max)
+                && self.disk.latency_of(*id) < latency_end
         });
         let better = better.map(|id| (id, self.disk.better_ticks.get(&id).unwrap_or(&0) + 1));
         self.disk.better_ticks = better.collect();
@@ -99,36 +157,51 @@ impl RaftEngine {
         healthy.map(|(&id, _)| id).max_by_key(|id| matched[id]).filter(|_| is_quorum)
     }
 
-    /// Sends a leader's messages although WalWriter's queue is full, so that it can find a
-    /// successor and transfer leadership. If that has not begun after an election timeout, the
-    /// leader falls silent and the others elect a new one.
-    pub(super) fn send_without_ready(&mut self) {
-        use MessageType::{MsgAppend, MsgHeartbeat, MsgReadIndexResp, MsgTimeoutNow};
-
-        let is_wanted = (1..=self.config.election_ticks as u64).contains(&self.disk.stalled_ticks)
-            || self.node.transferee().is_some();
+    /// Adds the latencies to the queued heartbeats, and sends the messages that need not wait for a
+    /// Ready. `may_append` is false while WalWriter's queue is full.
+    ///
+    /// A follower's heartbeat responses and read requests promise nothing about its log. A leader
+    /// continues so that it can find a successor. If a quorum has better disks but no transfer has
+    /// begun after an election timeout, it falls silent and the others elect a new leader.
+    pub(super) fn send_without_ready(&mut self, may_append: bool) {
+        use MessageType::{
+            MsgAppend, MsgHeartbeat, MsgHeartbeatResponse, MsgReadIndex, MsgReadIndexResp,
+            MsgTimeoutNow,
+        };
+        for message in self.node.queued_from(0) {
+            match message.get_msg_type() {
+                MsgHeartbeat => message.reject_hint = self.disk.quorum_latency,
+                MsgHeartbeatResponse => message.reject_hint = self.disk.latency(),
+                _ => {}
+            }
+        }
         // As in `take_ready`, the vote and the commit of a membership change must be durable first.
-        let stored = self.node.store().hard_state();
-        let is_allowed = (stored.term, stored.vote) == (self.node.term(), self.node.vote())
-            && self.batches.hold_messages_until.is_none()
-            && !self.node.has_pending_change();
-        if !(self.is_leader() && is_wanted && is_allowed) {
+        let (stored, term) = (self.node.store().hard_state(), self.node.term());
+        if (stored.term, stored.vote) != (term, self.node.vote())
+            || self.batches.hold_messages_until.is_some()
+        {
             return;
         }
-        let term = self.node.term();
-        let needs_no_disk = |message: &Message| {
-            let kind = message.get_msg_type();
-            matches!(kind, MsgAppend | MsgHeartbeat | MsgReadIndexResp | MsgTimeoutNow)
-                && message.term == term
-        };
-        let messages = self.node.take_queued(0, needs_no_disk);
+        let stalled_max = (2 * self.disk.quorum_latency).max(self.config.election_ticks as u64);
+        let is_leading = self.is_leader()
+            && !may_append
+            && !self.node.has_pending_change()
+            && ((1..=stalled_max).contains(&self.disk.stalled_ticks)
+                || self.node.transferee().is_some());
+        let messages = self.node.take_queued(0, |message| match message.get_msg_type() {
+            MsgHeartbeatResponse | MsgReadIndex => true,
+            MsgAppend | MsgHeartbeat | MsgReadIndexResp | MsgTimeoutNow => {
+                is_leading && message.term == term
+            }
+            _ => false,
+        });
         if !messages.is_empty() {
             self.effects.push(RaftEffect::Send(messages));
         }
     }
 
     /// Drops the heartbeat responses that follow the first `queued` messages during a long stall.
-    /// They would wait for the disk, so their number would grow with every read in the cluster.
+    /// The leader answers each with an append, whose response would wait for the disk.
     pub(super) fn drop_stalled_responses(&mut self, queued: usize) {
         if self.disk.stalled_ticks > self.config.proposal_ticks {
             let is_response =

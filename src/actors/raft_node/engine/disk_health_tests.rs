@@ -19,13 +19,13 @@ fn a_leader_with_a_bad_disk_steps_aside() {
             let what = format!("full: {is_full}, {size} members, {wal_slots} slots");
             let (mut cluster, leader) = with_stalled_leader(size, wal_slots);
             let last = cluster.engine(leader).last_index();
-            cluster.engine(leader).set_disk_full(is_full);
+            cluster.engine(leader).set_disk_fault(is_full.then_some(DiskFault::Full));
             cluster.run(ticks - 1);
             assert_eq!(cluster.leaders(), [leader], "{what}");
             cluster.run(1);
             assert!(matches!(cluster.leaders()[..], [next] if next != leader), "{what}");
             assert!(cluster.committed() > last, "{what}");
-            cluster.engine(leader).set_disk_full(false);
+            cluster.engine(leader).set_disk_fault(None);
             cluster.resume(leader);
             cluster.run(2);
             cluster.check_whole(last, &what);
@@ -39,28 +39,74 @@ fn a_leader_stays_without_a_quorum_of_better_voters() {
         let (mut cluster, leader) = with_stalled_leader(size, 64);
         (1..=others_stalled).for_each(|n| cluster.stall((leader + n) % size as usize));
         cluster.put_without_tick(1);
-        cluster.engine(leader).set_disk_full(true);
+        cluster.engine(leader).set_disk_fault(Some(DiskFault::Full));
         cluster.run(9);
         assert_eq!((cluster.leaders(), &cluster.notices[..]), (vec![leader], &[][..]), "{size}");
     }
 }
 
-#[test]
-fn equally_slow_disks_cause_no_transfer() {
-    for offset in 0..7 {
-        let mut cluster = Cluster::of(3, false, 100);
-        let leader = cluster.leaders()[0];
-        for tick in 0..70 {
-            for n in (0..3).filter(|&n| tick % 7 == if n == leader { 0 } else { offset }) {
-                cluster.resume(n);
-                cluster.stall(n);
-            }
-            if tick >= 7 {
-                cluster.put(1);
-            }
+/// Runs a cluster in which each disk completes its writes every `period` ticks, at its own offset.
+fn run_slowly(
+    cluster: &mut Cluster,
+    period: usize,
+    offset: usize,
+    mut each: impl FnMut(&mut Cluster),
+) {
+    for tick in 0..12 * period {
+        for n in (0..3).filter(|n| tick % period == n * offset % period) {
+            cluster.resume(n);
+            cluster.stall(n);
         }
-        assert_eq!((cluster.leaders(), &cluster.notices[..]), (vec![leader], &[][..]), "{offset}");
+        if tick >= period {
+            each(cluster);
+        }
+        cluster.run(1);
     }
+}
+
+#[test]
+fn equally_slow_disks_keep_the_leader_and_the_clients() {
+    for (period, wal_slots) in [(3_usize, 64), (7, 64), (13, 64), (30, 64), (30, 2)] {
+        for offset in (0..period).step_by(period.div_ceil(7)) {
+            let what = format!("{period} ticks, offset {offset}, {wal_slots} slots");
+            let mut cluster = Cluster::of(3, false, 100);
+            let leader = cluster.leaders()[0];
+            let (term, before) = (cluster.engine(leader).term(), cluster.committed());
+            cluster.wal_slots = wal_slots;
+            run_slowly(&mut cluster, period, offset, |cluster| {
+                assert_eq!(cluster.leaders(), [leader], "{what}");
+                assert!((0..3).all(|n| cluster.engine(n).unwritable().is_none()), "{what}");
+                cluster.put_without_tick(1);
+            });
+            assert_eq!((cluster.engine(leader).term(), &cluster.notices[..]), (term, &[][..]));
+            assert!(cluster.committed().0 > before.0 + 8 * period as u64, "{what}");
+        }
+    }
+}
+
+#[test]
+fn slow_disks_elect_a_leader() {
+    for (period, offset) in [(13, 0), (13, 5), (30, 0), (30, 11)] {
+        let mut cluster = Cluster::of(3, false, 100);
+        let (leader, before) = (cluster.leaders()[0], cluster.committed());
+        cluster.stop(leader);
+        run_slowly(&mut cluster, period, offset, |_| {});
+        assert_eq!(cluster.leaders().len(), 1, "{period} ticks, offset {offset}");
+        assert!(cluster.committed() > before, "{period} ticks, offset {offset}");
+    }
+}
+
+#[test]
+fn reads_do_not_wait_for_the_disks_of_followers() {
+    let mut cluster = Cluster::of(3, false, 100);
+    let leader = cluster.leaders()[0];
+    (0..3).for_each(|n| cluster.stall(n));
+    cluster.put_without_tick(1);
+    for n in [leader, (leader + 1) % 3] {
+        cluster.engine(n).handle(RaftInput::Read { id: ReadId(1) });
+    }
+    cluster.settle();
+    assert_eq!(cluster.reads_served, 2);
 }
 
 #[test]
@@ -97,7 +143,7 @@ fn a_follower_that_cannot_write_rejects_requests_until_it_can() {
             cluster.run(1);
         }
         let engine = cluster.engine(follower);
-        engine.set_disk_full(fault == DiskFault::Full);
+        engine.set_disk_fault(Some(fault).filter(|&it| it == DiskFault::Full));
         assert_eq!(engine.unwritable(), Some(fault));
         propose(engine, 1, b"a");
         engine.handle(RaftInput::Read { id: ReadId(1) });
@@ -106,7 +152,7 @@ fn a_follower_that_cannot_write_rejects_requests_until_it_can() {
             RaftEffect::ReadFailed(vec![ReadId(1)], ReadError::Unwritable),
         ];
         assert_eq!(engine.end_turn(true), expected);
-        engine.set_disk_full(false);
+        engine.set_disk_fault(None);
         cluster.resume(follower);
         assert_eq!(cluster.engine(follower).unwritable(), None);
     }
@@ -115,8 +161,10 @@ fn a_follower_that_cannot_write_rejects_requests_until_it_can() {
 #[test]
 fn the_only_voter_keeps_its_clients() {
     let mut cluster = Cluster::of(2, true, 100);
-    (0..2).for_each(|n| cluster.engine(n).set_disk_full(true));
+    (0..2).for_each(|n| cluster.engine(n).set_disk_fault(Some(DiskFault::Full)));
     assert_eq!([0, 1].map(|n| cluster.engine(n).unwritable()), [None, Some(DiskFault::Full)]);
+    cluster.engine(0).set_disk_fault(Some(DiskFault::Detached));
+    assert_eq!(cluster.engine(0).unwritable(), Some(DiskFault::Detached));
 }
 
 #[test]

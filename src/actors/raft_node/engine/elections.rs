@@ -20,6 +20,8 @@ use crate::{
 
 /// The number of consecutive skipped campaigns after which an error is logged.
 const SKIPPED_ELECTIONS_MAX: u32 = 3;
+/// The longest write that an election allows for, in election timeouts.
+const SLOW_WRITE_TIMEOUTS_MAX: u64 = 4;
 
 /// What a member knows to be committed anywhere in the cluster.
 #[derive(Debug, Default)]
@@ -32,6 +34,8 @@ pub(super) struct ElectionLimits {
     is_contradiction_reported: bool,
     /// Consecutive election timeouts in which this member lacked a committed entry and a leader.
     skipped_elections: u32,
+    /// The election timer does not run before this tick, unless there is a leader.
+    awaits_votes_until: u64,
 }
 
 impl ElectionLimits {
@@ -130,6 +134,26 @@ impl RaftEngine {
     /// Returns whether this member's log is complete enough for it to become the leader.
     pub(super) fn may_campaign(&self) -> bool {
         self.has_committed() && self.elections.guard.allows(self.node.log_end())
+    }
+
+    /// Extends the election after this member's vote has become durable. The other voters may need
+    /// as long for theirs, and a new term would make those worthless. The random part keeps two
+    /// candidates from meeting again.
+    pub(super) fn await_votes(&mut self) {
+        let ticks_max = SLOW_WRITE_TIMEOUTS_MAX * self.config.election_ticks as u64;
+        let ticks = self.disk.latency().saturating_sub(1).min(ticks_max);
+        let extension = ticks + self.draw() % (2 * ticks + 1);
+        self.elections.limits.awaits_votes_until = self.now + extension;
+    }
+
+    /// Returns whether an election is waiting for disks, so that it must not time out.
+    pub(super) fn is_awaiting_votes(&mut self) -> bool {
+        if self.node.leader().is_some() {
+            self.elections.limits.awaits_votes_until = 0;
+            return false;
+        }
+        self.batches.hold_messages_until.is_some()
+            || self.now <= self.elections.limits.awaits_votes_until
     }
 
     /// Ticks the crate. If that would start a campaign that is not allowed, resets the election

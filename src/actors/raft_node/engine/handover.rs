@@ -1,7 +1,13 @@
 //! Transfers leadership to another voter.
+//!
+//! Only the leader knows the remaining TTLs of leases. It appends them as checkpoints before the
+//! transfer, which then waits until the successor has these entries too.
 
-use super::RaftEngine;
-use crate::types::MemberId;
+use bytes::Bytes;
+use raft::eraftpb::Entry;
+
+use super::{super::conf_change::entry_of, RaftEffect, RaftEngine, Transfer};
+use crate::types::{Index, MemberId};
 
 impl RaftEngine {
     /// Starts a transfer to this voter, or to the most up-to-date one.
@@ -10,14 +16,35 @@ impl RaftEngine {
             return;
         }
         let is_voter = |id| self.membership.member(MemberId(id)).is_some_and(|it| !it.learner);
-        let others = self.node.peers().filter(|&(id, _)| is_voter(id));
+        let others =
+            self.node.peers().filter(|&(id, _)| is_voter(id) && to.is_none_or(|to| to.0 == id));
         // Once per election timeout, no peer is `recent_active`. Fall back to the most up-to-date
         // one.
         let furthest =
             others.max_by_key(|&(id, progress)| (progress.recent_active, progress.matched, id));
-        if let Some(to) = to.map(|id| id.0).or(furthest.map(|(id, _)| id)) {
-            self.node.transfer_leader(to);
+        let Some((to, _)) = furthest else { return };
+        if self.node.transferee().is_some() {
+            return self.node.transfer_leader(to); // the checkpoints are in the log already
         }
+        let transfer = Transfer { term: self.term(), to: MemberId(to) };
+        self.effects.push(RaftEffect::CheckpointLeases(transfer));
+    }
+
+    /// Appends the checkpoints for a transfer, and begins it.
+    pub(super) fn hand_over(&mut self, transfer: Transfer, checkpoints: Vec<Bytes>) {
+        if !self.is_leader() || self.term() != transfer.term {
+            return;
+        }
+        if !checkpoints.is_empty() {
+            // If they do not fit, the successor gives the leases more time.
+            self.node.propose(checkpoints.into_iter().map(|data| entry_of(data, false)).collect());
+        }
+        self.node.transfer_leader(transfer.to.0);
+    }
+
+    /// Returns the entries after `index`, or `None` if some are not in memory.
+    pub fn entries_after(&self, index: Index) -> Option<Vec<Entry>> {
+        self.node.entries_after(index.0)
     }
 
     /// Repeats the request to campaign, which the successor drops while it is writing to its disk.

@@ -69,13 +69,14 @@ impl RaftEngine {
         }
     }
 
-    /// Records the progress in a learner's heartbeat response.
+    /// Records the progress in a learner's heartbeat response, unless its disk cannot keep up.
     pub(super) fn note_learner_response(&mut self, message: &Message) {
         let from = MemberId(message.from);
         if message.get_msg_type() == MessageType::MsgHeartbeatResponse
             && self.is_leader()
             && message.term == self.node.term()
             && self.membership.member(from).is_some_and(|member| member.learner)
+            && !self.has_slow_disk(from)
         {
             let learner = self.replication.promotions.learners.entry(from).or_default();
             // Release 0.1.0 reports only its commit index.

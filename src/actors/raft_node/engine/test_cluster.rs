@@ -3,6 +3,7 @@
 use raft::eraftpb::SnapshotMetadata;
 
 use super::*;
+use crate::wire::check;
 
 /// The contents of a member's disk.
 #[derive(Clone)]
@@ -12,6 +13,22 @@ pub struct Disk {
     entries: Vec<Entry>,
     hard_state: HardState,
     applied: Index,
+}
+
+impl Disk {
+    fn write(&mut self, batch: &RaftEffect) {
+        let RaftEffect::Append { installed, entries, hard_state, .. } = batch else { return };
+        if let Some(mark) = installed {
+            (self.before, self.entries) = ((mark.index, mark.term), Vec::new());
+        }
+        if let Some(first) = entries.first() {
+            self.entries.truncate((first.index - self.before.0.0 - 1) as usize);
+        }
+        self.entries.extend_from_slice(entries);
+        if let Some(hard_state) = hard_state {
+            self.hard_state = hard_state.clone();
+        }
+    }
 }
 
 pub struct Node {
@@ -116,9 +133,13 @@ impl Cluster {
 
     /// Writes the batches that were waiting for a member's disk.
     pub fn resume(&mut self, n: usize) {
-        for batch in self.stalled.remove(&n).unwrap_or_default() {
-            self.perform(n, batch, &mut Vec::new());
+        let mut batches = self.stalled.remove(&n).unwrap_or_default();
+        // As with a group commit, only the last is reported.
+        let last = batches.pop();
+        for batch in &batches {
+            self.nodes[n].disk.write(batch);
         }
+        last.into_iter().for_each(|batch| self.perform(n, batch, &mut Vec::new()));
     }
 
     pub fn run(&mut self, ticks: usize) {
@@ -164,17 +185,8 @@ impl Cluster {
         let engine = engine.as_mut().unwrap();
         match effect {
             RaftEffect::Send(messages) => mail.extend(messages),
-            RaftEffect::Append { number, installed, entries, hard_state, .. } => {
-                if let Some(mark) = installed {
-                    (disk.before, disk.entries) = ((mark.index, mark.term), Vec::new());
-                }
-                if let Some(first) = entries.first() {
-                    disk.entries.truncate((first.index - disk.before.0.0 - 1) as usize);
-                }
-                disk.entries.extend(entries);
-                if let Some(hard_state) = hard_state {
-                    disk.hard_state = hard_state;
-                }
+            RaftEffect::Append { number, .. } => {
+                disk.write(&effect);
                 engine.handle(RaftInput::Persisted { number });
             }
             RaftEffect::Apply(entries) => {
@@ -202,6 +214,9 @@ impl Cluster {
                 let entries = disk.entries.iter().filter(|entry| wanted.contains(&entry.index));
                 let entries = entries.take(7).cloned().collect();
                 engine.handle(RaftInput::WalRead { peer, entries });
+            }
+            RaftEffect::CheckpointLeases(transfer) => {
+                engine.handle(RaftInput::HandOver { transfer, checkpoints: Vec::new() });
             }
             RaftEffect::LacksCommitted { .. } => self.lacking += 1,
             RaftEffect::ReadReady(ids, _) => self.reads_served += ids.len(),

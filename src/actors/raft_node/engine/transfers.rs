@@ -9,7 +9,7 @@ use crate::{actors::peer::UploadOutcome, types::MemberId};
 
 /// The uploads to one peer since it last accepted entries.
 #[derive(Debug)]
-struct Transfer {
+struct Uploads {
     count: u32,
     /// The tick at which the next may begin.
     next_at: u64,
@@ -17,8 +17,8 @@ struct Transfer {
 
 /// The snapshots that peers need.
 #[derive(Debug, Default)]
-pub(super) struct Transfers {
-    by_peer: BTreeMap<u64, Transfer>,
+pub(super) struct SnapshotTransfers {
+    by_peer: BTreeMap<u64, Uploads>,
     /// The tick of the last [`RaftEffect::TakeSnapshot`].
     requested_at: Option<u64>,
 }
@@ -51,7 +51,7 @@ impl RaftEngine {
             .transfers
             .by_peer
             .entry(to.0)
-            .or_insert(Transfer { count: 0, next_at: 0 });
+            .or_insert(Uploads { count: 0, next_at: 0 });
         transfer.count += 1;
         if transfer.count > 1 {
             let delay = (1 << transfer.count.min(16)).min(2 * self.config.election_ticks as u64);

@@ -4,7 +4,7 @@
 use super::{LeaseEvent, StatEvent, StoreEffect, StoreEngine};
 use crate::{
     actors::store::{
-        TICKS_PER_SECOND,
+        RemainingTtls, TICKS_PER_SECOND,
         lessor::Lessor,
         v3_lessor::{DueLeases, V3Lessor},
     },
@@ -67,6 +67,15 @@ impl StoreEngine {
                 },
                 None => respond(LeaseState::NotFound),
             },
+        }
+    }
+
+    /// Returns the checkpoints with which the leader of `term` hands its leases to a successor.
+    /// Until they are applied, each renewal needs a checkpoint too.
+    pub fn checkpoint_leases(&mut self, term: Term) -> RemainingTtls {
+        RemainingTtls {
+            applied: self.state.applied_index,
+            leases: self.v3_lessor.checkpoint_all(term),
         }
     }
 
