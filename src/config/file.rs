@@ -236,6 +236,7 @@ impl FileParser<'_> {
 
     /// Adds the value of one option, converted to the text that the option's parser expects.
     fn add(&mut self, setting: &Setting, key: &str, value: Tree) -> Result<(), ConfigError> {
+        let mut list_items = None;
         let text = match (value, setting.kind) {
             (Tree::Null, _) => return Ok(()),
             // As in Go, a duration that is a number is in nanoseconds.
@@ -269,6 +270,15 @@ impl FileParser<'_> {
                     _ => None,
                 };
                 match items.iter().map(word).collect::<Option<Vec<_>>>() {
+                    Some(words) if setting.kind == Kind::List => {
+                        let text = words.join(",");
+                        list_items = Some(words);
+                        text
+                    }
+                    Some(words) if words.iter().any(|word| word.contains(',')) => {
+                        let expected = "one value per list item, without commas";
+                        return Err(self.syntax_error(key, &Tree::List(items), expected));
+                    }
                     Some(words) => words.join(","),
                     None => {
                         return Err(self.syntax_error(
@@ -286,7 +296,7 @@ impl FileParser<'_> {
             return Ok(());
         }
         let source = ValueSource::Key(key.to_owned(), self.path.to_owned());
-        self.raw.add(setting, RawSetting::new(text, source))
+        self.raw.add(setting, RawSetting { list_items, ..RawSetting::new(text, source) })
     }
 
     fn syntax_error(&self, key: &str, value: &Tree, expected: &str) -> ConfigError {

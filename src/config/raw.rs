@@ -17,11 +17,13 @@ pub(super) struct RawSetting {
     pub(super) source: ValueSource,
     /// The original text, if quotes around it were removed.
     pub(super) quoted: Option<String>,
+    /// The items, if the option is a list in a file. Unlike `text`, they are not split at commas.
+    pub(super) list_items: Option<Vec<String>>,
 }
 
 impl RawSetting {
     pub(super) fn new(text: String, source: ValueSource) -> RawSetting {
-        RawSetting { text, source, quoted: None }
+        RawSetting { text, source, quoted: None, list_items: None }
     }
 }
 
@@ -149,8 +151,9 @@ impl RawSettings {
         )
     }
     pub(super) fn words(&self, name: &'static str) -> Vec<String> {
-        let text = self.text(name);
-        text.split(',').map(str::trim).filter(|w| !w.is_empty()).map(str::to_owned).collect()
+        let RawSetting { text, list_items, .. } = self.effective(name);
+        let items = list_items.unwrap_or_else(|| text.split(',').map(str::to_owned).collect());
+        items.iter().map(|w| w.trim()).filter(|w| !w.is_empty()).map(str::to_owned).collect()
     }
     /// Like `words`, but returns `*` for an empty list.
     pub(super) fn words_or_all(&self, name: &'static str) -> Vec<String> {
