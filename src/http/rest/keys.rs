@@ -84,7 +84,11 @@ impl RestRequest {
         }
         let key = Bytes::from(std::mem::take(&mut self.key));
         let old_lease = self.own_lease(&key);
-        let put = PutRequest { key, value, lease: self.params.lease, ..PutRequest::default() };
+        let mut put = PutRequest { key, value, lease: self.params.lease, ..PutRequest::default() };
+        // A v2 TTL is shown as a lease, which the key can keep but which cannot be attached.
+        if put.lease != 0 && self.has_v2_lease(&put.key, put.lease) {
+            (put.lease, put.ignore_lease) = (0, true);
+        }
         let response = match (self.put_if(put.clone()).await, self.params.hex_lease) {
             (Err(error), Some(lease)) if error == LEASE_NOT_FOUND => {
                 self.put_if(PutRequest { lease, ..put }).await?
@@ -93,6 +97,13 @@ impl RestRequest {
         };
         self.revoke_if_unused(old_lease).await;
         Ok(response)
+    }
+
+    /// Whether `id` is the lease of the key's v2 TTL.
+    fn has_v2_lease(&self, key: &[u8], id: i64) -> bool {
+        let state = self.api.published.state.load();
+        let lease = state.key(key).and_then(|record| state.lease(record.lease));
+        lease.is_some_and(|lease| lease.id.0 == id && !lease.is_v3())
     }
 
     /// Writes the key if it meets the conditions.
