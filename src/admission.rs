@@ -1,10 +1,12 @@
 //! Decides whether a member without data may start, and under which ID.
 //!
 //! A member that has lost its data has forgotten its votes and acknowledgements, so it may only
-//! take an ID that has never started. It may have exchanged messages with just one voter, and the
-//! others may be arbitrarily stale. Therefore every other voter must report that it has never heard
-//! from the ID, and the member waits until they have. A learner has no vote, so one linearizable
-//! report is enough for it.
+//! take an ID that has never started. A quorum records each member before it takes part (see
+//! [`crate::wire::introduction`]), so half of the voters, not counting the member, can rule that
+//! out. A learner has no vote, so one linearizable report is enough for it.
+//!
+//! While no peer reports data, a quorum founds a new cluster. It cannot know about data on members
+//! that do not respond. If they have some, the rosters keep the two histories apart.
 //!
 //! This is a pure engine: `crate::bootstrap` and the simulator collect the reports. With
 //! `--auto-rejoin`, a member that has lost its data obtains a new ID: see [`rejoin`] for its side
@@ -13,14 +15,35 @@
 pub mod rejoin;
 pub mod replacement;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
 
 use crate::{
     identity::cluster_id,
-    storage::mvcc::Member,
+    storage::{
+        mvcc::{Member, Membership},
+        roster::{HistoryStage, Roster, RosterRecord},
+    },
     types::{ClusterId, Index, MemberId},
     wire::report::{ClusterView, PeerReport},
 };
+
+/// How long a quorum of empty members waits for the others, which may be restarting with data.
+const FOUNDING_DELAY: Duration = Duration::from_secs(3);
+
+/// Which reports a member without data can do without.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub enum AdmissionPolicy {
+    /// A quorum founds a new cluster after a delay.
+    #[default]
+    FoundingQuorum,
+    /// A new cluster needs all of its founders: `wait-for-all-founders`.
+    AllFounders,
+    /// Any quorum of reports is enough: `unsafe-quorum-bootstrap`.
+    AnyQuorum,
+}
 
 /// The configuration of a member without data.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,8 +54,8 @@ pub struct Applicant {
     pub initial: Vec<Member>,
     /// Whether `initial-cluster-state` is `new`.
     pub is_new: bool,
-    /// Whether reports from a quorum are enough: `unsafe-quorum-bootstrap`.
-    pub accepts_quorum: bool,
+    /// Which reports it can do without.
+    pub policy: AdmissionPolicy,
 }
 
 /// What a member without data does next.
@@ -48,7 +71,41 @@ pub enum Decision {
         cluster: ClusterId,
     },
     /// Query again, because these members have not sent a conclusive report.
-    Wait(Vec<Member>),
+    Wait(Awaited, Vec<Member>),
+}
+
+/// What a member without data needs from the peers that it is waiting for, and what an operator can
+/// do about it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum Awaited {
+    /// Too few founders are running.
+    #[error("to found a new cluster; start them with the same initial-cluster and token")]
+    Quorum,
+    /// All founders are required.
+    #[error(
+        "to found a new cluster, which needs all of them because of wait-for-all-founders or \
+         auto-rejoin; start them with the same initial-cluster and token, or set \
+         unsafe-quorum-bootstrap if they have never had data"
+    )]
+    AllFounders,
+    /// These peers have data, or know of a cluster, but cannot report on it.
+    #[error(
+        "to load their data or to be replaced; their logs say what they need. No new cluster is \
+         founded next to existing data"
+    )]
+    Busy,
+    /// No peer has reported a cluster to join.
+    #[error(
+        "to report a cluster that it can join; start one that has data. If none has any, restore a \
+         backup, or set initial-cluster-state=new"
+    )]
+    Cluster,
+    /// Too few voters have confirmed that the ID is unused.
+    #[error(
+        "to confirm that its ID has never started; start them. If their data is lost, remove them \
+         from the cluster or, if it has no quorum, use force-new-cluster on a member with data"
+    )]
+    Confirmation,
 }
 
 /// Why a member without data must not start.
@@ -106,22 +163,40 @@ pub enum AdmissionError {
 /// Returns whether two lists of peer URLs name the same addresses.
 pub type IsSameAddress<'a> = &'a dyn Fn(&[String], &[String]) -> bool;
 
+/// Returns whether the member `own` has founded its cluster alone and is still its only voter. If a
+/// member of another history calls it, it has lost the data of its real cluster and must stop
+/// serving.
+pub fn is_lone_founder(
+    history: &RosterRecord,
+    cluster: ClusterId,
+    own: MemberId,
+    membership: &Membership,
+) -> bool {
+    history.stage == HistoryStage::Started
+        && history.roster.is_founded()
+        && cluster == cluster_id(&[own])
+        && membership.voters().eq([own])
+}
+
 /// Collects the peers' reports for a member without data.
 ///
-/// Reports do not expire: the member's ID cannot start while this process is waiting to take it.
+/// A report holds until the same URL sends another. In particular, a peer that has reported data and
+/// then stops still forbids a new cluster.
 #[derive(Debug)]
 pub struct Admission {
     applicant: Applicant,
     /// The latest report from each peer URL.
     reports: BTreeMap<String, PeerReport>,
-    /// Peer URLs at which a process is running, but TLS fails.
-    incompatible: BTreeSet<String>,
+    /// The peer URLs at which a member has last responded without a report.
+    busy: BTreeSet<String>,
+    /// Since when a quorum could have founded the cluster.
+    quorum_since: Option<Duration>,
 }
 
 impl Admission {
     /// Creates the engine with no reports.
     pub fn new(applicant: Applicant) -> Admission {
-        Admission { applicant, reports: BTreeMap::new(), incompatible: BTreeSet::new() }
+        Admission { applicant, reports: BTreeMap::new(), busy: BTreeSet::new(), quorum_since: None }
     }
 
     /// Returns the configuration.
@@ -155,24 +230,46 @@ impl Admission {
 
     /// Records the report from a peer URL.
     pub fn record(&mut self, url: &str, report: PeerReport) {
-        // What a peer knew remains true if it then loses its data.
-        let had_data = matches!(self.reports.get(url), Some(PeerReport::Running(_)));
-        if !had_data || matches!(report, PeerReport::Running(_)) {
-            self.reports.insert(url.to_owned(), report);
+        self.busy.remove(url);
+        self.reports.insert(url.to_owned(), report);
+    }
+
+    /// Records that the member at a peer URL is [busy](crate::wire::report::Busy).
+    pub fn record_busy(&mut self, url: &str) {
+        self.busy.insert(url.to_owned());
+        self.reports
+            .retain(|other, report| other != url || matches!(report, PeerReport::Running(_)));
+    }
+
+    /// Returns whether an error may pass without a change to this member: it comes from a cluster
+    /// other than the one to be founded, which may be about to be rebuilt or to add this member.
+    pub fn may_pass(&self, error: &AdmissionError) -> bool {
+        let cluster = match *error {
+            AdmissionError::AlreadyBootstrapped { id, .. } => self.cluster_of(id),
+            AdmissionError::NotAMember { cluster, .. } => Some(cluster),
+            _ => None,
+        };
+        self.applicant.is_new && cluster.is_some_and(|id| id != self.new_cluster_id())
+    }
+
+    /// Makes a decision based on the reports so far. `now` is the time since an arbitrary epoch.
+    pub fn decide(
+        &mut self,
+        now: Duration,
+        is_same: IsSameAddress<'_>,
+    ) -> Result<Decision, AdmissionError> {
+        let is_forming = self.applicant.is_new && self.views().all(|(_, it)| self.is_unused(it));
+        if is_forming {
+            return Ok(self.decide_founding(now));
         }
-    }
-
-    /// Records that a process is running at a peer URL, but one side rejects the other's
-    /// certificate.
-    pub fn record_tls_failure(&mut self, url: &str) {
-        self.incompatible.insert(url.to_owned());
-    }
-
-    /// Makes a decision based on the reports so far.
-    pub fn decide(&self, is_same: IsSameAddress<'_>) -> Result<Decision, AdmissionError> {
-        let Applicant { own, is_new, .. } = &self.applicant;
+        self.quorum_since = None;
+        let Applicant { own, initial, is_new, policy } = &self.applicant;
         let Some((url, view)) = self.newest_view(is_same) else {
-            return self.decide_without_view();
+            if !is_new && initial.len() == 1 {
+                return Err(AdmissionError::NoOtherMember);
+            }
+            let others = initial.iter().filter(|member| member.id != own.id);
+            return Ok(Decision::Wait(Awaited::Cluster, others.cloned().collect()));
         };
         let entry = self.own_entry(view, is_same);
         if let Some(entry) = entry.filter(|entry| self.has_started(view.cluster, entry.id)) {
@@ -183,8 +280,11 @@ impl Admission {
         }
         let voters = view.members.iter().filter(|member| !member.learner);
         let others = voters.clone().filter(|voter| entry.is_none_or(|entry| entry.id != voter.id));
-        let awaited: Vec<Member> =
-            others.filter(|voter| !self.has_reported(view.cluster, voter)).cloned().collect();
+        let awaited: Vec<Member> = others
+            .clone()
+            .filter(|voter| !self.has_reported(view.cluster, voter))
+            .cloned()
+            .collect();
         let is_linearizable = self
             .views_of(view.cluster)
             .any(|other| other.is_linearizable && self.own_entry(other, is_same) == entry);
@@ -194,56 +294,82 @@ impl Admission {
         let entry = match checked.and_then(|()| entry.ok_or_else(not_a_member)) {
             Ok(entry) => entry,
             Err(error) if awaited.is_empty() || is_linearizable => return Err(error),
-            Err(_) => return Ok(Decision::Wait(awaited)), // the reporters may be behind
+            // The reporters may be behind.
+            Err(_) => return Ok(Decision::Wait(Awaited::Confirmation, awaited)),
         };
-        let is_founder = *is_new && view.cluster == self.new_cluster_id() && entry.id == own.id;
-        let is_forming = is_founder && view.applied == Some(Index(1));
-        let is_confirmed_learner = entry.learner && is_linearizable;
-        if !is_confirmed_learner && !self.can_do_without(&awaited, voters.count(), is_forming) {
-            return Ok(Decision::Wait(awaited));
+        let is_witness = |voter: &&Member| {
+            self.views_of(view.cluster).any(|it| it.reporter == Some(voter.id) && it.is_settled)
+        };
+        let size = voters.count();
+        let is_confirmed = awaited.is_empty()
+            || (entry.learner && is_linearizable)
+            || (!entry.learner && 2 * others.filter(is_witness).count() >= size)
+            || (*policy == AdmissionPolicy::AnyQuorum && 2 * awaited.len() < size);
+        if !is_confirmed {
+            return Ok(Decision::Wait(Awaited::Confirmation, awaited));
         }
+        // A cluster that was restored under the same IDs has another initial state.
+        let is_founder = *is_new
+            && (view.cluster, entry.id) == (self.new_cluster_id(), own.id)
+            && !view.roster.conflicts_with(&Roster::founded());
         let join = Decision::Join { own: entry.id, cluster: view.cluster };
         Ok(if is_founder { Decision::Found } else { join })
     }
 
-    /// Decides while no peer has reported the members of a cluster.
-    fn decide_without_view(&self) -> Result<Decision, AdmissionError> {
-        let Applicant { own, initial, is_new, .. } = &self.applicant;
-        let others = initial.iter().filter(|member| member.id != own.id);
-        if !is_new && initial.len() == 1 {
-            return Err(AdmissionError::NoOtherMember);
-        }
-        // A peer with data but no members has joined an existing cluster.
-        if !is_new || self.views().next().is_some() {
-            return Ok(Decision::Wait(others.cloned().collect()));
-        }
-        let cluster = self.new_cluster_id();
-        let agrees = |url: &String| match self.reports.get(url) {
-            Some(PeerReport::Empty { cluster: theirs }) => theirs.is_none_or(|id| id == cluster),
-            _ => false,
+    /// Returns whether a view is that of a founder of this cluster that has no entries, and has met
+    /// neither this member nor a quorum.
+    fn is_unused(&self, view: &ClusterView) -> bool {
+        view.cluster == self.new_cluster_id()
+            && view.applied == Some(Index(1))
+            && !view.roster.conflicts_with(&Roster::founded())
+            && !view.has_started(self.applicant.own.id)
+            && 2 * (view.connected.len() + 1) <= view.members.len()
+    }
+
+    /// Decides while no peer has reported data.
+    fn decide_founding(&mut self, now: Duration) -> Decision {
+        let (Applicant { own, initial, policy, .. }, cluster) =
+            (&self.applicant, self.new_cluster_id());
+        let others = || initial.iter().filter(|member| member.id != own.id);
+        let others_where = |test: &dyn Fn(&String) -> bool| -> Vec<Member> {
+            others().filter(|member| member.peer_urls.iter().any(test)).cloned().collect()
         };
-        let awaited: Vec<Member> =
-            others.filter(|member| !member.peer_urls.iter().any(agrees)).cloned().collect();
-        let may_found = self.can_do_without(&awaited, initial.len(), true);
-        Ok(if may_found { Decision::Found } else { Decision::Wait(awaited) })
+        let busy = others_where(&|url| self.busy.contains(url));
+        let founders = others_where(&|url| match self.reports.get(url) {
+            Some(PeerReport::Empty { cluster: theirs }) => *theirs == Some(cluster),
+            report => report.is_some(),
+        });
+        // A member that expects an existing cluster does not prevent a new one, but is no founder.
+        let joiners = others_where(&|url| {
+            self.reports.get(url) == Some(&PeerReport::Empty { cluster: None })
+        });
+        let is_missing = |member: &&Member| !founders.contains(member) && !joiners.contains(member);
+        let missing: Vec<Member> = others().filter(is_missing).cloned().collect();
+        let is_quorum = 2 * (founders.len() + 1) > initial.len();
+        let is_possible = is_quorum && (busy.is_empty() || *policy == AdmissionPolicy::AnyQuorum);
+        self.quorum_since = is_possible.then(|| self.quorum_since.unwrap_or(now));
+        let has_waited = self.quorum_since.is_some_and(|since| now >= since + FOUNDING_DELAY);
+        match policy {
+            AdmissionPolicy::AnyQuorum if is_possible => Decision::Found,
+            _ if !busy.is_empty() => Decision::Wait(Awaited::Busy, busy),
+            _ if missing.is_empty() => Decision::Found,
+            AdmissionPolicy::AllFounders => Decision::Wait(Awaited::AllFounders, missing),
+            _ if has_waited => Decision::Found,
+            _ => Decision::Wait(Awaited::Quorum, missing),
+        }
     }
 
-    /// Returns whether this member may start although some of the `voters` have not reported.
-    ///
-    /// As in etcd, a quorum forms a new cluster without an initial member whose certificate it
-    /// rejects. That member could have data only if a quorum had lost theirs.
-    fn can_do_without(&self, awaited: &[Member], voters: usize, is_forming: bool) -> bool {
-        let is_incompatible =
-            |member: &Member| member.peer_urls.iter().any(|url| self.incompatible.contains(url));
-        let is_excused =
-            self.applicant.accepts_quorum || (is_forming && awaited.iter().all(is_incompatible));
-        awaited.is_empty() || (is_excused && 2 * awaited.len() < voters)
-    }
-
+    /// Returns the views. If there are two histories, only those of the one that has a quorum.
     fn views(&self) -> impl Iterator<Item = (&String, &ClusterView)> {
-        self.reports.iter().filter_map(|(url, report)| match report {
+        let all = self.reports.iter().filter_map(|(url, report)| match report {
             PeerReport::Running(view) => Some((url, view)),
             PeerReport::Empty { .. } => None,
+        });
+        let serving = all.clone().map(|(_, view)| view).find(|view| view.is_linearizable);
+        all.filter(move |(_, view)| {
+            serving.is_none_or(|it| {
+                it.cluster != view.cluster || !it.roster.conflicts_with(&view.roster)
+            })
         })
     }
 
@@ -252,11 +378,12 @@ impl Admission {
     }
 
     /// Returns the most recent view with members. If several clusters respond, it is a view of one
-    /// that lists this member.
+    /// that lists this member, preferably the configured one.
     fn newest_view(&self, is_same: IsSameAddress<'_>) -> Option<(&String, &ClusterView)> {
         let views = || self.views().filter(|(_, view)| !view.members.is_empty());
-        let (_, listing) =
-            views().max_by_key(|(_, view)| self.own_entry(view, is_same).is_some())?;
+        let (_, listing) = views().max_by_key(|(_, view)| {
+            (self.own_entry(view, is_same).is_some(), view.cluster == self.new_cluster_id())
+        })?;
         // Release 0.1.0 reports no index, so prefer a view in which this member was just added.
         let is_added = |view: &ClusterView| {
             self.own_entry(view, is_same).is_some_and(|entry| !view.has_started(entry.id))

@@ -1,6 +1,6 @@
 //! Runs a member: opens its data, starts the actors, serves until a signal arrives, and shuts down.
 //!
-//! The startup order is: data directory, listeners, Store, RaftNode, LeaseKeeper, peer port,
+//! The startup order is: listeners, data, Store, RaftNode, LeaseKeeper, peer port,
 //! WalWriter, Snapshotter. The member then publishes itself through the log. The APIs are served
 //! once that entry is applied, or after a long period without a leader.
 //!
@@ -10,6 +10,7 @@
 mod backup;
 mod boot;
 mod clocks;
+mod directory_watch;
 mod dns;
 mod force_new_cluster;
 mod greeting;
@@ -18,10 +19,12 @@ mod joining;
 mod leases;
 mod listening;
 mod peering;
+mod ports;
 mod publish;
 mod reload;
 mod runtime;
 mod signals;
+mod stop;
 mod timed_disk;
 
 use std::{sync::Arc, time::Duration};
@@ -31,6 +34,7 @@ use actix::Actor;
 use self::{
     backup::BackupHandle,
     runtime::{MemberRuntime, PeerTransport},
+    stop::StopReason,
 };
 use crate::{
     actors::proposal::ProposeError,
@@ -40,7 +44,6 @@ use crate::{
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
-    storage::disk::{Disk, RealDisk},
     telemetry::Telemetry,
 };
 
@@ -105,6 +108,8 @@ pub enum RunOutcome {
     /// The process must run as a proxy instead, because the cluster was already full. Holds the
     /// members' peer URLs.
     Proxy(Vec<String>),
+    /// The member must not serve its data, and the process must start again to find out what to do.
+    Restart,
 }
 
 /// Checks that the certificates and keys named in `config` can be loaded. Writes nothing.
@@ -136,12 +141,16 @@ async fn serve(
         signals::Signals::listen().map_err(system("listening for signals"))?;
     let (config, _ports) = listening::choose_ports(config)?;
     let config = &config;
-    let disk: Arc<dyn Disk> = Arc::new(RealDisk);
+
     let dialer = config.peer_tls.dialer()?;
     let metrics = Metrics::new();
-    let mut startup = joining::Startup::new(config, &disk, &dialer, &metrics, hangup);
+    // A process that was just killed releases its ports together with this lock.
+    let locked = boot::open_existing_data_dir(config)?;
+    let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
+    let mut startup =
+        joining::Startup { config, dialer: &dialer, metrics: &metrics, ports: &mut ports };
     let opened = tokio::select! {
-        opened = startup.open_storage() => match opened? {
+        opened = startup.open_storage(locked) => match opened? {
             joining::Opened::Member(opened) => *opened,
             joining::Opened::Proxy(urls) => return Ok(RunOutcome::Proxy(urls)),
         },
@@ -153,19 +162,15 @@ async fn serve(
     if opened.recovered.state.membership().removed().contains(&opened.identity.member_id) {
         return Err(RunError::Removed);
     }
-    let joining::EarlyPorts { certificates, peers: listeners, probes, mut probe_server } =
-        startup.into_ports()?;
-    let clients = certificates.listen("listen-client-urls", &config.listen_client_urls)?;
-    let http = certificates.listen("listen-client-http-urls", &config.listen_client_http_urls)?;
-    let (local, socket_files) = certificates.listen_local(config)?;
     let dns = dns::BoundDns::bind(config)?;
-    let peers = PeerTransport { listeners, dialer: Arc::clone(&dialer) };
-    let runtime = MemberRuntime::start(config, &disk, opened, &metrics, peers)?;
+    let peers =
+        PeerTransport { listeners: ports.take_peer_port().await, dialer: Arc::clone(&dialer) };
+    let runtime = MemberRuntime::start(config, opened, &metrics, peers)?;
     let authenticator = http_setup::authenticator(config)?;
     let audit = http_setup::open_audit_log(config)?;
-    let certificate_metrics = certificates.metrics(&dialer);
+    let certificate_metrics = ports.certificates.metrics(&dialer);
     backup::export_problems(&runtime.metrics);
-    let backup = config.backup.as_ref().map(|settings| runtime.start_backup(settings, &disk));
+    let backup = config.backup.as_ref().map(|settings| runtime.start_backup(settings));
     let backup = backup.transpose().map_err(system("starting the backup"))?;
     let api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
     let api = ApiContext { dns: dns.as_ref().map(|dns| Arc::clone(&dns.status)), ..api };
@@ -188,18 +193,19 @@ async fn serve(
     // Without a quorum, the member still serves requests that do not need one, but does not report
     // readiness.
     let no_leader_timeout = Duration::from_millis(10 * config.election_timeout_ms);
-    let mut is_ready = tokio::select! {
-        published = &mut publishing => published.map(|()| true)?,
-        () = publish::no_leader_for(no_leader_timeout, &runtime.published) => false,
-        reason = runtime.wait_for_stop(&mut signals) => {
-            reason.log();
-            runtime.stop().await;
-            return match reason {
-                runtime::StopReason::Removed => Err(RunError::Removed),
-                runtime::StopReason::Signal(_) => Ok(RunOutcome::Stopped),
-            };
-        }
-    };
+    let is_published = tokio::select! {
+            published = &mut publishing => published.map(|()| true)?,
+            () = publish::no_leader_for(no_leader_timeout, &runtime.published) => false,
+            reason = runtime.wait_for_stop(&mut signals) => {
+                reason.log();
+                runtime.stop().await;
+                return match reason {
+                    StopReason::Removed => Err(RunError::Removed),
+    StopReason::Signal(_) => Ok(RunOutcome::Stopped),
+    StopReason::Superseded => Ok(RunOutcome::Restart),
+                };
+            }
+        };
     // With one worker, HTTP shares the thread of RaftNode and Store, so the server needs no
     // dedicated workers.
     let workers = if config.http_workers == 1 { 0 } else { config.http_workers };
@@ -211,34 +217,29 @@ async fn serve(
         })
     };
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
-    probe_server.shutdown().await;
-    let start = http::server::Start { clients, http, probes, local };
+    let (start, socket_files) = ports.into_client_ports().await;
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
     actix::spawn(service::overload::log_rejections(Arc::clone(&api)));
     actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
-    if !is_ready {
-        tracing::warn!("no quorum; serving only requests that do not need one");
-    }
-    let stop_reason = loop {
-        if is_ready {
-            let identity = &api.published.identity;
-            tracing::info!(
-                member = format!("{:x}", identity.member_id),
-                cluster = format!("{:x}", identity.cluster_id),
-                "ready to serve client requests"
-            );
-            api.telemetry.iter().for_each(|log| log.print_on_terminal(&greeting::text(config)));
-            // This fails if the process does not run under systemd, which is fine.
-            _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
-            break runtime.wait_for_stop(&mut signals).await;
+    let ready = async {
+        if !is_published {
+            tracing::warn!("no quorum; serving only requests that do not need one");
+            publishing.await?;
         }
-        tokio::select! {
-            published = &mut publishing => published.map(|()| is_ready = true)?,
-            reason = runtime.wait_for_stop(&mut signals) => break reason,
-        }
+        publish::vote_regained(&api.published).await;
+        announce_readiness(config, &api);
+        std::future::pending().await
+    };
+    let stop_reason = tokio::select! {
+        biased;
+        failed = ready => return failed,
+        reason = runtime.wait_for_stop(&mut signals) => reason,
     };
     stop_reason.log();
-    _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    let is_restart = stop_reason == StopReason::Superseded;
+    if !is_restart {
+        _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    }
     if let Some(backup) = &backup {
         backup.stop().await;
     }
@@ -250,7 +251,20 @@ async fn serve(
         audit.close();
     }
     tracing::info!("stopped");
-    Ok(RunOutcome::Stopped)
+    Ok(if is_restart { RunOutcome::Restart } else { RunOutcome::Stopped })
+}
+
+/// Tells the log, the terminal and systemd that the member is ready.
+fn announce_readiness(config: &Config, api: &ApiContext) {
+    let identity = &api.published.identity;
+    tracing::info!(
+        member = format!("{:x}", identity.member_id),
+        cluster = format!("{:x}", identity.cluster_id),
+        "ready to serve client requests"
+    );
+    api.telemetry.iter().for_each(|log| log.print_on_terminal(&greeting::text(config)));
+    // This fails if the process does not run under systemd, which is fine.
+    _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }
 
 fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> RunError {

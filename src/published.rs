@@ -17,17 +17,21 @@ use tokio::sync::{Notify, watch};
 pub use self::{
     catalog::SharedCatalog,
     disk::DiskStatus,
+    history::HistoryStatus,
     leader_absence::LeaderAbsence,
     sessions::{Sessions, TokenSession},
 };
 
 use crate::{
-    storage::mvcc::State,
+    identity::replaces_voter,
+    storage::{mvcc::State, roster::Roster},
     types::{ClusterId, Index, MemberId, Revision, Term, UnixNanos},
+    wire::introduction::Acquaintances,
 };
 
 mod catalog;
 mod disk;
+mod history;
 mod leader_absence;
 mod sessions;
 
@@ -57,6 +61,8 @@ pub struct PublishedState {
     pub raft: RaftStatus,
     /// Whether this member can write to its disk.
     pub disk: DiskStatus,
+    /// This member's roster, and the peers with a different history.
+    pub history: HistoryStatus,
     /// Set by the first SIGTERM. No new requests are accepted after that.
     pub draining: AtomicBool,
     /// The status of the other members, as this one sees them.
@@ -72,18 +78,29 @@ pub struct PublishedState {
 impl PublishedState {
     /// Creates the view with this state.
     pub fn new(identity: MemberIdentity, state: State) -> Arc<PublishedState> {
+        let history = HistoryStatus::default();
+        history.update(|it| *it = Acquaintances::new(identity.member_id, Roster::default()));
         Arc::new(PublishedState {
             revision: watch::Sender::new(state.revision),
             auth_stamp: watch::Sender::new(state.auth().stamp()),
             state: ArcSwap::from_pointee(state),
             raft: RaftStatus::default(),
             disk: DiskStatus::default(),
+            history,
             draining: AtomicBool::new(false),
             peers: ArcSwap::default(),
             peer_port: PeerPortMetrics::default(),
             sessions: Sessions::default(),
             identity,
         })
+    }
+
+    /// Returns whether this member has rejoined in place of a voter, and is still a learner. Until
+    /// it votes, the cluster tolerates one failure fewer.
+    pub fn is_replacing_voter(&self) -> bool {
+        let (state, own) = (self.state.load(), self.identity.member_id);
+        let membership = state.membership();
+        membership.learners().any(|id| id == own) && replaces_voter(own, membership.removed())
     }
 
     /// Returns whether this member is the leader.

@@ -44,6 +44,10 @@ number!(
     ClusterId(u64)
 );
 number!(
+    /// The random ID of a data directory.
+    DirectoryId(u64)
+);
+number!(
     /// A lease ID; 0 means none.
     LeaseId(i64)
 );

@@ -7,6 +7,7 @@ use callboard::{
     wire::{
         Decoder, Forward, ForwardRejected, Hello, PeerFrame, StateHash, WireError, encode,
         encode_raft, frame, hello,
+        introduction::Introduction,
         lease::{LeaseRequest, LeaseRequestBatch},
         payload_max,
         snapshot_chunk::{ChunkDecoder, UploadFrame, encode_chunk, encode_end},
@@ -129,7 +130,7 @@ fn snapshot(bytes: &[u8]) {
 }
 
 fn opening(input: &mut Input<'_>) {
-    let texts: [String; 6] = std::array::from_fn(|_| input.text());
+    let texts: [String; 9] = std::array::from_fn(|_| input.text());
     let names = hello_names();
     let header = |name: &str| {
         let at = names.iter().position(|known| *known == name)?;
@@ -142,8 +143,8 @@ fn opening(input: &mut Input<'_>) {
     assert_eq!(parsed_again.as_ref(), Ok(&hello), "the headers must be encoded correctly");
 }
 
-fn hello_names() -> [&'static str; 6] {
-    hello_of_one().headers().map(|row| row.0)
+fn hello_names() -> Vec<&'static str> {
+    hello_of_one().headers().into_iter().map(|row| row.0).collect()
 }
 
 fn hello_of_one() -> Hello {
@@ -154,6 +155,11 @@ fn hello_of_one() -> Hello {
         protocol: hello::PROTOCOL,
         server_version: "0.1.0".to_owned(),
         peer_urls: vec!["http://a:1".to_owned()],
+        introduction: Some(Introduction {
+            roster: "0=0,2=c0ffee".parse().unwrap(),
+            witnesses: Some([MemberId(2)].into()),
+            ..Introduction::default()
+        }),
     }
 }
 
@@ -186,6 +192,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         PeerFrame::Rejection(ForwardRejected { term: Term(3), ids: vec![ProposalId(1)] }),
         PeerFrame::Ping { nonce: 7 },
         PeerFrame::Pong { nonce: 7 },
+        PeerFrame::Roster("0=0,2=c0ffee".into()),
         PeerFrame::StateHash(StateHash { index: Index(4), hash: 99 }),
         PeerFrame::LeaseRequests(LeaseRequestBatch {
             number: 7,
@@ -210,7 +217,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
     let body = [&[2][..], &encode_chunk(0, b"bytes"), &encode_end(&snapshot)].concat();
     let ended = encode_end(&snapshot);
     let end = [&[3, 1][..], &chunk(&ended[frame::HEADER_LEN..])].concat();
-    let written = hello_of_one().headers().map(|row| row.1);
-    let hello = chunks(&[4], std::array::from_fn::<&[u8], 6, _>(|at| written[at].as_bytes()));
+    let written = hello_of_one().headers();
+    let hello = chunks(&[4], std::array::from_fn::<&[u8], 9, _>(|at| written[at].1.as_bytes()));
     vec![stream, payloads, body, end, hello]
 }

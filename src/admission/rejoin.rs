@@ -17,6 +17,7 @@ use crate::{
         disk::{Disk, DiskError},
         mvcc::Member,
         rejoin_record::{RejoinRecord, RejoinStage},
+        roster::Roster,
         wal::Wal,
     },
     types::{MemberId, UnixNanos},
@@ -93,7 +94,8 @@ impl Rejoin {
         let &AdmissionError::AlreadyBootstrapped { id: member, .. } = error else { return None };
         let Member { name, peer_urls, .. } = admission.applicant().own.clone();
         let cluster = admission.cluster_of(member)?;
-        let request = RejoinRequest { cluster, member, name, peer_urls, successor: None };
+        let request =
+            RejoinRequest { cluster, member, name, peer_urls, ..RejoinRequest::default() };
         Some(Rejoin { request, peers: admission.peer_urls(), corrupt_at, record: None })
     }
 
@@ -123,9 +125,27 @@ impl Rejoin {
             name: own.name.clone(),
             peer_urls: own.peer_urls.clone(),
             successor: Some(record.successor),
+            ..RejoinRequest::default()
         };
         let (peers, corrupt_at) = (record.peers.iter().cloned().collect(), record.corrupt_at);
         Ok(Some(Rejoin { request, peers, corrupt_at, record: Some(record) }))
+    }
+
+    /// Identifies the sender: the number with which it responds on its peer port, and the roster of
+    /// the files that it would move aside.
+    pub fn identify(&mut self, process: u64, roster: Option<Roster>) {
+        (self.request.process, self.request.roster) = (Some(process), roster);
+    }
+
+    /// Returns whether the reports show that no leader will ever carry this rejoin out, because the
+    /// cluster has been restored or rebuilt. An agreement is given up only on the word of most peers.
+    pub fn is_obsolete(&self, reports: &Admission) -> bool {
+        let RejoinRequest { cluster, member, .. } = self.request;
+        if self.record.is_none() {
+            return !reports.has_started(cluster, member);
+        }
+        let reported = self.peers.iter().filter(|url| reports.reports.contains_key(*url)).count();
+        2 * reported > self.peers.len() && reports.views_of(cluster).next().is_none()
     }
 
     /// Returns the request to send to all peers.

@@ -19,14 +19,21 @@ fn own() -> Member {
     Leader::of(3).state.members()[0].clone()
 }
 
-fn begin() -> Rejoin {
+/// Returns the admission of a member whose peer reports that it has started.
+fn rejected() -> Admission {
     let state = Leader::of(3).state;
-    let initial = state.members().to_vec();
-    let mut admission =
-        Admission::new(Applicant { own: own(), initial, is_new: true, accepts_quorum: false });
-    let view = ClusterView::new(ClusterId(9), MemberId(2), &state, std::iter::empty());
+    let (initial, policy) =
+        (state.members().to_vec(), crate::admission::AdmissionPolicy::AllFounders);
+    let mut admission = Admission::new(Applicant { own: own(), initial, is_new: true, policy });
+    let (connected, roster, index) = (std::iter::empty(), Roster::default(), state.applied_index);
+    let view = ClusterView::new(ClusterId(9), MemberId(2), &state, connected, roster, index);
     admission.record("http://m2:2380", PeerReport::Running(view));
-    let error = admission.decide(&|a, b| a == b).unwrap_err();
+    admission
+}
+
+fn begin() -> Rejoin {
+    let mut admission = rejected();
+    let error = admission.decide(std::time::Duration::ZERO, &|a, b| a == b).unwrap_err();
     Rejoin::begin(&admission, &error, Some(UnixNanos(5))).unwrap()
 }
 
@@ -150,4 +157,18 @@ fn a_second_corruption_within_a_day_means_a_failing_disk() {
     }
     assert!(!is_disk_failing(Some(&RejoinRecord { corrupt_at: None, ..record }), UnixNanos(5)));
     assert!(!is_disk_failing(None, UnixNanos(5)));
+}
+
+#[test]
+fn a_rejoin_ends_when_its_cluster_is_gone() {
+    let (disk, mut reports) = (SimDisk::new(), rejected());
+    let (requested, mut agreed) = (begin(), begin());
+    agreed.record_agreement(&disk, &open(&disk), MemberId(7)).unwrap();
+    let obsolete = |reports: &Admission| [&requested, &agreed].map(|it| it.is_obsolete(reports));
+    reports.record_busy("http://m2:2380");
+    assert_eq!(obsolete(&reports), [false, false]);
+    reports.record("http://m2:2380", PeerReport::Empty { cluster: None });
+    assert_eq!(obsolete(&reports), [true, false]);
+    reports.record("http://m3:2380", PeerReport::Empty { cluster: None });
+    assert_eq!(obsolete(&reports), [true, true]);
 }

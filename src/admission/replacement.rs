@@ -11,9 +11,15 @@ use std::time::Duration;
 use crate::{
     command::{AlarmKind, MemberChange},
     identity::{replaces_voter, successor_id},
-    storage::mvcc::{Member, State},
+    storage::{
+        mvcc::{Member, State},
+        roster::Roster,
+    },
     types::{ClusterId, MemberId},
-    wire::rejoin::{RejoinRejection, RejoinRequest, RejoinResponse},
+    wire::{
+        rejoin::{RejoinRejection, RejoinRequest, RejoinResponse},
+        report::Busy,
+    },
 };
 
 /// A member's silence counts as continuous only if its requests are at most this far apart.
@@ -43,6 +49,10 @@ pub struct LocalView<'a> {
     pub active: BTreeSet<MemberId>,
     /// The peers that have ever connected to it.
     pub connected: BTreeSet<MemberId>,
+    /// Its roster.
+    pub roster: &'a Roster,
+    /// The process without usable data that responds at the peer URLs of the requested member.
+    pub at_peer_url: Option<Busy>,
     /// The time since an arbitrary epoch.
     pub now: Duration,
 }
@@ -90,7 +100,8 @@ impl Replacements {
     ) -> Result<Verdict, RejoinRejection> {
         let membership = view.state.membership();
         let old = membership.member(request.member);
-        if request.cluster != view.cluster {
+        let is_conflict = request.roster.as_ref().is_some_and(|it| it.conflicts_with(view.roster));
+        if request.cluster != view.cluster || is_conflict {
             return Err(RejoinRejection::OtherCluster);
         }
         // Any member can report this, which matters because such a cluster has no leader.
@@ -139,6 +150,11 @@ impl Replacements {
         };
         if membership.learners().any(|id| id != old.id && is_replacement(id)) {
             return Err(RejoinRejection::OtherReplacement);
+        }
+        if view.at_peer_url != Some(Busy { process: request.process }) {
+            // Release 0.2.0 cannot parse the specific reason.
+            let reason = request.process.map(|_| RejoinRejection::NotAtPeerUrl);
+            return Err(reason.unwrap_or(RejoinRejection::NotSilent));
         }
         if silence < self.silence_min {
             return Err(RejoinRejection::NotSilent);

@@ -15,6 +15,7 @@ pub(in crate::admission) struct Leader {
     role: Role,
     active: BTreeSet<MemberId>,
     connected: BTreeSet<MemberId>,
+    at_peer_url: Option<Busy>,
     now: Duration,
 }
 
@@ -38,6 +39,7 @@ impl Leader {
             role: Role::Leader,
             active: (2..=size).map(MemberId).collect(),
             connected: BTreeSet::new(),
+            at_peer_url: Some(Busy { process: None }),
             now: Duration::ZERO,
         }
     }
@@ -79,6 +81,8 @@ impl Leader {
             state: &self.state,
             active: self.active.clone(),
             connected: self.connected.clone(),
+            roster: &"1=7".parse().unwrap(),
+            at_peer_url: self.at_peer_url,
             now: self.now,
         };
         self.engine.decide(request, &view)
@@ -96,7 +100,14 @@ impl Leader {
 
 fn request(member: MemberId, host: u64, successor: Option<MemberId>) -> RejoinRequest {
     let (name, peer_urls) = (format!("m{host}"), urls(host));
-    RejoinRequest { cluster: ClusterId(9), member, name, peer_urls, successor }
+    RejoinRequest {
+        cluster: ClusterId(9),
+        member,
+        name,
+        peer_urls,
+        successor,
+        ..RejoinRequest::default()
+    }
 }
 
 fn confirmed() -> RejoinRequest {
@@ -232,5 +243,27 @@ fn a_learner_is_replaced_by_a_voter_only_if_it_replaces_one_itself() {
         leader.decide(&request(learner, 1, None));
         let agreed = RejoinResponse::Agreed { successor: successor_id(learner, is_voter) };
         assert_eq!(leader.decide(&request(learner, 1, None)), Verdict::Respond(agreed));
+    }
+}
+
+#[test]
+fn only_the_process_at_the_peer_url_is_replaced() {
+    let busy = |process| Some(Busy { process });
+    for (process, at_peer_url, expected) in [
+        (Some(5), busy(Some(5)), None),
+        (Some(5), busy(Some(6)), Some(RejoinRejection::NotAtPeerUrl)),
+        (Some(5), None, Some(RejoinRejection::NotAtPeerUrl)),
+        (None, None, Some(RejoinRejection::NotSilent)),
+    ] {
+        let mut leader = Leader { at_peer_url, ..Leader::of(3) };
+        assert_eq!(leader.rejection(&RejoinRequest { process, ..confirmed() }), expected);
+    }
+}
+
+#[test]
+fn files_of_another_history_are_not_replaced() {
+    for (roster, expected) in [("1=7,2=8", None), ("1=6", Some(RejoinRejection::OtherCluster))] {
+        let request = RejoinRequest { roster: roster.parse().ok(), ..confirmed() };
+        assert_eq!(Leader::of(3).rejection(&request), expected);
     }
 }

@@ -17,15 +17,20 @@ fn url(id: u64) -> String {
 
 fn applicant(size: u64, is_new: bool) -> Admission {
     let initial = (1..=size).map(member).collect();
-    Admission::new(Applicant { own: member(1), initial, is_new, accepts_quorum: false })
+    Admission::new(Applicant {
+        own: member(1),
+        initial,
+        is_new,
+        policy: AdmissionPolicy::FoundingQuorum,
+    })
 }
 
-/// Returns the view of a founder that has heard from no peer.
+/// Returns the view of a founder that has entries, but has heard from no peer.
 fn view(admission: &Admission, reporter: u64) -> ClusterView {
     ClusterView {
         cluster: admission.new_cluster_id(),
         reporter: Some(MemberId(reporter)),
-        applied: Some(Index(1)),
+        applied: Some(Index(2)),
         members: admission.applicant.initial.clone(),
         ..ClusterView::default()
     }
@@ -41,40 +46,146 @@ fn report_empty(admission: &mut Admission, from: u64) {
     admission.record(&url(from), admission.own_report());
 }
 
-fn decide(admission: &Admission) -> Result<Decision, AdmissionError> {
-    admission.decide(&|a, b| a == b)
+fn decide(admission: &mut Admission) -> Result<Decision, AdmissionError> {
+    decide_at(admission, 0)
+}
+
+fn decide_at(admission: &mut Admission, seconds: u64) -> Result<Decision, AdmissionError> {
+    admission.decide(Duration::from_secs(seconds), &|a, b| a == b)
 }
 
 #[track_caller]
-fn assert_waits_for(admission: &Admission, ids: &[u64]) {
-    assert_eq!(decide(admission), Ok(Decision::Wait(members(ids))));
+fn assert_waits_for(admission: &mut Admission, ids: &[u64]) {
+    assert_eq!(decide(admission), Ok(Decision::Wait(Awaited::Confirmation, members(ids))));
+}
+
+fn wait(awaited: Awaited, ids: &[u64]) -> Decision {
+    Decision::Wait(awaited, members(ids))
 }
 
 #[track_caller]
-fn assert_has_lost_data(admission: &Admission) {
+fn assert_has_lost_data(admission: &mut Admission) {
     let (id, name) = (MemberId(1), "m1".to_owned());
     assert_eq!(decide(admission), Err(AdmissionError::AlreadyBootstrapped { id, name }));
 }
 
 #[test]
 fn single_member_needs_no_report() {
-    assert_eq!(decide(&applicant(1, true)), Ok(Decision::Found));
-    assert_eq!(decide(&applicant(1, false)), Err(AdmissionError::NoOtherMember));
+    assert_eq!(decide(&mut applicant(1, true)), Ok(Decision::Found));
+    assert_eq!(decide(&mut applicant(1, false)), Err(AdmissionError::NoOtherMember));
 }
 
 #[test]
-fn new_cluster_needs_all_founders() {
-    let mut admission = applicant(3, true);
-    assert_waits_for(&admission, &[2, 3]);
-    report_empty(&mut admission, 2);
-    assert_waits_for(&admission, &[3]);
-    admission.record(&url(3), PeerReport::Empty { cluster: Some(ClusterId(5)) });
-    assert_waits_for(&admission, &[3]);
-    report(&mut admission, 3, |_| {});
-    assert_eq!(decide(&admission), Ok(Decision::Found));
+fn all_founders_start_immediately_and_a_quorum_after_a_delay() {
+    for policy in [AdmissionPolicy::FoundingQuorum, AdmissionPolicy::AllFounders] {
+        let is_quorum = policy == AdmissionPolicy::FoundingQuorum;
+        let awaited = if is_quorum { Awaited::Quorum } else { Awaited::AllFounders };
+        let mut admission = applicant(3, true);
+        admission.applicant.policy = policy;
+        assert_eq!(decide(&mut admission), Ok(wait(awaited, &[2, 3])));
+        report_empty(&mut admission, 2);
+        admission.record(&url(3), PeerReport::Empty { cluster: Some(ClusterId(5)) });
+        assert_eq!(decide_at(&mut admission, 10), Ok(wait(awaited, &[3])));
+        assert_eq!(decide_at(&mut admission, 12), Ok(wait(awaited, &[3])));
+        // The other founder may be the first to decide.
+        report(&mut admission, 2, |view| view.applied = Some(Index(1)));
+        assert_eq!(decide_at(&mut admission, 13) == Ok(Decision::Found), is_quorum);
+        report_empty(&mut admission, 3);
+        assert_eq!(decide(&mut admission), Ok(Decision::Found));
+    }
 }
 
-/// The leader is down, and the other voters have not applied the entry that publishes member 1.
+#[test]
+fn any_sign_of_data_forbids_founding() {
+    type Sign = fn(&mut Admission);
+    let signs: [Sign; 5] = [
+        |admission| admission.record_busy(&url(4)),
+        |admission| report(admission, 4, |_| {}),
+        |admission| report(admission, 4, |view| view.members.clear()),
+        |admission| report(admission, 4, |it| (it.applied, it.cluster) = (None, ClusterId(5))),
+        |admission| {
+            let connected = [2, 5].map(MemberId).into();
+            report(admission, 4, |view| {
+                (view.applied, view.connected) = (Some(Index(1)), connected);
+            });
+        },
+    ];
+    for (number, sign) in signs.into_iter().enumerate() {
+        let mut admission = applicant(5, true);
+        (2..=3).for_each(|id| report_empty(&mut admission, id));
+        _ = decide(&mut admission);
+        sign(&mut admission);
+        assert!(matches!(decide_at(&mut admission, 60), Ok(Decision::Wait(..))), "sign {number}");
+        report_empty(&mut admission, 4);
+        assert_eq!(decide_at(&mut admission, 61), Ok(wait(Awaited::Quorum, &[5])));
+        assert_eq!(decide_at(&mut admission, 64), Ok(Decision::Found));
+    }
+}
+
+#[test]
+fn members_that_expect_a_cluster_are_no_founding_quorum() {
+    let mut admission = applicant(3, true);
+    admission.record(&url(2), PeerReport::Empty { cluster: None });
+    for seconds in [0, 60] {
+        assert_eq!(decide_at(&mut admission, seconds), Ok(wait(Awaited::Quorum, &[3])));
+    }
+    let mut joiner = applicant(3, false);
+    (2..=3).for_each(|id| report_empty(&mut joiner, id));
+    assert_eq!(decide(&mut joiner), Ok(wait(Awaited::Cluster, &[2, 3])));
+}
+
+#[test]
+fn half_of_the_voters_admit_a_member_that_has_never_started() {
+    for (size, needed) in [(2, 1), (3, 2), (4, 2), (5, 3), (6, 3)] {
+        let mut admission = applicant(size, true);
+        for id in 2..=needed + 1 {
+            assert!(matches!(decide(&mut admission), Ok(Decision::Wait(..))), "{id} of {size}");
+            report(&mut admission, id, |view| view.is_settled = true);
+        }
+        assert_eq!(decide(&mut admission), Ok(Decision::Found), "{size}");
+    }
+}
+
+#[test]
+fn a_cluster_that_was_restored_under_the_same_ids_is_joined() {
+    let mut admission = applicant(3, true);
+    report(&mut admission, 2, |view| view.roster = "0=100000003".parse().unwrap());
+    report_empty(&mut admission, 3);
+    let cluster = admission.new_cluster_id();
+    assert_eq!(decide(&mut admission), Ok(Decision::Join { own: MemberId(1), cluster }));
+}
+
+#[test]
+fn a_cluster_with_another_token_is_waited_out() {
+    let mut admission = applicant(3, true);
+    for id in 2..=3 {
+        report(&mut admission, id, |view| {
+            (view.cluster, view.members[0].client_urls) = (ClusterId(5), vec![url(1)]);
+        });
+    }
+    for id in 2..=3 {
+        let error = decide(&mut admission).unwrap_err();
+        assert!(admission.may_pass(&error), "{error}");
+        report_empty(&mut admission, id);
+    }
+    assert_eq!(decide(&mut admission), Ok(Decision::Found));
+}
+
+#[test]
+fn the_history_with_a_quorum_decides() {
+    let mut admission = applicant(5, false);
+    report(&mut admission, 2, |view| {
+        (view.applied, view.roster) = (Some(Index(99)), "3=7".parse().unwrap());
+        view.members[0].client_urls = vec![url(1)];
+    });
+    report(&mut admission, 3, |view| {
+        (view.is_linearizable, view.roster) = (true, "3=8".parse().unwrap());
+        (view.members[0].id, view.members[0].learner) = (MemberId(7), true);
+    });
+    assert!(matches!(decide(&mut admission), Ok(Decision::Join { own: MemberId(7), .. })));
+}
+
+/// The leader is down, and the other voters run an earlier release or may have a stale member list.
 #[test]
 fn stale_voters_do_not_admit_a_wiped_member() {
     for is_new in [true, false] {
@@ -82,9 +193,9 @@ fn stale_voters_do_not_admit_a_wiped_member() {
         for stale in [2, 3, 4] {
             report(&mut admission, stale, |view| view.is_linearizable = true);
         }
-        assert_waits_for(&admission, &[5]);
+        assert_waits_for(&mut admission, &[5]);
         report(&mut admission, 5, |view| _ = view.connected.insert(MemberId(1)));
-        assert_has_lost_data(&admission);
+        assert_has_lost_data(&mut admission);
     }
 }
 
@@ -93,9 +204,10 @@ fn published_member_is_rejected_by_one_report() {
     for is_new in [true, false] {
         let mut admission = applicant(3, is_new);
         report(&mut admission, 2, |view| view.members[0].client_urls = vec![url(1)]);
-        assert_has_lost_data(&admission);
-        report_empty(&mut admission, 2);
-        assert_has_lost_data(&admission);
+        assert_has_lost_data(&mut admission);
+        admission.record_busy(&url(2));
+        let error = decide(&mut admission).unwrap_err();
+        assert!(!admission.may_pass(&error));
     }
 }
 
@@ -104,9 +216,9 @@ fn wiped_or_replaced_voter_is_no_witness() {
     let mut admission = applicant(3, true);
     report(&mut admission, 2, |view| _ = view.connected.insert(MemberId(3)));
     report_empty(&mut admission, 3);
-    assert_waits_for(&admission, &[3]);
+    assert_waits_for(&mut admission, &[3]);
     report(&mut admission, 3, |view| (view.reporter, view.members) = (Some(MemberId(9)), vec![]));
-    assert_waits_for(&admission, &[3]);
+    assert_waits_for(&mut admission, &[3]);
 }
 
 #[test]
@@ -117,7 +229,7 @@ fn voters_added_since_the_configuration_are_asked() {
         view.applied = Some(Index(9));
         view.members.push(member(4));
     });
-    assert_waits_for(&admission, &[4]);
+    assert_waits_for(&mut admission, &[4]);
     assert_eq!(admission.peer_urls(), [2, 3, 4].map(url).into());
 }
 
@@ -127,7 +239,7 @@ fn no_cluster_is_founded_next_to_a_restored_one() {
     let cluster = ClusterId(5);
     report(&mut admission, 2, |view| (view.cluster, view.members) = (cluster, members(&[2])));
     report_empty(&mut admission, 3);
-    assert_eq!(decide(&admission), Err(AdmissionError::NotAMember { url: url(2), cluster }));
+    assert_eq!(decide(&mut admission), Err(AdmissionError::NotAMember { url: url(2), cluster }));
 }
 
 #[test]
@@ -139,7 +251,7 @@ fn replaced_member_joins_with_unchanged_configuration() {
             (view.applied, view.members[0].id) = (Some(Index(9)), MemberId(7));
         });
         let cluster = admission.new_cluster_id();
-        assert_eq!(decide(&admission), Ok(Decision::Join { own: MemberId(7), cluster }));
+        assert_eq!(decide(&mut admission), Ok(Decision::Join { own: MemberId(7), cluster }));
     }
 }
 
@@ -147,45 +259,32 @@ fn replaced_member_joins_with_unchanged_configuration() {
 fn learner_joins_after_one_linearizable_report() {
     let mut admission = applicant(3, false);
     report(&mut admission, 2, |view| view.members[0].learner = true);
-    assert_waits_for(&admission, &[3]); // it may have been promoted since
+    assert_waits_for(&mut admission, &[3]); // it may have been promoted since
     report(&mut admission, 2, |view| {
         (view.members[0].learner, view.is_linearizable) = (true, true);
     });
-    assert!(matches!(decide(&admission), Ok(Decision::Join { own: MemberId(1), .. })));
+    assert!(matches!(decide(&mut admission), Ok(Decision::Join { own: MemberId(1), .. })));
 }
 
 #[test]
 fn mismatch_is_an_error_only_in_a_current_view() {
     let mut admission = applicant(3, false);
     report(&mut admission, 2, |view| view.members = members(&[2, 3]));
-    assert_waits_for(&admission, &[3]);
+    assert_waits_for(&mut admission, &[3]);
     report(&mut admission, 3, |view| view.members = members(&[2, 3]));
-    assert_eq!(decide(&admission), Err(AdmissionError::MemberCount { configured: 3, actual: 2 }));
+    assert_eq!(
+        decide(&mut admission),
+        Err(AdmissionError::MemberCount { configured: 3, actual: 2 })
+    );
 }
 
 #[test]
 fn quorum_is_enough_on_request() {
     let mut admission = applicant(3, true);
-    admission.applicant.accepts_quorum = true;
-    assert_waits_for(&admission, &[2, 3]);
+    admission.applicant.policy = AdmissionPolicy::AnyQuorum;
+    assert_eq!(decide(&mut admission), Ok(wait(Awaited::Quorum, &[2, 3])));
     report_empty(&mut admission, 2);
-    assert_eq!(decide(&admission), Ok(Decision::Found));
+    assert_eq!(decide(&mut admission), Ok(Decision::Found));
     report(&mut admission, 2, |view| _ = view.connected.insert(MemberId(1)));
-    assert_has_lost_data(&admission);
-}
-
-#[test]
-fn tls_failure_excuses_a_founder_only_while_a_quorum_has_no_log() {
-    let mut admission = applicant(3, true);
-    admission.record_tls_failure(&url(3));
-    assert_waits_for(&admission, &[2, 3]);
-    report_empty(&mut admission, 2);
-    assert_eq!(decide(&admission), Ok(Decision::Found));
-    report(&mut admission, 2, |view| view.applied = Some(Index(2)));
-    assert_waits_for(&admission, &[3]);
-
-    let mut rejected = applicant(3, true);
-    rejected.record_tls_failure(&url(2));
-    rejected.record_tls_failure(&url(3));
-    assert_waits_for(&rejected, &[2, 3]);
+    assert_has_lost_data(&mut admission);
 }

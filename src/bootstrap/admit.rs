@@ -1,4 +1,4 @@
-//! Queries the peers of a member without data until [`Admission`] reaches a decision.
+//! Queries the peers of a member without data on behalf of [`Admission`].
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
 use super::client::Client;
-use super::remote::{self, Addresses};
+use super::remote::{self, Addresses, QueryError};
 use crate::admission::{Admission, AdmissionError, Decision};
 use crate::storage::mvcc::Member;
 use crate::tls::Dialer;
@@ -36,51 +36,84 @@ pub struct InitialMembership {
     pub founders: Vec<Member>,
 }
 
-/// Waits until the peers' reports show that this member may start, or that it must not.
-pub async fn admit(
-    admission: &mut Admission,
-    dialer: Arc<Dialer>,
-) -> Result<InitialMembership, AdmissionError> {
-    let client = Client { dialer, ..Client::new(CONNECT_TIMEOUT, QUERY_TIMEOUT) };
-    let mut peers = Peers { client, addresses: Addresses::default(), problems: BTreeMap::new() };
-    let (mut delay, mut log_at) = (RETRY_DELAY_MIN, Instant::now() + FIRST_LOG_DELAY);
-    loop {
-        peers.query(admission).await;
-        let applicant = admission.applicant();
-        match admission.decide(&|one, other| peers.addresses.are_same(one, other))? {
-            Decision::Found => {
-                let (cluster, founders) = (admission.new_cluster_id(), applicant.initial.clone());
-                return Ok(InitialMembership { cluster, own: applicant.own.id, founders });
-            }
-            Decision::Join { own, cluster } => {
-                return Ok(InitialMembership { cluster, own, founders: Vec::new() });
-            }
-            Decision::Wait(awaited) if Instant::now() >= log_at => {
-                log_at = Instant::now() + LOG_INTERVAL;
-                let urls = awaited.iter().flat_map(|member| &member.peer_urls);
-                tracing::warn!(
-                    peers = urls.map(String::as_str).collect::<Vec<_>>().join(","),
-                    "this member has no data and is waiting for these peers to confirm that its ID \
-                     has never started; start them, or remove them from the cluster"
-                );
-            }
-            Decision::Wait(_) => {}
-        }
-        sleep(delay).await;
-        delay = (delay * 2).min(RETRY_DELAY_MAX);
-    }
-}
-
-struct Peers {
+/// Queries peers in rounds, and logs what a member is waiting for.
+pub struct PeerProbe {
     client: Client,
     addresses: Addresses,
     /// The problem that was last logged for each URL.
     problems: BTreeMap<String, String>,
+    started: Instant,
+    delay: Duration,
+    /// The reason for waiting that was last logged, and when.
+    logged: Option<(String, Instant)>,
+    /// Whether the member has files that it cannot use, so that it can only be replaced.
+    has_files: bool,
 }
 
-impl Peers {
+impl PeerProbe {
+    /// Creates a probe that connects with the peer certificates of `dialer`.
+    pub fn new(dialer: Arc<Dialer>) -> PeerProbe {
+        PeerProbe {
+            client: Client { dialer, ..Client::new(CONNECT_TIMEOUT, QUERY_TIMEOUT) },
+            addresses: Addresses::default(),
+            problems: BTreeMap::new(),
+            started: Instant::now(),
+            delay: RETRY_DELAY_MIN,
+            logged: None,
+            has_files: false,
+        }
+    }
+
+    /// Creates a probe for a member whose files are unusable.
+    pub fn for_replacement(dialer: Arc<Dialer>) -> PeerProbe {
+        PeerProbe { has_files: true, ..PeerProbe::new(dialer) }
+    }
+
+    /// Queries the peers once. Returns the member's identity if it may start, and otherwise waits
+    /// until the next round is due.
+    pub async fn admit(
+        &mut self,
+        admission: &mut Admission,
+    ) -> Result<Option<InitialMembership>, AdmissionError> {
+        self.query(admission).await;
+        let is_same = |one: &[String], other: &[String]| self.addresses.are_same(one, other);
+        Ok(match admission.decide(self.started.elapsed(), &is_same)? {
+            Decision::Found => {
+                let (cluster, applicant) = (admission.new_cluster_id(), admission.applicant());
+                let founders = applicant.initial.clone();
+                Some(InitialMembership { cluster, own: applicant.own.id, founders })
+            }
+            Decision::Join { own, cluster } => {
+                Some(InitialMembership { cluster, own, founders: Vec::new() })
+            }
+            Decision::Wait(awaited, peers) => {
+                let reason = if self.has_files {
+                    "this member cannot use its data and is waiting for these peers to replace it; start them".to_owned()
+                } else {
+                    format!("this member has no data and is waiting for these peers {awaited}")
+                };
+                let urls = peers.into_iter().flat_map(|member| member.peer_urls);
+                self.wait(reason, urls).await;
+                None
+            }
+        })
+    }
+
+    /// Waits until the next round is due. Logs the reason if it is new or was logged long ago.
+    pub async fn wait(&mut self, reason: String, peers: impl IntoIterator<Item = String>) {
+        let is_logged =
+            |(last, at): &(String, Instant)| *last == reason && at.elapsed() < LOG_INTERVAL;
+        if self.started.elapsed() >= FIRST_LOG_DELAY && !self.logged.as_ref().is_some_and(is_logged)
+        {
+            tracing::warn!(peers = Vec::from_iter(peers).join(","), "{reason}");
+            self.logged = Some((reason, Instant::now()));
+        }
+        sleep(self.delay).await;
+        self.delay = (self.delay * 2).min(RETRY_DELAY_MAX);
+    }
+
     /// Queries all peers concurrently, and records their reports.
-    async fn query(&mut self, admission: &mut Admission) {
+    pub async fn query(&mut self, admission: &mut Admission) {
         let urls = admission.peer_urls();
         let results = join_all(urls.iter().map(|url| remote::query(&self.client, url))).await;
         for (url, result) in urls.into_iter().zip(results) {
@@ -90,8 +123,8 @@ impl Peers {
                     admission.record(&url, report);
                 }
                 Err(error) => {
-                    if error.is_tls_failure() {
-                        admission.record_tls_failure(&url);
+                    if matches!(error, QueryError::Busy) {
+                        admission.record_busy(&url);
                     }
                     self.warn(url, error.to_string());
                 }

@@ -1,7 +1,7 @@
 //! Determines the cluster and ID of a member without data.
 //!
 //! [`resolve`] finds the initial members, either in the configuration or through discovery (a token
-//! on a v2 or v3 server, or DNS). [`admit`] then queries them to decide whether this member may
+//! on a v2 or v3 server, or DNS). [`PeerProbe`] then queries them to decide whether this member may
 //! start. The data directory is initialized with the result, so later startups skip both steps. A
 //! member that has lost its data asks for a new ID through [`RejoinClient`].
 
@@ -18,13 +18,13 @@ mod v3_discovery;
 
 use hickory_resolver::TokioResolver;
 
-pub use self::admit::{InitialMembership, admit};
+pub use self::admit::{InitialMembership, PeerProbe};
 pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
 pub use self::rejoin::RejoinClient;
 
 use self::client::Client;
-use crate::admission::Applicant;
+use crate::admission::{AdmissionPolicy, Applicant};
 use crate::config::{ClusterState, Config, Discovery, DiscoveryFallback, InitialMember, Url};
 use crate::identity::member_id;
 use crate::storage::mvcc::Member;
@@ -103,7 +103,11 @@ pub async fn resolve_with(
         own: own.clone(),
         initial: members,
         is_new: config.initial_cluster_state == ClusterState::New,
-        accepts_quorum: config.unsafe_quorum_bootstrap,
+        policy: match config {
+            Config { unsafe_quorum_bootstrap: true, .. } => AdmissionPolicy::AnyQuorum,
+            _ if config.wait_for_all_founders || config.auto_rejoin => AdmissionPolicy::AllFounders,
+            _ => AdmissionPolicy::FoundingQuorum,
+        },
     }))
 }
 
@@ -130,12 +134,12 @@ pub async fn former_member(
     {
         initial = discovered.initial;
     }
-    initial.extend(known);
+    initial.extend(known.into_iter().filter(|member| !member.peer_urls.is_empty()));
     initial.retain(|member| member.name != own.name && member.peer_urls != own.peer_urls);
     initial.push(own.clone());
     initial.sort_by(|one, other| one.peer_urls.cmp(&other.peer_urls));
     initial.dedup_by(|one, other| one.peer_urls == other.peer_urls);
-    Ok(Applicant { own, initial, is_new: true, accepts_quorum: false })
+    Ok(Applicant { own, initial, is_new: true, policy: AdmissionPolicy::AllFounders })
 }
 
 /// Returns the members with IDs derived from their peer URLs and the cluster token.

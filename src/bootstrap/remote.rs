@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::io;
+
 use std::net::SocketAddr;
 use std::time::Duration;
 
@@ -12,9 +12,9 @@ use serde::Deserialize;
 use super::client::{Client, ClientError};
 use crate::config::Url;
 use crate::storage::mvcc::Member;
-use crate::tls::is_tls_error;
+
 use crate::types::{ClusterId, MemberId};
-use crate::wire::report::{ClusterView, PeerReport, REPORT_PATH};
+use crate::wire::report::{Busy, ClusterView, PeerReport, REPORT_PATH};
 
 const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -25,25 +25,12 @@ pub(super) enum QueryError {
     Client(#[from] ClientError),
     #[error("unexpected status {0}")]
     Status(StatusCode),
+    #[error("it is loading its data or waiting to be replaced")]
+    Busy,
     #[error("the response has no cluster ID")]
     NoClusterId,
     #[error("invalid response: {0}")]
     Json(#[from] serde_json::Error),
-}
-
-impl QueryError {
-    /// Returns whether a server is listening but TLS fails. In TLS 1.3 a server rejects the
-    /// client's certificate after the handshake, so that error arrives instead of a response.
-    pub(super) fn is_tls_failure(&self) -> bool {
-        let cause = match self {
-            QueryError::Client(ClientError::Connect(_, error)) => Some(error),
-            QueryError::Client(ClientError::Http(_, error)) => {
-                error.source().and_then(|cause| cause.downcast_ref::<io::Error>())
-            }
-            _ => None,
-        };
-        cause.is_some_and(is_tls_error)
-    }
 }
 
 /// Formats an error with its cause, which includes the TLS alert if one closed the connection.
@@ -75,6 +62,7 @@ pub(super) async fn query(client: &Client, url: &str) -> Result<PeerReport, Quer
     match response.status() {
         StatusCode::OK => return Ok(serde_json::from_slice(response.body())?),
         StatusCode::NOT_FOUND => {}
+        _ if Busy::parse(response.body()).is_some() => return Err(QueryError::Busy),
         status => return Err(QueryError::Status(status)),
     }
     let response = client.get_from_peer(url, "/members").await?;

@@ -1,7 +1,7 @@
 //! `callboard serve`: loads the configuration, sets up logging and runs a member. With `--proxy`,
 //! or if the data directory belongs to a proxy, it runs a proxy instead.
 
-use std::ffi::OsString;
+use std::{env, ffi::OsString, io, os::unix::process::CommandExt as _, process::Command};
 
 use super::data_owner::DataOwner;
 use super::proxy::{self, ProxyError};
@@ -18,6 +18,8 @@ enum ServeError {
     Member(Box<node::RunError>),
     #[error(transparent)]
     Proxy(#[from] ProxyError),
+    #[error("cannot restart the process: {0}")]
+    Restart(io::Error),
 }
 
 pub(super) fn run(
@@ -68,6 +70,16 @@ fn serve(
     }
     match node::run(config, file, telemetry).map_err(|error| ServeError::Member(Box::new(error)))? {
         RunOutcome::Stopped => Ok(()),
+        RunOutcome::Restart => Err(ServeError::Restart(restart())),
         RunOutcome::Proxy(urls) => Ok(proxy::run_for_full_cluster(config, &urls)?),
+    }
+}
+
+/// Replaces this process with a new one that has the same ID and arguments. Returns only on failure.
+fn restart() -> io::Error {
+    let mut args = env::args_os();
+    match env::current_exe() {
+        Ok(binary) => Command::new(binary).arg0(args.next().unwrap_or_default()).args(args).exec(),
+        Err(error) => error,
     }
 }

@@ -1,5 +1,6 @@
 //! The HTTP layer. [`server`] accepts connections and routes requests; [`v2`], [`v3`] and [`rest`]
 //! are the APIs; [`grpc`] and [`gateway`] are the two v3 transports; [`peer`] serves other members.
+//! [`startup`] stands in for the servers until the member is ready.
 //!
 //! A handler parses a request, calls [`crate::service`] and encodes the response. The top-level
 //! files contain code shared by several APIs, and the small routes: [`probes`], [`scrape`]
@@ -26,6 +27,7 @@ pub mod rest;
 pub mod scrape;
 pub mod server;
 mod services;
+pub mod startup;
 mod ui;
 pub mod v2;
 pub mod v3;

@@ -37,9 +37,10 @@ pub fn version_json() -> String {
     )
 }
 
-/// `GET /health`: healthy if no alarm is active (except excluded ones), the disk is writable, there
-/// is a leader, and a linearizable read succeeds. With `serializable=true` only alarms are checked.
-/// A corrupt member serves no reads, so it is unhealthy even if its alarm is excluded.
+/// `GET /health`: healthy if no alarm is active (except excluded ones), the disk is writable, the
+/// member is not waiting to get its vote back, there is a leader, and a linearizable read succeeds.
+/// With `serializable=true` only alarms are checked. A corrupt member serves no reads, so it is
+/// unhealthy even if its alarm is excluded.
 pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     if api.published.draining.load(Ordering::Acquire) {
         return RouteOutcome::Now(health_response(api, Some("SERVER STOPPING")));
@@ -61,6 +62,9 @@ pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
     }
     if api.published.disk.is_unwritable() {
         return RouteOutcome::Now(health_response(api, Some("DISK UNWRITABLE")));
+    }
+    if api.published.is_replacing_voter() {
+        return RouteOutcome::Now(health_response(api, Some("LEARNER REPLACING A VOTER")));
     }
     if api.published.raft.leader().is_none() {
         return RouteOutcome::Now(health_response(api, Some("RAFT NO LEADER")));

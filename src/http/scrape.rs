@@ -11,6 +11,7 @@ mod services;
 mod store;
 mod text;
 
+pub(super) use self::peers::history_conflicts;
 use self::text::PrometheusText;
 use super::{
     cors::Cors,
@@ -38,6 +39,7 @@ pub fn text(api: &ApiContext) -> String {
     server(&mut page, api);
     peers::write(&mut page, &api.published);
     peers::write_port(&mut page, &api.published.peer_port);
+    page.0.push_str(&history_conflicts(&api.published.history.conflicts()));
     store::write(&mut page, api);
     services::write(&mut page, api);
     mailboxes(&mut page, &api.metrics.mailboxes());

@@ -36,16 +36,17 @@ use crate::{
     published::{MemberIdentity, PublishedState},
     storage::{
         data_dir::{DataDir, DataDirError},
-        disk::{Disk, DiskError},
+        disk::{Disk, DiskError, PinnedDisk, RealDisk},
         known_peers::KnownPeers,
         member_init::{self, MemberInitError},
         mvcc::{Member, State},
         recovery::{self, Recovered, RecoveryError, Stage},
+        roster::HistoryStage,
         snapshot::SnapshotDir,
         v2_tree::stats::V2Stats,
         wal::{Wal, WalError, WalMeta, WalOptions},
     },
-    types::{Index, MemberId},
+    types::{DirectoryId, Index, MemberId},
     wire::rejoin::RejoinRejection,
 };
 
@@ -91,31 +92,48 @@ pub enum BootError {
     NotReplaced(RejoinRejection),
 }
 
-/// Returns whether the data directory contains a member's data. If so, the `initial-` options are
-/// ignored.
-pub fn has_member(disk: &Arc<dyn Disk>, config: &Config) -> Result<bool, BootError> {
-    let Some(data_dir) = open_existing_data_dir(disk, config)? else { return Ok(false) };
-    Ok(Wal::exists(&**disk, data_dir.wal())?)
+/// A locked data directory, with access to its files that does not follow a later change of its path.
+pub struct LockedDir {
+    /// The directory. It is locked until this is dropped.
+    pub dir: DataDir,
+    /// All access to its files must use this disk.
+    pub disk: Arc<PinnedDisk>,
 }
 
-/// Returns the error for a data directory without a log, if it once had one.
-pub fn missing_log(disk: &Arc<dyn Disk>, config: &Config) -> Result<Option<BootError>, BootError> {
-    let Some(data_dir) = open_existing_data_dir(disk, config)? else { return Ok(None) };
-    match member_init::check_never_had_log(disk, &data_dir, Index(1)) {
-        Err(error @ MemberInitError::LogMissing { .. }) => Ok(Some(error.into())),
-        result => Ok(result.map(|()| None)?),
+impl LockedDir {
+    /// Returns the disk as the storage layer takes it.
+    pub fn shared_disk(&self) -> Arc<dyn Disk> {
+        Arc::<PinnedDisk>::clone(&self.disk)
+    }
+
+    /// Returns whether the directory contains a member's data. If so, the `initial-` options are
+    /// ignored.
+    pub fn has_member(&self) -> Result<bool, BootError> {
+        Ok(Wal::exists(&*self.disk, self.dir.wal())?)
+    }
+
+    /// Returns the error for a directory without a log, if it once had one.
+    pub fn missing_log(&self) -> Result<Option<BootError>, BootError> {
+        match member_init::check_never_had_log(&self.shared_disk(), &self.dir, Index(1)) {
+            Err(error @ MemberInitError::LogMissing { .. }) => Ok(Some(error.into())),
+            result => Ok(result.map(|()| None)?),
+        }
     }
 }
 
 /// Opens the data directory if a member has used it. It is not created before bootstrap has
 /// succeeded.
-pub fn open_existing_data_dir(
-    disk: &Arc<dyn Disk>,
-    config: &Config,
-) -> Result<Option<DataDir>, BootError> {
-    DataDir::check(&**disk, &config.data_dir, config.wal_dir.as_deref())?;
+pub fn open_existing_data_dir(config: &Config) -> Result<Option<LockedDir>, BootError> {
+    DataDir::check(&RealDisk, &config.data_dir, config.wal_dir.as_deref())?;
     let exists = config.data_dir.join("member").exists();
-    Ok(exists.then(|| open_data_dir(disk, config)).transpose()?)
+    Ok(exists.then(|| open_data_dir(config)).transpose()?)
+}
+
+/// Returns whether the data directory has a snapshot, which every member writes first. Takes no
+/// lock.
+pub fn has_snapshot(config: &Config) -> bool {
+    let snapshots = SnapshotDir::new(Arc::new(RealDisk), &config.data_dir.join("member/snap"));
+    snapshots.list().is_ok_and(|names| !names.is_empty())
 }
 
 /// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock: a process that was
@@ -124,22 +142,27 @@ pub fn open_existing_data_dir(
     clippy::disallowed_methods,
     reason = "nothing else runs yet, and the release of the lock causes no event"
 )]
-pub fn open_data_dir(disk: &Arc<dyn Disk>, config: &Config) -> Result<DataDir, DataDirError> {
+pub fn open_data_dir(config: &Config) -> Result<LockedDir, DataDirError> {
     let started = Instant::now();
-    loop {
-        let opened = DataDir::open(&**disk, &config.data_dir, config.wal_dir.as_deref());
+    let dir = loop {
+        let opened = DataDir::open(&RealDisk, &config.data_dir, config.wal_dir.as_deref());
         let is_locked = matches!(opened, Err(DataDirError::Locked(_) | DataDirError::WalLocked(_)));
         if !is_locked || started.elapsed() > LOCK_TIMEOUT {
-            return opened;
+            break opened?;
         }
         std::thread::sleep(LOCK_RETRY_DELAY);
+    };
+    let disk = Arc::new(PinnedDisk::new(dir.directories())?);
+    if !dir.is_locked() {
+        return Err(DataDirError::Detached(config.data_dir.clone()));
     }
+    Ok(LockedDir { dir, disk })
 }
 
 /// A member's data after recovery.
 pub struct OpenedStorage {
-    /// The data directory. It is locked until this is dropped.
-    pub data_dir: DataDir,
+    /// The data directory.
+    pub locked: LockedDir,
     /// The snapshot directory.
     pub snapshots: SnapshotDir,
     /// The recovered state and log.
@@ -155,11 +178,11 @@ pub struct OpenedStorage {
 /// Opens the data directory and reads the member's data. If there is none, creates it from
 /// `initial`.
 pub fn open(
-    disk: &Arc<dyn Disk>,
     config: &Config,
     initial: Option<InitialMembership>,
 ) -> Result<OpenedStorage, BootError> {
-    let data_dir = open_data_dir(disk, config)?;
+    let locked = open_data_dir(config)?;
+    let (data_dir, disk) = (&locked.dir, &locked.shared_disk());
     for warning in data_dir.warnings() {
         tracing::warn!("{warning}");
     }
@@ -184,7 +207,7 @@ pub fn open(
             0 => State::new(founders),
             _ => State::bootstrap(founders),
         };
-        member_init::init_member(disk, &data_dir, meta, &state, options)?;
+        member_init::init_member(disk, data_dir, meta, &state, options)?;
     }
     // Repeated at every startup, because release 0.1.0 did not do it and an earlier startup may
     // have been interrupted. The disk may be full, so a failure is left to the next startup.
@@ -198,17 +221,26 @@ pub fn open(
             progress.update(stage);
         })?;
     log_recovery(&recovered, data_dir.wal());
+    let own = recovered.meta.member_id;
+    let mut known_peers = KnownPeers::open(disk, data_dir)?;
+    if let Some(error) = known_peers.warning() {
+        tracing::warn!(%error, "ignoring the roster; adopting that of the first peer");
+    }
+    known_peers.identify(own, DirectoryId(rand::random()))?;
     if config.force_new_cluster {
-        let own = recovered.meta.member_id;
         force_new_cluster::force(&mut recovered, &mut wal, own)?;
+        // The disk may be full, and only a lone founder needs the record.
+        if recovered.meta.voters == [own] {
+            known_peers.set_stage(HistoryStage::Forced)?;
+        }
     }
     let identity = MemberIdentity {
         cluster_id: recovered.meta.cluster_id,
         member_id: recovered.meta.member_id,
         name: config.name.clone(),
     };
-    let known_peers = KnownPeers::open(disk, &data_dir)?;
-    Ok(OpenedStorage { data_dir, snapshots, recovered, wal, known_peers, identity })
+
+    Ok(OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity })
 }
 
 /// Returns the state before the first log entry, for a member whose first snapshot is lost. The WAL
@@ -317,11 +349,14 @@ fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> Raft
     }
 }
 
-/// Returns the proposal timeout in ticks. As in etcd, it allows 5 seconds for a slow disk plus two
-/// elections.
+/// Returns the timeout of proposals and reads. As in etcd, it allows 5 seconds for a slow disk plus
+/// two elections.
+pub fn request_timeout(config: &Config) -> Duration {
+    Duration::from_millis(5000 + 2 * config.election_timeout_ms)
+}
+
 fn proposal_ticks(config: &Config) -> u64 {
-    let timeout_ms = 5000 + 2 * config.election_timeout_ms;
-    timeout_ms.div_ceil(config.heartbeat_interval_ms.max(1))
+    (request_timeout(config).as_millis() as u64).div_ceil(config.heartbeat_interval_ms.max(1))
 }
 
 /// Creates the checker that compares the members' states every `--corrupt-check-time`.

@@ -8,9 +8,12 @@ use std::{
 };
 
 use actix::{Addr, Arbiter, ArbiterHandle, Recipient};
-use tokio::sync::Notify;
 
-use super::{boot, listening::PeerListeners};
+use super::{
+    boot,
+    listening::PeerListeners,
+    stop::{StopReason, StopSignal},
+};
 use crate::{
     actors::{
         lease_keeper,
@@ -36,7 +39,7 @@ use crate::{
     http::{
         peer::{
             MetricsPage, PeerApiContext, Rejections, Streams, registry::PeerRegistry,
-            rejoin::RejoinHandler, server, snapshot::UploadContext, standing,
+            rejoin::RejoinHandler, server,
         },
         server::{accept::SourceCheck, unix::SocketFile},
     },
@@ -114,9 +117,9 @@ impl PeerRuntime {
         }
     }
 
-    /// Creates the network through which RaftNode sends messages and snapshots to peers. Notifies
-    /// `removed` when a peer reports that this member was removed from the cluster.
-    pub(super) fn peers(&self, removed: Arc<Notify>) -> Peers {
+    /// Creates the network through which RaftNode sends messages and snapshots to peers. Triggers
+    /// `stop` when a peer reports that this member was removed from the cluster.
+    pub(super) fn peers(&self, stop: StopSignal) -> Peers {
         let to_raft = Arc::clone(&self.raft_node);
         let unreachable = move |peer| {
             if let Some(raft_node) = to_raft.get() {
@@ -175,7 +178,7 @@ impl PeerRuntime {
                     "a peer reports that this member was removed from the cluster; if it was \
                      replaced, this is its old data directory, which can never be used again"
                 );
-                removed.notify_one();
+                stop.trigger(StopReason::Removed);
             }),
             send_snapshot: Box::new(send_snapshot),
         })
@@ -190,6 +193,7 @@ impl PeerRuntime {
         listeners: PeerListeners,
         known_peers: KnownPeers,
         read_index: Mailbox<ReadIndex>,
+        stop: StopSignal,
     ) -> io::Result<JoinHandle<()>> {
         let to_raft = raft_node.clone();
         let advertised = move |peer, version| to_raft.do_send(PeerVersion(peer, version));
@@ -197,18 +201,20 @@ impl PeerRuntime {
             advertised(peer, version);
         }
         let known = Arc::new(Mutex::new(known_peers));
-        let registry = PeerRegistry { known, read_index, advertised: Box::new(advertised) };
+        let superseded = Box::new(move |stored| match stored {
+            Ok(()) => stop.trigger(StopReason::Superseded),
+            Err(error) => {
+                tracing::error!(%error, "cannot record that this member must not serve; exiting");
+                std::process::exit(1);
+            }
+        });
+        let registry =
+            PeerRegistry { known, read_index, advertised: Box::new(advertised), superseded };
         let inbox = raft_node.clone().recipient();
         let links = raft_node.clone();
         let (to_raft, raft_node_for_snapshots) = (raft_node.clone(), raft_node.clone());
         _ = self.raft_node.set(raft_node);
-        let (receiver, thread) = self.receiver(raft_node_for_snapshots)?;
-        let published = Arc::clone(&self.published);
-        let snapshot = UploadContext {
-            published: Arc::clone(&self.published),
-            receiver,
-            standing: Box::new(move |hello| standing(&published, hello.from)),
-        };
+        let (snapshot, thread) = self.receiver(raft_node_for_snapshots)?;
         let api = Arc::new(PeerApiContext {
             published: Arc::clone(&self.published),
             inbox,
@@ -285,7 +291,7 @@ impl PeerRuntime {
         self.arbiter.stop();
         if let Some(api) = self.api.get() {
             api.drain.trigger();
-            while !api.snapshot.receiver.stop() {
+            while !api.snapshot.stop() {
                 tokio::time::sleep(RETRY_DELAY).await; // its queue is full
             }
         }
@@ -308,5 +314,6 @@ fn hello(published: &PublishedState, to: MemberId) -> Hello {
         protocol: PROTOCOL,
         server_version: env!("CARGO_PKG_VERSION").to_owned(),
         peer_urls: own.map(|member| member.peer_urls.clone()).unwrap_or_default(),
+        introduction: Some(published.introduce()),
     }
 }

@@ -16,8 +16,10 @@ use crate::{
     published::{MemberIdentity, PublishedState},
 };
 
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
 /// Proposes this member's name and client URLs, retrying until the proposal is applied. The member
-/// is then ready. Runs at every startup because the configuration may have changed.
+/// can then serve. Runs at every startup because the configuration may have changed.
 pub(super) fn publish(
     config: &Config,
     published: &PublishedState,
@@ -53,11 +55,18 @@ pub(super) fn publish(
 /// Waits until there has been no leader for `duration`. While there is a leader, this member is
 /// still catching up and should not serve data older than what its clients have already seen.
 pub(super) async fn no_leader_for(duration: Duration, published: &PublishedState) {
-    const POLL_INTERVAL: Duration = Duration::from_millis(20);
     let mut elapsed = Duration::ZERO;
     while elapsed < duration {
         tokio::time::sleep(POLL_INTERVAL).await;
         let has_leader = published.raft.leader().is_some();
         elapsed = if has_leader { Duration::ZERO } else { elapsed + POLL_INTERVAL };
+    }
+}
+
+/// Waits until a member that rejoins in place of a voter has its vote. A supervisor that takes down
+/// the next member on the readiness signal would otherwise lose the quorum.
+pub(super) async fn vote_regained(published: &PublishedState) {
+    while published.is_replacing_voter() {
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

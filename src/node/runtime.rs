@@ -8,11 +8,14 @@ use std::{
 
 use actix::{Actor, Addr, Arbiter};
 use crossbeam_channel::Sender;
-use tokio::sync::Notify;
 
 use super::{
-    RunError, backup::BackupHandle, boot, clocks, http_setup, leases, listening, peering, signals,
-    system, timed_disk::TimedDisk,
+    RunError,
+    backup::BackupHandle,
+    boot, clocks, directory_watch, http_setup, leases, listening, peering, signals,
+    stop::{StopReason, StopSignal},
+    system,
+    timed_disk::TimedDisk,
 };
 use crate::{
     actors::{
@@ -39,33 +42,12 @@ use crate::{
     metrics::Metrics,
     published::{PublishedState, SharedCatalog},
     service::{self, ApiContext, rpc_metrics::GrpcMetrics},
-    storage::{data_dir::DataDir, disk::Disk, v2_tree::stats::V2Stats, wal::WalReader},
+    storage::{v2_tree::stats::V2Stats, wal::WalReader},
     telemetry::Telemetry,
     tls::{CertificateMetrics, Dialer},
     types::Index,
+    wire::introduction::Acquaintances,
 };
-
-/// Why a running member stops.
-pub(super) enum StopReason {
-    /// It received this signal.
-    Signal(&'static str),
-    /// It was removed from the cluster.
-    Removed,
-}
-
-impl StopReason {
-    pub(super) fn log(&self) {
-        match self {
-            StopReason::Signal(signal) => {
-                tracing::info!(signal, "shutting down");
-            }
-            StopReason::Removed => tracing::error!(
-                "this member was removed from the cluster and its ID cannot be reused; shutting \
-                 down. To rejoin, add it as a new member and start it with an empty data directory"
-            ),
-        }
-    }
-}
 
 /// How long shutdown waits for accepted proposals to be applied.
 const PROPOSALS_TIMEOUT: Duration = Duration::from_secs(5);
@@ -89,27 +71,30 @@ pub(super) struct MemberRuntime {
     wal_control: WakingSender<Control>,
     threads: Vec<JoinHandle<()>>,
     clocks: clocks::Clocks,
-    /// Notified when this member was removed from the cluster.
-    removed: Arc<Notify>,
+    stop: StopSignal,
     pub(super) peering: peering::PeerRuntime,
     pub(super) published: Arc<PublishedState>,
     stats: Arc<V2Stats>,
     pub(super) metrics: Arc<Metrics>,
     /// Keeps the data directory locked.
-    data_dir: DataDir,
+    locked: boot::LockedDir,
 }
 
 impl MemberRuntime {
     pub(super) fn start(
         config: &Config,
-        disk: &Arc<dyn Disk>,
         opened: boot::OpenedStorage,
         metrics: &Arc<Metrics>,
         peers: PeerTransport,
     ) -> Result<MemberRuntime, RunError> {
-        let boot::OpenedStorage { data_dir, snapshots, recovered, wal, known_peers, identity } =
+        let boot::OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity } =
             opened;
         let published = PublishedState::new(identity, recovered.state.clone());
+        let (data_dir, disk) = (&locked.dir, &locked.shared_disk());
+        let (own, roster) = (published.identity.member_id, known_peers.history().roster.clone());
+        published.history.update(|it| *it = Acquaintances::new(own, roster));
+        let (pinned, wal_dir) = (Arc::clone(&locked.disk), data_dir.wal().to_owned());
+        actix::spawn(directory_watch::watch(pinned, wal_dir, Arc::clone(&published)));
         let stats = Arc::new(V2Stats::default());
         let capacities = config.mailbox;
         let limiter = |name, capacity| {
@@ -137,7 +122,7 @@ impl MemberRuntime {
         let peering =
             peering::PeerRuntime::new(config, received, &published, metrics, dialer, &arbiter);
         let store = Store::start_in_arbiter(&arbiter.handle(), move |_| Store::new(store_driver));
-        let removed = Arc::new(Notify::new());
+        let stop = StopSignal::default();
         let (append, wal_control, inbox) = wal_writer::actor::channels();
         let (snapshotter, commands) = crossbeam_channel::unbounded();
         let raft_node = {
@@ -151,13 +136,13 @@ impl MemberRuntime {
             let deps = RaftNodeDeps {
                 store: store.clone(),
                 wal_writer: append,
-                network: Box::new(peering.peers(Arc::clone(&removed))),
+                network: Box::new(peering.peers(stop.clone())),
                 request_snapshot: to_snapshotter(SnapshotterCommand::TakeForPeer),
                 verify_snapshot: to_snapshotter(SnapshotterCommand::Verify),
                 wal_reader: WalReader::new(Arc::clone(disk), data_dir.wal().to_owned()),
                 removed: {
-                    let removed = Arc::clone(&removed);
-                    Box::new(move || removed.notify_one())
+                    let stop = stop.clone();
+                    Box::new(move || stop.trigger(StopReason::Removed))
                 },
             };
             RaftNode::start_in_arbiter(&arbiter.handle(), move |_| RaftNode::new(raft_driver, deps))
@@ -172,7 +157,14 @@ impl MemberRuntime {
         .start(&arbiter);
         let read_index = Mailbox::new(raft_node.clone().recipient(), Arc::clone(&raft_limiter));
         let receiver_thread = peering
-            .open(raft_node.clone(), leases.clone().recipient(), listeners, known_peers, read_index)
+            .open(
+                raft_node.clone(),
+                leases.clone().recipient(),
+                listeners,
+                known_peers,
+                read_index,
+                stop.clone(),
+            )
             .map_err(system("serving peers"))?;
         store.do_send(ConnectRaftNode {
             applied: raft_node.clone().recipient(),
@@ -237,12 +229,12 @@ impl MemberRuntime {
             wal_control,
             threads: vec![receiver_thread, snapshot_thread, wal_thread],
             clocks,
-            removed,
+            stop,
             peering,
             published,
             stats,
             metrics: Arc::clone(metrics),
-            data_dir,
+            locked,
         })
     }
 
@@ -306,13 +298,9 @@ impl MemberRuntime {
     }
 
     /// Starts the continuous backup.
-    pub(super) fn start_backup(
-        &self,
-        settings: &BackupSettings,
-        disk: &Arc<dyn Disk>,
-    ) -> std::io::Result<BackupHandle> {
+    pub(super) fn start_backup(&self, settings: &BackupSettings) -> std::io::Result<BackupHandle> {
         let (raft_node, published) = (self.raft_node.clone(), &self.published);
-        let data_dir = &self.data_dir;
+        let (data_dir, disk) = (&self.locked.dir, &self.locked.shared_disk());
         BackupHandle::start(settings, disk, data_dir, raft_node, published, &self.metrics)
     }
 
@@ -320,7 +308,7 @@ impl MemberRuntime {
     pub(super) async fn wait_for_stop(&self, signals: &mut signals::Signals) -> StopReason {
         tokio::select! {
             signal = signals.wait(|| self.snapshot_now()) => StopReason::Signal(signal),
-            () = self.removed.notified() => StopReason::Removed,
+            reason = self.stop.triggered() => reason,
         }
     }
 

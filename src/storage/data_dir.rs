@@ -6,7 +6,7 @@
 //! <data-dir>/format          "callboard data directory, format 2"
 //! <data-dir>/member/wal      the write-ahead log, unless `wal-dir` is set
 //! <data-dir>/member/snap     the snapshots
-//! <data-dir>/member/peers    a file for each peer that has connected
+//! <data-dir>/member/peers    a file for each peer that has connected, and the roster
 //! <data-dir>/member/founded  empty; created together with the first log
 //! <data-dir>/member/rejoin   the record of the last automatic rejoin
 //! ```
@@ -119,6 +119,9 @@ pub enum DataDirError {
         .0.display()
     )]
     BadFormat(PathBuf),
+    /// The path changed its meaning while the directory was being opened.
+    #[error("{} was moved or mounted over during startup", .0.display())]
+    Detached(PathBuf),
     /// The directory does not exist.
     #[error("{} does not exist", .0.display())]
     Missing(PathBuf),
@@ -224,6 +227,16 @@ impl DataDir {
     /// Returns the path of the data directory.
     pub fn root(&self) -> &Path {
         &self.root
+    }
+
+    /// Returns the directories that may each be a mount point.
+    pub fn directories(&self) -> [PathBuf; 4] {
+        [self.root.clone(), self.member(), self.wal.clone(), self.snap.clone()]
+    }
+
+    /// Returns whether the paths still lead to the directories that are locked.
+    pub fn is_locked(&self) -> bool {
+        self.locks.iter().all(|lock| lock.is_at_its_path())
     }
 
     /// Returns the path of the `member` directory.

@@ -5,28 +5,47 @@
 //! already in use.
 //!
 //! The directory has one file for each peer, named by its ID in hexadecimal. The file's existence
-//! is the record; its content is the version that the peer last advertised.
+//! is the record; its content is the version that the peer last advertised. Next to them is the
+//! member's [`RosterRecord`], which earlier releases skip without a warning.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use super::data_dir::DataDir;
 use super::disk::{Disk, DiskError};
-use crate::types::{MemberId, Version};
+use super::record_file::{RecordError, RecordFile as _};
+use super::roster::{HistoryStage, Roster, RosterRecord};
+use crate::types::{DirectoryId, MemberId, Version};
 
 /// The maximum length of a version string that is read.
 const VERSION_BYTES_MAX: usize = 32;
+const ROSTER_FILE: &str = "roster";
 
-/// The peers that have connected to this member. All methods except [`KnownPeers::versions`] block.
+/// The peers that have connected to this member. All methods that change it block.
 pub struct KnownPeers {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     versions: BTreeMap<MemberId, Version>,
+    history: RosterRecord,
+    /// Why the stored roster was ignored.
+    warning: Option<RecordError>,
+}
+
+/// Starts the roster of a new member, in place of that of an earlier one.
+pub fn init_roster(disk: &dyn Disk, dir: &DataDir, roster: Roster) -> Result<(), DiskError> {
+    create_dir(disk, &dir.peers())?;
+    RosterRecord { stage: HistoryStage::New, roster }.write(disk, &dir.peers().join(ROSTER_FILE))
+}
+
+fn create_dir(disk: &dyn Disk, dir: &Path) -> Result<(), DiskError> {
+    disk.create_dir(dir)?;
+    disk.sync_dir(dir.parent().unwrap_or(dir))
 }
 
 impl KnownPeers {
-    /// Loads the known peers from a data directory.
+    /// Loads the known peers from a data directory. Without a readable roster, the member adopts that
+    /// of the first peer.
     pub fn open(disk: &Arc<dyn Disk>, data_dir: &DataDir) -> Result<KnownPeers, DiskError> {
         let (dir, mut versions) = (data_dir.peers(), BTreeMap::new());
         if disk.exists(&dir)? {
@@ -40,7 +59,58 @@ impl KnownPeers {
                 versions.insert(MemberId(id), version.unwrap_or_default());
             }
         }
-        Ok(KnownPeers { disk: Arc::clone(disk), dir, versions })
+        let (history, warning) = match RosterRecord::read(&**disk, &dir.join(ROSTER_FILE)) {
+            Ok(history) => (history.unwrap_or_default(), None),
+            Err(RecordError::Disk(error)) => return Err(error),
+            Err(invalid) => (RosterRecord::default(), Some(invalid)),
+        };
+        Ok(KnownPeers { disk: Arc::clone(disk), dir, versions, history, warning })
+    }
+
+    /// Gives a new directory, which belongs to the member `own`, the ID `random`. Must precede any
+    /// contact with peers.
+    pub fn identify(&mut self, own: MemberId, random: DirectoryId) -> Result<(), DiskError> {
+        if self.history.stage != HistoryStage::New {
+            return Ok(());
+        }
+        let mut roster = self.history.roster.clone();
+        roster.add(own, random);
+        self.store(RosterRecord { stage: HistoryStage::Started, roster })
+    }
+
+    /// Returns why the stored roster was ignored, if it was.
+    pub fn warning(&self) -> Option<&RecordError> {
+        self.warning.as_ref()
+    }
+
+    /// Returns the stored roster and stage.
+    pub fn history(&self) -> &RosterRecord {
+        &self.history
+    }
+
+    /// Stores a later version of the roster durably. Does nothing for an earlier one.
+    pub fn record_roster(&mut self, roster: &Roster) -> Result<(), DiskError> {
+        if roster.size() <= self.history.roster.size() {
+            return Ok(());
+        }
+        self.store(RosterRecord { stage: self.history.stage.clone(), roster: roster.clone() })
+    }
+
+    /// Stores the stage durably.
+    pub fn set_stage(&mut self, stage: HistoryStage) -> Result<(), DiskError> {
+        if stage == self.history.stage {
+            return Ok(());
+        }
+        self.store(RosterRecord { stage, roster: self.history.roster.clone() })
+    }
+
+    fn store(&mut self, history: RosterRecord) -> Result<(), DiskError> {
+        if self.versions.is_empty() {
+            create_dir(&*self.disk, &self.dir)?;
+        }
+        history.write(&*self.disk, &self.dir.join(ROSTER_FILE))?;
+        self.history = history;
+        Ok(())
     }
 
     /// Returns each peer with its last known version.
@@ -54,8 +124,7 @@ impl KnownPeers {
             return Ok(());
         }
         if self.versions.is_empty() {
-            self.disk.create_dir(&self.dir)?;
-            self.disk.sync_dir(self.dir.parent().unwrap_or(&self.dir))?;
+            create_dir(&*self.disk, &self.dir)?;
         }
         let path = self.dir.join(format!("{id:x}"));
         let mut file = if self.disk.exists(&path)? {
@@ -74,8 +143,6 @@ impl KnownPeers {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
-
     use super::*;
     use crate::storage::sim_disk::{Crash, SimDisk};
 
@@ -89,6 +156,22 @@ mod tests {
         let sim = SimDisk::new();
         open(&sim).record(MemberId(0x0a5f), Version(0, 2, 10)).unwrap();
         assert_eq!(sim.contents(Path::new("/data/member/peers/a5f")).unwrap(), b"0.2.10\n");
+    }
+
+    #[test]
+    fn a_directory_keeps_its_first_id_and_survives_a_corrupt_roster() {
+        let sim = SimDisk::new();
+        let dir = DataDir::open(&sim, Path::new("/data"), None).unwrap();
+        init_roster(&sim, &dir, Roster::founded()).unwrap();
+        drop(dir);
+        for random in [7, 8] {
+            open(&sim).identify(MemberId(0xa), DirectoryId(random)).unwrap();
+            sim.crash(Crash::LoseAll);
+            assert_eq!(open(&sim).history().roster.to_string(), "0=0,a=7");
+        }
+        sim.corrupt(Path::new("/data/member/peers/roster"), |bytes| bytes[50] ^= 1);
+        let peers = open(&sim);
+        assert!(peers.warning().is_some() && *peers.history() == RosterRecord::default());
     }
 
     /// The first process is interrupted at each possible step, and the second records the peer

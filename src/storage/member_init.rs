@@ -17,8 +17,10 @@ use super::{
     disk::{Disk, DiskError},
     etcd_db::{self, EtcdDbError, ImportedDatabase},
     etcd_v2::{self, EtcdV2Error},
+    known_peers::init_roster,
     mvcc::{Member, Membership, RaiseRevisionError, State},
     rejoin_record::RejoinRecord,
+    roster::Roster,
     snapshot::{SnapshotDir, SnapshotError, SnapshotName, SnapshotReader},
     state_file::{self, StateFileError},
     wal::{Wal, WalError, WalMeta, WalOptions},
@@ -100,6 +102,8 @@ pub fn init_member(
     options: WalOptions,
 ) -> Result<(), MemberInitError> {
     check_never_had_log(disk, data_dir, state.applied_index)?;
+    let is_founder = !state.members().is_empty();
+    init_roster(&**disk, data_dir, if is_founder { Roster::founded() } else { Roster::default() })?;
     let snapshot_meta = state_file::meta_of(state, meta.cluster_id, meta.member_id);
     state_file::save(disk, data_dir.snap(), &snapshot_meta, state)?;
     Wal::create(Arc::clone(disk), data_dir.wal(), meta, options)?;
@@ -142,6 +146,7 @@ pub fn restore(
     }
     // An unfinished rejoin would otherwise resume, and move the restored files aside.
     RejoinRecord::remove(&**disk, &data_dir)?;
+    init_roster(&**disk, &data_dir, Roster::restored(&state))?;
     let wal_meta = WalMeta {
         cluster_id: cluster.id,
         member_id: own_id,

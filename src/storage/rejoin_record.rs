@@ -7,18 +7,14 @@
 //! The old files are moved into a `corrupt` subdirectory of the WAL and snapshot directories, so
 //! that they stay on their file systems.
 
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use serde::{Deserialize, Serialize};
 
 use super::data_dir::{CORRUPT_DIR, DataDir};
 use super::disk::{Disk, DiskError};
+use super::record_file::{RecordError, RecordFile};
 use crate::types::{ClusterId, MemberId, UnixNanos};
-
-/// The version of the record's encoding.
-const VERSION: u32 = 1;
-/// An upper bound on the size of a record.
-const BYTES_MAX: u64 = 8 << 20;
 
 /// How far a rejoin has got.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,44 +45,19 @@ pub struct RejoinRecord {
     pub corrupt_at: Option<UnixNanos>,
 }
 
-/// Why a record cannot be read.
-#[derive(Debug, thiserror::Error)]
-pub enum RejoinRecordError {
-    /// A disk operation failed.
-    #[error(transparent)]
-    Disk(#[from] DiskError),
-    /// The checksum or the version does not match.
-    #[error("{} is corrupt or was written by a newer version", .0.display())]
-    Invalid(PathBuf),
+impl RecordFile for RejoinRecord {
+    const TITLE: &str = "callboard rejoin record, version 1";
 }
 
 impl RejoinRecord {
     /// Reads the record of a data directory, if it has one.
-    pub fn load(disk: &dyn Disk, dir: &DataDir) -> Result<Option<Self>, RejoinRecordError> {
-        let path = dir.rejoin_record();
-        if !disk.exists(&path)? {
-            return Ok(None);
-        }
-        let file = disk.open_read_only(&path)?;
-        let mut bytes = vec![0; file.len()?.min(BYTES_MAX) as usize];
-        file.read_at(&mut bytes, 0)?;
-        // An earlier process may have been killed between renaming the file and syncing its name.
-        disk.sync_dir(&dir.member())?;
-        RejoinRecord::decode(&bytes).map(Some).ok_or(RejoinRecordError::Invalid(path))
+    pub fn load(disk: &dyn Disk, dir: &DataDir) -> Result<Option<Self>, RecordError> {
+        RejoinRecord::read(disk, &dir.rejoin_record())
     }
 
     /// Writes the record durably, replacing any earlier one.
     pub fn save(&self, disk: &dyn Disk, dir: &DataDir) -> Result<(), DiskError> {
-        let path = dir.rejoin_record();
-        let temporary = path.with_extension("tmp");
-        if disk.exists(&temporary)? {
-            disk.remove(&temporary)?;
-        }
-        let mut file = disk.create(&temporary)?;
-        file.write_at(self.encode().as_bytes(), 0)?;
-        file.sync_data()?;
-        disk.rename(&temporary, &path)?;
-        disk.sync_dir(&dir.member())
+        self.write(disk, &dir.rejoin_record())
     }
 
     /// Removes the record of a data directory, if it has one.
@@ -130,20 +101,6 @@ impl RejoinRecord {
         self.stage = stage;
         Ok(())
     }
-
-    fn encode(&self) -> String {
-        let json = serde_json::to_string(self).expect("plain data is encoded into memory");
-        format!("{}\n{json}\n", header(&json))
-    }
-
-    fn decode(bytes: &[u8]) -> Option<RejoinRecord> {
-        let (first, json) = str::from_utf8(bytes).ok()?.strip_suffix('\n')?.split_once('\n')?;
-        (first == header(json)).then(|| serde_json::from_str(json).ok())?
-    }
-}
-
-fn header(json: &str) -> String {
-    format!("callboard rejoin record, version {VERSION}, {:08x}", crc32c::crc32c(json.as_bytes()))
 }
 
 /// Removes the files in `dir`, if it exists.

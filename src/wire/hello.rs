@@ -1,6 +1,7 @@
 //! The peer handshake: the HTTP headers that identify the connecting member, and their validation
 //! by the accepting member. docs/peer-protocol.md describes the full request.
 
+use super::introduction::Introduction;
 use crate::types::{ClusterId, MemberId};
 
 /// The version of the peer protocol.
@@ -45,6 +46,8 @@ pub struct Hello {
     /// The connecting member's peer URLs. A lagging member may not know a new member yet, even if
     /// that member is already the leader. These URLs allow it to respond.
     pub peer_urls: Vec<String>,
+    /// Its history. `None` for releases before 0.3.0.
+    pub introduction: Option<Introduction>,
 }
 
 /// The membership status of a connecting peer, as known locally.
@@ -101,6 +104,18 @@ pub enum HelloError {
         /// The connecting member.
         from: MemberId,
     },
+    /// The two members have the same cluster ID, but different histories.
+    #[error("this member has a different history under the same cluster ID")]
+    DifferentHistory,
+    /// This member cannot tell yet whether the two have the same history.
+    #[error("this member is starting")]
+    Starting,
+    /// The connecting member could not be recorded on disk, for this reason.
+    #[error("cannot record the peer: {0}")]
+    NotRecorded(String),
+    /// The connecting member is recorded here, but not yet by a quorum.
+    #[error("a new member must connect to a quorum first")]
+    NotWitnessed,
 }
 
 impl HelloError {
@@ -110,7 +125,9 @@ impl HelloError {
             HelloError::Header { .. } => 400,
             HelloError::WrongCluster { .. }
             | HelloError::NotAddressed { .. }
-            | HelloError::Protocol { .. } => 412,
+            | HelloError::Protocol { .. }
+            | HelloError::DifferentHistory => 412,
+            HelloError::Starting | HelloError::NotRecorded(_) | HelloError::NotWitnessed => 503,
             HelloError::UnknownMember { .. } => 403,
             HelloError::RemovedMember { .. } => 410,
         }
@@ -119,19 +136,21 @@ impl HelloError {
 
 impl Hello {
     /// Returns the request headers.
-    pub fn headers(&self) -> [(&'static str, String); 6] {
-        [
+    pub fn headers(&self) -> Vec<(&'static str, String)> {
+        let mut headers = vec![
             (CLUSTER_ID, format!("{:x}", self.cluster)),
             (FROM, format!("{:x}", self.from)),
             (TO, format!("{:x}", self.to)),
             (PROTOCOL_VERSION, self.protocol.to_string()),
             (SERVER_VERSION, self.server_version.clone()),
             (PEER_URLS, self.peer_urls.join(",")),
-        ]
+        ];
+        headers.extend(self.introduction.iter().flat_map(Introduction::headers));
+        headers
     }
 
     /// Reads the message from request headers. `header` returns the value of a header.
-    /// [`SERVER_VERSION`] and [`PEER_URLS`] may be missing.
+    /// [`SERVER_VERSION`], [`PEER_URLS`] and the introduction may be missing.
     pub fn parse<'a>(header: impl Fn(&str) -> Option<&'a str>) -> Result<Hello, HelloError> {
         let hex = |name: &'static str| {
             let digits = |text: &&str| text.bytes().all(|byte| byte.is_ascii_hexdigit());
@@ -152,6 +171,8 @@ impl Hello {
             protocol,
             server_version: text(SERVER_VERSION).to_owned(),
             peer_urls: urls.map(str::to_owned).collect(),
+            introduction: Introduction::parse(&header)
+                .map_err(|it| HelloError::Header { name: it.0 })?,
         })
     }
 
@@ -196,6 +217,7 @@ mod tests {
             protocol: PROTOCOL,
             server_version: "0.1.0".to_owned(),
             peer_urls: vec!["http://a:2380".to_owned(), "http://a:2381".to_owned()],
+            introduction: Some(Introduction::default()),
         }
     }
 

@@ -10,6 +10,7 @@ pub mod error;
 pub mod forwarded;
 pub mod frame;
 pub mod hello;
+pub mod introduction;
 pub mod lease;
 pub mod message;
 pub mod pack;

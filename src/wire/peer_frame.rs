@@ -56,6 +56,9 @@ pub enum PeerFrame {
     LeaseRequests(LeaseRequestBatch),
     /// The leader's responses to lease requests.
     LeaseResponses(LeaseResponseBatch),
+    /// The text of the sender's roster, which has grown. Sent only to a peer that has introduced
+    /// itself.
+    Roster(Bytes),
 }
 
 /// Returns the maximum payload size that a member sends, given that its entries and proposals are
@@ -82,6 +85,7 @@ pub fn encode(frame: &PeerFrame, out: &mut Vec<u8>) {
         }),
         PeerFrame::LeaseRequests(requests) => put_frame(out, 7, |out| requests.encode(out)),
         PeerFrame::LeaseResponses(responses) => put_frame(out, 8, |out| responses.encode(out)),
+        PeerFrame::Roster(text) => put_frame(out, 9, |out| put_bin(out, text)),
     }
 }
 
@@ -168,7 +172,7 @@ fn put_batches<T>(
 
 /// Returns whether frames of this kind and version can be decoded.
 pub(super) fn is_known(kind: u8, version: u8) -> bool {
-    (1..=8).contains(&kind) && version == VERSION
+    (1..=9).contains(&kind) && version == VERSION
 }
 
 /// Decodes the payload of a known kind.
@@ -186,7 +190,8 @@ pub(super) fn decode(kind: u8, payload: Bytes) -> Result<PeerFrame, MsgpackError
             PeerFrame::StateHash(StateHash { index, hash: reader.uint("hash")? })
         }
         7 => PeerFrame::LeaseRequests(LeaseRequestBatch::decode(&mut reader)?),
-        _ => PeerFrame::LeaseResponses(LeaseResponseBatch::decode(&mut reader)?),
+        8 => PeerFrame::LeaseResponses(LeaseResponseBatch::decode(&mut reader)?),
+        _ => PeerFrame::Roster(reader.bin("roster")?),
     };
     reader.end()?;
     Ok(frame)

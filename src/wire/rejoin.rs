@@ -3,13 +3,16 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::types::{ClusterId, MemberId};
+use crate::{
+    storage::roster::Roster,
+    types::{ClusterId, MemberId},
+};
 
 /// The path at which the peer port accepts a [`RejoinRequest`] as JSON.
 pub const REJOIN_PATH: &str = "/raft/rejoin";
 
 /// The body of `POST /raft/rejoin`. Repeating a request is harmless.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinRequest {
     /// The ID of the cluster.
     pub cluster: ClusterId,
@@ -22,6 +25,13 @@ pub struct RejoinRequest {
     /// The ID from [`RejoinResponse::Agreed`], once the sender has stored it durably. Nothing is
     /// changed without it.
     pub successor: Option<MemberId>,
+    /// The number with which the sender responds on its peer port. `None` for release 0.2.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub process: Option<u64>,
+    /// The roster of the files that the sender would move aside. Only a leader of the same history
+    /// may replace them.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub roster: Option<Roster>,
 }
 
 /// The response to a [`RejoinRequest`].
@@ -50,8 +60,8 @@ pub enum RejoinResponse {
 )]
 #[serde(rename_all = "snake_case")]
 pub enum RejoinRejection {
-    /// The receiver belongs to a different cluster.
-    #[error("the peers that respond belong to a different cluster")]
+    /// The receiver belongs to a different cluster or history.
+    #[error("the peers that respond belong to a different cluster, or have a different history")]
     OtherCluster,
     /// The receiver is not the leader.
     #[error("no leader responds; the other members must have a quorum")]
@@ -65,6 +75,9 @@ pub enum RejoinRejection {
     /// The old ID is responding, or was until a moment ago.
     #[error("the old member ID has not been silent for an election timeout")]
     NotSilent,
+    /// The sender may be a second process with the configuration of a member that is merely down.
+    #[error("the leader does not reach this process at the member's peer URLs")]
+    NotAtPeerUrl,
     /// A learner that may be another member's replacement has not been promoted.
     #[error("another replacement is in progress, or a learner was added but has not started")]
     OtherReplacement,
@@ -90,7 +103,7 @@ mod tests {
             member: MemberId(1),
             name: "a".to_owned(),
             peer_urls: vec!["http://a:2380".to_owned()],
-            successor: None,
+            ..RejoinRequest::default()
         };
         let json =
             r#"{"cluster":9,"member":1,"name":"a","peer_urls":["http://a:2380"],"successor":null}"#;

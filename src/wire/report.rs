@@ -1,11 +1,14 @@
 //! The report sent to a member that has no data and is checking whether its ID is still unused.
 
-use std::collections::BTreeSet;
+use std::{collections::BTreeSet, fmt};
 
 use serde::{Deserialize, Serialize};
 
 use crate::{
-    storage::mvcc::{Member, State},
+    storage::{
+        mvcc::{Member, State},
+        roster::Roster,
+    },
     types::{ClusterId, Index, MemberId},
 };
 
@@ -25,6 +28,32 @@ pub enum PeerReport {
     Running(ClusterView),
 }
 
+/// The body of status 503 from a member that cannot report: it is loading its data, or it has
+/// corrupt data or is being replaced.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Busy {
+    /// A random number that identifies the process. `None` for release 0.2.0.
+    pub process: Option<u64>,
+}
+
+impl Busy {
+    const TEXT: &str = "this member is bootstrapping\n";
+
+    /// Parses a body. Returns `None` for that of another server, such as a proxy.
+    pub fn parse(body: &[u8]) -> Option<Busy> {
+        let rest = str::from_utf8(body).ok()?.strip_prefix(Busy::TEXT)?;
+        let process = rest.trim_end().strip_prefix("process ").and_then(|it| it.parse().ok());
+        Some(Busy { process })
+    }
+}
+
+impl fmt::Display for Busy {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(Busy::TEXT)?;
+        self.process.map_or(Ok(()), |process| writeln!(f, "process {process}"))
+    }
+}
+
 /// One member's view of the cluster, which may be stale.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
@@ -38,25 +67,38 @@ pub struct ClusterView {
     pub is_linearizable: bool,
     /// The members. Empty if the reporter has joined and is waiting for its first snapshot.
     pub members: Vec<Member>,
-    /// The peers that have ever connected to the reporter, except removed ones.
+    /// The peers that have ever connected to the reporter or are in its roster, except removed ones.
     pub connected: BTreeSet<MemberId>,
+    /// The reporter's roster. Empty for releases before 0.3.0.
+    #[serde(default)]
+    pub roster: Roster,
+    /// Whether `members` includes every membership change in the reporter's log. False for releases
+    /// before 0.3.0, which also accept members that no quorum has recorded.
+    #[serde(default)]
+    pub is_settled: bool,
 }
 
 impl ClusterView {
     /// Returns the view of the member `reporter`, to which the peers `connected` have connected.
+    /// `last_change` is the index of the last membership change in its log.
     pub fn new(
         cluster: ClusterId,
         reporter: MemberId,
         state: &State,
         connected: impl Iterator<Item = MemberId>,
+        roster: Roster,
+        last_change: Index,
     ) -> ClusterView {
+        let is_peer = |id: &MemberId| *id != reporter && !state.membership().removed().contains(id);
         ClusterView {
             cluster,
             reporter: Some(reporter),
             applied: Some(state.applied_index),
             is_linearizable: false,
             members: state.members().to_vec(),
-            connected: connected.filter(|id| !state.membership().removed().contains(id)).collect(),
+            connected: connected.chain(roster.members()).filter(is_peer).collect(),
+            roster,
+            is_settled: state.applied_index >= last_change,
         }
     }
 
@@ -78,7 +120,8 @@ mod tests {
         let peer_urls = vec!["http://a:2380".to_owned()];
         let state =
             State::bootstrap(vec![Member { id: MemberId(1), peer_urls, ..Member::default() }]);
-        let view = ClusterView::new(ClusterId(9), MemberId(1), &state, [MemberId(2)].into_iter());
+        let (connected, roster) = ([MemberId(2)].into_iter(), "1=7,3=8".parse().unwrap());
+        let view = ClusterView::new(ClusterId(9), MemberId(1), &state, connected, roster, Index(0));
         for (report, json) in [
             (PeerReport::Empty { cluster: Some(ClusterId(9)) }, r#"{"state":"empty","cluster":9}"#),
             (
@@ -87,12 +130,24 @@ mod tests {
                     r#"{"state":"running","cluster":9,"reporter":1,"applied":1,"#,
                     r#""is_linearizable":false,"members":[{"id":1,"name":"","#,
                     r#""peer_urls":["http://a:2380"],"client_urls":[],"learner":false}],"#,
-                    r#""connected":[2]}"#
+                    r#""connected":[2,3],"roster":"1=7,3=8","is_settled":true}"#
                 ),
             ),
         ] {
             assert_eq!(serde_json::to_string(&report).unwrap(), json);
             assert_eq!(serde_json::from_str::<PeerReport>(json).unwrap(), report);
+        }
+    }
+
+    #[test]
+    fn only_a_member_is_taken_for_busy() {
+        for (body, expected) in [
+            ("this member is bootstrapping\nprocess 7\n", Some(Busy { process: Some(7) })),
+            ("this member is bootstrapping\n", Some(Busy { process: None })),
+            ("no healthy upstream", None),
+        ] {
+            assert_eq!(Busy::parse(body.as_bytes()), expected);
+            assert!(expected.is_none_or(|busy| busy.to_string() == body));
         }
     }
 }

@@ -12,7 +12,7 @@ use crate::support::server::{Server, free_addrs};
 use callboard::admission::{Admission, AdmissionError, Applicant};
 use callboard::bootstrap::client::{Client, ClientError};
 use callboard::bootstrap::{
-    Bootstrap, BootstrapError, InitialMembership, admit, from_dns, resolve, resolve_with,
+    Bootstrap, BootstrapError, InitialMembership, PeerProbe, from_dns, resolve, resolve_with,
 };
 use callboard::config::{self, Config, Url, env::Variables, flags};
 use callboard::identity::{cluster_id, member_id};
@@ -51,7 +51,15 @@ fn applicant(bootstrap: Result<Bootstrap, BootstrapError>) -> Applicant {
 }
 
 fn apply(applicant: Applicant) -> Result<InitialMembership, AdmissionError> {
-    run(admit(&mut Admission::new(applicant), Dialer::with_system_roots()))
+    let (mut admission, mut probe) =
+        (Admission::new(applicant), PeerProbe::new(Dialer::with_system_roots()));
+    run(async {
+        loop {
+            if let Some(initial) = probe.admit(&mut admission).await? {
+                return Ok(initial);
+            }
+        }
+    })
 }
 
 /// Starts an HTTP server that calls `respond` with target and body of each request, and returns its

@@ -9,11 +9,6 @@ use crate::support::http::Request;
 const WAITING: &str = "is waiting for these peers";
 const BOOTSTRAPPED: &str = "has already been bootstrapped";
 
-fn wipe(cluster: &mut Cluster, n: usize) {
-    cluster.member(n).kill();
-    fs::remove_dir_all(cluster.member(n).data_dir()).unwrap();
-}
-
 fn assert_fails_with(cluster: &mut Cluster, n: usize, text: &str) {
     assert!(!cluster.member(n).wait_exit().success());
     let log = cluster.member(n).log();
@@ -30,7 +25,7 @@ fn wiped_member_does_not_elect_a_stale_one() {
         cluster.member(stale).kill();
         cluster.put(leader, "/acknowledged", "yes");
         cluster.member(leader).kill();
-        wipe(&mut cluster, wiped);
+        cluster.wipe(wiped);
         // Without any peer it cannot find out.
         cluster.member(wiped).spawn_with(&[state]);
         cluster.member(wiped).wait_for_log(WAITING);
@@ -43,36 +38,18 @@ fn wiped_member_does_not_elect_a_stale_one() {
 }
 
 #[test]
-fn two_wiped_members_do_not_found_a_second_cluster() {
-    let mut cluster = Cluster::start(3, &FAST);
+fn two_wiped_members_that_wait_for_all_founders_do_not_found_a_second_cluster() {
+    let mut cluster = Cluster::start(3, &[&FAST[..], &["--wait-for-all-founders"]].concat());
     cluster.put(0, "/k", "v");
     cluster.agree();
     cluster.member(0).kill();
     for n in [1, 2] {
-        wipe(&mut cluster, n);
+        cluster.wipe(n);
     }
     (1..3).for_each(|n| cluster.member(n).spawn());
     (1..3).for_each(|n| cluster.member(n).wait_for_log(WAITING));
     cluster.member(0).spawn();
     (1..3).for_each(|n| assert_fails_with(&mut cluster, n, BOOTSTRAPPED));
-}
-
-#[test]
-fn new_cluster_forms_when_its_last_founder_starts() {
-    let mut cluster = Cluster::stopped(3, &FAST);
-    (0..2).for_each(|n| cluster.member(n).spawn());
-    (0..2).for_each(|n| cluster.member(n).wait_for_log(WAITING));
-    cluster.member(2).spawn();
-    (0..3).for_each(|n| cluster.member(n).wait_ready());
-}
-
-#[test]
-fn quorum_of_founders_is_enough_with_the_unsafe_option() {
-    let mut cluster = Cluster::stopped(3, &FAST);
-    (0..2).for_each(|n| cluster.member(n).spawn_with(&["--unsafe-quorum-bootstrap"]));
-    cluster.put(0, "/k", "v");
-    cluster.member(2).restart();
-    assert_eq!(cluster.get(2, "/k").as_deref(), Some("v"));
 }
 
 /// Without a quorum nothing is committed, so only the record of connected peers shows the start.
@@ -82,9 +59,10 @@ fn member_that_never_published_itself_is_remembered() {
         Cluster::stopped(3, &["--heartbeat-interval=100", "--election-timeout=50000"]);
     (0..3).for_each(|n| cluster.member(n).spawn());
     let peers = cluster.member(0).data_dir().join("member/peers");
-    cluster.eventually(0, |_| (fs::read_dir(&peers).ok()?.count() == 2).then_some(()));
+    // One file for each peer, and the roster.
+    cluster.eventually(0, |_| (fs::read_dir(&peers).ok()?.count() == 3).then_some(()));
     cluster.member(1).kill();
-    wipe(&mut cluster, 2);
+    cluster.wipe(2);
     cluster.member(0).kill();
     cluster.member(0).spawn();
     cluster.member(2).spawn();
@@ -103,7 +81,7 @@ fn empty_members_do_not_bootstrap_next_to_a_restored_one() {
     assert!(saved.status.success(), "{saved:?}");
     let initial = cluster.initial_cluster().to_owned();
     let urls: Vec<&str> = initial.split(',').map(|pair| pair.split_once('=').unwrap().1).collect();
-    (0..3).for_each(|n| wipe(&mut cluster, n));
+    (0..3).for_each(|n| cluster.wipe(n));
     let restored = callboard()
         .args(["snapshot", "restore", "--name=n0", "--data-dir"])
         .args([cluster.member(0).data_dir(), file])
@@ -114,15 +92,15 @@ fn empty_members_do_not_bootstrap_next_to_a_restored_one() {
     assert!(restored.status.success(), "{restored:?}");
     cluster.member(0).restart();
     (1..3).for_each(|n| cluster.member(n).spawn());
-    (1..3).for_each(|n| assert_fails_with(&mut cluster, n, "no new cluster is started next to it"));
+    (1..3).for_each(|n| cluster.member(n).wait_for_log("no new cluster is started next to it"));
 
     // Once it has been added, it joins with its unchanged flags.
     let add = Request::new("POST", "/v2/members")
         .header("Content-Type", "application/json")
         .body(format!(r#"{{"peerURLs":["{}"]}}"#, urls[1]));
     assert_eq!(cluster.client(0).send(&add).unwrap().status(), 201);
-    cluster.member(1).restart();
     assert_eq!(cluster.get(1, "/k").as_deref(), Some("v"));
+    assert!(!cluster.member(2).data_dir().exists());
 }
 
 #[test]

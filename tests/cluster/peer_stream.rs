@@ -26,7 +26,7 @@ use callboard::{
     },
     command::{Command, MemberChange, Proposal, ProposalId},
     http::{
-        peer::{PeerApiContext, Rejections, Streams, server, snapshot::UploadContext},
+        peer::{PeerApiContext, Rejections, Streams, server},
         server::accept::SourceCheck,
     },
     metrics::MailboxMetrics as _,
@@ -42,7 +42,7 @@ use callboard::{
     types::{ClusterId, Index, LeaseId, MemberId, Term, UnixNanos},
     wire::{
         self, Forward, Hello, LeaseRequest, LeaseRequestBatch, LeaseResponseBatch, LeaseState,
-        PeerFrame, PeerStanding, hello::PROTOCOL,
+        PeerFrame, hello::PROTOCOL,
     },
 };
 use raft::eraftpb::{Entry, Message, MessageType};
@@ -93,6 +93,7 @@ fn members(addresses: &[(u64, SocketAddr)]) -> Vec<Member> {
         id: MemberId(id),
         name: format!("n{id}"),
         peer_urls: vec![format!("http://{address}")],
+        client_urls: vec!["http://127.0.0.1:9".to_owned()],
         ..Member::default()
     };
     addresses.iter().map(member).collect()
@@ -123,11 +124,7 @@ fn start_member(
         mailbox_limiter: MailboxLimiter::new("peer-inbox", capacity),
         payload_max: 4 << 20,
         idle_timeout: Duration::from_secs(5),
-        snapshot: UploadContext {
-            published: Arc::clone(&published),
-            receiver: receiver(),
-            standing: Box::new(|_| PeerStanding::Unknown),
-        },
+        snapshot: receiver(),
         contact: Box::new(|_, _| {}),
         link_changed: Box::new(|_, _| {}),
         source_check: SourceCheck::Any,
@@ -324,6 +321,7 @@ async fn send_handshake(address: SocketAddr, hello: &Hello) -> (String, TcpStrea
 
 fn hello(from: u64, to: u64) -> Hello {
     Hello {
+        introduction: None,
         cluster: CLUSTER,
         from: MemberId(from),
         to: MemberId(to),

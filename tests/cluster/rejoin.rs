@@ -10,20 +10,16 @@ use std::thread;
 use crate::support::clock::poll;
 use crate::support::cluster::{Cluster, FAST, SETTLE};
 use crate::support::http::{Client, Request};
-use crate::support::server::free_addrs;
+use crate::support::server::{Server, free_addrs};
 
 const MARKER: &str = "a value to corrupt";
+const READY: &str = "ready to serve client requests";
 
 fn start(size: usize) -> Cluster {
     let cluster = Cluster::start(size, &[&FAST[..], &["--auto-rejoin"]].concat());
     cluster.put(0, "/marker", MARKER);
     cluster.agree();
     cluster
-}
-
-fn wipe(cluster: &mut Cluster, n: usize) {
-    cluster.member(n).kill();
-    fs::remove_dir_all(cluster.member(n).data_dir()).unwrap();
 }
 
 /// Stops a member and flips a bit in its WAL. Returns the file and its new contents.
@@ -83,8 +79,23 @@ fn each_member_is_wiped_in_turn_under_load() {
         });
         let stop = StopOnDrop(&is_done);
         for n in 0..3 {
-            wipe(&mut cluster, n);
-            cluster.member(n).restart(); // a learner is not ready
+            cluster.wipe(n);
+            // Each of the signals that a rolling replacement may wait for means that the member votes.
+            let readiness = cluster.member(n).log().matches(READY).count();
+            cluster.member(n).spawn();
+            match n {
+                0 => cluster.member(n).wait_ready(),
+                1 => cluster.eventually(n, |client| {
+                    (client.get("/health").ok()?.status() == 200).then_some(())
+                }),
+                _ => {
+                    while cluster.member(n).log().matches(READY).count() == readiness {
+                        assert!(cluster.member(n).exited().is_none());
+                    }
+                }
+            }
+            let members = cluster.eventually(n, |client| client.get("/v2/members").ok());
+            assert!(!members.text().contains("isLearner"), "{}", members.text());
         }
         drop(stop);
         writer.join().unwrap()
@@ -144,7 +155,7 @@ fn corrupt_member_rejoins_once_a_day_and_reports_each_step() {
 fn nothing_happens_without_a_quorum() {
     let mut cluster = start(3);
     let members = ids(&cluster, 0);
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     let (path, bytes) = corrupt(&mut cluster, 2);
     (1..3).for_each(|n| cluster.member(n).spawn());
     (1..3).for_each(|n| cluster.member(n).wait_for_log("the other members must have a quorum"));
@@ -155,7 +166,7 @@ fn nothing_happens_without_a_quorum() {
 #[test]
 fn nothing_happens_in_a_cluster_of_one_or_two() {
     let mut cluster = start(2);
-    wipe(&mut cluster, 1);
+    cluster.wipe(1);
     cluster.member(1).spawn();
     cluster.member(1).wait_for_log("fewer than three voting members");
     assert!(ids(&cluster, 0).len() == 2 && !cluster.member(1).data_dir().exists());
@@ -165,6 +176,29 @@ fn nothing_happens_in_a_cluster_of_one_or_two() {
     cluster.member(0).spawn();
     assert_fails_with(&mut cluster, 0, "not rejoining");
     assert!(fs::read(path).unwrap() == bytes);
+}
+
+#[test]
+fn clone_does_not_evict_a_member_that_is_restarting() {
+    let mut cluster = start(3);
+    let members = ids(&cluster, 0);
+    let [client, peer] = free_addrs();
+    let own = cluster.initial_cluster().rsplit_once('=').unwrap().1;
+    let mut clone = Server::of_flags(client, peer, |data_dir| {
+        let flags = format!(
+            "serve --name=n2 --auto-rejoin --data-dir={} --listen-client-urls=http://{client} \
+             --advertise-client-urls=http://{client} --listen-peer-urls=http://{peer} \
+             --initial-advertise-peer-urls={own} --initial-cluster={}",
+            data_dir.display(),
+            cluster.initial_cluster()
+        );
+        flags.split(' ').map(str::to_owned).collect()
+    });
+    clone.spawn();
+    cluster.member(2).terminate();
+    clone.wait_for_log("the leader does not reach this process");
+    cluster.member(2).restart();
+    assert!(ids(&cluster, 2) == members && !clone.data_dir().exists());
 }
 
 #[test]
@@ -178,7 +212,7 @@ fn member_that_an_operator_removed_stays_out() {
     cluster.member(2).spawn();
     assert_fails_with(&mut cluster, 2, "not rejoining");
     assert!(fs::read(path).unwrap() == bytes);
-    wipe(&mut cluster, 2);
+    cluster.wipe(2);
     cluster.member(2).spawn();
     assert_fails_with(&mut cluster, 2, "no new cluster is started next to it");
     assert_eq!(ids(&cluster, 0).len(), 2);
@@ -195,7 +229,7 @@ fn lost_log_is_replaced_and_the_old_volume_is_rejected() {
     cluster.member(2).restart();
     let members = ids(&cluster, 2);
 
-    wipe(&mut cluster, 2);
+    cluster.wipe(2);
     fs::rename(&old, &data).unwrap();
     cluster.member(2).spawn();
     assert_fails_with(&mut cluster, 2, "removed from the cluster or replaced");
@@ -229,7 +263,7 @@ fn old_flags_leave_the_directory_usable_during_a_manual_replacement() {
     let mut cluster = Cluster::start(3, &FAST);
     cluster.put(0, "/marker", MARKER);
     cluster.agree();
-    wipe(&mut cluster, 2);
+    cluster.wipe(2);
     cluster.member(2).spawn();
     assert_fails_with(&mut cluster, 2, "--auto-rejoin");
 

@@ -11,7 +11,7 @@ use callboard::actors::peer::snapshot_sender::{SnapshotSender, SnapshotSenderDep
 use callboard::actors::snapshotter::driver::metadata_of;
 use callboard::actors::snapshotter::{receiver, upload::SnapshotUpload};
 use callboard::command::{Command, Proposal, ProposalId, V2Command, V2Op, V2Write};
-use callboard::http::peer::snapshot::{UploadContext, handle};
+use callboard::http::peer::snapshot::handle;
 use callboard::published::{MemberIdentity, PublishedState};
 use callboard::storage::disk::{Disk, RealDisk};
 use callboard::storage::mvcc::{Member, State, codec};
@@ -20,7 +20,7 @@ use callboard::storage::state_file;
 use callboard::tls::Dialer;
 use callboard::types::{ClusterId, Index, MemberId, Term, UnixNanos};
 use callboard::wire::Hello;
-use callboard::wire::PeerStanding;
+
 use callboard::wire::hello::PROTOCOL;
 use hyper::{server::conn::http1, service::service_fn};
 use hyper_util::rt::TokioIo;
@@ -89,11 +89,7 @@ fn upload_config() -> UploadConfig {
 }
 
 /// Starts both. Must be called within a `LocalSet`.
-fn start_upload_test(
-    config: UploadConfig,
-    standing: PeerStanding,
-    cluster: ClusterId,
-) -> TestUpload {
+fn start_upload_test(config: UploadConfig) -> TestUpload {
     let dir = tempfile::tempdir().unwrap();
     let identity = MemberIdentity { cluster_id: CLUSTER, member_id: TO, name: String::new() };
     let published = PublishedState::new(identity, state(0));
@@ -105,11 +101,6 @@ fn start_upload_test(
         arrived: Box::new(move |message, state| arrived_sender.send((message, state)).unwrap()),
     })
     .unwrap();
-    let api = Arc::new(UploadContext {
-        published: Arc::clone(&published),
-        receiver,
-        standing: Box::new(move |_| standing),
-    });
     // Each disconnect loses the data in the socket buffers. With large buffers, a slow receiver
     // would appear to start over.
     let socket = TcpSocket::new_v4().unwrap();
@@ -119,10 +110,13 @@ fn start_upload_test(
     let address = listener.local_addr().unwrap();
     tokio::task::spawn_local(async move {
         while let Ok((stream, _)) = listener.accept().await {
-            let api = Arc::clone(&api);
+            let receiver = receiver.clone();
             tokio::task::spawn_local(async move {
-                let serve = service_fn(async |request| {
-                    Ok::<_, std::convert::Infallible>(handle(&api, request).await)
+                let serve = service_fn(async |request: hyper::Request<_>| {
+                    let hello = Hello::parse(|name| request.headers().get(name)?.to_str().ok());
+                    Ok::<_, std::convert::Infallible>(
+                        handle(&receiver, hello.unwrap(), request).await,
+                    )
                 });
                 _ = http1::Builder::new().serve_connection(TokioIo::new(stream), serve).await;
             });
@@ -130,12 +124,13 @@ fn start_upload_test(
     });
     let (report, sent) = mpsc::unbounded_channel();
     let hello = move |to| Hello {
-        cluster,
+        cluster: CLUSTER,
         from: FROM,
         to,
         protocol: PROTOCOL,
         server_version: String::new(),
         peer_urls: Vec::new(),
+        introduction: None,
     };
     let sender = SnapshotSender::new(SnapshotSenderDeps {
         dir: folder(&dir, "from"),
@@ -228,7 +223,7 @@ fn run(test: impl Future<Output = ()>) {
 #[test]
 fn an_interrupted_upload_continues_where_it_stopped() {
     run(async {
-        let mut upload = start_upload_test(upload_config(), PeerStanding::Member, CLUSTER);
+        let mut upload = start_upload_test(upload_config());
         let state_to_send = state(500);
         let (message, len) = write_snapshot(&upload.dir, &state_to_send, CLUSTER);
         assert!(len > 30_000_000, "{len}");
@@ -266,7 +261,7 @@ fn an_interrupted_upload_continues_where_it_stopped() {
 #[test]
 fn a_corrupt_chunk_is_rejected_and_sent_again() {
     run(async {
-        let mut upload = start_upload_test(upload_config(), PeerStanding::Member, CLUSTER);
+        let mut upload = start_upload_test(upload_config());
         let state_to_send = state(100);
         let (message, len) = write_snapshot(&upload.dir, &state_to_send, CLUSTER);
         let (url, count) = proxy(upload.address, vec![ConnectionFault::Flip(3_000_000)]).await;
@@ -282,35 +277,14 @@ fn a_corrupt_chunk_is_rejected_and_sent_again() {
 }
 
 #[test]
-fn uploads_with_a_wrong_cluster_or_member_are_rejected() {
+fn a_snapshot_of_another_cluster_is_rejected() {
     run(async {
-        let other = ClusterId(8);
-        for (standing, cluster, file, to) in [
-            (PeerStanding::Member, other, CLUSTER, TO),
-            (PeerStanding::Member, CLUSTER, other, TO),
-            (PeerStanding::Member, CLUSTER, CLUSTER, MemberId(3)),
-            (PeerStanding::Unknown, CLUSTER, CLUSTER, TO),
-            (PeerStanding::Removed, CLUSTER, CLUSTER, TO),
-        ] {
-            let mut upload = start_upload_test(upload_config(), standing, cluster);
-            let (message, _) = write_snapshot(&upload.dir, &state(3), file);
-            upload.sender.send(to, vec![format!("http://{}", upload.address)], message);
-            assert_eq!(
-                upload.sent.recv().await,
-                Some((
-                    to,
-                    if file == other {
-                        UploadOutcome::Invalid(Index(3))
-                    } else {
-                        UploadOutcome::Failed
-                    }
-                )),
-                "{standing:?} {cluster} {file}"
-            );
-            assert!(upload.arrived.try_recv().is_err());
-            let files = RealDisk.list(&upload.dir.path().join("to")).unwrap();
-            assert_eq!(files, [""; 0]);
-        }
+        let mut upload = start_upload_test(upload_config());
+        let (message, _) = write_snapshot(&upload.dir, &state(3), ClusterId(8));
+        upload.sender.send(TO, vec![format!("http://{}", upload.address)], message);
+        assert_eq!(upload.sent.recv().await, Some((TO, UploadOutcome::Invalid(Index(3)))));
+        assert!(upload.arrived.try_recv().is_err());
+        assert_eq!(RealDisk.list(&upload.dir.path().join("to")).unwrap(), [""; 0]);
     });
 }
 
@@ -318,7 +292,7 @@ fn uploads_with_a_wrong_cluster_or_member_are_rejected() {
 fn a_missing_file_or_unreachable_peer_is_reported_once() {
     run(async {
         let config = UploadConfig { attempts: 2, ..upload_config() };
-        let mut upload = start_upload_test(config, PeerStanding::Member, CLUSTER);
+        let mut upload = start_upload_test(config);
         let (message, _) = write_snapshot(&upload.dir, &state(3), CLUSTER);
         let nobody = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let url = format!("http://{}", nobody.local_addr().unwrap());
@@ -338,7 +312,7 @@ fn a_missing_file_or_unreachable_peer_is_reported_once() {
 #[test]
 fn concurrent_uploads_are_all_reported() {
     run(async {
-        let mut upload = start_upload_test(upload_config(), PeerStanding::Member, CLUSTER);
+        let mut upload = start_upload_test(upload_config());
         let (older, _) = write_snapshot(&upload.dir, &state(50), CLUSTER);
         let state_to_send = state(100);
         let (newer, _) = write_snapshot(&upload.dir, &state_to_send, CLUSTER);
@@ -384,7 +358,7 @@ async fn start_stalled_peer() -> (String, Arc<Mutex<Vec<TcpStream>>>) {
 #[test]
 fn a_cancelled_upload_stops_immediately() {
     run(async {
-        let mut upload = start_upload_test(upload_config(), PeerStanding::Member, CLUSTER);
+        let mut upload = start_upload_test(upload_config());
         let (message, _) = write_snapshot(&upload.dir, &state(500), CLUSTER);
         let (url, connections) = start_stalled_peer().await;
         let (cancel, wanted) = oneshot::channel();
@@ -415,7 +389,7 @@ fn an_upload_to_a_stalled_peer_uses_little_memory() {
     run(async {
         let config =
             UploadConfig { attempts: 1, stall_timeout: Duration::from_secs(1), ..upload_config() };
-        let mut upload = start_upload_test(config, PeerStanding::Member, CLUSTER);
+        let mut upload = start_upload_test(config);
         let (message, len) = write_snapshot(&upload.dir, &state(500), CLUSTER);
         let (url, connections) = start_stalled_peer().await;
         upload.sender.send(TO, vec![url], message);

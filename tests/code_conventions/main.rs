@@ -29,7 +29,7 @@ const IMPORTS: [(&str, &str); 23] = [
     ("telemetry", "config"),
     ("storage", "types command"),
     ("backup_target", "types storage"),
-    ("published", "types command storage"),
+    ("published", "types command storage wire identity"),
     ("wire", "types command storage"),
     ("admission", "types command storage wire identity"),
     ("bootstrap", "types storage wire admission clock identity net tls config"),

@@ -142,6 +142,7 @@ fn frames() -> Vec<(&'static str, PeerFrame)> {
         ("state_hash", PeerFrame::StateHash(StateHash { index: Index(70_000), hash: 1 << 63 })),
         ("lease_requests", PeerFrame::LeaseRequests(requests)),
         ("lease_responses", PeerFrame::LeaseResponses(responses)),
+        ("roster", PeerFrame::Roster(Bytes::from_static(b"0=0,a=c0ffee"))),
     ]
 }
 
@@ -258,7 +259,7 @@ fn every_flipped_bit_is_detected() {
 #[test]
 fn unknown_and_oversized_frames_are_permanent_errors() {
     let error = |bytes: &[u8]| decode_frames(bytes, 7, 100).unwrap_err();
-    for (kind, version) in [(0, 1), (9, 1), (255, 1), (1, 0), (4, 2)] {
+    for (kind, version) in [(0, 1), (10, 1), (255, 1), (1, 0), (4, 2)] {
         assert_eq!(error(&build_frame(kind, version, &[1])), WireError::Unknown { kind, version });
     }
     let long = build_frame(4, 1, &[0; 101]);
@@ -267,7 +268,7 @@ fn unknown_and_oversized_frames_are_permanent_errors() {
         assert!(matches!(error(&build_frame(4, 1, payload)), WireError::Malformed { kind: 4, .. }));
     }
     let mut decoder = Decoder::new(100);
-    decoder.feed(build_frame(9, 1, &[]).into());
+    decoder.feed(build_frame(10, 1, &[]).into());
     let failed = decoder.next().unwrap_err();
     decoder.feed(build_frame(4, 1, &[1]).into());
     assert_eq!(decoder.next(), Err(failed));

@@ -1,10 +1,6 @@
 //! Members of both versions take turns writing to one backup destination.
 
-use std::{
-    env, fs,
-    path::{Path, PathBuf},
-    process::Command,
-};
+use std::{fs, path::Path, process::Command};
 
 use super::{CURRENT, PREVIOUS};
 use crate::support::{
@@ -22,8 +18,7 @@ fn run(binary: &Path, args: &[&str]) -> Option<String> {
 
 #[test]
 fn leaders_of_both_versions_continue_one_encrypted_backup() {
-    let previous = env::var_os("CALLBOARD_PREVIOUS_BINARY").map(PathBuf::from);
-    let binaries = [previous.unwrap_or_else(|| PREVIOUS.clone()), CURRENT.into()];
+    let binaries = [PREVIOUS.clone(), CURRENT.into()];
     let dir = tempfile::tempdir().unwrap();
     let [target, key] = ["backup", "key"].map(|name| dir.path().join(name).display().to_string());
     fs::write(&key, "5a".repeat(32)).unwrap();

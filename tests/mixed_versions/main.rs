@@ -1,7 +1,8 @@
 //! Runs members of the previous release and of this build in one cluster, under load.
 //!
 //! On demand: `cargo test --test mixed_versions`. It builds the previous release from the Git
-//! history, which takes a few minutes the first time. `CALLBOARD_PREVIOUS` selects another commit.
+//! history, which takes a few minutes the first time. `CALLBOARD_PREVIOUS` selects another commit,
+//! or the absolute path of a binary.
 
 mod backup;
 #[path = "../support/mod.rs"]
@@ -18,12 +19,15 @@ use support::clock::poll;
 use support::cluster::{Cluster, SETTLE};
 use support::http::{Client, Request};
 
-const PREVIOUS_RELEASE: &str = "d0d77dd";
+const PREVIOUS_RELEASE: &str = "aa9f1b5";
 const CURRENT: &str = env!("CARGO_BIN_EXE_callboard");
 const FLAGS: [&str; 2] = ["--snapshot-catchup-entries=100", "--corrupt-check-time=2s"];
 
 static PREVIOUS: LazyLock<PathBuf> = LazyLock::new(|| {
     let commit = env::var("CALLBOARD_PREVIOUS").unwrap_or_else(|_| PREVIOUS_RELEASE.to_owned());
+    if Path::new(&commit).is_absolute() {
+        return commit.into();
+    }
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("release-{commit}"));
     let archive = dir.join("source.tar");
     fs::create_dir_all(&dir).unwrap();
@@ -158,34 +162,43 @@ fn this_build_joins_the_previous_release_but_not_under_a_used_id() {
     let added = cluster.join(0, "");
     cluster.member(added).wait_ready();
     assert_eq!(cluster.get(added, "/k").as_deref(), Some("v"));
-    cluster.member(added).kill();
-    fs::remove_dir_all(cluster.member(added).data_dir()).unwrap();
+    cluster.wipe(added);
     cluster.member(added).spawn();
     assert!(!cluster.member(added).wait_exit().success());
     assert!(cluster.member(added).log().contains("has already been bootstrapped"));
 }
 
 #[test]
-fn rejoin_waits_for_a_leader_of_this_build_and_works_with_an_older_follower() {
-    let mut cluster = start_cluster(&[0]);
-    let load = Load::start(&mut cluster);
-    move_leader(&mut cluster, 0);
-    let old_id = cluster.id(2);
-    cluster.member(2).kill();
-    fs::remove_dir_all(cluster.member(2).data_dir()).unwrap();
-    cluster.member(2).spawn_with(&["--auto-rejoin"]);
-    cluster.member(2).wait_for_log("the leader runs a release without automatic rejoin");
-    assert!(cluster.id(2) == old_id && !cluster.member(2).data_dir().exists());
+fn each_version_replaces_a_wiped_member_of_the_other() {
+    for (leader, wiped) in [(0, 2), (1, 0)] {
+        let mut cluster = start_cluster(&[0]);
+        let load = Load::start(&mut cluster);
+        move_leader(&mut cluster, leader);
+        let old_id = cluster.id(wiped);
+        cluster.wipe(wiped);
+        cluster.member(wiped).spawn_with(&["--auto-rejoin"]);
+        cluster.member(wiped).wait_ready();
+        assert_ne!(cluster.id(wiped), old_id);
+        cluster.member(leader).kill();
+        load.wait_for(50);
+        cluster.member(leader).restart();
+        load.stop_and_check(&cluster);
+    }
+}
 
-    let target = u64::from_str_radix(&cluster.id(1), 16).unwrap();
-    let transfer = Request::new("POST", "/v3/maintenance/transfer-leadership");
-    _ = cluster.client(0).send(&transfer.body(format!(r#"{{"targetID":"{target}"}}"#)));
-    cluster.member(2).wait_ready();
-    assert_ne!(cluster.id(2), old_id);
-    // The previous release has applied the replacement, and can lead the new member.
-    move_leader(&mut cluster, 0);
-    cluster.member(1).kill();
-    load.wait_for(50);
-    cluster.member(1).restart();
-    load.stop_and_check(&cluster);
+#[test]
+fn upgraded_cluster_is_protected_from_a_second_history() {
+    let mut cluster = start_cluster(&[0, 1, 2]);
+    cluster.put(0, "/old", "1");
+    for n in 0..3 {
+        cluster.member(n).set_binary(Path::new(CURRENT));
+        cluster.member(n).restart();
+    }
+    cluster.agree();
+    cluster.member(0).kill();
+    (1..3).for_each(|n| cluster.wipe(n));
+    (1..3).for_each(|n| cluster.member(n).spawn());
+    cluster.put(1, "/new", "2");
+    cluster.member(0).spawn();
+    (0..3).for_each(|n| cluster.member(n).wait_for_log("a peer has a different history"));
 }

@@ -36,6 +36,7 @@ use callboard::types::{Index, MemberId};
 use raft::eraftpb::HardState;
 
 use super::bootstrap::Admitted;
+use super::handshakes::{directory_id, load_roster};
 use super::healing::HealingEvent;
 use super::invariants::Invariant;
 use super::invariants::durability::{Durable, LogRecord};
@@ -149,7 +150,10 @@ impl World {
         let found = recovery::recover(&disk, data_dir.wal(), &snapshots, options, genesis, |_| {});
         let (recovered, wal) =
             found.map_err(|e| format!("{}{e}", if e.is_corruption() { CORRUPT } else { "" }))?;
-        let known_peers = KnownPeers::open(&disk, &data_dir).map_err(|e| text(&e))?;
+        let mut known_peers = KnownPeers::open(&disk, &data_dir).map_err(|e| text(&e))?;
+        let random =
+            Random::of(self.options.seed, "directory", m as u64 * 1000 + member.life).next();
+        known_peers.identify(id_of(m), directory_id(random)).map_err(|e| text(&e))?;
         Ok(Opened { data_dir, snapshots, recovered, wal, known_peers })
     }
 
@@ -163,6 +167,7 @@ impl World {
         let life = member.life;
         let (mailboxes, run) = self.build(m, opened);
         let member = &mut self.members[m];
+        member.published = Some(Arc::clone(&run.published));
         (member.mailboxes, member.run) = (Some(mailboxes), Some(Box::new(run)));
         self.tell_raft(m, |raft, outputs| raft.start(outputs));
         self.publish(m);
@@ -229,6 +234,7 @@ impl World {
         let identity =
             MemberIdentity { cluster_id, member_id: member.id, name: format!("m{}", m + 1) };
         let published = PublishedState::new(identity, state.clone());
+        load_roster(&published, &known_peers);
         let wal_status = Arc::new(WalStatus::default());
         wal_status.snapshot_index.store(snapshot.0, Ordering::Release);
 

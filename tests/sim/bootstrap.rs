@@ -1,14 +1,16 @@
 //! Members without data: the product's bootstrap decision, and disks that are wiped.
 
-use callboard::admission::{Admission, AdmissionError, Applicant, Decision};
+use std::time::Duration;
+
+use callboard::admission::{Admission, AdmissionError, AdmissionPolicy, Applicant, Decision};
 use callboard::storage::mvcc::Member as MemberRecord;
 use callboard::storage::sim_disk::SimDisk;
-use callboard::types::{ClusterId, MemberId, Version};
+use callboard::types::{ClusterId, MemberId};
 use callboard::wire::report::{ClusterView, PeerReport};
 
 use super::invariants::Invariant;
 use super::invariants::durability::LogRecord;
-use super::plan::Stop;
+use super::plan::{Fault, Stop};
 use super::settings::{MS, Planted};
 use super::world::{Event, World, founder, id_of, number_of};
 
@@ -49,7 +51,11 @@ impl World {
             let others = current.members().iter().filter(|other| other.id != id_of(m));
             (own.clone(), others.cloned().chain([own]).collect())
         };
-        let applicant = Applicant { own, initial, is_new: member.founder, accepts_quorum: false };
+        // With a wiped disk, a founding quorum could start a second history: see `refounding`.
+        let has_wipe = self.plan.0.iter().any(|it| matches!(it.fault, Fault::WipeDisk { .. }));
+        let policy =
+            if has_wipe { AdmissionPolicy::AllFounders } else { AdmissionPolicy::FoundingQuorum };
+        let applicant = Applicant { own, initial, is_new: member.founder, policy };
         self.members[m].applicant = Some(applicant.clone());
         applicant
     }
@@ -62,7 +68,7 @@ impl World {
                 admission.record(&url, report);
             }
         }
-        let mut decision = admission.decide(&|a, b| a == b);
+        let mut decision = admission.decide(Duration::from_micros(self.now), &|a, b| a == b);
         if self.options.planted == Some(Planted::WipedMemberRejoins) && self.members[m].life > 0 {
             decision = Ok(Decision::Join { own: id_of(m), cluster: self.cluster_id() });
         }
@@ -77,7 +83,7 @@ impl World {
                 assert_eq!(own, id_of(m), "a member takes the ID of another");
                 Admitted { cluster, is_founder: false }
             }
-            Ok(Decision::Wait(awaited)) => return self.wait_for_peers(m, admission, &awaited),
+            Ok(Decision::Wait(_, awaited)) => return self.wait_for_peers(m, admission, &awaited),
             Err(error) => return self.bootstrap_failed(m, &error),
         };
         self.check_id_is_unused(m);
@@ -93,9 +99,10 @@ impl World {
             let other = number_of(other.id);
             self.members.get(other).is_some_and(|other| other.gone) || self.is_rejoining(other)
         };
+        let policy = AdmissionPolicy::AnyQuorum;
         let is_stuck = self.healed_at.is_some() && awaited.iter().any(is_gone);
-        if is_stuck && self.members[m].life == 0 && !admission.applicant().accepts_quorum {
-            let applicant = Applicant { accepts_quorum: true, ..admission.applicant().clone() };
+        if is_stuck && self.members[m].life == 0 && admission.applicant().policy != policy {
+            let applicant = Applicant { policy, ..admission.applicant().clone() };
             admission = Admission::new(applicant);
         }
         self.members[m].admission = Some(admission);
@@ -137,9 +144,11 @@ impl World {
         };
         let (state, cluster) = (run.state(), run.published.identity.cluster_id);
         let connected = run.known_peers.versions().keys().copied();
+        let (roster, last_change) =
+            (run.published.history.roster(), run.raft.engine().last_membership_change());
         let is_linearizable =
             self.leader().is_some() && state.applied_index.0 == self.ledger.last();
-        let view = ClusterView::new(cluster, peer.id, &state, connected);
+        let view = ClusterView::new(cluster, peer.id, &state, connected, roster, last_change);
         Some(PeerReport::Running(ClusterView { is_linearizable, ..view }))
     }
 
@@ -152,20 +161,6 @@ impl World {
             let what = format!("member {} starts without data under its old ID", m + 1);
             self.check(Err(Invariant::UnusedId.broken(what)));
         }
-    }
-
-    /// Accepts a connection as the peer port does. Returns false if it is rejected.
-    pub fn accept_peer(&mut self, from: usize, to: usize) -> bool {
-        let Some(run) = &mut self.members[to].run else { return false };
-        if run.known_peers.record(id_of(from), Version::CURRENT).is_err() {
-            self.stop_if_planned(to);
-            let Some(run) = &self.members[to].run else { return false };
-            if !run.state().membership().has_published(id_of(from)) {
-                return false;
-            }
-        }
-        self.members[from].was_heard = true;
-        true
     }
 
     /// Replaces a member's disk with an empty one. It restarts with its configuration unchanged,
@@ -184,7 +179,7 @@ impl World {
         self.after(down, Event::Boot { m });
     }
 
-    fn cluster_id(&self) -> ClusterId {
+    pub fn cluster_id(&self) -> ClusterId {
         let founders: Vec<MemberId> = (0..self.settings.members as usize).map(id_of).collect();
         callboard::identity::cluster_id(&founders)
     }

@@ -65,6 +65,12 @@ impl World {
                 self.members[member].latency = latency;
                 self.after(long, Event::Undo { number });
             }
+            Fault::SlowDisks { latency, long } => {
+                self.members.iter_mut().for_each(|member| member.latency = latency);
+                self.after(long, Event::Undo { number });
+            }
+            Fault::LateFounder { member, delay } => self.members[member].down_until = delay,
+            Fault::Clone { member, long } => self.start_clone(member, long),
             Fault::FullDisk { member, long } => {
                 self.members[member].disk.set_full(true);
                 self.after(long, Event::Undo { number });
@@ -204,6 +210,11 @@ impl World {
             }
             Fault::SlowDisk { member, .. } => {
                 self.members[member].latency = self.settings.disk_latency;
+            }
+            Fault::SlowDisks { .. } => {
+                self.members
+                    .iter_mut()
+                    .for_each(|member| member.latency = self.settings.disk_latency);
             }
             Fault::FullDisk { member, .. } => self.members[member].disk.set_full(false),
             _ => {}

@@ -25,13 +25,15 @@ use callboard::storage::snapshot::SnapshotDir;
 use callboard::storage::wal::WalOptions;
 use callboard::types::MemberId;
 use callboard::wire::rejoin::{RejoinRejection, RejoinRequest, RejoinResponse};
+use callboard::wire::report::Busy;
 
 use super::bootstrap::Admitted;
+use super::clones::CLONE_PROCESS;
 use super::invariants::Invariant;
 use super::member::Member;
 use super::plan::{Fault, Shape, Stop};
 use super::random::Random;
-use super::settings::{HEARTBEAT, MS, SECOND};
+use super::settings::{HEARTBEAT, MS, Planted, SECOND};
 use super::world::{Event, World, id_of};
 
 const ROOT: &str = "/data";
@@ -159,7 +161,9 @@ impl World {
         decision: &Result<Decision, AdmissionError>,
     ) -> bool {
         let member = &self.members[m];
-        if !self.healing.is_enabled || member.life == 0 || matches!(decision, Ok(Decision::Wait(_)))
+        if !self.healing.is_enabled
+            || member.life == 0
+            || matches!(decision, Ok(Decision::Wait(..)))
         {
             return false;
         }
@@ -202,10 +206,11 @@ impl World {
         }
     }
 
-    fn start_rejoin(&mut self, rejoin: Rejoin) {
+    fn start_rejoin(&mut self, mut rejoin: Rejoin) {
         let healing = &mut self.healing;
         healing.process += 1;
         healing.replies.clear();
+        rejoin.identify(healing.process, None);
         healing.rejoin = Some(rejoin);
         let process = healing.process;
         self.after(MS, Event::Healing(Box::new(HealingEvent::Round { process })));
@@ -317,7 +322,7 @@ impl World {
     }
 
     /// Obtains a read index if member `m` is the leader, as the peer port does.
-    fn receive_request(&mut self, m: usize, process: u64, request: RejoinRequest) {
+    pub fn receive_request(&mut self, m: usize, process: u64, request: RejoinRequest) {
         let Some(run) = &self.members[m].run else { return };
         if !run.published.is_leader() {
             return self.decide_request(m, process, request, Role::Follower);
@@ -339,18 +344,32 @@ impl World {
         let Some(run) = &self.members[m].run else { return };
         let life = self.members[m].life;
         let active = self.up().into_iter().filter(|&other| self.can_talk(m, other));
+        let lost =
+            self.lost.filter(|&lost| id_of(lost) == request.member && self.can_talk(m, lost));
+        let at_peer_url = match self.options.planted {
+            Some(Planted::UncheckedPeerUrl) => request.process,
+            _ => lost.filter(|&lost| self.is_rejoining(lost)).map(|_| self.healing.process),
+        };
         let view = LocalView {
             cluster: run.published.identity.cluster_id,
             role,
             state: &run.state(),
             active: active.map(id_of).collect(),
             connected: run.known_peers.versions().keys().copied().collect(),
+            roster: &run.published.history.roster(),
+            at_peer_url: at_peer_url.map(|process| Busy { process: Some(process) }),
             now: Duration::from_micros(self.now),
         };
         let silence = Duration::from_micros(self.settings.election_ticks as u64 * HEARTBEAT);
         let engine =
             self.healing.engines.entry((m, life)).or_insert_with(|| Replacements::new(silence));
         match engine.decide(&request, &view) {
+            Verdict::Respond(RejoinResponse::Agreed { .. }) if process == CLONE_PROCESS => {
+                let what =
+                    format!("member {} agrees to replace {} by a clone", m + 1, request.member);
+                self.check(Err(Invariant::Membership.broken(what)));
+            }
+            _ if process == CLONE_PROCESS => {}
             Verdict::Respond(response) => self.respond(m, process, &request, response),
             Verdict::Propose(change) => self.propose_step(m, process, request, change),
         }

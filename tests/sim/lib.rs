@@ -4,7 +4,8 @@
 //! starts and stops them, `disk` schedules those that have a thread, `outputs` carries their
 //! messages, and `replies` waits for their responses. Their environment consists of `network`,
 //! `connections`, `clients`, `watchers`, `streams`, `operator`, `faults`, `bootstrap` and
-//! `older_disk`. `ledger` is the reference for the `invariants`. See docs/simulation.md for usage.
+//! `older_disk`. `ledger` is the reference for the `invariants`. `refounding` is a second, smaller
+//! world for clusters with two histories. See docs/simulation.md for usage.
 #![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
 
 pub mod backup;
@@ -12,10 +13,12 @@ mod boot;
 mod bootstrap;
 pub mod client_operations;
 pub mod clients;
+mod clones;
 mod connections;
 mod disk;
 mod end;
 mod faults;
+mod handshakes;
 mod healing;
 mod histories;
 pub mod invariants;
@@ -30,6 +33,7 @@ mod operator;
 mod outputs;
 mod plan;
 mod random;
+mod refounding;
 mod replies;
 pub mod runner;
 pub mod settings;

@@ -94,6 +94,8 @@ pub struct Member {
     pub run: Option<Box<Running>>,
     /// `None` while the process is down.
     pub mailboxes: Option<Mailboxes>,
+    /// What its last process has published, which its messages in flight still speak for.
+    pub published: Option<Arc<PublishedState>>,
     /// It is one of the cluster's first members.
     pub founder: bool,
     /// Its configuration for starting without data.
@@ -143,6 +145,7 @@ impl Member {
             life: 0,
             run: None,
             mailboxes: None,
+            published: None,
             founder,
             applicant: None,
             admission: None,

@@ -172,7 +172,8 @@ impl World {
                 }
             }
             Parcel::Snapshot { message, file, life, ticket } => {
-                let arrived = self.receive_snapshot(to, *message, &file);
+                let arrived =
+                    self.accept_peer(from, to) && self.receive_snapshot(to, *message, &file);
                 self.send_parcel(to, from, Parcel::Report { life, ticket, arrived });
             }
             Parcel::Report { life, ticket, arrived } => {
@@ -204,7 +205,7 @@ impl World {
             PeerFrame::LeaseResponses(batch) => {
                 return self.tell_lease_keeper(to, LeaseKeeperInput::PeerResponses { from, batch });
             }
-            PeerFrame::Ping { .. } | PeerFrame::Pong { .. } => return,
+            PeerFrame::Ping { .. } | PeerFrame::Pong { .. } | PeerFrame::Roster(_) => return,
         };
         let mailboxes = self.members[to].mailboxes.as_ref();
         if mailboxes.is_some_and(|mailboxes| mailboxes.raft.len() >= self.settings.peer_slots) {

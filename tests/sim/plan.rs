@@ -115,6 +115,21 @@ pub enum Fault {
         latency: u64,
         long: u64,
     },
+    /// The disks of all members are slow.
+    SlowDisks {
+        latency: u64,
+        long: u64,
+    },
+    /// A founder starts after the others.
+    LateFounder {
+        member: usize,
+        delay: u64,
+    },
+    /// A member is down, and a clone of its machine asks to replace it.
+    Clone {
+        member: usize,
+        long: u64,
+    },
     FullDisk {
         member: usize,
         long: u64,
@@ -192,6 +207,9 @@ impl Fault {
             Fault::Clog { .. } => "clogged link",
             Fault::Lossy { .. } => "lossy network",
             Fault::SlowDisk { .. } => "slow disk",
+            Fault::SlowDisks { .. } => "slow disks everywhere",
+            Fault::LateFounder { .. } => "late founder",
+            Fault::Clone { .. } => "clone",
             Fault::FullDisk { .. } => "full disk",
             Fault::LeaderDisk { .. } => "bad leader disk",
             Fault::DiskError { .. } => "disk error",
@@ -235,6 +253,7 @@ impl Plan {
             add_older_disks(r, settings, &mut plan);
         }
         plan.extend(leader_disk::draw(seed, settings));
+        add_deployment_faults(&mut Random::of(seed, "deployment", 0), settings, &mut plan);
         plan.sort_by_key(|planned| planned.at);
         Plan(plan)
     }
@@ -294,6 +313,23 @@ fn draw(kind: usize, r: &mut Random, settings: &Settings) -> Fault {
             Change::Remove,
             Change::Update,
         ])),
+    }
+}
+
+/// Adds late founders, a clone, and a period in which all disks are slow.
+fn add_deployment_faults(r: &mut Random, settings: &Settings, plan: &mut Vec<Planned>) {
+    for member in (0..settings.members as usize).skip(1) {
+        if r.per_mille(100) {
+            let fault = Fault::LateFounder { member, delay: r.between(1, 12) * SECOND };
+            plan.push(Planned { at: 0, fault });
+        }
+    }
+    let (member, long) = (r.below(settings.members) as usize, r.between(3, 10) * SECOND);
+    let latency = r.pick(&[300 * MS, 1300 * MS, 3 * SECOND]);
+    for fault in [Fault::Clone { member, long }, Fault::SlowDisks { latency, long }] {
+        if r.per_mille(200) {
+            plan.push(Planned { at: r.below(settings.duration), fault });
+        }
     }
 }
 

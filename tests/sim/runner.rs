@@ -10,8 +10,8 @@ use std::thread;
 use super::invariants::{Invariant, Violation};
 use super::plan::Plan;
 use super::settings::Options;
-use super::shrink;
 use super::world::{Stats, World};
+use super::{refounding, shrink};
 
 thread_local! {
     /// The seed of this thread's run, for a build that aborts on a panic.
@@ -33,7 +33,12 @@ pub struct Ran {
 pub fn run(options: &Options) -> Ran {
     SEED.set(options.seed);
     let mut world = World::new(options.clone());
-    let panicked = panic::catch_unwind(AssertUnwindSafe(|| world.run())).err();
+    let panicked = panic::catch_unwind(AssertUnwindSafe(|| {
+        let result = refounding::run(options, &mut world.stats);
+        world.check(result);
+        world.run();
+    }))
+    .err();
     let broken = match panicked {
         None => world.broken.filter(|_| world.stats.exempt == 0),
         Some(payload) => {
@@ -123,7 +128,7 @@ impl Stats {
         }
     }
 
-    fn numbers(&mut self) -> [&mut u64; 29] {
+    fn numbers(&mut self) -> [&mut u64; 31] {
         [
             &mut self.virtual_micros,
             &mut self.events,
@@ -153,6 +158,8 @@ impl Stats {
             &mut self.readmitted,
             &mut self.rejoined,
             &mut self.scrubbed,
+            &mut self.diverged,
+            &mut self.superseded,
             &mut self.exempt,
         ]
     }
@@ -169,7 +176,7 @@ impl Summary {
              {} leases ran out, {} renewals, {} of them with a checkpoint, {} handed over, {} events watched, {} streams moved, \
              {} watches compacted, {} searches without an end\n{} chunks read back from a WAL, \
              {} wiped members rejected, {} readmitted, {} members rejoined, {} corrupt files scrubbed, \
-             {} runs exempt\nfaults:",
+             {} runs with two histories, {} lone founders superseded, {} runs exempt\nfaults:",
             self.seeds,
             stats.virtual_micros as f64 / 3.6e9,
             stats.events,
@@ -199,6 +206,8 @@ impl Summary {
             stats.readmitted,
             stats.rejoined,
             stats.scrubbed,
+            stats.diverged,
+            stats.superseded,
             stats.exempt,
         );
         for (kind, many) in &stats.faults {

@@ -31,6 +31,11 @@ fn no_seed_breaks_an_invariant() {
         assert!(takeovers > Some(&20), "too few backup takeovers: {}", summary.text());
         assert!(stats.wiped_rejected > 5, "too few wiped members: {}", summary.text());
         assert!(stats.rejoined > 5 && stats.scrubbed > 0, "too few heal: {}", summary.text());
+        for kind in ["late founder", "slow disks everywhere", "clone"] {
+            assert!(stats.faults.get(kind) > Some(&5), "too rare: {kind}: {}", summary.text());
+        }
+        let histories = [stats.diverged, stats.superseded, stats.handed_over];
+        assert!(histories.iter().all(|&many| many > 5), "too rare: {}", summary.text());
         assert!(stats.exempt * 100 <= seeds, "too many runs are exempt: {}", summary.text());
         assert!(rare.iter().all(|&many| many > 20), "rare events are missing: {}", summary.text());
     }
@@ -63,6 +68,8 @@ fn planted_bugs_are_found() {
         (Planted::EveryoneExpiresLeases, &[Invariant::LeaseTerms]),
         (Planted::LeasesWithoutReadIndex, &[Invariant::LeaseTerms]),
         (Planted::WipedMemberRejoins, &[Invariant::UnusedId]),
+        (Planted::IgnoredConflict, &[Invariant::HistoriesNeverMix]),
+        (Planted::UncheckedPeerUrl, &[Invariant::Membership]),
     ] {
         let found = (0..SEEDS).find_map(|seed| {
             let options = Options { seed, planted: Some(planted), ..Options::default() };

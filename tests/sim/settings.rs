@@ -29,6 +29,10 @@ pub enum Planted {
     LeasesWithoutReadIndex,
     /// A member whose disk was wiped joins under its old ID.
     WipedMemberRejoins,
+    /// A member accepts a peer with a different history.
+    IgnoredConflict,
+    /// The leader takes any process for the one at the member's peer URL.
+    UncheckedPeerUrl,
 }
 
 /// The options of a run.

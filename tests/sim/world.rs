@@ -16,6 +16,7 @@ use super::backup::Backups;
 use super::client_operations::Client;
 use super::clients::{Op, Response};
 use super::connections::Connections;
+use super::handshakes::Streams;
 use super::healing::{Healing, HealingEvent, SUCCESSOR};
 use super::invariants::{Violation, elections::Elections, votes::Votes};
 use super::ledger::Ledger;
@@ -36,6 +37,7 @@ pub enum Event {
     Boot { m: usize },
     Bootstrap { m: usize },
     Healing(Box<HealingEvent>),
+    Clone { m: usize, until: u64 },
     ReadWal { m: usize, life: u64, peer: MemberId, range: EntryRange },
     Tick { m: usize, life: u64 },
     StoreTick { m: usize, life: u64 },
@@ -111,6 +113,10 @@ pub struct Stats {
     pub rejoined: u64,
     /// Corrupt files that scrubbing found.
     pub scrubbed: u64,
+    /// Runs in which a second founding left two histories.
+    pub diverged: u64,
+    /// Lone founders that stopped serving.
+    pub superseded: u64,
     /// Runs that lost safety beyond the documented limit for rolled-back disks.
     pub exempt: u64,
     pub faults: BTreeMap<&'static str, u64>,
@@ -135,6 +141,7 @@ pub struct World {
     pub metrics: Arc<Metrics>,
     pub links: Links,
     pub connections: Connections,
+    pub peer_streams: Streams,
     pub ledger: Ledger,
     pub clients: Vec<Client>,
     pub ops: Vec<Op>,
@@ -198,6 +205,7 @@ impl World {
             metrics: Metrics::new(),
             links: Links::new(options.seed),
             connections: Connections::new(options.seed),
+            peer_streams: Streams::default(),
             ledger: Ledger::new(
                 founders,
                 settings.skew == 0 && settings.drift_percent == 0 && !settings.wall_jumps,
@@ -312,10 +320,12 @@ impl World {
             Event::Boot { m } => self.boot(m),
             Event::Bootstrap { m } => self.bootstrap(m),
             Event::Healing(event) => self.healing_event(*event),
+            Event::Clone { m, until } => self.request_as_clone(m, until),
             Event::ReadWal { m, peer, range, .. } => self.read_wal(m, peer, range),
             Event::Tick { m, life } => {
                 self.tell_raft(m, |raft, outputs| raft.tick(outputs));
                 self.after(self.members[m].beat(HEARTBEAT), Event::Tick { m, life });
+                self.dial_peers(m);
             }
             Event::StoreTick { m, life } => {
                 self.tick_store(m);
@@ -403,6 +413,7 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
         Event::RestoreDisk(_) => (27, None),
         Event::Bootstrap { m } => (29, Some((m, None))),
         Event::Healing(_) => (50, None),
+        Event::Clone { .. } => (52, None),
         Event::ReadWal { m, life, .. } => (30, Some((m, Some(life)))),
         Event::Crash { m, life, .. } => (28, Some((m, Some(life)))),
         Event::Heal => (20, None),

@@ -114,6 +114,12 @@ impl Cluster {
         &mut self.members[n]
     }
 
+    /// Kills a member and deletes its data directory.
+    pub fn wipe(&mut self, n: usize) {
+        self.members[n].kill();
+        std::fs::remove_dir_all(self.members[n].data_dir()).unwrap();
+    }
+
     /// Returns the number of members, running or not.
     pub fn len(&self) -> usize {
         self.members.len()

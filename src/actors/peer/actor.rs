@@ -30,7 +30,7 @@ use super::{
 use crate::{
     actors::mailbox::MailboxPermit,
     clock::wall_clock,
-    published::PeerStatus,
+    published::{PeerStatus, PublishedState},
     tls::Dialer,
     types::MemberId,
     wire::{self, Decoder, Hello, PeerFrame},
@@ -63,6 +63,7 @@ pub(super) struct PeerTask {
     pub(super) id: MemberId,
     pub(super) urls: Vec<String>,
     pub(super) hello: Hello,
+    pub(super) published: Arc<PublishedState>,
     pub(super) dialer: Arc<Dialer>,
     pub(super) commands: UnboundedReceiver<PeerCommand>,
     pub(super) status: Arc<PeerStatus>,
@@ -98,8 +99,9 @@ pub(super) async fn run(mut task: PeerTask, mut session: PeerSession) {
         let url = task.urls.get(session.next_url(task.urls.len())).cloned().unwrap_or_default();
         let connected = {
             let (dialer, hello) = (Arc::clone(&task.dialer), task.hello.clone());
+            let published = Arc::clone(&task.published);
             let attempt = async move {
-                let attempt = dial::dial(&dialer, &url, &hello);
+                let attempt = dial::dial(&dialer, &url, hello, &published);
                 let timed_out =
                     |_| Err(ConnectFailure::Unreachable(format!("{url}: connection timed out")));
                 tokio::time::timeout(DIAL_TIMEOUT, attempt).await.unwrap_or_else(timed_out)
@@ -193,7 +195,7 @@ impl PeerTask {
         session: &mut PeerSession,
         start: Instant,
     ) -> DisconnectReason {
-        let Connected { io, read_already } = connected;
+        let Connected { io, read_already, mut roster_size } = connected;
         let mut out = SendBuffer { needs_flush: io.is_secure(), ..SendBuffer::default() };
         let (mut from_peer, mut to_peer) = split(io);
         let mut decoder = Decoder::new(RESPONSE_BYTES_MAX);
@@ -210,6 +212,7 @@ impl PeerTask {
                     if received == 0 {
                         return DisconnectReason::Closed;
                     }
+                    self.send_roster(&mut roster_size, &mut out);
                     for command in commands.drain(..) {
                         match command {
                             // A peer moves only after the change is announced, so the connection is
@@ -268,6 +271,16 @@ impl PeerTask {
                     }
                 }
             }
+        }
+    }
+
+    /// Sends the roster if it has grown since the peer got one of size `sent`. It must precede the
+    /// messages that the newly listed members may have influenced.
+    fn send_roster(&self, sent: &mut Option<usize>, out: &mut SendBuffer) {
+        if sent.is_some_and(|size| size < self.published.history.roster_size()) {
+            let roster = self.published.history.roster();
+            *sent = Some(roster.size());
+            wire::encode(&PeerFrame::Roster(roster.to_string().into()), &mut out.bytes);
         }
     }
 

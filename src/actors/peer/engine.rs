@@ -13,7 +13,8 @@ const REDIAL_DELAY_MIN: Duration = Duration::from_millis(5);
 pub struct SessionTimeouts {
     /// The initial reconnect delay. It doubles with each attempt.
     pub retry_min: Duration,
-    /// The maximum reconnect delay.
+    /// The reconnect delay after a rejection. Other delays are at most ten times the initial one: a
+    /// member that has lost its data may serve an empty store until a peer calls it.
     pub retry_max: Duration,
     /// The interval between pings.
     pub ping_interval: Duration,
@@ -284,7 +285,7 @@ impl PeerSession {
             | ConnectFailure::Refused(_)
             | ConnectFailure::Rejected { status: 503, .. } => {
                 let doubled = self.timeouts.retry_min.saturating_mul(1 << self.attempts.min(16));
-                doubled.min(self.timeouts.retry_max)
+                doubled.min(10 * self.timeouts.retry_min).min(self.timeouts.retry_max)
             }
             ConnectFailure::Rejected { .. } => self.timeouts.retry_max,
         };
@@ -329,9 +330,7 @@ mod tests {
     fn delays_grow_and_urls_take_turns() {
         let mut session = PeerSession::new(TIMEOUTS, 7);
         assert_eq!((session.dial_at(), session.next_url(2)), (Some(ms(0)), 0));
-        for (step, url) in
-            [(100, 1), (200, 0), (400, 1), (800, 0), (1600, 1), (3200, 0), (5000, 1), (5000, 0)]
-        {
+        for (step, url) in [(100, 1), (200, 0), (400, 1), (800, 0), (1000, 1), (1000, 0)] {
             let now = session.dial_at().unwrap();
             session.handle(now, PeerInput::Failed(lost()));
             let wait = session.dial_at().unwrap().saturating_sub(now);
@@ -353,7 +352,7 @@ mod tests {
             session.handle(ms(0), PeerInput::Connected);
             session.handle(ms(0), PeerInput::Failed(lost()));
         }
-        assert!(session.dial_at().unwrap() >= ms(2500));
+        assert!(session.dial_at().unwrap() >= ms(500));
     }
 
     /// Returns a session whose connection to its second URL broke at 1 s, after two pings.

@@ -58,7 +58,7 @@ pub struct PeersDeps {
 /// The peers of this member. Dropping it closes all connections.
 pub struct Peers {
     deps: PeersDeps,
-    own_urls: Vec<String>,
+
     tasks: BTreeMap<MemberId, Peer>,
 }
 
@@ -80,7 +80,7 @@ const UNKNOWN_PEERS_MAX: usize = 8;
 impl Peers {
     /// Creates an empty set of peers.
     pub fn new(deps: PeersDeps) -> Peers {
-        Peers { deps, own_urls: Vec::new(), tasks: BTreeMap::new() }
+        Peers { deps, tasks: BTreeMap::new() }
     }
 
     fn start(&self, id: MemberId, urls: Vec<String>) -> Peer {
@@ -99,8 +99,10 @@ impl Peers {
                 to: id,
                 protocol: PROTOCOL,
                 server_version: env!("CARGO_PKG_VERSION").to_owned(),
-                peer_urls: self.own_urls.clone(),
+                peer_urls: Vec::new(),
+                introduction: None,
             },
+            published: Arc::clone(&self.deps.published),
             dialer: Arc::clone(&self.deps.dialer),
             commands: inbox,
             status: Arc::clone(&status),
@@ -159,9 +161,7 @@ impl Network for Peers {
             peer.is_unknown &= !is_member;
             (is_member || may_join) && *id != own
         });
-        if let Some(member) = membership.member(own) {
-            self.own_urls.clone_from(&member.peer_urls);
-        }
+
         for member in membership.members().iter().filter(|member| member.id != own) {
             match self.tasks.get_mut(&member.id) {
                 None => {

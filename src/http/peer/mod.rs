@@ -8,7 +8,6 @@
 //! frames and sends them to RaftNode. [`snapshot`] receives uploads, [`rejoin`] replaces members
 //! that have lost their data, and [`pages`] handles everything else.
 
-pub mod bootstrap;
 pub mod handshakes;
 pub mod pages;
 pub mod registry;
@@ -33,12 +32,13 @@ pub use crate::http::server::rejections::Rejections;
 use crate::{
     actors::{
         lease_keeper, mailbox::MailboxLimiter, peer::LinkEvent, raft_node::PeerMessageReceived,
+        snapshotter::receiver::SnapshotReceiverHandle,
     },
     http::server::accept::SourceCheck,
     published::PublishedState,
     service::drain::DrainSignal,
     types::MemberId,
-    wire::PeerStanding,
+    wire::{PeerStanding, introduction::Introduction},
 };
 
 /// A response on the peer port.
@@ -59,7 +59,7 @@ pub struct PeerApiContext {
     /// How long a stream may be idle before it is closed.
     pub idle_timeout: Duration,
     /// Handles `/raft/snapshot`.
-    pub snapshot: snapshot::UploadContext,
+    pub snapshot: SnapshotReceiverHandle,
     /// The peers that have connected.
     pub registry: registry::PeerRegistry,
     /// Called with the ID and peer URLs of a peer that is not yet a known member. That peer may be
@@ -90,26 +90,23 @@ impl PeerApiContext {
         self.published.state.load().membership().member(id).is_some()
     }
 
-    /// Classifies a peer as a member, removed or unknown.
+    /// Classifies a peer as a member, removed or unknown. An unknown peer is treated as a member
+    /// while this member may be lagging: when there is no leader, when that peer is the leader, and
+    /// before this member has published itself, for which a quorum must first record it.
     pub fn standing(&self, id: MemberId) -> PeerStanding {
-        standing(&self.published, id)
-    }
-}
-
-/// Classifies a peer as a member, removed or unknown. An unknown peer is treated as a member while
-/// this member may be lagging: when there is no leader, or when that peer is the leader.
-pub fn standing(published: &PublishedState, id: MemberId) -> PeerStanding {
-    let state = published.state.load();
-    let membership = state.membership();
-    // The local state may not include a recently added member yet.
-    let leader = published.raft.leader();
-    let may_be_behind = leader.is_none_or(|leader| leader == id);
-    if membership.removed().contains(&id) {
-        PeerStanding::Removed
-    } else if membership.member(id).is_some() || may_be_behind {
-        PeerStanding::Member
-    } else {
-        PeerStanding::Unknown
+        let state = self.published.state.load();
+        let membership = state.membership();
+        // The local state may not include a recently added member yet.
+        let leader = self.published.raft.leader();
+        let may_be_behind = leader.is_none_or(|leader| leader == id)
+            || !membership.has_published(self.published.identity.member_id);
+        if membership.removed().contains(&id) {
+            PeerStanding::Removed
+        } else if membership.member(id).is_some() || may_be_behind {
+            PeerStanding::Member
+        } else {
+            PeerStanding::Unknown
+        }
     }
 }
 
@@ -141,15 +138,28 @@ pub fn text(status: StatusCode, body: impl Into<Bytes>) -> PeerResponse {
     whole(status, "text/plain; charset=utf-8", body)
 }
 
+/// Adds this member's part of the handshake to a response.
+pub(super) fn add_introduction(mut response: PeerResponse, own: &Introduction) -> PeerResponse {
+    for (name, value) in own.headers() {
+        let name = header::HeaderName::try_from(name).expect("the names are valid");
+        response.headers_mut().insert(name, value.try_into().expect("the values are ASCII"));
+    }
+    response
+}
+
 /// Builds a JSON response.
-fn json(value: &impl serde::Serialize) -> PeerResponse {
+pub(super) fn json(value: &impl serde::Serialize) -> PeerResponse {
     match serde_json::to_vec(value) {
         Ok(body) => whole(StatusCode::OK, "application/json", body),
         Err(error) => text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error}\n")),
     }
 }
 
-fn whole(status: StatusCode, content_type: &'static str, body: impl Into<Bytes>) -> PeerResponse {
+pub(super) fn whole(
+    status: StatusCode,
+    content_type: &'static str,
+    body: impl Into<Bytes>,
+) -> PeerResponse {
     let mut response = Response::new(Full::new(body.into()));
     *response.status_mut() = status;
     let content_type = header::HeaderValue::from_static(content_type);

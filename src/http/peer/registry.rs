@@ -1,8 +1,8 @@
-//! Records the peers that connect, and reports them to members without data.
+//! Checks and records the peers that connect, and reports them to members without data.
 
 use std::{
     collections::BTreeSet,
-    sync::{Arc, Mutex, PoisonError},
+    sync::{Arc, Mutex, PoisonError, atomic::Ordering},
     time::Duration,
 };
 
@@ -11,11 +11,18 @@ use tokio::{task::spawn_blocking, time::timeout};
 use super::{PeerResponse, json};
 use crate::{
     actors::{mailbox::Mailbox, raft_node::ReadIndex},
+    admission::is_lone_founder,
     published::PublishedState,
-    storage::{disk::DiskError, known_peers::KnownPeers},
-    types::{MemberId, Version},
+    storage::{
+        disk::DiskError,
+        known_peers::KnownPeers,
+        roster::{Caller, HistoryStage, Roster},
+    },
+    types::{Index, MemberId, Version},
     wire::{
-        Hello,
+        Hello, HelloError,
+        hello::PROTOCOL,
+        introduction::Kinship,
         report::{ClusterView, PeerReport},
     },
 };
@@ -31,21 +38,70 @@ pub struct PeerRegistry {
     pub read_index: Mailbox<ReadIndex>,
     /// Called with the version that a connecting peer advertises.
     pub advertised: Box<dyn Fn(MemberId, Version) + Send + Sync>,
+    /// Stops serving, because this member's history is superseded. The argument is the result of
+    /// storing that fact.
+    pub superseded: Box<dyn Fn(Result<(), DiskError>) + Send + Sync>,
 }
 
 impl PeerRegistry {
+    /// Rejects a caller that has this member's cluster ID but a different history. This precedes
+    /// the other checks, because the two may disagree about who is a member.
+    pub(super) async fn check_history(
+        &self,
+        hello: &Hello,
+        published: &PublishedState,
+    ) -> Result<(), HelloError> {
+        let (identity, from) = (&published.identity, hello.from);
+        if (hello.protocol, hello.cluster) != (PROTOCOL, identity.cluster_id)
+            || from == identity.member_id
+        {
+            return Ok(());
+        }
+        match published.compare_history(from, hello.introduction.as_ref()) {
+            Kinship::Same => return Ok(()),
+            Kinship::Unknown => return Err(HelloError::Starting),
+            Kinship::Different => {}
+        }
+        let store = hello.introduction.as_ref().map(|theirs| theirs.store).unwrap_or_default();
+        published.report_conflict(from, store);
+        let (cluster, own) = (identity.cluster_id, identity.member_id);
+        let membership = Arc::clone(published.state.load().membership());
+        let caller = Caller { member: from, peer_urls: hello.peer_urls.clone(), store };
+        let stored = self.with_known(move |known| {
+            (!membership.has_listed(from)
+                && is_lone_founder(known.history(), cluster, own, &membership))
+            .then(|| known.set_stage(HistoryStage::Superseded(caller)))
+        });
+        if let Some(stored) = stored.await {
+            (self.superseded)(stored);
+        }
+        Err(HelloError::DifferentHistory)
+    }
+
     /// Records a connecting peer. If this fails, its messages must not be processed.
     pub(super) async fn record(
         &self,
         hello: &Hello,
         published: &PublishedState,
-    ) -> Result<(), DiskError> {
+    ) -> Result<(), HelloError> {
         let (id, version) = (hello.from, Version::parse(&hello.server_version).unwrap_or_default());
+
         (self.advertised)(id, version);
         let recorded = self.with_known(move |known| known.record(id, version)).await;
-        // The state also serves as evidence, so a full disk does not isolate a member from its
-        // cluster.
-        if published.state.load().membership().has_published(id) { Ok(()) } else { recorded }
+        check_recorded(recorded, id, published)
+    }
+
+    /// Merges and stores a peer's roster. If this fails, its messages must not be processed.
+    pub(super) async fn record_roster(
+        &self,
+        peer: MemberId,
+        theirs: &Roster,
+        published: &PublishedState,
+    ) -> Result<(), HelloError> {
+        published.history.learn(peer, theirs).map_err(|_| HelloError::DifferentHistory)?;
+        let roster = published.history.roster();
+        let recorded = self.with_known(move |known| known.record_roster(&roster)).await;
+        check_recorded(recorded, peer, published)
     }
 
     /// Responds to a member without data.
@@ -57,7 +113,10 @@ impl PeerRegistry {
             };
         let connected = self.connected().await.into_iter();
         let (identity, state) = (&published.identity, published.state.load());
-        let view = ClusterView::new(identity.cluster_id, identity.member_id, &state, connected);
+        let last_change = Index(published.raft.membership_change.load(Ordering::Acquire));
+        let (cluster, own, roster) =
+            (identity.cluster_id, identity.member_id, published.history.roster());
+        let view = ClusterView::new(cluster, own, &state, connected, roster, last_change);
         json(&PeerReport::Running(ClusterView { is_linearizable, ..view }))
     }
 
@@ -76,5 +135,20 @@ impl PeerRegistry {
             Ok(result) => result,
             Err(_) => std::future::pending().await, // the runtime is shutting down
         }
+    }
+}
+
+/// Excuses a failure to record a peer that has published itself. The state serves as evidence too,
+/// so a full disk does not isolate a member from its cluster.
+fn check_recorded(
+    recorded: Result<(), DiskError>,
+    peer: MemberId,
+    published: &PublishedState,
+) -> Result<(), HelloError> {
+    match recorded {
+        Err(error) if !published.state.load().membership().has_published(peer) => {
+            Err(HelloError::NotRecorded(error.to_string()))
+        }
+        _ => Ok(()),
     }
 }

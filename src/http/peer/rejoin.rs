@@ -8,6 +8,8 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::http1::HttpClient;
+use futures_util::future::join_all;
 use http_body_util::{BodyExt, Limited};
 use hyper::{Method, Request, StatusCode, body::Incoming, header};
 use tokio::{
@@ -22,8 +24,12 @@ use crate::{
     metrics::RejoinEvent,
     service::{ApiContext, membership::rejoin_log::RejoinLog},
     storage::apply::Applied,
+    tls::PeerAddress,
     types::MemberId,
-    wire::rejoin::{RejoinRejection, RejoinRequest, RejoinResponse},
+    wire::{
+        rejoin::{RejoinRejection, RejoinRequest, RejoinResponse},
+        report::{Busy, REPORT_PATH},
+    },
 };
 
 /// The limits on a request body.
@@ -31,6 +37,8 @@ const BODY_BYTES_MAX: usize = 64 << 10;
 const BODY_TIMEOUT: Duration = Duration::from_secs(5);
 /// How long a request waits for a quorum to confirm that this member is the leader.
 const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long the member's peer URL may take to respond.
+const PROBE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum number of requests in flight.
 const REQUESTS_MAX: usize = 8;
 
@@ -108,6 +116,8 @@ impl RejoinHandler {
             remote,
         };
         let mut role = self.role().await;
+        let process =
+            if role == Role::Leader { self.process_at(request.member).await } else { None };
         let response = loop {
             let view = LocalView {
                 cluster: self.api.published.identity.cluster_id,
@@ -115,6 +125,8 @@ impl RejoinHandler {
                 state: &self.api.published.state.load_full(),
                 active: self.active_members(),
                 connected: connected.clone(),
+                roster: &self.api.published.history.roster(),
+                at_peer_url: process,
                 now: self.started.elapsed(),
             };
             let change = match state.engine.decide(request, &view) {
@@ -145,6 +157,18 @@ impl RejoinHandler {
             RejoinResponse::Rejected { .. } | RejoinResponse::Added => {}
         }
         response
+    }
+
+    /// Returns the process without usable data that responds at a member's peer URLs, if any.
+    async fn process_at(&self, id: MemberId) -> Option<Busy> {
+        let urls = self.api.published.state.load().membership().member(id)?.peer_urls.clone();
+        let client = HttpClient::new(Arc::clone(&self.api.peer_dialer), PROBE_TIMEOUT);
+        let probe = async |url: &String| {
+            let address = PeerAddress::parse(url)?;
+            let response = timeout(PROBE_TIMEOUT, client.get(&address, REPORT_PATH)).await;
+            Busy::parse(response.ok()?.ok()?.body())
+        };
+        join_all(urls.iter().map(probe)).await.into_iter().flatten().next()
     }
 
     async fn role(&self) -> Role {

@@ -25,7 +25,7 @@ use tokio::time::{Instant, timeout};
 use tracing::{info, warn};
 
 use super::{
-    PeerApiContext, PeerResponse,
+    PeerApiContext, PeerResponse, add_introduction,
     handshakes::{HandshakePermit, PendingHandshakes},
     pages, rejoin, snapshot, stream, text,
 };
@@ -218,6 +218,11 @@ async fn route(
         }
         REPORT_PATH => api.registry.report(&api.published).await,
         REJOIN_PATH => rejoin::handle(api, address, request).await,
+        STREAM_PATH if !is_upgrade(request.headers()) => {
+            let reason = format!("a stream needs Connection: upgrade and Upgrade: {UPGRADE}");
+            api.rejections.peer(address, &reason);
+            text(StatusCode::UPGRADE_REQUIRED, reason + "\n")
+        }
         STREAM_PATH => match accepted(api, request.headers()).await {
             Ok(hello) => {
                 *accepted_upgrade.borrow_mut() = Some((hello, hyper::upgrade::on(&mut request)));
@@ -226,21 +231,14 @@ async fn route(
                 let headers = response.headers_mut();
                 headers.insert(header::CONNECTION, HeaderValue::from_static("upgrade"));
                 headers.insert(header::UPGRADE, HeaderValue::from_static(UPGRADE));
-                response
+                add_introduction(response, &api.published.introduce())
             }
-            Err((status, reason)) => {
-                api.rejections.peer(address, &reason);
-                let mut response = text(status, reason + "\n");
-                // Proves that the rejection comes from this cluster, since it causes a removed
-                // member to stop.
-                let cluster = format!("{:x}", api.published.identity.cluster_id);
-                if let Ok(cluster) = HeaderValue::from_str(&cluster) {
-                    response.headers_mut().insert(PROOF, cluster);
-                }
-                response
-            }
+            Err(error) => rejection(api, address, &error),
         },
-        path if snapshot::is_here(path) => snapshot::handle(&api.snapshot, request).await,
+        path if snapshot::is_here(path) => match accepted(api, request.headers()).await {
+            Ok(hello) => snapshot::handle(&api.snapshot, hello, request).await,
+            Err(error) => rejection(api, address, &error),
+        },
         _ => pages::handle(api, &request),
     }
 }
@@ -254,32 +252,51 @@ fn is_ambiguous(headers: &HeaderMap) -> bool {
     !chunked || encodings.next().is_some() || headers.contains_key(header::CONTENT_LENGTH)
 }
 
-/// Validates a stream request. On error, returns the status and body of the response.
-async fn accepted(
-    api: &PeerApiContext,
-    headers: &HeaderMap,
-) -> Result<Hello, (StatusCode, String)> {
+fn is_upgrade(headers: &HeaderMap) -> bool {
     let value = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
-    let rejected = |error: HelloError| {
-        let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::BAD_REQUEST);
-        (status, error.to_string())
-    };
     let upgrades = value("connection").is_some_and(|list| {
         list.split(',').any(|option| option.trim().eq_ignore_ascii_case("upgrade"))
     });
-    if !upgrades || value("upgrade") != Some(UPGRADE) {
-        let reason = format!("a stream needs Connection: upgrade and Upgrade: {UPGRADE}");
-        return Err((StatusCode::UPGRADE_REQUIRED, reason));
-    }
-    let hello = Hello::parse(value).map_err(rejected)?;
-    let identity = &api.published.identity;
-    let standing = api.standing(hello.from);
-    hello.accept(identity.cluster_id, identity.member_id, standing).map_err(rejected)?;
-    api.registry.record(&hello, &api.published).await.map_err(|error| {
-        (StatusCode::SERVICE_UNAVAILABLE, format!("cannot record the peer: {error}"))
-    })?;
+    upgrades && value("upgrade") == Some(UPGRADE)
+}
+
+/// Validates the handshake of a stream or a snapshot transfer, and records the sender.
+async fn accepted(api: &PeerApiContext, headers: &HeaderMap) -> Result<Hello, HelloError> {
+    let hello = Hello::parse(|name| headers.get(name)?.to_str().ok())?;
+    let (published, identity) = (&api.published, &api.published.identity);
+    api.registry.check_history(&hello, published).await?;
+    hello.accept(identity.cluster_id, identity.member_id, api.standing(hello.from))?;
+    api.registry.record(&hello, published).await?;
     if !api.knows(hello.from) {
         (api.contact)(hello.from, hello.peer_urls.clone());
     }
+    if let Some(theirs) = &hello.introduction {
+        // An ID that no quorum knows may still be taken by another directory, so it is not bound yet.
+        if !theirs.is_witnessed(hello.from, hello.to, published.state.load().membership()) {
+            return Err(HelloError::NotWitnessed);
+        }
+        api.registry.record_roster(hello.from, &theirs.roster, published).await?;
+    }
     Ok(hello)
+}
+
+fn rejection(api: &PeerApiContext, from: Option<SocketAddr>, error: &HelloError) -> PeerResponse {
+    if *error != HelloError::NotWitnessed {
+        api.rejections.peer(from, &error.to_string());
+    }
+    let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::BAD_REQUEST);
+    let mut response = text(status, format!("{error}\n"));
+    // The body of a snapshot transfer is not read.
+    response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
+    // Proves that the rejection comes from this cluster, since it causes a removed member to stop.
+    let cluster = format!("{:x}", api.published.identity.cluster_id);
+    if let Ok(cluster) = HeaderValue::from_str(&cluster) {
+        response.headers_mut().insert(PROOF, cluster);
+    }
+    match error {
+        HelloError::DifferentHistory | HelloError::NotWitnessed => {
+            add_introduction(response, &api.published.introduce())
+        }
+        _ => response,
+    }
 }

@@ -1,7 +1,7 @@
 //! Receives snapshots from peers at `/raft/snapshot/<term>-<index>`. GET returns how much of the
 //! file has been received, and POST uploads the rest. See docs/peer-protocol.md for the protocol.
 
-use std::{fmt::Display, sync::Arc, time::Duration};
+use std::{fmt::Display, time::Duration};
 
 use bytes::Bytes;
 use http_body_util::BodyExt as _;
@@ -19,10 +19,9 @@ use crate::{
         receiver::SnapshotReceiverHandle,
         upload::{SnapshotFileId, UploadError, UploadId, UploadProgress},
     },
-    published::PublishedState,
     storage::snapshot::SnapshotName,
     wire::{
-        Hello, PeerStanding, check,
+        Hello, check,
         snapshot_chunk::{ChunkDecoder, HEAD_CRC, LEN, OFFSET, PATH, UploadFrame},
     },
 };
@@ -31,23 +30,17 @@ use crate::{
 /// new request.
 const SILENCE_MAX: Duration = Duration::from_secs(30);
 
-/// State shared by the snapshot handlers.
-pub struct UploadContext {
-    /// The identity of this member, and the applied state.
-    pub published: Arc<PublishedState>,
-    /// Writes received files.
-    pub receiver: SnapshotReceiverHandle,
-    /// Classifies the sending peer.
-    pub standing: Box<dyn Fn(&Hello) -> PeerStanding + Send + Sync>,
-}
-
 /// Whether this module handles the path.
 pub fn is_here(path: &str) -> bool {
     path.starts_with(PATH)
 }
 
-/// Handles a request whose path [`is_here`].
-pub async fn handle<B>(api: &UploadContext, request: Request<B>) -> PeerResponse
+/// Handles a request whose path [`is_here`], and whose handshake `hello` has been accepted.
+pub async fn handle<B>(
+    receiver: &SnapshotReceiverHandle,
+    hello: Hello,
+    request: Request<B>,
+) -> PeerResponse
 where
     B: Body<Data = Bytes, Error: Display> + Unpin,
 {
@@ -55,14 +48,14 @@ where
     if !is_query && request.method() != Method::POST {
         return pages::method_not_allowed("GET,POST");
     }
-    let upload = match UploadRequest::parse(api, &request) {
+    let upload = match UploadRequest::parse(hello, &request) {
         Ok(upload) => upload,
         Err(error_response) => return *error_response,
     };
     let result = if is_query {
-        api.receiver.progress(upload.file_id).await.map(progress)
+        receiver.progress(upload.file_id).await.map(progress)
     } else {
-        receive(api, &upload, request.into_body()).await
+        receive(receiver, &upload, request.into_body()).await
     };
     result.unwrap_or_else(|error| error_response(&error))
 }
@@ -74,26 +67,10 @@ struct UploadRequest {
 }
 
 impl UploadRequest {
-    fn parse<B>(
-        api: &UploadContext,
-        request: &Request<B>,
-    ) -> Result<UploadRequest, Box<PeerResponse>> {
+    fn parse<B>(hello: Hello, request: &Request<B>) -> Result<UploadRequest, Box<PeerResponse>> {
         let header = |name: &str| request.headers().get(name)?.to_str().ok();
         let reject =
             |status, error: &dyn Display| Box::new(error_and_close(status, &error.to_string()));
-        let identity = &api.published.identity;
-        let hello = Hello::parse(header)
-            .and_then(|hello| {
-                let standing = (api.standing)(&hello);
-                hello.accept(identity.cluster_id, identity.member_id, standing)?;
-                Ok(hello)
-            })
-            .map_err(|error| {
-                reject(
-                    StatusCode::from_u16(error.status()).unwrap_or(StatusCode::BAD_REQUEST),
-                    &error,
-                )
-            })?;
         let number = |name: &str| header(name).and_then(|text| text.parse::<u64>().ok());
         let stem = request.uri().path().strip_prefix(PATH).unwrap_or_default();
         let name = SnapshotName::parse(&format!("{stem}.snap"))
@@ -113,19 +90,19 @@ impl UploadRequest {
 }
 
 async fn receive<B>(
-    api: &UploadContext,
+    receiver: &SnapshotReceiverHandle,
     upload: &UploadRequest,
     body: B,
 ) -> Result<PeerResponse, UploadError>
 where
     B: Body<Data = Bytes, Error: Display> + Unpin,
 {
-    let Some(session) = api.receiver.begin(upload.file_id, upload.offset).await? else {
+    let Some(session) = receiver.begin(upload.file_id, upload.offset).await? else {
         return Ok(with_connection_close(progress(UploadProgress::Have)));
     };
-    match receive_chunks(api, upload, session, body).await {
+    match receive_chunks(receiver, upload, session, body).await {
         Ok(message) => {
-            api.receiver.end(session, message).await?;
+            receiver.end(session, message).await?;
             Ok(text(StatusCode::OK, ""))
         }
         Err(UploadStopped::Rejected(error)) => Err(error),
@@ -142,7 +119,7 @@ enum UploadStopped {
 
 /// Passes the chunks of a body to the receiver, one at a time, until the final message.
 async fn receive_chunks<B>(
-    api: &UploadContext,
+    receiver: &SnapshotReceiverHandle,
     upload: &UploadRequest,
     session: UploadId,
     mut body: B,
@@ -162,7 +139,7 @@ where
         while let Some(upload_frame) = decoder.next().map_err(|error| invalid(&error))? {
             match upload_frame {
                 UploadFrame::Chunk { offset, bytes } => {
-                    let written = api.receiver.chunk(session, offset, bytes).await;
+                    let written = receiver.chunk(session, offset, bytes).await;
                     written.map_err(UploadStopped::Rejected)?;
                 }
                 UploadFrame::End(message) => {

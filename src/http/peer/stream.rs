@@ -26,6 +26,7 @@ use crate::{
         raft_node::PeerMessageReceived,
     },
     published::PeerStatus,
+    storage::roster::Roster,
     tls::MaybeTlsStream,
     types::MemberId,
     wire::{self, CheckedForward, Decoder, PeerFrame, PeerStanding, check},
@@ -195,6 +196,13 @@ impl PeerStreamReader<'_> {
                 }
                 PeerFrame::LeaseResponses(batch) => {
                     self.send_to_lease_keeper(PeerLeaseMessage::Responses(batch)).await;
+                }
+                PeerFrame::Roster(text) => {
+                    let roster = String::from_utf8_lossy(&text).parse::<Roster>();
+                    let roster = roster.map_err(|error| error.to_string())?;
+                    let PeerApiContext { registry, published, .. } = self.api;
+                    let recorded = registry.record_roster(self.from, &roster, published).await;
+                    recorded.map_err(|error| error.to_string())?;
                 }
                 PeerFrame::Pong { .. } => {
                     return Err("an unexpected pong".to_owned());

@@ -3,8 +3,10 @@
 use std::sync::atomic::Ordering;
 
 use super::text::PrometheusText;
-use crate::published::{
-    PeerPortMetrics, PeerStatus, PublishedState, ROUND_TRIP_BOUNDS, SnapshotProgress,
+use crate::{
+    published::{PeerPortMetrics, PeerStatus, PublishedState, ROUND_TRIP_BOUNDS, SnapshotProgress},
+    storage::roster::StoreSummary,
+    types::MemberId,
 };
 
 /// Writes per-peer metrics. Like etcd, writes nothing if there are no peers.
@@ -113,4 +115,31 @@ pub fn write_port(page: &mut PrometheusText, metrics: &PeerPortMetrics) {
     {
         page.labelled(name, "beyond", limit, value.load(Ordering::Relaxed));
     }
+}
+
+/// Returns the metrics for the peers that have a different history.
+pub fn history_conflicts(conflicts: &[(MemberId, StoreSummary)]) -> String {
+    type Read = fn(StoreSummary) -> u64;
+    let mut page = PrometheusText(String::new());
+    let help = "The number of peers that have a different history under the same cluster ID.";
+    page.gauge("callboard_history_conflicts", help, conflicts.len() as u64);
+    let gauges: [(&str, &str, Read); 2] = [
+        (
+            "callboard_history_conflict_revision",
+            "The revision of a peer that has a different history; 0 if it is unknown.",
+            |store| store.revision.0,
+        ),
+        (
+            "callboard_history_conflict_keys",
+            "The number of keys of a peer that has a different history.",
+            |store| store.keys,
+        ),
+    ];
+    for (name, help, value) in gauges.into_iter().filter(|_| !conflicts.is_empty()) {
+        page.head(name, help, "gauge");
+        for &(id, store) in conflicts {
+            page.labelled(name, "Remote", &format!("{id:x}"), value(store));
+        }
+    }
+    page.0
 }

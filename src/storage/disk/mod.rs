@@ -1,12 +1,13 @@
 //! File access for the storage layer: the [`Disk`] and [`DiskFile`] traits, their operating system
 //! implementation, and the read-ahead thread. No other storage code performs I/O or spawns threads.
 //!
-//! [`RealDisk`] is the only code that opens a member's files. Everything else takes a `dyn Disk`,
+//! Only [`RealDisk`] and [`PinnedDisk`] open a member's files. Everything else takes a `dyn Disk`,
 //! so that tests can use [`super::sim_disk::SimDisk`], which can fail at any step. An operation
 //! either succeeds completely or returns a [`DiskError`] with the operation and the path. Nothing
 //! is retried. In particular, a failed sync is final, because the kernel may have dropped the
 //! pages.
 
+mod pinned_disk;
 mod read_ahead;
 mod real_disk;
 
@@ -16,7 +17,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 pub(super) use self::read_ahead::{READ_AHEAD_MAX, read_ahead};
-pub use self::real_disk::RealDisk;
+pub use self::{pinned_disk::PinnedDisk, real_disk::RealDisk};
 
 /// The mode of new directories. Only the owner may read the data.
 pub const DIR_MODE: u32 = 0o700;
@@ -178,4 +179,9 @@ pub trait DiskFile: Send {
 }
 
 /// A lock that is held until it is dropped.
-pub trait DiskLock: Send {}
+pub trait DiskLock: Send {
+    /// Returns whether the path that was locked still names the locked file.
+    fn is_at_its_path(&self) -> bool {
+        true
+    }
+}

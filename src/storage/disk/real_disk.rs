@@ -1,12 +1,18 @@
 //! [`RealDisk`]: file access through the operating system.
 
-use std::fs::{self, File, OpenOptions};
+use std::fs::File;
 use std::io;
 use std::ops::Range;
-use std::os::unix::fs::{DirBuilderExt, FileExt, MetadataExt, OpenOptionsExt, PermissionsExt};
+use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
+use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
-use rustix::fs::{Advice, FallocateFlags, FlockOperation, OFlags, fadvise, fallocate, flock};
+use rustix::fs::{
+    Advice, AtFlags, CWD, Dir, FallocateFlags, FileType, FlockOperation, Mode, OFlags, Stat,
+    fadvise, fallocate, flock, fstat, mkdirat, openat, renameat, statat, unlinkat,
+};
+use rustix::io::{Errno, retry_on_intr};
 
 use super::{DIR_MODE, Disk, DiskError, DiskFile, DiskLock, FILE_MODE, LockError, Operation};
 
@@ -19,6 +25,52 @@ const DIRECT_READ_BYTES_MAX: usize = 128 << 10;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct RealDisk;
 
+/// Maps paths to files of the operating system. Every such type is a [`Disk`].
+pub(super) trait Resolve: Send + Sync + 'static {
+    fn resolve(&self, path: &Path) -> Location;
+}
+
+impl Resolve for RealDisk {
+    fn resolve(&self, path: &Path) -> Location {
+        Location { base: None, path: path.to_owned() }
+    }
+}
+
+/// A path that is relative to an open directory, or else to the working directory.
+pub(super) struct Location {
+    pub base: Option<Arc<OwnedFd>>,
+    pub path: PathBuf,
+}
+
+impl Location {
+    fn base(&self) -> BorrowedFd<'_> {
+        self.base.as_ref().map_or(CWD, |base| base.as_fd())
+    }
+
+    fn open(&self, flags: OFlags) -> io::Result<File> {
+        let (flags, mode) = (flags | OFlags::CLOEXEC, Mode::from_raw_mode(FILE_MODE));
+        Ok(retry_on_intr(|| openat(self.base(), &self.path, flags, mode))?.into())
+    }
+
+    fn stat(&self) -> io::Result<Stat> {
+        Ok(statat(self.base(), &self.path, AtFlags::empty())?)
+    }
+
+    /// Creates the directory and its missing parents.
+    fn create_dir(&self) -> io::Result<()> {
+        let create = || mkdirat(self.base(), &self.path, Mode::from_raw_mode(DIR_MODE));
+        let created = match (create(), self.path.parent()) {
+            (Err(Errno::NOENT), Some(parent)) => {
+                Location { base: self.base.clone(), path: parent.to_owned() }.create_dir()?;
+                create()
+            }
+            (created, _) => created,
+        };
+        let is_dir = || self.stat().is_ok_and(|it| FileType::from_raw_mode(it.st_mode).is_dir());
+        created.or_else(|errno| if is_dir() { Ok(()) } else { Err(errno.into()) })
+    }
+}
+
 struct RealFile {
     file: File,
     /// A handle that bypasses the page cache. `None` if the file system does not support direct
@@ -26,123 +78,115 @@ struct RealFile {
     direct: Option<File>,
     /// Whether reads bypass the page cache too.
     is_uncached: bool,
+    location: Location,
     path: PathBuf,
 }
 
 struct RealLock {
-    _file: File,
+    file: File,
+    location: Location,
 }
 
-impl DiskLock for RealLock {}
-
-impl RealDisk {
-    fn open_file(path: &Path, write: bool) -> Result<RealFile, DiskError> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(write)
-            .open(path)
-            .map_err(|e| DiskError::new(Operation::Open, path, e))?;
-        Ok(RealFile::new(file, path))
+impl DiskLock for RealLock {
+    fn is_at_its_path(&self) -> bool {
+        let both = self.location.stat().ok().zip(fstat(&self.file).ok());
+        both.is_some_and(|(named, locked)| is_same_file(&named, &locked))
     }
 }
 
-impl Disk for RealDisk {
+pub(super) fn is_same_file(one: &Stat, other: &Stat) -> bool {
+    (one.st_dev, one.st_ino) == (other.st_dev, other.st_ino)
+}
+
+fn failure<E: Into<io::Error>>(operation: Operation, path: &Path) -> impl Fn(E) -> DiskError {
+    move |error| DiskError::new(operation, path, error.into())
+}
+
+fn open_file(disk: &impl Resolve, path: &Path, flags: OFlags) -> Result<RealFile, DiskError> {
+    let operation =
+        if flags.contains(OFlags::CREATE) { Operation::Create } else { Operation::Open };
+    let location = disk.resolve(path);
+    let file = location.open(flags).map_err(failure(operation, path))?;
+    Ok(RealFile { file, direct: None, is_uncached: false, location, path: path.to_owned() })
+}
+
+impl<D: Resolve> Disk for D {
     fn create_dir(&self, path: &Path) -> Result<(), DiskError> {
-        fs::DirBuilder::new()
-            .recursive(true)
-            .mode(DIR_MODE)
-            .create(path)
-            .map_err(|e| DiskError::new(Operation::CreateDir, path, e))
+        self.resolve(path).create_dir().map_err(failure(Operation::CreateDir, path))
     }
 
     fn list(&self, path: &Path) -> Result<Vec<String>, DiskError> {
-        let failed = |e| DiskError::new(Operation::List, path, e);
-        let mut names = fs::read_dir(path)
-            .map_err(failed)?
-            .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
-            .collect::<io::Result<Vec<_>>>()
-            .map_err(failed)?;
-        names.sort();
-        Ok(names)
+        let list = || {
+            let mut names = Vec::new();
+            for entry in Dir::new(self.resolve(path).open(OFlags::RDONLY | OFlags::DIRECTORY)?)? {
+                names.push(entry?.file_name().to_string_lossy().into_owned());
+            }
+            names.retain(|name| name != "." && name != "..");
+            names.sort();
+            Ok::<_, io::Error>(names)
+        };
+        list().map_err(failure(Operation::List, path))
     }
 
     fn exists(&self, path: &Path) -> Result<bool, DiskError> {
-        path.try_exists().map_err(|e| DiskError::new(Operation::Inspect, path, e))
+        match self.resolve(path).stat() {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(false),
+            found => found.map(|_| true).map_err(failure(Operation::Inspect, path)),
+        }
     }
 
     fn is_same(&self, one: &Path, other: &Path) -> Result<bool, DiskError> {
-        if !self.exists(one)? || !self.exists(other)? {
-            return Ok(false);
-        }
-        let device_and_inode = |path: &Path| {
-            let metadata = fs::metadata(path);
-            let metadata = metadata.map_err(|e| DiskError::new(Operation::Inspect, path, e))?;
-            Ok::<_, DiskError>((metadata.dev(), metadata.ino()))
-        };
-        Ok(device_and_inode(one)? == device_and_inode(other)?)
+        let stat = |path| self.resolve(path).stat().map_err(failure(Operation::Inspect, path));
+        Ok(self.exists(one)? && self.exists(other)? && is_same_file(&stat(one)?, &stat(other)?))
     }
 
     fn mode(&self, path: &Path) -> Result<u32, DiskError> {
-        let metadata =
-            fs::metadata(path).map_err(|e| DiskError::new(Operation::Inspect, path, e))?;
-        Ok(metadata.permissions().mode() & 0o7777)
+        Ok(self.resolve(path).stat().map_err(failure(Operation::Inspect, path))?.st_mode & 0o7777)
     }
 
     fn create(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create_new(true)
-            .mode(FILE_MODE)
-            .open(path)
-            .map_err(|e| DiskError::new(Operation::Create, path, e))?;
-        Ok(Box::new(RealFile::new(file, path)))
+        Ok(Box::new(open_file(self, path, OFlags::RDWR | OFlags::CREATE | OFlags::EXCL)?))
     }
 
     fn open(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
-        Ok(Box::new(RealDisk::open_file(path, true)?))
+        Ok(Box::new(open_file(self, path, OFlags::RDWR)?))
     }
 
     fn open_read_only(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
-        Ok(Box::new(RealDisk::open_file(path, false)?))
+        Ok(Box::new(open_file(self, path, OFlags::RDONLY)?))
     }
 
     fn open_uncached(&self, path: &Path) -> Result<Box<dyn DiskFile>, DiskError> {
-        let file = RealDisk::open_file(path, false)?;
-        let flags = OFlags::DIRECT.bits().cast_signed();
-        let direct = OpenOptions::new().read(true).custom_flags(flags).open(path).ok();
+        let file = open_file(self, path, OFlags::RDONLY)?;
+        let direct = file.location.open(OFlags::RDONLY | OFlags::DIRECT).ok();
         file.forget_reads(); // for file systems without direct I/O
         Ok(Box::new(RealFile { direct, is_uncached: true, ..file }))
     }
 
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
-        fs::rename(from, to).map_err(|e| DiskError::new(Operation::Rename, from, e))
+        let (old, new) = (self.resolve(from), self.resolve(to));
+        renameat(old.base(), &old.path, new.base(), &new.path)
+            .map_err(failure(Operation::Rename, from))
     }
 
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
-        fs::remove_file(path).map_err(|e| DiskError::new(Operation::Remove, path, e))
+        let file = self.resolve(path);
+        unlinkat(file.base(), &file.path, AtFlags::empty())
+            .map_err(failure(Operation::Remove, path))
     }
 
-    #[expect(clippy::disallowed_methods, reason = "directories are opened here only")]
     fn sync_dir(&self, path: &Path) -> Result<(), DiskError> {
-        File::open(path)
-            .and_then(|directory| directory.sync_all())
-            .map_err(|e| DiskError::new(Operation::SyncDir, path, e))
+        let directory = self.resolve(path).open(OFlags::RDONLY);
+        directory.and_then(|it| it.sync_all()).map_err(failure(Operation::SyncDir, path))
     }
 
     fn lock(&self, path: &Path) -> Result<Box<dyn DiskLock>, LockError> {
-        let failed = |e| DiskError::new(Operation::Lock, path, e);
-        let file = OpenOptions::new()
-            .read(true)
-            .write(true)
-            .create(true)
-            .truncate(false) // keep the holder's PID until the lock is acquired
-            .mode(FILE_MODE)
-            .open(path)
-            .map_err(failed)?;
+        let (failed, location) = (failure::<io::Error>(Operation::Lock, path), self.resolve(path));
+        // Not truncated, which keeps the holder's PID until the lock is acquired.
+        let file = location.open(OFlags::RDWR | OFlags::CREATE).map_err(&failed)?;
         match flock(&file, FlockOperation::NonBlockingLockExclusive) {
             Ok(()) => {}
-            Err(rustix::io::Errno::WOULDBLOCK) => {
+            Err(Errno::WOULDBLOCK) => {
                 let mut text = [0; 16];
                 let len = file.read_at(&mut text, 0).unwrap_or(0);
                 let holder = std::str::from_utf8(&text[..len]).ok();
@@ -151,17 +195,13 @@ impl Disk for RealDisk {
             }
             Err(errno) => return Err(failed(errno.into()).into()),
         }
-        file.set_len(0).map_err(failed)?;
+        file.set_len(0).map_err(&failed)?;
         file.write_all_at(format!("{}\n", std::process::id()).as_bytes(), 0).map_err(failed)?;
-        Ok(Box::new(RealLock { _file: file }))
+        Ok(Box::new(RealLock { file, location }))
     }
 }
 
 impl RealFile {
-    fn new(file: File, path: &Path) -> RealFile {
-        RealFile { file, direct: None, is_uncached: false, path: path.to_owned() }
-    }
-
     fn failed(&self, operation: Operation) -> impl FnOnce(io::Error) -> DiskError {
         move |e| DiskError::new(operation, &self.path, e)
     }
@@ -211,7 +251,7 @@ impl DiskFile for RealFile {
     }
 
     fn unwritten_from(&self, offset: u64) -> Result<Range<u64>, DiskError> {
-        use rustix::{fs::SeekFrom, io::Errno};
+        use rustix::fs::SeekFrom;
         let Ok(start) = rustix::fs::seek(&self.file, SeekFrom::Hole(offset)) else {
             return Ok(offset..offset); // no unwritten range follows, or the file system does not know
         };
@@ -239,7 +279,6 @@ impl DiskFile for RealFile {
     }
 
     fn allocate(&mut self, len: u64) -> Result<(), DiskError> {
-        use rustix::io::Errno;
         let result = match fallocate(&self.file, FallocateFlags::empty(), 0, len) {
             // The file system does not support preallocation. Setting the length is sufficient; a
             // full disk then causes the write to fail.
@@ -259,8 +298,7 @@ impl DiskFile for RealFile {
     }
 
     fn avoid_cache(&mut self) {
-        let flags = OFlags::DIRECT.bits().cast_signed();
-        self.direct = OpenOptions::new().write(true).custom_flags(flags).open(&self.path).ok();
+        self.direct = self.location.open(OFlags::WRONLY | OFlags::DIRECT).ok();
     }
 
     fn forget_reads(&self) {

@@ -84,6 +84,11 @@ impl Membership {
         &self.removed
     }
 
+    /// Returns whether an ID belongs to a current or removed member.
+    pub fn has_listed(&self, id: MemberId) -> bool {
+        self.member(id).is_some() || self.removed.contains(&id)
+    }
+
     /// Returns the IDs of the voting members, in order.
     pub fn voters(&self) -> impl Iterator<Item = MemberId> {
         self.members.iter().filter(|member| !member.learner).map(|member| member.id)

@@ -83,5 +83,6 @@ pub fn registry(raft_node: actix::Addr<Recorder>) -> PeerRegistry {
         known: Arc::new(Mutex::new(KnownPeers::open(&disk, &data_dir).unwrap())),
         read_index: Mailbox::new(raft_node.recipient(), MailboxLimiter::new("raft-node", 1)),
         advertised: Box::new(|_, _| {}),
+        superseded: Box::new(|_| {}),
     }
 }

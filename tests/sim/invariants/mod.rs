@@ -22,6 +22,8 @@ pub enum Invariant {
     StateMachineSafety,
     OneVotePerTerm,
     UnusedId,
+    OneHistory,
+    HistoriesNeverMix,
     PersistedStateSurvives,
     PromisesAreDurable,
     AppliedOnce,

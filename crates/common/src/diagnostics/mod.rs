@@ -6,6 +6,7 @@
 mod backup;
 mod connections;
 mod events;
+mod history;
 mod load;
 mod members;
 pub mod overload;
@@ -69,6 +70,7 @@ type Check = fn(&ClusterState) -> Vec<Problem>;
 
 /// All checks. Those that explain the results of others come first.
 const CHECKS: &[Check] = &[
+    history::conflict,
     members::quorum,
     members::members_down,
     members::snapshot_transfers,
@@ -106,6 +108,7 @@ const CHECKS: &[Check] = &[
 /// Returns all problems, the most urgent first.
 pub fn find(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = CHECKS.iter().flat_map(|check| check(state)).collect();
+    history::withhold_other_advice(&mut problems);
     problems.sort_by_key(|problem| problem.severity);
     problems
 }

@@ -139,7 +139,9 @@ impl Cluster {
         for batch in &batches {
             self.nodes[n].disk.write(batch);
         }
-        last.into_iter().for_each(|batch| self.perform(n, batch, &mut Vec::new()));
+        if let Some(batch) = last {
+            self.perform(n, batch, &mut Vec::new());
+        }
     }
 
     pub fn run(&mut self, ticks: usize) {

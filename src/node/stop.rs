@@ -1,0 +1,44 @@
+//! Why a running member stops.
+
+use tokio::sync::watch;
+
+/// Why a running member stops.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum StopReason {
+    /// It received this signal.
+    Signal(&'static str),
+    /// It was removed from the cluster.
+    Removed,
+    /// It had founded a cluster alone, and a member of its real cluster has called.
+    Superseded,
+}
+
+impl StopReason {
+    pub(super) fn log(self) {
+        match self {
+            StopReason::Signal(signal) => tracing::info!(signal, "shutting down"),
+            StopReason::Removed => tracing::error!(
+                "this member was removed from the cluster and its ID cannot be reused; shutting \
+                 down. To rejoin, add it as a new member and start it with an empty data directory"
+            ),
+            StopReason::Superseded => {
+                tracing::error!("this member's earlier cluster still exists; no longer serving");
+            }
+        }
+    }
+}
+
+/// Lets any thread stop the member.
+#[derive(Clone, Debug, Default)]
+pub(super) struct StopSignal(watch::Sender<Option<StopReason>>);
+
+impl StopSignal {
+    pub(super) fn trigger(&self, reason: StopReason) {
+        self.0.send_replace(Some(reason));
+    }
+
+    pub(super) async fn triggered(&self) -> StopReason {
+        let reason = self.0.subscribe().wait_for(Option::is_some).await.ok().and_then(|it| *it);
+        reason.expect("the sender exists, and the value is set")
+    }
+}

@@ -1,0 +1,102 @@
+//! [`HistoryStatus`] holds what the peer connections have learned about this member's history, and
+//! the peers that have a different one.
+
+use std::{
+    collections::BTreeMap,
+    sync::{
+        Mutex, MutexGuard, PoisonError,
+        atomic::{AtomicUsize, Ordering},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::PublishedState;
+use crate::{
+    storage::roster::{HistoryConflict, Roster, StoreSummary},
+    types::MemberId,
+    wire::introduction::{Acquaintances, Introduction, Kinship},
+};
+
+/// How long a conflict is reported after it was last seen. A rejected peer retries sooner.
+const CONFLICT_LIFETIME: Duration = Duration::from_secs(15);
+/// The maximum number of conflicting peers that are reported.
+const CONFLICTS_MAX: usize = 64;
+
+/// The roster of this member, and its conflicts.
+#[derive(Debug, Default)]
+pub struct HistoryStatus {
+    acquaintances: Mutex<Acquaintances>,
+    /// The size of the roster, which senders check before every write.
+    roster_size: AtomicUsize,
+    conflicts: Mutex<BTreeMap<MemberId, (StoreSummary, Instant)>>,
+}
+
+impl HistoryStatus {
+    /// Reads or changes what this member has learned.
+    pub fn update<T>(&self, work: impl FnOnce(&mut Acquaintances) -> T) -> T {
+        let mut acquaintances = self.acquaintances.lock().unwrap_or_else(PoisonError::into_inner);
+        let result = work(&mut acquaintances);
+        self.roster_size.store(acquaintances.roster().size(), Ordering::Release);
+        result
+    }
+
+    /// Returns the current roster.
+    pub fn roster(&self) -> Roster {
+        self.update(|it| it.roster().clone())
+    }
+
+    /// Returns the size of the current roster.
+    pub fn roster_size(&self) -> usize {
+        self.roster_size.load(Ordering::Acquire)
+    }
+
+    /// Merges a peer's roster. If that succeeds, any earlier conflict with it has been resolved.
+    pub fn learn(&self, peer: MemberId, roster: &Roster) -> Result<(), HistoryConflict> {
+        self.update(|it| it.learn(peer, roster))?;
+        self.recent_conflicts().remove(&peer);
+        Ok(())
+    }
+
+    /// Returns the peers that have a different history, each with its store.
+    pub fn conflicts(&self) -> Vec<(MemberId, StoreSummary)> {
+        self.recent_conflicts().iter().map(|(&peer, &(store, _))| (peer, store)).collect()
+    }
+
+    fn recent_conflicts(&self) -> MutexGuard<'_, BTreeMap<MemberId, (StoreSummary, Instant)>> {
+        let mut conflicts = self.conflicts.lock().unwrap_or_else(PoisonError::into_inner);
+        conflicts.retain(|_, (_, seen)| seen.elapsed() < CONFLICT_LIFETIME);
+        conflicts
+    }
+}
+
+impl PublishedState {
+    /// Returns this member's part of a handshake.
+    pub fn introduce(&self) -> Introduction {
+        let state = self.state.load();
+        self.history.update(|it| it.introduce(&state))
+    }
+
+    /// Compares a caller's history with this member's.
+    pub fn compare_history(&self, from: MemberId, theirs: Option<&Introduction>) -> Kinship {
+        let state = self.state.load();
+        let is_current = self.is_leader() && state.applied_term == self.raft.term();
+        self.history.update(|it| it.compare(from, theirs, state.membership(), is_current))
+    }
+
+    /// Records that a peer has a different history, and logs it unless that is already known.
+    pub fn report_conflict(&self, peer: MemberId, theirs: StoreSummary) {
+        let mut conflicts = self.history.recent_conflicts();
+        let has_room = conflicts.len() < CONFLICTS_MAX || conflicts.contains_key(&peer);
+        if has_room && conflicts.insert(peer, (theirs, Instant::now())).is_none() {
+            let own = StoreSummary::of(&self.state.load());
+            tracing::error!(
+                peer = format!("{peer:x}"), peer_revision = %theirs.revision, peer_keys = theirs.keys,
+                revision = %own.revision, keys = own.keys,
+                "a peer has a different history under the same cluster ID, so the two exchange no \
+                 messages; keep both data directories, and run `callboard doctor`"
+            );
+        }
+    }
+}

@@ -1,0 +1,236 @@
+//! The part of the peer handshake that keeps two histories apart.
+//!
+//! The sender of a stream sends its [`Roster`] in the handshake, and again whenever it grows.
+//! The receiver rejects a conflicting roster, and otherwise stores the merged one before it handles
+//! further messages. A member therefore knows the directory of every member that has influenced its
+//! log, which is what makes a conflict certain between different histories.
+//!
+//! A member that has not published itself through the log is accepted only once a quorum has
+//! recorded it. A process without data can therefore learn from half of the voters whether its ID
+//! has ever voted; see [`crate::admission`].
+
+use std::collections::BTreeSet;
+
+use crate::{
+    storage::{
+        mvcc::{Membership, State},
+        roster::{HistoryConflict, Roster, StoreSummary},
+    },
+    types::{MemberId, Revision},
+};
+
+/// The sender's roster.
+pub const ROSTER: &str = "X-Callboard-Roster";
+/// The members that have recorded the sender, in lower-case hex and separated by commas.
+pub const WITNESSES: &str = "X-Callboard-Witnesses";
+/// The sender's revision and key count, in decimal and separated by a comma.
+pub const STORE: &str = "X-Callboard-Store";
+
+/// What a member tells a peer about its history. Releases before 0.3.0 send none.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Introduction {
+    /// Its roster.
+    pub roster: Roster,
+    /// The peers that have recorded it. `None` once it has published itself.
+    pub witnesses: Option<BTreeSet<MemberId>>,
+    /// Its store, for the report of a conflict.
+    pub store: StoreSummary,
+}
+
+/// A header of an [`Introduction`] is malformed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MalformedHeader(pub &'static str);
+
+impl Introduction {
+    /// Returns the headers of a request or response.
+    pub fn headers(&self) -> Vec<(&'static str, String)> {
+        let store = format!("{},{}", self.store.revision, self.store.keys);
+        let mut headers = vec![(ROSTER, self.roster.to_string()), (STORE, store)];
+        if let Some(witnesses) = &self.witnesses {
+            let ids: Vec<String> = witnesses.iter().map(|id| format!("{id:x}")).collect();
+            headers.push((WITNESSES, ids.join(",")));
+        }
+        headers
+    }
+
+    /// Reads the headers, if there are any. A proxy may drop those that are empty.
+    pub fn parse<'a>(
+        header: impl Fn(&str) -> Option<&'a str>,
+    ) -> Result<Option<Introduction>, MalformedHeader> {
+        let Some(store) = header(STORE) else { return Ok(None) };
+        let store = store.split_once(',').and_then(|(revision, keys)| {
+            Some(StoreSummary {
+                revision: Revision(revision.parse().ok()?),
+                keys: keys.parse().ok()?,
+            })
+        });
+        let witnesses = header(WITNESSES).map(|ids| {
+            let ids = ids.split_terminator(',').map(|id| u64::from_str_radix(id, 16).map(MemberId));
+            ids.collect::<Result<_, _>>().map_err(|_| MalformedHeader(WITNESSES))
+        });
+        Ok(Some(Introduction {
+            roster: header(ROSTER).unwrap_or("").parse().map_err(|_| MalformedHeader(ROSTER))?,
+            witnesses: witnesses.transpose()?,
+            store: store.ok_or(MalformedHeader(STORE))?,
+        }))
+    }
+
+    /// Returns whether the member `to`, which has just recorded the sender `from`, may handle its
+    /// messages. The votes of a sender that is not in `membership` do not count anyway.
+    pub fn is_witnessed(&self, from: MemberId, to: MemberId, membership: &Membership) -> bool {
+        let Some(witnesses) = &self.witnesses else { return true };
+        let knows = |id: &MemberId| *id == from || *id == to || witnesses.contains(id);
+        membership.member(from).is_none()
+            || membership.has_published(from)
+            || 2 * membership.voters().filter(knows).count() > membership.voters().count()
+    }
+}
+
+/// Whether a caller with this member's cluster ID shares its history.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Kinship {
+    /// Nothing suggests otherwise.
+    Same,
+    /// It has a different history.
+    Different,
+    /// This member must apply its log before it can tell.
+    Unknown,
+}
+
+/// What a running member has learned from handshakes.
+#[derive(Clone, Debug, Default)]
+pub struct Acquaintances {
+    own: MemberId,
+    roster: Roster,
+    /// The peers that have recorded this member, as far as this process knows.
+    witnesses: BTreeSet<MemberId>,
+}
+
+impl Acquaintances {
+    /// Creates the state of the member `own` from its stored roster.
+    pub fn new(own: MemberId, roster: Roster) -> Acquaintances {
+        Acquaintances { own, roster, witnesses: BTreeSet::new() }
+    }
+
+    /// Returns the current roster.
+    pub fn roster(&self) -> &Roster {
+        &self.roster
+    }
+
+    /// Returns the introduction of this member, which has applied `state`.
+    pub fn introduce(&self, state: &State) -> Introduction {
+        let has_published = state.membership().has_published(self.own);
+        // It lists itself, so that the header is never empty.
+        let witnesses = self.witnesses.iter().copied().chain([self.own]);
+        Introduction {
+            roster: self.roster.clone(),
+            witnesses: (!has_published).then(|| witnesses.collect()),
+            store: StoreSummary::of(state),
+        }
+    }
+
+    /// Compares a caller's history with this member's. `is_current` is whether this member is the
+    /// leader and has applied an entry of its term.
+    ///
+    /// The only voter has every entry of its history. A caller that it has never listed therefore
+    /// comes from another, even if it sends no roster.
+    pub fn compare(
+        &self,
+        from: MemberId,
+        theirs: Option<&Introduction>,
+        membership: &Membership,
+        is_current: bool,
+    ) -> Kinship {
+        if theirs.is_some_and(|theirs| self.roster.conflicts_with(&theirs.roster)) {
+            Kinship::Different
+        } else if !membership.voters().eq([self.own]) || membership.has_listed(from) {
+            Kinship::Same
+        } else if is_current {
+            Kinship::Different
+        } else {
+            Kinship::Unknown
+        }
+    }
+
+    /// Merges a peer's roster.
+    pub fn learn(&mut self, peer: MemberId, roster: &Roster) -> Result<(), HistoryConflict> {
+        self.roster.merge(roster, [self.own, peer])
+    }
+
+    /// Records that a peer has stored this member's ID.
+    pub fn witnessed_by(&mut self, peer: MemberId) {
+        self.witnesses.insert(peer);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::mvcc::Member;
+
+    fn voters(count: u64) -> Membership {
+        let member = |id| Member { id: MemberId(id), ..Member::default() };
+        Membership::new((1..=count).map(member).collect())
+    }
+
+    fn introduction(roster: &str, witnesses: Option<&[u64]>) -> Introduction {
+        Introduction {
+            roster: roster.parse().unwrap(),
+            witnesses: witnesses.map(|ids| ids.iter().copied().map(MemberId).collect()),
+            store: StoreSummary { revision: Revision(21), keys: 20 },
+        }
+    }
+
+    fn parse(headers: &[(&str, String)]) -> Result<Option<Introduction>, MalformedHeader> {
+        Introduction::parse(|name| headers.iter().find(|it| it.0 == name).map(|it| it.1.as_str()))
+    }
+
+    #[test]
+    fn headers_are_stable() {
+        let sent = introduction("0=0,a=c0ffee", Some(&[0xa, 0xb]));
+        let headers = [(ROSTER, "0=0,a=c0ffee"), (STORE, "21,20"), (WITNESSES, "a,b")];
+        let headers = headers.map(|(name, value)| (name, value.to_owned()));
+        assert_eq!(sent.headers(), headers);
+        assert_eq!(parse(&headers), Ok(Some(sent)));
+        assert_eq!(parse(&headers[1..2]), Ok(Some(introduction("", None))));
+        assert_eq!(parse(&[]), Ok(None));
+        for at in 0..headers.len() {
+            let mut malformed = headers.clone();
+            malformed[at].1 = "?".to_owned();
+            assert_eq!(parse(&malformed), Err(MalformedHeader(headers[at].0)));
+        }
+    }
+
+    #[test]
+    fn an_unpublished_member_needs_a_quorum_of_witnesses() {
+        for (size, from, witnesses, expected) in [
+            (3, 1, Some(&[][..]), true),
+            (4, 1, Some(&[]), false),
+            (5, 1, Some(&[2, 9]), false),
+            (5, 1, Some(&[3]), true),
+            (5, 1, None, true),
+            (5, 9, Some(&[]), true),
+        ] {
+            let theirs = introduction("", witnesses);
+            let is_witnessed = theirs.is_witnessed(MemberId(from), MemberId(2), &voters(size));
+            assert_eq!(is_witnessed, expected, "{from} of {size} with {witnesses:?}");
+        }
+    }
+
+    #[test]
+    fn the_only_voter_recognizes_another_history_without_a_roster() {
+        let own = Acquaintances::new(MemberId(1), "1=7".parse().unwrap());
+        for (size, roster, is_current, expected) in [
+            (3, Some("1=7"), true, Kinship::Same),
+            (3, Some("1=8"), false, Kinship::Different),
+            (3, None, true, Kinship::Same),
+            (1, None, true, Kinship::Different),
+            (1, Some("1=7"), true, Kinship::Different), // it runs on an older copy
+            (1, None, false, Kinship::Unknown),
+        ] {
+            let theirs = roster.map(|roster| introduction(roster, None));
+            let kinship = own.compare(MemberId(9), theirs.as_ref(), &voters(size), is_current);
+            assert_eq!(kinship, expected, "{size} voters, {roster:?}");
+        }
+    }
+}

@@ -1,0 +1,136 @@
+//! Clusters that are founded a second time under the same IDs.
+
+use std::process::Command;
+
+use crate::support::cluster::{Cluster, FAST, value_of};
+use crate::support::http::Request;
+
+const CONFLICT: &str = "a peer has a different history";
+
+fn wait_for_metric(cluster: &Cluster, n: usize, line: &str) {
+    cluster.eventually(n, |client| {
+        client.get("/metrics").ok()?.text().lines().find(|it| *it == line).map(drop)
+    });
+}
+
+/// Runs a command that must report a problem, and returns its output.
+fn problems(cluster: &mut Cluster, n: usize, command: &str) -> String {
+    let endpoint = format!("--endpoints={}", cluster.member(n).client_addr());
+    let output = Command::new(env!("CARGO_BIN_EXE_callboard")).args([&endpoint, command]).output();
+    let output = output.unwrap();
+    assert_eq!(output.status.code(), Some(1), "{output:?}");
+    String::from_utf8([output.stdout, output.stderr].concat()).unwrap()
+}
+
+fn local_value(cluster: &Cluster, n: usize, key: &str) -> Option<String> {
+    value_of(&cluster.eventually(n, |client| {
+        client.get(&format!("/v2/keys{key}")).ok().filter(|it| matches!(it.status(), 200 | 404))
+    }))
+}
+
+/// Returns a cluster whose member 0 has `/old`, and whose other members have founded it again and
+/// have `/new`.
+fn refounded(survivor_flags: &[&str]) -> Cluster {
+    let mut cluster = Cluster::start(3, &FAST);
+    for n in 0..5 {
+        cluster.put(0, &format!("/old{n}"), "1");
+    }
+    cluster.agree();
+    cluster.member(0).terminate();
+    (1..3).for_each(|n| cluster.wipe(n));
+    (1..3).for_each(|n| cluster.member(n).spawn());
+    cluster.put(1, "/new", "2");
+    cluster.member(0).spawn_with(survivor_flags);
+    (0..3).for_each(|n| cluster.member(n).wait_for_log(CONFLICT));
+    cluster
+}
+
+#[test]
+fn survivor_and_refounded_majority_stay_apart_and_report_each_other() {
+    let mut cluster = refounded(&["--auto-rejoin"]);
+    for (n, conflicts) in [(0, 2), (1, 1), (2, 1)] {
+        wait_for_metric(&cluster, n, &format!("callboard_history_conflicts {conflicts}"));
+    }
+    // The majority's log overtakes the survivor's.
+    for _ in 0..20 {
+        cluster.put(2, "/new", "2");
+    }
+    assert_eq!((cluster.get(1, "/old0"), cluster.get(1, "/new").as_deref()), (None, Some("2")));
+    assert_eq!(local_value(&cluster, 0, "/old4").as_deref(), Some("1"));
+    assert_eq!(local_value(&cluster, 0, "/new"), None);
+    assert_eq!(cluster.client(0).get("/health").unwrap().status(), 503);
+    for (n, command) in [(0, "doctor"), (1, "doctor"), (1, "status")] {
+        let text = problems(&mut cluster, n, command);
+        assert!(text.contains("two different histories") && text.contains("5 keys"), "{text}");
+        assert!(!text.contains("member replace") && !text.contains("member remove"), "{text}");
+    }
+    assert!(!cluster.member(0).data_dir().join("member/wal/corrupt").exists());
+
+    // The operator chooses the majority's history.
+    cluster.wipe(0);
+    cluster.member(0).spawn_with(&["--auto-rejoin"]);
+    cluster.member(0).wait_ready();
+    assert_eq!(cluster.get(0, "/new").as_deref(), Some("2"));
+    (0..3).for_each(|n| wait_for_metric(&cluster, n, "callboard_history_conflicts 0"));
+}
+
+#[test]
+fn survivor_can_be_chosen_while_the_other_history_is_running() {
+    let mut cluster = refounded(&[]);
+    cluster.member(0).kill();
+    cluster.member(0).spawn_with(&["--force-new-cluster"]);
+    assert_eq!(cluster.get(0, "/old4").as_deref(), Some("1"));
+    // To the others, this is not the member that has removed them.
+    wait_for_metric(&cluster, 0, "callboard_history_conflicts 2");
+    cluster.put(1, "/new", "3");
+    assert!((1..3).all(|n| cluster.member(n).exited().is_none()));
+    assert_eq!(cluster.get(0, "/new"), None);
+}
+
+/// Grows a cluster as kubeadm does, and wipes the member whose configuration lists only itself.
+fn grown_with_wiped_first_member() -> Cluster {
+    let mut cluster = Cluster::start(1, &[&FAST[..], &["--strict-reconfig-check=false"]].concat());
+    for _ in 0..2 {
+        let added = cluster.join(0, "");
+        cluster.member(added).wait_ready();
+    }
+    cluster.put(0, "/old", "1");
+    cluster.agree();
+    cluster.wipe(0);
+    cluster
+}
+
+#[test]
+fn wiped_first_member_stops_serving_until_the_operator_decides() {
+    let mut cluster = grown_with_wiped_first_member();
+    for starts in 1..3 {
+        cluster.member(0).spawn();
+        cluster.eventually(0, |client| {
+            let response = client.get("/v2/keys/old").ok()?;
+            (response.status() == 503 && response.text().contains("--auto-rejoin")).then_some(())
+        });
+        assert_eq!(cluster.member(0).log().matches("so it does not serve").count(), starts);
+        let put = Request::new("POST", "/v3/kv/put").body(r#"{"key":"L2s="}"#);
+        for request in [put, Request::new("GET", "/health"), Request::new("GET", "/readyz")] {
+            assert_eq!(cluster.client(0).send(&request).unwrap().status(), 503);
+        }
+        wait_for_metric(&cluster, 0, "callboard_history_conflicts 1");
+        wait_for_metric(&cluster, 1, "callboard_history_conflicts 1");
+        assert!(problems(&mut cluster, 1, "doctor").contains("two different histories"));
+        assert_eq!(cluster.get(1, "/old").as_deref(), Some("1"));
+        assert!(cluster.member(0).terminate().success());
+    }
+    cluster.member(0).spawn_with(&["--force-new-cluster"]);
+    cluster.put(0, "/new", "2");
+    assert_eq!((cluster.get(0, "/old"), cluster.get(1, "/new")), (None, None));
+}
+
+#[test]
+fn wiped_first_member_rejoins() {
+    let mut cluster = grown_with_wiped_first_member();
+    cluster.member(0).spawn_with(&["--auto-rejoin"]);
+    cluster.member(0).wait_for_log("promoted");
+    assert_eq!(cluster.get(0, "/old").as_deref(), Some("1"));
+    assert_eq!(cluster.members_at(0).len(), 3);
+    (0..3).for_each(|n| wait_for_metric(&cluster, n, "callboard_history_conflicts 0"));
+}
