@@ -18,6 +18,7 @@ x-environment: &environment
   ETCD_LISTEN_CLIENT_URLS: http://0.0.0.0:2379
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_INITIAL_CLUSTER: n1=http://n1:2380,n2=http://n2:2380,n3=http://n3:2380
+  ETCD_WAIT_FOR_ALL_FOUNDERS: "true" # two empty volumes never start a second cluster
 
 services:
   n1:

@@ -78,6 +78,8 @@ spec:
 
             # A pod whose volume is empty or corrupt asks the leader to replace its member.
             - {name: ETCD_AUTO_REJOIN, value: "true"}
+            # Two empty volumes never start a second cluster, even without automatic rejoin.
+            - {name: ETCD_WAIT_FOR_ALL_FOUNDERS, value: "true"}
             # Used only with an empty volume. Leave this at "new": an empty pod detects a running
             # cluster by itself.
             - {name: ETCD_INITIAL_CLUSTER_STATE, value: new}

@@ -239,6 +239,16 @@ tests:
         eval_time: 30h
         exp_samples: [{labels: '{alertname="CallboardBackupBehind",severity="warning"}', value: 1}]
 
+  - name: members have different histories
+    interval: 1m
+    input_series:
+      - {series: 'callboard_history_conflicts{job="callboard",instance="n1"}', values: "0x2 2x8"}
+      - {series: 'callboard_history_conflicts{job="callboard",instance="n2"}', values: "0x10"}
+    promql_expr_test:
+      - expr: *firing
+        eval_time: 7m
+        exp_samples: [{labels: '{alertname="CallboardTwoHistories",severity="critical"}', value: 1}]
+
   - name: a backup fails, and scrubbing finds corruption
     interval: 1m
     input_series:

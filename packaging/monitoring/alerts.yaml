@@ -34,6 +34,13 @@ groups:
           summary: "{{ $labels.instance }} is unreachable"
           description: "The member is not responding. A three-member cluster tolerates only one failure."
           command: "systemctl restart callboard"
+      - alert: CallboardTwoHistories
+        expr: callboard_history_conflicts > 0
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} and a peer have different histories"
+          description: "A peer has a different history under the same cluster ID. Each side may have the only copy of its writes."
+          command: "callboard doctor"
       - alert: CallboardMemberRestarts
         expr: changes(process_start_time_seconds{job=~".*callboard.*"}[1h]) >= 2
         labels: {severity: warning}
