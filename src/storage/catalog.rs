@@ -3,24 +3,30 @@
 //! It is derived from the keyspace and is neither replicated nor stored. Each value is parsed once,
 //! and a lookup costs time proportional to the size of one service. Clones are cheap and immutable.
 
-use std::sync::Arc;
+use std::{collections::BTreeMap, sync::Arc};
 
 use bytes::Bytes;
-use callboard_common::services::{Instance, InstanceError, normalize_prefix, split_key};
+use callboard_common::services::{
+    Drain, Drains, Instance, InstanceError, normalize_prefix, split_key,
+};
 
 use super::{
     mvcc::{State, auth::KeySpan, record::KeyRecord},
     tree::{Item, Tree, tag_of_bytes},
 };
-use crate::types::Revision;
+use crate::types::{Index, Revision};
 
 /// The instances of all services at one revision.
 #[derive(Clone, Debug)]
 pub struct Catalog {
     prefix: Arc<str>,
     revision: Revision,
+    changed_at: Revision,
     instances: Tree<Arc<Registration>>,
     skipped: Tree<Arc<SkippedKey>>,
+    drains: Arc<Drains>,
+    /// The number of services that have each number of instances.
+    service_sizes: Arc<BTreeMap<usize, usize>>,
 }
 
 /// An instance and the key under which it is registered.
@@ -50,8 +56,15 @@ pub struct SkippedKey {
 impl Catalog {
     /// Creates an empty catalog that precedes every revision.
     pub fn new(prefix: &str) -> Catalog {
-        let prefix = normalize_prefix(prefix).into();
-        Catalog { prefix, revision: Revision(0), instances: Tree::new(), skipped: Tree::new() }
+        Catalog {
+            prefix: normalize_prefix(prefix).into(),
+            revision: Revision(0),
+            changed_at: Revision(0),
+            instances: Tree::new(),
+            skipped: Tree::new(),
+            drains: Arc::default(),
+            service_sizes: Arc::default(),
+        }
     }
 
     /// Returns the services prefix, which ends with a slash.
@@ -62,6 +75,30 @@ impl Catalog {
     /// Returns the revision that the catalog reflects.
     pub fn revision(&self) -> Revision {
         self.revision
+    }
+
+    /// Returns a revision after which no key under the prefix has changed. Catalogs for which this
+    /// is the same have the same contents.
+    pub fn changed_at(&self) -> Revision {
+        self.changed_at
+    }
+
+    /// Returns the keys that drain an instance.
+    pub fn drains_of<'a>(
+        &'a self,
+        found: &Registration,
+    ) -> impl Iterator<Item = &'a str> + use<'a> {
+        self.drains.keys_for(&found.service, &found.id, &found.instance.host)
+    }
+
+    /// Whether an instance or its host is drained.
+    pub fn is_drained(&self, found: &Registration) -> bool {
+        self.drains_of(found).next().is_some()
+    }
+
+    /// Returns the number of instances of the largest service.
+    pub fn largest_service_size(&self) -> usize {
+        self.service_sizes.last_key_value().map_or(0, |(size, _)| *size)
     }
 
     /// Returns the key range of one service, or of all services.
@@ -129,12 +166,17 @@ impl Catalog {
         if self.can_replay(state, self.scan_cost(state)) {
             let records = state.history_from(self.revision.next());
             for change in records.flat_map(|record| &record.changes) {
-                self.set(change.key(), change.after.as_ref());
+                if change.key().starts_with(self.prefix.as_bytes()) {
+                    self.changed_at = state.revision;
+                    self.set(change.key(), change.after.as_ref());
+                }
             }
         } else {
             let before = self.clone();
+            self.changed_at = state.revision; // a scan misses keys that came and went
             let instances = before.instances.iter().map(|registration| &registration.key);
             let keys = instances.chain(before.skipped.iter().map(|skipped| &skipped.key));
+            let keys = keys.map(|key| &key[..]).chain(before.drains.keys().map(str::as_bytes));
             for key in keys.filter(|key| state.key(key).is_none()) {
                 self.set(key, None);
             }
@@ -167,27 +209,48 @@ impl Catalog {
     /// Records the new version of any key, or its deletion.
     fn set(&mut self, key: &[u8], record: Option<&KeyRecord>) {
         let Some(relative_key) = key.strip_prefix(self.prefix.as_bytes()) else { return };
-        let parts = split_key(relative_key);
         self.skipped.remove(key);
-        if let Ok((service, id)) = parts {
-            self.instances.remove(&sort_key(service, id));
-        }
-        let Some(record) = record else { return };
-        let key = Bytes::copy_from_slice(key);
-        match parts.and_then(|parts| Ok((parts, Instance::parse(record.value())?))) {
-            Ok(((service, id), instance)) => {
-                let (sort_key, service, id) =
-                    (sort_key(service, id).into(), service.into(), id.into());
-                self.instances.insert(Arc::new(Registration {
-                    sort_key,
-                    key,
-                    service,
-                    id,
-                    instance,
-                }));
+        let result = match Drain::parse(relative_key) {
+            Some(drain) => {
+                drain.map(|drain| Arc::make_mut(&mut self.drains).set(drain, key, record.is_some()))
             }
-            Err(error) => _ = self.skipped.insert(Arc::new(SkippedKey { key, error })),
+            None => split_key(relative_key)
+                .and_then(|(service, id)| self.set_instance(service, id, record)),
+        };
+        if let (Err(error), Some(_)) = (result, record) {
+            self.skipped.insert(Arc::new(SkippedKey { key: Bytes::copy_from_slice(key), error }));
         }
+    }
+
+    fn set_instance(
+        &mut self,
+        service: &str,
+        id: &str,
+        record: Option<&KeyRecord>,
+    ) -> Result<(), InstanceError> {
+        let span = KeySpan::of_prefix(&sort_key(service, ""));
+        let (from, to) = span.bounds();
+        let size_before = self.instances.count(from, to);
+        let others = self.instances.len() - size_before;
+        let sort_key = Bytes::from(sort_key(service, id));
+        self.instances.remove(&sort_key);
+        let result = record.map_or(Ok(()), |record| {
+            let instance = Instance::parse(record.value())?;
+            let (key, service, id) =
+                (Bytes::copy_from_slice(record.key()), service.into(), id.into());
+            self.instances.insert(Arc::new(Registration { sort_key, key, service, id, instance }));
+            Ok(())
+        });
+        let sizes = Arc::make_mut(&mut self.service_sizes);
+        match sizes.get_mut(&size_before) {
+            Some(1) => _ = sizes.remove(&size_before),
+            Some(services) => *services -= 1,
+            None => {}
+        }
+        if let size @ 1.. = self.instances.len() - others {
+            *sizes.entry(size).or_default() += 1;
+        }
+        result
     }
 }
 
@@ -195,6 +258,12 @@ impl Catalog {
 /// name and for all of its spellings, which DNS cannot tell apart.
 fn sort_key(service: &str, id: &str) -> Vec<u8> {
     format!("{}/{service}/{id}", service.to_ascii_lowercase()).into_bytes()
+}
+
+/// Whether a state has anything from the cluster. Until then, a member cannot tell that a key or a
+/// service does not exist. A founding member begins at index 1, and a joining one at 0.
+pub fn has_data(state: &State) -> bool {
+    state.applied_index > Index(1) || state.revision > Revision(1)
 }
 
 /// Whether `key` is in one of `spans`, which are ascending and disjoint.
@@ -260,7 +329,7 @@ mod tests {
         assert_eq!(ids(catalog.instances(Some("web"))), ["1", "a/4"]);
         assert_eq!(ids(catalog.instances_ignoring_case("WEB")), ["2", "1", "a/4"]);
         assert_eq!(ids(catalog.instances_ignoring_case("web/web")), [""; 0]);
-        assert_eq!(catalog.instances(None).count(), 4);
+        assert_eq!((catalog.instances(None).count(), catalog.largest_service_size()), (4, 2));
         assert_eq!(catalog.skipped_count(&catalog.span(None)), 2);
         let skipped: Vec<_> = catalog.skipped_in(&catalog.span(Some("web"))).collect();
         assert_eq!(
@@ -283,9 +352,10 @@ mod tests {
 
     proptest! {
         #[test]
-        fn incremental_updates_match_a_rebuild(steps in prop::collection::vec((0..8u8, 0..3u8, 0..4u8), 0..80)) {
+        fn incremental_updates_match_a_rebuild(steps in prop::collection::vec((0..8u8, 0..4usize, 0..4u8), 0..80)) {
             let (mut store, mut catalog) = (TestStore::new(), Catalog::new("/s"));
             for (action, service, id) in steps {
+                let service = ["a", "b", "_drained/instances/a", "_drained/x"][service];
                 let key = format!("/s/{service}/{id}");
                 match action {
                     0 | 1 => _ = store.put(&key, &format!("host:{}", store.state.revision.0)),
@@ -298,6 +368,8 @@ mod tests {
                         let rebuilt = catalog_of(&store.state);
                         prop_assert!(catalog.instances.iter().eq(rebuilt.instances.iter()));
                         prop_assert!(catalog.skipped.iter().eq(rebuilt.skipped.iter()));
+                        prop_assert_eq!(&catalog.drains, &rebuilt.drains);
+                        prop_assert_eq!(&catalog.service_sizes, &rebuilt.service_sizes);
                     }
                 }
             }

@@ -2,10 +2,14 @@
 //! `PREFIX/NAME/ID` whose value is an address. The server and the client commands read keys and
 //! values through this module, so they agree on what an instance is.
 
+mod drains;
+
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv6Addr};
 
 use serde_json::{Map, Value};
+
+pub use self::drains::{DRAINS_NAME, Drain, Drains};
 
 /// The default of the `services-prefix` option.
 pub const DEFAULT_PREFIX: &str = "/services/";
@@ -47,6 +51,9 @@ pub enum InstanceError {
     /// The key lacks a name or an ID, or is not UTF-8.
     #[error("the key does not have the form PREFIX/NAME/ID")]
     InvalidKey,
+    /// The key is in the folder of the drains, but does not name an instance or a host.
+    #[error("expected PREFIX/{DRAINS_NAME}/instances/NAME/ID or PREFIX/{DRAINS_NAME}/hosts/HOST")]
+    InvalidDrain,
     /// The value has this many bytes, more than [`VALUE_BYTES_MAX`].
     #[error("the value has {0} bytes; the limit is {VALUE_BYTES_MAX}")]
     TooLarge(usize),
