@@ -2,7 +2,10 @@
 
 use bytes::Bytes;
 use callboard::{
-    actors::dns::{DnsQuery, DnsUser, Protocol, engine::DnsEngine},
+    actors::dns::{
+        DnsQuery, Protocol,
+        engine::{DnsEngine, ZoneOptions},
+    },
     command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
     storage::{catalog::Catalog, mvcc::State},
     types::{MemberId, Term, UnixNanos},
@@ -30,9 +33,11 @@ pub fn run(data: &[u8]) {
     }
     let mut catalog = Catalog::new("/s/");
     catalog.update(&state);
-    let mut engine = DnsEngine::new("cb", 0, DnsUser(None), 1).expect("a valid domain");
+    let options =
+        ZoneOptions { domain: "cb".into(), datacenter: "dc1".into(), ..ZoneOptions::default() };
+    let mut engine = DnsEngine::new(options, 1).expect("a valid domain");
     let query = DnsQuery { message: input.0.to_vec(), protocol };
-    let Some(response) = engine.respond(&query, &catalog, state.auth()) else {
+    let Some(response) = engine.respond(&query, &catalog, state.auth(), &mut |_| Vec::new()) else {
         assert!(input.0.len() < 12 || input.0[2] & 0x80 != 0, "a query was ignored");
         return;
     };
@@ -59,6 +64,7 @@ pub fn seeds() -> Vec<Vec<u8>> {
         (0, json, "a.web.service.cb", 28),
         (1, "https://web.example/", "_web._tcp.service.cb", 33),
         (0, r#"{"Addr":"web.example:80"}"#, "web.service.cb", 255),
+        (0, "many.service.cb:80", "web.service.dc1.cb", 28),
         (0, "", "many.service.cb", 33),
         (0, "", "0a000001.addr.cb", 1),
         (1, "", "cb", 6),

@@ -95,7 +95,10 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             "audit-log-max-bytes" | "audit-log-max-files" if config.audit_log.is_none() => {
                 "audit-log is not set"
             }
-            "dns-domain" | "dns-ttl" | "dns-user" | "mailbox-dns" if config.dns.is_none() => {
+            "dns-domain" | "dns-datacenter" | "dns-address-limit" | "dns-max-stale"
+            | "dns-resolvers" | "dns-ttl" | "dns-user" | "mailbox-dns"
+                if config.dns.is_none() =>
+            {
                 "listen-dns is not set"
             }
             "self-signed-cert-validity" if !client_auto_tls && !peer_auto_tls => {

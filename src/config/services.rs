@@ -1,6 +1,9 @@
 //! Reads the options for service discovery: `services-prefix`, `listen-dns` and `dns-*`.
 
-use std::net::{Ipv4Addr, SocketAddr};
+use std::{
+    net::{IpAddr, Ipv4Addr, SocketAddr},
+    time::Duration,
+};
 
 use callboard_common::services::{DEFAULT_PREFIX, is_dns_label, normalize_prefix};
 
@@ -17,6 +20,14 @@ pub struct DnsSettings {
     pub addresses: Vec<SocketAddr>,
     /// The zone: a valid DNS name in lowercase, without a trailing dot.
     pub domain: String,
+    /// The datacenter: a DNS label in lowercase.
+    pub datacenter: String,
+    /// The maximum number of address records in a response.
+    pub address_limit: Option<usize>,
+    /// How long a member without a leader keeps answering.
+    pub max_stale: Option<Duration>,
+    /// The name servers for the host names of instances. If empty, the system's are used.
+    pub resolvers: Vec<SocketAddr>,
     /// How long resolvers may cache a response.
     pub ttl_seconds: u32,
     /// The user whose permissions apply while authentication is enabled.
@@ -54,8 +65,28 @@ pub(super) fn dns(raw: &RawSettings) -> Result<Option<DnsSettings>, ConfigError>
     if ttl.subsec_nanos() != 0 || ttl.as_secs() > TTL_SECONDS_MAX {
         return Err(raw.expected("dns-ttl", "a whole number of seconds from 0s to 24h"));
     }
-    let user = Some(raw.text("dns-user")).filter(|user| !user.is_empty());
-    Ok(Some(DnsSettings { addresses, domain, ttl_seconds: ttl.as_secs() as u32, user }))
+    let datacenter = raw.text("dns-datacenter").trim().to_ascii_lowercase();
+    let is_reserved = datacenter.starts_with('_') || ["service", "addr"].contains(&&*datacenter);
+    if is_reserved || !is_dns_label(&datacenter) {
+        let expected = "a DNS label other than service and addr, such as dc1";
+        return Err(raw.expected("dns-datacenter", expected));
+    }
+    let resolvers = raw.words("dns-resolvers").into_iter().map(|word| {
+        let address = word.parse().map(|ip: IpAddr| (ip, 53).into()).ok();
+        address.or_else(|| parse_address(&word)).ok_or_else(|| {
+            raw.expected("dns-resolvers", "comma-separated IP addresses with optional ports")
+        })
+    });
+    Ok(Some(DnsSettings {
+        addresses,
+        domain,
+        datacenter,
+        address_limit: Some(raw.size("dns-address-limit")?).filter(|&limit| limit > 0),
+        max_stale: Some(raw.duration("dns-max-stale")?).filter(|limit| !limit.is_zero()),
+        resolvers: resolvers.collect::<Result<_, _>>()?,
+        ttl_seconds: ttl.as_secs() as u32,
+        user: Some(raw.text("dns-user")).filter(|user| !user.is_empty()),
+    }))
 }
 
 /// Parses `IP:PORT`, `localhost:PORT`, or `:PORT` for all addresses.

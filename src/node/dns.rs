@@ -2,35 +2,39 @@
 
 use std::{
     io,
-    net::{SocketAddr, TcpListener, UdpSocket},
+    net::{SocketAddr, TcpListener},
     sync::Arc,
 };
 
 use actix::{Actor as _, Arbiter};
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with, sockopt};
+use socket_pktinfo::PktInfoUdpSocket;
 use tokio::sync::oneshot;
 
 use super::{RunError, system};
 use crate::{
     actors::{
-        dns::{DnsStatus, DnsUser, actor::DnsServer, engine::DnsEngine, transport::DnsTransport},
+        dns::{
+            DnsStatus, DnsUser,
+            actor::DnsServer,
+            engine::{DnsEngine, ZoneOptions},
+            hosts::HostResolver,
+            transport::DnsTransport,
+            udp::{self, DnsSocket},
+        },
         mailbox::{Mailbox, MailboxLimiter},
     },
-    config::Config,
+    config::{Config, DnsSettings},
     net,
-    service::{ApiContext, limits::connections::ConnectionLimiter},
+    service::ApiContext,
 };
 
-/// The limits on TCP connections: in total, and from one address.
-const CONNECTIONS_MAX: usize = 256;
-const CONNECTIONS_PER_ADDRESS_MAX: usize = 64;
-/// The requested size of a UDP receive buffer. The kernel caps it at `net.core.rmem_max`.
-const RECEIVE_BUFFER_BYTES: usize = 1 << 20;
+/// The TCP and UDP sockets of one address.
+type Sockets = (TcpListener, PktInfoUdpSocket);
 
 /// A DNS server whose sockets are bound, but which does not answer yet.
 pub(super) struct BoundDns {
-    sockets: Vec<(TcpListener, UdpSocket)>,
-    engine: DnsEngine,
+    sockets: Vec<Sockets>,
+    settings: DnsSettings,
     pub(super) status: Arc<DnsStatus>,
 }
 
@@ -45,13 +49,11 @@ impl BoundDns {
             let url = address.to_string();
             bind(address).map_err(|error| RunError::Listen { setting: "listen-dns", url, error })
         });
-        let user = DnsUser(settings.user.clone());
-        let engine =
-            DnsEngine::new(&settings.domain, settings.ttl_seconds, user.clone(), rand::random());
+        let (user, address_limit) = (DnsUser(settings.user.clone()), settings.address_limit);
         Ok(Some(BoundDns {
             sockets: sockets.collect::<Result<_, _>>()?,
-            engine: engine.expect("the configuration has validated the domain"),
-            status: Arc::new(DnsStatus { user, ..DnsStatus::default() }),
+            settings: settings.clone(),
+            status: Arc::new(DnsStatus { user, address_limit, ..DnsStatus::default() }),
         }))
     }
 
@@ -61,7 +63,7 @@ impl BoundDns {
         config: &Config,
         api: &ApiContext,
     ) -> Result<DnsHandle, RunError> {
-        let BoundDns { sockets, engine, status } = self;
+        let BoundDns { sockets, settings, status } = self;
         let keys = api.catalog.latest().span(None);
         if status.user.readable_part(api.published.state.load().auth(), &keys).is_empty() {
             tracing::warn!(
@@ -70,13 +72,25 @@ impl BoundDns {
         }
         let limiter = MailboxLimiter::new("dns", config.mailbox.dns);
         api.metrics.register_mailbox(Arc::clone(&limiter));
-        let server = DnsServer::new(engine, Arc::clone(&api.published), Arc::clone(&api.catalog));
+        let options = ZoneOptions {
+            domain: settings.domain,
+            datacenter: settings.datacenter,
+            ttl_seconds: settings.ttl_seconds,
+            address_limit: settings.address_limit,
+            user: status.user.clone(),
+        };
+        let engine = DnsEngine::new(options, rand::random());
+        let engine = engine.expect("the configuration has validated the domain");
+        let (published, catalog) = (Arc::clone(&api.published), Arc::clone(&api.catalog));
+        let start = move || {
+            let hosts = HostResolver::new(&settings.resolvers).map_err(io::Error::other)?;
+            let server = DnsServer::new(engine, published, catalog, hosts, settings.max_stale);
+            let mailbox = Mailbox::new(server.start().recipient(), limiter);
+            serve(sockets, &DnsTransport { mailbox, status })
+        };
         let handle = DnsHandle(Arbiter::new());
         let (started, result) = oneshot::channel();
-        handle.0.spawn_fn(move || {
-            let mailbox = Mailbox::new(server.start().recipient(), limiter);
-            _ = started.send(serve(sockets, &DnsTransport { mailbox, status }));
-        });
+        handle.0.spawn_fn(move || _ = started.send(start()));
         let result = result.await.unwrap_or_else(|error| Err(io::Error::other(error)));
         result.map(|()| handle).map_err(system("serving DNS"))
     }
@@ -89,32 +103,20 @@ impl Drop for DnsHandle {
 }
 
 /// Spawns a task for each socket on the current thread.
-fn serve(sockets: Vec<(TcpListener, UdpSocket)>, transport: &DnsTransport) -> io::Result<()> {
-    let connections =
-        ConnectionLimiter::new(CONNECTIONS_MAX, Some(CONNECTIONS_PER_ADDRESS_MAX), Arc::default());
+fn serve(sockets: Vec<Sockets>, transport: &DnsTransport) -> io::Result<()> {
     for (tcp, udp) in sockets {
         let address = tcp.local_addr()?;
-        let connections = Arc::clone(&connections);
-        let admit = move |client| connections.acquire(client);
-        actix::spawn(transport.clone().serve_tcp(tokio::net::TcpListener::from_std(tcp)?, admit));
-        actix::spawn(transport.clone().serve_udp(tokio::net::UdpSocket::from_std(udp)?));
+        actix::spawn(transport.clone().serve_tcp(tokio::net::TcpListener::from_std(tcp)?));
+        actix::spawn(transport.clone().serve_udp(DnsSocket::new(udp)?));
         tracing::info!(%address, "serving DNS");
     }
     Ok(())
 }
 
 /// Binds non-blocking TCP and UDP sockets to the same address.
-fn bind(address: SocketAddr) -> io::Result<(TcpListener, UdpSocket)> {
+fn bind(address: SocketAddr) -> io::Result<Sockets> {
     let tcp = net::bind(address)?;
     tcp.set_nonblocking(true)?;
-    let address = tcp.local_addr()?; // port 0 and the wildcard address are now resolved
-    let family = if address.is_ipv4() { AddressFamily::INET } else { AddressFamily::INET6 };
-    let udp =
-        socket_with(family, SocketType::DGRAM, SocketFlags::CLOEXEC | SocketFlags::NONBLOCK, None)?;
-    if address.is_ipv6() {
-        sockopt::set_ipv6_v6only(&udp, !address.ip().is_unspecified())?;
-    }
-    sockopt::set_socket_recv_buffer_size(&udp, RECEIVE_BUFFER_BYTES)?;
-    rustix::net::bind(&udp, &address)?;
-    Ok((tcp, udp.into()))
+    let udp = udp::bind(tcp.local_addr()?)?; // port 0 and the wildcard address are now resolved
+    Ok((tcp, udp))
 }

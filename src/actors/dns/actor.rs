@@ -1,24 +1,37 @@
-//! Connects the DNS engine to its mailbox and to the published state.
+//! Connects the DNS engine to its mailbox, to the published state and to the host resolver.
 
-use std::sync::Arc;
+use std::{rc::Rc, sync::Arc, time::Duration};
 
-use actix::{Actor, Context, Handler};
+use actix::{Actor, ActorFutureExt as _, AsyncContext as _, Context, Handler, WrapFuture as _};
+use tokio::time::timeout;
 
 use super::{
-    DnsQuery,
+    DnsQuery, DnsResponse,
     engine::{DnsEngine, server_failure},
+    hosts::HostResolver,
 };
 use crate::{
     actors::mailbox::Envelope,
     command::AlarmKind,
     published::{PublishedState, SharedCatalog},
+    storage::catalog::has_data,
 };
+
+/// How long a query waits for host names to be resolved. It is then answered without them.
+const HOSTS_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of queries that wait for host names.
+const WAITING_MAX: usize = 1024;
 
 /// The actor that answers DNS queries.
 pub struct DnsServer {
     engine: DnsEngine,
     published: Arc<PublishedState>,
     catalog: Arc<SharedCatalog>,
+    hosts: Rc<HostResolver>,
+    /// `dns-max-stale`.
+    max_stale: Option<Duration>,
+    /// The number of queries that wait for host names.
+    waiting: usize,
 }
 
 impl DnsServer {
@@ -28,8 +41,25 @@ impl DnsServer {
         engine: DnsEngine,
         published: Arc<PublishedState>,
         catalog: Arc<SharedCatalog>,
+        hosts: Rc<HostResolver>,
+        max_stale: Option<Duration>,
     ) -> DnsServer {
-        DnsServer { engine, published, catalog }
+        DnsServer { engine, published, catalog, hosts, max_stale, waiting: 0 }
+    }
+
+    /// Answers a query, and adds the host names that are still being resolved to `pending`.
+    fn respond(&mut self, query: &DnsQuery, pending: &mut Vec<String>) -> Option<DnsResponse> {
+        let state = self.published.state.load();
+        let absence = &self.published.raft.leader_absence;
+        let is_stale = self
+            .max_stale
+            .is_some_and(|limit| absence.is_since_startup() || absence.duration() > limit);
+        let corrupt = (self.published.identity.member_id, AlarmKind::Corrupt);
+        if is_stale || !has_data(&state) || state.alarms().contains(&corrupt) {
+            return server_failure(&query.message, query.protocol);
+        }
+        let mut resolve = |host: &str| self.hosts.addresses(host, pending);
+        self.engine.respond(query, &self.catalog.update(&state), state.auth(), &mut resolve)
     }
 }
 
@@ -40,15 +70,22 @@ impl Actor for DnsServer {
 impl Handler<Envelope<DnsQuery>> for DnsServer {
     type Result = ();
 
-    fn handle(&mut self, envelope: Envelope<DnsQuery>, _: &mut Context<Self>) {
+    fn handle(&mut self, envelope: Envelope<DnsQuery>, context: &mut Context<Self>) {
         let (query, reply) = envelope.take();
-        let state = self.published.state.load();
-        let response =
-            if state.alarms().contains(&(self.published.identity.member_id, AlarmKind::Corrupt)) {
-                server_failure(&query.message, query.protocol)
-            } else {
-                self.engine.respond(&query, &self.catalog.update(&state), state.auth())
-            };
-        _ = reply.send(response); // the client may have disconnected
+        let mut pending = Vec::new();
+        let response = self.respond(&query, &mut pending);
+        // Sending fails if the client has disconnected.
+        if pending.is_empty() {
+            _ = reply.send(response);
+        } else if self.waiting == WAITING_MAX {
+            _ = reply.send(server_failure(&query.message, query.protocol));
+        } else {
+            self.waiting += 1;
+            let resolved = timeout(HOSTS_TIMEOUT, Rc::clone(&self.hosts).wait_for(pending));
+            context.spawn(resolved.into_actor(self).map(move |_, server, _| {
+                server.waiting -= 1;
+                _ = reply.send(server.respond(&query, &mut Vec::new()));
+            }));
+        }
     }
 }

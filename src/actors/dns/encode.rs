@@ -14,8 +14,8 @@ use hickory_proto::{
 
 use super::{DnsResponse, Protocol};
 
-/// The largest UDP response, regardless of the client's EDNS size. HAProxy does not fall back to
-/// TCP, and is usually configured with this size.
+/// The largest UDP response, regardless of the client's EDNS size. HAProxy does not fall back from
+/// UDP to TCP, and is often configured with this size.
 const UDP_BYTES_MAX: u16 = 8192;
 /// The EDNS size that the server advertises for queries.
 pub const QUERY_BYTES_MAX: u16 = 1232;
@@ -25,18 +25,25 @@ const OPT_BYTES: u16 = 11;
 /// An answer record, and the additional record that belongs to it.
 pub type Answer = (Record, Option<Record>);
 
-/// Encodes the response to `query`. `answers` is consumed only as far as the records fit.
+/// Returns the size limit of the response to `query`.
+pub fn bytes_max(query: &Message, protocol: Protocol) -> u16 {
+    match protocol {
+        Protocol::Udp => query.max_payload().min(UDP_BYTES_MAX),
+        Protocol::Tcp => u16::MAX,
+    }
+}
+
+/// Encodes the response to `query`. `answers` is consumed only as far as the records fit. If
+/// `is_subset`, they are a sample anyway, so omitting more is not a truncation.
 pub fn encode(
     query: &Message,
     protocol: Protocol,
     code: ResponseCode,
     answers: impl Iterator<Item = Answer>,
+    is_subset: bool,
     authority: Option<Record>,
 ) -> Result<DnsResponse, ProtoError> {
-    let bytes_max = match protocol {
-        Protocol::Udp => query.max_payload().min(UDP_BYTES_MAX),
-        Protocol::Tcp => u16::MAX,
-    };
+    let bytes_max = bytes_max(query, protocol);
     let mut metadata = Metadata::response_from_request(&query.metadata);
     metadata.response_code = code;
     metadata.authoritative = matches!(code, ResponseCode::NoError | ResponseCode::NXDomain);
@@ -47,10 +54,10 @@ pub fn encode(
     encoder.set_max_size(bytes_max - if query.edns.is_some() { OPT_BYTES } else { 0 });
     let header = encoder.place::<Header>()?;
     counts.queries = encoder.emit_all(query.queries.iter().take(1))? as u16;
-    let mut additionals = Vec::new();
+    let (mut additionals, mut is_truncated) = (Vec::new(), false);
     for (answer, additional) in answers {
         if !emit_if_fits(&mut encoder, &answer)? {
-            metadata.truncation = true;
+            is_truncated = !is_subset || counts.answers == 0;
             break;
         }
         counts.answers += 1;
@@ -73,8 +80,10 @@ pub fn encode(
         edns.emit(&mut encoder)?;
         counts.additionals += 1;
     }
+    // TC tells the client to use TCP. Resolvers discard a TCP response that has it.
+    metadata.truncation = is_truncated && protocol == Protocol::Udp;
     header.replace(&mut encoder, Header { metadata, counts })?;
-    Ok(DnsResponse { message, code, is_truncated: metadata.truncation })
+    Ok(DnsResponse { message, code, is_truncated })
 }
 
 fn emit_if_fits(encoder: &mut BinEncoder<'_>, record: &Record) -> Result<bool, ProtoError> {

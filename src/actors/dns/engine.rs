@@ -5,7 +5,7 @@ use std::{collections::BTreeSet, iter};
 
 use callboard_common::services::Instance;
 use hickory_proto::{
-    op::{Header, Message, MessageType, OpCode, ResponseCode},
+    op::{Edns, Header, Message, MessageType, OpCode, Query, ResponseCode},
     rr::{
         DNSClass, Name, RData, Record, RecordType,
         rdata::{CNAME, SOA, SRV},
@@ -15,36 +15,76 @@ use hickory_proto::{
 
 use super::{
     DnsQuery, DnsResponse, DnsUser, Protocol,
-    encode::{Answer, encode},
+    encode::{Answer, bytes_max, encode},
     zone::{ZoneName, address_name, host_name},
 };
 use crate::storage::{
     catalog::{Catalog, is_in_spans},
-    mvcc::auth::AuthState,
+    mvcc::auth::{AuthState, KeySpan},
 };
+
+/// The size of an A record with a compressed name, which is the smallest answer.
+const ADDRESS_RECORD_BYTES_MIN: usize = 16;
+/// The maximum length of a chain of instances whose hosts are names of other services.
+const ALIAS_DEPTH_MAX: usize = 8;
+
+/// The options that determine the contents of the zone.
+#[derive(Clone, Debug, Default)]
+pub struct ZoneOptions {
+    /// `dns-domain`.
+    pub domain: String,
+    /// `dns-datacenter`, in lowercase.
+    pub datacenter: String,
+    /// `dns-ttl`.
+    pub ttl_seconds: u32,
+    /// `dns-address-limit`.
+    pub address_limit: Option<usize>,
+    /// `dns-user`.
+    pub user: DnsUser,
+}
+
+/// Returns the addresses of a host outside the zone, as far as they are known.
+pub type Resolve<'a> = &'a mut dyn FnMut(&str) -> Vec<IpAddr>;
 
 /// An authoritative name server for one domain.
 #[derive(Debug)]
 pub struct DnsEngine {
     domain: Name,
-    ttl_seconds: u32,
-    user: DnsUser,
+    options: ZoneOptions,
     /// The state of the generator that shuffles answers.
     random: u64,
 }
 
-/// The result of a lookup.
-enum Lookup<'a> {
-    /// The name exists. The iterator may be empty.
-    Found(Box<dyn Iterator<Item = Answer> + 'a>),
-    /// The query fails with this code.
-    Failed(ResponseCode),
+type Answers<'a> = Box<dyn Iterator<Item = Answer> + 'a>;
+
+/// The part of the zone that the DNS user may read, at one revision.
+struct Zone<'a> {
+    domain: &'a Name,
+    options: &'a ZoneOptions,
+    catalog: &'a Catalog,
+    readable: Vec<KeySpan>,
+}
+
+/// The state of a search for the addresses of a service.
+struct AddressSearch<'a, 'r> {
+    wanted: RecordType,
+    count_max: usize,
+    resolve: Resolve<'r>,
+    random: u64,
+    /// The addresses of the wanted type, in random order.
+    found: Vec<IpAddr>,
+    /// The addresses of any type.
+    seen: BTreeSet<IpAddr>,
+    /// The host names that have been followed. Aliases may form a cycle.
+    hosts: BTreeSet<&'a str>,
+    /// A host outside the zone without known addresses.
+    unresolved: Option<Name>,
 }
 
 impl DnsEngine {
-    /// Creates the engine. Returns `None` if `domain` is not a valid DNS name.
-    pub fn new(domain: &str, ttl_seconds: u32, user: DnsUser, seed: u64) -> Option<DnsEngine> {
-        Some(DnsEngine { domain: host_name(domain)?, ttl_seconds, user, random: seed })
+    /// Creates the engine. Returns `None` if the domain is not a valid DNS name.
+    pub fn new(options: ZoneOptions, seed: u64) -> Option<DnsEngine> {
+        Some(DnsEngine { domain: host_name(&options.domain)?, options, random: seed })
     }
 
     /// Answers a query. Returns `None` for a message that must be ignored.
@@ -53,144 +93,190 @@ impl DnsEngine {
         query: &DnsQuery,
         catalog: &Catalog,
         auth: &AuthState,
+        resolve: Resolve<'_>,
     ) -> Option<DnsResponse> {
         let protocol = query.protocol;
         let query = match decode(&query.message)? {
             Ok(query) => query,
-            Err((header, code)) => return error_response(&header, protocol, code),
+            Err((query, code)) => return error_response(&query, protocol, code),
         };
-        let seed = next_random(&mut self.random);
-        let (code, answers): (_, Box<dyn Iterator<Item = Answer>>) =
-            match self.look_up(&query, catalog, auth, seed) {
-                Lookup::Found(answers) => (ResponseCode::NoError, answers),
-                Lookup::Failed(ResponseCode::NXDomain) => {
-                    (ResponseCode::NXDomain, Box::new(iter::empty()))
-                }
-                Lookup::Failed(code) => return error_response(&query, protocol, code),
-            };
+        let question = query.queries.first()?;
+        let (wanted, random) = (question.query_type(), next_random(&mut self.random));
+        let limit = self.options.address_limit.filter(|_| wanted != RecordType::SRV);
+        // One more than can fit, so that the encoder notices the truncation.
+        let room = usize::from(bytes_max(&query, protocol)) / ADDRESS_RECORD_BYTES_MIN + 1;
+        let search = AddressSearch {
+            wanted,
+            count_max: limit.map_or(room, |limit| limit.min(room)),
+            resolve,
+            random,
+            found: Vec::new(),
+            seen: BTreeSet::new(),
+            hosts: BTreeSet::new(),
+            unresolved: None,
+        };
+        let readable = self.options.user.readable_part(auth, &catalog.span(None));
+        let zone = Zone { domain: &self.domain, options: &self.options, catalog, readable };
+        let (code, answers): (_, Answers<'_>) = match zone.look_up(question, search) {
+            Ok(answers) => (ResponseCode::NoError, answers),
+            Err(ResponseCode::NXDomain) => (ResponseCode::NXDomain, Box::new(iter::empty())),
+            Err(code) => return error_response(&query, protocol, code),
+        };
         let mut answers = answers.peekable();
         // The SOA record tells resolvers how long they may cache a negative response.
-        let authority = answers.peek().is_none().then(|| self.soa(catalog)).flatten();
-        let response = encode(&query, protocol, code, answers, authority).ok();
+        let authority = answers.peek().is_none().then(|| zone.soa()).flatten();
+        let response = encode(&query, protocol, code, answers, limit.is_some(), authority).ok();
         response.or_else(|| error_response(&query, protocol, ResponseCode::ServFail))
     }
+}
 
-    fn look_up<'a>(
-        &'a self,
-        query: &'a Message,
-        catalog: &'a Catalog,
-        auth: &AuthState,
-        seed: u64,
-    ) -> Lookup<'a> {
-        if query.version() > 0 {
-            return Lookup::Failed(ResponseCode::BADVERS);
-        }
-        let [question] = &query.queries[..] else { return Lookup::Failed(ResponseCode::FormErr) };
+impl<'a> Zone<'a> {
+    /// Returns the answers, which may be none if the name exists, or the code of the failure.
+    fn look_up<'z>(
+        &'z self,
+        question: &'z Query,
+        mut search: AddressSearch<'a, '_>,
+    ) -> Result<Answers<'z>, ResponseCode> {
         let (owner, wanted) = (question.name(), question.query_type());
-        let readable = self.user.readable_part(auth, &catalog.span(None));
-        let is_served = question.query_class() == DNSClass::IN
+        let is_served = matches!(question.query_class(), DNSClass::IN | DNSClass::ANY)
             && !matches!(wanted, RecordType::AXFR | RecordType::IXFR)
-            && !readable.is_empty();
-        let Some(name) = ZoneName::parse(owner, &self.domain).filter(|_| is_served) else {
-            return Lookup::Failed(ResponseCode::Refused);
+            && !self.readable.is_empty();
+        let single = |record: Option<Record>| -> Result<Answers<'z>, ResponseCode> {
+            Ok(Box::new(record.into_iter().map(|record| (record, None))))
         };
-        let single = |record: Option<Record>| {
-            Lookup::Found(Box::new(record.into_iter().map(|record| (record, None))))
+        let (name, tag) = match self.parse(owner).filter(|_| is_served) {
+            None => return Err(ResponseCode::Refused),
+            Some(ZoneName::Unknown) => return Err(ResponseCode::NXDomain),
+            Some(ZoneName::Apex) if matches!(wanted, RecordType::SOA | RecordType::ANY) => {
+                return single(self.soa());
+            }
+            Some(ZoneName::Apex | ZoneName::Intermediate) => return single(None),
+            Some(ZoneName::Address(ip)) => {
+                return single(is_of_type(ip, wanted).then(|| self.record(owner, ip.into())));
+            }
+            Some(ZoneName::Service { name, tag }) => (name, tag),
         };
-        match name {
-            ZoneName::Apex if matches!(wanted, RecordType::SOA | RecordType::ANY) => {
-                single(self.soa(catalog))
-            }
-            ZoneName::Apex | ZoneName::Intermediate => single(None),
-            ZoneName::Address(ip) => {
-                single(is_of_type(ip, wanted).then(|| self.record(owner.clone(), ip.into())))
-            }
-            ZoneName::Unknown => Lookup::Failed(ResponseCode::NXDomain),
-            ZoneName::Service { name, tag } => {
-                let all = || {
-                    let registrations = catalog.instances_ignoring_case(&name);
-                    registrations
-                        .filter(|found| is_in_spans(&readable, &found.key))
-                        .map(|found| &found.instance)
-                };
-                let is_selected =
-                    |instance: &&Instance| tag.as_ref().is_none_or(|tag| instance.has_tag(tag));
-                let instances: Vec<&Instance> = all().filter(is_selected).collect();
-                if !instances.is_empty() {
-                    return Lookup::Found(self.answers(owner, wanted, instances, seed));
-                }
-                // With a tag `v1.2`, the name `2.NAME.service.DOMAIN` is an intermediate name.
-                let suffix = format!(".{}", tag.unwrap_or_default());
-                let mut tags = all().flat_map(|instance| &instance.tags);
-                if tags.any(|tag| tag.to_ascii_lowercase().ends_with(&suffix)) {
-                    single(None)
-                } else {
-                    Lookup::Failed(ResponseCode::NXDomain)
-                }
-            }
+        let instances = self.instances(&name, tag.as_deref());
+        if instances.is_empty() {
+            // With a tag `v1.2`, the name `2.NAME.service.DOMAIN` is an intermediate name.
+            let suffix = format!(".{}", tag.unwrap_or_default());
+            let mut tags = self.instances(&name, None).into_iter().flat_map(|it| &it.tags);
+            let exists = tags.any(|tag| tag.to_ascii_lowercase().ends_with(&suffix));
+            return if exists { single(None) } else { Err(ResponseCode::NXDomain) };
         }
-    }
-
-    /// Returns the distinct records of the instances, in random order.
-    fn answers<'a>(
-        &'a self,
-        owner: &'a Name,
-        wanted: RecordType,
-        instances: Vec<&'a Instance>,
-        seed: u64,
-    ) -> Box<dyn Iterator<Item = Answer> + 'a> {
-        let record = move |data| self.record(owner.clone(), data);
         match wanted {
-            RecordType::SRV => {
-                let (mut addresses, mut ips) = (BTreeSet::new(), BTreeSet::new());
-                let distinct = shuffled(instances, seed)
-                    .filter(move |&it| addresses.insert((&it.host, it.port)));
-                Box::new(distinct.filter_map(move |instance| {
-                    let ip = instance.ip();
-                    let target = match ip {
-                        Some(ip) => address_name(ip, &self.domain)?,
-                        None => host_name(&instance.host)?,
-                    };
-                    let additional = ip
-                        .filter(|ip| ips.insert(*ip))
-                        .map(|ip| self.record(target.clone(), ip.into()));
-                    Some((
-                        record(RData::SRV(SRV::new(1, instance.weight, instance.port, target))),
-                        additional,
-                    ))
-                }))
+            RecordType::SRV => return Ok(self.srv_records(owner, instances, search.random)),
+            RecordType::A | RecordType::AAAA | RecordType::CNAME | RecordType::ANY => {}
+            _ => return single(None),
+        }
+        self.find_addresses(instances, &mut search, 0);
+        match search.unresolved {
+            // The client's resolver may know the host. A cached alias would hide the SRV records.
+            Some(host) if search.seen.is_empty() => {
+                single(Some(Record::from_rdata(owner.clone(), 0, RData::CNAME(CNAME(host)))))
             }
-            // A name has either addresses or one alias, so host names are used only as a last resort.
-            RecordType::A | RecordType::AAAA | RecordType::CNAME | RecordType::ANY
-                if instances.iter().all(|instance| instance.ip().is_none()) =>
-            {
-                let targets =
-                    shuffled(instances, seed).filter_map(|instance| host_name(&instance.host));
-                Box::new(
-                    targets.take(1).map(move |target| (record(RData::CNAME(CNAME(target))), None)),
-                )
+            _ => {
+                let addresses = search.found.into_iter().take(search.count_max);
+                Ok(Box::new(addresses.map(move |ip| (self.record(owner, ip.into()), None))))
             }
-            RecordType::A | RecordType::AAAA | RecordType::ANY => {
-                let mut seen = BTreeSet::new();
-                let ips = shuffled(instances, seed).filter_map(Instance::ip);
-                let ips = ips.filter(move |ip| is_of_type(*ip, wanted) && seen.insert(*ip));
-                Box::new(ips.map(move |ip| (record(ip.into()), None)))
-            }
-            _ => Box::new(iter::empty()),
         }
     }
 
-    fn record(&self, owner: Name, data: RData) -> Record {
-        Record::from_rdata(owner, self.ttl_seconds, data)
+    fn parse(&self, name: &Name) -> Option<ZoneName> {
+        ZoneName::parse(name, self.domain, &self.options.datacenter)
+    }
+
+    /// Returns the readable instances of a service that have the tag and are not drained.
+    fn instances(&self, name: &str, tag: Option<&str>) -> Vec<&'a Instance> {
+        let registrations = self.catalog.instances_ignoring_case(name).filter(|found| {
+            is_in_spans(&self.readable, &found.key) && !self.catalog.is_drained(found)
+        });
+        let instances = registrations.map(|found| &found.instance);
+        instances.filter(|instance| tag.is_none_or(|tag| instance.has_tag(tag))).collect()
+    }
+
+    /// Adds the addresses of instances to the search, following their host names.
+    fn find_addresses(
+        &self,
+        mut instances: Vec<&'a Instance>,
+        search: &mut AddressSearch<'a, '_>,
+        depth: usize,
+    ) {
+        // Address records have no weight, so omitting them is the only way to express 0.
+        if instances.iter().any(|instance| instance.weight > 0) {
+            instances.retain(|instance| instance.weight > 0);
+        }
+        for instance in shuffled(instances, next_random(&mut search.random)) {
+            if search.found.len() >= search.count_max {
+                return;
+            }
+            if let Some(ip) = instance.ip() {
+                search.add(ip);
+            } else if search.hosts.insert(&instance.host)
+                && let Some(host) = host_name(&instance.host)
+            {
+                match self.parse(&host) {
+                    Some(ZoneName::Address(ip)) => search.add(ip),
+                    Some(ZoneName::Service { name, tag }) if depth < ALIAS_DEPTH_MAX => {
+                        let instances = self.instances(&name, tag.as_deref());
+                        self.find_addresses(instances, search, depth + 1);
+                    }
+                    Some(_) => {}
+                    None => {
+                        let addresses = (search.resolve)(&instance.host);
+                        if addresses.is_empty() {
+                            search.unresolved = Some(host);
+                        }
+                        let seed = next_random(&mut search.random);
+                        shuffled(addresses, seed).for_each(|ip| search.add(ip));
+                    }
+                }
+            }
+        }
+    }
+
+    /// Returns the distinct SRV records of the instances, in random order.
+    fn srv_records<'z>(
+        &'z self,
+        owner: &'z Name,
+        instances: Vec<&'z Instance>,
+        seed: u64,
+    ) -> Answers<'z> {
+        let (mut addresses, mut ips) = (BTreeSet::new(), BTreeSet::new());
+        let distinct =
+            shuffled(instances, seed).filter(move |&it| addresses.insert((&it.host, it.port)));
+        Box::new(distinct.filter_map(move |instance| {
+            let ip = instance.ip();
+            let target = match ip {
+                Some(ip) => address_name(ip, self.domain)?,
+                None => host_name(&instance.host)?,
+            };
+            let additional =
+                ip.filter(|ip| ips.insert(*ip)).map(|ip| self.record(&target, ip.into()));
+            let srv = SRV::new(1, instance.weight, instance.port, target);
+            Some((self.record(owner, RData::SRV(srv)), additional))
+        }))
+    }
+
+    fn record(&self, owner: &Name, data: RData) -> Record {
+        Record::from_rdata(owner.clone(), self.options.ttl_seconds, data)
     }
 
     /// Returns the zone's SOA record. The zone has no secondary servers, so its timers are nominal.
-    fn soa(&self, catalog: &Catalog) -> Option<Record> {
+    fn soa(&self) -> Option<Record> {
         let server = self.domain.prepend_label(&b"ns"[..]).ok()?;
         let contact = self.domain.prepend_label(&b"hostmaster"[..]).ok()?;
-        let serial = catalog.revision().0 as u32; // serial numbers wrap around
-        let soa = SOA::new(server, contact, serial, 3600, 600, 86400, self.ttl_seconds);
-        Some(self.record(self.domain.clone(), RData::SOA(soa)))
+        let serial = self.catalog.revision().0 as u32; // serial numbers wrap around
+        let soa = SOA::new(server, contact, serial, 3600, 600, 86400, self.options.ttl_seconds);
+        Some(self.record(self.domain, RData::SOA(soa)))
+    }
+}
+
+impl AddressSearch<'_, '_> {
+    fn add(&mut self, ip: IpAddr) {
+        if self.seen.insert(ip) && is_of_type(ip, self.wanted) {
+            self.found.push(ip);
+        }
     }
 }
 
@@ -203,30 +289,43 @@ pub fn server_failure(message: &[u8], protocol: Protocol) -> Option<DnsResponse>
     }
 }
 
-/// Decodes a query, or returns its bare header and an error code. Returns `None` for a message
-/// without a header, and for a response, because responding to it could start a loop.
+/// Decodes a query with one question, or returns an error code and the parts to echo. Returns `None`
+/// for a message without a header, and for a response, because responding to it could start a loop.
 fn decode(message: &[u8]) -> Option<Result<Message, (Message, ResponseCode)>> {
-    let Header { metadata, counts } = Header::read(&mut BinDecoder::new(message)).ok()?;
+    /// The root name and the type with which an OPT record begins.
+    const OPT_START: [u8; 3] = [0, 0, 41];
+    let mut decoder = BinDecoder::new(message);
+    let Header { metadata, counts } = Header::read(&mut decoder).ok()?;
     if metadata.message_type != MessageType::Query {
         return None;
     }
-    let reject = |code| {
-        let mut header = Message::new(metadata.id, metadata.message_type, metadata.op_code);
-        header.metadata = metadata;
-        (header, code)
-    };
-    Some(if metadata.op_code != OpCode::Query {
-        Err(reject(ResponseCode::NotImp))
-    } else if counts.queries != 1 {
-        // Checked before decoding, because the decoder allocates memory for the declared count.
-        Err(reject(ResponseCode::FormErr))
-    } else {
-        Message::from_vec(message).map_err(|_| reject(ResponseCode::FormErr))
-    })
+    let is_query = metadata.op_code == OpCode::Query;
+    // The count is checked first, because the decoder allocates memory for it.
+    if is_query
+        && counts.queries == 1
+        && let Ok(query) = Message::from_vec(message)
+    {
+        return Some(if query.version() > 0 {
+            Err((query, ResponseCode::BADVERS))
+        } else {
+            Ok(query)
+        });
+    }
+    let mut rejected = Message::new(metadata.id, metadata.message_type, metadata.op_code);
+    rejected.metadata = metadata;
+    if counts.queries == 1 {
+        rejected.queries.extend(Query::read(&mut decoder));
+    }
+    // Without an OPT record, the client would conclude that EDNS is unsupported (RFC 6891, section 7).
+    if counts.additionals > 0 && decoder.read_slice(3).is_ok_and(|it| it.unverified() == OPT_START)
+    {
+        rejected.set_edns(Edns::new());
+    }
+    Some(Err((rejected, if is_query { ResponseCode::FormErr } else { ResponseCode::NotImp })))
 }
 
 fn error_response(query: &Message, protocol: Protocol, code: ResponseCode) -> Option<DnsResponse> {
-    encode(query, protocol, code, iter::empty(), None).ok()
+    encode(query, protocol, code, iter::empty(), false, None).ok()
 }
 
 fn is_of_type(ip: IpAddr, wanted: RecordType) -> bool {

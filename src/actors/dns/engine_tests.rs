@@ -7,7 +7,10 @@ use hickory_proto::{
     rr::{DNSClass, Name, Record, RecordType},
 };
 
-use super::{DnsQuery, DnsUser, Protocol, engine::DnsEngine};
+use super::{
+    DnsQuery, DnsUser, Protocol,
+    engine::{DnsEngine, ZoneOptions},
+};
 use crate::{
     command::{KeyRange, Permission},
     storage::{
@@ -27,6 +30,12 @@ struct Fixture {
     auth: AuthState,
 }
 
+fn engine(address_limit: Option<usize>) -> DnsEngine {
+    let (domain, datacenter, user) = ("cb.test".into(), "eu".into(), DnsUser(Some("dns".into())));
+    DnsEngine::new(ZoneOptions { domain, datacenter, ttl_seconds: 7, address_limit, user }, 1)
+        .unwrap()
+}
+
 impl Fixture {
     fn new<K: AsRef<str>, V: AsRef<str>>(keys: impl IntoIterator<Item = (K, V)>) -> Fixture {
         let mut state = State::new(Vec::new());
@@ -37,13 +46,16 @@ impl Fixture {
         }
         let mut catalog = Catalog::new("/s/");
         catalog.update(&state);
-        let engine = DnsEngine::new("cb.test", 7, DnsUser(Some("dns".into())), 1).unwrap();
-        Fixture { engine, catalog, auth: AuthState::default() }
+        Fixture { engine: engine(None), catalog, auth: AuthState::default() }
     }
 
     fn send(&mut self, message: Vec<u8>, protocol: Protocol) -> Option<(Message, usize)> {
-        let response =
-            self.engine.respond(&DnsQuery { message, protocol }, &self.catalog, &self.auth)?;
+        let mut resolve = |host: &str| match host {
+            "known.example" => vec!["10.9.9.9".parse().unwrap(), "::9".parse().unwrap()],
+            _ => Vec::new(),
+        };
+        let query = DnsQuery { message, protocol };
+        let response = self.engine.respond(&query, &self.catalog, &self.auth, &mut resolve)?;
         Some((Message::from_vec(&response.message).unwrap(), response.message.len()))
     }
 
@@ -97,7 +109,20 @@ fn names_resolve_as_in_consul() {
         ("blue.web.service.", SRV, NoError, blue),
         ("_web._blue.service.", SRV, NoError, blue),
         ("v1.2.web.service.", SRV, NoError, blue),
-        ("db.service.", A, NoError, "db.example."),
+        ("mail.service.eu.", A, NoError, "10.0.0.2"),
+        ("mail.service.eu.dc.", A, NoError, "10.0.0.2"),
+        ("mail.service.default.ns.default.ap.EU.dc.", A, NoError, "10.0.0.2"),
+        ("blue.web.service.eu.", SRV, NoError, blue),
+        ("_web._blue.", SRV, NoError, blue),
+        ("_web._blue.eu.", SRV, NoError, blue),
+        ("_web._blue.service.eu.", SRV, NoError, blue),
+        ("0a000001.addr.eu.", A, NoError, "10.0.0.1"),
+        ("eu.", A, NoError, ""),
+        ("dc.", A, NoError, ""),
+        ("service.eu.", A, NoError, ""),
+        ("_tcp.", A, NoError, ""),
+        ("mail.service.us.", A, NXDomain, ""),
+        ("mail.service.us.dc.", A, NXDomain, ""),
         ("db.service.", SRV, NoError, "1 1 5432 db.example."),
         ("0A000001.addr.", A, NoError, "10.0.0.1"),
         ("0a000001.addr.", AAAA, NoError, ""),
@@ -124,6 +149,80 @@ fn names_resolve_as_in_consul() {
     let response = fixture.ask(&query("web.service.cb.test.", SRV));
     assert_eq!(response.answers.len(), 4);
     assert_eq!(sorted_data(&response.additionals), "10.0.0.1, ::1");
+}
+
+#[test]
+fn addresses_follow_host_names_weights_and_drains() {
+    use RecordType::{A, AAAA, SRV};
+    let mut fixture = Fixture::new([
+        ("blue/1", "10.0.0.1:80"),
+        ("blue/2", r#"{"Addr":"10.0.0.2:80","weight":0}"#),
+        ("blue/3", "10.0.0.3:80"),
+        ("blue/4", "10.0.0.4:80"),
+        ("_drained/instances/blue/3", ""),
+        ("_drained/hosts/10.0.0.4", ""),
+        ("idle/1", r#"{"Addr":"10.0.0.2:80","weight":0}"#),
+        ("alias/1", "blue.service.eu.cb.test:81"),
+        ("mixed/1", "alias.service.cb.test:80"),
+        ("mixed/2", "known.example:80"),
+        ("mixed/3", "unknown.example:80"),
+        ("mixed/4", "mixed.service.cb.test:80"),
+        ("mixed/5", "0a000005.addr.cb.test:80"),
+        ("cycle/1", "cycle.service.cb.test:80"),
+        ("unknown/1", "unknown.example:80"),
+    ]);
+    for (name, kind, answers) in [
+        ("blue", A, "10.0.0.1"),
+        ("blue", SRV, "1 0 80 0a000002.addr.cb.test., 1 1 80 0a000001.addr.cb.test."),
+        ("idle", A, "10.0.0.2"),
+        ("alias", A, "10.0.0.1"),
+        ("alias", AAAA, ""),
+        ("alias", SRV, "1 1 81 blue.service.eu.cb.test."),
+        ("mixed", A, "10.0.0.1, 10.0.0.5, 10.9.9.9"),
+        ("mixed", AAAA, "::9"),
+        ("cycle", A, ""),
+        ("unknown", A, "unknown.example."),
+    ] {
+        let response = fixture.ask(&query(&format!("{name}.service.cb.test."), kind));
+        let found = (response.response_code, &*sorted_data(&response.answers));
+        assert_eq!(found, (ResponseCode::NoError, answers), "{name} {kind}");
+        let ttl = if name == "unknown" { 0 } else { 7 };
+        assert!(response.answers.iter().all(|record| record.ttl == ttl), "{name} {kind}");
+    }
+}
+
+#[test]
+fn an_address_limit_returns_random_subsets_without_truncation() {
+    let mut fixture = large_service(100);
+    let addresses = query("web.service.cb.test.", RecordType::A);
+    assert!(fixture.ask(&addresses).truncation);
+    for (limit, count) in [(16, 16), (90, 29)] {
+        fixture.engine = engine(Some(limit));
+        let mut seen = BTreeSet::new();
+        for _ in 0..100 {
+            let response = fixture.ask(&addresses);
+            assert_eq!((response.answers.len(), response.truncation), (count, false));
+            seen.extend(response.answers.iter().map(|record| record.data.to_string()));
+        }
+        assert_eq!(seen.len(), 100);
+        assert!(fixture.ask(&query("web.service.cb.test.", RecordType::SRV)).truncation);
+    }
+}
+
+#[test]
+fn errors_keep_the_opt_record() {
+    let mut fixture = large_service(1);
+    let valid = with_edns(query("web.service.cb.test.", RecordType::A), 1232, 0).to_vec().unwrap();
+    let mut unknown_opcode = valid.clone();
+    unknown_opcode[2] |= 15 << 3;
+    let mut two_opts = [&valid[..], &valid[valid.len() - 11..]].concat();
+    two_opts[11] = 2;
+    for (message, code) in
+        [(unknown_opcode, ResponseCode::NotImp), (two_opts, ResponseCode::FormErr)]
+    {
+        let (response, _) = fixture.send(message, Protocol::Udp).unwrap();
+        assert_eq!((response.response_code, response.edns.is_some()), (code, true));
+    }
 }
 
 fn large_service(instances: u32) -> Fixture {
@@ -153,7 +252,7 @@ fn responses_fit_the_size_limit_and_keep_their_opt_record() {
     {
         let (response, length) = fixture.send(query.to_vec().unwrap(), protocol).unwrap();
         assert!((usize::from(limit) - 70..=limit.into()).contains(&length), "{length} of {limit}");
-        assert!(response.truncation);
+        assert_eq!(response.truncation, protocol == Protocol::Udp);
         assert_eq!(response.edns.is_some(), query.edns.is_some());
     }
 }

@@ -2,15 +2,17 @@
 //! and sends no messages to other actors.
 //!
 //! [`engine`] turns a query into a response, [`actor`] owns the mailbox, and [`transport`] reads
-//! queries from UDP and TCP sockets. They share a dedicated thread, so that a flood of queries
-//! cannot delay consensus.
+//! queries from UDP and TCP sockets. [`hosts`] resolves the host names of instances. They share a
+//! dedicated thread, so that a flood of queries cannot delay consensus.
 
 pub mod actor;
 mod encode;
 pub mod engine;
 #[cfg(test)]
 mod engine_tests;
+pub mod hosts;
 pub mod transport;
+pub mod udp;
 mod zone;
 
 use std::sync::atomic::AtomicU64;
@@ -89,10 +91,12 @@ pub const RESPONSE_CODES: [(ResponseCode, &str); 7] = [
 pub struct DnsStatus {
     /// The user as which DNS reads.
     pub user: DnsUser,
+    /// `dns-address-limit`.
+    pub address_limit: Option<usize>,
     /// Responses, in the order of [`RESPONSE_CODES`].
     pub responses: [AtomicU64; RESPONSE_CODES.len()],
     /// Responses that did not have room for all answers.
     pub truncated: AtomicU64,
-    /// TCP connections that were closed because of a connection limit.
+    /// Idle TCP connections that were closed to make room for new ones.
     pub rejected_connections: AtomicU64,
 }

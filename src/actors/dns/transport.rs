@@ -2,26 +2,35 @@
 
 use std::{
     io,
-    net::{IpAddr, SocketAddr},
+    rc::Rc,
     sync::{Arc, atomic::Ordering},
     time::Duration,
 };
 
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use socket_pktinfo::PktInfo;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::{TcpListener, TcpStream},
+    sync::{Notify, Semaphore},
+    task::yield_now,
     time::{sleep, timeout},
 };
 
 use super::{
     DnsQuery, DnsResponse, DnsStatus, Protocol, RESPONSE_CODES, encode::QUERY_BYTES_MAX,
-    engine::server_failure,
+    engine::server_failure, udp::DnsSocket,
 };
 use crate::actors::mailbox::Mailbox;
 
+/// The maximum number of TCP connections of a listener. Further ones wait in its backlog.
+const CONNECTIONS_MAX: usize = 512;
 /// How long a TCP client may take to send a query and read the response. This also limits how long
 /// a connection may be idle.
 const TCP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The same while other connections are waiting (RFC 7766, section 6.2.3). It exceeds the time for
+/// which a query may wait for host names.
+const TCP_TIMEOUT_CROWDED: Duration = Duration::from_millis(1500);
 /// The delay after a socket error, such as running out of file descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
@@ -39,68 +48,91 @@ impl DnsTransport {
     ///
     /// Each round moves all waiting datagrams into the mailbox before it sends any response, so
     /// that an overload shows in the mailbox's metrics and clients get SERVFAIL instead of silence.
-    pub async fn serve_udp(self, socket: UdpSocket) {
+    pub async fn serve_udp(self, socket: DnsSocket) {
         let mut buffer = [0; QUERY_BYTES_MAX as usize];
-        let mut pending = Vec::new();
+        let mut pending = FuturesUnordered::new();
         loop {
-            let mut received = socket.recv_from(&mut buffer).await;
+            let mut received = tokio::select! {
+                biased;
+                Some((addresses, response)) = pending.next() => {
+                    self.send_udp(&socket, &addresses, response);
+                    continue;
+                }
+                received = socket.receive(&mut buffer) => received,
+            };
             if let Err(error) = &received {
                 tracing::debug!(%error, "cannot receive a DNS query");
                 sleep(RETRY_DELAY).await;
             }
-            while let Ok((length, client)) = received {
+            while let Ok((length, addresses)) = received {
                 let message = &buffer[..length];
                 let query = DnsQuery { message: message.to_vec(), protocol: Protocol::Udp };
                 let Ok(reply) = self.mailbox.send(query) else {
-                    self.send_udp(&socket, client, server_failure(message, Protocol::Udp));
+                    self.send_udp(&socket, &addresses, server_failure(message, Protocol::Udp));
+                    yield_now().await; // the actor shares this thread
                     break;
                 };
-                pending.push((client, reply));
-                received = socket.try_recv_from(&mut buffer);
-            }
-            for (client, reply) in pending.drain(..) {
-                self.send_udp(&socket, client, reply.await.ok().flatten());
+                pending.push(async move { (addresses, reply.await.ok().flatten()) });
+                received = socket.try_receive(&mut buffer);
             }
         }
     }
 
-    fn send_udp(&self, socket: &UdpSocket, client: SocketAddr, response: Option<DnsResponse>) {
+    fn send_udp(&self, socket: &DnsSocket, query: &PktInfo, response: Option<DnsResponse>) {
         let Some(response) = response else { return };
         self.count(&response);
         // If the send buffer is full, the response is lost like any other datagram.
-        let flags = rustix::net::SendFlags::DONTWAIT;
-        if let Err(error) = rustix::net::sendto(socket, &response.message, flags, &client) {
-            tracing::debug!(%error, %client, "cannot send a DNS response");
+        if let Err(error) = socket.respond(query, &response.message) {
+            tracing::debug!(%error, client = %query.addr_src, "cannot send a DNS response");
         }
     }
 
-    /// Serves a TCP listener until the task is dropped. `admit` returns a permit that is held while
-    /// the connection is open, or `None` to close it.
-    pub async fn serve_tcp<P: 'static>(
-        self,
-        listener: TcpListener,
-        admit: impl Fn(IpAddr) -> Option<P>,
-    ) {
+    /// Serves a TCP listener until the task is dropped. At the connection limit, a new connection
+    /// waits until another one ends, or has been idle long enough to be closed.
+    pub async fn serve_tcp(self, listener: TcpListener) {
+        let (slots, crowded) = (Arc::new(Semaphore::new(CONNECTIONS_MAX)), Rc::new(Notify::new()));
         loop {
-            let (mut stream, client) = match listener.accept().await {
-                Ok(accepted) => accepted,
+            let stream = match listener.accept().await {
+                Ok((stream, _)) => stream,
                 Err(error) => {
                     tracing::debug!(%error, "cannot accept a DNS connection");
                     sleep(RETRY_DELAY).await;
                     continue;
                 }
             };
-            let Some(permit) = admit(client.ip()) else {
-                self.status.rejected_connections.fetch_add(1, Ordering::Relaxed);
-                continue;
-            };
-            _ = stream.set_nodelay(true); // only affects latency
-            let transport = self.clone();
-            actix::spawn(async move {
-                let _permit = permit;
-                while let Ok(Ok(())) = timeout(TCP_TIMEOUT, transport.exchange(&mut stream)).await {
+            let slot = loop {
+                if slots.available_permits() == 0 {
+                    crowded.notify_waiters();
                 }
+                if let Ok(slot) = timeout(RETRY_DELAY, Arc::clone(&slots).acquire_owned()).await {
+                    break slot;
+                }
+            };
+            let (transport, crowded) = (self.clone(), Rc::clone(&crowded));
+            actix::spawn(async move {
+                transport.serve_connection(stream, &crowded).await;
+                drop(slot);
             });
+        }
+    }
+
+    async fn serve_connection(&self, mut stream: TcpStream, crowded: &Notify) {
+        _ = stream.set_nodelay(true); // only affects latency
+        loop {
+            let evicted = async {
+                sleep(TCP_TIMEOUT_CROWDED).await;
+                crowded.notified().await;
+                self.status.rejected_connections.fetch_add(1, Ordering::Relaxed);
+            };
+            tokio::select! {
+                biased;
+                result = timeout(TCP_TIMEOUT, self.exchange(&mut stream)) => {
+                    if !matches!(result, Ok(Ok(()))) {
+                        return;
+                    }
+                }
+                () = evicted => return,
+            }
         }
     }
 

@@ -4,7 +4,7 @@ use core::net::IpAddr;
 
 use hickory_proto::rr::Name;
 
-/// The meaning of a name in the zone.
+/// The meaning of a name in the zone. In each form, a location may precede `DOMAIN`.
 #[derive(Debug, PartialEq, Eq)]
 pub enum ZoneName {
     /// `DOMAIN` itself.
@@ -12,7 +12,7 @@ pub enum ZoneName {
     /// A name that exists only because there are names below it. NXDOMAIN would make resolvers
     /// that minimize their queries (RFC 9156) give up on those names.
     Intermediate,
-    /// `[TAG.]NAME.service.DOMAIN` or `_NAME._PROTOCOL_OR_TAG.service.DOMAIN`.
+    /// `[TAG.]NAME.service.DOMAIN` or `_NAME._PROTOCOL_OR_TAG[.service].DOMAIN`.
     Service {
         /// The service name, in lowercase.
         name: String,
@@ -27,7 +27,7 @@ pub enum ZoneName {
 
 impl ZoneName {
     /// Interprets a name. Returns `None` if it is outside `domain`.
-    pub fn parse(name: &Name, domain: &Name) -> Option<ZoneName> {
+    pub fn parse(name: &Name, domain: &Name, datacenter: &str) -> Option<ZoneName> {
         if !domain.zone_of(name) {
             return None;
         }
@@ -36,12 +36,14 @@ impl ZoneName {
             labels.map(|label| String::from_utf8(label.to_ascii_lowercase())).collect();
         let Ok(labels) = labels else { return Some(ZoneName::Unknown) };
         let labels: Vec<&str> = labels.iter().map(String::as_str).collect();
-        Some(match labels[..] {
-            [] => ZoneName::Apex,
-            ["service" | "addr"] => ZoneName::Intermediate,
+        Some(match *without_location(&labels, datacenter) {
+            [] if labels.is_empty() => ZoneName::Apex,
+            [] | ["service" | "addr" | "dc" | "ap" | "ns"] => ZoneName::Intermediate,
             [hex, "addr"] => parse_address(hex).map_or(ZoneName::Unknown, ZoneName::Address),
-            [tag, "service"] if tag.starts_with('_') => ZoneName::Intermediate,
-            [name, tag, "service"] if name.starts_with('_') && tag.starts_with('_') => {
+            [tag] | [tag, "service"] if tag.starts_with('_') => ZoneName::Intermediate,
+            [name, tag] | [name, tag, "service"]
+                if name.starts_with('_') && tag.starts_with('_') =>
+            {
                 let tag = Some(&tag[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
                 ZoneName::Service { name: name[1..].to_owned(), tag: tag.map(str::to_owned) }
             }
@@ -51,6 +53,22 @@ impl ZoneName {
             },
             _ => ZoneName::Unknown,
         })
+    }
+}
+
+/// Removes the labels that say where a service is: `DATACENTER`, or any of `default.ns`,
+/// `default.ap` and `DATACENTER.dc`, which name Consul's namespace, partition and datacenter.
+fn without_location<'a>(labels: &'a [&'a str], datacenter: &str) -> &'a [&'a str] {
+    let mut rest = labels;
+    loop {
+        match rest {
+            [before @ .., "default", "ns" | "ap"] => rest = before,
+            [before @ .., name, "dc"] if *name == datacenter => rest = before,
+            [before @ .., name] if *name == datacenter && rest.len() == labels.len() => {
+                return before;
+            }
+            _ => return rest,
+        }
     }
 }
 

@@ -16,9 +16,13 @@ fn service_options_are_normalized() {
         "--listen-dns=Localhost:53, [::1]:53,,127.0.0.1:53,:8600",
         "--dns-domain=SD.Example.",
         "--dns-ttl=1m",
+        "--dns-datacenter=EU-1",
+        "--dns-resolvers=::1, 127.0.0.1:54",
     ]);
     let dns = config.dns.unwrap();
     assert_eq!(format!("{:?}", dns.addresses), "[127.0.0.1:53, [::1]:53, 0.0.0.0:8600]");
+    assert_eq!(format!("{:?}", dns.resolvers), "[[::1]:53, 127.0.0.1:54]");
+    assert_eq!((&*dns.datacenter, dns.address_limit, dns.max_stale), ("eu-1", None, None));
     assert_eq!(
         (&*config.services_prefix, &*dns.domain, dns.ttl_seconds),
         ("/sd/", "sd.example", 60)
@@ -32,6 +36,9 @@ fn invalid_dns_options_are_rejected() {
         ("listen-dns", "http://127.0.0.1:53"),
         ("dns-domain", "."),
         ("dns-domain", "a..b"),
+        ("dns-datacenter", "eu.west"),
+        ("dns-datacenter", "service"),
+        ("dns-resolvers", "ns.example"),
         ("dns-ttl", "500ms"),
         ("dns-ttl", "25h"),
     ] {

@@ -19,7 +19,17 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "Keys under the services prefix that are not valid instances.",
         catalog.skipped_count(&keys) as u64,
     );
+    page.gauge(
+        "callboard_services_largest_service_instances",
+        "Registered instances of the largest service.",
+        catalog.largest_service_size() as u64,
+    );
     let Some(dns) = &api.dns else { return };
+    page.gauge(
+        "callboard_dns_address_limit",
+        "The value of dns-address-limit; 0 if responses have all addresses.",
+        dns.address_limit.unwrap_or(0) as u64,
+    );
     page.gauge(
         "callboard_dns_authorized",
         "0 if DNS refuses all queries because dns-user may not read any service, 1 otherwise.",

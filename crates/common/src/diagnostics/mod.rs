@@ -97,6 +97,7 @@ const CHECKS: &[Check] = &[
     load::open_files,
     load::audit_log,
     services::dns_user,
+    services::dns_address_limit,
     services::skipped_keys,
     security::certificates,
     security::rejected_certificates,

@@ -1,4 +1,5 @@
-//! Checks of service discovery: keys that are not instances, and a DNS server without permissions.
+//! Checks of service discovery: keys that are not instances, a DNS server without permissions, and
+//! services that are too large for common resolvers.
 
 use std::fmt::Write as _;
 
@@ -7,6 +8,9 @@ use crate::cluster::{ClusterState, MemberState};
 
 /// The maximum number of skipped keys that the problem names.
 const KEYS_SHOWN_MAX: usize = 10;
+
+/// The number of A records that fit into a DNS response without EDNS, for a short name.
+const ADDRESSES_PER_DATAGRAM: f64 = 29.0;
 
 /// Returns the highest number of skipped keys that a member reports in its metrics.
 fn skipped_key_count(state: &ClusterState) -> usize {
@@ -75,6 +79,26 @@ pub fn dns_user(state: &ClusterState) -> Vec<Problem> {
     vec![problem.setting(members, "dns-user", "dns")]
 }
 
+/// A service has more addresses than some resolvers accept, and DNS returns all of them.
+pub fn dns_address_limit(state: &ClusterState) -> Vec<Problem> {
+    let largest = |member: &MemberState| {
+        member.metrics.value("callboard_services_largest_service_instances").unwrap_or(0.0)
+    };
+    let is_unlimited = |member: &&MemberState| {
+        largest(member) > ADDRESSES_PER_DATAGRAM
+            && member.metrics.value("callboard_dns_address_limit").is_some_and(|limit| limit < 1.0)
+    };
+    let members: Vec<&MemberState> = state.members.iter().filter(is_unlimited).collect();
+    let Some(first) = members.first() else { return Vec::new() };
+    let (instances, names) = (largest(first), names(&members));
+    let message =
+        format!("a service has {instances} instances, and DNS on {names} returns all addresses");
+    let problem = Problem::new(Severity::Advice, "dns-address-limit", message)
+        .because("Behind a forwarder, musl before 1.2.4 cannot resolve a name with 30 or more addresses, and BIND rejects more than 100. With dns-address-limit, each response has a random subset")
+        .client("services");
+    vec![problem.setting(members, "dns-address-limit", 16)]
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -107,6 +131,18 @@ mod tests {
                 .starts_with(r#""/s/$(a)\u{1b}": no port. "/s/web/1": no port. GET"#)
         );
         assert_eq!(problem.steps[0].command, "callboard get /s/web/1");
+    }
+
+    #[test]
+    fn a_large_service_needs_an_address_limit_only_with_dns() {
+        for (instances, limit, problems) in [(29, "0", 0), (30, "0", 1), (30, "16", 0), (30, "", 0)]
+        {
+            let mut metrics = format!("callboard_services_largest_service_instances {instances}\n");
+            if !limit.is_empty() {
+                metrics = format!("{metrics}callboard_dns_address_limit {limit}\n");
+            }
+            assert_eq!(dns_address_limit(&cluster(&metrics, &[])).len(), problems, "{metrics}");
+        }
     }
 
     #[test]
