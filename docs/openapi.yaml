@@ -160,6 +160,9 @@ paths:
       - { name: timeout, in: query, description: "How long to wait: seconds or a duration, from 1s to 10m.", schema: { type: string } }
       - { name: since, in: query, description: "Changes after this revision end the wait.", schema: { type: integer, format: int64 } }
       - { name: If-None-Match, in: header, description: "The ETag of an earlier response.", schema: { type: string } }
+      - { name: If-Match, in: header, description: "* or a strong ETag that the result must have.", schema: { type: string } }
+      - { name: all, in: query, allowEmptyValue: true, description: "Includes drained instances. Only for format=json.", schema: { type: boolean } }
+      - { name: service, in: query, description: "Selects these services.", explode: false, schema: { type: array, items: { type: string } } }
     get: &services-operation
       summary: Lists the services with their instance counts, or the instances of one service. See service-discovery.md.
       responses:
@@ -171,6 +174,7 @@ paths:
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
         "403": { $ref: "#/components/responses/rejected" }
+        "412": { $ref: "#/components/responses/rejected" }
         "503": { $ref: "#/components/responses/rejected" }
     head: *services-operation
   /services/{name}:
@@ -183,6 +187,8 @@ paths:
       - { $ref: "#/paths/~1services/parameters/4" }
       - { $ref: "#/paths/~1services/parameters/5" }
       - { $ref: "#/paths/~1services/parameters/6" }
+      - { $ref: "#/paths/~1services/parameters/7" }
+      - { $ref: "#/paths/~1services/parameters/8" }
     get: *services-operation
     head: *services-operation
   /cluster:

@@ -1,12 +1,13 @@
 //! Extracts credentials from HTTP requests: tokens, usernames and passwords, and client
-//! certificates.
+//! certificates. Also builds the challenge that asks for them.
 
 use actix_http::{
-    HttpMessage as _, Request, Version,
-    header::{self, HeaderMap},
+    HttpMessage as _, Request, StatusCode, Version,
+    header::{self, HeaderMap, HeaderName, HeaderValue},
 };
 use base64::Engine as _;
 
+use super::response::ApiResponse;
 use crate::service::{
     auth::{bare_token, certificate::CommonName},
     caller::RequestContext,
@@ -17,7 +18,7 @@ use crate::service::{
 /// NAME.
 pub fn caller(request: &Request) -> RequestContext {
     let headers = request.head().headers();
-    let metadata = |name: &str| headers.get(name).map(header::HeaderValue::as_bytes);
+    let metadata = |name: &str| headers.get(name).map(HeaderValue::as_bytes);
     let token = metadata("grpc-metadata-token").or_else(|| metadata("authorization"));
     RequestContext {
         token: token.map(bare_token),
@@ -27,6 +28,35 @@ pub fn caller(request: &Request) -> RequestContext {
         authenticated: None,
         api: "gateway",
         watches: None,
+    }
+}
+
+/// The `WWW-Authenticate` header for a request to `/kv` or `/services`.
+#[derive(Clone, Copy)]
+pub struct Challenge(&'static str);
+
+impl Challenge {
+    /// Returns `Basic`, except for a request from a page's script: the browser would open its own
+    /// password dialog instead of letting the page handle the response.
+    pub fn for_request(headers: &HeaderMap) -> Challenge {
+        const REQUESTED_WITH: HeaderName = HeaderName::from_static("x-requested-with");
+        const FETCH_MODE: HeaderName = HeaderName::from_static("sec-fetch-mode");
+        let is_from_script = headers.contains_key(REQUESTED_WITH)
+            || headers.get(FETCH_MODE).is_some_and(|mode| mode != "navigate");
+        Challenge(if is_from_script {
+            r#"Bearer realm="callboard""#
+        } else {
+            r#"Basic realm="callboard", charset="UTF-8""#
+        })
+    }
+
+    /// Adds the header if the status is 401.
+    pub fn add_to(self, mut response: ApiResponse) -> ApiResponse {
+        if response.status() == StatusCode::UNAUTHORIZED {
+            let challenge = HeaderValue::from_static(self.0);
+            response.headers_mut().insert(header::WWW_AUTHENTICATE, challenge);
+        }
+        response
     }
 }
 

@@ -1,25 +1,28 @@
 //! The parts common to long polls: the `timeout` parameter, the conditions that end a poll, and
-//! waiting for a change to a range of keys.
+//! waiting for a change to a range of keys ([`key_watch`]), once for all polls that wait for the
+//! same ([`shared`]).
 
-use std::time::Duration;
+pub mod key_watch;
+pub mod shared;
+
+use std::{
+    pin::{Pin, pin},
+    time::Duration,
+};
 
 use actix_http::{StatusCode, header::HeaderName};
-use bytes::Bytes;
 use callboard_common::go_values::parse_duration;
-use futures_util::{StreamExt as _, stream};
-use tokio::time::{Instant, sleep_until};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
+    availability,
     response::{self, ApiResponse},
-    v3::{
-        Services,
-        error::{NO_LEADER, RpcError, STOPPED},
-        pb::etcdserverpb::{
-            WatchCreateRequest, WatchRequest, WatchResponse, watch_request::RequestUnion,
-        },
-    },
+    v3::error::{NO_LEADER, RpcError, TIMEOUT},
 };
-use crate::service::{ApiContext, caller::RequestContext};
+use crate::service::{
+    ApiContext,
+    limits::{RequestClass, ScopedPermit},
+};
 
 /// The header with the store's revision at the time of a response.
 pub const REVISION: HeaderName = HeaderName::from_static("callboard-revision");
@@ -47,82 +50,61 @@ pub fn parse_seconds_or_duration(value: &[u8]) -> Option<Duration> {
 
 /// The time limit of one long poll.
 #[derive(Clone, Copy)]
-pub struct LongPoll<'a> {
-    api: &'a ApiContext,
+pub struct LongPoll {
     deadline: Option<Instant>,
 }
 
-impl<'a> LongPoll<'a> {
+impl LongPoll {
     /// Starts the clock. Without a timeout, the poll waits indefinitely.
-    pub fn start(api: &'a ApiContext, timeout: Option<Duration>) -> LongPoll<'a> {
-        LongPoll { api, deadline: timeout.map(|timeout| Instant::now() + timeout) }
+    pub fn start(timeout: Option<Duration>) -> LongPoll {
+        LongPoll { deadline: timeout.map(|timeout| Instant::now() + timeout) }
     }
 
-    /// Returns the result of `event`, or `None` at the timeout.
-    ///
-    /// Fails when the member shuts down. A poll with a timeout also fails if the member has lost
-    /// its leader, because it then cannot tell whether anything has changed.
+    /// Returns the result of `event`, or `None` at the timeout. Fails instead if the member then has
+    /// no leader, because it cannot tell whether anything has changed.
     pub async fn wait<T>(
-        &self,
-        event: impl Future<Output = Result<T, RpcError>>,
+        self,
+        api: &ApiContext,
+        event: Pin<&mut impl Future<Output = Result<T, RpcError>>>,
     ) -> Result<Option<T>, RpcError> {
-        tokio::select! {
-            biased;
-            result = event => result.map(Some),
-            () = self.api.drain.triggered() => Err(STOPPED),
-            result = self.expired() => result.map(|()| None),
+        let Some(deadline) = self.deadline else { return event.await.map(Some) };
+        match timeout_at(deadline, event).await {
+            Ok(result) => result.map(Some),
+            Err(_) if api.has_no_leader() => Err(NO_LEADER),
+            Err(_) => Ok(None),
         }
     }
 
-    /// Returns the result of `read`, even if it takes longer than the timeout. Otherwise like
-    /// [`LongPoll::wait`].
-    pub async fn complete<T>(
-        &self,
-        read: impl Future<Output = Result<T, RpcError>>,
+    /// Returns the result of a read that may need the leader. Fails at the timeout, and when the
+    /// member is cut off.
+    pub async fn read<T>(
+        self,
+        api: &ApiContext,
+        read: Pin<&mut impl Future<Output = Result<T, RpcError>>>,
     ) -> Result<T, RpcError> {
-        let mut read = std::pin::pin!(read);
-        match self.wait(&mut read).await? {
-            Some(result) => Ok(result),
-            None => read.await,
-        }
-    }
-
-    async fn expired(&self) -> Result<(), RpcError> {
-        let Some(deadline) = self.deadline else { return std::future::pending().await };
-        tokio::select! {
-            () = sleep_until(deadline) => {}
-            () = self.api.leader_lost() => return Err(NO_LEADER),
-        }
-        if self.api.has_no_leader() { Err(NO_LEADER) } else { Ok(()) }
+        self.wait(api, pin!(availability::read(api, read))).await?.ok_or(TIMEOUT)
     }
 }
 
-/// Waits until a key in the range may have changed after revision `after`. The caller must read the
-/// keys again to find out: this also returns if the revisions since then have been compacted.
-///
-/// The wait counts as a watch, and fails as soon as the caller may not read the whole range.
-pub async fn await_change(
-    services: &Services,
-    caller: &RequestContext,
-    (key, range_end): (Vec<u8>, Vec<u8>),
-    after: i64,
-) -> Result<(), RpcError> {
-    let create = WatchCreateRequest {
-        key: key.into(),
-        range_end: range_end.into(),
-        start_revision: after.saturating_add(1),
-        ..WatchCreateRequest::default()
-    };
-    let create = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let encode = |response: &WatchResponse, cause: Option<&RpcError>| match cause {
-        Some(error) => Err(error.clone()),
-        None if response.events.is_empty() && response.compact_revision == 0 => Ok(Bytes::new()),
-        None => Ok(Bytes::from_static(b"changed")),
-    };
-    let mut responses =
-        services.watch(caller, Box::pin(stream::iter([Ok(create)])), encode, None)?;
-    while responses.next().await.ok_or(STOPPED)??.bytes.is_empty() {}
-    Ok(())
+/// Counts a waiting poll as a held request and as a watcher, until it is dropped.
+pub struct PollPermit<'a> {
+    api: &'a ApiContext,
+    _permit: ScopedPermit<'a>,
+}
+
+impl PollPermit<'_> {
+    /// Fails if there are too many held requests.
+    pub fn acquire(api: &ApiContext) -> Result<PollPermit<'_>, RpcError> {
+        let permit = api.limits.acquire_scoped(RequestClass::Held)?;
+        api.metrics.watchers.inc();
+        Ok(PollPermit { api, _permit: permit })
+    }
+}
+
+impl Drop for PollPermit<'_> {
+    fn drop(&mut self) {
+        self.api.metrics.watchers.dec();
+    }
 }
 
 /// Builds the response to a poll that timed out: nothing has changed up to `revision`.

@@ -7,6 +7,7 @@
 //! (`/metrics`), [`log_level`], `cluster` and `ui` (the dashboard).
 
 pub mod api_set;
+mod availability;
 mod blocking;
 pub mod body;
 pub mod chunked;

@@ -23,7 +23,7 @@ pub type ApiResponse = Response<ApiBody>;
 pub const JSON: &str = "application/json";
 
 /// Maximum size of a body chunk passed to the connection.
-const CHUNK_BYTES: usize = 64 * 1024;
+pub const CHUNK_BYTES: usize = 64 * 1024;
 
 /// The body of a response.
 pub enum ApiBody {

@@ -155,7 +155,11 @@ function requiresSignIn(error) {
 }
 
 async function send(path, options) {
-  const headers = { ...options.headers, ...(token && { Authorization: token }) };
+  const headers = {
+    "X-Requested-With": "XMLHttpRequest", // keeps a 401 from opening the browser's password dialog
+    ...options.headers,
+    ...(token && { Authorization: token }),
+  };
   const response = await fetchRoute(path, { ...options, headers });
   // A user who is identified by a client certificate does not sign in.
   const name = response.headers.get("Callboard-User");

@@ -186,7 +186,9 @@ fn next_tag<'a>(list: &mut &'a [u8]) -> Result<Option<Tag<'a>>, ()> {
 
 /// Returns the revision in a tag, `ABSENT` or `NEVER`.
 fn revision(tag: &[u8]) -> i64 {
-    match std::str::from_utf8(tag).ok().and_then(|tag| tag.parse().ok()) {
+    // Tags are compared as text, so `"07"` is not revision 7.
+    let number = std::str::from_utf8(tag).ok().and_then(|tag| tag.parse().ok());
+    match number.filter(|number: &i64| number.to_string().as_bytes() == tag) {
         Some(0) => ABSENT,
         Some(revision @ 1..) => revision,
         _ => NEVER,
@@ -215,6 +217,7 @@ mod tests {
             (r#"W/"7""#, vec![NEVER], vec![7]),
             (r#""7" , "8","#, vec![7, 8], vec![7, 8]),
             (r#""x""#, vec![NEVER], vec![NEVER]),
+            (r#""07", "+7""#, vec![NEVER; 2], vec![NEVER; 2]),
             (r#""-1""#, vec![NEVER], vec![NEVER]),
             (r#""0""#, vec![ABSENT], vec![ABSENT]),
             (r#""99999999999999999999""#, vec![NEVER], vec![NEVER]),

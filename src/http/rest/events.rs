@@ -7,7 +7,11 @@
 //! once, and its ID rarely predates the retained history. If it does, the stream restarts with a
 //! list of all keys.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{
+    pin::{Pin, pin},
+    sync::Arc,
+    time::Duration,
+};
 
 use actix_http::{
     StatusCode,
@@ -67,7 +71,11 @@ impl RestRequest {
             return Err(COMPACTED.into());
         }
         // `EventSource` reconnects automatically, but an error response stops it permanently.
-        let is_reset = is_compacted || self.is_newer_than_store(last_event_revision).await;
+        let is_reset = is_compacted
+            || match last_event_revision {
+                Some(revision) => self.is_newer_than_store(revision).await.unwrap_or(false),
+                None => false,
+            };
         if is_reset {
             (since, list) = (None, true);
         }
@@ -98,10 +106,9 @@ impl RestRequest {
 
     /// Whether the client has seen revisions that do not exist yet, which means the store was
     /// replaced by an older one.
-    pub(super) async fn is_newer_than_store(&self, last_event_revision: Option<i64>) -> bool {
-        let Some(last_event_revision) = last_event_revision else { return false };
-        if last_event_revision <= self.api.published.state.load().revision.0 as i64 {
-            return false;
+    pub(super) async fn is_newer_than_store(&self, revision: i64) -> Result<bool, RpcError> {
+        if revision <= self.api.published.state.load().revision.0 as i64 {
+            return Ok(false);
         }
         // This member may just be lagging; check with a linearizable read.
         let (key, range_end) = self.range();
@@ -111,13 +118,14 @@ impl RestRequest {
             count_only: true,
             ..RangeRequest::default()
         };
-        let Ok(range) = self.services.range(&self.caller, request).await else { return false };
-        range.message.header.as_ref().is_some_and(|header| last_event_revision > header.revision)
+        let range = pin!(self.services.range(&self.caller, request));
+        let range = self.poll.read(&self.api, range).await?;
+        Ok(range.message.header.is_some_and(|header| revision > header.revision))
     }
 
     /// Starts a watch. Returns its responses, encoded by `encode`, and a sender for further
     /// requests.
-    pub(super) fn watch(
+    fn watch(
         &self,
         since: Option<i64>,
         list: bool,
@@ -150,9 +158,7 @@ impl RestRequest {
 }
 
 /// Returns the next encoded response of a watch. End of stream is an error.
-pub(super) async fn next_text(
-    responses: &mut ResponseStream<EncodedMessages>,
-) -> Result<Bytes, RpcError> {
+async fn next_text(responses: &mut ResponseStream<EncodedMessages>) -> Result<Bytes, RpcError> {
     loop {
         let text = responses.next().await.ok_or(STOPPED)??.bytes;
         if !text.is_empty() {
@@ -247,12 +253,12 @@ impl SseEncoder {
 }
 
 /// Returns a request for the revision up to which the watch has delivered all events.
-pub(super) fn progress_request() -> WatchRequest {
+fn progress_request() -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) }
 }
 
 /// Returns the revision of an event.
-pub(super) fn revision_of(event: &Event) -> i64 {
+fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.fields().mod_revision)
 }
 

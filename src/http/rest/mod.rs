@@ -5,20 +5,23 @@
 //! [`params`] parses the query, and [`conditions`] parses `If-Match` and `If-None-Match`. [`keys`]
 //! reads and writes single keys, [`listing`] lists and deletes by prefix, [`browse`] lists folders
 //! and searches, [`ttl`] handles keys that expire, [`poll`] serves long polls, and [`events`]
-//! streams changes. All of them call the v3 services, so the same checks apply.
+//! streams changes. All of them apply the same checks as the v3 services, which most of them call.
 
-use std::{borrow::Cow, sync::Arc};
+use std::{borrow::Cow, pin::pin, sync::Arc};
 
 use actix_http::{
     Method, Payload, Request, StatusCode,
     header::{self, HeaderValue},
 };
 use bytes::Bytes;
+use futures_util::FutureExt as _;
 
 use self::{conditions::Conditions, params::Params};
 use super::{
+    availability,
     body::{self, BodyError},
     gateway,
+    long_poll::LongPoll,
     response::{self, ApiResponse},
     v3::{
         Services,
@@ -29,7 +32,7 @@ use crate::{
     audit_log::AuditedOperation,
     command::prefix_range_end,
     http::{
-        credentials::{self, basic},
+        credentials::{self, Challenge, basic},
         response::RouteOutcome,
     },
     metrics::V2RequestKind,
@@ -136,6 +139,7 @@ struct RestRequest {
     key: Vec<u8>,
     params: Params,
     conditions: Conditions,
+    poll: LongPoll,
     /// `Accept: text/event-stream`.
     wants_events: bool,
     last_event_id: Option<Vec<u8>>,
@@ -187,11 +191,12 @@ pub fn handle(
     let metrics = Arc::clone(api);
     let password = request.head().headers().get(header::AUTHORIZATION);
     let password = password.and_then(|value| basic(value.as_bytes()));
+    let challenge = Challenge::for_request(request.head().headers());
     RouteOutcome::later(async move {
         let (response, kind) =
             match rest_request.dispatch(password, verb, payload, declared_len).await {
                 Ok(response) => (response, kind),
-                Err(error) => (error.to_response(), V2RequestKind::Rejected),
+                Err(error) => (challenge.add_to(error.to_response()), V2RequestKind::Rejected),
             };
         metrics.metrics.count_kv_request(kind, response.status().as_u16());
         response
@@ -223,6 +228,7 @@ fn parse_request(
         services: Services::new(Arc::clone(api)),
         caller: RequestContext { api: "kv", ..credentials::caller(request) },
         key,
+        poll: LongPoll::start(params.timeout),
         params,
         conditions: Conditions::parse(headers)?,
         wants_events: accept.contains("text/event-stream"),
@@ -250,36 +256,46 @@ impl RestRequest {
         payload: Payload,
         declared_len: Option<u64>,
     ) -> Result<ApiResponse, RestError> {
-        if let Some((user, password)) = password
-            && let Err(error) = authenticate(&self.api, &mut self.caller, &user, &password).await
+        if let Err(error) =
+            check_credentials(&self.api, &mut self.caller, password, self.poll).await
         {
             body::discard(payload, declared_len).await;
             return Err(error);
         }
-        self.api.wait_for_token(&self.caller).await;
+        let api = Arc::clone(&self.api);
         if verb == Verb::Put {
-            let limit = self.api.settings.max_request_bytes;
-            let value = body::read(payload, declared_len, limit).await?;
-            return self.put(value).await;
+            let value = body::read(payload, declared_len, api.settings.max_request_bytes).await?;
+            return availability::write(&api, pin!(self.put(value))).await;
         }
         body::discard(payload, declared_len).await;
+        let Params { prefix, wait, serializable, .. } = self.params;
         match verb {
-            Verb::Delete if self.params.prefix => self.delete_all().await,
-            Verb::Delete => self.delete().await,
-            _ if self.params.wait
-                && !self.params.prefix
-                && self.conditions.is_only_none_match() =>
-            {
-                Box::pin(self.wait_for_state()).await
+            Verb::Delete if prefix => availability::write(&api, pin!(self.delete_all())).await,
+            Verb::Delete => availability::write(&api, pin!(self.delete())).await,
+            _ if wait || serializable || self.wants_events => {
+                availability::require_data(&api)?;
+                self.read().await
             }
-            _ if self.params.wait => {
-                Box::pin(self.wait_for_events()).await.map_err(RestError::with_listing_advice)
-            }
-            _ if self.wants_events => self.events().await.map_err(RestError::with_listing_advice),
-            _ if self.params.folders => self.list_folder().await,
-            _ if self.params.contains.is_some() => self.search().await,
-            _ if self.params.prefix => self.list().await.map_err(RestError::with_listing_advice),
-            _ => self.get().await,
+            _ => availability::read(&api, pin!(self.read())).await,
+        }
+    }
+
+    async fn read(self) -> Result<ApiResponse, RestError> {
+        let Params { prefix, wait, folders, .. } = self.params;
+        if wait && !prefix && self.conditions.is_only_none_match() {
+            Box::pin(self.wait_for_state()).await
+        } else if wait {
+            self.wait_for_events().await.map_err(RestError::with_listing_advice)
+        } else if self.wants_events {
+            Box::pin(self.events()).await.map_err(RestError::with_listing_advice)
+        } else if folders {
+            self.list_folder().await
+        } else if self.params.contains.is_some() {
+            self.search().await
+        } else if prefix {
+            self.list().await.map_err(RestError::with_listing_advice)
+        } else {
+            self.get().await
         }
     }
 
@@ -298,6 +314,21 @@ impl RestRequest {
         }
         (self.key.clone(), prefix_range_end(&self.key))
     }
+}
+
+/// Checks the caller's password, or waits until this member knows the caller's token.
+pub async fn check_credentials(
+    api: &ApiContext,
+    caller: &mut RequestContext,
+    password: Option<(String, String)>,
+    poll: LongPoll,
+) -> Result<(), RestError> {
+    if let Some((user, password)) = password {
+        authenticate(api, caller, &user, &password).await?;
+    } else if caller.token.is_some() {
+        poll.read(api, pin!(api.wait_for_token(caller).map(Ok))).await?;
+    }
+    Ok(())
 }
 
 /// Checks a user name and password, which this API accepts instead of a token.

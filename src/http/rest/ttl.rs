@@ -5,7 +5,10 @@
 //! from a lease that a client granted, which this module must never renew or revoke, even if no
 //! other key is attached to it at the moment.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    pin::pin,
+};
 
 use actix_http::StatusCode;
 use bytes::Bytes;
@@ -19,6 +22,7 @@ use crate::{
     clock::wall_clock,
     command::{KeyRange, V3Op, V3Put},
     http::{
+        availability,
         long_poll::REVISION,
         response::{self, ApiResponse},
         v3::{
@@ -242,7 +246,8 @@ impl RestRequest {
         drop(state);
         for ids in on_leader.chunks(LEASE_REQUESTS_MAX) {
             let requests = ids.iter().copied().map(LeaseRequest::TimeToLive).collect();
-            for (id, state) in ids.iter().zip(self.services.lease_states(requests).await?) {
+            let states = pin!(self.services.lease_states(requests));
+            for (id, state) in ids.iter().zip(availability::read(&self.api, states).await?) {
                 if let LeaseState::Active { left, .. } = state {
                     ttls.insert(id.0, left);
                 }

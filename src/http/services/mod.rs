@@ -1,27 +1,32 @@
 //! `GET /services` and `GET /services/NAME`: the registered instances that the caller may read,
 //! optionally as a long poll. See docs/service-discovery.md for the reference.
 
+mod feed;
 mod query;
 mod render;
 
-use std::sync::Arc;
+use std::{pin::pin, rc::Rc, sync::Arc};
 
 use actix_http::{Method, Request, StatusCode, header};
-use futures_util::{FutureExt as _, future::select_all};
+use bytes::Bytes;
+use callboard_common::services::DRAINS_NAME;
+use futures_util::stream;
 
 use self::{
-    query::ServicesQuery,
-    render::{Rendered, render},
+    feed::{Feed, View},
+    query::{Format, ServicesQuery},
 };
 use super::{
+    availability,
     blocking::run_blocking,
-    body, credentials,
-    long_poll::{self, LongPoll, await_change},
-    response::{self, ApiResponse, RouteOutcome},
-    rest::{RestError, authenticate},
+    body,
+    credentials::{self, Challenge},
+    long_poll::{self, LongPoll, PollPermit},
+    response::{self, ApiBody, ApiResponse, CHUNK_BYTES, RouteOutcome},
+    rest::{RestError, check_credentials},
     v3::{
         Services,
-        error::{RpcError, STOPPED},
+        error::{RpcError, STOPPED, TOO_MANY_REQUESTS},
     },
 };
 use crate::{
@@ -35,9 +40,6 @@ use crate::{
 
 /// The path prefix of this API.
 pub const PATH: &[u8] = b"/services";
-
-/// Responses with more instances than this are encoded on the blocking pool.
-const INLINE_INSTANCES_MAX: usize = 400;
 
 /// Handles a request. `path` is the decoded remainder after [`PATH`].
 pub fn handle(
@@ -55,84 +57,94 @@ pub fn handle(
     }
     let headers = request.head().headers();
     let query = match ServicesQuery::parse(path, query, headers) {
-        Ok(query) => Arc::new(query),
+        Ok(query) => query,
         Err(error) => return RouteOutcome::Now(RestError::from(error).to_response()),
     };
     let password = headers.get(header::AUTHORIZATION);
     let password = password.and_then(|value| credentials::basic(value.as_bytes()));
+    let challenge = Challenge::for_request(headers);
+    let catalog = api.catalog.latest();
+    let mut keys: Vec<KeySpan> = query.selection.names().map(|name| catalog.span(name)).collect();
+    keys.sort_by(|a, b| a.from.cmp(&b.from));
     let mut services_request = ServicesRequest {
         api: Arc::clone(api),
-        rpcs: Services::new(Arc::clone(api)),
         caller: RequestContext { api: "http", ..credentials::caller(request) },
-        keys: api.catalog.latest().span(query.service.as_deref()),
+        poll: LongPoll::start(query.timeout),
         query,
+        keys,
     };
     let (declared_len, payload) = (body::declared_len(request.head()), request.take_payload());
     RouteOutcome::later(async move {
         body::discard(payload, declared_len).await;
-        let ServicesRequest { api, caller, .. } = &mut services_request;
-        if let Some((user, password)) = password
-            && let Err(error) = authenticate(api, caller, &user, &password).await
-        {
-            return error.to_response();
-        }
-        api.wait_for_token(caller).await;
-        let response = services_request.respond().await;
-        response.unwrap_or_else(|error| RestError::from(error).to_response())
+        let ServicesRequest { api, caller, poll, .. } = &mut services_request;
+        let response = match check_credentials(api, caller, password, *poll).await {
+            Ok(()) => services_request.respond().await.map_err(RestError::from),
+            Err(error) => Err(error),
+        };
+        response.unwrap_or_else(|error| challenge.add_to(error.to_response()))
     })
 }
 
 struct ServicesRequest {
     api: Arc<ApiContext>,
-    rpcs: Services,
     caller: RequestContext,
-    query: Arc<ServicesQuery>,
-    /// The keys of the requested services.
-    keys: KeySpan,
-}
-
-/// The result of the query at one revision.
-struct View {
-    revision: Revision,
-    readable: Vec<KeySpan>,
-    rendered: Rendered,
+    poll: LongPoll,
+    query: ServicesQuery,
+    /// The keys of each selected service in ascending order, or those of all services.
+    keys: Vec<KeySpan>,
 }
 
 impl ServicesRequest {
     async fn respond(&self) -> Result<ApiResponse, RpcError> {
-        let query = &self.query;
-        let poll = LongPoll::start(&self.api, query.timeout);
-        let mut auth_changes = self.api.published.auth_stamp.subscribe();
-        let mut view = self.read(query.is_serializable).await?;
+        let (api, query) = (&self.api, &self.query);
+        // This read has no result. It performs the same checks as any other, and waits for the read
+        // index.
+        let (rpcs, keys) = (Services::new(Arc::clone(api)), &self.keys[0]);
+        let read = rpcs.read_part(&self.caller, keys, query.is_serializable, |_, _| 0, |_, _| ());
+        self.poll.read(api, pin!(read)).await?;
+        availability::require_data(api)?;
+
+        let mut auth_changes = api.published.auth_stamp.subscribe();
+        let mut feed = self.feed()?;
+        let mut view = feed.view(false, self.offload_class()).await?;
+        let is_required = |tag: &String| tag == "*" || (!self.is_etag_weak() && *tag == *view.etag);
+        if !query.required_etags.is_empty() && !query.required_etags.iter().any(is_required) {
+            let text = "the result does not match If-Match\n";
+            let response = response::error_text(StatusCode::PRECONDITION_FAILED, text);
+            return Ok(self.with_headers(response, &view));
+        }
         let is_conditional = !query.known_etags.is_empty();
-        let is_known = |view: &View| {
-            query.known_etags.iter().any(|known| known == "*" || *known == view.rendered.etag)
-        };
+        let is_known = query.known_etags.iter().any(|tag| tag == "*" || *tag == *view.etag);
         let must_wait = query.waits
             && match query.since {
-                Some(since) => !self.has_changed_since(Revision(since), &view).await?,
-                None => !is_conditional || is_known(&view),
+                Some(since) => !self.has_changed_since(Revision(since), &feed, &view).await?,
+                None => !is_conditional || is_known,
             };
         if !must_wait {
-            return self.response(is_known(&view), view);
+            return self.response(is_known, &feed, view).await;
         }
-        let first_etag = view.rendered.etag.clone();
+        let (first_etag, _permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);
         loop {
-            // The body is not needed while waiting, and there may be many waiters.
-            let View { revision, readable, rendered } = view;
-            drop(rendered);
+            view.body = None; // it is not needed while waiting
             let change = async {
                 tokio::select! {
                     biased;
-                    _ = auth_changes.changed() => Ok(()),
-                    changed = self.await_change(&readable, revision) => changed,
+                    _ = auth_changes.changed() => Ok(None),
+                    next = feed.next_view(&view) => next.map(Some),
                 }
             };
-            let is_timed_out = poll.wait(change).await?.is_none();
-            view = self.read(true).await?;
-            let has_changed = view.rendered.etag != first_etag;
+            let woken = self.poll.wait(api, pin!(change)).await?;
+            let (is_timed_out, permitted) = (woken.is_none(), self.feed()?);
+            view = match woken.flatten() {
+                Some(next) if Rc::ptr_eq(&feed, &permitted) && next.revision > view.revision => {
+                    next
+                }
+                _ => permitted.view(false, self.offload_class()).await?,
+            };
+            feed = permitted;
+            let has_changed = view.etag != first_etag;
             if has_changed || (is_timed_out && is_conditional) {
-                return self.response(!has_changed, view);
+                return self.response(!has_changed, &feed, view).await;
             }
             if is_timed_out {
                 return Ok(long_poll::timed_out(view.revision.0 as i64));
@@ -140,73 +152,86 @@ impl ServicesRequest {
         }
     }
 
-    async fn read(&self, is_serializable: bool) -> Result<View, RpcError> {
-        let api = &self.api;
-        // This read has no result. It performs the same checks as any other, and waits for the read
-        // index.
-        self.rpcs.read_part(&self.caller, &self.keys, is_serializable, |_, _| 0, |_, _| ()).await?;
-        let catalog = api.catalog.current(api.published.state.load_full()).await.ok_or(STOPPED)?;
-        let readable = api.readable_part(&self.caller, &self.keys)?; // permissions may have changed
-        let is_large =
-            catalog.instances(self.query.service.as_deref()).nth(INLINE_INSTANCES_MAX).is_some();
-        let query = Arc::clone(&self.query);
-        let view = move || {
-            let rendered = render(&catalog, &readable, &query);
-            View { revision: catalog.revision(), readable, rendered }
-        };
-        if !is_large {
-            return Ok(view());
+    /// Returns the feed for the caller's current permissions.
+    fn feed(&self) -> Result<Rc<Feed>, RpcError> {
+        let mut readable = Vec::new();
+        for keys in &self.keys {
+            readable.append(&mut self.api.readable_part(&self.caller, keys)?);
         }
-        let _permit = api.limits.acquire(self.offload_class())?;
-        run_blocking(view).await.ok_or(STOPPED)
+        Ok(Feed::of(&self.api, &self.query.selection, readable))
     }
 
-    /// Returns the class that limits this request's work on the blocking pool. One change wakes all
-    /// long polls of a service, which would exceed the much lower limit on large reads.
+    /// Returns the class that limits this request's work on the blocking pool. One change wakes the
+    /// long polls of many selections, which could exceed the much lower limit on large reads.
     fn offload_class(&self) -> RequestClass {
         if self.query.waits { RequestClass::Held } else { RequestClass::Large }
     }
 
-    /// Whether the keys may have changed between revision `since` and the view.
-    async fn has_changed_since(&self, since: Revision, view: &View) -> Result<bool, RpcError> {
+    /// Whether the keys or the drains may have changed between revision `since` and the view.
+    async fn has_changed_since(
+        &self,
+        since: Revision,
+        feed: &Feed,
+        view: &View,
+    ) -> Result<bool, RpcError> {
         if since >= view.revision {
             return Ok(since > view.revision); // a future revision predates a restore
         }
-        let (state, readable) = (self.api.published.state.load_full(), view.readable.clone());
+        let state = self.api.published.state.load_full();
+        if since < state.compacted || since >= view.changed_at {
+            return Ok(since < state.compacted);
+        }
+        let readable = Arc::clone(&feed.readable);
+        let drains = [self.api.catalog.latest().span(Some(DRAINS_NAME))];
+        let is_relevant =
+            move |key: &[u8]| is_in_spans(&readable, key) || is_in_spans(&drains, key);
         let _permit = self.api.limits.acquire(self.offload_class())?;
-        run_blocking(move || has_changes(&state, &readable, since)).await.ok_or(STOPPED)
+        run_blocking(move || has_changes(&state, since, is_relevant)).await.ok_or(STOPPED)
     }
 
-    /// Waits until a key in one of the spans may have changed after `revision`.
-    async fn await_change(&self, spans: &[KeySpan], revision: Revision) -> Result<(), RpcError> {
-        let changes = spans.iter().map(|span| {
-            let end = span.to.as_ref().map_or_else(|| vec![0], |to| to.to_vec());
-            await_change(&self.rpcs, &self.caller, (span.from.to_vec(), end), revision.0 as i64)
-                .boxed_local()
-        });
-        select_all(changes).await.0
+    /// Whether bodies with the same tag can differ, because they contain the store's revision.
+    fn is_etag_weak(&self) -> bool {
+        self.query.selection.format == Format::Json
     }
 
-    fn response(&self, is_not_modified: bool, view: View) -> Result<ApiResponse, RpcError> {
-        let Rendered { body, etag } = view.rendered;
-        let mut response = if is_not_modified {
-            response::empty(StatusCode::NOT_MODIFIED)
-        } else {
-            response::json(StatusCode::OK, self.api.limits.track_response(body.into())?)
-        };
-        response::set_header(&mut response, &header::ETAG, format!("\"{etag}\"").into_bytes());
+    async fn response(
+        &self,
+        is_not_modified: bool,
+        feed: &Feed,
+        mut view: View,
+    ) -> Result<ApiResponse, RpcError> {
+        if is_not_modified {
+            return Ok(self.with_headers(response::empty(StatusCode::NOT_MODIFIED), &view));
+        }
+        if view.body.is_none() {
+            view = feed.view(true, self.offload_class()).await?;
+        }
+        let shared = view.body.take().ok_or(TOO_MANY_REQUESTS)?;
+        let start = (self.query.selection.format == Format::Json)
+            .then(|| Bytes::from(format!(r#"{{"revision":{},"#, view.revision.0)));
+        let length = start.as_ref().map_or(0, Bytes::len) + shared.len();
+        let chunks = (0..shared.len()).step_by(CHUNK_BYTES);
+        let chunks = chunks.map(move |at| shared.slice(at..shared.len().min(at + CHUNK_BYTES)));
+        let body = Box::pin(stream::iter(start.into_iter().chain(chunks)));
+        let body = ApiBody::Chunked(length as u64, body);
+        Ok(self.with_headers(response::with_body(StatusCode::OK, response::JSON, body), &view))
+    }
+
+    fn with_headers(&self, mut response: ApiResponse, view: &View) -> ApiResponse {
+        let etag = format!("{}\"{}\"", if self.is_etag_weak() { "W/" } else { "" }, view.etag);
+        response::set_header(&mut response, &header::ETAG, etag.into_bytes());
         response::set_number(&mut response, &long_poll::REVISION, view.revision.0);
         if self.query.waits {
             long_poll::forbid_caching(&mut response);
         } else {
             response::set_header(&mut response, &header::CACHE_CONTROL, b"no-cache".to_vec());
         }
-        Ok(response)
+        response
     }
 }
 
-/// Whether a key in `spans` has changed after `since`, or the history no longer tells.
-fn has_changes(state: &State, spans: &[KeySpan], since: Revision) -> bool {
+/// Whether a relevant key has changed after `since`.
+fn has_changes(state: &State, since: Revision, is_relevant: impl Fn(&[u8]) -> bool) -> bool {
     let mut changes = state.history_from(since.next()).flat_map(|record| &record.changes);
-    since < state.compacted || changes.any(|change| is_in_spans(spans, change.key()))
+    changes.any(|change| is_relevant(change.key()))
 }

@@ -1,8 +1,8 @@
 //! Parses the path, parameters and headers of a request to `/services`.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
-use actix_http::header::{self, HeaderMap};
+use actix_http::header::{self, HeaderMap, HeaderName};
 
 use crate::http::{
     long_poll::parse_timeout,
@@ -11,9 +11,13 @@ use crate::http::{
 
 /// The maximum number of `tag` parameters, each of which is compared with every instance.
 const TAGS_MAX: usize = 16;
+/// The maximum number of names in `service` parameters, each of which is a subscription of a poll.
+const SERVICES_MAX: usize = 256;
+/// The maximum length of a name for Traefik, which rejects a document with a very long one.
+const TRAEFIK_NAME_BYTES_MAX: usize = 255;
 
 /// The representation of a response.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Format {
     /// Callboard's own JSON.
     #[default]
@@ -24,15 +28,40 @@ pub enum Format {
     Traefik,
 }
 
+/// Whether Traefik accepts a service name. Other characters are syntax to it.
+pub fn is_traefik_name(name: &str) -> bool {
+    name.len() <= TRAEFIK_NAME_BYTES_MAX
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
+}
+
+/// The part of a request that determines its result.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Selection {
+    /// The service in the path, or those in `service` parameters. Empty selects all services.
+    pub services: BTreeSet<String>,
+    /// Whether the path names a service.
+    pub is_single_service: bool,
+    /// `tag`, in lowercase: select the instances that have all of these tags.
+    pub tags: BTreeSet<String>,
+    /// `all`: include drained instances.
+    pub includes_drained: bool,
+    /// `format`.
+    pub format: Format,
+}
+
+impl Selection {
+    /// Returns each selected service, or a single `None` for all services.
+    pub fn names(&self) -> impl Iterator<Item = Option<&str>> {
+        let all = self.services.is_empty().then_some(None);
+        self.services.iter().map(|name| Some(name.as_str())).chain(all)
+    }
+}
+
 /// A parsed request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ServicesQuery {
-    /// The service in the path. `None` selects all services.
-    pub service: Option<String>,
-    /// `tag`: select the instances that have all of these tags.
-    pub tags: Vec<String>,
-    /// `format`.
-    pub format: Format,
+    /// What to return.
+    pub selection: Selection,
     /// `serializable`: read this member's applied state, which may be stale.
     pub is_serializable: bool,
     /// `wait`: respond when the result has changed.
@@ -43,6 +72,8 @@ pub struct ServicesQuery {
     pub since: Option<u64>,
     /// The entity tags in `If-None-Match`, without quotes.
     pub known_etags: Vec<String>,
+    /// The entity tags in `If-Match`, without quotes. Weak ones keep their `W/`.
+    pub required_etags: Vec<String>,
 }
 
 impl ServicesQuery {
@@ -57,16 +88,22 @@ impl ServicesQuery {
                 "expected /services or /services/NAME; read a single instance through /kv",
             ));
         }
-        let service = Some(name.to_owned()).filter(|name| !name.is_empty());
         let mut parsed = ServicesQuery {
-            service,
-            known_etags: entity_tags(headers),
+            // Proxies that compress a response mark its tag as weak.
+            known_etags: entity_tags(headers, &header::IF_NONE_MATCH)
+                .map(|tag| tag.trim_start_matches("W/").trim_matches('"').to_owned())
+                .collect(),
+            required_etags: entity_tags(headers, &header::IF_MATCH).map(str::to_owned).collect(),
             ..ServicesQuery::default()
         };
+        if !name.is_empty() {
+            parsed.selection.services.insert(name.to_owned());
+            parsed.selection.is_single_service = true;
+        }
         let mut names = Vec::new();
         for (name, value) in form_urlencoded::parse(query.as_bytes()) {
             parsed.set(&name, value.trim())?;
-            if name != "tag" {
+            if name != "tag" && name != "service" {
                 if names.contains(&name) {
                     return Err(invalid(format!("duplicate parameter {name}")));
                 }
@@ -78,6 +115,18 @@ impl ServicesQuery {
         }
         if parsed.since.is_some() && !parsed.known_etags.is_empty() {
             return Err(invalid("parameter since cannot be combined with If-None-Match".into()));
+        }
+        let Selection { services, includes_drained, format, .. } = &parsed.selection;
+        if *includes_drained && *format != Format::Json {
+            return Err(invalid("parameter all applies only to format=json".into()));
+        }
+        if *format == Format::Traefik
+            && let Some(name) = services.iter().find(|name| !is_traefik_name(name))
+        {
+            return Err(invalid(format!(
+                "Traefik does not accept the service name {name:?}: expected up to \
+                 {TRAEFIK_NAME_BYTES_MAX} ASCII letters, digits, hyphens, underscores and dots"
+            )));
         }
         Ok(parsed)
     }
@@ -91,14 +140,30 @@ impl ServicesQuery {
             "false" | "0" => Ok(false),
             _ => Err(expected("true or false")),
         };
+        let selection = &mut self.selection;
         match name {
             "tag" if value.is_empty() => {}
-            "tag" if self.tags.len() == TAGS_MAX => {
+            "tag" if selection.tags.len() == TAGS_MAX => {
                 return Err(invalid(format!("more than {TAGS_MAX} tag parameters")));
             }
-            "tag" => self.tags.push(value.to_owned()),
+            "tag" => _ = selection.tags.insert(value.to_ascii_lowercase()),
+            "service" if selection.is_single_service => {
+                return Err(invalid("parameter service applies only to /services".into()));
+            }
+            "service" => {
+                for name in value.split(',').map(str::trim) {
+                    if name.is_empty() || name.contains('/') {
+                        return Err(expected("comma-separated names without slashes"));
+                    }
+                    selection.services.insert(name.to_owned());
+                }
+                if selection.services.len() > SERVICES_MAX {
+                    return Err(invalid(format!("more than {SERVICES_MAX} services")));
+                }
+            }
+            "all" => selection.includes_drained = flag()?,
             "format" => {
-                self.format = match &*value.to_ascii_lowercase() {
+                selection.format = match &*value.to_ascii_lowercase() {
                     "" | "json" => Format::Json,
                     "prometheus" => Format::Prometheus,
                     "traefik" => Format::Traefik,
@@ -115,7 +180,7 @@ impl ServicesQuery {
             "since" => self.since = Some(value.parse().map_err(|_| expected("a revision"))?),
             _ => {
                 return Err(invalid(format!(
-                    "unknown parameter {name:?}: expected tag, format, serializable, wait, timeout or since"
+                    "unknown parameter {name:?}: expected service, tag, all, format, serializable, wait, timeout or since"
                 )));
             }
         }
@@ -123,12 +188,10 @@ impl ServicesQuery {
     }
 }
 
-/// Returns the tags in `If-None-Match`. Proxies that compress a response mark its tag as weak, and
-/// shell scripts tend to lose the quotes, so both are ignored.
-fn entity_tags(headers: &HeaderMap) -> Vec<String> {
-    let lists = headers.get_all(header::IF_NONE_MATCH).filter_map(|value| value.to_str().ok());
-    let tags = lists.flat_map(|list| list.split(','));
-    tags.map(|tag| tag.trim().trim_start_matches("W/").trim_matches('"').to_owned()).collect()
+/// Returns the tags in a header. The quotes are optional, because shell scripts tend to lose them.
+fn entity_tags<'a>(headers: &'a HeaderMap, name: &HeaderName) -> impl Iterator<Item = &'a str> {
+    let lists = headers.get_all(name).map(|value| value.to_str().unwrap_or_default());
+    lists.flat_map(|list| list.split(',')).map(|tag| tag.trim().trim_matches('"'))
 }
 
 fn invalid(message: String) -> RpcError {

@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::{Map, Value, json};
 use sha2::{Digest as _, Sha256};
 
-use super::query::{Format, ServicesQuery};
+use super::query::{Format, Selection, is_traefik_name};
 use crate::storage::{
     catalog::{Catalog, Registration, is_in_spans},
     mvcc::auth::KeySpan,
@@ -20,10 +20,10 @@ const SKIPPED_KEY_BYTES_MAX: usize = 1024;
 
 /// A response body.
 pub struct Rendered {
-    /// The JSON document.
+    /// The JSON document. Callboard's own format lacks the opening brace and the revision.
     pub body: Vec<u8>,
-    /// The entity tag, without quotes. It is a hash of everything except the revision, so it is the
-    /// same on all members and unaffected by writes to other keys.
+    /// A hash of the document, which is the same on all members and unaffected by writes to other
+    /// keys.
     pub etag: String,
 }
 
@@ -39,6 +39,8 @@ struct ServiceListJson<'a> {
 struct ServiceJson<'a> {
     name: &'a str,
     instances: usize,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    drained: Option<usize>,
 }
 
 #[derive(Serialize)]
@@ -58,6 +60,8 @@ struct InstanceJson<'a> {
     weight: u16,
     tags: &'a [String],
     meta: &'a BTreeMap<String, String>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    drained_by: Vec<&'a str>,
 }
 
 #[derive(Serialize)]
@@ -78,44 +82,52 @@ struct TargetGroupJson {
     labels: BTreeMap<String, String>,
 }
 
-/// Encodes the instances that match the query and lie in `readable`.
-pub fn render(catalog: &Catalog, readable: &[KeySpan], query: &ServicesQuery) -> Rendered {
-    let selected: Vec<&Registration> = catalog
-        .instances(query.service.as_deref())
+/// Encodes the selected instances that lie in `readable`.
+pub fn render(catalog: &Catalog, readable: &[KeySpan], selection: &Selection) -> Rendered {
+    let mut selected: Vec<&Registration> = selection
+        .names()
+        .flat_map(|name| catalog.instances(name))
         .filter(|found| is_in_spans(readable, &found.key))
-        .filter(|found| query.tags.iter().all(|tag| found.instance.has_tag(tag)))
+        .filter(|found| selection.tags.iter().all(|tag| found.instance.has_tag(tag)))
         .collect();
+    if selection.format == Format::Json && !selection.includes_drained {
+        selected.retain(|found| !catalog.is_drained(found));
+    }
     let services = selected.chunk_by(|a, b| a.service == b.service);
-    let body = match (query.format, &query.service) {
-        (Format::Json, None) => {
-            let services =
-                services.map(|all| ServiceJson { name: &all[0].service, instances: all.len() });
+    let body = match selection.format {
+        Format::Json if selection.is_single_service => {
+            let instances = selected.iter().map(|found| instance_json(catalog, found)).collect();
+            serde_json::to_vec(&InstanceListJson { instances, skipped: skipped(catalog, readable) })
+        }
+        Format::Json => {
+            let services = services.map(|all| ServiceJson {
+                name: &all[0].service,
+                instances: all.len(),
+                drained: Some(all.iter().filter(|found| catalog.is_drained(found)).count())
+                    .filter(|&drained| drained > 0),
+            });
             let (prefix, skipped) = (catalog.prefix(), skipped(catalog, readable));
             serde_json::to_vec(&ServiceListJson { prefix, services: services.collect(), skipped })
         }
-        (Format::Json, Some(_)) => {
-            let instances = selected.iter().copied().map(instance_json).collect();
-            serde_json::to_vec(&InstanceListJson { instances, skipped: skipped(catalog, readable) })
+        Format::Prometheus => {
+            let groups = selected.iter().map(|found| target_group(catalog, found));
+            serde_json::to_vec(&groups.collect::<Vec<_>>())
         }
-        (Format::Prometheus, _) => {
-            serde_json::to_vec(&selected.iter().copied().map(target_group).collect::<Vec<_>>())
-        }
-        (Format::Traefik, _) => serde_json::to_vec(&traefik_configuration(services)),
+        Format::Traefik => serde_json::to_vec(&traefik_configuration(catalog, selection, services)),
     };
     let mut body = body.expect("all map keys are strings");
     let etag = Sha256::digest(&body)[..12].iter().fold(String::new(), |mut hex, byte| {
         _ = write!(hex, "{byte:02x}");
         hex
     });
-    if query.format == Format::Json {
-        let revision = format!(r#""revision":{},"#, catalog.revision().0);
-        body.splice(1..1, revision.into_bytes());
+    if selection.format == Format::Json {
+        body.remove(0);
     }
     body.push(b'\n');
     Rendered { body, etag }
 }
 
-fn instance_json(registration: &Registration) -> InstanceJson<'_> {
+fn instance_json<'a>(catalog: &'a Catalog, registration: &'a Registration) -> InstanceJson<'a> {
     let Instance { host, port, scheme, weight, tags, meta } = &registration.instance;
     InstanceJson {
         id: &registration.id,
@@ -125,6 +137,7 @@ fn instance_json(registration: &Registration) -> InstanceJson<'_> {
         weight: *weight,
         tags,
         meta,
+        drained_by: catalog.drains_of(registration).collect(),
     }
 }
 
@@ -138,7 +151,7 @@ fn skipped<'a>(catalog: &'a Catalog, readable: &[KeySpan]) -> Option<SkippedJson
     (count > 0).then(|| SkippedJson { count, keys: keys.collect() })
 }
 
-fn target_group(registration: &Registration) -> TargetGroupJson {
+fn target_group(catalog: &Catalog, registration: &Registration) -> TargetGroupJson {
     let instance = &registration.instance;
     let mut labels = BTreeMap::new();
     let mut add = |name: &str, value: String| {
@@ -151,6 +164,9 @@ fn target_group(registration: &Registration) -> TargetGroupJson {
     add("host", instance.host.clone());
     add("port", instance.port.to_string());
     add("weight", instance.weight.to_string());
+    if catalog.is_drained(registration) {
+        add("drained", "true".to_owned());
+    }
     if let Some(scheme) = &instance.scheme {
         add("scheme", scheme.clone());
     }
@@ -164,19 +180,21 @@ fn target_group(registration: &Registration) -> TargetGroupJson {
     TargetGroupJson { targets: [instance.address()], labels }
 }
 
-fn traefik_configuration<'a>(services: impl Iterator<Item = &'a [&'a Registration]>) -> Value {
-    // Other characters are syntax to Traefik, and one such name could invalidate the document.
-    let is_valid = |name: &str| {
-        name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
-    };
-    let services: Map<String, Value> = services
-        .filter(|instances| is_valid(&instances[0].service))
-        .map(|instances| {
-            let servers: Vec<Value> =
-                instances.iter().map(|found| traefik_server(&found.instance)).collect();
-            (instances[0].service.to_string(), json!({ "loadBalancer": { "servers": servers } }))
-        })
-        .collect();
+/// Traefik disables a router whose service is undefined, and sends its requests to other routers.
+/// Services that the request names are therefore defined even without instances.
+fn traefik_configuration<'a>(
+    catalog: &Catalog,
+    selection: &Selection,
+    registered: impl Iterator<Item = &'a [&'a Registration]>,
+) -> Value {
+    let named = selection.services.iter().map(|name| (name.as_str(), &[][..]));
+    let registered = registered.map(|instances| (&*instances[0].service, instances));
+    let mut services = Map::new();
+    for (name, instances) in named.chain(registered).filter(|(name, _)| is_traefik_name(name)) {
+        let active = instances.iter().filter(|found| !catalog.is_drained(found));
+        let servers: Vec<Value> = active.map(|found| traefik_server(&found.instance)).collect();
+        services.insert(name.to_owned(), json!({ "loadBalancer": { "servers": servers } }));
+    }
     // Traefik rejects an empty `services` object, and would keep its previous configuration.
     if services.is_empty() { json!({}) } else { json!({ "http": { "services": services } }) }
 }
