@@ -3,7 +3,7 @@
 use super::{
     browser::Browser,
     dashboard::Dashboard,
-    locator::{field, link, role, text},
+    locator::{button, field, link, role, text},
 };
 
 #[test]
@@ -36,6 +36,27 @@ fn instances_appear_and_disappear_without_a_reload() {
 }
 
 #[test]
+fn buttons_drain_and_resume_instances_and_hosts() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    dashboard.put_all([("/services/web/a b", "[::1]:80"), ("/services/web/c", "[::1]:81")]);
+    let page = browser.open(&dashboard.url("#/services/web"));
+    for (subject, key, summary) in [
+        ("web/a b", "/services/_drained/instances/web/a b", "2 instances, 1 drained"),
+        ("host ::1", "/services/_drained/hosts/::1", "2 instances, 2 drained"),
+    ] {
+        page.click(button(&format!("Drain {subject}")));
+        page.click(button("Drain"));
+        page.wait_text(summary);
+        assert!(dashboard.get(key).is_some());
+        page.screenshot("services-drained");
+        page.click(button(&format!("Resume {subject}")));
+        page.wait_gone(text(summary));
+        assert_eq!(dashboard.get(key), None);
+    }
+}
+
+#[test]
 fn user_sees_only_readable_services() {
     let Some(browser) = Browser::shared() else { return };
     let mut dashboard = Dashboard::start();
@@ -51,4 +72,5 @@ fn user_sees_only_readable_services() {
     page.click(link("web, 1 instance"));
     page.wait_text("10.0.0.1:80");
     assert!(!page.shows(link("db, 1 instance")));
+    page.wait_until("document.querySelector('[aria-label=\"Drain web/a\"]').disabled");
 }

@@ -1,5 +1,5 @@
-// Follows a `/services` route with conditional long polls. Nothing is requested while the page is
-// hidden.
+// Follows a `/services` route, including drained instances, with conditional long polls. Nothing is
+// requested while the page is hidden.
 
 import { request } from "../../api/client.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
@@ -21,12 +21,12 @@ export async function follow(route, signal, { onResult, onError }) {
     const interval = sleep(INTERVAL_MILLISECONDS, signal);
     try {
       const response = await (etag
-        ? request(`${route}?wait&timeout=${WAIT_SECONDS}`, {
+        ? request(`${route}?all&wait&timeout=${WAIT_SECONDS}`, {
             headers: { "If-None-Match": etag },
             waitSeconds: WAIT_SECONDS,
             signal,
           })
-        : request(route, { signal }));
+        : request(`${route}?all`, { signal }));
       if (response.status !== 304) {
         const result = await response.json();
         if (signal.aborted) return;

@@ -1,17 +1,19 @@
 // The Services view: the registered services next to the instances of the selected one.
 
 import { formatError } from "../../api/client.js";
+import { writeAccess } from "../../api/permissions.js";
 import { BASE_PATH } from "../../api/transport.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { fill, h, update } from "../../util/dom.js";
 import { formatCount, formatNumber } from "../../util/format.js";
 import { displayKey, textToKey } from "../../util/keys.js";
 import { folderRoute, keyRoute, routeTo } from "../../util/routes.js";
+import { drainButtons } from "./drain.js";
 import { follow } from "./follow.js";
 
 /** The maximum number of services or instances displayed. The filter finds the others. */
 const ROWS_MAX = 200;
-const HEADINGS = ["Instance", "Address", "Weight", "Tags", "Metadata"];
+const HEADINGS = ["Instance", "Address", "Weight", "Tags", "Metadata", "Traffic"];
 
 /** Renders the view into `element`. The route's key is a slash and the name of a service. */
 export function show(element, route) {
@@ -55,6 +57,7 @@ class ServicesView {
   constructor(element) {
     this.name = null; // of the selected service, encoded like a key
     this.instances = null;
+    this.access = null;
     this.serviceFilter = searchField("Filter services", () => this.drawServices());
     this.instanceFilter = searchField("Filter instances", () => this.drawInstances());
     this.list = h("nav", { class: "service-list", "aria-label": "Services" });
@@ -88,6 +91,10 @@ class ServicesView {
     if (this.name === null && first) this.select(textToKey(first.name));
     this.drawServices();
     this.drawInstances();
+    writeAccess().then((access) => {
+      this.access = access;
+      this.drawInstances();
+    });
   }
 
   drawServices() {
@@ -118,16 +125,23 @@ class ServicesView {
     const { json } = this.instances;
     const folder = catalog && `${textToKey(catalog.prefix)}${this.name}/`;
     update(this.title, displayKey(this.name));
+    const drained = json?.instances.filter((instance) => instance.drained_by).length;
     update(
       this.summary,
       json && formatCount(json.instances.length, "instance"),
+      drained > 0 && `, ${formatNumber(drained)} drained`,
       json && folder && [" · ", h("a", { href: folderRoute(folder) }, "Show keys and TTLs")],
     );
     if (!json) return update(this.body, this.instances.placeholder());
     const matches = filter(json.instances, this.instanceFilter, (instance) =>
       [instance.id, addressOf(instance), ...instance.tags, ...metadataOf(instance)].join("\n"),
     );
-    const rows = matches.slice(0, ROWS_MAX).map((instance) => instanceRow(instance, folder));
+    const rows = matches
+      .slice(0, ROWS_MAX)
+      .map((instance) => [
+        ...instanceRow(instance, folder),
+        catalog && drainButtons(textToKey(catalog.prefix), this.name, instance, this.access),
+      ]);
     const table = rows.length > 0 && responsiveTable(this.title.id, HEADINGS, rows);
     update(this.body, table, countNote(matches.length, "instances"), skippedKeys(catalog));
   }
@@ -162,7 +176,10 @@ function instanceRow(instance, folder) {
   const { id, weight, tags } = instance;
   const labels = (texts) => texts.map((text) => h("span", { class: "tag" }, displayText(text)));
   return [
-    h("a", { href: folder && keyRoute(folder + textToKey(id)) }, displayText(id)),
+    [
+      h("a", { href: folder && keyRoute(folder + textToKey(id)) }, displayText(id)),
+      instance.drained_by && [" ", h("span", { class: "tag warning" }, "drained")],
+    ],
     h("code", null, addressOf(instance)),
     formatNumber(weight),
     labels(tags),

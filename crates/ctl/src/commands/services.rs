@@ -1,9 +1,11 @@
-//! `callboard services`: lists services, or the instances of one.
+//! `callboard services`: lists services, or the instances of one, and drains instances.
+
+mod drain;
 
 use std::{collections::BTreeMap, convert::Infallible};
 
 use bytes::Bytes;
-use callboard_common::services::{self, DEFAULT_PREFIX, Instance};
+use callboard_common::services::{self, DEFAULT_PREFIX, DRAINS_NAME, Drain, Drains, Instance};
 use serde_json::json;
 
 use crate::{
@@ -14,20 +16,40 @@ use crate::{
         range::Pages,
     },
     output::{Report, Table, Text, to_json},
+    rpc::{api::mvccpb::KeyValue, server_error::ServerErrorKind},
 };
 
-/// List services, or the instances of a service
+/// List services and their instances, or drain instances
 ///
 /// When piped, the output has one line per service or instance, with tab-separated columns. Keys
 /// that are not valid instances are reported on standard error.
+///
+/// `drain` takes an instance, or all instances on a host, out of DNS, Traefik, templates and the
+/// default lists. They stay drained across heartbeats and restarts, until `resume`.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard services
   callboard services web --tag canary
-  callboard services web | cut -f2    # only the addresses")]
+  callboard services web | cut -f2    # only the addresses
+  callboard services drain web 10.0.0.5-8080
+  callboard services resume --host 10.0.0.5")]
+#[command(override_usage = "callboard services [OPTIONS] [NAME]
+       callboard services drain|resume [OPTIONS] <NAME> <ID>
+       callboard services drain|resume [OPTIONS] --host <HOST>")]
 pub struct ServicesArgs {
     /// The service whose instances to list
-    name: Option<String>,
+    // These are not subcommands, so that services with such names can be listed.
+    #[arg(value_name = "NAME")]
+    words: Vec<String>,
+    /// Also list drained instances
+    #[arg(long, conflicts_with_all = ["host", "force"])]
+    all: bool,
+    /// Drain or resume all instances that are registered with this IP address or host name
+    #[arg(long)]
+    host: Option<String>,
+    /// Drain even if no matching instance is registered at the moment
+    #[arg(long)]
+    force: bool,
     /// Include only instances with this tag. Can be repeated to require several tags
     #[arg(long = "tag", value_name = "TAG", value_delimiter = ',')]
     tags: Vec<String>,
@@ -43,44 +65,137 @@ pub(super) fn parse_prefix(text: &str) -> Result<String, Infallible> {
     Ok(services::normalize_prefix(if text.is_empty() { DEFAULT_PREFIX } else { text }))
 }
 
-/// Runs the command.
-pub async fn run(context: &Context, args: ServicesArgs) -> Result<(), CommandError> {
-    let prefix = args.services_prefix;
-    let folder = match &args.name {
-        Some(name) if name.is_empty() || name.contains('/') => {
-            let error = CommandError::input(format!("invalid service name {name:?}"));
-            return Err(error.with_hint("use a name without slashes, such as web"));
+/// Fails unless a service can have this name.
+pub(super) fn check_name(name: &str) -> Result<(), CommandError> {
+    if name.is_empty() || name.contains('/') || name == DRAINS_NAME {
+        let error = CommandError::input(format!("invalid service name {name:?}"));
+        return Err(error.with_hint("use a name without slashes, such as web"));
+    }
+    Ok(())
+}
+
+/// Returns the key prefix of a service.
+pub(super) fn folder_of(prefix: &str, name: &str) -> Bytes {
+    format!("{prefix}{name}/").into()
+}
+
+/// Collects the drains among keys that are under the services prefix.
+pub(super) fn parse_drains(prefix: &str, keys: &[KeyValue]) -> Drains {
+    let mut drains = Drains::default();
+    for KeyValue { key, .. } in keys {
+        if let Some(Ok(drain)) = Drain::parse(&key[prefix.len()..]) {
+            drains.set(drain, key, true);
         }
-        Some(name) => format!("{prefix}{name}/"),
-        None => prefix.clone(),
-    };
-    let mut pages = Pages::new(context, range_of(&Bytes::from(folder.clone())));
-    let (mut revision, mut counts, mut instances) = (0, BTreeMap::new(), Vec::new());
+    }
+    drains
+}
+
+/// Warns that the user may not read the drains.
+pub(super) fn note_unreadable_drains(context: &Context, folder: &[u8]) {
+    let folder = shown(folder);
+    context.note(format_args!("no permission to read {folder}; drained instances are included"));
+}
+
+/// Reads all keys with a prefix, and returns them with their revision.
+async fn read(context: &Context, prefix: &Bytes) -> Result<(Vec<KeyValue>, i64), CommandError> {
+    let (mut pages, mut keys, mut revision) =
+        (Pages::new(context, range_of(prefix)), Vec::new(), 0);
     while let Some(page) = pages.next().await? {
         if revision == 0 {
             revision = page.header.map_or(0, |header| header.revision);
         }
-        for found in &page.kvs {
-            let parsed = services::split_key(&found.key[prefix.len()..])
-                .and_then(|(name, id)| Ok((name, id, Instance::parse(&found.value)?)));
-            match parsed {
-                Ok((.., instance)) if !args.tags.iter().all(|tag| instance.has_tag(tag)) => {}
-                Ok((_, id, instance)) if args.name.is_some() => {
-                    instances.push((id.to_owned(), instance));
-                }
-                Ok((name, ..)) => *counts.entry(name.to_owned()).or_insert(0) += 1,
-                Err(error) => context.note(format_args!("skipped {}: {error}", shown(&found.key))),
+        keys.extend(page.kvs);
+    }
+    Ok((keys, revision))
+}
+
+/// Runs the command.
+pub async fn run(context: &Context, args: ServicesArgs) -> Result<(), CommandError> {
+    let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
+    let is_listing = args.host.is_none() && !args.force;
+    let subject = match (&words[..], &args.host) {
+        ([] | [_], _) if is_listing => return list(context, &args, words.first().copied()).await,
+        _ if args.all || !args.tags.is_empty() => return Err(usage_error()),
+        ([_], Some(host)) => {
+            Drain::of_host(host).map_err(|error| CommandError::input(error.to_string()))?
+        }
+        ([_, name, id], None) if !id.is_empty() => {
+            check_name(name)?;
+            Drain::Instance { service: (*name).to_owned(), id: (*id).to_owned() }
+        }
+        _ => return Err(usage_error()),
+    };
+    match words[0] {
+        "drain" => drain::drain(context, &args.services_prefix, &subject, args.force).await,
+        "resume" if !args.force => drain::resume(context, &args.services_prefix, &subject).await,
+        _ => Err(usage_error()),
+    }
+}
+
+fn usage_error() -> CommandError {
+    CommandError::arguments("invalid arguments").with_hint(
+        "expected services [NAME], or services drain or resume with either NAME ID or --host HOST",
+    )
+}
+
+async fn list(
+    context: &Context,
+    args: &ServicesArgs,
+    name: Option<&str>,
+) -> Result<(), CommandError> {
+    let prefix = &args.services_prefix;
+    name.map(check_name).transpose()?;
+    let folder = name.map_or_else(|| prefix.clone().into(), |name| folder_of(prefix, name));
+    let (keys, revision) = read(context, &folder).await?;
+    if keys.is_empty() && matches!(name, Some("drain" | "resume")) {
+        return Err(usage_error());
+    }
+    let drains_folder = folder_of(prefix, DRAINS_NAME);
+    let drains = match read(context, &drains_folder).await {
+        Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
+            note_unreadable_drains(context, &drains_folder);
+            Drains::default()
+        }
+        keys => parse_drains(prefix, &keys?.0),
+    };
+    let mut instances = Vec::new();
+    for found in &keys {
+        let key = &found.key[prefix.len()..];
+        let parsed = match Drain::parse(key) {
+            Some(Ok(_)) => continue,
+            Some(Err(error)) => Err(error),
+            None => services::split_key(key)
+                .and_then(|(name, id)| Ok((name, id, Instance::parse(&found.value)?))),
+        };
+        match parsed {
+            Ok((service, id, instance)) if args.tags.iter().all(|tag| instance.has_tag(tag)) => {
+                let drained_by = drains.keys_for(service, id, &instance.host).collect();
+                instances.push(Listed { service, id, instance, drained_by });
             }
+            Ok(_) => {}
+            Err(error) => context.note(format_args!("skipped {}: {error}", shown(&found.key))),
         }
     }
-    if counts.is_empty() && instances.is_empty() && context.output.is_human_readable {
-        context.note(format_args!("no matching instances under {}", shown(folder.as_bytes())));
+    let total = instances.len();
+    instances.retain(|listed| args.all || listed.drained_by.is_empty());
+    if context.output.is_human_readable && instances.len() < total {
+        context.note(format_args!("{} drained; --all lists them too", total - instances.len()));
+    } else if context.output.is_human_readable && total == 0 {
+        context.note(format_args!("no matching instances under {}", shown(&folder)));
     }
-    if args.name.is_some() {
-        context.print(&instance_listing(revision, &instances))
-    } else {
-        context.print(&service_listing(revision, &prefix, &counts))
-    }
+    context.print(&match name {
+        Some(_) => instance_listing(revision, &instances, args.all),
+        None => service_listing(revision, prefix, &instances, args.all),
+    })
+}
+
+/// An instance in a listing.
+struct Listed<'a> {
+    service: &'a str,
+    id: &'a str,
+    instance: Instance,
+    /// The keys that drain it.
+    drained_by: Vec<&'a str>,
 }
 
 /// A table and its JSON form, which is the same as in the HTTP API.
@@ -89,22 +204,51 @@ struct Listing {
     json: serde_json::Value,
 }
 
-fn service_listing(revision: i64, prefix: &str, counts: &BTreeMap<String, u64>) -> Listing {
-    let rows = counts.iter().map(|(name, count)| vec![name.clone(), count.to_string()]).collect();
-    let services = counts.iter().map(|(name, count)| json!({"name": name, "instances": count}));
-    Listing {
-        table: Table { headings: ["service", "instances"].map(String::from).into(), rows },
-        json: json!({"revision": revision, "prefix": prefix, "services": services.collect::<Vec<_>>()}),
+impl Listing {
+    /// The last column tells what is drained, and is shown only with `--all`.
+    fn new(
+        headings: &[&str],
+        mut rows: Vec<Vec<String>>,
+        json: serde_json::Value,
+        all: bool,
+    ) -> Listing {
+        let columns = headings.len() - usize::from(!all);
+        for row in &mut rows {
+            row.truncate(columns);
+        }
+        let headings = headings[..columns].iter().copied().map(String::from).collect();
+        Listing { table: Table { headings, rows }, json }
     }
 }
 
-fn instance_listing(revision: i64, instances: &[(String, Instance)]) -> Listing {
-    let rows = instances.iter().map(|(id, instance)| {
+fn service_listing(revision: i64, prefix: &str, instances: &[Listed<'_>], all: bool) -> Listing {
+    let mut counts: BTreeMap<&str, (usize, usize)> = BTreeMap::new();
+    for listed in instances {
+        let (count, drained) = counts.entry(listed.service).or_default();
+        *count += 1;
+        *drained += usize::from(!listed.drained_by.is_empty());
+    }
+    let (mut rows, mut services) = (Vec::new(), Vec::new());
+    for (name, (count, drained)) in counts {
+        rows.push(vec![name.to_owned(), count.to_string(), drained.to_string()]);
+        let mut service = json!({"name": name, "instances": count});
+        if drained > 0 {
+            service["drained"] = json!(drained);
+        }
+        services.push(service);
+    }
+    let json = json!({"revision": revision, "prefix": prefix, "services": services});
+    Listing::new(&["service", "instances", "drained"], rows, json, all)
+}
+
+fn instance_listing(revision: i64, instances: &[Listed<'_>], all: bool) -> Listing {
+    let rows = instances.iter().map(|Listed { id, instance, drained_by, .. }| {
         let meta = instance.meta.iter().map(|(name, value)| format!("{name}={value}"));
         let (tags, meta) = (instance.tags.join(","), meta.collect::<Vec<_>>().join(","));
-        vec![id.clone(), instance.address(), instance.weight.to_string(), tags, meta]
+        let (address, weight) = (instance.address(), instance.weight.to_string());
+        vec![(*id).to_owned(), address, weight, tags, meta, drained_by.join(",")]
     });
-    let objects = instances.iter().map(|(id, instance)| {
+    let objects = instances.iter().map(|Listed { id, instance, drained_by, .. }| {
         let Instance { host, port, weight, tags, meta, scheme } = instance;
         let mut object = json!({
             "id": id, "host": host, "port": port, "weight": weight, "tags": tags, "meta": meta,
@@ -112,13 +256,14 @@ fn instance_listing(revision: i64, instances: &[(String, Instance)]) -> Listing 
         if let Some(scheme) = scheme {
             object["scheme"] = json!(scheme);
         }
+        if !drained_by.is_empty() {
+            object["drained_by"] = json!(drained_by);
+        }
         object
     });
-    let headings = ["id", "address", "weight", "tags", "meta"].map(String::from).into();
-    Listing {
-        table: Table { headings, rows: rows.collect() },
-        json: json!({"revision": revision, "instances": objects.collect::<Vec<_>>()}),
-    }
+    let json = json!({"revision": revision, "instances": objects.collect::<Vec<_>>()});
+    let headings = ["id", "address", "weight", "tags", "meta", "drained by"];
+    Listing::new(&headings, rows.collect(), json, all)
 }
 
 impl Report for Listing {

@@ -6,10 +6,12 @@ use std::{
     os::unix::process::ExitStatusExt as _,
     process::{Command, ExitStatus, Stdio},
     thread,
+    time::Duration,
 };
 
 use bytes::Bytes;
 use rustix::process::Signal;
+use tokio::time::timeout;
 
 use super::supervisor::{self, Program, STOP_TIMEOUT};
 use crate::{error::CommandError, output::go_quoted};
@@ -42,6 +44,9 @@ pub enum ProgramError {
     /// The program was terminated by another signal.
     #[error("signal: {0}")]
     Killed(String),
+    /// The program was stopped because it exceeded this time limit.
+    #[error("timed out after {0:?}")]
+    TimedOut(Duration),
 }
 
 impl ProgramError {
@@ -50,7 +55,7 @@ impl ProgramError {
         match self {
             ProgramError::NotStarted(_) => 1,
             ProgramError::Exited(status) => *status,
-            ProgramError::Interrupted | ProgramError::Killed(_) => 255,
+            ProgramError::Interrupted | ProgramError::Killed(_) | ProgramError::TimedOut(_) => 255,
         }
     }
 }
@@ -89,17 +94,27 @@ pub async fn run(
     variables: &[(&str, Option<&OsStr>)],
     input: Input,
 ) -> Result<(), ProgramError> {
-    let program = start(command, variables, input)?;
+    finish(&start(command, variables, input)?).await
+}
+
+/// Runs a shell command without input. After `limit`, it is stopped with all its descendants.
+pub async fn run_shell(command: &str, limit: Option<Duration>) -> Result<(), ProgramError> {
+    let program = start(&["sh".into(), "-c".into(), command.into()], &[], Input::Nothing)?;
+    if let Some(limit) = limit
+        && timeout(limit, program.wait()).await.is_err()
+    {
+        supervisor::stop_all(STOP_TIMEOUT).await;
+        return Err(ProgramError::TimedOut(limit));
+    }
+    finish(&program).await
+}
+
+async fn finish(program: &Program) -> Result<(), ProgramError> {
     let status = program.wait().await;
     if status.signal().is_some() {
         supervisor::stop_all(STOP_TIMEOUT).await;
     }
     to_result(status)
-}
-
-/// Runs a shell command to completion, without input.
-pub async fn run_shell(command: &str) -> Result<(), ProgramError> {
-    run(&["sh".into(), "-c".into(), command.into()], &[], Input::Nothing).await
 }
 
 /// Returns a result that makes the command exit with a program's status. As in a shell, the status

@@ -1,4 +1,4 @@
-//! The template functions that read keys and environment variables.
+//! The template functions that read keys, services and environment variables.
 
 use std::{
     collections::{BTreeMap, HashMap},
@@ -6,11 +6,13 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::services::{DRAINS_NAME, Instance};
 use minijinja::{Environment, Error, Value, value::Kwargs};
 use tokio::sync::{mpsc, oneshot};
 
 use super::filters::failed;
 use crate::{
+    commands::services::{check_name, folder_of, parse_drains},
     keys::folders::{folder_prefix, range_of, shown},
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
@@ -19,6 +21,8 @@ use crate::{
 pub struct Fetch {
     /// The keys to read.
     pub request: RangeRequest,
+    /// Whether these are the drains, which count as none if the user may not read them.
+    pub is_drains: bool,
     /// Receives the keys. Dropping it aborts the rendering.
     pub reply: oneshot::Sender<Vec<KeyValue>>,
 }
@@ -29,11 +33,14 @@ enum Query {
     Key(Bytes),
     Keys(Bytes),
     Folder(Bytes),
+    /// The name of a service, and the tags that its instances must have.
+    Service(String, Vec<String>),
 }
 
 /// Reads keys on demand, once per rendering.
 struct KeyReader {
     fetches: mpsc::Sender<Fetch>,
+    services_prefix: String,
     /// The result of each query; `None` for a key that does not exist.
     results: Mutex<HashMap<Query, Option<Value>>>,
 }
@@ -49,19 +56,38 @@ impl KeyReader {
             Query::Key(key) if key.is_empty() => None,
             Query::Key(key) => {
                 let request = RangeRequest { key: key.clone(), ..RangeRequest::default() };
-                self.fetch(request)?.first().map(|found| to_value(&found.value))
+                self.fetch(request, false)?.first().map(|found| to_value(&found.value))
             }
-            Query::Keys(prefix) => Some(list(&self.fetch(range_of(prefix))?, prefix)),
-            Query::Folder(prefix) => Some(tree(&self.fetch(range_of(prefix))?, prefix)),
+            Query::Keys(prefix) => Some(list(&self.fetch(range_of(prefix), false)?, prefix)),
+            Query::Folder(prefix) => Some(tree(&self.fetch(range_of(prefix), false)?, prefix)),
+            Query::Service(name, tags) => Some(self.service(name, tags)?),
         };
         results.insert(query, result.clone());
         Ok(result)
     }
 
-    fn fetch(&self, request: RangeRequest) -> Result<Vec<KeyValue>, Error> {
+    fn fetch(&self, request: RangeRequest, is_drains: bool) -> Result<Vec<KeyValue>, Error> {
         let (reply, keys) = oneshot::channel();
-        _ = self.fetches.blocking_send(Fetch { request, reply });
+        _ = self.fetches.blocking_send(Fetch { request, is_drains, reply });
         keys.blocking_recv().map_err(|_| failed("the keys could not be read".to_owned()))
+    }
+
+    /// Returns the valid instances of a service that have the tags and are not drained.
+    fn service(&self, name: &str, tags: &[String]) -> Result<Value, Error> {
+        check_name(name).map_err(|error| failed(error.message))?;
+        let prefix = &self.services_prefix;
+        let folder = folder_of(prefix, name);
+        let keys = self.fetch(range_of(&folder), false)?;
+        let drains = self.fetch(range_of(&folder_of(prefix, DRAINS_NAME)), true)?;
+        let drains = parse_drains(prefix, &drains);
+        let instances = keys.iter().filter_map(|found| {
+            let id = str::from_utf8(&found.key[folder.len()..]).ok().filter(|id| !id.is_empty())?;
+            let instance = Instance::parse(&found.value).ok()?;
+            let is_selected = tags.iter().all(|tag| instance.has_tag(tag))
+                && drains.keys_for(name, id, &instance.host).next().is_none();
+            is_selected.then(|| instance_value(id, instance))
+        });
+        Ok(instances.collect())
     }
 
     fn key(&self, key: String, default: Option<Value>) -> Result<Value, Error> {
@@ -83,8 +109,9 @@ pub fn add_to(
     environment: &mut Environment<'_>,
     fetches: mpsc::Sender<Fetch>,
     variables: Arc<BTreeMap<String, String>>,
+    services_prefix: String,
 ) {
-    let shared = Arc::new(KeyReader { fetches, results: Mutex::default() });
+    let shared = Arc::new(KeyReader { fetches, services_prefix, results: Mutex::default() });
     let reader = Arc::clone(&shared);
     environment.add_function("key", move |key: String, default: Option<Value>, named: Kwargs| {
         let default = default.or(named.get("default")?);
@@ -97,6 +124,13 @@ pub fn add_to(
             reader.get(query(folder_prefix(&folder.into()))).map(Option::unwrap_or_default)
         });
     }
+    environment.add_function("service", move |name: String, named: Kwargs| {
+        let tags: Option<String> = named.get("tag")?;
+        named.assert_all_used()?;
+        let tags = tags.iter().flat_map(|tags| tags.split(',')).map(|tag| tag.trim().to_owned());
+        let query = Query::Service(name, tags.filter(|tag| !tag.is_empty()).collect());
+        shared.get(query).map(Option::unwrap_or_default)
+    });
     environment.add_function("env", move |name: String, default: Option<Value>| {
         let value = variables.get(&name).map(Value::from).or(default);
         value.ok_or_else(|| failed(format!("the environment variable {name} is not set")))
@@ -109,6 +143,22 @@ fn to_value(bytes: &[u8]) -> Value {
         Ok(text) => text.into(),
         Err(_) => Value::from_bytes(bytes.to_vec()),
     }
+}
+
+fn instance_value(id: &str, instance: Instance) -> Value {
+    let (address, is_ip) = (instance.address(), instance.ip().is_some());
+    let Instance { host, port, scheme, weight, tags, meta } = instance;
+    Value::from(BTreeMap::from([
+        ("id", Value::from(id)),
+        ("address", address.into()),
+        ("host", host.into()),
+        ("is_ip", is_ip.into()),
+        ("port", port.into()),
+        ("scheme", scheme.unwrap_or_default().into()),
+        ("weight", weight.into()),
+        ("tags", tags.into()),
+        ("meta", meta.into()),
+    ]))
 }
 
 fn list(keys: &[KeyValue], prefix: &[u8]) -> Value {

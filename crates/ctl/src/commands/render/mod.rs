@@ -13,21 +13,25 @@ use std::{
     time::Duration,
 };
 
+use callboard_common::services::DEFAULT_PREFIX;
 use rustix::process::Signal;
 use tokio::time::sleep;
 
 use self::{reload::Reload, template::Template};
+use super::services::parse_prefix;
 use crate::{
     context::Context,
     error::CommandError,
     keys::watched_ranges::WatchedRanges,
+    settings::parse_duration,
     system::{
         atomic_file::{self, AtomicFile, is_device},
-        subprocess, supervisor,
+        subprocess::{self, ProgramError},
+        supervisor,
     },
 };
 
-/// The retry delay after a failure to read the keys.
+/// The retry delay after a failure to read the keys, and after a check that timed out.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Render a template to a file and keep it up to date
@@ -38,6 +42,7 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 ///   key("/app/port", 80)     the same, with a default
 ///   keys("/app/")            all keys in a folder, each with .key, .name (relative) and .value
 ///   folder("/app/")          the same as nested maps: folder("/app/").db.port
+///   service("web")           the instances of a service, each with .address, .weight and more
 ///   env("HOSTNAME")          an environment variable
 ///
 /// Values are strings; convert them with the filters `bool`, `int`, `float` and `from_json`.
@@ -60,14 +65,27 @@ pub struct RenderArgs {
     /// Run this command after the file has changed. It is retried until it succeeds
     #[arg(long, value_name = "COMMAND")]
     reload: Option<String>,
+    /// How long --check and --reload may run before they are stopped and retried. 0 means no limit
+    #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = parse_duration)]
+    exec_timeout: Duration,
     /// Render the file once and exit
     #[arg(long)]
     once: bool,
+    /// The prefix of all services, as configured on the members
+    #[arg(long, value_name = "PREFIX", default_value = DEFAULT_PREFIX)]
+    #[arg(env = "CALLBOARD_SERVICES_PREFIX", value_parser = parse_prefix)]
+    services_prefix: String,
+}
+
+impl RenderArgs {
+    fn exec_timeout(&self) -> Option<Duration> {
+        Some(self.exec_timeout).filter(|timeout| !timeout.is_zero())
+    }
 }
 
 /// Runs the command.
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError> {
-    let template = Template::load(context, &args.template)?;
+    let template = Template::load(context, &args.template, &args.services_prefix)?;
     let is_stream = args.file == Path::new("-") || is_device(&args.file);
     let task = Box::pin(async {
         if is_stream {
@@ -100,7 +118,7 @@ async fn keep_current(
     args: &RenderArgs,
     template: &Template,
 ) -> Result<(), CommandError> {
-    let mut reload = Reload::new(args.reload.as_deref(), &args.file);
+    let mut reload = Reload::new(args.reload.as_deref(), args.exec_timeout(), &args.file);
     let mut is_first = true;
     loop {
         let rendered = match template.render(context).await {
@@ -111,8 +129,9 @@ async fn keep_current(
             }
             rendered => rendered?,
         };
+        let mut has_check_hung = false;
         let result = match rendered.text {
-            Ok(text) => write(context, args, &text, &mut reload).await,
+            Ok(text) => write(context, args, &text, &mut reload, &mut has_check_hung).await,
             Err(error) => Err(error),
         };
         match result {
@@ -132,7 +151,7 @@ async fn keep_current(
             delay
         });
         let retry = async {
-            match retry_delay {
+            match retry_delay.or(has_check_hung.then_some(RETRY_DELAY)) {
                 Some(delay) => sleep(delay).await,
                 None => pending().await,
             }
@@ -145,12 +164,14 @@ async fn keep_current(
     }
 }
 
-/// Replaces the file if the new content differs and passes the check.
+/// Replaces the file if the new content differs and passes the check. Sets `has_check_hung` if the
+/// check timed out, which says nothing about the content.
 async fn write(
     context: &Context,
     args: &RenderArgs,
     text: &str,
     reload: &mut Reload<'_>,
+    has_check_hung: &mut bool,
 ) -> Result<(), CommandError> {
     let name = args.file.display();
     let failed = |error: io::Error| CommandError::io(&name, &error);
@@ -161,7 +182,8 @@ async fn write(
         let mut file = AtomicFile::create(&args.file, 0o666).map_err(failed)?;
         file.write_all(text.as_bytes()).map_err(failed)?;
         let command = with_path(check, file.path());
-        subprocess::run_shell(&command).await.map_err(|error| {
+        subprocess::run_shell(&command, args.exec_timeout()).await.map_err(|error| {
+            *has_check_hung = matches!(error, ProgramError::TimedOut(_));
             let error =
                 CommandError::failure(format!("{name} is unchanged: --check failed: {error}"));
             error.with_hint(format!("the command was: {command}"))

@@ -5,6 +5,7 @@
 //! from the async runtime and waits for it.
 
 use std::{
+    cell::Cell,
     collections::BTreeMap,
     error::Error as _,
     fs,
@@ -24,11 +25,15 @@ use super::{
     functions::{self, Fetch},
 };
 use crate::{
+    commands::services::note_unreadable_drains,
     context::Context,
     documents::{encoding, reader::suspect_character},
     error::CommandError,
     keys::range::Pages,
-    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    rpc::{
+        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+        server_error::ServerErrorKind,
+    },
 };
 
 /// The stack size of the rendering thread, which matches that of a main thread.
@@ -39,6 +44,9 @@ pub struct Template {
     name: String,
     environment: Environment<'static>,
     variables: Arc<BTreeMap<String, String>>,
+    services_prefix: String,
+    /// Whether the user has been told that the drains are not readable.
+    has_noted_drains: Cell<bool>,
 }
 
 /// The result of rendering a template.
@@ -53,7 +61,11 @@ pub struct Rendered {
 
 impl Template {
     /// Reads and parses a template; `-` means standard input.
-    pub fn load(context: &Context, path: &Path) -> Result<Template, CommandError> {
+    pub fn load(
+        context: &Context,
+        path: &Path,
+        services_prefix: &str,
+    ) -> Result<Template, CommandError> {
         let name = path.display().to_string();
         let mut bytes = Vec::new();
         let read = match name.as_str() {
@@ -71,14 +83,25 @@ impl Template {
         let variables = context.environment.iter().filter_map(|(name, value)| {
             Some((name.to_str()?.to_owned(), value.to_str()?.to_owned()))
         });
-        Ok(Template { name, environment, variables: Arc::new(variables.collect()) })
+        Ok(Template {
+            name,
+            environment,
+            variables: Arc::new(variables.collect()),
+            services_prefix: services_prefix.to_owned(),
+            has_noted_drains: Cell::new(false),
+        })
     }
 
     /// Renders the template with the current keys. Fails if they cannot be read.
     pub async fn render(&self, context: &Context) -> Result<Rendered, CommandError> {
         let (sender, mut fetches) = mpsc::channel(1);
         let (name, mut environment) = (self.name.clone(), self.environment.clone());
-        functions::add_to(&mut environment, sender, Arc::clone(&self.variables));
+        functions::add_to(
+            &mut environment,
+            sender,
+            Arc::clone(&self.variables),
+            self.services_prefix.clone(),
+        );
         let (result, mut rendered) = oneshot::channel();
         let render = move || {
             let text = environment.get_template(&name).and_then(|template| template.render(()));
@@ -89,9 +112,22 @@ impl Template {
         let (mut requests, mut revision) = (Vec::new(), 0);
         loop {
             tokio::select! {
-                Some(Fetch { request, reply }) = fetches.recv() => {
-                    _ = reply.send(read(context, &request, &mut revision).await?);
-                    requests.push(request);
+                Some(Fetch { request, is_drains, reply }) = fetches.recv() => {
+                    let denied = Some(ServerErrorKind::PermissionDenied);
+                    match read(context, &request, &mut revision).await {
+                        Err(error) if is_drains && error.server_error == denied => {
+                            if !self.has_noted_drains.replace(true) {
+                                note_unreadable_drains(context, &request.key);
+                            }
+                            _ = reply.send(Vec::new());
+                        }
+                        keys => {
+                            _ = reply.send(keys?);
+                            if !is_drains || !requests.contains(&request) {
+                                requests.push(request);
+                            }
+                        }
+                    }
                 }
                 text = &mut rendered => {
                     let text = text.expect("the rendering thread does not panic");

@@ -1,0 +1,83 @@
+//! `callboard services drain` and `resume`: write and delete the keys of drains.
+
+use bytes::Bytes;
+use callboard_common::services::{self, DRAINS_NAME, Drain, Instance};
+
+use super::{folder_of, parse_drains, read};
+use crate::{
+    context::Context,
+    error::CommandError,
+    keys::{folders::shown, transactions::read_keys},
+    rpc::api::{
+        etcdserverpb::{DeleteRangeRequest, PutRequest},
+        mvccpb::KeyValue,
+    },
+};
+
+/// Drains an instance or a host. Without `force`, it must be registered, which catches typing errors.
+pub async fn drain(
+    context: &Context,
+    prefix: &str,
+    drain: &Drain,
+    force: bool,
+) -> Result<(), CommandError> {
+    let subject = describe(drain);
+    if !force && hosts_of(context, prefix, drain).await?.is_empty() {
+        let error = CommandError::failure(format!("no registered instance matches {subject}"));
+        return Err(error.with_hint("--force drains it anyway, for when it registers"));
+    }
+    context.call(PutRequest { key: drain.key(prefix).into(), ..PutRequest::default() }).await?;
+    context.note(format_args!("drained {subject}"));
+    Ok(())
+}
+
+/// Removes a drain. Fails if an instance remains drained through its host.
+pub async fn resume(context: &Context, prefix: &str, drain: &Drain) -> Result<(), CommandError> {
+    let subject = describe(drain);
+    let (keys, _) = read(context, &folder_of(prefix, DRAINS_NAME)).await?;
+    let is_match = |found: &KeyValue| {
+        Drain::parse(&found.key[prefix.len()..]).is_some_and(|it| it.as_ref() == Ok(drain))
+    };
+    let (matching, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_match);
+    for KeyValue { key, .. } in &matching {
+        context.call(DeleteRangeRequest { key: key.clone(), ..Default::default() }).await?;
+    }
+    if let Drain::Instance { service, id } = drain
+        && let [host] = &hosts_of(context, prefix, drain).await?[..]
+        && parse_drains(prefix, &others).keys_for(service, id, host).next().is_some()
+    {
+        let error = CommandError::failure(format!("{subject} is still drained through its host"));
+        let command = context.command_line(&format!("services resume --host {host}"));
+        return Err(error.with_hint(format!("to resume the host: {command}")));
+    }
+    if matching.is_empty() {
+        context.note(format_args!("{subject} was not drained"));
+    } else {
+        context.note(format_args!("resumed {subject}"));
+    }
+    Ok(())
+}
+
+/// Returns the host of each registered instance to which a drain applies.
+async fn hosts_of(
+    context: &Context,
+    prefix: &str,
+    drain: &Drain,
+) -> Result<Vec<String>, CommandError> {
+    let keys = match drain {
+        Drain::Instance { service, id } => {
+            let key = Bytes::from(services::instance_key(prefix, service, id));
+            read_keys(context, [key], 0).await?.into_iter().flatten().collect()
+        }
+        Drain::Host(_) => read(context, &prefix.to_owned().into()).await?.0,
+    };
+    let hosts = keys.iter().filter_map(|found| Some(Instance::parse(&found.value).ok()?.host));
+    Ok(hosts.filter(|host| !matches!(drain, Drain::Host(drained) if drained != host)).collect())
+}
+
+fn describe(drain: &Drain) -> String {
+    match drain {
+        Drain::Instance { service, id } => shown(format!("{service}/{id}").as_bytes()),
+        Drain::Host(host) => format!("host {host}"),
+    }
+}
