@@ -96,6 +96,76 @@ fn a_failed_reload_is_retried() {
 }
 
 #[test]
+fn hanging_commands_are_stopped_and_retried() {
+    let server = start_server();
+    fs::write(server.folder().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();
+    let hang_once = |name| format!("! rm {name} 2>/dev/null || sleep 100; cat");
+    let check = format!("--check={} >/dev/null", hang_once("check"));
+    let reload = format!("--reload={} out", hang_once("reload"));
+    let running =
+        Running::start(&server, &["render", "app.j2", "out", &check, &reload, "--exec-timeout=1s"]);
+    running.wait_for("value false");
+    for name in ["check", "reload"] {
+        fs::write(server.folder().join(name), "").unwrap();
+        run(&server, &["put", "/app/debug", name]);
+        running.wait_for(&format!("--{name} failed: timed out after 1s"));
+        running.wait_for(&format!("value {name}"));
+    }
+}
+
+#[test]
+fn service_follows_registrations_and_drains() {
+    let server = Server::start(&[]);
+    let template = "[{% for it in service('web', tag='v2') %} {{ it.id }}={{ it.address }} \
+                    {{ it.weight }} {{ it.meta.zone }}{% endfor %}]\n";
+    fs::write(server.folder().join("app.j2"), template).unwrap();
+    let running = Running::start(&server, &["render", "app.j2", "out", "--reload=cat out"]);
+    running.wait_for("[]");
+    run(&server, &["put", "/services/web/invalid", "?"]);
+    run(&server, &["put", "/services/web/old", "10.0.0.1:80"]);
+    let value = r#"{"host":"::1","port":80,"weight":3,"tags":["V2"],"meta":{"zone":"eu"}}"#;
+    run(&server, &["put", "/services/web/a", value]);
+    running.wait_for("[ a=[::1]:80 3 eu]");
+    run(&server, &["services", "drain", "--host=::1"]);
+    running.wait_for("[]");
+}
+
+#[test]
+fn commands_read_their_keys_again_after_a_restore() {
+    let mut server = start_server();
+    fs::write(server.folder().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();
+    run(&server, &["put", "/env/debug", "false"]);
+    let register = Running::start(&server, &["register", "web", "10.0.0.1:80", "--ttl=10m"]);
+    register.wait_for(": registered");
+    assert_eq!(run(&server, &["snapshot", "save", "good.db"]).status, 0);
+    let program = ["sh", "-c", "echo value $DEBUG; exec sleep 100"];
+    let followers = [
+        &["render", "app.j2", "out", "--reload=cat out"][..],
+        &[&["run", "--restart", "/env/", "--"][..], &program].concat(),
+        &["watch", "--rev=1", "/env/debug", "--", "sh", "-c", "echo value $(cat)"],
+    ]
+    .map(|args| Running::start(&server, args));
+    let set = |server: &Server, value| {
+        for key in ["/app/debug", "/env/debug"] {
+            assert_eq!(run(server, &["put", key, value]).status, 0);
+        }
+    };
+    let wait_for = |line| followers.iter().for_each(|running| _ = running.wait_for(line));
+    wait_for("value false");
+    (0..3).for_each(|_| set(&server, "bad"));
+    wait_for("value bad");
+    run(&server, &["del", "--prefix", "/services/"]);
+    register.wait_for(": registered");
+
+    server.restore_from("good.db");
+    run(&server, &["del", "--prefix", "/services/"]);
+    register.wait_for(": registered");
+    wait_for("value false");
+    set(&server, "newer");
+    wait_for("value newer");
+}
+
+#[test]
 fn a_mounted_file_is_written_in_place() {
     if !has_namespaces() {
         return;

@@ -8,7 +8,7 @@ use tokio::time::timeout;
 use crate::{
     context::Context,
     error::CommandError,
-    keys::watcher::Watcher,
+    keys::watcher::{WatchUpdate, Watcher},
     rpc::api::etcdserverpb::{RangeRequest, WatchCreateRequest},
 };
 
@@ -43,7 +43,8 @@ impl<'a> WatchedRanges<'a> {
         Ok(WatchedRanges { watchers })
     }
 
-    /// Waits for a change and then for changes to settle. Waits forever if there are no ranges.
+    /// Waits until the keys may have changed, and then for changes to settle. Waits forever if there
+    /// are no ranges.
     pub async fn changed(&mut self) -> Result<(), CommandError> {
         self.next().await?;
         _ = timeout(WAIT_MAX, async {
@@ -61,13 +62,16 @@ impl<'a> WatchedRanges<'a> {
         if self.watchers.is_empty() {
             return std::future::pending().await;
         }
-        let next = self.watchers.iter_mut().map(|watcher| Box::pin(watcher.next()));
-        let (response, ..) = select_all(next).await;
-        let response = response?;
-        // A compaction counts as a change: the caller reads the keys again.
-        if response.canceled && response.compact_revision == 0 {
-            return Err(CommandError::watch_ended(response.cancel_reason));
+        let next = self.watchers.iter_mut().map(|watcher| Box::pin(watcher.next_update()));
+        match select_all(next).await.0? {
+            WatchUpdate::Response(response)
+                if response.canceled && response.compact_revision == 0 =>
+            {
+                Err(CommandError::watch_ended(response.cancel_reason))
+            }
+            // A compaction counts as a change, so that the caller reads the keys again. So does a
+            // reconnection, because a restored cluster can have the same ID and a later revision.
+            _ => Ok(()),
         }
-        Ok(())
     }
 }

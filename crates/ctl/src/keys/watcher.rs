@@ -17,8 +17,8 @@ use crate::{
         RpcError,
         api::{
             etcdserverpb::{
-                StatusRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest,
-                WatchResponse, watch_request::RequestUnion,
+                ResponseHeader, StatusRequest, WatchCreateRequest, WatchProgressRequest,
+                WatchRequest, WatchResponse, watch_request::RequestUnion,
             },
             mvccpb::Event,
         },
@@ -62,6 +62,20 @@ pub struct Watcher<'a> {
     is_created: bool,
     /// The number of failures since the watch last worked.
     failures: usize,
+    /// The header of the latest response.
+    header: Option<ResponseHeader>,
+}
+
+/// The result of [`Watcher::next_update`].
+pub enum WatchUpdate {
+    /// A response; see [`Watcher::next`].
+    Response(WatchResponse),
+    /// The watch has connected after an interruption, or to a member that is behind its revision.
+    /// The cluster may have been restored, in which case the watch would miss changes.
+    Reconnected {
+        /// The header of the last response before the interruption, if there was one.
+        before: Option<ResponseHeader>,
+    },
 }
 
 /// An error and the endpoint that caused it.
@@ -108,6 +122,7 @@ impl<'a> Watcher<'a> {
             state: State::Disconnected,
             is_created: false,
             failures: 0,
+            header: None,
         }
     }
 
@@ -115,6 +130,15 @@ impl<'a> Watcher<'a> {
     /// (`canceled`). Fragments are reassembled. Fails if no endpoint will accept the watch. Cancel
     /// safe.
     pub async fn next(&mut self) -> Result<WatchResponse, RpcError> {
+        loop {
+            if let WatchUpdate::Response(response) = self.next_update().await? {
+                return Ok(response);
+            }
+        }
+    }
+
+    /// Like [`next`](Self::next), but also reports reconnections.
+    pub async fn next_update(&mut self) -> Result<WatchUpdate, RpcError> {
         loop {
             let (response, is_exact) = match self.receive().await {
                 Ok(received) => received,
@@ -125,17 +149,23 @@ impl<'a> Watcher<'a> {
             };
             let next = next_revision(self.request.start_revision, &response, is_exact);
             self.request.start_revision = next;
+            let before = mem::replace(&mut self.header, response.header);
             if response.created && !response.canceled {
+                let is_behind = response.header.is_some_and(|header| header.revision + 1 < next);
+                let is_reconnected = self.is_created || self.failures > 0 || is_behind;
                 self.note_recovery();
+                if is_reconnected {
+                    return Ok(WatchUpdate::Reconnected { before });
+                }
             } else if !is_progress(&response) {
-                return Ok(response);
+                return Ok(WatchUpdate::Response(response));
             } else if response.watch_id == ANY_WATCH {
                 if self.progress_requests > 0 {
                     self.progress_requests -= 1;
-                    return Ok(response);
+                    return Ok(WatchUpdate::Response(response));
                 }
             } else if self.wants_progress {
-                return Ok(response);
+                return Ok(WatchUpdate::Response(response));
             }
         }
     }
@@ -363,7 +393,7 @@ fn next_revision(next: i64, response: &WatchResponse, is_progress_exact: bool) -
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::rpc::api::{etcdserverpb::ResponseHeader, mvccpb::KeyValue};
+    use crate::rpc::api::mvccpb::KeyValue;
 
     #[test]
     fn only_recent_etcd_versions_report_exact_progress() {

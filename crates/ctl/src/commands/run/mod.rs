@@ -142,12 +142,19 @@ async fn next_variables(
     before: &Variables,
     revision: &mut i64,
 ) -> Variables {
+    let mut has_failed = false;
     loop {
         let changed = async {
-            WatchedRanges::new(context, vec![range_of(folder)], *revision).await?.changed().await?;
+            // After a failure, a change may already have been reported.
+            if !has_failed {
+                let ranges = vec![range_of(folder)];
+                WatchedRanges::new(context, ranges, *revision).await?.changed().await?;
+            }
             read(context, folder).await
         };
-        let keys = match changed.await {
+        let changed = changed.await;
+        has_failed = changed.is_err();
+        let keys = match changed {
             Ok((keys, new_revision)) => {
                 *revision = new_revision;
                 keys

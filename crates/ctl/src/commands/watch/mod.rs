@@ -3,6 +3,7 @@
 mod event_program;
 mod interactive;
 mod responses;
+mod restore;
 
 use std::{
     env,
@@ -19,7 +20,7 @@ use crate::{
     input::arguments::parse_option_number,
     keys::{
         range,
-        watcher::{Watcher, is_progress},
+        watcher::{WatchUpdate, Watcher, is_progress},
     },
     output::go_quoted,
     rpc::{
@@ -204,20 +205,40 @@ async fn follow(
     watch: Watch,
     mut progress_requests: mpsc::UnboundedReceiver<()>,
 ) -> Result<WatchEnd, CommandError> {
-    let mut watcher = Watcher::new(context, context.client().await?, watch.request);
+    let client = context.client().await?;
+    let mut watcher = Watcher::new(context, client, watch.request.clone());
     // In etcdctl, this error ends the watch.
     watcher.needs_leader = context.program != Program::Callboard;
     loop {
-        let response = tokio::select! {
-            response = watcher.next() => response,
+        let update = tokio::select! {
+            update = watcher.next_update() => update,
             () = next_request(&mut progress_requests) => {
                 watcher.request_progress();
                 continue;
             }
         };
-        let response = match response {
-            Ok(response) if !response.canceled => response,
-            ended => return print_end(context, ended, watcher.next_revision()),
+        let response = match update {
+            Ok(WatchUpdate::Response(response)) if !response.canceled => response,
+            Ok(WatchUpdate::Reconnected { before: Some(before) })
+                if context.program == Program::Callboard =>
+            {
+                let Some(keys) = restore::keys_if_restored(context, &watch.request, before).await?
+                else {
+                    continue;
+                };
+                let start_revision = keys.header.map_or(0, |header| header.revision + 1);
+                let request = WatchCreateRequest { start_revision, ..watch.request.clone() };
+                watcher = Watcher::new(context, client, request);
+                if keys.events.is_empty() {
+                    continue;
+                }
+                keys
+            }
+            Ok(WatchUpdate::Reconnected { .. }) => continue,
+            Ok(WatchUpdate::Response(ended)) => {
+                return print_end(context, Ok(ended), watcher.next_revision());
+            }
+            Err(error) => return print_end(context, Err(error), watcher.next_revision()),
         };
         if is_progress(&response) {
             let revision = response.header.as_ref().map_or(0, |header| header.revision);
