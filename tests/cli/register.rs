@@ -1,15 +1,18 @@
 //! `register` and `services`.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    fs,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
 };
 
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::{
-    harness::{Server, run, wait_for_output},
+    harness::{Server, eventually, run, wait_for_output},
     running::Running,
     support::fake::FakeEndpoint,
 };
@@ -97,7 +100,7 @@ fn an_instance_is_deregistered_before_its_program_is_stopped() {
     let mut running =
         register(&server, &["--", "sh", "-c", script, env!("CARGO_BIN_EXE_callboard")]);
     running.wait_for(REGISTERED);
-    crate::harness::eventually(|| server.folder().join("ready").metadata());
+    eventually(|| server.folder().join("ready").metadata());
     running.send(Signal::TERM);
     assert_eq!(running.wait_for("listed"), "listed []");
     assert_eq!(running.wait().code(), Some(9));
@@ -113,11 +116,110 @@ fn a_replacement_keeps_the_key_when_the_old_instance_exits() {
     old.wait_for(REGISTERED);
     let new = register(&server, &["--tag=new"]);
     new.wait_for(REGISTERED);
+    old.wait_for("another client has taken over");
     old.send(Signal::TERM);
+    old.wait_for("remains, because another client has written it");
     assert!(old.wait().success());
     let history = run(&server, &["get", "--prefix", "/services/", "-w=json"]).stdout;
     assert_eq!(serde_json::from_str::<Value>(&history).unwrap()["kvs"][0]["version"], 2);
     assert!(listed(&server).contains("\tnew\t"));
+}
+
+#[test]
+fn thresholds_count_consecutive_results_of_a_command() {
+    let server = Server::start(&[]);
+    // Each check consumes a result. `w` waits until the test has seen what the previous ones caused.
+    let script = r#"n=$(cat count); echo $((n + 1)) >count; set -- $RESULTS; shift $n
+        case $1 in p) ;; f) echo "result $n"; exit 1 ;; *) echo "result $n" >waiting; sleep 100 ;; esac"#;
+    for (results, expected) in
+        [("p f p f w", ""), ("p p f f p f f w", "web\t1\n"), ("p p f f f p w", "")]
+    {
+        fs::write(server.folder().join("count"), "0").unwrap();
+        _ = fs::remove_file(server.folder().join("waiting"));
+        let command = format!("--check-command={}", script.replace("$RESULTS", results));
+        let options = [&*command, "--check-passes=2", "--check-failures=3", "--check-interval=1s"];
+        let running = register(&server, &options);
+        running.wait_for("health check command failed: exit status 1: result");
+        eventually(|| server.folder().join("waiting").metadata());
+        assert_eq!(run(&server, &["services"]).stdout, expected, "{results}");
+    }
+}
+
+#[test]
+fn a_hanging_check_command_is_killed_with_its_children_but_not_the_program() {
+    let server = Server::start(&[]);
+    let command = "--check-command=test -e pid || { sleep 100 & echo $! >pid; wait; }";
+    let mut running = register(&server, &[command, "--check-interval=1s", "--", "sleep", "100"]);
+    running.wait_for("no response within 1.0s");
+    running.wait_for(REGISTERED);
+    let pid = fs::read_to_string(server.folder().join("pid")).unwrap();
+    eventually(|| fs::metadata(format!("/proc/{}", pid.trim())).err().ok_or("still running"));
+    running.send(Signal::TERM);
+    assert_eq!(running.wait().code(), Some(143));
+}
+
+#[test]
+fn grpc_checks_use_the_health_checking_protocol() {
+    let server = Server::start(&[]);
+    let check = |service| format!("--check=grpc://{}/{service}", server.endpoint());
+    register(&server, &[&check("no.Such")]).wait_for("failed: gRPC status NotFound");
+    register(&server, &[&check("")]).wait_for(REGISTERED);
+}
+
+#[test]
+fn the_program_keeps_running_during_the_shutdown_delay() {
+    let server = Server::start(&[]);
+    let script =
+        "trap 'exit 9' TERM; trap 'echo alive' USR1; echo started; while :; do sleep 0.02; done";
+    let mut running = register(&server, &["--shutdown-delay=10m", "--", "sh", "-c", script]);
+    running.wait_for("started");
+    wait_for_output(&server, &["services"], "web\t1\n");
+    running.send(Signal::TERM);
+    running.wait_for("stopping in 600s");
+    assert_eq!(listed(&server), "");
+    running.send(Signal::USR1);
+    running.wait_for("alive");
+    running.send(Signal::TERM);
+    assert_eq!(running.wait().code(), Some(9));
+}
+
+#[test]
+fn edits_are_undone_with_and_without_read_permission() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    let as_root = |command: &str| {
+        let output =
+            run(&server, &format!("--user=root:root {command}").split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status, 0, "{command}: {output:?}");
+        output.stdout
+    };
+    for command in [
+        "user add root:root",
+        "user add ann:ann",
+        "role add web",
+        "role grant-permission web write /services/web/ --prefix",
+        "user grant-role ann web",
+        "auth enable",
+    ] {
+        as_root(command);
+    }
+    let edit = "put /services/web/10.0.0.1-80 10.0.0.1:81";
+    for user in ["--user=root:root", "--user=ann:ann"] {
+        let mut running = register(&server, &[user, "--ttl=2s"]);
+        running.wait_for(REGISTERED);
+        for command in [edit, "del /services/web/10.0.0.1-80"] {
+            as_root(command);
+            running.wait_for(REGISTERED);
+            assert!(as_root("services web").contains("\t10.0.0.1:80\t"), "{user} {command}");
+        }
+        // The edit and the signal now arrive together.
+        running.send(Signal::STOP);
+        as_root(edit);
+        running.send(Signal::TERM);
+        running.send(Signal::CONT);
+        running.wait_for(": deregistered");
+        assert!(running.wait().success());
+        assert_eq!(as_root("services web"), "");
+    }
 }
 
 #[test]

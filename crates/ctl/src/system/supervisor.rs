@@ -11,7 +11,7 @@ use std::{
     cell::Cell,
     collections::{BTreeMap, BTreeSet},
     io,
-    os::unix::process::ExitStatusExt as _,
+    os::unix::process::{CommandExt as _, ExitStatusExt as _},
     pin::pin,
     process::{ChildStdin, Command, ExitStatus},
     sync::{Mutex, MutexGuard, PoisonError},
@@ -19,7 +19,8 @@ use std::{
 };
 
 use rustix::process::{
-    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, kill_process, set_child_subreaper, wait,
+    Pid, Signal, WaitOptions, getpgid, getpgrp, getpid, kill_process, kill_process_group,
+    set_child_subreaper, wait,
 };
 use tokio::{
     signal::unix::{SignalKind, signal},
@@ -42,6 +43,7 @@ const SCAN_INTERVAL: Duration = Duration::from_millis(200);
 static CHILDREN: Mutex<Children> = Mutex::new(Children {
     is_reaper: false,
     programs: BTreeMap::new(),
+    probes: BTreeMap::new(),
     unrelated: BTreeSet::new(),
     terminated: BTreeSet::new(),
 });
@@ -54,6 +56,8 @@ struct Children {
     is_reaper: bool,
     /// The PID of each [`Program`], with its exit status once it has been reaped.
     programs: BTreeMap<i32, Option<ExitStatus>>,
+    /// The same for each [`Probe`].
+    probes: BTreeMap<i32, Option<ExitStatus>>,
     /// Descendants that predate the programs and are never signaled: children inherited through
     /// `exec`, and daemons that earlier programs started.
     unrelated: BTreeSet<Process>,
@@ -86,7 +90,9 @@ impl Children {
         loop {
             match wait(WaitOptions::NOHANG) {
                 Ok(Some((pid, status))) => {
-                    if let Some(program) = self.programs.get_mut(&pid.as_raw_pid()) {
+                    let pid = pid.as_raw_pid();
+                    if let Some(program) = self.programs.get_mut(&pid).or(self.probes.get_mut(&pid))
+                    {
                         program.get_or_insert(ExitStatus::from_raw(status.as_raw()));
                     }
                     REAPED.notify_waiters();
@@ -267,5 +273,38 @@ impl Program {
 impl Drop for Program {
     fn drop(&mut self) {
         children().programs.remove(&self.pid.as_raw_pid());
+    }
+}
+
+/// A short command that runs alongside the programs, such as a health check. Dropping it kills its
+/// process group, which it does not share with them.
+pub struct Probe(Pid);
+
+impl Probe {
+    /// Starts a command.
+    pub fn start(mut command: Command) -> io::Result<Probe> {
+        let mut children = children();
+        children.become_reaper()?;
+        let pid = Pid::from_child(&command.process_group(0).spawn()?);
+        children.probes.insert(pid.as_raw_pid(), None);
+        Ok(Probe(pid))
+    }
+
+    /// Waits for the command to exit. Cancel safe.
+    pub async fn wait(&self) -> ExitStatus {
+        loop {
+            let reaped = REAPED.notified();
+            if let Some(status) = children().probes[&self.0.as_raw_pid()] {
+                return status;
+            }
+            reaped.await;
+        }
+    }
+}
+
+impl Drop for Probe {
+    fn drop(&mut self) {
+        _ = kill_process_group(self.0, Signal::KILL); // fails if the group is empty
+        children().probes.remove(&self.0.as_raw_pid());
     }
 }

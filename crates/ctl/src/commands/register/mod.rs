@@ -1,5 +1,6 @@
 //! `callboard register`: keeps a service instance registered while it is healthy.
 
+mod check_target;
 mod health_check;
 mod registration;
 
@@ -13,10 +14,10 @@ use std::{
 };
 
 use callboard_common::services::{self, DEFAULT_PREFIX, DEFAULT_WEIGHT, Instance};
-use tokio::sync::watch;
+use tokio::{sync::watch, time::timeout};
 
-use self::{health_check::HealthCheck, registration::Registration};
-use super::services::parse_prefix;
+use self::{check_target::CheckTarget, health_check::HealthCheck, registration::Registration};
+use super::services::{check_name, parse_prefix};
 use crate::{
     context::Context,
     error::CommandError,
@@ -32,13 +33,13 @@ use crate::{
 /// Register a service instance for as long as it is healthy
 ///
 /// Stores the key /services/NAME/ID with a lease, and keeps it there while the health check passes
-/// and the program runs. If the key or its lease is lost, the instance is registered again. On
-/// SIGTERM or SIGINT, the instance is deregistered before the program is stopped.
+/// and the program runs. If the key or its lease is lost or modified, the instance is registered
+/// again. On SIGTERM or SIGINT, the instance is deregistered before the program is stopped.
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard register web 10.0.0.5:8080
   callboard register db 10.0.0.7:5432 --tag primary --check tcp://127.0.0.1:5432
-  callboard register web 10.0.0.5:8080 --check http://127.0.0.1:8080/health -- ./server")]
+  callboard register web 10.0.0.5:8080 --check http://127.0.0.1:8080/health --shutdown-delay 5s -- ./server")]
 pub struct RegisterArgs {
     /// The service name
     name: String,
@@ -60,16 +61,31 @@ pub struct RegisterArgs {
     /// How long the instance stays registered after this command is killed or disconnected
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_seconds)]
     ttl: i64,
-    /// The health check: an http or https URL that must respond with 2xx or 3xx, or a tcp URL that
-    /// must accept connections
-    #[arg(long, value_name = "URL")]
+    /// The health check: an http or https URL that must respond with 2xx or 3xx, a grpc or grpcs URL
+    /// whose service must be SERVING, or a tcp URL that must accept connections
+    #[arg(long, value_name = "URL", group = "health")]
     check: Option<String>,
+    /// The health check: a shell command that must exit with status 0
+    #[arg(long, value_name = "COMMAND", group = "health")]
+    check_command: Option<String>,
     /// The interval and timeout of the health check [default: a third of the TTL]
-    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "check")]
+    #[arg(long, value_name = "DURATION", value_parser = parse_duration, requires = "health")]
     check_interval: Option<Duration>,
-    /// The CA certificates for an https health check (PEM) [default: the system's]
-    #[arg(long, value_name = "FILE", requires = "check")]
+    /// Deregister after this many consecutive failed checks
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "health")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    check_failures: u32,
+    /// Register after this many consecutive passed checks
+    #[arg(long, value_name = "COUNT", default_value_t = 1, requires = "health")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    check_passes: u32,
+    /// The CA certificates for an https or grpcs health check (PEM) [default: the system's]
+    #[arg(long, value_name = "FILE", requires = "check", conflicts_with = "check_command")]
     check_cacert: Option<PathBuf>,
+    /// How long the program keeps running after it is deregistered, so that load balancers notice
+    /// first. A second signal ends the delay
+    #[arg(long, value_name = "DURATION", default_value = "0s", value_parser = parse_duration)]
+    shutdown_delay: Duration,
     /// How long to wait between SIGTERM and SIGKILL when stopping the program
     #[arg(long, value_name = "DURATION", default_value = "10s", value_parser = parse_duration)]
     stop_timeout: Duration,
@@ -85,11 +101,7 @@ pub struct RegisterArgs {
 impl RegisterArgs {
     /// Returns the instance's key and value.
     fn key_value(&self) -> Result<(String, String), CommandError> {
-        if self.name.is_empty() || self.name.contains('/') {
-            let message = format!("invalid service name {:?}", self.name);
-            let hint = "use a name without slashes, such as web";
-            return Err(CommandError::input(message).with_hint(hint));
-        }
+        check_name(&self.name)?;
         let invalid =
             |error| CommandError::input(format!("cannot register {}: {error}", self.name));
         let mut instance = Instance::parse(self.address.as_bytes()).map_err(invalid)?;
@@ -113,9 +125,20 @@ impl RegisterArgs {
     }
 
     fn health_check(&self) -> Result<Option<HealthCheck>, CommandError> {
-        let Some(url) = &self.check else { return Ok(None) };
+        let target = match (&self.check, &self.check_command) {
+            (Some(url), _) => CheckTarget::from_url(url, self.check_cacert.clone())?,
+            (_, Some(command)) if command.trim().is_empty() => {
+                return Err(CommandError::input("--check-command must not be empty"));
+            }
+            (_, Some(command)) => CheckTarget::Command(command.clone()),
+            (None, None) => return Ok(None),
+        };
         let interval = self.check_interval.unwrap_or(Duration::from_secs(self.ttl as u64) / 3);
-        HealthCheck::new(url, interval, self.check_cacert.clone()).map(Some)
+        if interval.is_zero() {
+            return Err(CommandError::input("--check-interval must be greater than zero"));
+        }
+        let (failures, passes) = (self.check_failures, self.check_passes);
+        Ok(Some(HealthCheck { target, interval, failures, passes }))
     }
 }
 
@@ -159,13 +182,19 @@ pub async fn run(context: &Context, args: RegisterArgs) -> Result<(), CommandErr
         error = registration.maintain(is_healthy) => End::Rejected(error),
         never = checks => match never {},
     };
-    let deregistered = registration.remove().await;
+    let mut deregistered = registration.remove().await;
+    if let (Err(error), Some(_)) = (&deregistered, &program) {
+        context.note_error(error);
+        deregistered = Ok(()); // the command exits with the program's status
+    }
+    let delay = args.shutdown_delay;
+    if matches!(end, End::Signal(_)) && !delay.is_zero() && registration.has_succeeded() {
+        context.note(format_args!("stopping in {delay:?}"));
+        _ = timeout(delay, wait_for_end(&mut signals, program.as_ref())).await;
+    }
     let Some(program) = program else {
         return if let End::Rejected(error) = end { Err(error) } else { deregistered };
     };
-    if let Err(error) = &deregistered {
-        context.note_error(error);
-    }
     if let End::Signal(signal) = end {
         supervisor::forward(signal);
     }
@@ -205,7 +234,7 @@ async fn stop(
         let started = tokio::time::Instant::now();
         // The program has received the signal, and SIGTERM could cut its shutdown short.
         if matches!(end, End::Signal(_)) {
-            _ = tokio::time::timeout(limit, program.wait()).await;
+            _ = timeout(limit, program.wait()).await;
         }
         supervisor::stop_all(limit.saturating_sub(started.elapsed())).await
     });

@@ -1,18 +1,31 @@
-//! Keeps the key of a service instance in the store, across failovers and lost leases.
+//! Keeps the key of a service instance in the store, across failovers, lost leases and edits.
 
 use std::{cell::Cell, time::Duration};
 
 use bytes::Bytes;
-use tokio::{sync::watch, time::sleep};
+use tokio::{
+    sync::watch,
+    time::{Instant, sleep, sleep_until},
+};
 use tonic::Code;
 
 use crate::{
     context::Context,
     error::CommandError,
-    keys::{deletion, folders::shown, lease_session::LeaseRenewer},
+    keys::{
+        folders::shown,
+        lease_session::LeaseRenewer,
+        watcher::{WatchUpdate, Watcher},
+    },
     rpc::{
         RpcError,
-        api::etcdserverpb::{LeaseGrantRequest, LeaseRevokeRequest, PutRequest},
+        api::etcdserverpb::{
+            Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
+            LeaseTimeToLiveRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+            WatchCreateRequest,
+            compare::{CompareResult, CompareTarget, TargetUnion},
+            request_op::Request,
+        },
         client::Client,
         server_error::ServerErrorKind,
     },
@@ -33,6 +46,25 @@ pub struct Registration<'a> {
     lease: Cell<Option<(i64, Duration)>>,
     /// Whether the key has been stored at least once.
     has_succeeded: Cell<bool>,
+    /// Whether the key has been stored since the last deregistration.
+    is_stored: Cell<bool>,
+    /// Whether the user has been told that the key is not readable.
+    has_noted_unreadable: Cell<bool>,
+}
+
+/// What has become of the key.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum KeyState {
+    /// It has this command's value and lease.
+    Intact,
+    /// It does not exist.
+    Missing,
+    /// It has another value, or no lease. This is its mod revision.
+    Edited(i64),
+    /// It has another lease, so it belongs to another client, such as this instance's replacement.
+    TakenOver,
+    /// The user may not read it.
+    Unreadable,
 }
 
 impl<'a> Registration<'a> {
@@ -44,9 +76,22 @@ impl<'a> Registration<'a> {
         value: String,
         ttl_seconds: i64,
     ) -> Registration<'a> {
-        let (key, value) = (key.into(), value.into());
-        let (lease, has_succeeded) = (Cell::new(None), Cell::new(false));
-        Registration { context, client, key, value, ttl_seconds, lease, has_succeeded }
+        Registration {
+            context,
+            client,
+            key: key.into(),
+            value: value.into(),
+            ttl_seconds,
+            lease: Cell::new(None),
+            has_succeeded: Cell::new(false),
+            is_stored: Cell::new(false),
+            has_noted_unreadable: Cell::new(false),
+        }
+    }
+
+    /// Whether the instance has been registered at some time.
+    pub fn has_succeeded(&self) -> bool {
+        self.has_succeeded.get()
     }
 
     /// Keeps the key in the store whenever the instance is healthy. Returns only if the first
@@ -70,12 +115,15 @@ impl<'a> Registration<'a> {
         let mut last_error = String::new();
         loop {
             match self.store().await {
-                Ok((renewer, revision)) => {
+                Ok(renewer) => {
                     self.has_succeeded.set(true);
+                    self.is_stored.set(true);
                     last_error.clear();
                     self.context.note(format_args!("registered {key}"));
-                    let cause = self.hold(renewer, revision).await;
+                    let earliest_retry = Instant::now() + RETRY_DELAY;
+                    let cause = self.hold(renewer).await;
                     self.context.note(format_args!("{key}: {cause}; registering again"));
+                    sleep_until(earliest_retry).await; // another client may keep undoing the write
                 }
                 Err(error) if !self.has_succeeded.get() && is_permanent(&error) => {
                     return CommandError::from(error).with_hint(format!("cannot register {key}"));
@@ -93,8 +141,8 @@ impl<'a> Registration<'a> {
         }
     }
 
-    /// Stores the key. Returns a renewer for its lease, and the revision.
-    async fn store(&self) -> Result<(LeaseRenewer<'a>, i64), RpcError> {
+    /// Stores the key. Returns a renewer for its lease.
+    async fn store(&self) -> Result<LeaseRenewer<'a>, RpcError> {
         let limit = self.context.global.command_timeout();
         loop {
             let known = self.lease.get();
@@ -109,10 +157,7 @@ impl<'a> Registration<'a> {
             let (key, value) = (self.key.clone(), self.value.clone());
             let request = PutRequest { key, value, lease, ..PutRequest::default() };
             match self.client.call(request, limit).await {
-                Ok(response) => {
-                    let revision = response.header.map_or(0, |header| header.revision);
-                    return Ok((LeaseRenewer::new(self.client, lease, ttl), revision));
-                }
+                Ok(_) => return Ok(LeaseRenewer::new(self.client, lease, ttl)),
                 Err(error) if error.is(ServerErrorKind::LeaseNotFound) && known.is_some() => {
                     self.lease.set(None);
                 }
@@ -121,9 +166,8 @@ impl<'a> Registration<'a> {
         }
     }
 
-    /// Renews the lease until the key may be gone, and returns the cause. If another client
-    /// overwrites the key, such as this instance's replacement, its value is left alone.
-    async fn hold(&self, mut renewer: LeaseRenewer<'_>, revision: i64) -> &'static str {
+    /// Renews the lease until the key must be stored again, and returns the cause.
+    async fn hold(&self, mut renewer: LeaseRenewer<'_>) -> &'static str {
         let renewals = async {
             loop {
                 match renewer.next().await {
@@ -138,34 +182,145 @@ impl<'a> Registration<'a> {
         };
         tokio::select! {
             cause = renewals => cause,
-            () = deletion::wait(self.context, &self.key, revision) => "the key was deleted",
+            cause = self.wait_for_loss() => cause,
         }
     }
 
-    /// Deregisters the instance. Revoking the lease deletes the key only if it is still this
-    /// command's.
-    pub async fn remove(&self) -> Result<(), CommandError> {
-        let Some((id, ttl)) = self.lease.get() else { return Ok(()) };
-        let key = shown(&self.key);
-        let limit = self.context.global.command_timeout().min(ttl);
-        let started = tokio::time::Instant::now();
+    /// Returns when the key has been deleted or edited. Errors are retried silently, because the
+    /// lease renewals report an outage.
+    async fn wait_for_loss(&self) -> &'static str {
+        let (key, limit) = (shown(&self.key), self.context.global.command_timeout());
+        let mut previous = KeyState::Intact;
         loop {
-            let remaining = limit.saturating_sub(started.elapsed());
-            match self.client.call(LeaseRevokeRequest { id }, remaining).await {
-                Ok(_) => break,
-                Err(error) if error.is(ServerErrorKind::LeaseNotFound) => break,
-                Err(error) if is_permanent(&error) || started.elapsed() + RETRY_DELAY >= limit => {
-                    let hint = format!("cannot deregister {key}; it expires with its lease");
+            let Ok((state, revision)) = self.inspect(limit).await else {
+                sleep(RETRY_DELAY).await;
+                continue;
+            };
+            match state {
+                KeyState::Missing => return "the key was deleted",
+                KeyState::Edited(_) => return "the key was modified by another client",
+                KeyState::Unreadable => {
+                    if !self.has_noted_unreadable.replace(true) {
+                        self.context.note(format_args!(
+                            "no permission to read {key}; a deletion is noticed only once per TTL, \
+                             and a new value is not noticed if it keeps the lease"
+                        ));
+                    }
+                    sleep(Duration::from_secs(self.ttl_seconds as u64)).await;
+                    if !self.is_attached(limit).await {
+                        return "the key was deleted or overwritten";
+                    }
+                }
+                KeyState::Intact | KeyState::TakenOver => {
+                    if state == KeyState::TakenOver && previous != state {
+                        self.context.note(format_args!(
+                            "another client has taken over {key}; registering again when it is gone"
+                        ));
+                    }
+                    self.wait_for_change(revision).await;
+                }
+            }
+            previous = state;
+        }
+    }
+
+    /// Reads the key. Returns its state, and the store's revision if it is readable.
+    async fn inspect(&self, limit: Duration) -> Result<(KeyState, i64), RpcError> {
+        let request = RangeRequest { key: self.key.clone(), ..RangeRequest::default() };
+        let response = match self.client.call(request, limit).await {
+            Err(error) if error.is(ServerErrorKind::PermissionDenied) => {
+                return Ok((KeyState::Unreadable, 0));
+            }
+            response => response?,
+        };
+        let lease = self.lease.get().map(|(id, _)| id);
+        let state = match response.kvs.first() {
+            None => KeyState::Missing,
+            Some(found) if found.lease != 0 && Some(found.lease) != lease => KeyState::TakenOver,
+            Some(found) if found.lease != 0 && found.value == self.value => KeyState::Intact,
+            Some(found) => KeyState::Edited(found.mod_revision),
+        };
+        Ok((state, response.header.map_or(0, |header| header.revision)))
+    }
+
+    /// Whether a key that the user may not read may still be attached to the lease. Listing the keys
+    /// of the lease is denied for exactly as long as it is.
+    async fn is_attached(&self, limit: Duration) -> bool {
+        let Some((id, _)) = self.lease.get() else { return false };
+        let response = self.client.call(LeaseTimeToLiveRequest { id, keys: true }, limit).await;
+        response.map_or(true, |response| response.keys.contains(&self.key))
+    }
+
+    /// Returns when the key may have changed after `revision`, or the cluster been restored.
+    async fn wait_for_change(&self, revision: i64) {
+        let (key, start_revision) = (self.key.clone(), revision + 1);
+        let request = WatchCreateRequest { key, start_revision, ..WatchCreateRequest::default() };
+        let mut watcher = Watcher::new(self.context, self.client, request);
+        watcher.is_quiet = true;
+        match watcher.next_update().await {
+            Ok(WatchUpdate::Response(response)) if !response.canceled => {}
+            _ => sleep(RETRY_DELAY).await,
+        }
+    }
+
+    /// Deregisters the instance, unless another client has taken over its key.
+    pub async fn remove(&self) -> Result<(), CommandError> {
+        let key = shown(&self.key);
+        let ttl = self.lease.get().map_or(Duration::MAX, |(_, ttl)| ttl);
+        let deadline = Instant::now() + self.context.global.command_timeout().min(ttl);
+        let state = loop {
+            match self.try_remove(deadline).await {
+                Ok(Some(state)) => break state,
+                Ok(None) => return Ok(()),
+                Err(error) if is_permanent(&error) || Instant::now() + RETRY_DELAY >= deadline => {
+                    let hint = match self.lease.get() {
+                        Some(_) => format!("cannot deregister {key}; it expires with its lease"),
+                        None => format!("the lease has ended, but {key} may still exist"),
+                    };
                     return Err(CommandError::from(error).with_hint(hint));
                 }
                 Err(_) => sleep(RETRY_DELAY).await,
             }
-        }
-        self.lease.set(None);
-        if self.has_succeeded.get() {
+        };
+        self.is_stored.set(false);
+        if state == KeyState::Missing {
             self.context.note(format_args!("deregistered {key}"));
+        } else {
+            self.context.note(format_args!("{key} remains, because another client has written it"));
         }
         Ok(())
+    }
+
+    /// Revokes the lease, and deletes the key if an edit has detached it. Returns the resulting
+    /// state, or `None` if the key was not stored.
+    async fn try_remove(&self, deadline: Instant) -> Result<Option<KeyState>, RpcError> {
+        let limit = || deadline - Instant::now();
+        if let Some((id, _)) = self.lease.get() {
+            match self.client.call(LeaseRevokeRequest { id }, limit()).await {
+                Err(error) if !error.is(ServerErrorKind::LeaseNotFound) => return Err(error),
+                _ => self.lease.set(None),
+            }
+        }
+        if !self.is_stored.get() {
+            return Ok(None);
+        }
+        let (state, _) = self.inspect(limit()).await?;
+        let compare = match state {
+            KeyState::Edited(revision) => vec![Compare {
+                key: self.key.clone(),
+                target: CompareTarget::Mod.into(),
+                result: CompareResult::Equal.into(),
+                target_union: Some(TargetUnion::ModRevision(revision)),
+                ..Compare::default()
+            }],
+            KeyState::Unreadable => Vec::new(),
+            _ => return Ok(Some(state)),
+        };
+        let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
+        let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
+        let txn = TxnRequest { compare, success, failure: Vec::new() };
+        let is_deleted = self.client.call(txn, limit()).await?.succeeded;
+        Ok(Some(if is_deleted { KeyState::Missing } else { state }))
     }
 }
 
