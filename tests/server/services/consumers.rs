@@ -10,8 +10,9 @@ use std::{
 
 use super::{
     dns::dig,
+    metric,
     programs::{Program, WAIT, documented, find},
-    register, start_with_dns,
+    register, register_many, start_with_dns,
 };
 use crate::support::{
     clock::poll,
@@ -109,35 +110,46 @@ fn prometheus_follows_registrations() {
     });
 }
 
+/// Starts Traefik with the documented options and routers. `query` replaces the selection of
+/// services, and `routers` adds routers.
+pub fn start_traefik(
+    server: &Server,
+    query: &str,
+    routers: &str,
+    options: &[&str],
+) -> Option<(Program, SocketAddr)> {
+    let address = free_addr();
+    let command = documented("--providers.http.endpoint")
+        .replace(":8000", &address.to_string())
+        .replace("localhost:2379", &server.client_addr().to_string())
+        .replace("service=web,api", query)
+        .replace(['\'', '\\'], "");
+    let offline = ["--global.checkNewVersion=false", "--global.sendAnonymousUsage=false"];
+    let arguments =
+        command.split_whitespace().skip(1).chain(offline).chain(options.iter().copied());
+    let routers = documented("web@http").replace("www.example.com", "127.0.0.1") + routers;
+    let arguments: Vec<&str> = arguments.collect();
+    let mut traefik = Program::start("traefik", ("routers.yml", &routers), &arguments)?;
+    traefik.wait_listening(address);
+    Some((traefik, address))
+}
+
+const TRAEFIK_FAST: [&str; 2] =
+    ["--providers.providersThrottleDuration=100ms", "--providers.http.pollInterval=200ms"];
+
 #[test]
 fn traefik_follows_registrations() {
-    let (server, address) = (Server::start(&[]), free_addr());
-    let endpoint = format!(
-        "--providers.http.endpoint=http://{}/services?format=traefik&tag=http",
-        server.client_addr()
-    );
-    let arguments = [
-        "--global.checkNewVersion=false",
-        "--global.sendAnonymousUsage=false",
-        &format!("--entryPoints.web.address={address}"),
-        "--providers.file.filename=DIR/routers.yml",
-        "--providers.providersThrottleDuration=100ms",
-        "--providers.http.pollInterval=200ms",
-        &endpoint,
-    ];
-    let routers = documented("web@http").replace("www.example.com", "127.0.0.1");
-    let Some(mut traefik) = Program::start("traefik", ("routers.yml", &routers), &arguments) else {
+    let server = Server::start(&[]);
+    let Some((_traefik, address)) = start_traefik(&server, "tag=http", "", &TRAEFIK_FAST) else {
         return;
     };
-    traefik.wait_listening(address);
-    // Unusual names must not make Traefik reject the other services.
-    let unusual = ["a@b", "%5B0%5D", "a.b", "WEB"].map(|name| format!("{name}/1"));
-    for instance in &unusual {
-        register(
-            &server,
-            instance,
-            &format!(r#"{{"Addr":"127.0.0.1:{}","tags":"http"}}"#, start_backend()),
-        );
+    // Unusual names and values must not make Traefik reject the other services.
+    let long = ["x".repeat(255), "x".repeat(1100)];
+    let unusual = ["a@b", "%5B0%5D", "a.b", "WEB", "..", "-", "0", "null", &long[0], &long[1]]
+        .map(|name| format!("{name}/1"));
+    for (instance, weight) in unusual.iter().zip([0, 1, 65535].iter().cycle()) {
+        let value = format!(r#"{{"Addr":"127.0.0.1:1","tags":"http","weight":{weight}}}"#);
+        register(&server, instance, &value);
     }
     follows_registrations(&server, || balanced_ports(address));
     // The same must hold when the last instance of all services expires.
@@ -148,16 +160,49 @@ fn traefik_follows_registrations() {
 }
 
 #[test]
-fn haproxy_follows_srv_records() {
-    let ((server, dns), address) = (start_with_dns(&[]), free_addr());
-    let configuration = documented("server-template")
-        .replace("127.0.0.1:8600", &dns.to_string())
-        .replace("bind :8000", &format!("bind {address}"));
-    let Some(mut haproxy) =
-        Program::start("haproxy", ("haproxy.cfg", &configuration), &["-db", "-f", "haproxy.cfg"])
+fn traefik_keeps_the_router_of_a_named_service_without_instances() {
+    let server = Server::start(&[]);
+    register(&server, "other/a", &format!("127.0.0.1:{}", start_backend()));
+    let fallback = "    other:\n      rule: PathPrefix(`/`)\n      service: other@http\n";
+    let Some((_traefik, address)) =
+        start_traefik(&server, "service=web,other", fallback, &TRAEFIK_FAST)
     else {
         return;
     };
-    haproxy.wait_listening(address);
+    let status = || Client::new(address).get("/").ok().map(|response| response.status());
+    assert_eq!(poll(WAIT, || status().filter(|&status| status != 404)), Some(503));
     follows_registrations(&server, || balanced_ports(address));
+}
+
+/// Starts HAProxy with the documented configuration, followed by `more`.
+pub fn start_haproxy(dns: SocketAddr, more: &str) -> Option<(Program, SocketAddr)> {
+    let address = free_addr();
+    let configuration = documented("server-template")
+        .replace("127.0.0.1:8600", &dns.to_string())
+        .replace("bind :8000", &format!("bind {address}"))
+        + more;
+    let mut haproxy =
+        Program::start("haproxy", ("haproxy.cfg", &configuration), &["-db", "-f", "haproxy.cfg"])?;
+    haproxy.wait_listening(address);
+    Some((haproxy, address))
+}
+
+#[test]
+fn haproxy_follows_srv_records() {
+    let (server, dns) = start_with_dns(&[]);
+    let Some((_haproxy, address)) = start_haproxy(dns, "") else { return };
+    follows_registrations(&server, || balanced_ports(address));
+}
+
+#[test]
+fn haproxy_uses_all_instances_of_a_large_service() {
+    let (server, dns) = start_with_dns(&[]);
+    register_many(&server, "web", 250);
+    let Some((_haproxy, address)) = start_haproxy(dns, "    stats uri /stats\n") else { return };
+    let mut usable = 0;
+    poll(WAIT, || {
+        usable = Client::new(address).get("/stats;csv").ok()?.text().matches(",no check,").count();
+        (usable == 250).then_some(())
+    });
+    assert_eq!((usable, metric(&server, "callboard_dns_truncated_total")), (250, 0));
 }

@@ -10,17 +10,13 @@ use rustix::process::Signal;
 
 use super::{command, enable_auth, metric, programs::find, register, start_with_dns, try_command};
 use crate::support::{
-    clock::poll,
-    cluster::{Cluster, FAST, SETTLE},
-    http::{Request, TIMEOUT},
-    process::free_addr,
-    server::Server,
+    clock::poll, cluster::SETTLE, http::TIMEOUT, process::free_addr, server::Server,
 };
 
 /// A query for the A records of `web.service.callboard`.
 const QUERY: &[u8] = b"\0\x07\0\0\0\x01\0\0\0\0\0\0\x03web\x07service\x09callboard\0\0\x01\0\x01";
-const NOERROR: u8 = 0;
-const SERVFAIL: u8 = 2;
+pub const NOERROR: u8 = 0;
+pub const SERVFAIL: u8 = 2;
 const REFUSED: u8 = 5;
 
 /// Runs `dig`, and returns its output with single spaces between fields.
@@ -52,7 +48,7 @@ fn receive(socket: &UdpSocket) -> (u8, u8) {
     (response[3] & 0xf, response[7])
 }
 
-fn resolve(server: SocketAddr) -> (u8, u8) {
+pub fn resolve(server: SocketAddr) -> (u8, u8) {
     let socket = connect_udp(server);
     socket.send(QUERY).unwrap();
     receive(&socket)
@@ -64,7 +60,7 @@ fn dig_resolves_services() {
     let (server, dns) = start_with_dns(&["--dns-domain=sd.test", "--dns-ttl=5s"]);
     register(&server, "Web/a", r#"{"host":"10.0.0.1","port":80,"weight":2,"tags":["v2"]}"#);
     register(&server, "Web/b", "[2001:db8::1]:81");
-    register(&server, "db/a", "db.example:5432");
+    register(&server, "db/a", "localhost:5432");
     let soa = "sd.test. 5 IN SOA ns.sd.test. hostmaster.sd.test. 4 3600 600 86400 5";
     for (arguments, expected) in [
         ("WEB.service.sd.test", &["flags: qr aa rd;", "WEB.service.sd.test. 5 IN A 10.0.0.1"][..]),
@@ -79,7 +75,7 @@ fn dig_resolves_services() {
         ),
         ("v2.web.service.sd.test SRV", &["ANSWER: 1"]),
         ("0a000001.addr.sd.test", &["IN A 10.0.0.1"]),
-        ("db.service.sd.test", &["IN CNAME db.example."]),
+        ("db.service.sd.test", &["db.service.sd.test. 5 IN A 127.0.0.1"]),
         ("web.service.sd.test MX", &["status: NOERROR", "ANSWER: 0", soa]),
         ("mail.service.sd.test", &["status: NXDOMAIN", soa]),
         ("web.service.other.test", &["status: REFUSED"]),
@@ -141,18 +137,26 @@ fn with_authentication_dns_reads_as_its_user() {
 }
 
 #[test]
-fn dns_answers_without_a_quorum() {
-    let (mut cluster, dns) = (Cluster::stopped(2, &FAST), free_addr());
-    cluster.member(0).spawn_with(&[&format!("--listen-dns={dns}")]);
-    cluster.member(1).spawn();
-    cluster.put(0, "/services/web/a", "10.0.0.1:80");
-    cluster.member(1).kill();
-    poll(SETTLE, || (metric(cluster.member(0), "etcd_server_has_leader") == 0).then_some(()))
-        .unwrap();
-    assert_eq!(resolve(dns), (NOERROR, 1));
-    let status = |target| cluster.client(0).send(&Request::new("GET", target)).unwrap().status();
-    assert_eq!(status("/services/web?serializable"), 200);
-    assert_eq!(status("/services/web?serializable&wait&timeout=10m"), 503);
+fn a_wildcard_listener_responds_from_the_queried_address() {
+    let port = free_addr().port();
+    let server = Server::start(&[&format!("--listen-dns=0.0.0.0:{port}")]);
+    register(&server, "web/a", "10.0.0.1:80");
+    // A connected socket receives only from its peer.
+    assert_eq!(resolve(([127, 0, 0, 2], port).into()), (NOERROR, 1));
+}
+
+#[test]
+fn a_silent_resolver_delays_only_the_queries_that_need_it() {
+    let silent = UdpSocket::bind("127.0.0.1:0").unwrap();
+    let (server, dns) =
+        start_with_dns(&[&format!("--dns-resolvers={}", silent.local_addr().unwrap())]);
+    register(&server, "web/a", "10.0.0.1:80");
+    register(&server, "web/b", "web.example:80");
+    let (socket, mut srv) = (connect_udp(dns), QUERY.to_vec());
+    srv[QUERY.len() - 3] = 33;
+    socket.send(QUERY).unwrap();
+    socket.send(&srv).unwrap();
+    assert_eq!([receive(&socket), receive(&socket)], [(NOERROR, 2), (NOERROR, 1)]);
 }
 
 #[test]
@@ -179,7 +183,7 @@ fn a_full_mailbox_answers_servfail() {
 }
 
 #[test]
-fn tcp_connections_are_pipelined_and_limited() {
+fn tcp_connections_are_pipelined_and_wait_for_a_slot() {
     let (server, dns) = start_with_dns(&[]);
     register(&server, "web/a", "10.0.0.1:80");
     let connect = || {
@@ -195,11 +199,21 @@ fn tcp_connections_are_pipelined_and_limited() {
     let (first, second) = responses.split_at(responses.len() / 2);
     assert!(first == second && first.ends_with(&[10, 0, 0, 1]), "{responses:?}");
 
-    let mut idle: Vec<TcpStream> = (0..70).map(|_| connect()).collect();
-    let rejected = || metric(&server, "callboard_dns_connections_rejected_total");
-    poll(TIMEOUT, || (rejected() >= 6).then_some(())).unwrap();
-    assert_eq!(resolve(dns), (NOERROR, 1), "UDP is unaffected");
-    assert_eq!(idle[0].read(&mut [0]).unwrap(), 0, "an idle connection is closed");
+    // These clients exceed the limit of 512, and keep their connections after the response.
+    let mut burst: Vec<TcpStream> = (0..600)
+        .map(|_| {
+            let mut stream = connect();
+            stream.write_all(&framed).unwrap();
+            stream
+        })
+        .collect();
+    for stream in &mut burst {
+        let mut response = first.to_vec();
+        stream.read_exact(&mut response).unwrap();
+        assert_eq!(response, first);
+    }
+    assert!(metric(&server, "callboard_dns_connections_rejected_total") > 0);
+    assert_eq!(burst[0].read(&mut [0]).unwrap(), 0, "an idle connection is closed");
 }
 
 #[test]

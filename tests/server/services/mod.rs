@@ -1,13 +1,18 @@
 //! Service discovery: the `/services` routes, DNS, and the programs that consume them.
 
 mod consumers;
+mod deploy;
 mod dns;
+mod drains;
+mod forwarders;
 mod nginx;
+mod partitions;
 pub mod programs;
 mod routes;
 
 use std::{net::SocketAddr, process::Command};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::Value;
 
 use crate::support::{
@@ -41,6 +46,20 @@ fn register(server: &Server, instance: &str, value: &str) {
     let response =
         send(server, &Request::new("PUT", &format!("/kv/services/{instance}")).body(value));
     assert!(matches!(response.status(), 200 | 201), "{}", response.text());
+}
+
+/// Registers the instances `{name}/N`, at `127.1.0.N:80` and so on.
+fn register_many(server: &Server, name: &str, count: usize) {
+    let puts = (0..count).map(|n| {
+        let key = BASE64_STANDARD.encode(format!("/services/{name}/{n}"));
+        let value = BASE64_STANDARD.encode(format!("127.1.{}.{}:80", n / 250, n % 250 + 1));
+        serde_json::json!({"requestPut": {"key": key, "value": value}})
+    });
+    for puts in puts.collect::<Vec<_>>().chunks(100) {
+        let txn = Request::new("POST", "/v3/kv/txn")
+            .body(serde_json::json!({"success": puts}).to_string());
+        assert_eq!(send(server, &txn).status(), 200);
+    }
 }
 
 /// Returns the value of a metric, given with its labels.

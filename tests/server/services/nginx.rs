@@ -11,7 +11,7 @@ use std::{
 
 use super::{
     json,
-    programs::{Program, documented, find},
+    programs::{NGINX_ARGUMENTS, Program, documented, find, nginx_configuration},
 };
 use crate::support::{
     clock::{Deadline, pause, poll},
@@ -120,14 +120,9 @@ fn long_polls_through_nginx_deliver_each_change_once() {
         .replace("10.0.0.3:2379", &format!("{} backup", members[2]))
         .replace("listen 8379", &format!("listen {proxy}"));
     assert!(site.contains("proxy_read_timeout 5s"));
-    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
-        .map(|name| format!("{name}_temp_path tmp;"))
-        .concat();
-    let configuration = format!(
-        "daemon off; master_process off; pid pid; events {{}} http {{ access_log off; {paths} {site} }}"
-    );
-    let arguments = ["-p", "DIR", "-c", "nginx.conf", "-e", "stderr"];
-    let mut nginx = Program::start("nginx", ("nginx.conf", &configuration), &arguments).unwrap();
+    let configuration = nginx_configuration("master_process off;", &site);
+    let mut nginx =
+        Program::start("nginx", ("nginx.conf", &configuration), &NGINX_ARGUMENTS).unwrap();
     nginx.wait_listening(proxy);
 
     let (since, timeouts) = (AtomicU64::new(1), AtomicU64::new(0));

@@ -5,12 +5,13 @@ use std::{
     env, fs,
     io::{self, Write as _},
     net::SocketAddr,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     thread,
     time::Duration,
 };
 
+use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
 use crate::support::clock::poll;
@@ -33,7 +34,7 @@ pub fn find(name: &str) -> Option<PathBuf> {
     found
 }
 
-/// A single-process program that runs in a temporary directory. It is killed when dropped.
+/// A program that runs in a temporary directory. It is stopped when dropped.
 pub struct Program {
     child: Child,
     directory: TempDir,
@@ -79,10 +80,31 @@ impl Program {
         });
         assert!(connected.is_some(), "the program does not listen on {address}");
     }
+
+    /// Returns the directory in which the program runs.
+    pub fn directory(&self) -> &Path {
+        self.directory.path()
+    }
+
+    /// Sends SIGTERM, unless the program has exited. Returns whether it has.
+    pub fn terminate(&mut self) -> bool {
+        let has_exited = self.has_exited();
+        if !has_exited {
+            _ = kill_process(Pid::from_child(&self.child), Signal::TERM);
+        }
+        has_exited
+    }
+
+    /// Whether the program has exited.
+    pub fn has_exited(&mut self) -> bool {
+        !matches!(self.child.try_wait(), Ok(None))
+    }
 }
 
 impl Drop for Program {
     fn drop(&mut self) {
+        // SIGKILL alone would leave the program's children running.
+        poll(Duration::from_secs(15), || self.terminate().then_some(()));
         _ = self.child.kill();
         _ = self.child.wait();
         if thread::panicking() {
@@ -99,4 +121,15 @@ pub fn documented(text: &str) -> String {
         include_str!("../../../docs/service-discovery.md").split("```").skip(1).step_by(2);
     let block = blocks.find(|block| block.contains(text)).expect(text);
     block.split_once('\n').unwrap().1.to_owned()
+}
+
+/// The arguments with which nginx runs in the directory of a [`Program`].
+pub const NGINX_ARGUMENTS: [&str; 6] = ["-p", "DIR", "-c", "nginx.conf", "-e", "stderr"];
+
+/// Returns a configuration with which nginx stays in the foreground and in its directory.
+pub fn nginx_configuration(main: &str, http: &str) -> String {
+    let paths = ["client_body", "proxy", "fastcgi", "uwsgi", "scgi"]
+        .map(|name| format!("{name}_temp_path tmp;"))
+        .concat();
+    format!("daemon off; pid pid; {main} events {{}} http {{ access_log off; {paths} {http} }}")
 }

@@ -5,7 +5,7 @@ use std::thread;
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use serde_json::json;
 
-use super::{command, enable_auth, get, json, metric, register, send, try_command};
+use super::{command, enable_auth, get, json, metric, register, register_many, send, try_command};
 use crate::support::{
     clock::poll,
     http::{Request, Response, TIMEOUT},
@@ -18,13 +18,13 @@ fn with_etag(target: &str, response: &Response) -> Request {
     Request::new("GET", target).header("If-None-Match", response.header("ETag").unwrap())
 }
 
-fn as_ann(target: &str) -> Request {
+pub fn as_ann(target: &str) -> Request {
     Request::new("GET", target)
         .header("Authorization", &format!("Basic {}", BASE64_STANDARD.encode("ann:ann")))
 }
 
 /// Sends a long poll, runs `change` once it is waiting, and returns the response.
-fn during_poll(server: &Server, request: &Request, change: impl FnOnce()) -> Response {
+pub fn during_poll(server: &Server, request: &Request, change: impl FnOnce()) -> Response {
     let await_held =
         |count| poll(TIMEOUT, || (metric(server, HELD) == count).then_some(())).unwrap();
     await_held(0);
@@ -102,6 +102,9 @@ fn invalid_requests_name_the_cause() {
         ("GET", "/services?timeout=5", 400, "require the parameter wait"),
         ("GET", "/services?wait&timeout=1h", 400, "between 1s and 10m"),
         ("GET", "/services?wait&since=-1", 400, "a revision"),
+        ("GET", "/services?format=traefik&all", 400, "only to format=json"),
+        ("GET", "/services?format=traefik&service=a@b", 400, "does not accept"),
+        ("GET", "/services/web?service=db", 400, "only to /services"),
         ("GET", "/services/%ff", 400, "UTF-8"),
         ("GET", "/services/web/a", 404, "/kv"),
         ("PUT", "/services/web/a", 405, "PUT /kv/services/NAME/ID"),
@@ -129,6 +132,73 @@ fn a_poll_with_an_etag_returns_only_when_the_result_changes() {
     });
     assert_eq!(json(&second), json!({"revision": 5, "instances": []}));
     assert_eq!(send(&server, &with_etag("/services/web?wait", &first)).body, second.body);
+}
+
+#[test]
+fn conditions_follow_rfc_9110() {
+    let server = Server::start(&[]);
+    register(&server, "web/a", "10.0.0.1:80");
+    // Only Callboard's own format contains the revision, so only its tags are weak.
+    for (target, is_weak) in [("/services/web", true), ("/services/web?format=traefik", false)] {
+        let etag = get(&server, target).header("ETag").unwrap().to_owned();
+        assert_eq!(etag.starts_with("W/"), is_weak);
+        for (if_match, if_none_match, status) in [
+            (&*etag, "\"x\"", if is_weak { 412 } else { 200 }),
+            ("\"x\"", &etag, 412),
+            ("*", "\"x\"", 200),
+            ("*", &format!("\"x\", {etag}"), 304),
+        ] {
+            let request = Request::new("GET", target)
+                .header("If-Match", if_match)
+                .header("If-None-Match", if_none_match);
+            assert_eq!(send(&server, &request).status(), status, "{if_match} {if_none_match}");
+        }
+    }
+}
+
+#[test]
+fn polls_for_the_same_result_share_a_subscription() {
+    const POLLS: u64 = 20;
+    let server = Server::start(&["--http-workers=1"]);
+    register_many(&server, "web", 1000);
+    let targets =
+        ["/services/web?wait&tag=new", "/services?wait&tag=new", "/kv/services/web/z?wait"];
+    thread::scope(|scope| {
+        let polls: Vec<_> = (0..POLLS)
+            .flat_map(|_| targets.map(|target| scope.spawn(|| get(&server, target))))
+            .collect();
+        poll(TIMEOUT, || (metric(&server, HELD) == 3 * POLLS).then_some(())).unwrap();
+        let events = || metric(&server, "etcd_debugging_mvcc_events_total");
+        let before = events();
+        register(&server, "web/untagged", "10.0.0.1:80");
+        assert!(events() - before <= 2);
+        register(&server, "web/z", r#"{"Addr":"10.0.0.2:80","tags":"new"}"#);
+        for poll in polls {
+            assert_eq!(json(&poll.join().unwrap())["revision"], 13);
+        }
+        assert!(events() - before <= 5);
+    });
+    let large = json(&get(&server, "/services/web"));
+    assert_eq!(large["instances"].as_array().unwrap().len(), 1002);
+}
+
+#[test]
+fn a_missing_password_is_challenged_except_in_scripts_of_pages() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    enable_auth(&server);
+    for target in ["/services/web", "/kv/services/web/?prefix"] {
+        for (name, value, scheme) in [
+            ("Accept", "*/*", "Basic"),
+            ("Authorization", "Basic YW5uOng=", "Basic"),
+            ("Sec-Fetch-Mode", "navigate", "Basic"),
+            ("Sec-Fetch-Mode", "cors", "Bearer"),
+            ("X-Requested-With", "XMLHttpRequest", "Bearer"),
+        ] {
+            let response = send(&server, &Request::new("GET", target).header(name, value));
+            let challenge = response.header("WWW-Authenticate").and_then(|it| it.split(' ').next());
+            assert_eq!((response.status(), challenge), (401, Some(scheme)), "{target} {name}");
+        }
+    }
 }
 
 #[test]
