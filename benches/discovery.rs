@@ -1,11 +1,12 @@
 //! Measures service discovery: the cost of heartbeats, DNS throughput compared with CoreDNS on
-//! etcd, and the effect of other services on the queries for one service.
+//! etcd, the effect of other services on the queries for one service, and long polls.
 //!
 //! `cargo bench --bench discovery`, with these environment variables:
-//! - `BENCH_ONLY`: any of `heartbeats`, `dns` and `growth`, separated by commas
+//! - `BENCH_ONLY`: any of `heartbeats`, `dns`, `growth` and `polls`, separated by commas
 //! - `BENCH_SECONDS`: how long each workload is measured (10)
 //! - `BENCH_ROUNDS`: the number of rounds of `dns` (3). The table shows medians.
 //! - `BENCH_INSTANCES`: the number of instances (10000). `growth` goes up to ten times as many.
+//! - `BENCH_POLLS`: the number of long polls (10000)
 //! - `ETCD`, `COREDNS`: the binaries to compare with, by default those in `PATH`
 //! - `BENCH_PROGRAM`: the binary to measure, by default the one from this build
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
@@ -26,6 +27,7 @@ use hickory_proto::{
     op::{Message, MessageType, OpCode, Query},
     rr::{Name, RecordType},
 };
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::{Instant, sleep_until};
 
 mod support;
@@ -62,6 +64,9 @@ fn main() {
         }
         if is_wanted("growth") {
             growth(parent, instances, time).await;
+        }
+        if is_wanted("polls") {
+            polls(parent, setting("BENCH_POLLS", 10_000) as usize).await;
         }
     });
 }
@@ -149,6 +154,59 @@ async fn growth(parent: &Path, instances: usize, time: Duration) {
     for (services, _, _, turns) in &members {
         print_values(&format!("{services} services"), &medians(turns));
     }
+}
+
+/// Changes a service of 500 instances while long polls wait for it: first for a tag that the changes
+/// do not affect, then for all instances.
+async fn polls(parent: &Path, count: usize) {
+    const INSTANCES: usize = 500;
+    const UNSEEN_CHANGES: usize = 200;
+    const ROUNDS: usize = 5;
+    let files = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: files, maximum: files }).expect("a file limit");
+    let server = Server::start(&Program::callboard(), parent, &[]);
+    let put = |id: usize, n| http_request("PUT", &format!("/kv/services/web/{id}"), &value(n));
+    send_all(server.address(), 0..INSTANCES, |n| put(n, n)).await;
+    let mut writer = Connection::open(server.address()).await.expect("a connection");
+    let mut polls = Vec::new();
+    for _ in 0..count {
+        polls.push(Connection::open(server.address()).await.expect("a connection"));
+    }
+    let start_polls = async |polls: &mut [Connection], query: &str| {
+        let request = http_request("GET", &format!("/services/web?wait{query}"), "");
+        for poll in polls {
+            poll.send(&request).await.expect("an open connection");
+        }
+        while server.metric("etcd_debugging_mvcc_watcher_total") < count as f64 {
+            pause(Duration::from_millis(20));
+        }
+    };
+    let receive = async |poll: &mut Connection| {
+        assert_eq!(poll.read_response().await.expect("a response").status, 200);
+    };
+
+    start_polls(&mut polls, "&tag=canary").await;
+    let cpu_before = server.cpu();
+    for n in 0..UNSEEN_CHANGES {
+        writer.call(&put(0, INSTANCES + n)).await.expect("a response");
+    }
+    let unseen_cpu = 1e3 * (server.cpu() - cpu_before) / UNSEEN_CHANGES as f64;
+    let canary = http_request("PUT", "/kv/services/web/0", r#"{"Addr":"h:1","tags":"canary"}"#);
+    writer.call(&canary).await.expect("a response");
+    join_all(polls.iter_mut().map(receive)).await;
+
+    let mut rounds = Vec::new();
+    for n in 0..ROUNDS {
+        start_polls(&mut polls, "").await;
+        let (started, cpu_before) = (now(), server.cpu());
+        writer.call(&put(0, n)).await.expect("a response");
+        join_all(polls.iter_mut().map(receive)).await;
+        rounds.push([1e3 * started.elapsed().as_secs_f64(), 1e3 * (server.cpu() - cpu_before)]);
+    }
+    let [time, cpu] = medians(&rounds);
+    let columns = ["ms to reach all", "CPU ms/change", "if unchanged"];
+    print_heading(&format!("{INSTANCES} instances"), &columns);
+    print_values(&format!("{count} polls"), &[time, cpu, unseen_cpu]);
 }
 
 fn medians<const N: usize>(rows: &[[f64; N]]) -> [f64; N] {
