@@ -75,6 +75,8 @@ pub enum WatchUpdate {
     Reconnected {
         /// The header of the last response before the interruption, if there was one.
         before: Option<ResponseHeader>,
+        /// The header of the first response since.
+        now: ResponseHeader,
     },
 }
 
@@ -155,7 +157,10 @@ impl<'a> Watcher<'a> {
                 let is_reconnected = self.is_created || self.failures > 0 || is_behind;
                 self.note_recovery();
                 if is_reconnected {
-                    return Ok(WatchUpdate::Reconnected { before });
+                    return Ok(WatchUpdate::Reconnected {
+                        before,
+                        now: response.header.unwrap_or_default(),
+                    });
                 }
             } else if !is_progress(&response) {
                 return Ok(WatchUpdate::Response(response));

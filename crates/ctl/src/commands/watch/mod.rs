@@ -219,8 +219,8 @@ async fn follow(
         };
         let response = match update {
             Ok(WatchUpdate::Response(response)) if !response.canceled => response,
-            Ok(WatchUpdate::Reconnected { before: Some(before) })
-                if context.program == Program::Callboard =>
+            Ok(WatchUpdate::Reconnected { before: Some(before), now })
+                if context.program == Program::Callboard && !restore::continues(before, now) =>
             {
                 let Some(keys) = restore::keys_if_restored(context, &watch.request, before).await?
                 else {

@@ -17,6 +17,11 @@ use crate::{
 /// The retry delay while the cluster is unavailable.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
 
+/// Whether a response can come from the same history as an earlier one.
+pub fn continues(before: ResponseHeader, now: ResponseHeader) -> bool {
+    now.cluster_id == before.cluster_id && now.revision >= before.revision
+}
+
 /// Returns the watched keys as PUT events, if the cluster's history does not continue the one from
 /// which the response with the header `before` came.
 pub async fn keys_if_restored(
@@ -36,7 +41,7 @@ pub async fn keys_if_restored(
             Err(_) => return Ok(None), // the watch reports errors that affect it too
         }
     };
-    if now.cluster_id == before.cluster_id && now.revision >= before.revision {
+    if continues(before, now) {
         return Ok(None);
     }
     context.note(format_args!(
