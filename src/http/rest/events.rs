@@ -18,7 +18,7 @@ use actix_http::{
     header::{self, HeaderValue},
 };
 use bytes::Bytes;
-use futures_util::{StreamExt as _, stream};
+use futures_util::{FutureExt as _, StreamExt as _, stream};
 use tokio::{
     sync::mpsc,
     time::{Interval, MissedTickBehavior, interval},
@@ -118,9 +118,10 @@ impl RestRequest {
             count_only: true,
             ..RangeRequest::default()
         };
-        let range = pin!(self.services.range(&self.caller, request));
-        let range = self.poll.read(&self.api, range).await?;
-        Ok(range.message.header.is_some_and(|header| revision > header.revision))
+        // If the read is rejected, as on a learner, the client can still wait for the revision.
+        let range = pin!(self.services.range(&self.caller, request).map(|range| Ok(range.ok())));
+        let header = self.poll.read(&self.api, range).await?.and_then(|range| range.message.header);
+        Ok(header.is_some_and(|header| revision > header.revision))
     }
 
     /// Starts a watch. Returns its responses, encoded by `encode`, and a sender for further

@@ -91,8 +91,12 @@ impl Feed {
     }
 
     /// Returns the result for the published state or a later one. `class` limits the work on the
-    /// blocking pool.
-    pub async fn view(&self, needs_body: bool, class: RequestClass) -> Result<View, RpcError> {
+    /// blocking pool, unless the caller already counts as a held request.
+    pub async fn view(
+        &self,
+        needs_body: bool,
+        class: Option<RequestClass>,
+    ) -> Result<View, RpcError> {
         let api = &self.api;
         let catalog = api.catalog.current(api.published.state.load_full()).await.ok_or(STOPPED)?;
         let (revision, changed_at) = (catalog.revision(), catalog.changed_at());
@@ -108,7 +112,7 @@ impl Feed {
         let (key, readable) = (Arc::clone(&self.key), Arc::clone(&self.readable));
         let encode = move || render(&catalog, &readable, &key.1);
         let rendered = if is_large {
-            let _permit = api.limits.acquire(class)?;
+            let _permit = class.map(|class| api.limits.acquire(class)).transpose()?;
             run_blocking(encode).await.ok_or(STOPPED)?
         } else {
             encode()
@@ -153,7 +157,7 @@ impl Feed {
                 Err(error) if error == TOO_MANY_REQUESTS => sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error),
             }
-            let view = self.view(false, RequestClass::Held).await?;
+            let view = self.view(false, None).await?;
             if *view.etag != *etag {
                 return Ok(view);
             }

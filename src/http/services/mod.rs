@@ -106,7 +106,7 @@ impl ServicesRequest {
 
         let mut auth_changes = api.published.auth_stamp.subscribe();
         let mut feed = self.feed()?;
-        let mut view = feed.view(false, self.offload_class()).await?;
+        let mut view = feed.view(false, Some(self.offload_class())).await?;
         let is_required = |tag: &String| tag == "*" || (!self.is_etag_weak() && *tag == *view.etag);
         if !query.required_etags.is_empty() && !query.required_etags.iter().any(is_required) {
             let text = "the result does not match If-Match\n";
@@ -123,7 +123,7 @@ impl ServicesRequest {
         if !must_wait {
             return self.response(is_known, &feed, view).await;
         }
-        let (first_etag, _permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);
+        let (first_etag, permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);
         loop {
             view.body = None; // it is not needed while waiting
             let change = async {
@@ -139,11 +139,12 @@ impl ServicesRequest {
                 Some(next) if Rc::ptr_eq(&feed, &permitted) && next.revision > view.revision => {
                     next
                 }
-                _ => permitted.view(false, self.offload_class()).await?,
+                _ => permitted.view(false, None).await?,
             };
             feed = permitted;
             let has_changed = view.etag != first_etag;
             if has_changed || (is_timed_out && is_conditional) {
+                drop(permit);
                 return self.response(!has_changed, &feed, view).await;
             }
             if is_timed_out {
@@ -204,7 +205,7 @@ impl ServicesRequest {
             return Ok(self.with_headers(response::empty(StatusCode::NOT_MODIFIED), &view));
         }
         if view.body.is_none() {
-            view = feed.view(true, self.offload_class()).await?;
+            view = feed.view(true, Some(self.offload_class())).await?;
         }
         let shared = view.body.take().ok_or(TOO_MANY_REQUESTS)?;
         let start = (self.query.selection.format == Format::Json)

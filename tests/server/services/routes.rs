@@ -158,16 +158,19 @@ fn conditions_follow_rfc_9110() {
 
 #[test]
 fn polls_for_the_same_result_share_a_subscription() {
-    const POLLS: u64 = 20;
-    let server = Server::start(&["--http-workers=1"]);
+    const POLLS: usize = 10;
+    let server = Server::start(&["--http-workers=1", "--max-requests-held=30"]);
     register_many(&server, "web", 1000);
     let targets =
         ["/services/web?wait&tag=new", "/services?wait&tag=new", "/kv/services/web/z?wait"];
     thread::scope(|scope| {
-        let polls: Vec<_> = (0..POLLS)
-            .flat_map(|_| targets.map(|target| scope.spawn(|| get(&server, target))))
-            .collect();
-        poll(TIMEOUT, || (metric(&server, HELD) == 3 * POLLS).then_some(())).unwrap();
+        let mut polls = Vec::new();
+        // They fill the limit on held requests, which must not keep them from getting the result.
+        for target in targets.repeat(POLLS) {
+            polls.push(scope.spawn(|| get(&server, target)));
+            let waiting = || metric(&server, "etcd_debugging_mvcc_watcher_total");
+            poll(TIMEOUT, || (waiting() == polls.len() as u64).then_some(())).unwrap();
+        }
         let events = || metric(&server, "etcd_debugging_mvcc_events_total");
         let before = events();
         register(&server, "web/untagged", "10.0.0.1:80");
