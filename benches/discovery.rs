@@ -15,7 +15,7 @@
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
 use std::{
-    net::{SocketAddr, UdpSocket},
+    net::{Ipv4Addr, SocketAddr, UdpSocket},
     ops::Range,
     path::Path,
     process::{Child, Command, Stdio},
@@ -169,16 +169,23 @@ async fn polls(parent: &Path, count: usize) {
     send_all(server.address(), 0..INSTANCES, |n| put(n, n)).await;
     let mut writer = Connection::open(server.address()).await.expect("a connection");
     let mut polls = Vec::new();
-    for _ in 0..count {
-        polls.push(Connection::open(server.address()).await.expect("a connection"));
+    for at in 0..count {
+        // The server limits the connections from one address.
+        let from = Ipv4Addr::new(127, 0, 1, 1 + (at / 5000) as u8);
+        polls.push(Connection::open_from(from, server.address()).await.expect("a connection"));
     }
     let start_polls = async |polls: &mut [Connection], query: &str| {
         let request = http_request("GET", &format!("/services/web?wait{query}"), "");
-        for poll in polls {
-            poll.send(&request).await.expect("an open connection");
-        }
-        while server.metric("etcd_debugging_mvcc_watcher_total") < count as f64 {
-            pause(Duration::from_millis(20));
+        let (mut sent, started) = (0.0, now());
+        for batch in polls.chunks_mut(1000) {
+            for poll in batch {
+                poll.send(&request).await.expect("an open connection");
+                sent += 1.0;
+            }
+            while server.metric("etcd_debugging_mvcc_watcher_total") < sent {
+                assert!(started.elapsed().as_secs() < 60, "some polls were rejected");
+                pause(Duration::from_millis(20));
+            }
         }
     };
     let receive = async |poll: &mut Connection| {
