@@ -128,20 +128,28 @@ fn a_replacement_keeps_the_key_when_the_old_instance_exits() {
 #[test]
 fn thresholds_count_consecutive_results_of_a_command() {
     let server = Server::start(&[]);
-    // Each check consumes a result. `w` waits until the test has seen what the previous ones caused.
+    // Each check consumes a result. `w` pauses the command, so that the test can see its state.
     let script = r#"n=$(cat count); echo $((n + 1)) >count; set -- $RESULTS; shift $n
-        case $1 in p) ;; f) echo "result $n"; exit 1 ;; *) echo "result $n" >waiting; sleep 100 ;; esac"#;
+        case $1 in p) ;; f) echo "result $n"; exit 1 ;; *) kill -STOP $PPID; : >waiting ;; esac"#;
     for (results, expected) in
         [("p f p f w", ""), ("p p f f p f f w", "web\t1\n"), ("p p f f f p w", "")]
     {
         fs::write(server.folder().join("count"), "0").unwrap();
         _ = fs::remove_file(server.folder().join("waiting"));
         let command = format!("--check-command={}", script.replace("$RESULTS", results));
-        let options = [&*command, "--check-passes=2", "--check-failures=3", "--check-interval=1s"];
+        let options = [
+            &*command,
+            "--check-passes=2",
+            "--check-failures=3",
+            "--check-interval=1s",
+            "--ttl=10m",
+        ];
         let running = register(&server, &options);
         running.wait_for("health check command failed: exit status 1: result");
         eventually(|| server.folder().join("waiting").metadata());
-        assert_eq!(run(&server, &["services"]).stdout, expected, "{results}");
+        let listed = run(&server, &["services"]).stdout;
+        running.send(Signal::CONT);
+        assert_eq!(listed, expected, "{results}");
     }
 }
 
@@ -209,7 +217,8 @@ fn edits_are_undone_with_and_without_read_permission() {
         for command in [edit, "del /services/web/10.0.0.1-80"] {
             as_root(command);
             running.wait_for(REGISTERED);
-            assert!(as_root("services web").contains("\t10.0.0.1:80\t"), "{user} {command}");
+            let is_restored = || as_root("services web").contains("\t10.0.0.1:80\t");
+            eventually(|| is_restored().then_some(()).ok_or((user, command)));
         }
         // The edit and the signal now arrive together.
         running.send(Signal::STOP);

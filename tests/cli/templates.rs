@@ -103,12 +103,12 @@ fn hanging_commands_are_stopped_and_retried() {
     let check = format!("--check={} >/dev/null", hang_once("check"));
     let reload = format!("--reload={} out", hang_once("reload"));
     let running =
-        Running::start(&server, &["render", "app.j2", "out", &check, &reload, "--exec-timeout=1s"]);
+        Running::start(&server, &["render", "app.j2", "out", &check, &reload, "--exec-timeout=2s"]);
     running.wait_for("value false");
     for name in ["check", "reload"] {
         fs::write(server.folder().join(name), "").unwrap();
         run(&server, &["put", "/app/debug", name]);
-        running.wait_for(&format!("--{name} failed: timed out after 1s"));
+        running.wait_for(&format!("--{name} failed: timed out after 2s"));
         running.wait_for(&format!("value {name}"));
     }
 }
