@@ -194,18 +194,18 @@ async fn serve(
     // readiness.
     let no_leader_timeout = Duration::from_millis(10 * config.election_timeout_ms);
     let is_published = tokio::select! {
-            published = &mut publishing => published.map(|()| true)?,
-            () = publish::no_leader_for(no_leader_timeout, &runtime.published) => false,
-            reason = runtime.wait_for_stop(&mut signals) => {
-                reason.log();
-                runtime.stop().await;
-                return match reason {
-                    StopReason::Removed => Err(RunError::Removed),
-    StopReason::Signal(_) => Ok(RunOutcome::Stopped),
-    StopReason::Superseded => Ok(RunOutcome::Restart),
-                };
-            }
-        };
+        published = &mut publishing => published.map(|()| true)?,
+        () = publish::no_leader_for(no_leader_timeout, &runtime.published) => false,
+        reason = runtime.wait_for_stop(&mut signals) => {
+            reason.log();
+            runtime.stop().await;
+            return match reason {
+                StopReason::Removed => Err(RunError::Removed),
+                StopReason::Signal(_) => Ok(RunOutcome::Stopped),
+                StopReason::Superseded => Ok(RunOutcome::Restart),
+            };
+        }
+    };
     // With one worker, HTTP shares the thread of RaftNode and Store, so the server needs no
     // dedicated workers.
     let workers = if config.http_workers == 1 { 0 } else { config.http_workers };

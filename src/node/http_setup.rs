@@ -7,7 +7,7 @@ use std::{
     time::Duration,
 };
 
-use super::RunError;
+use super::{RunError, boot};
 use crate::{
     audit_log::{AuditLog, AuditLogConfig},
     clock::wall_clock,
@@ -109,7 +109,7 @@ pub(super) fn api_config(config: &Config) -> ApiConfig {
         },
         host_whitelist: config.host_whitelist.clone(),
         // As in etcd: 5 seconds for a slow disk plus two elections.
-        request_timeout: Duration::from_millis(5000 + 2 * config.election_timeout_ms),
+        request_timeout: boot::request_timeout(config),
         election_timeout: Duration::from_millis(config.election_timeout_ms),
         slow_request: config.warning_unary_request_duration,
         strict_reconfig_check: config.strict_reconfig_check,
