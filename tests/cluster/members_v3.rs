@@ -280,3 +280,32 @@ fn leadership_is_transferred_and_all_members_have_the_same_hash() {
     }
     assert_ne!(hash(0, 31), hash(0, 20));
 }
+
+#[test]
+fn leadership_transfer_hands_over_the_remaining_ttl() {
+    // With the default timeouts, there is no election that would restore the TTL.
+    let cluster = Cluster::start(3, &[]);
+    let post = |n: usize, path: &str, body: &str| {
+        let response = cluster.client(n).send(&Request::new("POST", path).body(body)).unwrap();
+        assert_eq!(response.status(), 200, "{}", response.text());
+        serde_json::from_str::<serde_json::Value>(&response.text()).unwrap()
+    };
+    let left = || {
+        let response = post(0, "/v3/lease/timetolive", r#"{"ID":7}"#);
+        response["TTL"].as_str().unwrap().parse::<u64>().unwrap()
+    };
+    let transfer = || {
+        let leader = cluster.leader();
+        let target = u64::from_str_radix(&cluster.id((leader + 1) % 3), 16).unwrap();
+        post(leader, "/v3/maintenance/transfer-leadership", &format!(r#"{{"targetID":{target}}}"#));
+    };
+    post(0, "/v3/lease/grant", r#"{"ID":7,"TTL":200}"#);
+    poll(SETTLE, || (left() <= 195).then_some(())).expect("time passes");
+    transfer();
+    let handed_over = left();
+    assert!(handed_over <= 196, "{handed_over}");
+    // A renewal cancels the checkpoint.
+    post(0, "/v3/lease/keepalive", r#"{"ID":7}"#);
+    transfer();
+    assert!(left() > handed_over);
+}

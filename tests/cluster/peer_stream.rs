@@ -2,6 +2,7 @@
 //! records what it receives replaces RaftNode.
 
 mod doubles;
+mod histories;
 
 use std::{
     net::{SocketAddr, TcpListener},
@@ -303,9 +304,13 @@ async fn a_restarted_peer_is_connected_again() {
 
 /// Sends the handshake of a peer stream and returns the start of the response and the socket.
 async fn send_handshake(address: SocketAddr, hello: &Hello) -> (String, TcpStream) {
+    send_handshake_to(address, "/raft/stream", hello).await
+}
+
+async fn send_handshake_to(address: SocketAddr, path: &str, hello: &Hello) -> (String, TcpStream) {
     let mut tcp = TcpStream::connect(address).await.unwrap();
-    let mut head = String::from(
-        "GET /raft/stream HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: callboard-peer\r\n",
+    let mut head = format!(
+        "GET {path} HTTP/1.1\r\nHost: x\r\nConnection: Upgrade\r\nUpgrade: callboard-peer\r\n",
     );
     for (name, value) in hello.headers() {
         head.extend([name, ": ", &value, "\r\n"]);
@@ -471,7 +476,7 @@ async fn the_peer_port_serves_its_http_routes() {
     let member = start_member(2, listener(None), &[(2, "127.0.0.1:1".parse().unwrap())], &[], 4096);
     for (path, status, part) in [
         ("/version", 200, "etcdserver"),
-        ("/members", 200, r#"[{"id":2,"peerURLs":["http://127.0.0.1:1"],"name":"n2"}]"#),
+        ("/members", 200, r#"[{"id":2,"peerURLs":["http://127.0.0.1:1"],"name":"n2","#),
         ("/raft/probing", 200, r#"{"Health":true,"Now":""#),
         ("/raft/snapshot", 404, "404 page not found"),
         ("/v2/keys", 404, "404 page not found"),
