@@ -14,6 +14,8 @@ use std::{
     time::Duration,
 };
 
+use rustix::process::{Pid, Signal, kill_process};
+
 use crate::support::{clock::poll, process::free_addr};
 
 /// The binary of this build.
@@ -96,6 +98,11 @@ impl Server {
     /// Returns the server's directory. Its data is in `data`; tests may put files next to that.
     pub fn folder(&self) -> &Path {
         self.folder.path()
+    }
+
+    /// Sends a signal to the process.
+    pub fn send(&self, signal: Signal) {
+        kill_process(Pid::from_child(self.child.as_ref().expect("it runs")), signal).unwrap();
     }
 
     /// Kills the process with SIGKILL.

@@ -94,6 +94,34 @@ fn an_instance_survives_a_failover_and_the_loss_of_its_key_or_lease() {
 }
 
 #[test]
+fn deregistration_leaves_a_frozen_member() {
+    let [first, second, third] = Server::start_cluster(&[]);
+    let endpoints = [&first, &second, &third].map(Server::endpoint).join(",");
+    let options = ["--endpoints", &endpoints, "--ttl=10m", "--command-timeout=20s"];
+    let running = register(&first, &options);
+    running.wait_for(REGISTERED);
+    first.send(Signal::STOP);
+    running.send(Signal::TERM);
+    running.wait_for(": deregistered");
+    wait_for_output(&second, &["services"], "");
+}
+
+#[test]
+fn an_unhealthy_instance_is_deregistered_when_the_cluster_is_back() {
+    let mut server = Server::start(&[]);
+    let failed = server.folder().join("failed");
+    let check = format!("--check-command=test ! -e '{}'", failed.display());
+    let options = [&check, "--check-interval=1s", "--ttl=10m", "--command-timeout=1s"];
+    let running = register(&server, &options);
+    running.wait_for(REGISTERED);
+    server.kill();
+    std::fs::write(failed, "").unwrap();
+    running.wait_for("cannot deregister");
+    server.restart();
+    wait_for_output(&server, &["services"], "");
+}
+
+#[test]
 fn an_instance_is_deregistered_before_its_program_is_stopped() {
     let server = Server::start(&[]);
     let script = r#"trap 'echo "listed [$("$0" services)]"; exit 9' TERM; : >ready; while :; do sleep 0.02; done"#;
@@ -225,10 +253,17 @@ fn edits_are_undone_with_and_without_read_permission() {
         as_root(edit);
         running.send(Signal::TERM);
         running.send(Signal::CONT);
-        running.wait_for(": deregistered");
+        // Without read permission, the edit could be the registration of a replacement.
+        let is_reader = user.contains("root");
+        running.wait_for(if is_reader { ": deregistered" } else { "may remain" });
         assert!(running.wait().success());
-        assert_eq!(as_root("services web"), "");
+        assert_eq!(as_root("services web").is_empty(), is_reader);
     }
+    let mut running = register(&server, &["--user=ann:ann"]);
+    running.wait_for(REGISTERED);
+    running.send(Signal::TERM);
+    running.wait_for(": deregistered");
+    assert!(running.wait().success() && as_root("services web").is_empty());
 }
 
 #[test]

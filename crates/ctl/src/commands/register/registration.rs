@@ -33,6 +33,9 @@ use crate::{
 
 /// The delay before another attempt to register or deregister.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
+/// The time limit of the first attempt to deregister. It doubles with each attempt, so that a frozen
+/// member is left quickly and a slow cluster still gets enough time.
+const FIRST_ATTEMPT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The key of an instance, and its lease.
 pub struct Registration<'a> {
@@ -48,6 +51,8 @@ pub struct Registration<'a> {
     has_succeeded: Cell<bool>,
     /// Whether the key has been stored since the last deregistration.
     is_stored: Cell<bool>,
+    /// Whether an unreadable key still had the lease when its deregistration began.
+    was_attached: Cell<bool>,
     /// Whether the user has been told that the key is not readable.
     has_noted_unreadable: Cell<bool>,
 }
@@ -85,6 +90,7 @@ impl<'a> Registration<'a> {
             lease: Cell::new(None),
             has_succeeded: Cell::new(false),
             is_stored: Cell::new(false),
+            was_attached: Cell::new(false),
             has_noted_unreadable: Cell::new(false),
         }
     }
@@ -104,8 +110,18 @@ impl<'a> Registration<'a> {
                 error = self.keep_registered() => return error,
                 _ = is_healthy.wait_for(|&is_healthy| !is_healthy) => {}
             }
-            if let Err(error) = self.remove().await {
-                self.context.note_error(&error);
+            let removal = async {
+                let mut last_error = String::new();
+                while let Err(error) = self.remove().await {
+                    if std::mem::replace(&mut last_error, error.message.clone()) != error.message {
+                        self.context.note_error(&error);
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
+            };
+            tokio::select! {
+                () = removal => {}
+                _ = is_healthy.wait_for(|&is_healthy| is_healthy) => {}
             }
         }
     }
@@ -118,6 +134,7 @@ impl<'a> Registration<'a> {
                 Ok(renewer) => {
                     self.has_succeeded.set(true);
                     self.is_stored.set(true);
+                    self.was_attached.set(false);
                     last_error.clear();
                     self.context.note(format_args!("registered {key}"));
                     let earliest_retry = Instant::now() + RETRY_DELAY;
@@ -207,7 +224,7 @@ impl<'a> Registration<'a> {
                         ));
                     }
                     sleep(Duration::from_secs(self.ttl_seconds as u64)).await;
-                    if !self.is_attached(limit).await {
+                    if matches!(self.is_attached(limit).await, Ok(false)) {
                         return "the key was deleted or overwritten";
                     }
                 }
@@ -245,10 +262,12 @@ impl<'a> Registration<'a> {
 
     /// Whether a key that the user may not read may still be attached to the lease. Listing the keys
     /// of the lease is denied for exactly as long as it is.
-    async fn is_attached(&self, limit: Duration) -> bool {
-        let Some((id, _)) = self.lease.get() else { return false };
-        let response = self.client.call(LeaseTimeToLiveRequest { id, keys: true }, limit).await;
-        response.map_or(true, |response| response.keys.contains(&self.key))
+    async fn is_attached(&self, limit: Duration) -> Result<bool, RpcError> {
+        let Some((id, _)) = self.lease.get() else { return Ok(false) };
+        match self.client.call(LeaseTimeToLiveRequest { id, keys: true }, limit).await {
+            Err(error) if error.is(ServerErrorKind::PermissionDenied) => Ok(true),
+            response => Ok(response?.keys.contains(&self.key)),
+        }
     }
 
     /// Returns when the key may have changed after `revision`, or the cluster been restored.
@@ -268,8 +287,9 @@ impl<'a> Registration<'a> {
         let key = shown(&self.key);
         let ttl = self.lease.get().map_or(Duration::MAX, |(_, ttl)| ttl);
         let deadline = Instant::now() + self.context.global.command_timeout().min(ttl);
+        let mut attempt_timeout = FIRST_ATTEMPT_TIMEOUT;
         let state = loop {
-            match self.try_remove(deadline).await {
+            match self.try_remove(deadline.min(Instant::now() + attempt_timeout)).await {
                 Ok(Some(state)) => break state,
                 Ok(None) => return Ok(()),
                 Err(error) if is_permanent(&error) || Instant::now() + RETRY_DELAY >= deadline => {
@@ -279,15 +299,20 @@ impl<'a> Registration<'a> {
                     };
                     return Err(CommandError::from(error).with_hint(hint));
                 }
+                Err(RpcError::Timeout { .. }) => attempt_timeout *= 2,
                 Err(_) => sleep(RETRY_DELAY).await,
             }
         };
         self.is_stored.set(false);
-        if state == KeyState::Missing {
-            self.context.note(format_args!("deregistered {key}"));
-        } else {
-            self.context.note(format_args!("{key} remains, because another client has written it"));
-        }
+        self.context.note(format_args!(
+            "{}",
+            match state {
+                KeyState::Missing => format!("deregistered {key}"),
+                KeyState::Unreadable =>
+                    format!("{key} no longer had this command's lease, and may remain"),
+                _ => format!("{key} remains, because another client has written it"),
+            }
+        ));
         Ok(())
     }
 
@@ -296,6 +321,9 @@ impl<'a> Registration<'a> {
     async fn try_remove(&self, deadline: Instant) -> Result<Option<KeyState>, RpcError> {
         let limit = || deadline - Instant::now();
         if let Some((id, _)) = self.lease.get() {
+            if self.is_stored.get() && self.inspect(limit()).await?.0 == KeyState::Unreadable {
+                self.was_attached.set(self.was_attached.get() || self.is_attached(limit()).await?);
+            }
             match self.client.call(LeaseRevokeRequest { id }, limit()).await {
                 Err(error) if !error.is(ServerErrorKind::LeaseNotFound) => return Err(error),
                 _ => self.lease.set(None),
@@ -305,17 +333,19 @@ impl<'a> Registration<'a> {
             return Ok(None);
         }
         let (state, _) = self.inspect(limit()).await?;
-        let compare = match state {
-            KeyState::Edited(revision) => vec![Compare {
-                key: self.key.clone(),
-                target: CompareTarget::Mod.into(),
-                result: CompareResult::Equal.into(),
-                target_union: Some(TargetUnion::ModRevision(revision)),
-                ..Compare::default()
-            }],
-            KeyState::Unreadable => Vec::new(),
+        let revision = match state {
+            KeyState::Edited(revision) => revision,
+            // Deleting it blindly could remove a replacement.
+            KeyState::Unreadable if self.was_attached.get() => return Ok(Some(KeyState::Missing)),
             _ => return Ok(Some(state)),
         };
+        let compare = vec![Compare {
+            key: self.key.clone(),
+            target: CompareTarget::Mod.into(),
+            result: CompareResult::Equal.into(),
+            target_union: Some(TargetUnion::ModRevision(revision)),
+            ..Compare::default()
+        }];
         let delete = DeleteRangeRequest { key: self.key.clone(), ..DeleteRangeRequest::default() };
         let success = vec![RequestOp { request: Some(Request::RequestDeleteRange(delete)) }];
         let txn = TxnRequest { compare, success, failure: Vec::new() };
