@@ -116,7 +116,7 @@ fn hanging_commands_are_stopped_and_retried() {
 #[test]
 fn service_follows_registrations_and_drains() {
     let server = Server::start(&[]);
-    let template = "[{% for it in service('web', tag='v2') %} {{ it.id }}={{ it.address }} \
+    let template = "[{% for it in service('web', tag=['v2']) %} {{ it.id }}={{ it.address }} \
                     {{ it.weight }} {{ it.meta.zone }}{% endfor %}]\n";
     fs::write(server.folder().join("app.j2"), template).unwrap();
     let running = Running::start(&server, &["render", "app.j2", "out", "--reload=cat out"]);
@@ -128,6 +128,39 @@ fn service_follows_registrations_and_drains() {
     running.wait_for("[ a=[::1]:80 3 eu]");
     run(&server, &["services", "drain", "--host=::1"]);
     running.wait_for("[]");
+}
+
+#[test]
+fn drains_need_only_the_permissions_for_their_service() {
+    let server = Server::start(&["--bcrypt-cost=4"]);
+    let succeed = |user: &str, command: &str| {
+        let line = format!("--user={user}:{user} {command}");
+        let output = run(&server, &line.split(' ').collect::<Vec<_>>());
+        assert_eq!(output.status, 0, "{command}: {output:?}");
+    };
+    for command in [
+        "put /services/web/a 10.0.0.1:80",
+        "user add root:root",
+        "user add ann:ann",
+        "role add web",
+        "role grant-permission web readwrite /services/web/ --prefix",
+        "user grant-role ann web",
+        "auth enable",
+        "services drain web a",
+    ] {
+        succeed("root", command);
+    }
+    fs::write(server.folder().join("app.j2"), "count {{ service('web') | length }}\n").unwrap();
+    let args = ["--user=ann:ann", "render", "app.j2", "out", "--reload=cat out"];
+    let running = Running::start(&server, &args);
+    running.wait_for("count 1");
+    succeed(
+        "root",
+        "role grant-permission web readwrite /services/_drained/instances/web/ --prefix",
+    );
+    running.wait_for("count 0");
+    succeed("ann", "services resume web a");
+    running.wait_for("count 1");
 }
 
 #[test]

@@ -69,7 +69,12 @@ pub(super) fn parse_prefix(text: &str) -> Result<String, Infallible> {
 pub(super) fn check_name(name: &str) -> Result<(), CommandError> {
     if name.is_empty() || name.contains('/') || name == DRAINS_NAME {
         let error = CommandError::input(format!("invalid service name {name:?}"));
-        return Err(error.with_hint("use a name without slashes, such as web"));
+        let hint = if name == DRAINS_NAME {
+            "this name is reserved for drains"
+        } else {
+            "use a name without slashes, such as web"
+        };
+        return Err(error.with_hint(hint));
     }
     Ok(())
 }
@@ -77,6 +82,14 @@ pub(super) fn check_name(name: &str) -> Result<(), CommandError> {
 /// Returns the key prefix of a service.
 pub(super) fn folder_of(prefix: &str, name: &str) -> Bytes {
     format!("{prefix}{name}/").into()
+}
+
+/// Returns the key prefixes of the drains that can apply to a service, or to any. A user may be
+/// allowed to read only some of them.
+pub(super) fn drain_folders(prefix: &str, name: Option<&str>) -> [Bytes; 2] {
+    let instances = name.map_or_else(String::new, |name| format!("/{name}"));
+    [format!("instances{instances}"), "hosts".to_owned()]
+        .map(|it| folder_of(prefix, &format!("{DRAINS_NAME}/{it}")))
 }
 
 /// Collects the drains among keys that are under the services prefix.
@@ -93,7 +106,9 @@ pub(super) fn parse_drains(prefix: &str, keys: &[KeyValue]) -> Drains {
 /// Warns that the user may not read the drains.
 pub(super) fn note_unreadable_drains(context: &Context, folder: &[u8]) {
     let folder = shown(folder);
-    context.note(format_args!("no permission to read {folder}; drained instances are included"));
+    context.note(format_args!(
+        "no permission to read {folder}; the instances that it drains are included"
+    ));
 }
 
 /// Reads all keys with a prefix, and returns them with their revision.
@@ -107,6 +122,24 @@ async fn read(context: &Context, prefix: &Bytes) -> Result<(Vec<KeyValue>, i64),
         keys.extend(page.kvs);
     }
     Ok((keys, revision))
+}
+
+/// Reads the drains that can apply to a service, or to any, and warns about unreadable ones.
+async fn read_drains(
+    context: &Context,
+    prefix: &str,
+    name: Option<&str>,
+) -> Result<Drains, CommandError> {
+    let mut keys = Vec::new();
+    for folder in drain_folders(prefix, name) {
+        match read(context, &folder).await {
+            Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
+                note_unreadable_drains(context, &folder);
+            }
+            found => keys.extend(found?.0),
+        }
+    }
+    Ok(parse_drains(prefix, &keys))
 }
 
 /// Runs the command.
@@ -150,14 +183,7 @@ async fn list(
     if keys.is_empty() && matches!(name, Some("drain" | "resume")) {
         return Err(usage_error());
     }
-    let drains_folder = folder_of(prefix, DRAINS_NAME);
-    let drains = match read(context, &drains_folder).await {
-        Err(error) if error.server_error == Some(ServerErrorKind::PermissionDenied) => {
-            note_unreadable_drains(context, &drains_folder);
-            Drains::default()
-        }
-        keys => parse_drains(prefix, &keys?.0),
-    };
+    let drains = read_drains(context, prefix, name).await?;
     let mut instances = Vec::new();
     for found in &keys {
         let key = &found.key[prefix.len()..];

@@ -6,13 +6,16 @@ use std::{
 };
 
 use bytes::Bytes;
-use callboard_common::services::{DRAINS_NAME, Instance};
-use minijinja::{Environment, Error, Value, value::Kwargs};
+use callboard_common::services::Instance;
+use minijinja::{
+    Environment, Error, Value,
+    value::{Kwargs, ValueKind},
+};
 use tokio::sync::{mpsc, oneshot};
 
 use super::filters::failed;
 use crate::{
-    commands::services::{check_name, folder_of, parse_drains},
+    commands::services::{check_name, drain_folders, folder_of, parse_drains},
     keys::folders::{folder_prefix, range_of, shown},
     rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
 };
@@ -78,7 +81,10 @@ impl KeyReader {
         let prefix = &self.services_prefix;
         let folder = folder_of(prefix, name);
         let keys = self.fetch(range_of(&folder), false)?;
-        let drains = self.fetch(range_of(&folder_of(prefix, DRAINS_NAME)), true)?;
+        let mut drains = Vec::new();
+        for folder in drain_folders(prefix, Some(name)) {
+            drains.extend(self.fetch(range_of(&folder), true)?);
+        }
         let drains = parse_drains(prefix, &drains);
         let instances = keys.iter().filter_map(|found| {
             let id = str::from_utf8(&found.key[folder.len()..]).ok().filter(|id| !id.is_empty())?;
@@ -125,7 +131,12 @@ pub fn add_to(
         });
     }
     environment.add_function("service", move |name: String, named: Kwargs| {
-        let tags: Option<String> = named.get("tag")?;
+        let tags: Vec<String> = match named.get::<Option<Value>>("tag")? {
+            Some(list) if matches!(list.kind(), ValueKind::Seq | ValueKind::Iterable) => {
+                list.try_iter()?.map(|tag| tag.to_string()).collect()
+            }
+            tags => tags.iter().map(Value::to_string).collect(),
+        };
         named.assert_all_used()?;
         let tags = tags.iter().flat_map(|tags| tags.split(',')).map(|tag| tag.trim().to_owned());
         let query = Query::Service(name, tags.filter(|tag| !tag.is_empty()).collect());

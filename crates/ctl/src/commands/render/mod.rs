@@ -33,6 +33,8 @@ use crate::{
 
 /// The retry delay after a failure to read the keys, and after a check that timed out.
 const RETRY_DELAY: Duration = Duration::from_secs(1);
+/// How often to check whether the user may now read the drains.
+const PERMISSION_RETRY_DELAY: Duration = Duration::from_secs(5);
 
 /// Render a template to a file and keep it up to date
 ///
@@ -151,7 +153,9 @@ async fn keep_current(
             delay
         });
         let retry = async {
-            match retry_delay.or(has_check_hung.then_some(RETRY_DELAY)) {
+            let permission_delay =
+                template.has_unreadable_drains().then_some(PERMISSION_RETRY_DELAY);
+            match retry_delay.or(has_check_hung.then_some(RETRY_DELAY)).or(permission_delay) {
                 Some(delay) => sleep(delay).await,
                 None => pending().await,
             }

@@ -5,8 +5,8 @@
 //! from the async runtime and waits for it.
 
 use std::{
-    cell::Cell,
-    collections::BTreeMap,
+    cell::RefCell,
+    collections::{BTreeMap, BTreeSet},
     error::Error as _,
     fs,
     io::{self, Read as _},
@@ -15,6 +15,7 @@ use std::{
     thread,
 };
 
+use bytes::Bytes;
 use minijinja::{
     AutoEscape, Environment, Error, ErrorKind, UndefinedBehavior, syntax::SyntaxConfig,
 };
@@ -45,8 +46,8 @@ pub struct Template {
     environment: Environment<'static>,
     variables: Arc<BTreeMap<String, String>>,
     services_prefix: String,
-    /// Whether the user has been told that the drains are not readable.
-    has_noted_drains: Cell<bool>,
+    /// The folders of drains that were not readable in the last rendering.
+    unreadable_drains: RefCell<BTreeSet<Bytes>>,
 }
 
 /// The result of rendering a template.
@@ -88,8 +89,13 @@ impl Template {
             environment,
             variables: Arc::new(variables.collect()),
             services_prefix: services_prefix.to_owned(),
-            has_noted_drains: Cell::new(false),
+            unreadable_drains: RefCell::default(),
         })
+    }
+
+    /// Returns whether the last rendering lacked the permission to read some drains.
+    pub fn has_unreadable_drains(&self) -> bool {
+        !self.unreadable_drains.borrow().is_empty()
     }
 
     /// Renders the template with the current keys. Fails if they cannot be read.
@@ -109,6 +115,7 @@ impl Template {
         };
         let renderer = thread::Builder::new().stack_size(STACK_BYTES).spawn(render);
         renderer.map_err(|error| CommandError::io("cannot start a thread", &error))?;
+        let noted = self.unreadable_drains.take();
         let (mut requests, mut revision) = (Vec::new(), 0);
         loop {
             tokio::select! {
@@ -116,7 +123,8 @@ impl Template {
                     let denied = Some(ServerErrorKind::PermissionDenied);
                     match read(context, &request, &mut revision).await {
                         Err(error) if is_drains && error.server_error == denied => {
-                            if !self.has_noted_drains.replace(true) {
+                            let is_new = self.unreadable_drains.borrow_mut().insert(request.key.clone());
+                            if is_new && !noted.contains(&request.key) {
                                 note_unreadable_drains(context, &request.key);
                             }
                             _ = reply.send(Vec::new());

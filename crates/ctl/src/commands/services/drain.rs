@@ -1,17 +1,14 @@
 //! `callboard services drain` and `resume`: write and delete the keys of drains.
 
 use bytes::Bytes;
-use callboard_common::services::{self, DRAINS_NAME, Drain, Instance};
+use callboard_common::services::{self, Drain, Instance};
 
-use super::{folder_of, parse_drains, read};
+use super::{drain_folders, read, read_drains};
 use crate::{
     context::Context,
     error::CommandError,
     keys::{folders::shown, transactions::read_keys},
-    rpc::api::{
-        etcdserverpb::{DeleteRangeRequest, PutRequest},
-        mvccpb::KeyValue,
-    },
+    rpc::api::etcdserverpb::{DeleteRangeRequest, PutRequest},
 };
 
 /// Drains an instance or a host. Without `force`, it must be registered, which catches typing errors.
@@ -34,23 +31,34 @@ pub async fn drain(
 /// Removes a drain. Fails if an instance remains drained through its host.
 pub async fn resume(context: &Context, prefix: &str, drain: &Drain) -> Result<(), CommandError> {
     let subject = describe(drain);
-    let (keys, _) = read(context, &folder_of(prefix, DRAINS_NAME)).await?;
-    let is_match = |found: &KeyValue| {
-        Drain::parse(&found.key[prefix.len()..]).is_some_and(|it| it.as_ref() == Ok(drain))
-    };
-    let (matching, others): (Vec<_>, Vec<_>) = keys.into_iter().partition(is_match);
-    for KeyValue { key, .. } in &matching {
-        context.call(DeleteRangeRequest { key: key.clone(), ..Default::default() }).await?;
+    let mut keys = vec![Bytes::from(drain.key(prefix))];
+    if let Drain::Host(_) = drain {
+        // The key may spell the host differently.
+        let [_, hosts] = drain_folders(prefix, None);
+        let found = read(context, &hosts).await?.0.into_iter().map(|found| found.key);
+        keys = found
+            .filter(|key| {
+                Drain::parse(&key[prefix.len()..]).is_some_and(|it| it.as_ref() == Ok(drain))
+            })
+            .collect();
+    }
+    let mut deleted = 0;
+    for key in keys {
+        deleted += context.call(DeleteRangeRequest { key, ..Default::default() }).await?.deleted;
     }
     if let Drain::Instance { service, id } = drain
         && let [host] = &hosts_of(context, prefix, drain).await?[..]
-        && parse_drains(prefix, &others).keys_for(service, id, host).next().is_some()
+        && read_drains(context, prefix, Some(service))
+            .await?
+            .keys_for(service, id, host)
+            .next()
+            .is_some()
     {
         let error = CommandError::failure(format!("{subject} is still drained through its host"));
         let command = context.command_line(&format!("services resume --host {host}"));
         return Err(error.with_hint(format!("to resume the host: {command}")));
     }
-    if matching.is_empty() {
+    if deleted == 0 {
         context.note(format_args!("{subject} was not drained"));
     } else {
         context.note(format_args!("resumed {subject}"));
