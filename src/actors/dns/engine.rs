@@ -170,9 +170,12 @@ impl<'a> Zone<'a> {
             _ => return single(None),
         }
         self.find_addresses(instances, &mut search, 0);
+        // Resolvers that minimize their queries ask for the addresses of an RFC 2782 name, and would
+        // follow its alias instead of asking for the SRV records.
+        let is_srv_name = owner.iter().take(2).all(|label| label.starts_with(b"_"));
         match search.unresolved {
             // The client's resolver may know the host. A cached alias would hide the SRV records.
-            Some(host) if search.seen.is_empty() => {
+            Some(host) if search.seen.is_empty() && !is_srv_name => {
                 single(Some(Record::from_rdata(owner.clone(), 0, RData::CNAME(CNAME(host)))))
             }
             _ => {

@@ -182,6 +182,7 @@ fn addresses_follow_host_names_weights_and_drains() {
         ("mixed", AAAA, "::9"),
         ("cycle", A, ""),
         ("unknown", A, "unknown.example."),
+        ("_unknown._tcp", A, ""),
     ] {
         let response = fixture.ask(&query(&format!("{name}.service.cb.test."), kind));
         let found = (response.response_code, &*sorted_data(&response.answers));

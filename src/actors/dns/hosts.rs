@@ -129,7 +129,7 @@ impl HostResolver {
         entry.expires = Some(now + RETRY_DELAY);
         match result {
             Ok(found) => {
-                entry.addresses = found.iter().collect();
+                entry.addresses = found.iter().filter(|ip| !ip.is_unspecified()).collect();
                 let expires = Instant::from_std(found.valid_until());
                 entry.expires = Some(expires.clamp(now + TTL_MIN, now + TTL_MAX));
             }

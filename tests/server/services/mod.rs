@@ -25,7 +25,9 @@ use crate::support::{
 fn start_with_dns(flags: &[&str]) -> (Server, SocketAddr) {
     let dns = free_addr();
     let listen = format!("--listen-dns={dns}");
-    (Server::start(&[&[listen.as_str()], flags].concat()), dns)
+    // Host names of instances must not be sent to the machine's name servers.
+    let resolvers = format!("--dns-resolvers={}", free_addr());
+    (Server::start(&[&[listen.as_str(), &resolvers], flags].concat()), dns)
 }
 
 fn send(server: &Server, request: &Request) -> Response {
