@@ -54,6 +54,32 @@ fn yaml_maps_are_folders_and_scalars_keep_their_spelling() {
 }
 
 #[test]
+fn yaml_scalars_keep_their_types_in_lists() {
+    check(
+        Yaml,
+        &[
+            ("a: [True, FALSE, Null, 'True', yes]", r#"a=[true,false,null,"True","yes"]"#),
+            ("a: [0x1F, 0o17, +1, .5, -2., +1e3]", "a=[31,15,1,0.5,-2.0,1e3]"),
+            ("a: [010, 1.2.3, ., +-1, 0x, .inf]", r#"a=["010","1.2.3",".","+-1","0x",".inf"]"#),
+            ("a: [!!int '1', !!bool 'True', !!str 1]", r#"a=[1,true,"1"]"#),
+            ("a: &x True\nb: [*x]", "a=True|b=[true]"),
+        ],
+    );
+}
+
+#[test]
+fn yaml_names_can_have_anchors_and_be_aliases() {
+    check(
+        Yaml,
+        &[
+            ("&n port: 1\nb: *n\nc:\n  *n : 2", "b=port|c/port=2|port=1"),
+            ("a: &v host\n*v : 1", "a=host|host=1"),
+            ("a: &v {b: 1}\n*v : 1", "error…"),
+        ],
+    );
+}
+
+#[test]
 fn lists_are_json_arrays_and_nulls_are_empty() {
     let expected = r#"a=[1.10,"2",true,{"z":"x","b":[]}]|b="#;
     check(Yaml, &[("a:\n- 1.10\n- '2'\n- true\n- z: x\n  b: []\nb:\n", expected)]);

@@ -24,6 +24,13 @@ pub enum Node {
     Text(Bytes),
     /// A number or a boolean, spelled as in the document and valid in JSON.
     Literal(Bytes),
+    /// A number or a boolean that JSON spells differently, such as YAML's `True`.
+    Respelled {
+        /// The spelling in the document, which is stored as the value of a key.
+        text: Bytes,
+        /// The spelling in JSON, which is stored in a list.
+        json: String,
+    },
     /// A list.
     List(Vec<Rc<Node>>),
     /// A map, in the order of the document.
@@ -75,7 +82,7 @@ impl Node {
     /// Returns the text of a string, number or boolean.
     pub fn scalar(&self) -> Option<&Bytes> {
         match self {
-            Node::Text(text) | Node::Literal(text) => Some(text),
+            Node::Text(text) | Node::Literal(text) | Node::Respelled { text, .. } => Some(text),
             _ => None,
         }
     }
@@ -93,6 +100,7 @@ impl Node {
             Node::Null => out.push_str("null"),
             Node::Text(text) => out.push_str(&quote(&String::from_utf8_lossy(text))),
             Node::Literal(text) => out.push_str(&String::from_utf8_lossy(text)),
+            Node::Respelled { json, .. } => out.push_str(json),
             Node::List(items) => {
                 out.push('[');
                 for (index, item) in items.iter().enumerate() {
@@ -172,7 +180,7 @@ impl Collector<'_, '_> {
         let mut key = [folder, &name].concat();
         let value = match &*entry.node {
             Node::Null => Bytes::new(),
-            Node::Text(text) | Node::Literal(text) => text.clone(),
+            Node::Text(text) | Node::Literal(text) | Node::Respelled { text, .. } => text.clone(),
             list @ Node::List(_) => {
                 let mut json = String::new();
                 list.write_inline(ListStyle::Stored, &mut json, self.list_bytes_left)?;

@@ -1,4 +1,4 @@
-//! Reads YAML. Numbers and booleans keep their original spelling.
+//! Reads YAML. Numbers and booleans keep their original spelling, except in lists, which become JSON.
 
 use std::{
     borrow::Cow,
@@ -19,6 +19,8 @@ use crate::documents::{BASE64_NAME, BASE64_VALUE, Document};
 
 /// The maximum name length. The parser looks this far ahead for the colon.
 const NAME_CHARS_MAX: usize = 100_000;
+/// The length of an aliased name that counts as one merged entry.
+const ALIASED_NAME_BYTES_PER_ENTRY: usize = 64;
 /// The maximum nesting depth of maps and lists, including those in aliases.
 const DEPTH_MAX: usize = 300;
 
@@ -176,12 +178,30 @@ impl<'a> Reader<'a, '_, '_> {
             let (event, span) = self.next()?;
             let (name, is_plain) = match event {
                 Event::MappingEnd => break,
-                Event::Scalar(text, style, _, tag) => {
+                Event::Scalar(text, style, anchor, tag) => {
                     let is_plain = style == ScalarStyle::Plain;
                     if is_plain {
                         self.check_name(&text, &span, place);
                     }
-                    (self.name(&text, tag.as_deref(), &span), is_plain)
+                    let name = self.name(&text, tag.as_deref(), &span);
+                    if anchor != 0 {
+                        let node = self.scalar(text, style, tag.as_deref(), &span);
+                        self.anchors.insert(anchor, (Rc::new(node), 0));
+                    }
+                    (name, is_plain)
+                }
+                Event::Alias(anchor) => {
+                    let text = self.anchors.get(&anchor).and_then(|(node, _)| node.scalar());
+                    let Some(text) = text else {
+                        return self.fail(&span, "an alias used as a name must refer to a string");
+                    };
+                    // Names are copied, so they count against the limit for aliases.
+                    self.merged_entries += text.len() / ALIASED_NAME_BYTES_PER_ENTRY;
+                    let name = String::from_utf8_lossy(text).into();
+                    if self.merged_entries > ALIASED_NODES_MAX {
+                        return self.fail(&span, "aliases expand to too much data");
+                    }
+                    (name, false)
                 }
                 _ => {
                     let message = "a name must be a string; quote a value that begins with { or [";
@@ -244,9 +264,17 @@ impl<'a> Reader<'a, '_, '_> {
                 let node = Rc::new(Node::Text(text.into()));
                 Node::Map(vec![Entry { name: BASE64_VALUE.into(), offset: offset(span), node }])
             }
-            name if name == Some("str") || style != ScalarStyle::Plain => Node::Text(text.into()),
+            Some("str") => Node::Text(text.into()),
+            name if style != ScalarStyle::Plain
+                && !matches!(name, Some("null" | "bool" | "int" | "float")) =>
+            {
+                Node::Text(text.into())
+            }
             _ if ["", "~", "null", "Null", "NULL"].contains(&text.as_str()) => Node::Null,
-            _ => Node::unquoted(text),
+            _ => match (Node::unquoted(text.clone()), json_spelling(&text)) {
+                (Node::Text(text), Some(json)) => Node::Respelled { text, json },
+                (node, _) => node,
+            },
         }
     }
 
@@ -296,6 +324,27 @@ impl<'a> Reader<'a, '_, '_> {
             self.problems.check_edges(offset(span), what, text);
         }
     }
+}
+
+/// Returns a boolean or a number of YAML 1.2 in JSON's spelling. Numbers with a leading zero, whose
+/// value depends on the YAML version, are left alone.
+fn json_spelling(text: &str) -> Option<String> {
+    if ["True", "TRUE", "False", "FALSE"].contains(&text) {
+        return Some(text.to_lowercase());
+    }
+    for (prefix, radix) in [("0x", 16), ("0o", 8)] {
+        if let Some(digits) = text.strip_prefix(prefix).filter(|digits| !digits.starts_with('+')) {
+            return u128::from_str_radix(digits, radix).ok().map(|number| number.to_string());
+        }
+    }
+    let sign = if text.starts_with('-') { "-" } else { "" };
+    let unsigned = text.strip_prefix(['+', '-']).unwrap_or(text);
+    let (digits, exponent) = unsigned.split_at(unsigned.find(['e', 'E']).unwrap_or(unsigned.len()));
+    let before = if digits.starts_with('.') { "0" } else { "" };
+    let after = if digits.ends_with('.') { "0" } else { "" };
+    let json = format!("{sign}{before}{digits}{after}{exponent}");
+    let has_digit = digits.trim_start_matches('.').starts_with(|c: char| c.is_ascii_digit());
+    (has_digit && matches!(Node::unquoted(json.clone()), Node::Literal(_))).then_some(json)
 }
 
 /// Returns a tag's type name without `!!`, if the YAML specification defines it.
