@@ -114,31 +114,36 @@ impl LocalData for StoredData {
             .map_err(|error| LocalDataError::read(data_dir, error))?;
         let mut replay = WalReplay::open_all(disk, directory.wal(), WalOptions::default())
             .map_err(|error| LocalDataError::read(data_dir, error))?;
-        // An entry is committed once a later record says so. Until then it may be overwritten.
-        let mut uncommitted: VecDeque<Entry> = VecDeque::new();
+        let mut uncommitted = VecDeque::new();
         while let Some(record) =
             replay.next().map_err(|error| LocalDataError::read(data_dir, error))?
         {
-            match record {
-                Record::Entry(entry) => {
-                    while uncommitted.back().is_some_and(|last| last.index >= entry.index) {
-                        uncommitted.pop_back();
-                    }
-                    uncommitted.push_back(entry);
-                }
-                Record::HardState(hard_state) => {
-                    while let Some(entry) =
-                        uncommitted.pop_front_if(|entry| entry.index <= hard_state.commit)
-                    {
-                        print(&log_entry::line(&entry, true)?)?;
-                    }
-                }
-                Record::SnapshotMark(_) => {}
+            let (entries, is_committed) = settle(&mut uncommitted, record);
+            for entry in entries {
+                print(&log_entry::line(&entry, is_committed)?)?;
             }
         }
         // After a crash, the log may not record that its last entries were committed.
         uncommitted.iter().try_for_each(|entry| Ok(print(&log_entry::line(entry, false)?)?))
     }
+}
+
+/// Applies a record to the entries that may still be overwritten. Returns those about which no
+/// later record says anything, and whether they are known to be committed.
+fn settle(uncommitted: &mut VecDeque<Entry>, record: Record) -> (Vec<Entry>, bool) {
+    let (count, is_committed) = match record {
+        Record::Entry(entry) => {
+            uncommitted.truncate(uncommitted.partition_point(|other| other.index < entry.index));
+            uncommitted.push_back(entry);
+            (0, false)
+        }
+        Record::HardState(hard_state) => {
+            (uncommitted.partition_point(|entry| entry.index <= hard_state.commit), true)
+        }
+        // An installed snapshot replaces the log, so later commit indexes refer to other entries.
+        Record::SnapshotMark(mark) => (if mark.installed { uncommitted.len() } else { 0 }, false),
+    };
+    (uncommitted.drain(..count).collect(), is_committed)
 }
 
 /// Returns the cluster that a request describes, with IDs derived from `token`.
@@ -173,4 +178,40 @@ fn restored_cluster(
     }
     let ids: Vec<_> = members.iter().map(|member| member.id).collect();
     Ok(RestoredCluster { id: cluster_id(&ids), own_id: own.id, members })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        storage::wal::{HardState, SnapshotMark},
+        types::{Index, Term},
+    };
+
+    #[test]
+    fn discarded_entries_are_never_committed() {
+        let entry = |index, term| {
+            Record::Entry(Entry { index: Index(index), term: Term(term), ..Entry::default() })
+        };
+        let commit =
+            |index| Record::HardState(HardState { commit: Index(index), ..HardState::default() });
+        let snapshot =
+            |installed| Record::SnapshotMark(SnapshotMark { installed, ..SnapshotMark::default() });
+        let mut uncommitted = VecDeque::new();
+        for (record, expected, is_committed) in [
+            (entry(1, 1), vec![], false),
+            (entry(2, 1), vec![], false),
+            (entry(2, 2), vec![], false),
+            (entry(3, 2), vec![], false),
+            (snapshot(false), vec![], false),
+            (commit(2), vec![(1, 1), (2, 2)], true),
+            (snapshot(true), vec![(3, 2)], false),
+            (entry(9, 3), vec![], false),
+            (commit(9), vec![(9, 3)], true),
+        ] {
+            let (entries, is_known) = settle(&mut uncommitted, record);
+            let entries: Vec<_> = entries.iter().map(|it| (it.index.0, it.term.0)).collect();
+            assert_eq!((entries, is_known), (expected, is_committed));
+        }
+    }
 }

@@ -17,8 +17,8 @@ use crate::{
     types::LeaseId,
 };
 
-/// Returns the line for an entry, without a newline. `uncertain` marks an entry at the end of the
-/// log that may not have been committed.
+/// Returns the line for an entry, without a newline. `uncertain` marks an entry that may
+/// not have been committed.
 pub(super) fn line(entry: &Entry, is_committed: bool) -> Result<String, LocalDataError> {
     let mut line = json!({ "index": entry.index, "term": entry.term });
     if !is_committed {

@@ -14,8 +14,8 @@ use crate::{
   callboard log /var/lib/callboard | jq -c 'select(.keys[]? == \"/app/port\") | [.time, .user]'
 
 Each line is one entry in JSON, with its index, term, time, user, changed keys and request. The
-request has the v3 API's JSON format, with keys and values in base64. `uncertain` marks entries at
-the end that may not have been committed.")]
+request has the v3 API's JSON format, with keys and values in base64. `uncertain` marks entries
+that may not have been committed: those at the end, and those that a leader's snapshot replaced.")]
 pub struct LogArgs {
     /// The data directory of a member that is not running
     dir: PathBuf,
