@@ -1,8 +1,8 @@
 //! Snapshots, and the log of a stopped member.
 
-use std::fs;
+use std::{fs, os::unix::fs::FileTypeExt as _, process::Command, thread};
 
-use crate::harness::{Server, run};
+use crate::harness::{Server, command, run};
 
 #[test]
 fn a_snapshot_restores_a_multi_member_cluster() {
@@ -69,4 +69,29 @@ fn the_log_shows_who_changed_a_key() {
     assert_eq!(log.status, 0, "{}", log.stderr);
     let line = log.stdout.lines().find(|line| line.contains("/app/port")).expect("the change");
     assert!(line.contains(r#""request":{"put":{"key":"L2FwcC9wb3J0","value":"ODA="}}"#), "{line}");
+}
+
+#[test]
+fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
+    let server = Server::start(&[]);
+    assert_eq!(run(&server, &["put", "/app/port", "80"]).status, 0);
+    let save = |path: &str| {
+        let output = command(&server, &["snapshot", "save", path]).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    };
+    let pipe = server.folder().join("pipe");
+    assert!(Command::new("mkfifo").arg(&pipe).status().unwrap().success());
+    let path = pipe.clone();
+    let reader = thread::spawn(move || fs::read(path).unwrap());
+    save("pipe");
+    assert!(fs::metadata(pipe).unwrap().file_type().is_fifo());
+    for (number, bytes) in
+        [reader.join().unwrap(), save("-"), save("/dev/stdout")].iter().enumerate()
+    {
+        fs::write(server.folder().join("a.db"), bytes).unwrap();
+        let output =
+            run(&server, &["snapshot", "restore", "a.db", &format!("--data-dir={number}")]);
+        assert!(output.stderr.contains("restored revision 2 with 1 keys"), "{output:?}");
+    }
 }

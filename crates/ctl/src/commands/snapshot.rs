@@ -5,7 +5,10 @@ use std::{
     fs::{self, File, OpenOptions},
     io::{self, IsTerminal as _, Write as _},
     num::NonZeroU64,
-    os::unix::fs::OpenOptionsExt as _,
+    os::{
+        fd::AsFd as _,
+        unix::fs::{MetadataExt as _, OpenOptionsExt as _},
+    },
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -32,6 +35,7 @@ use crate::{
 #[derive(clap::Args, Debug)]
 #[command(after_help = "Examples:
   callboard snapshot save backup.db
+  callboard snapshot save - | gzip > backup.db.gz
   callboard snapshot status backup.db --write-out=table
   callboard snapshot restore backup.db --data-dir /var/lib/callboard")]
 pub struct SnapshotArgs {
@@ -44,7 +48,7 @@ enum SnapshotCommand {
     /// Save a snapshot of one endpoint to a file
     #[command(override_usage = "callboard snapshot save [OPTIONS] <FILE>")]
     Save {
-        /// The file to write
+        /// The file or pipe to write, or - for standard output
         #[arg(value_name = "FILE")]
         files: Vec<PathBuf>,
     },
@@ -129,7 +133,7 @@ fn check_exists(operation: &str, path: &Path) -> Result<(), CommandError> {
     Err(CommandError { explanation, ..CommandError::failure(message) })
 }
 
-/// Downloads a snapshot. The file gets its final name once it is completely on disk.
+/// Downloads a snapshot to a file, a pipe or standard output.
 async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), CommandError> {
     if client.endpoints().len() > 1 {
         let endpoints = client.endpoints().join(" ");
@@ -139,6 +143,69 @@ async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), Com
             .with_hint("a snapshot is taken from one member; choose it with --endpoints"));
     }
     let endpoint = client.current_endpoint().to_owned();
+    let stream = open_stream(path).map_err(|error| CommandError::io(path.display(), &error))?;
+    let is_file = stream.is_none();
+    match stream {
+        Some(stream) if stream.is_terminal() => {
+            return Err(CommandError::arguments("cannot write a snapshot to a terminal"));
+        }
+        Some(mut stream) => download(context, client, &mut stream, path).await?,
+        None => save_file(context, client, path).await?,
+    }
+    if is_corrupt(context, client, &endpoint).await {
+        context.note("warning: this member has a CORRUPT alarm, so its data may be wrong");
+    }
+    if is_file {
+        context.output.write(format!("Snapshot saved at {}\n", path.display()).as_bytes())?;
+    }
+    Ok(())
+}
+
+/// Opens standard output, a pipe or a device. Returns `None` for a path that can be replaced.
+fn open_stream(path: &Path) -> io::Result<Option<File>> {
+    let stdout = File::from(io::stdout().as_fd().try_clone_to_owned()?);
+    let identity = |file: &fs::Metadata| (file.dev(), file.ino());
+    match fs::metadata(path) {
+        _ if path == Path::new("-") => Ok(Some(stdout)),
+        // For example, `/dev/stdout` when that is redirected to a file.
+        Ok(file) if identity(&file) == identity(&stdout.metadata()?) => Ok(Some(stdout)),
+        Ok(file) if !file.is_file() && !file.is_dir() => {
+            OpenOptions::new().write(true).open(path).map(Some)
+        }
+        _ => Ok(None),
+    }
+}
+
+/// Writes a snapshot to `file`, which has the name `path`, and syncs it if it is a regular file.
+async fn download(
+    context: &Context,
+    client: &Client,
+    file: &mut File,
+    path: &Path,
+) -> Result<(), CommandError> {
+    let failed = |error: io::Error| CommandError::io(path.display(), &error);
+    let endpoint = client.current_endpoint();
+    client.wait_for_endpoint(context.global.command_timeout()).await?;
+    let mut responses = client.stream_from(endpoint, stream::iter([SnapshotRequest {}])).await?;
+    let progress = progress_bar();
+    let mut written = 0;
+    while let Some(response) =
+        responses.message().await.map_err(|status| client.failed(endpoint, &status))?
+    {
+        file.write_all(&response.blob).map_err(failed)?;
+        written += response.blob.len() as u64;
+        progress.set_length(written + response.remaining_bytes);
+        progress.set_position(written);
+    }
+    progress.finish_and_clear();
+    if file.metadata().map_err(failed)?.is_file() {
+        file.sync_all().map_err(failed)?;
+    }
+    Ok(())
+}
+
+/// Saves a snapshot in a file, which gets its final name once it is completely on disk.
+async fn save_file(context: &Context, client: &Client, path: &Path) -> Result<(), CommandError> {
     let mut partial = path.as_os_str().to_owned();
     partial.push(".part");
     let partial = PathBuf::from(partial);
@@ -151,25 +218,9 @@ async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), Com
         let error = failed(error);
         CommandError { explanation: Some(error.message), message, ..error }
     })?;
-    let result = async {
-        client.wait_for_endpoint(context.global.command_timeout()).await?;
-        let requests = stream::iter([SnapshotRequest {}]);
-        let mut responses = client.stream_from(&endpoint, requests).await?;
-        let progress = progress_bar();
-        let mut written = 0;
-        while let Some(response) =
-            responses.message().await.map_err(|status| client.failed(&endpoint, &status))?
-        {
-            file.write_all(&response.blob).map_err(failed)?;
-            written += response.blob.len() as u64;
-            progress.set_length(written + response.remaining_bytes);
-            progress.set_position(written);
-        }
-        progress.finish_and_clear();
-        file.sync_all().map_err(failed)?;
+    let result = download(context, client, &mut file, &partial).await.and_then(|()| {
         fs::rename(&partial, path).map_err(|error| CommandError::io(path.display(), &error))
-    };
-    let result: Result<(), CommandError> = result.await;
+    });
     if let Err(error) = result {
         _ = fs::remove_file(&partial);
         return Err(error);
@@ -178,11 +229,7 @@ async fn save(context: &Context, client: &Client, path: &Path) -> Result<(), Com
     let folder = File::open(folder.unwrap_or(Path::new(".")));
     folder
         .and_then(|folder| folder.sync_all())
-        .map_err(|error| CommandError::io(path.display(), &error))?;
-    if is_corrupt(context, client, &endpoint).await {
-        context.note("warning: this member has a CORRUPT alarm, so its data may be wrong");
-    }
-    context.output.write(format!("Snapshot saved at {}\n", path.display()).as_bytes())
+        .map_err(|error| CommandError::io(path.display(), &error))
 }
 
 /// Whether the member at `endpoint` reports a `CORRUPT` alarm for itself.
