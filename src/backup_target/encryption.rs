@@ -195,12 +195,8 @@ struct EncryptedTarget {
 }
 
 impl BackupTarget for EncryptedTarget {
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         self.inner.list(prefix, after)
-    }
-
-    fn exists(&mut self, name: &str) -> io::Result<bool> {
-        self.inner.exists(name)
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
@@ -339,8 +335,9 @@ mod tests {
     struct Memory(Arc<Mutex<BTreeMap<String, Vec<u8>>>>);
 
     impl BackupTarget for Memory {
-        fn list(&mut self, _: &str, _: &str) -> io::Result<Vec<String>> {
-            Ok(self.0.lock().unwrap().keys().cloned().collect())
+        fn list(&mut self, _: &str, _: &str) -> io::Result<Vec<(String, u64)>> {
+            let files = self.0.lock().unwrap();
+            Ok(files.iter().map(|(name, file)| (name.clone(), file.len() as u64)).collect())
         }
 
         fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {

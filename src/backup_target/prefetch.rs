@@ -65,7 +65,7 @@ impl BackupTarget for PrefetchingTarget {
         }
     }
 
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         self.inner.list(prefix, after)
     }
 
@@ -96,7 +96,7 @@ mod tests {
             Ok(Box::new(io::Cursor::new(name.to_owned())))
         }
 
-        fn list(&mut self, _: &str, _: &str) -> io::Result<Vec<String>> {
+        fn list(&mut self, _: &str, _: &str) -> io::Result<Vec<(String, u64)>> {
             Err(io::ErrorKind::Unsupported.into())
         }
 

@@ -123,7 +123,7 @@ fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<Amaz
 }
 
 impl BackupTarget for Bucket {
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         self.find_credentials()?;
         // Object keys contain the prefix in this percent-encoded form.
         let mut root = ObjectPath::from(self.prefix.as_str()).to_string();
@@ -138,9 +138,10 @@ impl BackupTarget for Bucket {
             let page = self.store.list_paginated(start.as_deref(), options.clone());
             let page = self.runtime.block_on(page).map_err(redact_s3_error)?;
             let listed = page.result.objects.iter();
-            let listed = listed.filter_map(|file| file.location.as_ref().strip_prefix(&root));
-            let listed = listed.filter(|name| name.starts_with(prefix) && *name > after);
-            names.extend(listed.map(str::to_owned));
+            let listed = listed.filter_map(|file| {
+                Some((file.location.as_ref().strip_prefix(&root)?.to_owned(), file.size))
+            });
+            names.extend(listed.filter(|(name, _)| name.starts_with(prefix) && **name > *after));
             options.page_token = page.page_token.filter(|token| !token.is_empty());
             if options.page_token.is_none() {
                 return Ok(names);

@@ -5,6 +5,7 @@
 mod arguments;
 mod error;
 mod member;
+mod point;
 mod prefix;
 mod progress;
 mod scratch;
@@ -18,12 +19,12 @@ use clap::ArgMatches;
 use prost::Message as _;
 
 pub(super) use self::arguments::{after_client_options, command};
-use self::{error::CommandError, scratch::Scratch, source::Source};
+use self::{error::CommandError, point::format_time, scratch::Scratch, source::Source};
 use super::{StdStreams, cert::in_one_line, local_data::StoredData};
 use crate::{
     actors::background,
     config::ExitStatus,
-    storage::backup::{BackupError, FileName, RestorePoint, Restored, catalog::format_time},
+    storage::backup::{FileName, RestorePoint, Restored},
 };
 
 /// Runs a client command and returns its exit status.
@@ -99,33 +100,52 @@ fn verify(
     }
     let (point, scratch) = (arguments::restore_point(args)?, Scratch::create(scratch_dir)?);
     let mut source = source.with_progress();
-    let catalog = source.catalog()?;
-    let full = catalog.find(point)?.full;
+    let full = point::resolve(&source.catalog()?, point)?.0.full;
     source.verify(&full, scratch.path())?;
-    let restored = source.restore(point, scratch.path())?;
-    drop(source);
+    let (restored, warning) = restore(source, point, &scratch)?;
     streams.print(&format!("{} can be restored\n", describe(&restored)));
+    if let Some(warning) = warning {
+        return Err(CommandError::Shortfall(warning));
+    }
     if point != RestorePoint::Latest {
         return Ok(0);
     }
-    catalog.check_complete()?;
     let (cluster, revision) = (full.cluster.to_string(), restored.state.revision.to_string());
     Ok(run_client(vec!["backup-compare".into(), cluster.into(), revision.into()]))
 }
 
+/// Returns the state at `point`, or an earlier state and a warning that says so.
 fn restore(
+    mut source: Source,
+    point: RestorePoint,
+    scratch: &Scratch,
+) -> Result<(Restored, Option<String>), CommandError> {
+    let (_, warning) = point::resolve(&source.catalog()?, point)?;
+    let restored = source.restore(point, scratch.path())?;
+    let found = restored.state.revision;
+    let warning = match point {
+        RestorePoint::Revision(wanted) if wanted != found => Some(format!(
+            "revision {wanted} cannot be restored: one log entry takes the cluster from revision \
+             {found} past it"
+        )),
+        _ => warning,
+    };
+    Ok((restored, warning))
+}
+
+/// Restores the selected point, and prints any warning. Also returns whether there was one.
+fn restore_selected(
     source: Source,
     args: &ArgMatches,
     streams: &mut StdStreams<'_>,
-) -> Result<(Restored, Scratch), CommandError> {
+) -> Result<(Restored, Scratch, bool), CommandError> {
     let point = arguments::restore_point(args)?;
-    if point == RestorePoint::Latest
-        && let Err(error @ BackupError::Incomplete(_)) = source.catalog()?.check_complete()
-    {
-        streams.print_error(format_args!("warning: {error}"));
-    }
     let scratch = Scratch::create(args.get_one("scratch-dir"))?;
-    Ok((source.with_progress().restore(point, scratch.path())?, scratch))
+    let (restored, warning) = restore(source.with_progress(), point, &scratch)?;
+    if let Some(warning) = &warning {
+        streams.print_error(format_args!("warning: {warning}"));
+    }
+    Ok((restored, scratch, warning.is_some()))
 }
 
 fn restore_member(
@@ -134,7 +154,7 @@ fn restore_member(
     streams: &mut StdStreams<'_>,
 ) -> Result<u8, CommandError> {
     let members = member::initial_members(args)?; // before the download, which can take long
-    let (restored, _) = restore(source, args, streams)?;
+    let (restored, ..) = restore_selected(source, args, streams)?;
     let found = describe(&restored);
     let summary = member::write_data_dir(args, members, restored)?;
     streams.print(&format!("{found}\n{summary}"));
@@ -149,7 +169,7 @@ fn restore_prefix(
     streams: &mut StdStreams<'_>,
     run_client: ClientRunner<'_>,
 ) -> Result<u8, CommandError> {
-    let (restored, scratch) = restore(source, args, streams)?;
+    let (restored, scratch, is_earlier) = restore_selected(source, args, streams)?;
     let prefix = if prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") };
     let contents = prefix::contents(&restored.state, prefix.as_bytes());
     if !contents.leased.is_empty() {
@@ -166,6 +186,9 @@ fn restore_prefix(
     let mut command = vec!["backup-restore-prefix".into(), path.into()];
     let flags = ["yes", "dry-run"].into_iter().filter(|flag| args.get_flag(flag));
     command.extend(flags.map(|flag| format!("--{flag}").into()));
+    if is_earlier && !args.get_flag("accept-earlier") {
+        command.push("--unconfirmed-earlier".into());
+    }
     command.extend(args.get_many::<OsString>("client").into_iter().flatten().cloned());
     Ok(run_client(command))
 }

@@ -202,6 +202,46 @@ fn missing_log_file_fails_verification() {
 }
 
 #[test]
+fn restore_point_that_the_backup_does_not_reach_needs_confirmation() {
+    let dir = tempfile::tempdir().unwrap();
+    let target = dir.path().join("backup").display().to_string();
+    let mut server = Server::start(&[&format!("--backup-to={target}"), "--backup-interval=100ms"]);
+    wait_for_any(&target);
+    for revision in 2..=4 {
+        put(&server, &format!("app/{revision}"), "x");
+        wait_for(&target, &[], revision);
+    }
+    server.terminate();
+    let live = Server::start(&[]);
+    put(&live, "app/live", "x");
+    let from = format!("--from={target}");
+    let fails_with = |args: &[&str], expected: &str| {
+        let output = backup(args, &[]);
+        assert!(!output.status.success() && text(&output).contains(expected), "{}", text(&output));
+    };
+    let restore = ["restore", &from, "--time=0s", "--only=/app/", "--yes", &endpoint(&live)];
+    fails_with(&restore, "is after the end of the backup, revision 4");
+
+    // Cut the log files of revision 3 short.
+    let cluster = std::fs::read_dir(&target).unwrap().next().unwrap().unwrap().path();
+    for path in std::fs::read_dir(cluster).unwrap().map(|file| file.unwrap().path()) {
+        let name = path.file_name().unwrap().to_str().unwrap();
+        if name.split('-').nth(3) == Some("3") && path.extension() == Some("log".as_ref()) {
+            let bytes = std::fs::read(&path).unwrap();
+            std::fs::write(&path, &bytes[..bytes.len() - 1]).unwrap();
+        }
+    }
+    let gap = "the changes after revision 2 of ";
+    assert!(succeed(&["list", &from]).contains(&format!("  gap: {gap}")));
+    fails_with(&["verify", &from, "--time=0s"], gap);
+    fails_with(&restore, gap);
+    fails_with(&["restore", &from, "--only=/app/", "--yes", &endpoint(&live)], "--accept-earlier");
+    assert_eq!(get(&live, "app/live"), "x");
+    assert!(succeed(&[&restore[..], &["--accept-earlier"]].concat()).contains(gap));
+    assert!(get(&live, "app/2") == "x" && get(&live, "app/live").contains("no such key"));
+}
+
+#[test]
 fn changing_the_key_starts_a_new_full_backup() {
     let dir = tempfile::tempdir().unwrap();
     let path = |name: &str| dir.path().join(name).display().to_string();

@@ -101,9 +101,15 @@ impl JobRunner {
         Listing::read(&mut *self.target, self.cluster, from)
     }
 
+    /// Lists a file and its markers.
+    fn list_file(&mut self, file: &FileName) -> Result<Vec<(String, u64)>, BackupError> {
+        let name = file.to_string();
+        self.target.list(&name, "").map_err(BackupError::of(&name))
+    }
+
     fn probe(&mut self, files: &[FileName]) -> Result<bool, BackupError> {
-        for name in files.iter().map(FileName::to_string) {
-            if !self.target.exists(&name).map_err(BackupError::of(&name))? {
+        for file in files {
+            if Listing::new(self.list_file(file)?).catalog.files.is_empty() {
                 return Ok(false);
             }
         }
@@ -158,20 +164,25 @@ impl JobRunner {
         let Some(before) = catalog.chains.iter().nth_back(1) else { return Ok(()) };
         let intervals = (self.full_interval.as_nanos() as u64).saturating_mul(2);
         let now = now.min(UnixNanos(before.full.time.0.saturating_add(intervals)));
-        for name in self.retention.expired(&catalog, now) {
-            let own_markers = [name.verified_marker(), name.conflict_marker()];
-            let own_markers = own_markers.into_iter().filter(|marker| markers.contains(marker));
-            for file in own_markers.chain([name.to_string()]) {
-                self.target.delete(&file).map_err(BackupError::of(&file))?;
-            }
+        let expired = self.retention.expired(&catalog, now);
+        // This includes what is left of files that were lost. Markers go first, so that an
+        // interruption does not make an expired file look lost.
+        let is_obsolete = |file: FileName| {
+            let is_lost = catalog.files.binary_search(&file).is_err();
+            expired.binary_search(&file).is_ok() || (is_lost && Some(&file) < expired.last())
+        };
+        let markers =
+            markers.into_iter().filter(|name| FileName::of_marker(name).is_some_and(is_obsolete));
+        for name in markers.chain(expired.iter().map(FileName::to_string)) {
+            self.target.delete(&name).map_err(BackupError::of(&name))?;
         }
         Ok(())
     }
 
     /// Uploads a file and reads it back, because a target may acknowledge data that it has not
-    /// stored. Deletes the file if it differs.
-    fn put(&mut self, name: &FileName, content: impl Read) -> Result<(), BackupError> {
-        let name = name.to_string();
+    /// stored. Deletes the file if it differs, and otherwise records its size.
+    fn put(&mut self, file: &FileName, content: impl Read) -> Result<(), BackupError> {
+        let name = file.to_string();
         let mut content = ChecksumReader { content, sum: Checksum::default() };
         let stored = self.target.put(&name, &mut content);
         self.sent_bytes.inc_by(content.sum.len);
@@ -180,7 +191,10 @@ impl JobRunner {
         if let Err(BackupError::Corrupt(..)) = compared {
             _ = self.target.delete(&name); // the mismatch is the more useful error
         }
-        compared
+        compared?;
+        // The stored size includes the overhead of encryption.
+        let listed = self.list_file(file)?.into_iter().find(|(listed, _)| *listed == name);
+        listed.map_or(Ok(()), |(_, bytes)| self.mark(&file.size_marker(bytes)))
     }
 
     fn read_back(&mut self, name: &str, expected: Checksum) -> io::Result<()> {

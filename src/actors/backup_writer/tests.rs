@@ -156,7 +156,8 @@ fn new_leader_verifies_an_unverified_full_backup() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1));
     let (full, mut dir) = (backup.catalog().files[0], backup.open());
-    dir.put(&full.to_string(), &mut &b"corrupt"[..]).unwrap();
+    let (_, bytes) = dir.list(&full.to_string(), "").unwrap().into_iter().min().unwrap();
+    dir.put(&full.to_string(), &mut &vec![0; bytes as usize][..]).unwrap();
     backup.change_leader();
     assert!(backup.commit(1, 2), "a verified backup is not read again");
     dir.delete(&full.verified_marker()).unwrap();

@@ -100,6 +100,9 @@ pub(in crate::cli) fn command() -> Command {
         )
         .arg(prefix_flag("yes").short('y').help("With --only, do not prompt for confirmation"))
         .arg(prefix_flag("dry-run").help("With --only, show the differences without applying them"))
+        .arg(prefix_flag("accept-earlier").help(
+            "With --only, accept an earlier state if the backup does not reach the restore point",
+        ))
         // Version 0.1.0 accepts client options only after `--`.
         .arg(
             Arg::new("client")

@@ -15,6 +15,10 @@ pub(super) enum CommandError {
     NoBackupOfCluster(String, ClusterId),
     #[error("{0} has no keys to restore in {1}")]
     NoKeys(String, String),
+    #[error("{0} is outside the backup's range ({1})")]
+    OutOfRange(String, String),
+    #[error("{0}")]
+    Shortfall(String),
     #[error("--{0}: {1}")]
     InvalidFlag(&'static str, String),
     #[error("cannot create a temporary directory in {0}: {1}; choose another with --scratch-dir")]

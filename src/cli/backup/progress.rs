@@ -91,7 +91,7 @@ impl BackupTarget for ProgressTarget {
         self.inner.prefetch(names);
     }
 
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         self.inner.list(prefix, after)
     }
 

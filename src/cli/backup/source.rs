@@ -4,13 +4,16 @@ use std::{collections::BTreeMap, ffi::OsString, fmt::Write as _, path::Path, syn
 
 use clap::ArgMatches;
 
-use super::{error::CommandError, progress::ProgressTarget};
+use super::{
+    error::CommandError,
+    point::{self, format_time},
+    progress::ProgressTarget,
+};
 use crate::{
     backup_target::{BackupKey, Destination, Encryption, Keyring},
     storage::{
         backup::{
-            BackupError, BackupTarget, Catalog, FileName, RestorePoint, Restored,
-            catalog::format_time,
+            BackupError, BackupTarget, Catalog, FileName, Listing, RestorePoint, Restored,
             check_key,
             restore::{restore, verify_full_backup},
         },
@@ -67,7 +70,7 @@ impl Source {
         let own = own.and_then(|name| FileName::parse(name)).map(|name| name.cluster);
         let cluster = own.or(args.get_one::<ClusterId>("cluster").copied());
         let prefix = cluster.map(|cluster| format!("{:016x}/", cluster.0)).unwrap_or_default();
-        let catalogs = Catalog::by_cluster(stored.list(&prefix, "").map_err(failed)?);
+        let catalogs = Listing::by_cluster(stored.list(&prefix, "").map_err(failed)?);
         if catalogs.is_empty() {
             return Err(match cluster {
                 Some(cluster) => CommandError::NoBackupOfCluster(location, cluster),
@@ -109,14 +112,22 @@ impl Source {
         Ok(restore(&mut *self.target, &catalog, point, &self.disk, scratch)?)
     }
 
-    /// Lists the restore points under the keys that they need. Fails if keys were given that open
-    /// none of them.
+    /// Lists the restore points under the keys that they need, and the gaps between them. Fails if
+    /// keys were given that open none of them.
     pub(super) fn describe(&mut self) -> Result<String, CommandError> {
         let (mut text, mut key_error, mut is_any_readable) = (String::new(), None, false);
         for (cluster, catalog) in &self.catalogs {
             _ = writeln!(text, "cluster {cluster:x}");
             let mut heading = (Encryption::None, "");
+            let ranges = catalog.ranges();
             for chain in &catalog.chains {
+                if let Some([(_, end), (next, _)]) =
+                    ranges.windows(2).find(|pair| pair[1].0 == chain.full)
+                    && end.revision.next() < next.revision
+                {
+                    let (first, last) = (end.revision.next(), next.revision.0 - 1);
+                    _ = writeln!(text, "  gap: revisions {first} to {last} are missing or expired");
+                }
                 let (full, end, name) = (&chain.full, chain.end(), chain.full.to_string());
                 let encryption = Encryption::of(&mut *self.stored, &name);
                 let encryption = encryption.map_err(BackupError::of(&name))?;
@@ -141,6 +152,11 @@ impl Source {
                 } else {
                     writeln!(text, "  {from} to {to}  revisions {first} to {last}")
                 };
+            }
+            match point::resolve(catalog, RestorePoint::Latest) {
+                Ok((_, None)) => {}
+                Ok((_, Some(warning))) => _ = writeln!(text, "  gap: {warning}"),
+                Err(_) => text += "  gap: there are log files, but no full backup\n",
             }
         }
         match key_error {

@@ -18,6 +18,8 @@ const LOG: &[u8] = b"callboard backup 1, log\n";
 /// The first line of an encrypted file.
 pub const ENCRYPTED: &[u8] = b"callboard encrypted 1\n";
 const HASH_LEN: usize = 32;
+/// A lower bound for the size of a valid file.
+pub const FILE_BYTES_MIN: u64 = (LOG.len() + HASH_LEN) as u64;
 /// The maximum size of an encoded entry. Proposals are much smaller, so a larger one indicates
 /// corruption that the checksum missed.
 const ENTRY_BYTES_MAX: usize = 1 << 30;

@@ -1,9 +1,9 @@
 //! Determines from file names alone which files are needed to reach a restore point.
 
-use std::{collections::BTreeMap, fmt};
-
 use super::{BackupError, FileName};
-use crate::types::{ClusterId, Index, Revision, UnixNanos};
+use crate::types::{Revision, UnixNanos};
+
+const NANOS_PER_SECOND: u64 = 1_000_000_000;
 
 /// The point in a cluster's history to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -17,14 +17,13 @@ pub enum RestorePoint {
     Time(UnixNanos),
 }
 
-impl fmt::Display for RestorePoint {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match self {
-            RestorePoint::Latest => f.write_str("the latest restore point"),
-            RestorePoint::Revision(revision) => write!(f, "revision {revision}"),
-            RestorePoint::Time(time) => f.write_str(&format_time(*time)),
-        }
-    }
+/// Why the state that a backup can restore may be earlier than the requested one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Shortfall {
+    /// Changes up to this file were written, but a missing file makes them unusable.
+    Gap(FileName),
+    /// The requested time is after the end of the backup, which may lack changes made in between.
+    AfterEnd,
 }
 
 /// The backup files of one cluster.
@@ -34,6 +33,8 @@ pub struct Catalog {
     pub chains: Vec<Chain>,
     /// All files, sorted.
     pub files: Vec<FileName>,
+    /// The last file that is known to have been written, even if it is missing.
+    pub last_written: Option<FileName>,
 }
 
 /// A full backup and the contiguous log that follows it.
@@ -57,7 +58,7 @@ impl Chain {
     }
 
     /// Returns whether this chain covers `point`. If `is_newest` is set, the backup has nothing
-    /// later, so the chain's final state also applies to all later times.
+    /// later to restore, so the chain's final state is the closest one to all later times.
     fn reaches(&self, point: RestorePoint, is_newest: bool) -> bool {
         match point {
             RestorePoint::Latest => is_newest,
@@ -72,15 +73,6 @@ impl Chain {
 }
 
 impl Catalog {
-    /// Groups backup files by cluster. Ignores names that are not backup files.
-    pub fn by_cluster(names: impl IntoIterator<Item = String>) -> BTreeMap<ClusterId, Catalog> {
-        let mut files: BTreeMap<ClusterId, Vec<FileName>> = BTreeMap::new();
-        for name in names.into_iter().filter_map(|name| FileName::parse(&name)) {
-            files.entry(name.cluster).or_default().push(name);
-        }
-        files.into_iter().map(|(cluster, files)| (cluster, Catalog::new(files))).collect()
-    }
-
     /// Builds the chains from the files of one cluster.
     pub fn new(mut files: Vec<FileName>) -> Catalog {
         files.sort_unstable();
@@ -88,7 +80,7 @@ impl Catalog {
         logs.sort_by_key(|name| name.first);
         let fulls = files.iter().filter(|name| name.is_full());
         let chains = fulls.map(|full| Chain { full: *full, logs: logs_after(&logs, full) });
-        Catalog { chains: chains.collect(), files }
+        Catalog { chains: chains.collect(), last_written: files.last().copied(), files }
     }
 
     /// Returns the chains that cover `point`, starting with the cheapest to restore.
@@ -98,50 +90,45 @@ impl Catalog {
         chains.filter(move |chain| chain.reaches(point, Some(chain.end().position()) == newest))
     }
 
-    /// Returns the chain from which `point` is cheapest to restore.
-    pub fn find(&self, point: RestorePoint) -> Result<&Chain, BackupError> {
+    /// Resolves a restore point. Returns the chain from which it is cheapest to restore, and the
+    /// reason if that chain may end before the point.
+    pub fn resolve(&self, point: RestorePoint) -> Result<(&Chain, Option<Shortfall>), BackupError> {
+        if self.chains.is_empty() {
+            return Err(BackupError::Missing(String::new()));
+        }
         // Times are displayed in whole seconds, and the time displayed for a full backup must
         // select it.
-        let has_displayed_time = |chain: &&Chain| match point {
-            RestorePoint::Time(time) => format_time(time) == format_time(chain.full.time),
-            _ => false,
+        let has_displayed_time = |chain: &&Chain| {
+            let second = chain.full.time.0 / NANOS_PER_SECOND;
+            matches!(point, RestorePoint::Time(time) if time.0 / NANOS_PER_SECOND == second)
         };
         let found =
             self.chains_to(point).next().or_else(|| self.chains.iter().find(has_displayed_time));
-        found.ok_or_else(|| {
-            if self.chains.is_empty() {
-                BackupError::Missing(String::new())
-            } else {
-                BackupError::OutOfRange { point: point.to_string(), ranges: self.ranges(point) }
+        let chain = found.ok_or(BackupError::OutOfRange)?;
+        let end = chain.end();
+        let gap = self.last_written.filter(|last| last.position() > end.position());
+        let shortfall = match point {
+            RestorePoint::Latest => gap.map(Shortfall::Gap),
+            RestorePoint::Time(time) if time > end.time => {
+                Some(gap.map_or(Shortfall::AfterEnd, Shortfall::Gap))
             }
-        })
-    }
-
-    /// Fails if there are log files beyond the latest restore point.
-    pub fn check_complete(&self) -> Result<(), BackupError> {
-        let restorable = self.find(RestorePoint::Latest)?.end();
-        match self.files.last().filter(|last| last.position() > restorable.position()) {
-            Some(last) => Err(BackupError::Incomplete(last.revision)),
-            None => Ok(()),
-        }
-    }
-
-    /// Describes the restorable ranges, as times or revisions to match `point`.
-    fn ranges(&self, point: RestorePoint) -> String {
-        let describe = |name: &FileName| match point {
-            RestorePoint::Time(_) => format_time(name.time),
-            _ => name.revision.to_string(),
+            RestorePoint::Time(_) | RestorePoint::Revision(_) => None,
         };
-        let mut ranges: Vec<String> = Vec::new();
-        let mut end = (0, Index(0));
+        Ok((chain, shortfall))
+    }
+
+    /// Returns the first and the last file of each range that can be restored without a gap.
+    pub fn ranges(&self) -> Vec<(FileName, FileName)> {
+        let mut ranges: Vec<(FileName, FileName)> = Vec::new();
         for chain in &self.chains {
-            // A chain that the previous one already reaches adds nothing.
-            if chain.full.position() > end {
-                ranges.push(format!("{} to {}", describe(&chain.full), describe(chain.end())));
+            match ranges.last_mut() {
+                Some((_, end)) if chain.full.position() <= end.position() => {
+                    *end = *chain.end().max(end);
+                }
+                _ => ranges.push((chain.full, *chain.end())),
             }
-            end = end.max(chain.end().position());
         }
-        ranges.join(", ")
+        ranges
     }
 }
 
@@ -163,17 +150,10 @@ fn logs_after(logs: &[&FileName], full: &FileName) -> Vec<FileName> {
     }
 }
 
-/// Formats a time in UTC, in whole seconds.
-pub fn format_time(time: UnixNanos) -> String {
-    let time = i64::try_from(time.0).unwrap_or(i64::MAX);
-    let time = jiff::Timestamp::from_nanosecond(time.into()).unwrap_or_default();
-    time.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::types::Term;
+    use crate::types::{ClusterId, Index, Term};
 
     /// Builds a file name: `3` is a full backup at index 3, `4-6` a log file. The revision and the
     /// time in seconds equal the last index.
@@ -226,32 +206,47 @@ mod tests {
     fn full_backup_is_found_by_its_displayed_time() {
         let backup = FileName { time: UnixNanos(3_500_000_000), ..file("3") };
         let catalog = Catalog::new(vec![backup, file("20")]);
-        assert_eq!(
-            catalog.find(RestorePoint::Time(UnixNanos(3_000_000_000))).unwrap().full,
-            backup
-        );
-        assert!(catalog.find(RestorePoint::Time(UnixNanos(2_999_000_000))).is_err());
+        let resolve = |nanos| catalog.resolve(RestorePoint::Time(UnixNanos(nanos)));
+        assert_eq!(resolve(3_000_000_000).unwrap().0.full, backup);
+        assert!(resolve(2_999_000_000).is_err());
     }
 
     #[test]
-    fn restore_uses_the_latest_preceding_full_backup() {
-        let catalog = catalog("3 4-6 6 7-9 20 21-30");
-        let find = |point| catalog.find(point).map(|chain| chain.full.last.0);
-        let seconds = |seconds: u64| RestorePoint::Time(UnixNanos(seconds * 1_000_000_000));
-        assert_eq!(find(RestorePoint::Latest).unwrap(), 20);
-        for (number, expected) in [(3, 3), (5, 3), (6, 6), (9, 6), (20, 20), (30, 20)] {
-            assert_eq!(find(RestorePoint::Revision(Revision(number))).unwrap(), expected);
-            assert_eq!(find(seconds(number)).unwrap(), expected);
+    fn restore_points_resolve_to_a_chain_and_a_shortfall() {
+        let revision = |number| RestorePoint::Revision(Revision(number));
+        let seconds = |seconds: u64| RestorePoint::Time(UnixNanos(seconds * NANOS_PER_SECOND));
+        let (whole, holed) = ("3 4-6 6 7-9 20 21-30", "3 4-6 8-9");
+        let gap = Some(Shortfall::Gap(file("8-9")));
+        for (files, point, expected) in [
+            (whole, RestorePoint::Latest, Some((20, None))),
+            (whole, revision(2), None),
+            (whole, revision(5), Some((3, None))),
+            (whole, revision(6), Some((6, None))),
+            (whole, revision(12), None),
+            (whole, revision(30), Some((20, None))),
+            (whole, revision(31), None),
+            (whole, seconds(2), None),
+            (whole, seconds(5), Some((3, None))),
+            (whole, seconds(9), Some((6, None))),
+            (whole, seconds(12), None),
+            (whole, seconds(30), Some((20, None))),
+            (whole, seconds(31), Some((20, Some(Shortfall::AfterEnd)))),
+            (holed, RestorePoint::Latest, Some((3, gap))),
+            (holed, revision(6), Some((3, None))),
+            (holed, revision(9), None),
+            (holed, seconds(6), Some((3, None))),
+            (holed, seconds(7), Some((3, gap))),
+            (holed, seconds(1000), Some((3, gap))),
+            ("", RestorePoint::Latest, None),
+        ] {
+            let catalog = catalog(files);
+            let resolved = catalog.resolve(point).ok();
+            let resolved = resolved.map(|(chain, shortfall)| (chain.full.last.0, shortfall));
+            assert_eq!(resolved, expected, "{point:?} in {files}");
         }
-        let error = find(RestorePoint::Revision(Revision(12))).unwrap_err().to_string();
-        assert_eq!(error, "revision 12 is outside the backup's range (3 to 9, 20 to 30)");
-        assert_eq!(find(seconds(1000)).unwrap(), 20, "nothing has changed since");
-        let error = find(seconds(12)).unwrap_err().to_string();
-        assert!(error.starts_with("1970-01-01T00:00:12Z is outside"), "{error}");
-        assert!(error.ends_with("1970-01-01T00:00:20Z to 1970-01-01T00:00:30Z)"), "{error}");
-        assert!(matches!(
-            Catalog::default().find(RestorePoint::Latest),
-            Err(BackupError::Missing(_))
-        ));
+        assert_eq!(
+            catalog(whole).ranges(),
+            [(file("3"), file("7-9")), (file("20"), file("21-30"))]
+        );
     }
 }

@@ -6,7 +6,7 @@ use std::{
     sync::Arc,
 };
 
-use super::BackupTarget;
+use super::{BackupTarget, FileName};
 use crate::{
     storage::disk::{Disk, DiskError, DiskFile},
     types::MemberId,
@@ -64,7 +64,7 @@ impl DirectoryTarget {
 }
 
 impl BackupTarget for DirectoryTarget {
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         if !self.disk.exists(&self.root).map_err(to_io)? {
             return Ok(Vec::new());
         }
@@ -80,11 +80,18 @@ impl BackupTarget for DirectoryTarget {
             names.extend(files.map(|file| format!("{dir}/{file}")));
         }
         names.retain(|name| name.starts_with(prefix) && name.as_str() > after);
-        Ok(names)
-    }
-
-    fn exists(&mut self, name: &str) -> io::Result<bool> {
-        self.disk.exists(&self.root.join(name)).map_err(to_io)
+        let mut files = Vec::new();
+        for name in names {
+            match self.disk.open_read_only(&self.root.join(&name)).and_then(|file| file.len()) {
+                Ok(bytes) => files.push((name, bytes)),
+                // It has expired since it was listed.
+                Err(error) if error.source.kind() == io::ErrorKind::NotFound => {}
+                // Only the size of a backup file matters, and other entries may be unreadable.
+                Err(_) if FileName::parse(&name).is_none() => files.push((name, 0)),
+                Err(error) => return Err(to_io(error)),
+            }
+        }
+        Ok(files)
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {

@@ -21,7 +21,7 @@ pub mod retention;
 use std::io::{self, Read};
 
 pub use self::{
-    catalog::{Catalog, Chain, RestorePoint},
+    catalog::{Catalog, Chain, RestorePoint, Shortfall},
     directory::{DirectoryTarget, FileReader},
     listing::Listing,
     name::FileName,
@@ -34,14 +34,9 @@ use crate::types::{Index, Revision};
 
 /// A backup destination: a directory or a bucket. File names have the form `CLUSTER/FILE`.
 pub trait BackupTarget: Send {
-    /// Returns the names of the complete files that begin with `prefix` and sort after `after`, in
-    /// any order.
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>>;
-
-    /// Returns whether a file exists.
-    fn exists(&mut self, name: &str) -> io::Result<bool> {
-        Ok(self.list(name, "")?.iter().any(|listed| listed == name))
-    }
+    /// Returns the name and the stored size of each complete file whose name begins with `prefix`
+    /// and sorts after `after`, in any order.
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>>;
 
     /// Stores a file atomically and durably. Reads `content` to the end.
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()>;
@@ -92,19 +87,8 @@ pub enum BackupError {
     #[error("found backups of several clusters; select one with --cluster: {0}")]
     Ambiguous(String),
     /// The backup does not cover the restore point.
-    #[error("{point} is outside the backup's range ({ranges})")]
-    OutOfRange {
-        /// The requested restore point.
-        point: String,
-        /// The ranges that can be restored.
-        ranges: String,
-    },
-    /// There are log files up to this revision that no full backup leads to.
-    #[error(
-        "the latest changes, up to revision {0}, cannot be restored: a file is missing, or a full \
-         backup is still in progress"
-    )]
-    Incomplete(Revision),
+    #[error("the restore point is outside the backup's range")]
+    OutOfRange,
     /// The log files are inconsistent.
     #[error("entry {index} of {name} does not follow the previous entry")]
     Gap {

@@ -75,6 +75,16 @@ impl FileName {
         format!("{self}.verified")
     }
 
+    /// Returns the name of the empty marker file that records the size of this file as stored.
+    pub fn size_marker(&self, bytes: u64) -> String {
+        format!("{self}.size-{bytes}")
+    }
+
+    /// Returns the file that a name refers to, which may be the name of one of its markers.
+    pub fn of_marker(name: &str) -> Option<FileName> {
+        FileName::parse(name).or_else(|| FileName::parse(name.rsplit_once('.')?.0))
+    }
+
     /// Returns the name of the empty marker file that records that a cluster with a different
     /// history tried to continue the backup after this file.
     pub fn conflict_marker(&self) -> String {

@@ -44,7 +44,7 @@ pub fn restore(
     disk: &Arc<dyn Disk>,
     scratch: &Path,
 ) -> Result<Restored, BackupError> {
-    let best = catalog.find(point)?;
+    let (best, _) = catalog.resolve(point)?;
     let mut earlier = catalog.chains_to(point).skip(1).filter(|chain| chain.leads_to(&best.full));
     let mut chain = best;
     let (state, meta) = loop {

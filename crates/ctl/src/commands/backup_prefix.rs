@@ -73,6 +73,9 @@ pub struct BackupPrefixArgs {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// The contents may predate the requested restore point, and the user has not accepted that
+    #[arg(long)]
+    unconfirmed_earlier: bool,
 }
 
 /// Runs the command. As with `apply`, exit status 2 means that a dry run found differences.
@@ -119,10 +122,16 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
         (keys, count) => format!("{keys}; empty directories: {count}"),
     };
     if args.dry_run {
-        context.note(summary);
+        context.note(format_args!("dry run: would write these changes ({summary})"));
         return Ok(true);
     }
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
+    let question = "These keys may be older than the requested restore point. Use them anyway?";
+    if args.unconfirmed_earlier && !(is_interactive && !args.yes && context.ask(question)?) {
+        let message = "nothing was restored: the backup does not reach the restore point";
+        return Err(CommandError::failure(message)
+            .with_hint("--accept-earlier restores the earlier state that is shown above"));
+    }
     if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
         return Err(CommandError::failure("nothing was restored"));
     }

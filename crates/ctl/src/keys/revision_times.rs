@@ -76,7 +76,12 @@ impl RevisionOrTime {
         Ok(RevisionOrTime::Time(time.timestamp()))
     }
 
-    /// Returns the latest revision at or before this point.
+    /// Whether this is a time that has not come yet.
+    pub fn is_future(self) -> bool {
+        matches!(self, RevisionOrTime::Time(time) if time > Timestamp::now())
+    }
+
+    /// Returns the latest revision at or before this point, and reports which one a time selects.
     pub async fn revision(self, context: &Context) -> Result<i64, CommandError> {
         let time = match self {
             RevisionOrTime::Revision(revision) => return Ok(revision),
@@ -95,16 +100,41 @@ impl RevisionOrTime {
             }
             found => found?,
         };
-        let found = found.revisions.first().map(|found| found.revision);
-        found.ok_or_else(|| {
-            CommandError::failure(format!("there is no revision at or before {time}"))
-        })
+        let shown = format_time(time);
+        // A snapshot has no timestamps, so its changes may have been made after `time`.
+        let Some(found) = found.revisions.first().filter(|found| found.time != 0) else {
+            let error =
+                CommandError::failure(format!("no change is recorded at or before {shown}"));
+            return Err(error.with_hint("specify a revision; `callboard history` lists them"));
+        };
+        let revision = found.revision;
+        if self.is_future() {
+            context
+                .note(format_args!("warning: {shown} is in the future; using revision {revision}"));
+        } else if context.output.is_human_readable {
+            context.note(format_args!("{shown} is revision {revision}"));
+        }
+        Ok(revision)
     }
+}
+
+/// Formats a time in whole seconds in UTC, followed by the local time if that differs.
+pub fn format_time(time: Timestamp) -> String {
+    format_time_in(time, TimeZone::system())
+}
+
+fn format_time_in(time: Timestamp, zone: TimeZone) -> String {
+    let (utc, local) = (time.strftime("%Y-%m-%dT%H:%M:%SZ"), time.to_zoned_datetime(zone));
+    if local.offset().seconds() == 0 {
+        return utc.to_string();
+    }
+    format!("{utc} ({} local time)", local.strftime("%Y-%m-%d %H:%M:%S"))
 }
 
 /// Returns the error for a time that precedes the oldest change in the history.
 async fn explain_early_time(context: &Context, time: Timestamp) -> Result<CommandError, RpcError> {
     const FIRST_CHANGE: i64 = 2;
+    let time = format_time(time);
     let request = RevisionTimesRequest { revisions: vec![FIRST_CHANGE], last_until: 0 };
     let response = send(context, request).await?;
     let current = response.header.map_or(0, |header| header.revision);
@@ -146,6 +176,14 @@ pub async fn times(context: &Context, revisions: &[i64]) -> HashMap<i64, Timesta
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn times_are_shown_in_utc_and_local_time() {
+        let time = "2026-12-22T23:30:00.9Z".parse().unwrap();
+        assert_eq!(format_time_in(time, TimeZone::UTC), "2026-12-22T23:30:00Z");
+        let shown = format_time_in(time, TimeZone::fixed(jiff::tz::offset(1)));
+        assert_eq!(shown, "2026-12-22T23:30:00Z (2026-12-23 00:30:00 local time)");
+    }
 
     #[test]
     fn moments_are_parsed_as_people_write_them() {

@@ -24,6 +24,19 @@ fn missing_file_is_replaced_at_the_next_check() {
 }
 
 #[test]
+fn file_of_the_wrong_size_is_replaced_at_the_next_check() {
+    for (damaged, bytes) in [(0, 0), (1, 0), (2, 0), (0, 99), (1, 99), (2, 9999)] {
+        let mut backup = Fixture::new();
+        assert!((1..=3).all(|second| backup.commit(1, second)));
+        let name = backup.catalog().files[damaged].to_string();
+        backup.open().put(&name, &mut &vec![0; bytes][..]).unwrap();
+        assert!(!backup.commit(0, 4), "the loss counts as a failure");
+        assert_eq!(backup.ranges().last().unwrap().1, 4);
+        assert!(backup.restore_points() > 0);
+    }
+}
+
+#[test]
 fn idle_leader_reports_a_failing_or_hanging_destination() {
     let mut backup = Fixture::new();
     assert!(backup.commit(1, 1));
@@ -45,9 +58,9 @@ fn long_history_is_rarely_listed() {
     for _ in 0..rounds {
         assert!(leader.commit(1, 1) && follower.commit(1, 1));
     }
-    // A round lasts three check intervals.
-    assert!(leader.faults().listed < rounds * 3 * 24, "{}", leader.faults().listed);
-    assert!(follower.faults().listed < rounds * 3, "{}", follower.faults().listed);
+    // A round lasts three check intervals, and each file is listed with the marker of its size.
+    assert!(leader.faults().listed < rounds * 3 * 24 * 2, "{}", leader.faults().listed);
+    assert!(follower.faults().listed < rounds * 3 * 2, "{}", follower.faults().listed);
 }
 
 #[test]

@@ -139,7 +139,7 @@ impl BackupTarget for FaultyTarget {
         self.0.put(name, &mut &bytes[..])
     }
 
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
         let mut faults = self.1.lock().unwrap();
         if faults.is_unreachable {
             return Err(io::ErrorKind::HostUnreachable.into());
@@ -311,7 +311,7 @@ impl Fixture {
         let mut restored = 0;
         for (revision, digest) in &self.cluster.digests {
             let point = RestorePoint::Revision(*revision);
-            if catalog.find(point).is_ok() {
+            if catalog.resolve(point).is_ok() {
                 let found =
                     restore(&mut dir, &catalog, point, &disk, Path::new("/scratch")).unwrap();
                 assert_eq!(

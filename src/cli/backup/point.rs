@@ -1,0 +1,57 @@
+//! Resolves the restore point for all `backup` commands, and describes the result.
+
+use callboard_ctl::keys::revision_times;
+
+use super::error::CommandError;
+use crate::{
+    storage::backup::{BackupError, Catalog, Chain, FileName, RestorePoint, Shortfall},
+    types::UnixNanos,
+};
+
+/// Returns the chain that restores `point`, and a warning if the result may be an earlier state.
+pub(super) fn resolve(
+    catalog: &Catalog,
+    point: RestorePoint,
+) -> Result<(&Chain, Option<String>), CommandError> {
+    let (chain, shortfall) = catalog.resolve(point).map_err(|error| match error {
+        BackupError::OutOfRange => out_of_range(catalog, point),
+        error => error.into(),
+    })?;
+    let (revision, time) = (chain.end().revision, format_time(chain.end().time));
+    let warning = shortfall.map(|shortfall| match shortfall {
+        Shortfall::Gap(last) => format!(
+            "the changes after revision {revision} of {time}, up to revision {}, cannot be \
+             restored: a file is missing, or a full backup is still in progress",
+            last.revision
+        ),
+        Shortfall::AfterEnd => format!(
+            "{} is after the end of the backup, revision {revision} of {time}; any changes in \
+             between cannot be restored",
+            describe(point)
+        ),
+    });
+    Ok((chain, warning))
+}
+
+fn out_of_range(catalog: &Catalog, point: RestorePoint) -> CommandError {
+    let bound = |file: &FileName| match point {
+        RestorePoint::Time(_) => format_time(file.time),
+        _ => file.revision.to_string(),
+    };
+    let ranges = catalog.ranges();
+    let ranges = ranges.iter().map(|(first, last)| format!("{} to {}", bound(first), bound(last)));
+    CommandError::OutOfRange(describe(point), ranges.collect::<Vec<_>>().join(", "))
+}
+
+fn describe(point: RestorePoint) -> String {
+    match point {
+        RestorePoint::Latest => "the latest restore point".to_owned(),
+        RestorePoint::Revision(revision) => format!("revision {revision}"),
+        RestorePoint::Time(time) => format_time(time),
+    }
+}
+
+/// Formats a time in UTC and local time.
+pub(super) fn format_time(time: UnixNanos) -> String {
+    revision_times::format_time(jiff::Timestamp::from_nanosecond(time.0.into()).unwrap_or_default())
+}
