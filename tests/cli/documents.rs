@@ -99,7 +99,7 @@ fn apply_syncs_a_folder_to_a_file() {
     let difference = "--- /dev/null\n+++ /app/db/host\n@@ -0,0 +1 @@\n+a\n\\ No newline at end of file\n\
                       --- /dev/null\n+++ /app/db/port\n@@ -0,0 +1 @@\n+1\n\\ No newline at end of file\n";
     let deleted = "--- /app/old\n+++ /dev/null\n@@ -1 +0,0 @@\n-1\n";
-    let summary = "callboard: 2 keys new\n";
+    let summary = "callboard: dry run: would write these changes (2 keys new)\n";
     assert_eq!(apply(text, &["/app", "--dry-run"]), output(2, difference, summary));
     assert_eq!(apply(text, &["/app"]), output(0, difference, "callboard: written: 2 keys new\n"));
     let same = output(0, "", "callboard: no differences\n");

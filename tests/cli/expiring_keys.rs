@@ -3,7 +3,10 @@
 use serde_json::Value;
 
 use crate::{
-    harness::{Server, eventually, run, run_as_etcdctl, run_with_input, wait_for_output},
+    harness::{
+        Server, command, eventually, output_of, run, run_as_etcdctl, run_with_input,
+        wait_for_output,
+    },
     support::{
         etcd::Etcd,
         http::{Client, Request},
@@ -130,4 +133,50 @@ fn the_client_and_kv_renew_each_others_keys() {
     assert_eq!(put("b"), 200);
     let fields = run(&server, &["get", "--prefix", "/", "-w", "fields"]).stdout;
     assert_eq!(fields.matches("\"Version\" : 1\n").count(), 2, "{fields}");
+}
+
+#[test]
+fn commands_that_rewrite_or_copy_a_key_keep_its_ttl_or_say_so() {
+    let server = Server::start(&[]);
+    let mut client = Client::new(server.endpoint().parse().unwrap());
+    client.put("/app/v2", &[("value", "1"), ("ttl", "600")]).unwrap();
+    assert_eq!(run(&server, &["put", "/app/v3", "1", "--ttl=600"]).status, 0);
+    let succeed = |line: &str, input: &str| {
+        let output = run_with_input(&server, &line.split(' ').collect::<Vec<_>>(), input);
+        assert_eq!(output.status, 0, "{line}: {}", output.stderr);
+        output.stderr
+    };
+    let check = |client: &mut Client, folder: &str, value: &str| {
+        for name in ["v2", "v3"] {
+            let text = client.get(&format!("/v2/keys/{folder}/{name}")).unwrap().text();
+            let node = &serde_json::from_str::<Value>(&text).unwrap()["node"];
+            assert!(node["value"] == value && node["ttl"].as_i64() > Some(0), "{text}");
+        }
+    };
+    succeed("import /app/ - --format=yaml", "{v2: 2, v3: 2}");
+    check(&mut client, "app", "2");
+    succeed("apply - /app/ --format=yaml", "{v2: 3, v3: 3}");
+    check(&mut client, "app", "3");
+    succeed("revert /app/ --to=3", "");
+    check(&mut client, "app", "1");
+    for key in ["/app/v2", "/app/v3"] {
+        let mut edit = command(&server, &["edit", key]);
+        assert_eq!(output_of(edit.env("VISUAL", "sed -i s/1/4/"), b"").status, 0, "{key}");
+    }
+    check(&mut client, "app", "4");
+    // The dashboard writes a key with the lease that it has read.
+    for key in ["/app/v2", "/app/v3"] {
+        let json: Value =
+            serde_json::from_str(&run(&server, &["get", key, "-w", "json"]).stdout).unwrap();
+        let put = Request::new("PUT", &format!("/kv{key}?lease={}", json["kvs"][0]["lease"]));
+        assert_eq!(client.send(&put.body("5")).unwrap().status(), 200, "{key}");
+    }
+    check(&mut client, "app", "5");
+    assert!(succeed("export /app/", "").contains("not exported: 2"));
+    assert!(succeed("cp /app/ /permanent/", "").contains("will no longer expire"));
+    succeed("cp /app/ /copied/ --keep-lease", "");
+    check(&mut client, "copied", "5");
+    succeed("mv /app/ /moved/ --keep-lease", "");
+    check(&mut client, "moved", "5");
+    assert!(succeed("revert /app/ --to=3", "").contains("2 keys had a lease or TTL"));
 }

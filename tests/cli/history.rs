@@ -11,3 +11,14 @@ fn earlier_values_are_shown_and_restored() {
 fn values_are_edited_without_loss() {
     check_session(&Server::start(&[]), include_str!("edit.txt"));
 }
+
+#[test]
+fn times_are_shown_in_both_zones_and_the_future_is_not_reverted_to() {
+    use crate::harness::{Server, command, output_of, run};
+    let server = Server::start(&[]);
+    assert_eq!(run(&server, &["put", "/a", "1"]).status, 0);
+    let mut revert = command(&server, &["revert", "/a", "--to=2200-01-01T23:00:00Z"]);
+    let output = output_of(revert.env("TZ", "CET-1"), b"");
+    let warning = "2200-01-01T23:00:00Z (2200-01-02 00:00:00 local time) is in the future";
+    assert!(output.status == 3 && output.stderr.contains(warning), "{output:?}");
+}

@@ -241,7 +241,9 @@ export class KeyHistory {
           "error",
         );
       } else {
-        notify(`Restored as revision ${revision}.`);
+        const hasLostLease = earlier.lease && !current?.lease;
+        const note = hasLostLease ? " The key had a lease or TTL then, and no longer expires." : "";
+        notify(`Restored as revision ${revision}.${note}`);
       }
       this.restart();
     } catch (error) {

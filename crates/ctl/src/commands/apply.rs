@@ -72,7 +72,7 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     }
     let summary = changes::summary(&changes);
     if args.dry_run {
-        context.note(summary);
+        context.note(format_args!("dry run: would write these changes ({summary})"));
         let mut differences = CommandError::failure("");
         differences.program_status = Some(2);
         return Err(differences);

@@ -20,7 +20,7 @@ use crate::{
     input::arguments::to_bytes,
     keys::{
         folders::{last_part, shown},
-        transactions::{Outcome, Transaction, Write, read_keys},
+        transactions::{Outcome, Transaction, Write, WriteLease, read_keys},
     },
     output::{
         diff::KeyDiff,
@@ -160,7 +160,7 @@ impl KeyEdit<'_> {
             transaction.add(&[Write {
                 key: self.key.clone(),
                 value: Some(value.clone()),
-                lease: self.base.as_ref().map_or(0, |base| base.lease),
+                lease: WriteLease::of(self.base.as_ref()),
                 expected_revision: Some(self.base.as_ref().map_or(0, |base| base.mod_revision)),
             }]);
             if let Outcome::Written { revision } = transaction.commit(self.context).await? {

@@ -89,8 +89,10 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
     let count = page.count as u64;
     let progress = Progress::counting(context, count, "Exporting");
     let mut export = Export::create(target, format).map_err(failed)?;
+    let mut leased = 0;
     loop {
         for key_value in &page.kvs {
+            leased += u64::from(key_value.lease != 0);
             let name = &key_value.key[folder.len()..];
             export.add(name, &key_value.value).map_err(|error| match &export {
                 Export::Flat(_) if error.kind() != io::ErrorKind::InvalidData => failed(error),
@@ -122,6 +124,9 @@ pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError
             delete_outdated(context, &writer.outdated().map_err(failed)?, &args)?;
             writer.commit().map_err(failed)?;
         }
+    }
+    if leased > 0 {
+        context.note(format_args!("keys whose lease or TTL is not exported: {leased}"));
     }
     if let (Some(target), true) = (target, context.output.is_human_readable) {
         let noun = if count == 1 { "key" } else { "keys" };

@@ -28,6 +28,7 @@ use crate::{
                 DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, StatusRequest, TxnRequest,
                 WatchCreateRequest, request_op::Request,
             },
+            mvccpb::KeyValue,
             mvccpb::event::EventType,
         },
         client::Client,
@@ -112,6 +113,7 @@ pub async fn run(context: &Context, args: MakeMirrorArgs) -> Result<(), CommandE
     }
     let mirror = Mirror {
         context,
+        has_seen_lease: Cell::new(false),
         destination,
         prefix,
         new_prefix,
@@ -189,6 +191,7 @@ async fn interruption(context: &Context) {
 
 struct Mirror<'a> {
     context: &'a Context,
+    has_seen_lease: Cell<bool>,
     destination: Client,
     prefix: Bytes,
     /// Replaces `prefix` at the destination.
@@ -219,7 +222,7 @@ impl Mirror<'_> {
             if revision == 0 {
                 revision = page.header.map_or(0, |header| header.revision);
             }
-            let puts = page.kvs.into_iter().map(|kv| self.put(&kv.key, kv.value));
+            let puts = page.kvs.into_iter().map(|kv| self.put(kv));
             self.write(puts).await?;
             self.progress.set_message(format!("{} keys copied", self.count.get()));
         }
@@ -260,7 +263,7 @@ impl Mirror<'_> {
                         continue;
                     }
                     changes.push(if is_put {
-                        self.put(&kv.key, kv.value)
+                        self.put(kv)
                     } else {
                         let key = self.new_key(&kv.key);
                         Request::RequestDeleteRange(DeleteRangeRequest {
@@ -275,8 +278,12 @@ impl Mirror<'_> {
         }
     }
 
-    fn put(&self, key: &[u8], value: Bytes) -> Request {
-        Request::RequestPut(PutRequest { key: self.new_key(key), value, ..Default::default() })
+    fn put(&self, KeyValue { key, value, lease, .. }: KeyValue) -> Request {
+        if lease != 0 && !self.has_seen_lease.replace(true) {
+            self.context
+                .note("leases are not mirrored: their keys expire only while this command runs");
+        }
+        Request::RequestPut(PutRequest { key: self.new_key(&key), value, ..Default::default() })
     }
 
     fn new_key(&self, key: &[u8]) -> Bytes {

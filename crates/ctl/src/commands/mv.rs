@@ -10,13 +10,17 @@ use crate::{
     error::CommandError,
     input::arguments::to_bytes,
     keys::{
+        expiring::{is_v2_lease, lease_like},
         folders::{self, KeyOrPrefix, number_of_keys, shown},
         range::Pages,
-        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, read_keys},
+        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, read_keys},
     },
     output::{Report, Text, to_json},
     progress::Progress,
-    rpc::api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+    rpc::{
+        api::{etcdserverpb::RangeRequest, mvccpb::KeyValue},
+        server_error::ServerErrorKind,
+    },
 };
 
 /// The maximum number of attempts when the same keys are modified concurrently.
@@ -47,7 +51,7 @@ pub(super) struct TransferArgs {
     /// Overwrite existing keys that have different values
     #[arg(long, short)]
     force: bool,
-    /// Attach the new keys to the leases of the old ones
+    /// Give the new keys the leases or TTLs of the old ones
     #[arg(long)]
     keep_lease: bool,
     /// Do not prompt for confirmation
@@ -331,7 +335,15 @@ impl<'a> Transfer<'a> {
             let outcome = if transaction.is_empty() {
                 Outcome::Written { revision: done.revision }
             } else {
-                transaction.commit(self.context).await?
+                match transaction.commit(self.context).await {
+                    Err(error)
+                        if error.server_error == Some(ServerErrorKind::LeaseNotFound)
+                            && self.replace_v2_leases(&mut items).await? =>
+                    {
+                        continue;
+                    }
+                    outcome => outcome?,
+                }
             };
             match outcome {
                 Outcome::Written { revision } => {
@@ -353,6 +365,17 @@ impl<'a> Transfer<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Gives the copies of keys with a v2 TTL, which belongs to one key, leases that expire at the
+    /// same time. Returns whether there were any.
+    async fn replace_v2_leases(&self, items: &mut [TransferItem]) -> Result<bool, CommandError> {
+        let mut has_replaced = false;
+        for item in items.iter_mut().filter(|item| is_v2_lease(item.source.lease)) {
+            item.source.lease = lease_like(self.context, &item.target, item.source.lease).await?;
+            has_replaced = true;
+        }
+        Ok(has_replaced)
     }
 
     /// Rereads keys that were modified concurrently. A copy stays at its original revision.
@@ -404,7 +427,9 @@ impl<'a> Transfer<'a> {
     fn is_finished(&self, item: &TransferItem) -> bool {
         item.present.as_ref().is_some_and(|present| {
             present.value == item.source.value
-                && (!self.args.keep_lease || present.lease == item.source.lease)
+                && (!self.args.keep_lease
+                    || present.lease == item.source.lease
+                    || (is_v2_lease(item.source.lease) && present.lease != 0))
         })
     }
 
@@ -421,7 +446,7 @@ impl<'a> Transfer<'a> {
             writes.push(Write {
                 key: item.target.clone(),
                 value: Some(item.source.value.clone()),
-                lease: if self.args.keep_lease { item.source.lease } else { 0 },
+                lease: WriteLease::Attach(if self.args.keep_lease { item.source.lease } else { 0 }),
                 expected_revision: (!self.args.force).then_some(revision),
             });
         }
@@ -429,7 +454,7 @@ impl<'a> Transfer<'a> {
             writes.push(Write {
                 key: item.source.key.clone(),
                 value: None,
-                lease: 0,
+                lease: WriteLease::Keep,
                 expected_revision: Some(item.source.mod_revision),
             });
         }

@@ -18,7 +18,7 @@ use crate::{
         responses::{header_fields, key_value_fields, key_value_lines},
         to_json,
     },
-    rpc::api::etcdserverpb::{PutRequest, PutResponse},
+    rpc::api::etcdserverpb::{PutRequest, PutResponse, RangeRequest},
 };
 
 /// Store a value under a key
@@ -108,10 +108,24 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
         Some(ttl) => Box::pin(put_with_ttl(context, request, ttl)).await?,
         None => {
             let lease = resolve_lease_id(context, &args.lease).await?;
-            context.call(PutRequest { lease, ..request }).await?
+            let key = request.key.clone();
+            let is_detaching =
+                lease == 0 && !request.ignore_lease && has_lease(context, &key).await;
+            let response = context.call(PutRequest { lease, ..request }).await?;
+            if is_detaching {
+                context.note("the key no longer expires; --ignore-lease keeps a lease or TTL");
+            }
+            response
         }
     };
     context.print(&response)
+}
+
+/// Whether a key has a lease. Only checked on a terminal: scripts make one request, as with etcdctl.
+async fn has_lease(context: &Context, key: &Bytes) -> bool {
+    let request = RangeRequest { key: key.clone(), keys_only: true, ..RangeRequest::default() };
+    context.is_interactive()
+        && context.call(request).await.is_ok_and(|it| it.kvs.iter().any(|key| key.lease != 0))
 }
 
 /// Reads a value from standard input. On a terminal, the final newline is not part of the value.

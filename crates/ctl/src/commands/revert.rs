@@ -15,6 +15,7 @@ use crate::{
         transactions::OPERATIONS_MAX,
     },
     output::diff::DiffSummary,
+    rpc::api::mvccpb::KeyValue,
     settings::Format,
 };
 
@@ -52,13 +53,16 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     let name = to_bytes(&args.name);
     let (target, revision) = if let Some(point) = args.to {
         let revision = point.revision(context).await?;
+        if point.is_future() {
+            return Err(CommandError::input("nothing was changed: --to is in the future"));
+        }
         (find_target(context, &name, &[0, revision]).await?, revision)
     } else {
         before_last_change(context, &name).await?
     };
     let name = shown(&target.name);
     let mut comparison = RevisionDiff::new(context, &target, 0, revision);
-    let (mut changes, mut summary) = (Vec::new(), DiffSummary::default());
+    let (mut changes, mut summary, mut lost_leases) = (Vec::new(), DiffSummary::default(), 0);
     loop {
         let found = match comparison.next().await {
             Ok(found) if found.is_empty() => break,
@@ -71,10 +75,11 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
                 change.difference().print(&context.output, &mut text);
             }
             summary.add(&change.difference());
+            // A key keeps its current lease. The one at that revision has probably expired.
+            let has_lease = |key: &Option<KeyValue>| key.as_ref().is_some_and(|key| key.lease != 0);
+            lost_leases += u64::from(has_lease(&change.after) && !has_lease(&change.before));
             changes.push(PlannedChange {
                 after: change.after.map(|after| after.value),
-                // The key's lease at that revision has probably expired.
-                lease: change.before.as_ref().map_or(0, |before| before.lease),
                 key: change.key,
                 before: change.before,
             });
@@ -83,6 +88,12 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
     }
     if changes.is_empty() {
         return print(context, &format!("no changes: {name} already matches revision {revision}"));
+    }
+    if lost_leases > 0 {
+        let keys = number_of_keys(lost_leases);
+        context.note(format_args!(
+            "warning: {keys} had a lease or TTL at revision {revision}, which reverting does not restore"
+        ));
     }
     if args.dry_run {
         return print(

@@ -9,7 +9,7 @@ use crate::{
     keys::{
         folders::{range_of, shown},
         range::Pages,
-        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, read_keys},
+        transactions::{OPERATIONS_MAX, Outcome, Transaction, Write, WriteLease, read_keys},
     },
     output::diff::{DiffSummary, KeyDiff},
     progress::Progress,
@@ -26,10 +26,8 @@ pub struct PlannedChange {
     pub key: Bytes,
     /// The key's current state in the store.
     pub before: Option<KeyValue>,
-    /// The new value, or `None` to delete the key.
+    /// The new value, or `None` to delete the key. The key keeps its lease or TTL.
     pub after: Option<Bytes>,
-    /// The lease for the new value, or 0 for none.
-    pub lease: i64,
 }
 
 impl PlannedChange {
@@ -44,7 +42,7 @@ impl PlannedChange {
         Write {
             key: self.key.clone(),
             value: self.after.clone(),
-            lease: self.lease,
+            lease: WriteLease::of(self.before.as_ref()),
             expected_revision: is_guarded.then_some(revision),
         }
     }
@@ -75,7 +73,6 @@ pub async fn to_write(
                     key: key.clone(),
                     before,
                     after: Some(value.clone()),
-                    lease: 0,
                 });
             }
         }
@@ -108,7 +105,6 @@ pub async fn to_delete(
             key: before.key.clone(),
             before: Some(before),
             after: None,
-            lease: 0,
         }));
     }
     Ok(changes)

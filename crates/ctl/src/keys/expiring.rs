@@ -94,6 +94,17 @@ async fn try_put(
     Ok(response)
 }
 
+/// Whether a lease ID has the form that Callboard gives to the TTL of a v2 key.
+pub fn is_v2_lease(lease: i64) -> bool {
+    lease >> 48 == 0x4000
+}
+
+/// Grants a dedicated lease for `key` that expires when `lease` does, and returns its ID.
+pub async fn lease_like(context: &Context, key: &[u8], lease: i64) -> Result<i64, CommandError> {
+    let left = context.call(LeaseTimeToLiveRequest { id: lease, keys: false }).await?.ttl;
+    Ok(grant(context, key, left.max(1)).await?.id)
+}
+
 /// Renews a lease, and returns its full TTL, or 0 if it has expired.
 async fn renew(context: &Context, lease: i64) -> Result<i64, CommandError> {
     let (client, limit) = (context.client().await?, context.global.command_timeout());

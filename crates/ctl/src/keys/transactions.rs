@@ -50,11 +50,30 @@ pub struct Write {
     pub key: Bytes,
     /// The new value, or `None` to delete the key.
     pub value: Option<Bytes>,
-    /// The lease for the new value, or 0 for none.
-    pub lease: i64,
+    /// The lease for the new value.
+    pub lease: WriteLease,
     /// Write only if the key was last modified at this revision; 0 requires that the key does not
     /// exist. `None` writes unconditionally.
     pub expected_revision: Option<i64>,
+}
+
+/// The lease of a written key.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum WriteLease {
+    /// The key keeps its lease or v2 TTL. The latter has an ID, but cannot be attached by it.
+    Keep,
+    /// The key is attached to this lease, or to none if the ID is 0.
+    Attach(i64),
+}
+
+impl WriteLease {
+    /// Returns the choice that preserves the lease of a key in this state.
+    pub fn of(key: Option<&KeyValue>) -> WriteLease {
+        match key {
+            Some(key) if key.lease != 0 => WriteLease::Keep,
+            _ => WriteLease::Attach(0),
+        }
+    }
 }
 
 /// The outcome of a transaction.
@@ -144,7 +163,8 @@ impl Write {
             Some(value) => Request::RequestPut(PutRequest {
                 key,
                 value: value.clone(),
-                lease: self.lease,
+                lease: if let WriteLease::Attach(id) = self.lease { id } else { 0 },
+                ignore_lease: self.lease == WriteLease::Keep,
                 ..PutRequest::default()
             }),
             None => Request::RequestDeleteRange(DeleteRangeRequest {
@@ -168,7 +188,7 @@ mod tests {
         let write = |bytes: usize| Write {
             key: Bytes::from_static(b"key"),
             value: Some(vec![0; bytes].into()),
-            lease: 0,
+            lease: WriteLease::Keep,
             expected_revision: Some(1),
         };
         let added = |bytes, together| {
