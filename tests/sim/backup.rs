@@ -69,9 +69,12 @@ impl Destination {
 }
 
 impl BackupTarget for Destination {
-    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<String>> {
-        let is_listed = |name: &&String| name.starts_with(prefix) && name.as_str() > after;
-        self.request(|files| files.keys().filter(is_listed).cloned().collect())
+    fn list(&mut self, prefix: &str, after: &str) -> io::Result<Vec<(String, u64)>> {
+        let is_listed = |(name, _): &(String, u64)| name.starts_with(prefix) && **name > *after;
+        self.request(|files| {
+            let sizes = files.iter().map(|(name, file)| (name.clone(), file.len() as u64));
+            sizes.filter(is_listed).collect()
+        })
     }
 
     fn put(&mut self, name: &str, content: &mut dyn Read) -> io::Result<()> {
@@ -282,7 +285,7 @@ impl World {
 
         let failed = |error: BackupError| broken(error.to_string());
         let catalog = self.backups.destination.catalog(cluster).map_err(failed)?;
-        let end = *catalog.find(RestorePoint::Latest).map_err(failed)?.end();
+        let end = *catalog.resolve(RestorePoint::Latest).map_err(failed)?.0.end();
         if end.generation > 0 || end.last < claimed {
             return Err(broken(format!(
                 "it reports {claimed} as restorable, but the backup ends with {end}"
