@@ -27,6 +27,9 @@ pub struct MigrateArgs {
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
     #[arg(requires = "switch")]
     pub(super) switch_timeout: Duration,
+    /// Switch even though the new cluster lacks keys of etcd's v2 store
+    #[arg(long, requires = "switch")]
+    pub(super) leave_v2_keys: bool,
     /// Compare the clusters and exit
     #[arg(long, conflicts_with_all = ["switch", "reverse"])]
     pub(super) verify: bool,
@@ -77,7 +80,7 @@ impl MigrateArgs {
             return format!("the old cluster is up to date\n  to roll back: {rollback}");
         }
         format!(
-            "both clusters are the same, and stay in sync while this command runs\n  \
+            "the v3 keys of both clusters are the same, and stay in sync while this command runs\n  \
              to compare them: {}\n  to cut over:     {}\n  \
              then point the clients at the new cluster, and keep the old one up to date:\n  \
              {:17}{}",

@@ -88,15 +88,15 @@ pub async fn connect(context: &Context, cluster: &mut Cluster<'_>) -> Result<(),
             format!("{endpoint} runs etcd {}; 3.2 or later is required", response.version);
         return Err(CommandError::failure(message).with_hint("nothing was changed"));
     }
-    cluster.id = format!("{:x}", response.header.unwrap_or_default().cluster_id);
-    cluster.is_blockable = version != (3, 2);
+    cluster.identity.id = format!("{:x}", response.header.unwrap_or_default().cluster_id);
+    cluster.identity.is_blockable = version != (3, 2);
     let request = RevisionTimesRequest { revisions: vec![1], last_until: 0 };
     cluster.is_callboard = cluster.call(request).await.is_ok();
     Ok(())
 }
 
 /// Queries the version in a way that all etcd releases support.
-async fn version_over_http(settings: &GlobalArgs, client: &Client) -> Option<String> {
+pub async fn version_over_http(settings: &GlobalArgs, client: &Client) -> Option<String> {
     let http = http_client::from_settings(settings).ok()?;
     let get = http_client::get(&http, settings, client.current_endpoint(), "/version");
     let response = tokio::time::timeout(Duration::from_secs(2), get).await.ok()?.ok()?;
@@ -107,7 +107,7 @@ async fn version_over_http(settings: &GlobalArgs, client: &Client) -> Option<Str
 /// Fails if both are the same cluster. A restored cluster can have the same ID, in which case a
 /// lease is used to tell them apart.
 pub async fn check_distinct(old: &Cluster<'_>, new: &Cluster<'_>) -> Result<(), CommandError> {
-    if old.id != new.id {
+    if old.identity.id != new.identity.id {
         return Ok(());
     }
     let lease = new.call(LeaseGrantRequest { id: 0, ttl: 10 }).await?.id;

@@ -1,50 +1,22 @@
-//! Tracks migration progress for users, for scripts and for the migration's other components.
+//! Reports the progress of a migration to users and scripts.
 
 use std::{
-    cell::Cell,
     convert::Infallible,
     time::{Duration, Instant},
 };
 
 use serde::Serialize;
 
-use super::cluster::Cluster;
+use super::{
+    cluster::Cluster,
+    engine::{Phase, Status},
+};
 use crate::{context::Context, error::CommandError, progress::Progress, settings::Format};
 
 /// How often to update the progress display and poll the source's revision.
 const INTERVAL: Duration = Duration::from_secs(1);
 /// How often a line is printed if there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
-
-/// The phase of a migration.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
-#[serde(rename_all = "lowercase")]
-pub enum Phase {
-    /// Inspecting both clusters.
-    #[default]
-    Comparing,
-    /// Copying all keys.
-    Copying,
-    /// Replicating each change.
-    Following,
-}
-
-/// The progress of a migration.
-#[derive(Default)]
-pub struct Status {
-    /// The current phase.
-    pub phase: Cell<Phase>,
-    /// The number of keys examined.
-    pub keys: Cell<u64>,
-    /// The number of keys and changes that were written.
-    pub written: Cell<u64>,
-    /// The source revision up to which the target has all changes.
-    pub revision: Cell<i64>,
-    /// The corresponding target revision.
-    pub target_revision: Cell<i64>,
-    /// The most recently polled source revision.
-    pub source_revision: Cell<i64>,
-}
 
 /// A line for scripts.
 #[derive(Serialize)]
@@ -60,11 +32,6 @@ struct Line {
 }
 
 impl Status {
-    /// Whether the target has all changes up to a revision of the source.
-    pub fn is_following(&self, revision: i64) -> bool {
-        self.phase.get() == Phase::Following && self.revision.get() >= revision
-    }
-
     /// Returns how many revisions the target lags behind, or `None` during the initial copy.
     fn lag(&self) -> Option<i64> {
         let lag = self.source_revision.get() - self.revision.get();
@@ -85,7 +52,9 @@ impl Status {
         let (mut before, mut looked_at) = (self.done(), Instant::now());
         loop {
             tokio::time::sleep(INTERVAL).await;
-            self.source_revision.set(source.revision().await?);
+            // The engine does not poll it while it waits for the target.
+            let revision = source.revision().await?;
+            self.source_revision.update(|known| known.max(revision));
             let seconds = looked_at.elapsed().as_secs_f64();
             let rate = (self.done().saturating_sub(before) as f64 / seconds) as u64;
             (before, looked_at) = (self.done(), Instant::now());

@@ -141,16 +141,6 @@ impl UserPlan {
         }
         let is_auth_used = at_target.is_auth_enabled || options.enables_auth;
         plan.report(context, source, target, options.is_switch && is_auth_used)?;
-        if options.is_switch && at_source.is_auth_enabled && !is_auth_used {
-            let (source, target) = (source.name(), target.name());
-            context.note(format_args!(
-                "warning: authentication is enabled on {source} but not on {target}"
-            ));
-        }
-        if options.is_switch && plan.accounts.is_some() {
-            let message = format!("users that exist only in {}", target.name());
-            warn(context, &message, &missing_from(&wanted, present.keys()));
-        }
         Ok(plan)
     }
 

@@ -1,35 +1,49 @@
-//! A watch on all keys that never skips a change silently.
+//! A watch on all keys that yields complete revisions, and never skips a change silently.
 
 use std::time::Duration;
 
 use futures_util::{StreamExt as _, stream};
-use tokio::time::{sleep, timeout};
+use prost::Message as _;
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tonic::Streaming;
 
 use super::{
-    cluster::{CALL_TIMEOUT, Cluster, FIRST_KEY, POSITION_KEY, is_temporary},
-    migration::Interruption,
+    cluster::{CALL_TIMEOUT, Cluster},
+    engine::{
+        contract::{Change, Error, Revision},
+        pairs::NUL,
+        position::POSITION_KEY,
+    },
 };
-use crate::{
-    error::CommandError,
-    keys::range::NO_END,
-    rpc::{
-        api::etcdserverpb::{
+use crate::rpc::{
+    api::{
+        etcdserverpb::{
             RangeRequest, WatchCreateRequest, WatchProgressRequest, WatchRequest, WatchResponse,
             watch_request::RequestUnion,
         },
-        server_error::ServerErrorKind,
+        mvccpb::event::EventType,
     },
+    server_error::ServerErrorKind,
 };
 
 /// How often Callboard is asked for the watch's progress.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(100);
+/// How long to wait for more events of a revision. With few exceptions, servers send them together.
+const SETTLE_TIME: Duration = Duration::from_millis(5);
+/// The limits for one batch of revisions.
+const BATCH_TIME: Duration = Duration::from_millis(50);
+const BATCH_BYTES: usize = 8 << 20;
 
 /// A watch on all keys of a cluster.
 pub struct Watch<'a> {
     cluster: &'a Cluster<'a>,
+    endpoint: String,
     responses: Streaming<WatchResponse>,
-    revision: i64,
+    /// The last revision that was returned.
+    returned: i64,
+    /// The revisions after that one. The last may be incomplete.
+    pending: Vec<Revision>,
+    is_in_fragment: bool,
 }
 
 impl<'a> Watch<'a> {
@@ -38,14 +52,14 @@ impl<'a> Watch<'a> {
         cluster: &'a Cluster<'a>,
         revision: i64,
         prev_kv: bool,
-    ) -> Result<Watch<'a>, Interruption> {
+    ) -> Result<Watch<'a>, Error> {
         // etcd before 3.4.36 and 3.5.18 accepts a watch that starts at the compacted revision but
         // omits that revision's deletes. Reading the revision before it fails in that case.
         check_not_compacted(cluster, revision).await?;
         let request = |request| WatchRequest { request_union: Some(request) };
         let create = request(RequestUnion::CreateRequest(WatchCreateRequest {
-            key: FIRST_KEY,
-            range_end: NO_END,
+            key: NUL,
+            range_end: NUL,
             start_revision: revision + 1,
             prev_kv,
             fragment: true,
@@ -65,77 +79,111 @@ impl<'a> Watch<'a> {
         let opened = timeout(CALL_TIMEOUT, cluster.client().stream(requests)).await;
         let opened = opened.unwrap_or_else(|_| Err(cluster.timed_out(CALL_TIMEOUT)));
         cluster.note_outcome(&opened);
-        Ok(Watch { cluster, responses: opened?, revision })
+        Ok(Watch {
+            cluster,
+            endpoint: cluster.client().current_endpoint().to_owned(),
+            responses: opened?,
+            returned: revision,
+            pending: Vec::new(),
+            is_in_fragment: false,
+        })
     }
 
-    /// Returns the revision that the accepted responses have reached.
-    pub fn revision(&self) -> i64 {
-        self.revision
+    /// Whether the watch continues after `revision`, on the member that serves the other requests.
+    pub fn continues(&self, revision: i64) -> bool {
+        self.returned == revision && self.endpoint == self.cluster.client().current_endpoint()
     }
 
-    /// Waits for the next response, which must be passed to [`Watch::accept`]. This is cancel safe.
-    pub async fn next(&mut self) -> Result<WatchResponse, Interruption> {
-        let status = match self.responses.message().await {
-            Ok(Some(response)) => return Ok(response),
-            Ok(None) => tonic::Status::unavailable("closed by the server"),
-            Err(status) => status,
+    /// Returns the next revisions, or none if there are none within `wait`.
+    pub async fn next(&mut self, wait: Duration) -> Result<Vec<Revision>, Error> {
+        let (started, mut bytes) = (Instant::now(), 0);
+        let complete = loop {
+            let deadline = match self.pending.len() {
+                _ if self.is_in_fragment => Instant::now() + CALL_TIMEOUT,
+                0 => started + wait,
+                count @ 2.. if bytes > BATCH_BYTES || started.elapsed() > BATCH_TIME => {
+                    break count - 1;
+                }
+                _ => Instant::now() + SETTLE_TIME,
+            };
+            let response = match timeout_at(deadline, self.responses.message()).await {
+                Err(_) if self.is_in_fragment => return Err(Error::Unavailable),
+                Err(_) => break self.pending.len(),
+                Ok(Ok(Some(response))) => response,
+                Ok(Ok(None)) => return Err(Error::Unavailable),
+                Ok(Err(status)) => return Err(self.failed(&status)),
+            };
+            bytes += response.encoded_len();
+            self.add(response).await?;
         };
-        let client = self.cluster.client();
-        let error = client.failed(client.current_endpoint(), &status);
-        if error.code() == Some(tonic::Code::Unauthenticated) {
-            return Err(Interruption::Again); // a password change has invalidated the token
-        }
-        if is_temporary(&error) {
-            self.cluster.note_failure(&error);
-        }
-        Err(error.into())
+        let revisions: Vec<Revision> = self.pending.drain(..complete).collect();
+        self.returned = revisions.last().map_or(self.returned, |last| last.number);
+        Ok(revisions)
     }
 
-    /// Advances past a response. Fails if the watch has ended or has lost changes.
-    pub async fn accept(&mut self, response: &WatchResponse) -> Result<(), Interruption> {
-        if response.compact_revision != 0 {
-            return Err(Interruption::Compacted);
+    fn failed(&self, status: &tonic::Status) -> Error {
+        let error = self.cluster.client().failed(&self.endpoint, status);
+        if error.code() == Some(tonic::Code::Unauthenticated) {
+            return Error::Unavailable; // a password change has invalidated the token
         }
-        if response.canceled {
-            return Err(self.canceled(&response.cancel_reason));
+        self.cluster.note_outcome::<()>(&Err(error.clone()));
+        error.into()
+    }
+
+    /// Adds the events of a response. Fails if the watch has ended or has lost changes.
+    async fn add(&mut self, response: WatchResponse) -> Result<(), Error> {
+        match ServerErrorKind::parse(&response.cancel_reason) {
+            _ if response.compact_revision != 0 => return Err(Error::Compacted),
+            Some(ServerErrorKind::Compacted) => return Err(Error::Compacted),
+            Some(ServerErrorKind::PermissionDenied) => {
+                return Err(Error::Failed(format!(
+                    "not permitted to watch all keys of {}\n\
+                     log in as root: --from-user for the old cluster, --user for the new one",
+                    self.cluster.name()
+                )));
+            }
+            _ if response.canceled => return Err(Error::Unavailable),
+            _ => self.is_in_fragment = response.fragment,
         }
-        for key_value in response.events.iter().filter_map(|event| event.kv.as_ref()) {
+        if response.events.is_empty() && !response.created && self.cluster.is_callboard {
+            self.extend_to(response.header.unwrap_or_default().revision);
+        }
+        for event in response.events {
+            let is_put = event.r#type() == EventType::Put;
+            let (current, previous) = (event.kv.unwrap_or_default(), event.prev_kv);
             // In etcd, every revision has an event, so a gap suggests that a compaction has
             // overtaken the watch. Callboard ends the watch in that case.
-            if key_value.mod_revision > self.revision + 1 && !self.cluster.is_callboard {
-                check_not_compacted(self.cluster, self.revision).await?;
+            if current.mod_revision > self.latest() + 1 && !self.cluster.is_callboard {
+                check_not_compacted(self.cluster, self.latest()).await?;
             }
-            self.revision = key_value.mod_revision;
-        }
-        if let Some(revision) = self.progress_of(response) {
-            self.revision = self.revision.max(revision);
+            self.extend_to(current.mod_revision);
+            let change = Change {
+                key: current.key,
+                content: is_put.then_some((current.value, current.lease)),
+                previous: previous.map(|previous| (previous.value, previous.lease)),
+            };
+            match self.pending.last_mut() {
+                Some(last) => last.changes.push(change),
+                None => {
+                    self.pending.push(Revision { number: self.returned, changes: vec![change] });
+                }
+            }
         }
         Ok(())
     }
 
-    /// Returns the revision up to which all events have been sent, if this is a progress response.
-    pub fn progress_of(&self, response: &WatchResponse) -> Option<i64> {
-        let is_progress = response.events.is_empty() && !response.created;
-        let header = response.header.as_ref().filter(|_| is_progress && self.cluster.is_callboard);
-        header.map(|header| header.revision)
+    fn latest(&self) -> i64 {
+        self.pending.last().map_or(self.returned, |last| last.number)
     }
 
-    fn canceled(&self, reason: &str) -> Interruption {
-        match ServerErrorKind::parse(reason) {
-            Some(ServerErrorKind::Compacted) => Interruption::Compacted,
-            Some(ServerErrorKind::PermissionDenied) => {
-                let message = format!("not permitted to watch all keys of {}", self.cluster.name());
-                let hint =
-                    "log in as root: --from-user for the old cluster, --user for the new one";
-                Interruption::Failed(CommandError::failure(message).with_hint(hint))
-            }
-            _ => Interruption::Again,
-        }
+    fn extend_to(&mut self, revision: i64) {
+        let numbers = self.latest() + 1..=revision;
+        self.pending.extend(numbers.map(|number| Revision { number, changes: Vec::new() }));
     }
 }
 
 /// Fails if the history at `revision` has been compacted.
-pub async fn check_not_compacted(cluster: &Cluster<'_>, revision: i64) -> Result<(), Interruption> {
+async fn check_not_compacted(cluster: &Cluster<'_>, revision: i64) -> Result<(), Error> {
     cluster.call(RangeRequest { key: POSITION_KEY, revision, ..RangeRequest::default() }).await?;
     Ok(())
 }

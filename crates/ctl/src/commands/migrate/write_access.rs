@@ -6,7 +6,14 @@ use std::time::Duration;
 use futures_util::{FutureExt as _, future::select_ok};
 use tokio::time::timeout;
 
-use super::cluster::{Cluster, WriteAccess};
+use super::{
+    cluster::{Cluster, access_of},
+    engine::{
+        Status, cancel,
+        contract::{Access, Host},
+    },
+    remote::Remote,
+};
 use crate::{input::quoting::shell_quoted, rpc::api::etcdserverpb::AlarmRequest};
 
 /// How long to try to unblock a cluster.
@@ -14,17 +21,25 @@ const UNBLOCK_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long to wait for a cluster's alarms.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Unblocks a cluster that this process blocked for an incomplete switchover, and describes whether
-/// it accepts writes. `role` is "old" or "new". After a failure, this includes how to unblock it.
-pub async fn settle(cluster: &Cluster<'_>, role: &str, has_failed: bool) -> String {
+/// Unblocks a cluster if `status` says that this process blocked it for an incomplete switchover,
+/// and describes whether it accepts writes. `role` is "old" or "new". After a failure, this
+/// includes how to unblock it.
+pub async fn settle(
+    cluster: &Cluster<'_>,
+    host: &impl Host,
+    status: &Status,
+    role: &str,
+    has_failed: bool,
+) -> String {
     let name = cluster.name();
     let subject = format!("the {role} cluster ({name})");
     let remedy = format!(
         "to unblock it, run `callboard --endpoints {} alarm disarm` with its credentials",
         shell_quoted(&name)
     );
-    let was_blocked = cluster.must_unblock.get();
-    let unblock = timeout(UNBLOCK_TIMEOUT, cluster.set_read_only(false));
+    let was_blocked = status.must_unblock.get();
+    let remote = Remote::new(cluster);
+    let unblock = timeout(UNBLOCK_TIMEOUT, cancel(&remote, host, status));
     if was_blocked && !matches!(unblock.await, Ok(Ok(()))) {
         return format!("{subject} could not be unblocked and may still reject writes; {remedy}");
     }
@@ -32,17 +47,21 @@ pub async fn settle(cluster: &Cluster<'_>, role: &str, has_failed: bool) -> Stri
     let queries = client.endpoints().iter().map(|endpoint| {
         client.call_endpoint(endpoint, AlarmRequest::default(), QUERY_TIMEOUT).boxed_local()
     });
-    let access = select_ok(queries).await.map(|(response, _)| WriteAccess::of(&response.alarms));
+    let access = select_ok(queries).await.map(|(response, _)| access_of(&response.alarms));
     match access {
-        Ok(WriteAccess::Accepted) if was_blocked => {
+        Ok(Access::Accepted) if was_blocked => {
             format!("the switch was canceled: {subject} accepts writes again")
         }
-        Ok(WriteAccess::Accepted) => format!("{subject} accepts writes"),
-        Ok(WriteAccess::Blocked) if !cluster.is_blockable => format!("{subject} accepts writes"),
-        Ok(WriteAccess::Blocked) if has_failed => format!("{subject} rejects writes; {remedy}"),
-        Ok(WriteAccess::Blocked) => format!("{subject} rejects writes"),
-        Ok(WriteAccess::Full) => format!("{subject} rejects writes because of a NOSPACE alarm"),
-        Ok(WriteAccess::Corrupt) => format!("{subject} rejects writes because of a CORRUPT alarm"),
+        Ok(Access::Accepted) => format!("{subject} accepts writes"),
+        Ok(Access::Switching | Access::Switched) if !cluster.identity.is_blockable => {
+            format!("{subject} accepts writes")
+        }
+        Ok(Access::Switching | Access::Switched) if has_failed => {
+            format!("{subject} rejects writes; {remedy}")
+        }
+        Ok(Access::Switching | Access::Switched) => format!("{subject} rejects writes"),
+        Ok(Access::Full) => format!("{subject} rejects writes because of a NOSPACE alarm"),
+        Ok(Access::Corrupt) => format!("{subject} rejects writes because of a CORRUPT alarm"),
         Err(error) => format!("cannot tell whether {subject} accepts writes: {error}"),
     }
 }

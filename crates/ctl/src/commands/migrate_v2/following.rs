@@ -2,7 +2,7 @@
 //!
 //! The index also advances for changes that watches do not report: member and user changes, TTL
 //! refreshes and hidden nodes. When the source skips indexes, the target's index is advanced by
-//! writing a dedicated key, [`MARKER`]. TTL refreshes and the hidden nodes that the user specifies
+//! writing a dedicated key, [`MARKER`]. TTL refreshes and the hidden nodes whose names are known
 //! are copied by periodically comparing the trees.
 
 use std::{
@@ -12,19 +12,18 @@ use std::{
 
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 
-use super::{
-    Migration,
-    cluster::{
-        Cluster, INDEX_CLEARED, KEY_NOT_FOUND, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error,
-        seconds_left,
+use super::Migration;
+use crate::{
+    commands::migrate::{
+        v2_cluster::{
+            Cluster, INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error,
+            seconds_left,
+        },
+        v2_tree::{NodeDifference, Tree, TreeNode},
     },
-    tree::{NodeDifference, Tree, TreeNode},
+    error::CommandError,
+    v2::node::Response,
 };
-use crate::{error::CommandError, v2::node::Response};
-
-/// A hidden key at the target that holds the source's cluster ID. It marks the target as a copy of
-/// the source, and writing it advances the index.
-pub const MARKER: &str = "/_callboard_migration";
 
 /// How long to wait for a change before the trees are compared.
 const IDLE_TIME: Duration = Duration::from_secs(3);
@@ -122,7 +121,7 @@ impl Migration<'_> {
         for (path, difference) in source.differences(&target) {
             let Some(node) = source.nodes.get(path) else {
                 let is_deleted = self.owns_target.get() && source.index <= position;
-                if is_deleted || self.hidden.iter().any(|hidden| is_at_or_below(path, hidden)) {
+                if is_deleted || self.named.iter().any(|hidden| is_at_or_below(path, hidden)) {
                     ignore(self.target.delete(path).await, &[KEY_NOT_FOUND])?;
                 } else {
                     self.extra_nodes.update(|count| count + 1);

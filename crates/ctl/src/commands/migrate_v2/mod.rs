@@ -1,27 +1,24 @@
 //! `callboard migrate-v2`: copies a running cluster's keys through the etcd v2 API, then replicates
 //! each change.
 
-mod cluster;
 mod following;
-mod tree;
 
-use std::{cell::Cell, fmt::Write as _, path::PathBuf};
+use std::{cell::Cell, path::PathBuf};
 
-use self::{
-    cluster::Cluster,
-    following::MARKER,
-    tree::{NodeDifference, Tree},
+use super::migrate::{
+    self, connection,
+    v2_cluster::{Cluster, MARKER},
+    v2_tree::{NodeDifference, Tree},
+    verification::{Verification, hidden_paths},
 };
 use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::password,
+    rpc::client::Client,
     settings::GlobalArgs,
     system::signals::StopSignals,
 };
-
-/// The maximum number of differences to print.
-const DIFFERENCES_SHOWN: usize = 20;
 
 /// Copy a running cluster's keys through the v2 API, then replicate every change
 #[derive(clap::Args, Debug)]
@@ -63,24 +60,14 @@ pub struct MigrateV2Args {
     from_key: Option<PathBuf>,
 }
 
-/// The options that control the copy.
-#[derive(Clone, Debug, Default)]
-pub struct MigrateV2Options {
-    /// Hidden nodes to copy.
-    pub hidden: Vec<String>,
-    /// Compare the clusters and exit.
-    pub verify: bool,
-    /// Copy from the new cluster to the old one.
-    pub reverse: bool,
-    /// Delete or replace all other keys of the target.
-    pub overwrite: bool,
-}
-
 /// A migration in one direction.
 struct Migration<'a> {
     context: &'a Context,
     source: &'a Cluster,
     target: &'a Cluster,
+    /// The hidden nodes that the user has named.
+    named: &'a [String],
+    /// Those, and the hidden nodes that the new cluster had at the start.
     hidden: &'a [String],
     /// Whether the target's index is advanced to match the source's.
     keeps_index: Cell<bool>,
@@ -92,8 +79,8 @@ struct Migration<'a> {
 
 /// Runs the command.
 pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandError> {
-    let old = GlobalArgs {
-        endpoints: args.from.split(',').map(str::to_owned).collect(),
+    let settings = GlobalArgs {
+        endpoints: args.from.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),
         user: args.from_user,
         password: args.from_password,
         cacert: args.from_cacert,
@@ -101,44 +88,50 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         key: args.from_key,
         ..context.global.clone()
     };
-    let options = MigrateV2Options {
-        hidden: args.hidden,
-        verify: args.verify,
-        reverse: args.reverse,
-        overwrite: args.overwrite,
+    let for_old_cluster = |error: CommandError| error.for_other_cluster("from", "--from");
+    let (user, password) = (settings.user.as_deref(), settings.password.as_deref());
+    let login =
+        password::credentials(context.program, user, password, "Password for the old cluster: ");
+    let login = login.map_err(for_old_cluster)?;
+    let old = Cluster::new(&settings, login.clone()).map_err(for_old_cluster)?;
+    let client = context.client().await?;
+    let mut new_v3 = migrate::cluster::Cluster::new(context, client, &context.global);
+    let connected = connection::connect(context, &mut new_v3).await;
+    if args.verify {
+        connected?;
+        let client = Client::new(&settings, settings.endpoints.clone(), login)?;
+        let mut old = migrate::cluster::Cluster::new(context, &client, &settings);
+        let version = connection::version_over_http(&settings, &client).await;
+        let has_v3 = version.is_some_and(|version| version.starts_with('3'));
+        let verification = Verification {
+            has_v3: has_v3 && connection::connect(context, &mut old).await.is_ok(),
+            old: &old,
+            new: &new_v3,
+            v2_hidden: Some(&args.hidden),
+            leaves_v2_keys: false,
+            enables_auth: false,
+        };
+        return verification.run(context).await;
+    }
+    let new = GlobalArgs { endpoints: client.endpoints().to_vec(), ..context.global.clone() };
+    let new = Cluster::new(&new, client.credentials().cloned())?;
+    let (source, target) = if args.reverse { (&new, &old) } else { (&old, &new) };
+    // Replication itself needs only the v2 API.
+    let hidden = if connected.is_ok() {
+        hidden_paths(&new_v3, &args.hidden).await
+    } else {
+        args.hidden.clone()
     };
-    migrate(context, &old, &options).await
-}
-
-/// Copies from the cluster configured by `old` to the context's cluster until interrupted.
-pub async fn migrate(
-    context: &Context,
-    old: &GlobalArgs,
-    options: &MigrateV2Options,
-) -> Result<(), CommandError> {
-    let connect = |settings: &GlobalArgs, prompt| {
-        let (user, password) = (settings.user.as_deref(), settings.password.as_deref());
-        let credentials = password::credentials(context.program, user, password, prompt)?;
-        Cluster::new(settings, credentials)
-    };
-    let old = connect(old, "Password for the old cluster: ")
-        .map_err(|error| error.for_other_cluster("from", "--from"))?;
-    let new = GlobalArgs { endpoints: context.endpoints().await?, ..context.global.clone() };
-    let new = connect(&new, "Password: ")?;
-    let (source, target) = if options.reverse { (&new, &old) } else { (&old, &new) };
-    let hidden = &options.hidden;
     let migration = Migration {
         context,
         source,
         target,
-        hidden,
+        named: &args.hidden,
+        hidden: &hidden,
         keeps_index: Cell::new(true),
-        owns_target: Cell::new(options.overwrite),
+        owns_target: Cell::new(args.overwrite),
         extra_nodes: Cell::new(0),
     };
-    if options.verify {
-        return migration.verify().await;
-    }
     let mut signals = StopSignals::new()
         .map_err(|error| CommandError::io("cannot install signal handlers", &error))?;
     tokio::select! {
@@ -192,7 +185,8 @@ impl Migration<'_> {
         let (source, target) = (&self.source.name, &self.target.name);
         self.context.note(format_args!(
             "{target} has all changes from {source} up to index {position} and is at index {}; \
-             replicating until interrupted",
+             replicating until interrupted\n  \
+             this excludes hidden keys that only the old cluster has, unless --hidden names them",
             self.target.index.get()
         ));
         let extra = self.extra_nodes.get();
@@ -202,34 +196,6 @@ impl Migration<'_> {
                  --overwrite deletes them"
             ));
         }
-    }
-
-    /// Compares both clusters and prints how they differ.
-    async fn verify(&self) -> Result<(), CommandError> {
-        let source = Tree::read(self.source, self.hidden).await?;
-        let target = Tree::read(self.target, self.hidden).await?;
-        let differences = source.differences(&target);
-        let mut text = String::new();
-        for (path, difference) in differences.iter().take(DIFFERENCES_SHOWN) {
-            let difference = match difference {
-                NodeDifference::Missing => "only in the old cluster",
-                NodeDifference::Extra => "only in the new cluster",
-                NodeDifference::Content => "different value",
-                NodeDifference::Expiration => "different expiration time",
-            };
-            _ = writeln!(text, "{path}: {difference}");
-        }
-        let (count, nodes) = (differences.len(), source.nodes.len());
-        _ = writeln!(
-            text,
-            "{nodes} keys and directories, {count} differ; old index {}, new index {}",
-            source.index, target.index
-        );
-        self.context.output.write(text.as_bytes())?;
-        if count == 0 {
-            return Ok(());
-        }
-        Err(CommandError::failure(format!("{count} keys or directories differ")))
     }
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 
-use super::cluster::{Cluster, V2Error, seconds_left};
+use super::v2_cluster::{Cluster, V2Error, seconds_left};
 use crate::v2::node::Node;
 
 /// The tolerance for comparing expiration times, since TTLs are whole seconds.

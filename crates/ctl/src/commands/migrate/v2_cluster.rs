@@ -2,6 +2,7 @@
 
 use std::{
     cell::{Cell, RefCell},
+    collections::BTreeSet,
     time::{Duration, Instant},
 };
 
@@ -20,6 +21,10 @@ use crate::{
         url::{encode_form, escape_path},
     },
 };
+
+/// A hidden key at the target that holds the source's cluster ID. It marks the target as a copy of
+/// the source, and writing it advances the index.
+pub const MARKER: &str = "/_callboard_migration";
 
 /// The path does not exist.
 pub const KEY_NOT_FOUND: i64 = 100;
@@ -128,7 +133,7 @@ impl Cluster {
     }
 
     /// Makes a quorum read, which proves that the member is responsive and up to date.
-    async fn check_health(&self) -> Result<(), V2Error> {
+    pub async fn check_health(&self) -> Result<(), V2Error> {
         let mut action = Action::new(Method::GET, keys_path(ABSENT_KEY));
         "quorum=true".clone_into(&mut action.query);
         match self.send(&action, HEALTH_TIMEOUT).await {
@@ -172,6 +177,30 @@ impl Cluster {
             return Err(V2Error::NoResponse(format!("{} closed the watch", self.name)));
         }
         Ok(response)
+    }
+
+    /// Whether v2 authentication is known to be enabled.
+    pub async fn is_auth_enabled(&self) -> bool {
+        self.get_json("/v2/auth/enable").await.is_some_and(|json| json["enabled"] == true)
+    }
+
+    /// Returns the kind and the name of each v2 user and role, or `None` if they cannot be read.
+    pub async fn account_names(&self) -> Option<BTreeSet<(&'static str, String)>> {
+        let mut names = BTreeSet::new();
+        for kind in ["user", "role"] {
+            let json = self.get_json(&format!("/v2/auth/{kind}s")).await?;
+            // etcd 2.1 and 2.2 list only the names.
+            let listed = json[format!("{kind}s")].as_array().into_iter().flatten();
+            let listed = listed.filter_map(|it| it.as_str().or(it[kind].as_str()));
+            names.extend(listed.map(|name| (kind, name.to_owned())));
+        }
+        Some(names)
+    }
+
+    async fn get_json(&self, path: &str) -> Option<serde_json::Value> {
+        let (action, deadline) = (Action::new(Method::GET, path), Instant::now() + HEALTH_TIMEOUT);
+        let response = self.client.send(&action, Some(deadline)).await.ok()?;
+        serde_json::from_slice(response.body()).ok().filter(|_| response.status().is_success())
     }
 
     /// Writes a node.

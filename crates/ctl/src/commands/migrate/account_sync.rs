@@ -1,0 +1,70 @@
+//! Copies users and roles when the engine asks for it.
+
+use std::{
+    cell::{Cell, RefCell},
+    time::{Duration, Instant},
+};
+
+use super::{
+    accounts::Accounts,
+    cluster::Cluster,
+    engine::{AccountSync, comparison::Comparison, contract::Error},
+    users::{UserOptions, UserPlan},
+    verification::Verification,
+};
+use crate::{
+    context::Context,
+    rpc::api::etcdserverpb::{AuthEnableRequest, AuthUserListRequest},
+};
+
+/// Passwords are compared again if catching up has taken longer than this.
+const PLAN_AGE_MAX: Duration = Duration::from_secs(10);
+
+/// The users and roles of one migration.
+pub struct UserCopier<'a> {
+    pub context: &'a Context,
+    pub source: &'a Cluster<'a>,
+    pub target: &'a Cluster<'a>,
+    pub is_reverse: bool,
+    pub options: UserOptions,
+    pub verification: Verification<'a>,
+    /// The latest plan, and when it was made.
+    pub plan: RefCell<(UserPlan, Instant)>,
+    pub is_applied: Cell<bool>,
+}
+
+impl AccountSync for UserCopier<'_> {
+    async fn plan(&self) -> Result<(), Error> {
+        let plan = UserPlan::make(self.context, self.source, self.target, &self.options);
+        self.plan.replace((Box::pin(plan).await?, Instant::now()));
+        self.is_applied.set(false);
+        Ok(())
+    }
+
+    async fn copy(&self, checks_passwords: bool) -> Result<(), Error> {
+        let (plan, made_at) = self.plan.borrow().clone();
+        if (checks_passwords && made_at.elapsed() > PLAN_AGE_MAX)
+            || Accounts::read(self.source).await?.as_ref() != plan.accounts()
+        {
+            self.plan().await?;
+        }
+        if !self.is_applied.get() {
+            let plan = self.plan.borrow().0.clone();
+            plan.apply(self.context, self.target).await?;
+            self.is_applied.set(true);
+        }
+        Ok(())
+    }
+
+    async fn compare(&self, comparison: &mut Comparison) -> Result<(), Error> {
+        Box::pin(self.verification.complete(self.is_reverse, comparison)).await
+    }
+
+    async fn activate(&self) -> Result<(), Error> {
+        let Some(root) = self.plan.borrow().0.root_login().cloned() else { return Ok(()) };
+        self.target.call_and_log_in(AuthEnableRequest {}, root).await?;
+        self.context.note(format_args!("authentication is now enabled on {}", self.target.name()));
+        self.target.call(AuthUserListRequest {}).await?;
+        Ok(())
+    }
+}

@@ -1,0 +1,210 @@
+//! What the engine needs from a cluster and from the process that runs it.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use bytes::Bytes;
+
+/// As the mod revision of a guard, this requires only the value to match.
+pub const ANY_REVISION: i64 = -1;
+
+/// The value and the lease of a key, or `None` if the key does not exist.
+pub type Content = Option<(Bytes, i64)>;
+
+/// A key at some revision.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Entry {
+    pub key: Bytes,
+    pub value: Bytes,
+    pub lease: i64,
+    pub create_revision: i64,
+    pub mod_revision: i64,
+    pub version: i64,
+}
+
+/// Returns the content of a key that may not exist.
+pub fn content_of(entry: Option<&Entry>) -> Content {
+    entry.map(|entry| (entry.value.clone(), entry.lease))
+}
+
+/// The first keys of a range.
+pub struct Page {
+    pub entries: Vec<Entry>,
+    /// The number of keys in the whole range.
+    pub count: i64,
+    /// The cluster's current revision.
+    pub revision: i64,
+}
+
+/// A watch event.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Change {
+    pub key: Bytes,
+    pub content: Content,
+    /// The content before the change, if that was requested.
+    pub previous: Content,
+}
+
+impl Change {
+    /// Whether the change may be due to the end of a lease.
+    pub fn is_leased_delete(&self) -> bool {
+        self.content.is_none() && self.previous.as_ref().is_some_and(|(_, lease)| *lease != 0)
+    }
+}
+
+/// All changes of one revision. There are none if it only affects v2 directories.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Revision {
+    pub number: i64,
+    pub changes: Vec<Change>,
+}
+
+/// A put or a delete.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct Operation {
+    pub key: Bytes,
+    /// The end of the range to delete, or empty for one key.
+    pub range_end: Bytes,
+    pub content: Content,
+    /// The mod revision that the key must have for the transaction to apply; 0 if it must be absent.
+    pub expected: Option<i64>,
+}
+
+impl Operation {
+    /// Returns the operation that gives a key this content unconditionally.
+    pub fn set(key: Bytes, content: Content) -> Operation {
+        Operation { key, content, ..Operation::default() }
+    }
+
+    /// Returns the approximate encoded size.
+    pub fn bytes(&self) -> usize {
+        2 * self.key.len() + self.content.as_ref().map_or(0, |(value, _)| value.len())
+    }
+}
+
+/// The state of a lease.
+#[derive(Clone, Debug)]
+pub struct Lease {
+    /// The seconds left. Negative if the lease has expired, but a blocked etcd cannot revoke it.
+    pub ttl: i64,
+    pub granted_ttl: i64,
+    /// The attached keys, if they were requested.
+    pub keys: Vec<Bytes>,
+}
+
+/// Whether a cluster accepts writes, according to its alarms. A later variant takes precedence.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum Access {
+    Accepted,
+    /// The storage quota is exceeded.
+    Full,
+    /// A cutover has blocked writes, but clients have not been told to leave.
+    Switching,
+    /// A cutover away from this cluster is complete.
+    Switched,
+    /// A member has detected corruption.
+    Corrupt,
+}
+
+/// Why a request or a step of the migration failed.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Error {
+    /// There was no response. A write may have been applied.
+    Unavailable,
+    /// Another writer has changed what the step was based on.
+    Outdated,
+    Compacted,
+    /// An alarm makes the cluster reject all writes.
+    Blocked,
+    LeaseNotFound,
+    TooLarge,
+    TooManyOperations,
+    /// Another process has completed the cutover.
+    Switched,
+    /// The migration cannot continue. Lines after the first are hints.
+    Failed(String),
+}
+
+/// What is known about a cluster once it is connected.
+#[derive(Clone, Debug, Default)]
+pub struct Identity {
+    /// The name for messages.
+    pub name: String,
+    /// The cluster ID in hexadecimal.
+    pub id: String,
+    /// Whether an alarm stops writes, which requires etcd 3.3 or later.
+    pub is_blockable: bool,
+}
+
+/// One of the two clusters. A revision of 0 means the current one.
+pub trait Cluster {
+    fn identity(&self) -> &Identity;
+
+    /// Reads up to `limit` keys, with etcd's conventions for `key` and `end`.
+    async fn range(&self, key: Bytes, end: Bytes, revision: i64, limit: i64)
+    -> Result<Page, Error>;
+
+    /// Applies operations atomically, if the key of `guard` has exactly this mod revision and
+    /// value. Returns the resulting revision, or `None` if a condition does not hold.
+    async fn commit(
+        &self,
+        guard: Option<Entry>,
+        operations: Vec<Operation>,
+    ) -> Result<Option<i64>, Error>;
+
+    /// Returns complete revisions that directly follow `after`, or none if `wait` passes first.
+    async fn changes(
+        &self,
+        after: i64,
+        with_previous: bool,
+        wait: Duration,
+    ) -> Result<Vec<Revision>, Error>;
+
+    /// Lists the leases. Returns `None` for etcd 3.2, which cannot.
+    async fn leases(&self) -> Result<Option<BTreeSet<i64>>, Error>;
+
+    async fn lease(&self, id: i64, with_keys: bool) -> Result<Option<Lease>, Error>;
+
+    /// Grants a lease unless it exists.
+    async fn grant(&self, id: i64, ttl: i64) -> Result<(), Error>;
+
+    /// Revokes a lease if it exists, and returns the resulting revision.
+    async fn revoke(&self, id: i64) -> Result<i64, Error>;
+
+    /// Renews leases. Returns the TTL of each, which is 0 if it has ended, and the current revision.
+    async fn renew(&self, ids: &[i64]) -> Result<Vec<(i64, i64)>, Error>;
+
+    async fn access(&self) -> Result<Access, Error>;
+
+    /// Changes the cutover's alarm: to `Switching`, to `Switched`, or else to none.
+    async fn set_access(&self, access: Access) -> Result<(), Error>;
+
+    /// Returns the size of the data and the quota in bytes, or `None` if the quota is unknown.
+    async fn space(&self) -> Result<Option<(i64, i64)>, Error>;
+
+    /// Raises the revision and compacts the history. Returns the previous revision, or `None` if
+    /// the cluster cannot do this. A revision of 0 only finds that out.
+    async fn raise_revision(&self, revision: i64) -> Result<Option<i64>, Error>;
+
+    /// Compacts the history, unless it already is.
+    async fn compact(&self, revision: i64) -> Result<(), Error>;
+
+    /// Reads one key, and returns it with the current revision.
+    async fn get(&self, key: Bytes, revision: i64) -> Result<(Option<Entry>, i64), Error> {
+        let mut page = self.range(key, Bytes::new(), revision, 1).await?;
+        Ok((page.entries.pop(), page.revision))
+    }
+
+    /// Whether a lease exists and has not expired.
+    async fn is_alive(&self, id: i64) -> Result<bool, Error> {
+        Ok(self.lease(id, false).await?.is_some_and(|lease| lease.ttl >= 0))
+    }
+}
+
+/// Time and messages.
+pub trait Host {
+    /// Returns the time since the start.
+    fn now(&self) -> Duration;
+    async fn sleep(&self, duration: Duration);
+    /// Prints a message for the user.
+    fn note(&self, message: String);
+}

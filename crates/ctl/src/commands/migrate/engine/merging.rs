@@ -1,0 +1,302 @@
+//! Merges client writes made at the target, since some clients may switch clusters earlier or later
+//! than others. A write is applied to the source unless the key has also changed there.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    time::Duration,
+};
+
+use bytes::Bytes;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+
+use super::{
+    AccountSync, Engine,
+    contract::{
+        ANY_REVISION, Access, Change, Cluster, Content, Entry, Error, Host, Operation, Revision,
+        content_of,
+    },
+    pairs::Pairs,
+    position::{Cursor, MARK_KEY, is_own_change, is_own_key, mark},
+};
+use crate::keys::folders::shown;
+
+/// The number of keys that are merged concurrently.
+const PARALLEL: usize = 16;
+/// How long one request waits for revisions that are known to exist.
+pub(super) const HISTORY_WAIT: Duration = Duration::from_secs(15);
+
+/// The last change of a key that a client, or the end of a lease, has made at the target.
+pub(super) struct ClientWrite {
+    change: Change,
+    /// The revision of the change, or 0 if it is an unknown one that deleted the key.
+    revision: i64,
+    /// What the key contained before each change. If the source has anything else, it is newer.
+    earlier: BTreeSet<Content>,
+}
+
+impl ClientWrite {
+    /// Describes a key that is now `entry`, and once had the content `previous`.
+    fn new(key: Bytes, entry: Option<Entry>, previous: Content) -> ClientWrite {
+        let (content, earlier) = (content_of(entry.as_ref()), BTreeSet::from([previous.clone()]));
+        let revision = entry.map_or(0, |entry| entry.mod_revision);
+        ClientWrite { change: Change { key, content, previous }, revision, earlier }
+    }
+}
+
+/// What became of a [`ClientWrite`].
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Outcome {
+    Merged,
+    /// The source has the same content.
+    Unnecessary,
+    /// The source rejects writes.
+    Postponed,
+    /// The key's lease exists only at the target, where the key stays.
+    Local,
+    /// The key has also changed at the source, which wins.
+    Conflict,
+    /// The key was deleted because its lease ended at the target, but not at the source.
+    Lapsed,
+}
+
+impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
+    /// Merges the client writes up to the cursor's target revision, and restores the keys that the
+    /// target has lost. Returns the keys that must wait because the source rejects writes.
+    pub(super) async fn merge(&self, cursor: &mut Cursor) -> Result<BTreeSet<Bytes>, Error> {
+        self.skip_unmarked(cursor).await?;
+        let until = cursor.target_revision;
+        let (writes, mut conflicts) = self.client_writes(cursor).await?;
+        if self.needs_copy.get() {
+            cursor.revision = 0;
+        }
+        if cursor.merged_until >= until {
+            return Ok(BTreeSet::new());
+        }
+        let may_write = self.source_access().await? == Access::Accepted;
+        let needs_claim = may_write && !writes.values().all(|it| it.change.is_leased_delete());
+        let claim = if needs_claim { Some(self.claim_merges().await?) } else { None };
+        self.check_position(cursor).await?; // another process may have merged later writes
+        let merges =
+            stream::iter(writes.values()).map(|it| self.merge_key(it, may_write, claim.clone()));
+        let outcomes: Vec<_> = merges.buffered(PARALLEL).try_collect().await?;
+        let (mut postponed, mut local, mut repairs) = (BTreeSet::new(), Vec::new(), Vec::new());
+        for ((key, write), (outcome, entry)) in writes.into_iter().zip(outcomes) {
+            match outcome {
+                Outcome::Merged if !self.has_merged.replace(true) => self.host.note(format!(
+                    "clients are writing to {}; their changes are also copied to {}",
+                    self.target.identity().name,
+                    self.source.identity().name
+                )),
+                Outcome::Merged | Outcome::Unnecessary => {}
+                Outcome::Postponed => _ = postponed.insert(key),
+                Outcome::Local => local.push(key),
+                Outcome::Conflict | Outcome::Lapsed => {
+                    conflicts.extend((outcome == Outcome::Conflict).then(|| key.clone()));
+                    let expected = if write.change.content.is_some() { write.revision } else { 0 };
+                    // A later change at the source is about to be replicated anyway.
+                    if entry.as_ref().is_none_or(|entry| entry.mod_revision <= cursor.revision) {
+                        let repair = Operation::set(key, content_of(entry.as_ref()));
+                        repairs.push(Operation { expected: Some(expected), ..repair });
+                    }
+                }
+            }
+        }
+        cursor.is_partial |= !local.is_empty();
+        if cursor.revision != 0 {
+            self.write_keys(cursor, repairs).await?;
+        }
+        if postponed.is_empty() {
+            cursor.merged_until = until;
+            self.store(cursor, cursor.revision).await?;
+            self.report(&conflicts, "changed in both clusters; the source's value is kept");
+            self.report(&local, "written with a lease that only the destination has; not copied");
+        }
+        Ok(postponed)
+    }
+
+    /// Advances past target revisions that replicate the source's but had no room for a position.
+    pub(super) async fn skip_unmarked(&self, cursor: &mut Cursor) -> Result<(), Error> {
+        let last = cursor.target_revision.min(self.status.source_revision.get());
+        while !cursor.is_renumbered && cursor.merged_until < last {
+            let after = cursor.merged_until;
+            let first = async |cluster: &C| {
+                let revisions = cluster.changes(after, true, HISTORY_WAIT).await?;
+                let changes = revisions.into_iter().next().ok_or(Error::Unavailable)?.changes;
+                let contents = changes.into_iter().map(|change| (change.key, change.content));
+                Ok::<BTreeMap<_, _>, Error>(contents.collect())
+            };
+            cursor.revision = match (first(self.source).await, first(self.target).await) {
+                // Without the source's history, the size has to decide, and a copy follows.
+                (Err(Error::Compacted), Ok(own)) if own.len() >= self.options.operations_max => 0,
+                (Err(Error::Compacted), _) | (_, Err(Error::Compacted)) => break,
+                (Err(error), _) | (_, Err(error)) => return Err(error),
+                (source, target) if source == target => after + 1,
+                _ => break,
+            };
+            cursor.merged_until += 1;
+        }
+        Ok(())
+    }
+
+    /// Whether the target has unmerged changes other than the end of leases.
+    pub(super) async fn has_client_writes(&self, cursor: &Cursor) -> Result<bool, Error> {
+        let (writes, _) = self.client_writes(cursor).await?;
+        Ok(writes.values().any(|write| !write.change.is_leased_delete()))
+    }
+
+    /// Returns the unmerged client writes, and the keys of those that replication has overwritten.
+    pub(super) async fn client_writes(
+        &self,
+        cursor: &Cursor,
+    ) -> Result<(BTreeMap<Bytes, ClientWrite>, Vec<Bytes>), Error> {
+        let mut history = History { revision: cursor.merged_until, ..History::default() };
+        while history.revision < cursor.target_revision {
+            let revisions = match self.target.changes(history.revision, true, HISTORY_WAIT).await {
+                Err(Error::Compacted) => return Ok((self.differences(cursor).await?, Vec::new())),
+                revisions => revisions?,
+            };
+            for revision in revisions.into_iter().filter(|it| it.number <= cursor.target_revision) {
+                history.add(revision);
+            }
+        }
+        Ok((history.writes, history.overwritten))
+    }
+
+    /// Finds client writes without the target's history: they are its differences from the position.
+    async fn differences(&self, cursor: &Cursor) -> Result<BTreeMap<Bytes, ClientWrite>, Error> {
+        let is_compacted = self.source.get(MARK_KEY, cursor.revision).await.map(drop);
+        if cursor.revision == 0 || is_compacted == Err(Error::Compacted) {
+            return Err(Error::Failed(format!(
+                "{} was modified after revision {}, and that history has been compacted\n\
+                 --overwrite discards those changes and makes it match the other cluster",
+                self.target.identity().name,
+                cursor.merged_until
+            )));
+        }
+        let mut writes = BTreeMap::new();
+        let mut pairs =
+            Pairs::new((self.source, cursor.revision), (self.target, cursor.target_revision));
+        while let Some(pair) = pairs.next().await? {
+            if !pair.is_equal() {
+                let previous = content_of(pair.source.as_ref());
+                writes.insert(pair.key.clone(), ClientWrite::new(pair.key, pair.target, previous));
+            }
+        }
+        // A key that was merged after the position may have changed again, even back.
+        let mut after = cursor.revision;
+        while after < self.status.source_revision.get() {
+            for revision in self.source.changes(after, true, HISTORY_WAIT).await? {
+                after = revision.number;
+                let is_merged = revision.changes.iter().any(is_own_change);
+                let changes = revision.changes.into_iter();
+                for Change { key, content, .. } in
+                    changes.filter(|it| is_merged && !is_own_key(&it.key))
+                {
+                    let entry = self.target.get(key.clone(), cursor.target_revision).await?.0;
+                    let write = ClientWrite::new(key.clone(), entry, content.clone());
+                    writes.entry(key).or_insert(write).earlier.insert(content);
+                }
+            }
+        }
+        Ok(writes)
+    }
+
+    /// Stops earlier runs from writing to the source, and returns the guard for this run's merges.
+    /// A merge that arrived after a later run has looked at the key would never be corrected.
+    async fn claim_merges(&self) -> Result<Entry, Error> {
+        let (run, stored) =
+            (self.run.get(), self.source.get(MARK_KEY, 0).await?.0.unwrap_or_default());
+        let value = Bytes::from(run.to_string());
+        if stored.value != value {
+            let claim = Operation { expected: Some(stored.mod_revision), ..mark(run) };
+            self.source.commit(None, vec![claim]).await?.ok_or(Error::Outdated)?;
+        }
+        Ok(Entry { key: MARK_KEY, value, mod_revision: ANY_REVISION, ..Entry::default() })
+    }
+
+    /// Merges one write if possible. Also returns what the source had for the key.
+    async fn merge_key(
+        &self,
+        write: &ClientWrite,
+        may_write: bool,
+        claim: Option<Entry>,
+    ) -> Result<(Outcome, Option<Entry>), Error> {
+        let Change { key, content, .. } = &write.change;
+        let entry = self.source.get(key.clone(), 0).await?.0;
+        let current = content_of(entry.as_ref());
+        let outcome = if current == *content {
+            Outcome::Unnecessary
+        } else if self.has_lapsed(write).await? {
+            Outcome::Lapsed
+        } else if !may_write {
+            Outcome::Postponed
+        } else if !write.earlier.contains(&current) {
+            Outcome::Conflict
+        } else {
+            let expected = Some(entry.as_ref().map_or(0, |entry| entry.mod_revision));
+            let operation = Operation { expected, ..Operation::set(key.clone(), content.clone()) };
+            match self.source.commit(claim, vec![operation, mark(self.run.get())]).await {
+                Err(Error::LeaseNotFound) => Outcome::Local,
+                // This is usually the migration's own put, which had no room for a position.
+                Err(Error::TooLarge) => Outcome::Conflict,
+                merged => merged?.map(|_| Outcome::Merged).ok_or(Error::Outdated)?,
+            }
+        };
+        Ok((outcome, entry))
+    }
+
+    /// Whether a key may have been deleted with a lease that is still alive at the source.
+    async fn has_lapsed(
+        &self,
+        ClientWrite { change, revision, .. }: &ClientWrite,
+    ) -> Result<bool, Error> {
+        let Some((_, lease)) = change.previous.clone().filter(|_| change.is_leased_delete()) else {
+            return Ok(false);
+        };
+        // A lease that exists now may have expired and been granted again. Mistaking that for a
+        // client's delete would remove the key from both clusters.
+        let has_outlived =
+            self.target.is_alive(lease).await? && self.leases.is_renewed_since(lease, revision - 1);
+        Ok(!has_outlived && self.source.is_alive(lease).await?)
+    }
+
+    fn report(&self, keys: &[Bytes], what: &str) {
+        match keys {
+            [] => {}
+            [key] => self.host.note(format!("{} was {what}", shown(key))),
+            [key, others @ ..] => {
+                self.host.note(format!("{} and {} more were {what}", shown(key), others.len()));
+            }
+        }
+    }
+}
+
+/// Separates client writes from the migration's own in the target's history.
+#[derive(Default)]
+struct History {
+    /// The last revision that was added.
+    revision: i64,
+    writes: BTreeMap<Bytes, ClientWrite>,
+    overwritten: Vec<Bytes>,
+}
+
+impl History {
+    fn add(&mut self, Revision { number, changes }: Revision) {
+        self.revision = number;
+        let is_own = changes.iter().any(is_own_change);
+        for change in changes.into_iter().filter(|change| !is_own_key(&change.key)) {
+            let known = self.writes.remove(&change.key);
+            if is_own {
+                let is_lost = |known: &ClientWrite| {
+                    known.change.content != change.content && !known.change.is_leased_delete()
+                };
+                self.overwritten.extend(known.filter(is_lost).map(|known| known.change.key));
+                continue;
+            }
+            let mut earlier = known.map(|known| known.earlier).unwrap_or_default();
+            earlier.insert(change.previous.clone());
+            self.writes
+                .insert(change.key.clone(), ClientWrite { change, revision: number, earlier });
+        }
+    }
+}

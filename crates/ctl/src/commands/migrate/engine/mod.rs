@@ -1,0 +1,306 @@
+//! The decisions of a migration: where to start, what to copy and merge, and when to cut over.
+//! `docs/migration-protocol.md` describes the protocol.
+//!
+//! The engine has no clock, I/O, threads or randomness. It reaches the clusters and the time only
+//! through [`Cluster`], [`Host`] and [`AccountSync`], so the seeded test runs the same code as the command.
+//!
+//! It works in rounds, and each round begins with the position stored at the target. Any error
+//! therefore just ends the round, and resuming after a crash is no different from the next round.
+
+pub mod comparison;
+pub mod contract;
+mod cutover;
+mod leases;
+mod merging;
+pub mod pairs;
+pub mod position;
+mod replication;
+mod start;
+#[cfg(test)]
+mod tests;
+mod writing;
+
+use std::{cell::Cell, convert::Infallible, pin::pin, time::Duration};
+
+use futures_util::future::{Either, select};
+use serde::Serialize;
+
+use self::{
+    comparison::Comparison,
+    contract::{Access, Cluster, Error, Host},
+    leases::LeaseMirror,
+    position::Cursor,
+};
+
+/// The delay before the next round after an error.
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+/// How often the leases are mirrored and the deadlines are checked.
+const TICK: Duration = Duration::from_millis(250);
+/// How long a migration may stand still before it says what it is waiting for.
+const STALL_TIME: Duration = Duration::from_secs(10);
+/// The maximum number of transactions in flight.
+const WINDOW_MAX: usize = 64;
+
+/// The parts of a migration that are neither keys nor leases.
+pub trait AccountSync {
+    /// Decides how to copy users and roles, without changing anything.
+    async fn plan(&self) -> Result<(), Error>;
+    /// Copies users and roles if they have changed. `checks_passwords` is slow.
+    async fn copy(&self, checks_passwords: bool) -> Result<(), Error>;
+    /// Compares users, roles, authentication and the v2 store.
+    async fn compare(&self, comparison: &mut Comparison) -> Result<(), Error>;
+    /// Enables authentication at the target, if that was requested.
+    async fn activate(&self) -> Result<(), Error>;
+}
+
+/// What the operator asked for.
+#[derive(Clone, Copy, Debug)]
+pub struct Options {
+    /// Whether the source is the new cluster.
+    pub is_reverse: bool,
+    /// How long a cutover may block writes, or `None` to replicate without one.
+    pub switch_timeout: Option<Duration>,
+    /// Whether to discard the target's own keys and changes.
+    pub may_overwrite: bool,
+    /// The maximum number of operations per transaction, including the position.
+    pub operations_max: usize,
+}
+
+/// The phase of a migration, as shown to the user.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Phase {
+    #[default]
+    Comparing,
+    Copying,
+    Following,
+}
+
+/// The progress of a migration.
+#[derive(Default)]
+pub struct Status {
+    pub phase: Cell<Phase>,
+    /// The number of keys examined.
+    pub keys: Cell<u64>,
+    /// The number of keys and changes that were written.
+    pub written: Cell<u64>,
+    /// The source revision up to which the target has all changes.
+    pub revision: Cell<i64>,
+    pub source_revision: Cell<i64>,
+    pub target_revision: Cell<i64>,
+    /// Whether this process has blocked the source for a cutover that is not complete.
+    pub must_unblock: Cell<bool>,
+}
+
+/// How far a run has come. One without a cutover stays at `Replicating`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Stage {
+    /// Nothing has been changed yet.
+    Starting,
+    Replicating,
+    /// The clusters were found to be the same.
+    Compared,
+    /// The source rejects writes, and its last changes are being copied.
+    Blocked,
+    /// An earlier run has completed the cutover, and clients may be using either cluster's leases.
+    Switched,
+}
+
+/// A migration in one direction.
+pub struct Engine<'a, C, H, A> {
+    source: &'a C,
+    target: &'a C,
+    host: &'a H,
+    accounts: &'a A,
+    options: Options,
+    status: &'a Status,
+    leases: LeaseMirror<'a, C, H>,
+    /// The number of this run, or 0 until it is chosen.
+    run: Cell<i64>,
+    /// The number of positions that this run has tried to store.
+    sequence: Cell<u64>,
+    stage: Cell<Stage>,
+    /// Whether all keys must be compared and copied, whatever the position says.
+    needs_copy: Cell<bool>,
+    /// The number of copies that the comparison before the cutover has caused.
+    repairs: Cell<u32>,
+    /// Whether clients have written to the target.
+    has_merged: Cell<bool>,
+    /// The number of transactions allowed in flight.
+    window: Cell<usize>,
+    blocked_at: Cell<Option<Duration>>,
+    /// The last time that a run without a cutover was up to date.
+    current_at: Cell<Duration>,
+    waiting_for: Cell<&'static str>,
+}
+
+impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
+    pub fn new(
+        source: &'a C,
+        target: &'a C,
+        host: &'a H,
+        accounts: &'a A,
+        options: Options,
+        status: &'a Status,
+    ) -> Self {
+        Engine {
+            source,
+            target,
+            host,
+            accounts,
+            options,
+            status,
+            leases: LeaseMirror::new(source, target, host),
+            run: Cell::new(0),
+            sequence: Cell::new(0),
+            stage: Cell::new(Stage::Starting),
+            needs_copy: Cell::new(false),
+            repairs: Cell::new(0),
+            has_merged: Cell::new(false),
+            window: Cell::new(WINDOW_MAX),
+            blocked_at: Cell::new(None),
+            current_at: Cell::new(host.now()),
+            waiting_for: Cell::new("the clusters to respond"),
+        }
+    }
+
+    /// Runs until a cutover is complete, whether this run or another one has made it. After an
+    /// error, or if the future is dropped, the caller must call [`cancel`].
+    pub async fn run(&self) -> Result<(), Error> {
+        let (leases, deadlines) = (pin!(self.mirror_leases()), pin!(self.watch_deadlines()));
+        match select(Box::pin(self.run_rounds()), select(leases, deadlines)).await {
+            Either::Left((result, _)) => result,
+            Either::Right((background, _)) => match background.factor_first().0? {},
+        }
+    }
+
+    async fn run_rounds(&self) -> Result<(), Error> {
+        self.accounts.plan().await?;
+        let mut cursor = None;
+        loop {
+            let result = match Box::pin(self.round(&mut cursor)).await {
+                Err(Error::Blocked) => self.check_alarms().await.and(Err(Error::Outdated)),
+                Err(Error::Switched) => self.check_target().await.map(|()| {
+                    let name = &self.target.identity().name;
+                    self.host
+                        .note(format!("clients can switch to {name}; nothing is left to copy"));
+                    true
+                }),
+                result => result,
+            };
+            match result {
+                Ok(true) => return Ok(()),
+                Ok(false) => continue,
+                Err(error @ Error::Failed(_)) => return Err(error),
+                Err(Error::Unavailable) => self.waiting_for.set("the clusters to respond"),
+                Err(Error::Compacted) => self.waiting_for.set("a pause between compactions"),
+                Err(Error::LeaseNotFound) => self.waiting_for.set("leases to be granted"),
+                Err(_) => self.waiting_for.set("other writers to the destination to pause"),
+            }
+            self.host.sleep(RETRY_DELAY).await;
+        }
+    }
+
+    /// Does the next piece of work. Returns whether the cutover is complete.
+    async fn round(&self, cursor: &mut Option<Cursor>) -> Result<bool, Error> {
+        let cursor = self.locate(cursor).await?;
+        if self.stage.get() == Stage::Starting {
+            self.open(cursor).await?;
+        }
+        if self.stage.get() == Stage::Switched {
+            return self.repeat_cutover(cursor).await;
+        }
+        let merged_at = cursor.target_revision;
+        let unmerged = self.merge(cursor).await?;
+        if cursor.revision == 0 {
+            self.copy_keys(cursor, merged_at, &unmerged).await?;
+            return Ok(false);
+        }
+        self.waiting_for.set("the destination to catch up");
+        self.follow(cursor).await?;
+        if self.options.switch_timeout.is_some() {
+            return self.advance_cutover(cursor, merged_at).await;
+        }
+        if cursor.revision >= self.status.source_revision.get() {
+            self.current_at.set(self.host.now());
+        }
+        Ok(false)
+    }
+
+    async fn mirror_leases(&self) -> Result<Infallible, Error> {
+        loop {
+            let result = self.leases.sync(self.status.revision.get(), false).await;
+            if let Err(error @ Error::Failed(_)) = result {
+                return Err(error);
+            }
+            self.host.sleep(2 * TICK).await;
+        }
+    }
+
+    /// Ends a cutover that takes too long, and says what a stalled migration is waiting for.
+    async fn watch_deadlines(&self) -> Result<Infallible, Error> {
+        let mut reported_at = self.host.now();
+        loop {
+            self.host.sleep(TICK).await;
+            let now = self.host.now();
+            if let Some((at, limit)) = self.blocked_at.get().zip(self.options.switch_timeout)
+                && now >= at + limit
+            {
+                return Err(Error::Failed(format!(
+                    "the switch did not complete within {limit:?}, while waiting for {}\n\
+                     check that both clusters are healthy, or raise --switch-timeout",
+                    self.waiting_for.get()
+                )));
+            }
+            if now >= reported_at.max(self.current_at.get()) + STALL_TIME {
+                self.host.note(format!("waiting for {}", self.waiting_for.get()));
+                reported_at = now;
+            }
+        }
+    }
+
+    /// Fails if the target rejects writes, or if the source is corrupt.
+    async fn check_alarms(&self) -> Result<(), Error> {
+        for (cluster, is_target) in [(self.target, true), (self.source, false)] {
+            let reason = match cluster.access().await? {
+                Access::Corrupt => {
+                    "has an active CORRUPT alarm\n\
+                     `callboard endpoint hashkv --cluster` shows which member differs"
+                }
+                Access::Switching | Access::Switched if is_target => {
+                    "was blocked by a cutover in the other direction"
+                }
+                _ => continue,
+            };
+            return Err(Error::Failed(format!("{} {reason}", cluster.identity().name)));
+        }
+        Ok(())
+    }
+
+    /// Returns whether the source accepts writes. Ends a run that another one has made unnecessary:
+    /// leases now expire at the source, and that must not reach the target.
+    async fn source_access(&self) -> Result<Access, Error> {
+        match self.source.access().await? {
+            Access::Switched if self.options.switch_timeout.is_none() => Err(Error::Switched),
+            access => Ok(access),
+        }
+    }
+
+    /// Returns the error for a run that must yield to a later one.
+    fn superseded(&self, reason: &str) -> Error {
+        // The other process may rely on the source being blocked.
+        self.status.must_unblock.set(false);
+        Error::Failed(format!("{reason}; exiting"))
+    }
+}
+
+/// Unblocks the source after an incomplete cutover. The caller limits the time.
+pub async fn cancel(source: &impl Cluster, host: &impl Host, status: &Status) -> Result<(), Error> {
+    while status.must_unblock.get() {
+        match source.set_access(Access::Accepted).await {
+            Err(Error::Unavailable) => host.sleep(RETRY_DELAY).await,
+            result => return result,
+        }
+    }
+    Ok(())
+}

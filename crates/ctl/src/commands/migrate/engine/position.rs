@@ -1,0 +1,162 @@
+//! The position that a migration stores at its target, and the engine's view of it.
+
+use bytes::Bytes;
+use serde::{Deserialize, Serialize};
+
+use super::contract::{Change, Cluster, Entry, Error, Operation};
+
+/// The target key that holds the [`Position`]. Nearly every transaction of a migration writes it.
+pub const POSITION_KEY: Bytes = Bytes::from_static(b"callboard/migration");
+/// A key that marks a revision without a position as the migration's own. Its value is the
+/// number of the run.
+pub const MARK_KEY: Bytes = Bytes::from_static(b"callboard/migration/merged");
+
+/// Whether a key belongs to the migration itself.
+pub fn is_own_key(key: &[u8]) -> bool {
+    key == POSITION_KEY || key == MARK_KEY
+}
+
+/// Whether a change shows that a migration, not a client, made its revision.
+pub fn is_own_change(change: &Change) -> bool {
+    is_own_key(&change.key) && change.content.is_some()
+}
+
+/// Returns the operation that marks its revision as the migration's own.
+pub fn mark(run: i64) -> Operation {
+    Operation::set(MARK_KEY, Some((run.to_string().into(), 0)))
+}
+
+/// The revision of the other cluster up to which this one has all changes. Stored as JSON.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Position {
+    /// The ID of the other cluster.
+    pub from: String,
+    /// The other cluster's revision, or 0 while all keys are being copied.
+    pub revision: i64,
+    /// The first local revision that may contain client writes that the other cluster lacks. If the
+    /// position itself was written at this revision, there are none.
+    pub expected_at: i64,
+    /// Increases each time a migration starts. If two are running, the later one continues.
+    pub run: i64,
+    /// Whether this cluster may have client keys that the other one lacks.
+    #[serde(default)]
+    pub is_partial: bool,
+    /// Whether the same changes have different revisions in the two clusters.
+    #[serde(default)]
+    pub is_renumbered: bool,
+    /// Counts the transactions of a run. A late one must not mistake another for its predecessor.
+    #[serde(default)]
+    pub sequence: u64,
+}
+
+impl Position {
+    /// Parses a stored position. Anything else yields one that refers to no cluster.
+    pub fn parse(value: &[u8]) -> Position {
+        serde_json::from_slice(value).unwrap_or_default()
+    }
+
+    /// Returns the operation that stores the position.
+    pub fn store(&self) -> Operation {
+        let value = serde_json::to_vec(self).expect("a position is plain data");
+        Operation::set(POSITION_KEY, Some((value.into(), 0)))
+    }
+}
+
+/// A cluster's position and revision, read atomically.
+pub struct Stored {
+    /// The key, whose mod revision is 0 if it does not exist.
+    pub entry: Entry,
+    pub position: Position,
+    pub revision: i64,
+}
+
+impl Stored {
+    pub async fn read(cluster: &impl Cluster) -> Result<Stored, Error> {
+        let (entry, revision) = cluster.get(POSITION_KEY, 0).await?;
+        let entry = entry.unwrap_or(Entry { key: POSITION_KEY, ..Entry::default() });
+        Ok(Stored { position: Position::parse(&entry.value), entry, revision })
+    }
+
+    /// Returns the last local revision up to which the other cluster has all client writes.
+    pub fn merged_until(&self) -> i64 {
+        match (self.position.expected_at, self.entry.mod_revision) {
+            // Version 0.2.0 stores 0 during a copy.
+            (0, _) => self.revision,
+            (expected_at, written_at) if expected_at == written_at => written_at,
+            (expected_at, _) => expected_at - 1,
+        }
+    }
+}
+
+/// How far the migration has come.
+#[derive(Clone, Debug, Default)]
+pub struct Cursor {
+    /// The position key as last read or written. Every write to the target is conditional on it,
+    /// so changes are neither duplicated nor skipped, even if an earlier request arrives late.
+    pub guard: Entry,
+    /// The source revision up to which the target has all changes, or 0 if it needs a copy.
+    pub revision: i64,
+    /// The target revision up to which the source has all client writes.
+    pub merged_until: i64,
+    /// The latest known revision of the target.
+    pub target_revision: i64,
+    pub is_partial: bool,
+    pub is_renumbered: bool,
+}
+
+impl Cursor {
+    /// Advances to `revision` of the source, assuming that this takes the target's next revision.
+    /// Returns the operation that stores the new position.
+    pub fn advance(&mut self, revision: i64, from: &str, run: i64, sequence: u64) -> Operation {
+        let expected_at = self.merged_until + 1;
+        self.add_own_revisions(1, self.target_revision + 1);
+        self.revision = revision;
+        self.is_renumbered |= revision != self.target_revision;
+        let is_partial = self.is_partial || self.merged_until < self.target_revision;
+        let is_renumbered = self.is_renumbered;
+        let from = from.to_owned();
+        let store =
+            Position { from, revision, expected_at, run, is_partial, is_renumbered, sequence }
+                .store();
+        self.guard.value = store.content.clone().unwrap_or_default().0;
+        self.guard.mod_revision = self.target_revision;
+        store
+    }
+
+    /// Corrects the assumption of [`Cursor::advance`] if clients have written in between.
+    pub fn confirm(&mut self, written_at: i64) {
+        if written_at != self.target_revision {
+            self.merged_until = self.merged_until.min(self.target_revision - 1);
+            (self.target_revision, self.guard.mod_revision) = (written_at, written_at);
+            self.is_renumbered = true;
+        }
+    }
+
+    /// Records that the migration has made `count` revisions, of which `last` is the latest.
+    pub fn add_own_revisions(&mut self, count: i64, last: i64) {
+        if self.merged_until + count == last {
+            self.merged_until = last;
+        }
+        self.target_revision = last;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn positions_of_released_versions_are_read_and_written() {
+        let released = r#"{"from":"a1","revision":7,"expected_at":9,"run":2,"is_partial":false,"is_renumbered":true}"#;
+        let position = Position::parse(released.as_bytes());
+        let stored = released.replace('}', r#","sequence":0}"#);
+        assert_eq!(position.store().content, Some((stored.into(), 0)));
+        let oldest = Position::parse(br#"{"from":"a1","revision":7,"expected_at":9,"run":2}"#);
+        assert_eq!(oldest, Position { is_renumbered: false, ..position.clone() });
+        for (expected_at, written_at, merged_until) in [(9, 9, 9), (9, 11, 8), (0, 11, 20)] {
+            let entry = Entry { mod_revision: written_at, ..Entry::default() };
+            let position = Position { expected_at, ..position.clone() };
+            assert_eq!(Stored { entry, position, revision: 20 }.merged_until(), merged_until);
+        }
+    }
+}

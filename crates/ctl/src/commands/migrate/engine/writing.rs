@@ -1,0 +1,275 @@
+//! Writes to the target. Each transaction stores the new position and is conditional on the
+//! previous one, so several can be in flight. Those that exceed the target's limits are split.
+
+use std::collections::{BTreeSet, VecDeque};
+
+use futures_util::future::join_all;
+
+use super::{
+    AccountSync, Engine, WINDOW_MAX,
+    contract::{Cluster, Error, Host, Operation},
+    pairs::key_after,
+    position::{Cursor, Stored},
+};
+
+/// The size limit for a transaction that combines independent changes.
+pub(super) const TRANSACTION_BYTES: usize = 256 << 10;
+
+/// Operations on distinct keys, after which the target is at a revision of the source.
+pub(super) struct Step {
+    pub revision: i64,
+    pub operations: Vec<Operation>,
+}
+
+impl Step {
+    fn leases(&self) -> impl Iterator<Item = i64> {
+        self.operations.iter().filter_map(|operation| Some(operation.content.as_ref()?.1))
+    }
+}
+
+impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
+    /// Stores the position with this source revision.
+    pub(super) async fn store(&self, cursor: &mut Cursor, revision: i64) -> Result<(), Error> {
+        self.write(cursor, vec![Step { revision, operations: Vec::new() }]).await
+    }
+
+    /// Writes keys without advancing the position. Skips those that a client has just changed.
+    pub(super) async fn write_keys(
+        &self,
+        cursor: &mut Cursor,
+        operations: Vec<Operation>,
+    ) -> Result<(), Error> {
+        let (mut steps, mut bytes) = (Vec::<Step>::new(), 0);
+        for operation in operations {
+            bytes += operation.bytes();
+            // Each key has a condition, and the position has two.
+            let has_room = |step: &&mut Step| {
+                step.operations.len() + 2 < self.options.operations_max
+                    && bytes <= TRANSACTION_BYTES
+            };
+            if let Some(step) = steps.last_mut().filter(has_room) {
+                step.operations.push(operation);
+            } else {
+                bytes = operation.bytes();
+                steps.push(Step { revision: cursor.revision, operations: vec![operation] });
+            }
+        }
+        self.write(cursor, steps).await
+    }
+
+    /// Applies the steps in order.
+    pub(super) async fn write(&self, cursor: &mut Cursor, steps: Vec<Step>) -> Result<(), Error> {
+        let mut steps = VecDeque::from(steps);
+        while !steps.is_empty() {
+            let fits = |step: &&Step| step.operations.len() < self.options.operations_max;
+            let window = steps.iter().take(self.window.get()).take_while(fits);
+            let leases: BTreeSet<i64> = window.clone().flat_map(Step::leases).collect();
+            self.leases.ensure(&leases, true).await?;
+            let mut predicted = cursor.clone();
+            let commits = window.map(|step| {
+                let (guard, mut operations) = (predicted.guard.clone(), step.operations.clone());
+                let from = &self.source.identity().id;
+                let sequence = self.sequence.replace(self.sequence.get() + 1);
+                operations.push(predicted.advance(step.revision, from, self.run.get(), sequence));
+                let after = predicted.clone();
+                async move { (after, self.target.commit(Some(guard), operations).await) }
+            });
+            let mut results = join_all(commits).await.into_iter();
+            let (mut failure, mut has_advanced) = (Some(Err(Error::TooManyOperations)), false);
+            for (after, result) in &mut results {
+                let Ok(Some(written_at)) = result else {
+                    failure = Some(result);
+                    break;
+                };
+                *cursor = after;
+                cursor.confirm(written_at);
+                self.complete(cursor, &steps.pop_front().expect("each result has a step"));
+                (failure, has_advanced) = (None, true);
+            }
+            match failure {
+                None => self.window.update(|window| (window + 1).min(WINDOW_MAX)),
+                // It overtook an earlier transaction, or a client has taken that one's revision.
+                Some(Ok(_)) if has_advanced => self.window.update(|window| window.div_ceil(2)),
+                Some(Ok(_)) => {
+                    self.check_position(cursor).await?;
+                    Self::split_or_skip(cursor, &mut steps)?;
+                }
+                Some(Err(Error::TooLarge | Error::TooManyOperations)) => {
+                    self.write_large(cursor, &mut steps).await?;
+                }
+                Some(Err(error)) => {
+                    if error == Error::LeaseNotFound {
+                        self.leases.forget(&leases);
+                    }
+                    return Err(error);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    /// Fails if another process has stored a position.
+    pub(super) async fn check_position(&self, cursor: &Cursor) -> Result<(), Error> {
+        let stored = Stored::read(self.target).await?.entry;
+        if stored.mod_revision == cursor.guard.mod_revision { Ok(()) } else { Err(Error::Outdated) }
+    }
+
+    /// Narrows the first step down to the key that a client has changed, and skips that key.
+    fn split_or_skip(cursor: &Cursor, steps: &mut VecDeque<Step>) -> Result<(), Error> {
+        match &steps[0].operations[..] {
+            [Operation { expected: Some(_), .. }] => _ = steps.pop_front(),
+            [Operation { expected: Some(_), .. }, ..] => split_first(cursor, steps),
+            _ => return Err(Error::Outdated),
+        }
+        Ok(())
+    }
+
+    /// Makes progress with a first step that leaves no room for the position.
+    async fn write_large(
+        &self,
+        cursor: &mut Cursor,
+        steps: &mut VecDeque<Step>,
+    ) -> Result<(), Error> {
+        let step = &mut steps[0];
+        let is_in_step = !cursor.is_renumbered && step.revision == cursor.target_revision + 1;
+        if !is_in_step && step.operations.len() > 1 {
+            split_first(cursor, steps);
+            return Ok(());
+        }
+        if step.operations.is_empty() {
+            return Err(self.limit_error(step));
+        }
+        let ended_lease = if is_in_step { self.ended_lease(step).await? } else { None };
+        let count = step.operations.len();
+        if ended_lease.is_none() && count >= self.options.operations_max {
+            step.operations = self.coalesce_deletes(step.operations.clone()).await?;
+            if step.operations.len() < count {
+                return Ok(());
+            }
+        }
+        self.leases.ensure(&step.leases().collect(), true).await?;
+        let written = match ended_lease {
+            Some(id) => self.target.revoke(id).await.map(Some),
+            None => self.commit_without_position(cursor, step).await,
+        };
+        match written {
+            Ok(None) => Self::split_or_skip(cursor, steps)?,
+            // A position would take another revision. `skip_unmarked` resumes without it.
+            Ok(Some(revision)) if is_in_step && revision == step.revision => {
+                cursor.add_own_revisions(1, revision);
+                cursor.revision = revision;
+                self.complete(cursor, &steps.pop_front().expect("this is the first step"));
+            }
+            Ok(Some(revision)) => {
+                cursor.add_own_revisions(1, revision);
+                cursor.is_renumbered = true;
+                self.complete(cursor, step);
+                step.operations.clear();
+            }
+            Err(Error::TooLarge) if count > 1 => cursor.is_renumbered = true,
+            Err(Error::TooLarge | Error::TooManyOperations) => {
+                // Deletes cannot be coalesced once another process has applied them.
+                let is_applied =
+                    Stored::read(self.target).await?.revision != cursor.target_revision;
+                return Err(if is_applied && is_in_step {
+                    Error::Outdated
+                } else {
+                    self.limit_error(step)
+                });
+            }
+            Err(Error::LeaseNotFound) => self.leases.forget(&step.leases().collect()),
+            Err(error) => return Err(error),
+        }
+        Ok(())
+    }
+
+    /// Applies a step by itself. If even its conditions do not fit, they are checked beforehand.
+    async fn commit_without_position(
+        &self,
+        cursor: &Cursor,
+        step: &Step,
+    ) -> Result<Option<i64>, Error> {
+        let mut operations = step.operations.clone();
+        match self.target.commit(Some(cursor.guard.clone()), operations.clone()).await {
+            Err(Error::TooLarge) => {}
+            result => return result,
+        }
+        for Operation { key, expected, .. } in &mut operations {
+            let Some(expected) = expected.take() else { continue };
+            if self.target.get(key.clone(), 0).await?.0.map_or(0, |it| it.mod_revision) != expected
+            {
+                return Ok(None);
+            }
+        }
+        self.check_position(cursor).await?;
+        self.target.commit(None, operations).await
+    }
+
+    fn complete(&self, cursor: &Cursor, step: &Step) {
+        self.status.written.update(|written| written + step.operations.len() as u64);
+        self.publish(cursor);
+    }
+
+    pub(super) fn publish(&self, cursor: &Cursor) {
+        self.status.revision.set(cursor.revision);
+        self.status.target_revision.set(cursor.target_revision);
+    }
+
+    /// Returns the target lease whose keys are exactly those that a step deletes.
+    async fn ended_lease(&self, step: &Step) -> Result<Option<i64>, Error> {
+        let Some(first) = step.operations.first().filter(|_| step.leases().count() == 0) else {
+            return Ok(None);
+        };
+        let id = self.target.get(first.key.clone(), 0).await?.0.map_or(0, |entry| entry.lease);
+        let Some(lease) = self.target.lease(id, true).await? else { return Ok(None) };
+        let deleted: BTreeSet<_> = step.operations.iter().map(|it| &it.key).collect();
+        Ok((deleted == lease.keys.iter().collect()).then_some(id))
+    }
+
+    /// Coalesces deletes of adjacent keys into ranges that contain no other target keys, and no key
+    /// that the same transaction puts, which servers would reject as a duplicate.
+    async fn coalesce_deletes(&self, mut all: Vec<Operation>) -> Result<Vec<Operation>, Error> {
+        all.sort_by(|a, b| a.key.cmp(&b.key));
+        let is_delete = |it: &Operation| it.content.is_none() && it.range_end.is_empty();
+        let mut parts: Vec<_> = all.chunk_by(|a, b| is_delete(a) && is_delete(b)).collect();
+        let mut coalesced = Vec::new();
+        while let Some(part) = parts.pop() {
+            let [first, .., last] = part else {
+                coalesced.extend_from_slice(part);
+                continue;
+            };
+            let (key, range_end) = (first.key.clone(), key_after(&last.key));
+            let count = self.target.range(key.clone(), range_end.clone(), 0, 1).await?.count;
+            if count == part.len() as i64 {
+                coalesced.push(Operation { key, range_end, ..Operation::default() });
+            } else {
+                parts.extend(<[_; 2]>::from(part.split_at(part.len() / 2)));
+            }
+        }
+        Ok(coalesced)
+    }
+
+    /// Returns the failure for a step that the target rejects even without a position.
+    fn limit_error(&self, Step { revision, operations }: &Step) -> Error {
+        let name = &self.target.identity().name;
+        if operations.len() <= 1 {
+            return Error::Failed(format!(
+                "a change is too large for {name}\n\
+                 restart its members with a higher --max-request-bytes"
+            ));
+        }
+        Error::Failed(format!(
+            "revision {revision} of the source has {} changes in one transaction\n\
+             pass --max-txn-ops={} to this command and to the members of {name}",
+            operations.len(),
+            operations.len() + 1,
+        ))
+    }
+}
+
+/// Splits the first step in two. The position only advances with the second half.
+fn split_first(cursor: &Cursor, steps: &mut VecDeque<Step>) {
+    let half = steps[0].operations.len() / 2;
+    let operations = steps[0].operations.drain(..half).collect();
+    steps.push_front(Step { revision: cursor.revision, operations });
+}

@@ -1,0 +1,34 @@
+//! Gives the engine the real clock and the terminal.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use super::engine::contract::Host;
+use crate::context::Context;
+
+/// The running command.
+pub struct SystemHost<'a> {
+    context: &'a Context,
+    started: Instant,
+}
+
+impl<'a> SystemHost<'a> {
+    pub fn new(context: &'a Context) -> SystemHost<'a> {
+        SystemHost { context, started: Instant::now() }
+    }
+}
+
+impl Host for SystemHost<'_> {
+    fn now(&self) -> Duration {
+        self.started.elapsed()
+    }
+
+    async fn sleep(&self, duration: Duration) {
+        tokio::time::sleep(duration).await;
+    }
+
+    fn note(&self, message: String) {
+        self.context.note(message);
+    }
+}
