@@ -4,6 +4,7 @@ mod changes;
 mod clusters;
 mod switch;
 mod users;
+mod verify;
 
 use std::{
     fs::{self, File},

@@ -168,3 +168,19 @@ fn other_data_is_not_overwritten() {
     let _migration = start(&old.endpoint(), &new, &["--overwrite"]);
     expect(&new, "get /a", "old\n");
 }
+
+#[test]
+fn hidden_keys_of_a_restored_copy_are_kept_up_to_date() {
+    let Some(etcd) = Etcd::start(&["--enable-v2=true"]) else { return };
+    let (old, mut new) = (etcd.endpoint(), Server::start(&[]));
+    for line in ["set /app/_owner first", "set /app/port 80"] {
+        assert_eq!(v2_at(&new, &old, line).status, 0);
+    }
+    let copy =
+        Command::new("cp").arg("-r").arg(etcd.data_dir()).arg(new.folder().join("copy")).status();
+    assert!(copy.unwrap().success());
+    new.restore_from("copy");
+    assert_eq!(v2_at(&new, &old, "set /app/_owner second").status, 0);
+    let _migration = start(&old, &new, &[]);
+    expect(&new, "get /app/_owner", "second\n");
+}

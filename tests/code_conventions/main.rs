@@ -74,7 +74,7 @@ fn is_pure(path: &str) -> bool {
             let is_engine = path.ends_with("/engine.rs") || path.contains("/engine/");
             is_engine || BESIDE_ENGINES.contains(&path)
         }
-        _ => false,
+        _ => path.contains("/migrate/engine/") && !path.contains("/tests/"),
     }
 }
 

@@ -198,3 +198,30 @@ fn migration_under_nohup_survives_a_hangup() {
     let log = migration.exits(5, &[]);
     assert_eq!(log.matches(") accepts writes").count(), 2, "{log}");
 }
+
+#[test]
+fn switch_into_a_full_cluster_is_rejected_before_blocking() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    clusters.server = Server::start(&["--quota-backend-bytes=1000000"]);
+    for key in ["a", "b"] {
+        clusters.old().ok_with_input(&format!("put {key}"), vec![b'x'; 600_000]);
+    }
+    clusters.restore_snapshot("");
+    clusters.migrate("--verify").exits(1, &[]);
+    let log = clusters.migrate("--switch").exits(1, &["raise --quota-backend-bytes"]);
+    assert!(!log.contains("the switch was canceled") && clusters.old().accepts_writes(""), "{log}");
+}
+
+#[test]
+fn completed_switch_can_be_repeated_and_is_not_undone() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    old.ok("put a 1");
+    clusters.migrate("--switch").exits(0, &[]);
+    assert_eq!(old.ok("alarm list").lines().count(), 1);
+    new.ok("put a 2");
+    clusters.migrate("--switch").exits(0, &["already complete"]);
+    clusters.migrate("").exits(1, &["clients have switched"]);
+    assert!(!old.accepts_writes(""));
+    assert_eq!(new.ok("get a"), "a\n2\n");
+}

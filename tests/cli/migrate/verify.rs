@@ -1,0 +1,84 @@
+//! The comparison that `--verify`, `--switch` and `migrate-v2 --verify` share.
+
+use super::clusters::{Clusters, Side};
+use crate::{
+    harness::Server,
+    support::{etcd::Etcd, http::Client},
+};
+
+/// Checks the exit status and the output of both commands that verify.
+#[track_caller]
+fn check(clusters: &Clusters, status: i32, expected: &[&str]) {
+    for command in ["migrate", "migrate-v2"] {
+        let line = format!("{command} --verify --from={}", clusters.etcd.endpoint());
+        let output = clusters.new_side().run(&line, "");
+        let verdict = if status == 0 { "equal: " } else { "different: " };
+        assert!(output.status == status && output.stdout.starts_with(verdict), "{output:?}");
+        for text in expected {
+            assert!(output.stdout.contains(text), "{command}: {text:?} is missing from {output:?}");
+        }
+    }
+}
+
+fn start_with_v2() -> Option<Clusters> {
+    let etcd = Etcd::start(&["--enable-v2=true", "--bcrypt-cost=4"])?;
+    Some(Clusters { etcd, server: Server::start(&["--bcrypt-cost=4"]) })
+}
+
+#[test]
+fn both_stores_of_etcd_are_compared() {
+    let Some(mut clusters) = start_with_v2() else { return };
+    clusters.old().ok("put /v3 1");
+    clusters.restore_snapshot("");
+    check(&clusters, 0, &["not compared: hidden v2 keys"]);
+
+    let [mut old, mut new] = [clusters.etcd.endpoint(), clusters.server.endpoint()]
+        .map(|endpoint| Client::new(endpoint.parse().unwrap()));
+    old.put("/v2", &[("value", "1"), ("ttl", "900")]).unwrap();
+    check(&clusters, 1, &["v2 store: /v2: only in the old cluster"]);
+    clusters.migrate("--switch").exits(1, &["v2 store: /v2", "--leave-v2-keys"]);
+    assert!(clusters.old().accepts_writes(""));
+    clusters.migrate("--switch --leave-v2-keys").exits(0, &["v2 store: /v2"]);
+
+    new.put("/v2", &[("value", "1")]).unwrap();
+    old.put("/_hidden", &[("value", "new")]).unwrap();
+    new.put("/_hidden", &[("value", "old")]).unwrap();
+    check(&clusters, 1, &["/v2: different expiration time", "/_hidden: different value"]);
+}
+
+#[test]
+fn uncopied_changes_users_and_authentication_are_differences() {
+    let Some(mut clusters) = start_with_v2() else { return };
+    let add_root = |side: Side<'_>| {
+        for line in ["user add root:pw", "role add root", "user grant-role root root"] {
+            side.ok(line);
+        }
+    };
+    add_root(clusters.old());
+    clusters.old().ok("put a 1");
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let migration = clusters.migrate("");
+    old.ok("put a 2");
+    new.wait_for("get a", "2");
+    drop(migration);
+    check(&clusters, 0, &["not compared: passwords"]);
+
+    old.ok("put a 3");
+    old.ok("role add reader");
+    new.ok("user add intruder:pw");
+    let expected = [
+        "a: different value",
+        "role reader: only in the old cluster",
+        "user intruder: only in the new cluster",
+    ];
+    check(&clusters, 1, &expected);
+
+    old.ok("auth enable");
+    let line = format!("migrate --verify --from={} --from-user=root:pw", clusters.etcd.endpoint());
+    let output = new.run(&line, "");
+    assert!(
+        output.stdout.contains("authentication: enabled only in the old cluster"),
+        "{output:?}"
+    );
+}
