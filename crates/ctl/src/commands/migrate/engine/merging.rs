@@ -80,7 +80,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             stream::iter(writes.values()).map(|it| self.merge_key(it, may_write, claim.clone()));
         let outcomes: Vec<_> = merges.buffered(PARALLEL).try_collect().await?;
         let (mut postponed, mut local, mut repairs) = (BTreeSet::new(), Vec::new(), Vec::new());
-        for ((key, write), (outcome, entry)) in writes.into_iter().zip(outcomes) {
+        for (key, (outcome, entry)) in writes.into_keys().zip(outcomes) {
             match outcome {
                 Outcome::Merged if !self.has_merged.replace(true) => self.host.note(format!(
                     "clients are writing to {}; their changes are also copied to {}",
@@ -92,11 +92,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 Outcome::Local => local.push(key),
                 Outcome::Conflict | Outcome::Lapsed => {
                     conflicts.extend((outcome == Outcome::Conflict).then(|| key.clone()));
-                    let expected = if write.change.content.is_some() { write.revision } else { 0 };
                     // A later change at the source is about to be replicated anyway.
                     if entry.as_ref().is_none_or(|entry| entry.mod_revision <= cursor.revision) {
-                        let repair = Operation::set(key, content_of(entry.as_ref()));
-                        repairs.push(Operation { expected: Some(expected), ..repair });
+                        repairs.push(Operation::set(key, content_of(entry.as_ref())));
                     }
                 }
             }

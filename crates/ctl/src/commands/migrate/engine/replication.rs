@@ -18,8 +18,8 @@ const IDLE_WAIT: (Duration, Duration) = (Duration::from_secs(1), Duration::from_
 const COPY_BYTES: usize = 4 << 20;
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
-    /// Makes the target's keys, as of its revision `merged_at`, match the source's. Keys that
-    /// clients write afterward are left for the next merge.
+    /// Makes the target's keys, as of its revision `merged_at`, match the source's. What clients
+    /// write afterward is left for the next merge.
     pub(super) async fn copy_keys(
         &self,
         cursor: &mut Cursor,
@@ -29,7 +29,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.status.phase.set(Phase::Copying);
         self.status.keys.set(0);
         self.waiting_for.set("the copy of all keys");
-        self.store(cursor, 0).await?;
         let revision = Stored::read(self.source).await?.revision;
         let mut pairs = Pairs::new((self.source, revision), (self.target, merged_at));
         let (mut operations, mut bytes) = (Vec::new(), 0);
@@ -41,9 +40,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             {
                 continue;
             }
-            let expected = Some(pair.target.map_or(0, |entry| entry.mod_revision));
-            let content = content_of(pair.source.as_ref());
-            let operation = Operation { expected, ..Operation::set(pair.key, content) };
+            let operation = Operation::set(pair.key, content_of(pair.source.as_ref()));
             bytes += operation.bytes();
             operations.push(operation);
             if bytes >= COPY_BYTES {

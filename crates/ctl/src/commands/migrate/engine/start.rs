@@ -53,7 +53,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 revision: own.revision,
                 merged_until: stored.merged_until(),
                 is_partial: own.is_partial,
-                is_renumbered: own.is_renumbered || own.revision != stored.entry.mod_revision,
+                is_renumbered: own.is_renumbered,
                 ..Cursor::default()
             });
         }

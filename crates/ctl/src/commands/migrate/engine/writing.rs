@@ -33,7 +33,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.write(cursor, vec![Step { revision, operations: Vec::new() }]).await
     }
 
-    /// Writes keys without advancing the position. Skips those that a client has just changed.
+    /// Writes keys without advancing the position.
     pub(super) async fn write_keys(
         &self,
         cursor: &mut Cursor,
@@ -42,9 +42,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let (mut steps, mut bytes) = (Vec::<Step>::new(), 0);
         for operation in operations {
             bytes += operation.bytes();
-            // Each key has a condition, and the position has two.
             let has_room = |step: &&mut Step| {
-                step.operations.len() + 2 < self.options.operations_max
+                step.operations.len() + 1 < self.options.operations_max
                     && bytes <= TRANSACTION_BYTES
             };
             if let Some(step) = steps.last_mut().filter(has_room) {
@@ -90,10 +89,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 None => self.window.update(|window| (window + 1).min(WINDOW_MAX)),
                 // It overtook an earlier transaction, or a client has taken that one's revision.
                 Some(Ok(_)) if has_advanced => self.window.update(|window| window.div_ceil(2)),
-                Some(Ok(_)) => {
-                    self.check_position(cursor).await?;
-                    Self::split_or_skip(cursor, &mut steps)?;
-                }
+                Some(Ok(_)) => return Err(Error::Outdated),
                 Some(Err(Error::TooLarge | Error::TooManyOperations)) => {
                     self.write_large(cursor, &mut steps).await?;
                 }
@@ -112,16 +108,6 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     pub(super) async fn check_position(&self, cursor: &Cursor) -> Result<(), Error> {
         let stored = Stored::read(self.target).await?.entry;
         if stored.mod_revision == cursor.guard.mod_revision { Ok(()) } else { Err(Error::Outdated) }
-    }
-
-    /// Narrows the first step down to the key that a client has changed, and skips that key.
-    fn split_or_skip(cursor: &Cursor, steps: &mut VecDeque<Step>) -> Result<(), Error> {
-        match &steps[0].operations[..] {
-            [Operation { expected: Some(_), .. }] => _ = steps.pop_front(),
-            [Operation { expected: Some(_), .. }, ..] => split_first(cursor, steps),
-            _ => return Err(Error::Outdated),
-        }
-        Ok(())
     }
 
     /// Makes progress with a first step that leaves no room for the position.
@@ -153,7 +139,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             None => self.commit_without_position(cursor, step).await,
         };
         match written {
-            Ok(None) => Self::split_or_skip(cursor, steps)?,
+            Ok(None) => return Err(Error::Outdated),
             // A position would take another revision. `skip_unmarked` resumes without it.
             Ok(Some(revision)) if is_in_step && revision == step.revision => {
                 cursor.add_own_revisions(1, revision);
@@ -183,23 +169,16 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(())
     }
 
-    /// Applies a step by itself. If even its conditions do not fit, they are checked beforehand.
+    /// Applies a step by itself. If even its condition does not fit, that is checked beforehand.
     async fn commit_without_position(
         &self,
         cursor: &Cursor,
         step: &Step,
     ) -> Result<Option<i64>, Error> {
-        let mut operations = step.operations.clone();
+        let operations = step.operations.clone();
         match self.target.commit(Some(cursor.guard.clone()), operations.clone()).await {
             Err(Error::TooLarge) => {}
             result => return result,
-        }
-        for Operation { key, expected, .. } in &mut operations {
-            let Some(expected) = expected.take() else { continue };
-            if self.target.get(key.clone(), 0).await?.0.map_or(0, |it| it.mod_revision) != expected
-            {
-                return Ok(None);
-            }
         }
         self.check_position(cursor).await?;
         self.target.commit(None, operations).await

@@ -3,8 +3,10 @@
 //!
 //! `CALLBOARD_SEEDS` sets the number of seeds, and `CALLBOARD_SEED` the first.
 
+mod leases;
 mod model;
 mod network;
+mod races;
 mod situations;
 mod world;
 

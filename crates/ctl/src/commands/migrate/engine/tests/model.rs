@@ -30,7 +30,7 @@ type Keys = BTreeMap<Bytes, Entry>;
 pub struct Model {
     /// Whether this is Callboard, which can jump to a revision and expires leases while blocked.
     pub is_callboard: bool,
-    /// Whether alarms stop writes, which they do not in etcd 3.2.
+    /// Whether alarms stop writes and leases can be listed, unlike in etcd 3.2.
     pub is_blockable: bool,
     /// The keys and changes of each revision since the last compaction.
     history: BTreeMap<i64, (Rc<Keys>, Vec<Change>)>,
@@ -38,6 +38,8 @@ pub struct Model {
     pub leases: BTreeMap<i64, (i64, Duration)>,
     pub access: Access,
     pub size: i64,
+    /// Whether revoking expired leases takes longer than the test, as it can after etcd is unblocked.
+    pub keeps_expired_leases: bool,
     /// Stands for all users and roles.
     pub accounts: u32,
     pub is_auth_enabled: bool,
@@ -52,6 +54,7 @@ impl Model {
             leases: BTreeMap::new(),
             access: Access::Accepted,
             size: 0,
+            keeps_expired_leases: false,
             accounts: 0,
             is_auth_enabled: false,
         }
@@ -218,7 +221,8 @@ impl Model {
 
     /// Removes expired leases, and returns whether there were any.
     pub fn expire_leases(&mut self, now: Duration) -> bool {
-        let may_expire = self.is_callboard || self.check_unblocked().is_ok();
+        let may_expire =
+            !self.keeps_expired_leases && (self.is_callboard || self.check_unblocked().is_ok());
         let expired = self.leases.iter().filter(|(_, (_, expires))| may_expire && *expires < now);
         let expired: Vec<i64> = expired.map(|(id, _)| *id).collect();
         for &id in &expired {

@@ -17,7 +17,10 @@ use super::model::{Model, QUOTA};
 use crate::commands::migrate::engine::{
     AccountSync, Engine, Options, Status, cancel,
     comparison::Comparison,
-    contract::{Access, Cluster, Entry, Error, Host, Identity, Lease, Operation, Page, Revision},
+    contract::{
+        Access, Cluster, Content, Entry, Error, Host, Identity, Lease, Operation, Page, Revision,
+    },
+    position::POSITION_KEY,
 };
 
 /// How long a process tries to unblock the source.
@@ -124,6 +127,10 @@ pub struct ProcessState {
     /// When the process last said what it is waiting for, or was up to date.
     pub explained_at: Cell<Duration>,
     pub has_canceled: Cell<bool>,
+    /// Whether the process is stopped, and the request that it is sending is held up.
+    pub is_paused: Cell<bool>,
+    /// The positions that it has sent.
+    positions: RefCell<BTreeSet<Content>>,
 }
 
 /// A running `migrate` process.
@@ -143,6 +150,9 @@ impl Process {
         if self.state.fault.get() == Some(Fault::Crash) {
             return Poll::Ready(Err(Error::Failed("crashed".to_owned())));
         }
+        if self.state.is_paused.get() {
+            return Poll::Pending;
+        }
         self.future.as_mut().poll(&mut Context::from_waker(Waker::noop()))
     }
 }
@@ -158,6 +168,8 @@ impl ProcessState {
             notes: RefCell::default(),
             explained_at: network.now.clone(),
             has_canceled: Cell::new(false),
+            is_paused: Cell::new(false),
+            positions: RefCell::default(),
         }
     }
 
@@ -320,6 +332,11 @@ impl Cluster for Connection<'_> {
         guard: Option<Entry>,
         operations: Vec<Operation>,
     ) -> Result<Option<i64>, Error> {
+        // Otherwise, a late transaction could follow another one than it was meant to.
+        for position in operations.iter().filter(|it| it.key == POSITION_KEY) {
+            let is_new = self.process.positions.borrow_mut().insert(position.content.clone());
+            assert!(is_new, "two transactions store the same position");
+        }
         let contents: Vec<_> = operations.iter().map(|it| (&it.key, &it.content)).collect();
         let write = Some(format!("{contents:?}"));
         let result =
@@ -342,7 +359,10 @@ impl Cluster for Connection<'_> {
     }
 
     async fn leases(&self) -> Result<Option<BTreeSet<i64>>, Error> {
-        self.request(None, |model, _| Ok(Some(model.leases.keys().copied().collect()))).await
+        self.request(None, |model, _| {
+            Ok(model.is_blockable.then(|| model.leases.keys().copied().collect()))
+        })
+        .await
     }
 
     async fn lease(&self, id: i64, _: bool) -> Result<Option<Lease>, Error> {

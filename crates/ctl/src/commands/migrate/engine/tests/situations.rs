@@ -16,11 +16,11 @@ use crate::commands::migrate::engine::{
     position::{POSITION_KEY, Position, mark},
 };
 
-fn put(world: &mut World, side: usize, key: &str) {
+pub fn put(world: &mut World, side: usize, key: &str) {
     world.put(side, &[key.to_owned()], 0);
 }
 
-fn set(key: &'static str, value: &'static str, lease: i64) -> Operation {
+pub fn set(key: &'static str, value: &'static str, lease: i64) -> Operation {
     Operation::set(key.into(), Some((value.into(), lease)))
 }
 
@@ -40,7 +40,7 @@ fn with_replica(test: impl Fn(&mut World)) {
 }
 
 /// Returns a world without clients or leases, in which the old cluster has a few keys.
-fn quiet(is_restored: bool) -> World {
+pub fn quiet(is_restored: bool) -> World {
     let mut world = World::new(0);
     for key in ["a", "b", "c", "d"] {
         put(&mut world, 0, key);
@@ -67,7 +67,7 @@ fn assert_fails(world: &mut World, options: Options, expected: &str) {
 
 /// Checks that a cutover fails without ever blocking writes.
 #[track_caller]
-fn assert_rejected(world: &mut World, expected: &str) {
+pub fn assert_rejected(world: &mut World, expected: &str) {
     assert_fails(world, world.switch(), expected);
     assert!(!world.network.log.borrow().iter().any(|event| event.contains("Switching")));
 }
@@ -335,21 +335,6 @@ fn leased_keys_of_early_clients_are_respected() {
 }
 
 #[test]
-fn leases_end_at_the_target_when_they_end_at_the_source() {
-    let mut world = quiet(true);
-    _ = world.model(0).grant(7, 900, Duration::ZERO);
-    world.model(0).apply(&[set("x", "", 7)]);
-    world.start(world.replicate());
-    world.run_for(2000);
-    assert!(world.model(1).leases.contains_key(&7));
-    world.model(0).revoke(7);
-    world.run_for(2000);
-    assert!(world.model(1).leases.is_empty());
-    assert_eq!(world.run(world.switch()), "");
-    assert_eq!(world.model(1).compacted(), 1, "the revisions are preserved");
-}
-
-#[test]
 fn conflicts_are_reported() {
     for is_replicated_first in [false, true] {
         let mut world = quiet(true);
@@ -425,4 +410,100 @@ fn target_in_use_is_not_mistaken_for_an_older_copy() {
     world.run_for(5000); // the lease expires at the old cluster
     world.run(Options { is_reverse: false, ..world.switch() });
     world.check_keys(1);
+}
+
+#[test]
+fn same_write_in_both_clusters_is_no_conflict() {
+    with_replica(|world| {
+        (0..2).for_each(|side| world.model(side).apply(&[set("x", "same", 0)]));
+        let process = world.start(world.replicate());
+        world.run_for(2000);
+        assert!(!process.notes.borrow().iter().any(|note| note.contains("x was changed")));
+    });
+}
+
+#[test]
+fn position_from_a_third_cluster_is_ignored() {
+    let mut world = quiet(false);
+    let from = "third".to_owned();
+    let position = Position {
+        from,
+        revision: 1,
+        expected_at: 6,
+        run: 1,
+        is_renumbered: true,
+        ..Position::default()
+    };
+    world.model(0).apply(&[position.store()]);
+    converge(&mut world);
+}
+
+#[test]
+fn blocked_target_ends_the_run() {
+    let mut world = quiet(true);
+    world.model(1).access = Access::Switching;
+    let options = world.replicate();
+    assert_fails(&mut world, options, "was interrupted");
+    world.model(1).access = Access::Accepted;
+    let process = world.start(options);
+    world.run_for(1000);
+    world.model(1).access = Access::Switched;
+    put(&mut world, 0, "e");
+    assert!(world.finish(&process).contains("cutover in the other direction"));
+}
+
+#[test]
+fn cutover_whose_last_revision_has_no_position_can_be_canceled() {
+    let mut world = quiet(true);
+    put(&mut world, 0, "e");
+    world.model(0).apply(&["1", "2", "3", "4", "5", "6"].map(|key| set(key, "", 0)));
+    assert_eq!(world.run(world.switch()), "");
+    world.active = 0;
+    converge(&mut world);
+    assert!(world.model(0).accepts_writes());
+}
+
+#[test]
+fn copy_during_a_cutover_keeps_the_writes_that_cannot_be_merged() {
+    with_replica(|world| {
+        put(world, 0, "e");
+        put(world, 0, "e");
+        world.model(0).compact(i64::MAX);
+        world.model(0).access = Access::Switching;
+        put(world, 1, "stays");
+        assert_eq!(world.run(world.switch()), "");
+    });
+}
+
+#[test]
+fn target_is_compacted_only_once_it_has_caught_up() {
+    let mut world = quiet(false);
+    let backlog =
+        |world: &mut World| (0..100).for_each(|_| world.model(0).apply(&[set("x", "", 0)]));
+    assert_eq!(switch_with(&mut world, backlog), "");
+    assert_eq!(world.network.log.borrow().iter().filter(|it| it.contains(": compact ")).count(), 1);
+}
+
+#[test]
+fn repeated_cutover_checks_the_target_again() {
+    let mut world = quiet(true);
+    let options = world.switch();
+    assert_eq!(world.run(options), "");
+    world.model(1).size = QUOTA;
+    assert_fails(&mut world, options, "raise --quota-backend-bytes");
+}
+
+#[test]
+fn revisions_that_match_by_chance_after_a_copy_are_aligned() {
+    for changes in 1..5 {
+        let mut world = quiet(true);
+        put(&mut world, 0, "e");
+        let process = world.start(world.replicate());
+        world.run_for(1000);
+        process.fault.set(Some(Fault::Crash));
+        (0..changes).for_each(|_| put(&mut world, 0, "f"));
+        world.model(0).compact(i64::MAX);
+        world.may_renumber = true;
+        assert_eq!(world.run(world.switch()), "");
+    }
 }

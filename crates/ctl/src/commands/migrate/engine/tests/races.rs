@@ -1,0 +1,185 @@
+//! Races that random timing rarely produces. Each test tries every moment in turn.
+
+use std::time::Duration;
+
+use super::{
+    converge,
+    network::Fault,
+    situations::{put, quiet, set},
+    world::World,
+};
+use crate::commands::migrate::engine::{contract::Access, position::mark};
+
+/// Runs a test for delays of up to 1.5 seconds, each in a quiet world with a stored position.
+fn at_every_moment(test: impl Fn(&mut World, u64)) {
+    for delay in (0..1500).step_by(5) {
+        let mut world = quiet(true);
+        put(&mut world, 0, "e");
+        let process = world.start(world.replicate());
+        world.run_for(600);
+        process.fault.set(Some(Fault::Crash));
+        world.may_renumber = true;
+        test(&mut world, delay);
+    }
+}
+
+fn many_keys() -> Vec<String> {
+    (0..super::model::OPERATIONS_MAX).map(|number| format!("many{number}")).collect()
+}
+
+#[test]
+fn merge_never_overwrites_a_later_write_at_the_source() {
+    at_every_moment(|world, delay| {
+        put(world, 1, "shared");
+        world.start(world.replicate());
+        world.run_for(delay);
+        put(world, 0, "shared");
+        converge(world);
+    });
+}
+
+#[test]
+fn paused_process_merges_nothing_outdated() {
+    for is_earlier_paused in [true, false] {
+        at_every_moment(|world, delay| {
+            let earlier = world.start(world.replicate());
+            if !is_earlier_paused {
+                put(world, 0, "f");
+                world.run_for(600);
+                earlier.is_paused.set(true);
+            }
+            put(world, 1, "x");
+            let paused =
+                if is_earlier_paused { earlier.clone() } else { world.start(world.replicate()) };
+            world.run_for(delay);
+            earlier.is_paused.set(false);
+            paused.is_paused.set(true);
+            world.delete(1, "x");
+            if is_earlier_paused {
+                // A cutover has a higher run even if the earlier one has stored none.
+                let later = world.start(world.switch());
+                world.run_until(3000, |world| world.model(0).access != Access::Accepted);
+                later.fault.set(Some(Fault::Signal));
+            }
+            world.run_for(2000);
+            paused.is_paused.set(false);
+            converge(world);
+        });
+    }
+}
+
+#[test]
+fn paused_process_replicates_nothing_outdated() {
+    at_every_moment(|world, delay| {
+        world.put(0, &many_keys(), 0);
+        let paused = world.start(world.replicate());
+        world.run_for(delay);
+        paused.is_paused.set(true);
+        put(world, 0, "many0");
+        world.start(world.replicate());
+        world.run_for(2000);
+        paused.is_paused.set(false);
+        converge(world);
+    });
+}
+
+#[test]
+fn revision_without_a_position_is_recognized_after_a_compaction() {
+    at_every_moment(|world, delay| {
+        world.put(0, &many_keys(), 0);
+        let process = world.start(world.replicate());
+        world.run_for(delay);
+        process.fault.set(Some(Fault::Crash));
+        world.delete(0, "many");
+        world.model(0).compact(i64::MAX);
+        converge(world);
+    });
+}
+
+#[test]
+fn conflict_is_resolved_while_the_target_lags() {
+    at_every_moment(|world, delay| {
+        (0..60).for_each(|_| put(world, 0, "f"));
+        put(world, 0, "shared");
+        put(world, 1, "shared");
+        world.start(world.replicate());
+        world.run_for(delay);
+        put(world, 1, "shared");
+        converge(world);
+    });
+}
+
+#[test]
+fn lease_that_ends_at_a_former_source_lives_on() {
+    at_every_moment(|world, delay| {
+        _ = world.model(0).grant(7, 900, Duration::ZERO);
+        world.start(world.replicate());
+        world.run_for(1000 + delay);
+        world.model(0).access = Access::Switched;
+        world.model(0).revoke(7);
+        world.run_for(2000);
+        assert!(world.model(1).leases.contains_key(&7));
+    });
+}
+
+#[test]
+fn busy_clients_at_the_target_do_not_starve_replication() {
+    let mut world = quiet(true);
+    put(&mut world, 0, "e");
+    world.start(world.replicate());
+    world.run_for(1000);
+    (0..200).for_each(|_| put(&mut world, 0, "hot"));
+    for _ in 0..1500 {
+        put(&mut world, 1, "stays");
+        world.run_for(10);
+    }
+    world.check_keys(1);
+}
+
+#[test]
+fn cutover_fails_if_differences_keep_appearing() {
+    let mut world = quiet(false);
+    let process = world.start(world.switch());
+    for _ in 0..2000 {
+        if world.model(1).content(b"a").is_some_and(|(value, _)| value != "wrong") {
+            world.model(1).apply(&[set("a", "wrong", 0), mark(0)]);
+        }
+        world.run_for(5);
+    }
+    assert!(world.finish(&process).contains("a: different value"));
+}
+
+#[test]
+fn repeated_cutover_notices_a_lease_that_lapses_meanwhile() {
+    at_every_moment(|world, delay| {
+        world.grant(1);
+        let process = world.start(world.replicate());
+        world.run_for(1000);
+        process.fault.set(Some(Fault::Crash));
+        (world.model(0).access, world.model(1).is_auth_enabled) = (Access::Switched, true);
+        let process = world.start(world.switch());
+        // Nothing can protect a lease after the last renewal, which follows this check.
+        world.run_until(delay, |world| {
+            world.network.log.borrow().iter().any(|it| it.contains("absent"))
+        });
+        process.is_paused.set(true);
+        world.run_for(4000);
+        process.is_paused.set(false);
+        assert_eq!(world.finish(&process), "");
+    });
+}
+
+#[test]
+fn revisions_are_aligned_after_an_unnoticed_write_at_the_target() {
+    at_every_moment(|world, delay| {
+        put(world, 0, "f");
+        world.model(0).access = Access::Switching;
+        let process = world.start(world.switch());
+        let revision = world.model(1).revision();
+        world.run_until(delay, |world| world.model(1).revision() > revision);
+        put(world, 1, "stays");
+        world.run_until(1000, |world| world.model(1).content(b"f").is_some());
+        process.fault.set(Some(Fault::Crash));
+        assert_eq!(world.run(world.switch()), "");
+    });
+}
