@@ -72,6 +72,10 @@ impl contract::Cluster for Remote<'_> {
         revision: i64,
         limit: i64,
     ) -> Result<Page, Error> {
+        if limit > 1 {
+            // All keys are being read. Meanwhile, unread events would pile up in the connection.
+            self.watch.take();
+        }
         let request = RangeRequest { key, range_end: end, revision, limit, ..Default::default() };
         let response = self.cluster.call(request).await?;
         let entries = response.kvs.into_iter().map(|key| Entry {

@@ -19,15 +19,30 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let stored = Stored::read(self.target).await?;
         let opposite = Stored::read(self.source).await?;
         if self.run.get() == 0 {
-            // A cutover must take precedence over a running migration that has stored no number.
-            let step = if self.options.switch_timeout.is_some() { 2 } else { 1 };
+            // A cutover must take precedence over a running migration that has stored no number,
+            // and that may still raise it.
+            let step = if self.options.switch_timeout.is_some() { 4 } else { 1 };
             self.run.set(stored.position.run.max(opposite.position.run) + step);
         }
-        if stored.position.run > self.run.get() {
-            return Err(self.superseded("another `migrate` process has taken over"));
+        if stored.position.run > self.run.get() || opposite.position.run >= self.run.get() {
+            let is_opposite = opposite.position.run > stored.position.run
+                && opposite.position.from == self.target.identity().id;
+            return Err(self.superseded(if is_opposite {
+                "a migration in the other direction has started"
+            } else {
+                "another `migrate` process has taken over"
+            }));
         }
-        if opposite.position.run >= self.run.get() {
-            return Err(self.superseded("a migration in the other direction has started"));
+        let has_moved =
+            cursor.as_ref().is_some_and(|it| it.guard.mod_revision != stored.entry.mod_revision);
+        if has_moved && stored.position.run < self.run.get() {
+            // Under load, an earlier process wins every race for the position, until it sees a
+            // higher run at the source. A source that rejects this write has no load.
+            let run = self.run.replace(self.run.get() + 1);
+            _ = self
+                .source
+                .commit(None, vec![Position { run, ..Position::default() }.store()])
+                .await;
         }
         self.status.source_revision.set(opposite.revision);
         let is_valid = |cursor: &Cursor| {

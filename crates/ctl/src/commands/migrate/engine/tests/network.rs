@@ -75,7 +75,7 @@ impl Network {
         }
     }
 
-    /// Returns a number below `bound`, from a SplitMix64 generator.
+    /// Returns a number below `bound`, from a `SplitMix64` generator.
     pub fn below(&self, bound: u64) -> u64 {
         self.random.update(|state| state.wrapping_add(0x9e37_79b9_7f4a_7c15));
         let mut bits = self.random.get();
@@ -293,16 +293,15 @@ impl Connection<'_> {
         {
             return Err(Error::Unavailable);
         }
-        let mut model = network.clusters[self.side].borrow_mut();
-        let result = apply(&mut model, network.now.get());
+        let model = &network.clusters[self.side];
+        let result = apply(&mut model.borrow_mut(), network.now.get());
         if let Some(write) = write {
             let (name, revision, error) =
-                (&self.identity.name, model.revision(), result.as_ref().err());
+                (&self.identity.name, model.borrow().revision(), result.as_ref().err());
             network.record(format!(
                 "process {number} at {name}: {write} -> {revision} {error:?} {fault:?}"
             ));
         }
-        drop(model);
         match fault {
             Some(Fault::LostResponse) => return Err(Error::Unavailable),
             Some(fault) if self.process.fault.replace(Some(fault)).is_none() => pending().await,

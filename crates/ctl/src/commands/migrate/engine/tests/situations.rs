@@ -162,7 +162,7 @@ fn cutover_is_canceled_if_something_changes_while_writes_are_blocked() {
                 world
                     .network
                     .partitioned_until
-                    .set(world.network.now.get() + Duration::from_secs(9))
+                    .set(world.network.now.get() + Duration::from_secs(9));
             },
             "did not complete within",
         ),

@@ -277,7 +277,7 @@ impl World {
         if is_current && process.options.switch_timeout.is_none() {
             process.explained_at.set(now);
         }
-        let silence = now - process.explained_at.get();
+        let silence = now.saturating_sub(process.explained_at.get());
         assert!(
             silence < SILENCE_MAX + CANCEL_TIME,
             "process {} stalls in silence",
@@ -286,7 +286,7 @@ impl World {
         if process.status.must_unblock.get() {
             let since = *self.blocking_since.entry(process.number).or_insert(now);
             let limit = SWITCH_TIMEOUT + CANCEL_TIME + Duration::from_secs(1);
-            assert!(now - since < limit, "process {} blocks writes for too long", process.number);
+            assert!(now < since + limit, "process {} blocks writes for too long", process.number);
         }
     }
 
