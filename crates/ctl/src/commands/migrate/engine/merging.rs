@@ -117,13 +117,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let last = cursor.target_revision.min(self.status.source_revision.get());
         while !cursor.is_renumbered && cursor.merged_until < last {
             let after = cursor.merged_until;
-            let first = async |cluster: &C| {
-                let revisions = cluster.changes(after, true, HISTORY_WAIT).await?;
-                let changes = revisions.into_iter().next().ok_or(Error::Unavailable)?.changes;
-                let contents = changes.into_iter().map(|change| (change.key, change.content));
-                Ok::<BTreeMap<_, _>, Error>(contents.collect())
-            };
-            cursor.revision = match (first(self.source).await, first(self.target).await) {
+            let (source, target) =
+                (next_contents(self.source, after), next_contents(self.target, after));
+            cursor.revision = match (source.await, target.await) {
                 // Without the source's history, the size has to decide, and a copy follows.
                 (Err(Error::Compacted), Ok(own)) if own.len() >= self.options.operations_max => 0,
                 (Err(Error::Compacted), _) | (_, Err(Error::Compacted)) => break,
@@ -154,10 +150,24 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 revisions => revisions?,
             };
             for revision in revisions.into_iter().filter(|it| it.number <= cursor.target_revision) {
-                history.add(revision);
+                let is_own = revision.changes.iter().any(is_own_change)
+                    || self.is_displaced(cursor, &revision).await?;
+                history.add(revision, is_own);
             }
         }
         Ok((history.writes, history.overwritten))
+    }
+
+    /// Whether a revision had no room for a position, and another writer took its number first.
+    async fn is_displaced(&self, cursor: &Cursor, revision: &Revision) -> Result<bool, Error> {
+        let is_large = revision.changes.len() >= self.options.operations_max;
+        if !is_large || cursor.merged_until >= self.status.source_revision.get() {
+            return Ok(false);
+        }
+        match next_contents(self.source, cursor.merged_until).await {
+            Err(Error::Compacted) => Ok(false),
+            next => Ok(next? == contents(&revision.changes)),
+        }
     }
 
     /// Finds client writes without the target's history: they are its differences from the position.
@@ -269,6 +279,20 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
     }
 }
 
+/// Returns the content that each key has after these changes.
+fn contents(changes: &[Change]) -> BTreeMap<Bytes, Content> {
+    changes.iter().map(|change| (change.key.clone(), change.content.clone())).collect()
+}
+
+/// Returns what the revision after `after`, which must exist, has written.
+async fn next_contents(
+    cluster: &impl Cluster,
+    after: i64,
+) -> Result<BTreeMap<Bytes, Content>, Error> {
+    let revisions = cluster.changes(after, true, HISTORY_WAIT).await?;
+    Ok(contents(&revisions.first().ok_or(Error::Unavailable)?.changes))
+}
+
 /// Separates client writes from the migration's own in the target's history.
 #[derive(Default)]
 struct History {
@@ -279,9 +303,8 @@ struct History {
 }
 
 impl History {
-    fn add(&mut self, Revision { number, changes }: Revision) {
+    fn add(&mut self, Revision { number, changes }: Revision, is_own: bool) {
         self.revision = number;
-        let is_own = changes.iter().any(is_own_change);
         for change in changes.into_iter().filter(|change| !is_own_key(&change.key)) {
             let known = self.writes.remove(&change.key);
             if is_own {

@@ -183,3 +183,31 @@ fn revisions_are_aligned_after_an_unnoticed_write_at_the_target() {
         assert_eq!(world.run(world.switch()), "");
     });
 }
+
+#[test]
+fn later_run_takes_over_from_a_busy_process() {
+    let mut world = quiet(false);
+    let earlier = world.start(world.replicate());
+    world.run_for(1000);
+    let process = world.start(world.replicate());
+    for number in 0..1000 {
+        process.is_paused.set(number % 8 != 0); // it has the slower connection
+        put(&mut world, 0, &format!("k{}", number % 50));
+        world.run_for(5);
+    }
+    assert!(world.exits.get(&earlier.number).is_some_and(|exit| exit.1.contains("taken over")));
+}
+
+#[test]
+fn revision_without_a_position_is_recognized_behind_a_client_write() {
+    at_every_moment(|world, delay| {
+        world.put(0, &many_keys(), 0);
+        let process = world.start(world.replicate());
+        world.run_for(delay);
+        put(world, 1, "stays");
+        world.run_until(1000, |world| world.model(1).content(b"many0").is_some());
+        process.fault.set(Some(Fault::Crash));
+        world.delete(0, "many");
+        converge(world);
+    });
+}
