@@ -270,14 +270,14 @@ impl FileParser<'_> {
                     _ => None,
                 };
                 match items.iter().map(word).collect::<Option<Vec<_>>>() {
-                    Some(words) if setting.kind == Kind::List => {
+                    // Paths and common names can contain commas. In other items, a comma can only be a
+                    // separator.
+                    Some(words)
+                        if setting.name == "log-outputs" || setting.name.ends_with("-cn") =>
+                    {
                         let text = words.join(",");
                         list_items = Some(words);
                         text
-                    }
-                    Some(words) if words.iter().any(|word| word.contains(',')) => {
-                        let expected = "one value per list item, without commas";
-                        return Err(self.syntax_error(key, &Tree::List(items), expected));
                     }
                     Some(words) => words.join(","),
                     None => {

@@ -355,9 +355,14 @@ fn windows_files_are_read_and_other_encodings_are_rejected() {
 }
 
 #[test]
-fn list_items_are_not_split_at_commas() {
+fn list_items_that_can_contain_commas_are_not_split() {
     let loaded = from_file("x.yaml", "log-outputs: [\"/a,b/log\", stdout]").unwrap();
     assert_eq!(loaded.config.log_outputs, [LogOutput::File("/a,b/log".into()), LogOutput::Stdout]);
-    let urls = from_file("x.yaml", "listen-peer-urls: [\"http://[::1]:1,http://[::1]:2\"]");
-    assert!(urls.is_err_and(|error| error.to_string().contains("one value per list item")));
+    let urls = |items| {
+        from_file("x.yaml", &format!("listen-peer-urls: ['http://[::1]:1{items}http://[::1]:2']"))
+            .unwrap()
+            .config
+            .listen_peer_urls
+    };
+    assert_eq!(urls(","), urls("', '"));
 }
