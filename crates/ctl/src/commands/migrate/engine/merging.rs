@@ -78,7 +78,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         self.check_position(cursor).await?; // another process may have merged later writes
         let merges =
             stream::iter(writes.values()).map(|it| self.merge_key(it, may_write, claim.clone()));
+        self.open_merge_rounds.update(|rounds| rounds + 1);
         let outcomes: Vec<_> = merges.buffered(PARALLEL).try_collect().await?;
+        self.open_merge_rounds.update(|rounds| rounds - 1);
         let (mut postponed, mut local, mut repairs) = (BTreeSet::new(), Vec::new(), Vec::new());
         for (key, (outcome, entry)) in writes.into_keys().zip(outcomes) {
             match outcome {
@@ -209,14 +211,16 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(writes)
     }
 
-    /// Stops earlier runs from writing to the source, and returns the guard for this run's merges.
-    /// A merge that arrived after a later run has looked at the key would never be corrected.
+    /// Stops earlier runs and failed rounds from writing to the source, and returns the guard for this
+    /// round's merges. A merge that arrived after a later round has looked at the key would never be corrected.
     async fn claim_merges(&self) -> Result<Entry, Error> {
-        let (run, stored) =
-            (self.run.get(), self.source.get(MARK_KEY, 0).await?.0.unwrap_or_default());
-        let value = Bytes::from(run.to_string());
+        let stored = self.source.get(MARK_KEY, 0).await?.0.unwrap_or_default();
+        let value = Bytes::from(format!("{}.{}", self.run.get(), self.open_merge_rounds.get()));
         if stored.value != value {
-            let claim = Operation { expected: Some(stored.mod_revision), ..mark(run) };
+            let claim = Operation {
+                expected: Some(stored.mod_revision),
+                ..Operation::set(MARK_KEY, Some((value.clone(), 0)))
+            };
             self.source.commit(None, vec![claim]).await?.ok_or(Error::Outdated)?;
         }
         Ok(Entry { key: MARK_KEY, value, mod_revision: ANY_REVISION, ..Entry::default() })
@@ -243,7 +247,11 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         } else {
             let expected = Some(entry.as_ref().map_or(0, |entry| entry.mod_revision));
             let operation = Operation { expected, ..Operation::set(key.clone(), content.clone()) };
-            match self.source.commit(claim, vec![operation, mark(self.run.get())]).await {
+            let mark = claim.as_ref().map_or_else(
+                || mark(self.run.get()),
+                |claim| Operation::set(MARK_KEY, Some((claim.value.clone(), 0))),
+            );
+            match self.source.commit(claim, vec![operation, mark]).await {
                 Err(Error::LeaseNotFound) => Outcome::Local,
                 // This is usually the migration's own put, which had no room for a position.
                 Err(Error::TooLarge) => Outcome::Conflict,

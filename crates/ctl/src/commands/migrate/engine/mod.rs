@@ -126,6 +126,8 @@ pub struct Engine<'a, C, H, A> {
     repairs: Cell<u32>,
     /// Whether clients have written to the target.
     has_merged: Cell<bool>,
+    /// The number of rounds whose merges have begun but not completed, and so may still arrive.
+    open_merge_rounds: Cell<u64>,
     /// The number of transactions allowed in flight.
     window: Cell<usize>,
     blocked_at: Cell<Option<Duration>>,
@@ -157,6 +159,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
             needs_copy: Cell::new(false),
             repairs: Cell::new(0),
             has_merged: Cell::new(false),
+            open_merge_rounds: Cell::new(0),
             window: Cell::new(WINDOW_MAX),
             blocked_at: Cell::new(None),
             current_at: Cell::new(host.now()),

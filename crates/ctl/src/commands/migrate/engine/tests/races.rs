@@ -211,3 +211,28 @@ fn revision_without_a_position_is_recognized_behind_a_client_write() {
         converge(world);
     });
 }
+
+#[test]
+fn late_merge_does_not_bring_back_a_deleted_key() {
+    for write in 1..4 {
+        let mut world = quiet(true);
+        world.start(world.replicate());
+        world.run_for(600);
+        let number = world.network.writes.get() + write;
+        world.network.planned_fault.set(Some((number, Fault::LostRequest)));
+        put(&mut world, 1, "x");
+        let mut late = Vec::new();
+        for step in 0..20_000 {
+            if step == 10_000 {
+                world.delete(1, "x");
+            }
+            world.run_for(1);
+            late.append(&mut world.network.late.borrow_mut());
+        }
+        for (side, guard, operations) in late {
+            _ = world.model(side).commit(Some(&guard), &operations);
+        }
+        assert_eq!(world.model(0).content(b"x"), None, "write {write}");
+        converge(&mut world);
+    }
+}
