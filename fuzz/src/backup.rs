@@ -11,7 +11,7 @@ use callboard::{
     backup_target::{BackupKey, Keyring},
     storage::{
         backup::{
-            BackupTarget as _, Catalog, DirectoryTarget, FileName, RestorePoint,
+            BackupTarget as _, Catalog, DirectoryTarget, FileName, Listing, RestorePoint,
             archive::{LogEncoder, decode_full, decode_log, encode_full},
             restore,
         },
@@ -82,10 +82,12 @@ fn names(text: &str) {
     for name in text.lines() {
         assert!(FileName::parse(name).is_none_or(|parsed| parsed.to_string() == name));
     }
-    for catalog in Catalog::by_cluster(text.lines().map(str::to_owned)).values() {
+    for catalog in
+        Listing::by_cluster(text.lines().map(|name| (name.to_owned(), 1)).collect()).values()
+    {
         for file in &catalog.files {
-            _ = catalog.find(RestorePoint::Revision(file.revision));
-            _ = catalog.find(RestorePoint::Time(file.time));
+            _ = catalog.resolve(RestorePoint::Revision(file.revision));
+            _ = catalog.resolve(RestorePoint::Time(file.time));
         }
     }
 }
