@@ -51,7 +51,10 @@ impl<F: Fn(MemberId) -> PeerHealth> ClusterHealth<'_, F> {
         if !learner && !is_single_member && started < quorum(voters + 1) {
             return Err(ReconfigError::NotEnoughStarted);
         }
-        let is_safe = voters == 1 || self.healthy() >= quorum(voters + 1);
+        // Two voters that have never started cannot confirm each other's IDs. After one failure,
+        // neither could start, and the cluster would have no quorum to remove them.
+        let is_safe =
+            voters == 1 || (self.healthy() >= quorum(voters + 1) && (learner || started == voters));
         if is_safe { Ok(()) } else { Err(ReconfigError::Unhealthy) }
     }
 
@@ -148,10 +151,10 @@ mod tests {
             ("SSSS", Ok(()), Ok(())),
             ("SSSd", Ok(()), Ok(())),
             ("SSSl", Ok(()), Ok(())),
-            ("SSSn", Ok(()), Ok(())),
+            ("SSSn", UNHEALTHY, Ok(())),
             ("SSdd", UNHEALTHY, UNHEALTHY),
             ("SSSSd", Ok(()), Ok(())),
-            ("SSSSn", Ok(()), Ok(())),
+            ("SSSSn", UNHEALTHY, Ok(())),
             ("SSSdd", UNHEALTHY, UNHEALTHY),
             ("SSSdL", Ok(()), Ok(())), // a learner does not count
             ("SSnn", NOT_STARTED, UNHEALTHY),
