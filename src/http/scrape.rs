@@ -39,7 +39,7 @@ pub fn text(api: &ApiContext) -> String {
     server(&mut page, api);
     peers::write(&mut page, &api.published);
     peers::write_port(&mut page, &api.published.peer_port);
-    page.0.push_str(&history_conflicts(&api.published.history.conflicts()));
+    page.0.push_str(&history_conflicts(&api.published.history_conflicts()));
     store::write(&mut page, api);
     services::write(&mut page, api);
     mailboxes(&mut page, &api.metrics.mailboxes());
@@ -123,6 +123,11 @@ fn server(page: &mut PrometheusText, api: &ApiContext) {
         "callboard_disk_unwritable",
         "1 while this member sends clients elsewhere because its disk is full or stalled.",
         u64::from(published.disk.is_unwritable()),
+    );
+    page.gauge(
+        "callboard_disk_detached",
+        "1 while the data or WAL directory is no longer at its path.",
+        u64::from(published.disk.is_detached()),
     );
     page.gauge(
         "callboard_cors_any_origin",

@@ -4,7 +4,11 @@
 
 use std::{path::PathBuf, sync::Arc, time::Duration};
 
+use actix::Addr;
+use tokio::time::Instant;
+
 use crate::{
+    actors::raft_node::{TransferLeadership, actor::RaftNode},
     published::PublishedState,
     storage::{
         disk::{PinnedDisk, RealDisk},
@@ -13,13 +17,21 @@ use crate::{
 };
 
 const CHECK_INTERVAL: Duration = Duration::from_millis(500);
+/// How long a leader keeps its role. By then, followers that are affected too have exited.
+const TRANSFER_DELAY: Duration = Duration::from_secs(1);
 
 /// Checks the directories until the process exits. `wal` is the path of the WAL directory.
 ///
-/// Normally the process exits, so that its supervisor starts it on whatever is at the path now. The
-/// only voter stays up read-only if no log is there: it would come back as an empty cluster, and its
-/// memory may hold the last copy of the data.
-pub(super) async fn watch(disk: Arc<PinnedDisk>, wal: PathBuf, published: Arc<PublishedState>) {
+/// The process exits, so that its supervisor starts it on whatever is at the path now. If no log is
+/// there, it does so only once another member is the leader, and is read-only until then: its memory
+/// may hold the last copy of the data, and without it the cluster could be founded again.
+pub(super) async fn watch(
+    disk: Arc<PinnedDisk>,
+    wal: PathBuf,
+    published: Arc<PublishedState>,
+    raft_node: Addr<RaftNode>,
+) {
+    let mut detached_at = Instant::now();
     loop {
         tokio::time::sleep(CHECK_INTERVAL).await;
         let (disk, wal) = (Arc::clone(&disk), wal.clone());
@@ -35,9 +47,8 @@ pub(super) async fn watch(disk: Arc<PinnedDisk>, wal: PathBuf, published: Arc<Pu
             }
             continue;
         };
-        let is_only_voter =
-            published.state.load().membership().voters().eq([published.identity.member_id]);
-        if has_log || !is_only_voter {
+        let own = published.identity.member_id;
+        if has_log || published.raft.leader().is_some_and(|leader| leader != own) {
             tracing::error!(
                 path = %path.display(),
                 "a directory of this member was deleted, moved or mounted over; exiting"
@@ -50,6 +61,11 @@ pub(super) async fn watch(disk: Arc<PinnedDisk>, wal: PathBuf, published: Arc<Pu
                 "a directory of this member was deleted, moved or mounted over; rejecting writes. \
                  Put it back, or run `callboard snapshot save` before you stop this member"
             );
+            detached_at = Instant::now();
+        }
+        let has_other_voters = published.state.load().membership().voters().any(|id| id != own);
+        if published.is_leader() && has_other_voters && detached_at.elapsed() >= TRANSFER_DELAY {
+            raft_node.do_send(TransferLeadership(None));
         }
     }
 }

@@ -94,7 +94,7 @@ impl MemberRuntime {
         let (own, roster) = (published.identity.member_id, known_peers.history().roster.clone());
         published.history.update(|it| *it = Acquaintances::new(own, roster));
         let (pinned, wal_dir) = (Arc::clone(&locked.disk), data_dir.wal().to_owned());
-        actix::spawn(directory_watch::watch(pinned, wal_dir, Arc::clone(&published)));
+
         let stats = Arc::new(V2Stats::default());
         let capacities = config.mailbox;
         let limiter = |name, capacity| {
@@ -147,6 +147,12 @@ impl MemberRuntime {
             };
             RaftNode::start_in_arbiter(&arbiter.handle(), move |_| RaftNode::new(raft_driver, deps))
         };
+        actix::spawn(directory_watch::watch(
+            pinned,
+            wal_dir,
+            Arc::clone(&published),
+            raft_node.clone(),
+        ));
         let leases = leases::LeaseKeeperBuilder {
             published: &published,
             raft_node: &raft_node,

@@ -30,7 +30,16 @@ pub struct HistoryStatus {
     acquaintances: Mutex<Acquaintances>,
     /// The size of the roster, which senders check before every write.
     roster_size: AtomicUsize,
-    conflicts: Mutex<BTreeMap<MemberId, (StoreSummary, Instant)>>,
+    conflicts: Mutex<BTreeMap<MemberId, Conflict>>,
+}
+
+/// The last contact with a peer that has a different history.
+#[derive(Debug)]
+struct Conflict {
+    store: StoreSummary,
+    seen: Instant,
+    /// Whether the peer's ID had already been removed from this member's history.
+    was_removed: bool,
 }
 
 impl HistoryStatus {
@@ -59,14 +68,9 @@ impl HistoryStatus {
         Ok(())
     }
 
-    /// Returns the peers that have a different history, each with its store.
-    pub fn conflicts(&self) -> Vec<(MemberId, StoreSummary)> {
-        self.recent_conflicts().iter().map(|(&peer, &(store, _))| (peer, store)).collect()
-    }
-
-    fn recent_conflicts(&self) -> MutexGuard<'_, BTreeMap<MemberId, (StoreSummary, Instant)>> {
+    fn recent_conflicts(&self) -> MutexGuard<'_, BTreeMap<MemberId, Conflict>> {
         let mut conflicts = self.conflicts.lock().unwrap_or_else(PoisonError::into_inner);
-        conflicts.retain(|_, (_, seen)| seen.elapsed() < CONFLICT_LIFETIME);
+        conflicts.retain(|_, conflict| conflict.seen.elapsed() < CONFLICT_LIFETIME);
         conflicts
     }
 }
@@ -85,15 +89,27 @@ impl PublishedState {
         self.history.update(|it| it.compare(from, theirs, state.membership(), is_current))
     }
 
+    /// Returns the peers that have a different history, each with its store. Replacing a peer resolves
+    /// its conflict.
+    pub fn history_conflicts(&self) -> Vec<(MemberId, StoreSummary)> {
+        let (state, conflicts) = (self.state.load(), self.history.recent_conflicts());
+        let current = conflicts.iter().filter(|(peer, conflict)| {
+            conflict.was_removed || !state.membership().removed().contains(peer)
+        });
+        current.map(|(&peer, conflict)| (peer, conflict.store)).collect()
+    }
+
     /// Records that a peer has a different history, and logs it unless that is already known.
     pub fn report_conflict(&self, peer: MemberId, theirs: StoreSummary) {
         let mut conflicts = self.history.recent_conflicts();
         let has_room = conflicts.len() < CONFLICTS_MAX || conflicts.contains_key(&peer);
-        if has_room && conflicts.insert(peer, (theirs, Instant::now())).is_none() {
-            let own = StoreSummary::of(&self.state.load());
+        let state = self.state.load();
+        let was_removed = state.membership().removed().contains(&peer);
+        let conflict = Conflict { store: theirs, seen: Instant::now(), was_removed };
+        if has_room && conflicts.insert(peer, conflict).is_none() {
+            let own = StoreSummary::of(&state);
             tracing::error!(
-                peer = format!("{peer:x}"), peer_revision = %theirs.revision, peer_keys = theirs.keys,
-                revision = %own.revision, keys = own.keys,
+                peer = format!("{peer:x}"), peer_store = %theirs, store = %own,
                 "a peer has a different history under the same cluster ID, so the two exchange no \
                  messages; keep both data directories, and run `callboard doctor`"
             );

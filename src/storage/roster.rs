@@ -153,6 +153,16 @@ impl StoreSummary {
     }
 }
 
+impl fmt::Display for StoreSummary {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            StoreSummary { revision: Revision(0), .. } => f.write_str("revision unknown"),
+            StoreSummary { revision, keys: 1 } => write!(f, "revision {revision}, 1 key"),
+            StoreSummary { revision, keys } => write!(f, "revision {revision}, {keys} keys"),
+        }
+    }
+}
+
 /// A member of another history that has called a member which had founded a cluster alone.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Caller {

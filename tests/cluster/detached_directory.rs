@@ -2,9 +2,10 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
+use std::process::{Command, Output};
 
 use crate::support::clock::poll;
-use crate::support::cluster::{Cluster, FAST, SETTLE, value_of};
+use crate::support::cluster::{Cluster, SETTLE, value_of};
 use crate::support::http::Client;
 use crate::support::server::Server;
 
@@ -18,6 +19,11 @@ fn has(server: &Server, key: &str) -> bool {
     value_of(&Client::new(server.client_addr()).get(&format!("/v2/keys{key}")).unwrap()).is_some()
 }
 
+fn command(server: &Server, args: &[&str]) -> Output {
+    let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+    command.arg(format!("--endpoints={}", server.client_addr())).args(args).output().unwrap()
+}
+
 fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut paths: Vec<_> = fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()).collect();
     paths.sort();
@@ -29,16 +35,40 @@ fn files(dir: &Path) -> Vec<(PathBuf, Vec<u8>)> {
 }
 
 #[test]
-fn member_of_a_cluster_exits() {
-    let mut cluster = Cluster::start(3, &[&FAST[..], &["--scrub-interval=0"]].concat());
-    let wal = cluster.member(0).data_dir().join("member/wal");
+fn leader_and_follower_exit() {
+    let mut cluster = Cluster::start(5, &["--scrub-interval=0"]);
+    let leader = cluster.leader();
+    let follower = (leader + 1) % 5;
+    let wal = cluster.member(leader).data_dir().join("member/wal");
     fs::rename(&wal, wal.with_extension("moved")).unwrap();
-    fs::remove_dir_all(cluster.member(1).data_dir()).unwrap();
-    for n in 0..2 {
+    fs::remove_dir_all(cluster.member(follower).data_dir()).unwrap();
+    for n in [leader, follower] {
         assert_eq!(cluster.member(n).wait_exit().code(), Some(1));
         assert!(cluster.member(n).log().contains(DETACHED));
     }
-    assert!(!wal.exists() && !cluster.member(1).data_dir().exists());
+    assert!(!wal.exists() && !cluster.member(follower).data_dir().exists());
+}
+
+#[test]
+fn last_member_keeps_the_data_for_a_snapshot() {
+    let mut cluster = Cluster::start(3, &[]);
+    cluster.put(0, "/k", "v");
+    let leader = cluster.leader();
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    for n in followers.into_iter().chain([leader]) {
+        let data = cluster.member(n).data_dir();
+        fs::rename(&data, data.with_extension("moved")).unwrap();
+    }
+    for n in followers {
+        cluster.member(n).wait_exit();
+        cluster.member(n).spawn();
+        assert!(!cluster.member(n).wait_exit().success(), "it founds no second cluster");
+    }
+    let last = cluster.member(leader);
+    last.wait_for_log("lost leader");
+    assert!(has(last, "/k"));
+    let file = last.data_dir().with_extension("db");
+    assert!(command(last, &["snapshot", "save", file.to_str().unwrap()]).status.success());
 }
 
 #[test]
@@ -50,6 +80,11 @@ fn only_voter_rejects_writes_until_its_directory_is_back() {
     server.wait_for_log(DETACHED);
     assert!(put(&server, "/during") >= 500 && has(&server, "/before"));
     assert_eq!(Client::new(server.client_addr()).get("/health").unwrap().status(), 503);
+    for name in ["status", "doctor"] {
+        let output = command(&server, &[name]);
+        let is_named = String::from_utf8_lossy(&output.stdout).contains(DETACHED);
+        assert!(output.status.code() == Some(1) && is_named, "{output:?}");
+    }
     fs::rename(&moved, &data).unwrap();
     assert!(poll(SETTLE, || (put(&server, "/after") < 300).then_some(())).is_some());
     server.restart();

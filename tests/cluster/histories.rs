@@ -132,5 +132,9 @@ fn wiped_first_member_rejoins() {
     cluster.member(0).wait_for_log("promoted");
     assert_eq!(cluster.get(0, "/old").as_deref(), Some("1"));
     assert_eq!(cluster.members_at(0).len(), 3);
-    (0..3).for_each(|n| wait_for_metric(&cluster, n, "callboard_history_conflicts 0"));
+    for n in 0..3 {
+        cluster.get(n, "/old"); // waits until the member has applied the replacement
+        let metrics = cluster.client(n).get("/metrics").unwrap().text();
+        assert!(metrics.contains("\ncallboard_history_conflicts 0\n"));
+    }
 }

@@ -75,7 +75,11 @@ impl PeerRegistry {
         if let Some(stored) = stored.await {
             (self.superseded)(stored);
         }
-        Err(HelloError::DifferentHistory)
+        // Earlier releases know no histories, and get the response that they expect.
+        Err(match hello.introduction {
+            Some(_) => HelloError::DifferentHistory,
+            None => HelloError::UnknownMember { from },
+        })
     }
 
     /// Records a connecting peer. If this fails, its messages must not be processed.

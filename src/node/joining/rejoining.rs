@@ -131,12 +131,12 @@ impl Startup<'_> {
     ) -> Result<Option<InitialMembership>, RunError> {
         let (own, theirs) = (StoreSummary::of(&opened.recovered.state), caller.store);
         let reason = format!(
-            "this member founded a new cluster (revision {}, {} keys), but member {:x} of its \
-             earlier cluster (revision {}, {} keys) is running with a different history, so it does \
-             not serve. To rejoin, start it with --auto-rejoin, or move its data directory aside and \
-             run `callboard member replace`. To serve this data instead, start it once with \
-             --force-new-cluster",
-            own.revision, own.keys, caller.member, theirs.revision, theirs.keys
+            "this member founded a new cluster ({own}), but member {:x} of its earlier cluster \
+             ({theirs}) has called it with a different history, so it does not serve. To rejoin, \
+             start it with --auto-rejoin; or move its data directory aside, list all members in \
+             initial-cluster, and run `callboard member replace`. To serve this data instead, start \
+             it once with --force-new-cluster",
+            caller.member
         );
         tracing::error!("{reason}");
         let (id, peer_urls) = (caller.member, caller.peer_urls.clone());

@@ -75,7 +75,10 @@ pub fn conflict(state: &ClusterState) -> Vec<Problem> {
 /// would discard a member.
 pub fn withhold_other_advice(problems: &mut Vec<Problem>) {
     if problems.iter().any(|problem| problem.check == CHECK) {
-        problems.retain(|problem| !["peer-connection", "lag", "learner"].contains(&problem.check));
+        problems.retain(|problem| {
+            !["peer-connection", "lag", "learner"].contains(&problem.check)
+                && problem.steps.iter().all(|step| !step.command.is_empty())
+        });
         for problem in problems {
             let discards = ["callboard member replace", "callboard member remove"];
             problem.steps.retain(|step| !discards.iter().any(|it| step.command.starts_with(it)));

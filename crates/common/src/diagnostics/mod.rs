@@ -86,6 +86,7 @@ const CHECKS: &[Check] = &[
     storage::alarms,
     storage::quota,
     storage::compaction,
+    storage::detached_directory,
     storage::full_disk,
     storage::slow_disk,
     storage::scrubbing,

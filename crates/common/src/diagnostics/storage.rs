@@ -117,6 +117,21 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on(members, "df -h /var/lib/callboard")]
 }
 
+/// A member whose directory is gone may have the last copy of the data in its memory.
+pub fn detached_directory(state: &ClusterState) -> Vec<Problem> {
+    let is_detached =
+        |member: &&MemberState| member.metrics.value("callboard_disk_detached") == Some(1.0);
+    let problems = state.members.iter().filter(is_detached).map(|member| {
+        let message = format!("the data directory of {} was deleted, moved or mounted over", member.label());
+        let problem = Problem::new(Severity::Error, "data-directory", message).because(
+            "It rejects writes, and its memory may hold the only copy of the data. Do not restart it \
+             before you have put the directory back or saved a snapshot",
+        );
+        problem.on([member], "callboard snapshot save rescue.db")
+    });
+    problems.collect()
+}
+
 /// Corruption that scrubbing has found indicates a failing disk.
 pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
     let problems = state.members.iter().filter_map(|member| {
