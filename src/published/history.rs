@@ -85,7 +85,10 @@ impl PublishedState {
     /// Compares a caller's history with this member's.
     pub fn compare_history(&self, from: MemberId, theirs: Option<&Introduction>) -> Kinship {
         let state = self.state.load();
-        let is_current = self.is_leader() && state.applied_term == self.raft.term();
+        // A new member can call before Store has applied the entry that adds it.
+        let is_settled =
+            state.applied_index.0 >= self.raft.membership_change.load(Ordering::Acquire);
+        let is_current = self.is_leader() && state.applied_term == self.raft.term() && is_settled;
         self.history.update(|it| it.compare(from, theirs, state.membership(), is_current))
     }
 
@@ -114,5 +117,32 @@ impl PublishedState {
                  messages; keep both data directories, and run `callboard doctor`"
             );
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::{
+        published::MemberIdentity,
+        storage::mvcc::{Member, State},
+        types::ClusterId,
+    };
+
+    #[test]
+    fn a_caller_is_not_judged_while_a_membership_change_is_unapplied() {
+        let identity = MemberIdentity {
+            cluster_id: ClusterId(9),
+            member_id: MemberId(1),
+            name: String::new(),
+        };
+        let state = State::new(vec![Member { id: MemberId(1), ..Member::default() }]);
+        let (index, term) = (state.applied_index.0, state.applied_term.0);
+        let published = PublishedState::new(identity, state);
+        published.raft.leader.store(1, Ordering::Release);
+        published.raft.term.store(term, Ordering::Release);
+        assert_eq!(published.compare_history(MemberId(2), None), Kinship::Different);
+        published.raft.membership_change.store(index + 1, Ordering::Release);
+        assert_eq!(published.compare_history(MemberId(2), None), Kinship::Unknown);
     }
 }

@@ -130,7 +130,7 @@ impl Acquaintances {
     }
 
     /// Compares a caller's history with this member's. `is_current` is whether this member is the
-    /// leader and has applied an entry of its term.
+    /// leader and has applied an entry of its term and all membership changes.
     ///
     /// The only voter has every entry of its history. A caller that it has never listed therefore
     /// comes from another, even if it sends no roster.
