@@ -164,6 +164,8 @@ async fn http_1_0_clients_get_unchunked_bodies() {
 #[actix_rt::test]
 async fn streams_forbid_proxies_to_buffer_them() {
     let member = Member::start(Limits::default()).await;
+    // A member without data rejects event streams.
+    Client::connect(member.clients).await.request("PUT", "/v2/keys/a", "value=1").await;
     let watch = with_body("POST /v3/watch", "", r#"{"create_request":{"key":"L2I="}}"#);
     for (request, expected) in [
         ("GET /v2/keys/b?wait=true HTTP/1.1\r\nHost: x\r\n\r\n", Some("no")),
