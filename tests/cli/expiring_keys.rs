@@ -175,6 +175,9 @@ fn commands_that_rewrite_or_copy_a_key_keep_its_ttl_or_say_so() {
     assert!(succeed("export /app/", "").contains("not exported: 2"));
     assert!(succeed("cp /app/ /permanent/", "").contains("will no longer expire"));
     succeed("cp /app/ /copied/ --keep-lease", "");
+    succeed("put /lasting 1", "");
+    succeed("put /expiring 2 --ttl 900", "");
+    assert!(succeed("cp /lasting /expiring --force", "").contains("destination had a lease"));
     check(&mut client, "copied", "5");
     succeed("mv /app/ /moved/ --keep-lease", "");
     check(&mut client, "moved", "5");

@@ -113,6 +113,9 @@ struct TransferSummary {
     /// The number of keys that have lost their lease.
     #[serde(skip)]
     leases: u64,
+    /// The number of overwritten keys that had a lease and are now permanent.
+    #[serde(skip)]
+    overwritten_leases: u64,
 }
 
 impl<'a> Transfer<'a> {
@@ -350,8 +353,10 @@ impl<'a> Transfer<'a> {
                     attempts = 0;
                     done.revision = revision;
                     done.keys += count as u64;
-                    let written = items.drain(..count);
-                    done.leases += written.filter(|item| self.loses_lease(item)).count() as u64;
+                    for item in items.drain(..count) {
+                        done.leases += u64::from(self.loses_lease(&item));
+                        done.overwritten_leases += u64::from(self.overwrites_lease(&item));
+                    }
                 }
                 Outcome::Conflict { keys } => {
                     attempts += 1;
@@ -423,6 +428,12 @@ impl<'a> Transfer<'a> {
         item.source.lease != 0 && !self.args.keep_lease
     }
 
+    fn overwrites_lease(&self, item: &TransferItem) -> bool {
+        item.source.lease == 0
+            && item.present.as_ref().is_some_and(|present| present.lease != 0)
+            && !self.is_finished(item)
+    }
+
     /// Whether the destination already has the value, for example after an interrupted run.
     fn is_finished(&self, item: &TransferItem) -> bool {
         item.present.as_ref().is_some_and(|present| {
@@ -467,6 +478,12 @@ impl<'a> Transfer<'a> {
             let keys = number_of_keys(done.leases);
             self.context.note(format_args!(
                 "{keys} had a lease and will no longer expire; use --keep-lease to keep it"
+            ));
+        }
+        if done.overwritten_leases > 0 {
+            let keys = number_of_keys(done.overwritten_leases);
+            self.context.note(format_args!(
+                "{keys} at the destination had a lease and will no longer expire"
             ));
         }
         if self.is_move && self.is_folder {
