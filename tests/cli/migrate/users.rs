@@ -28,6 +28,19 @@ fn can_log_in(side: &Side<'_>, login: &str) -> bool {
 }
 
 #[test]
+fn a_repeated_cutover_can_enable_authentication() {
+    let Some(clusters) = Clusters::start() else { return };
+    add_users(&clusters.old());
+    clusters.old().ok("auth enable");
+    clusters
+        .migrate("--switch --from-user=root:old")
+        .exits(0, &["enabled only in the old cluster"]);
+    let repeated = clusters.migrate("--switch --enable-auth --from-user=root:old");
+    repeated.exits(0, &["authentication is now enabled"]);
+    assert!(can_log_in(&clusters.new_side(), "ann:old"));
+}
+
+#[test]
 fn passwords_are_copied_and_authentication_needs_proof_that_root_can_log_in() {
     let Some(clusters) = Clusters::start() else { return };
     let (old, new) = (clusters.old(), clusters.new_side());

@@ -47,6 +47,22 @@ fn both_stores_of_etcd_are_compared() {
 }
 
 #[test]
+fn copying_the_v2_store_keeps_the_v3_keys() {
+    let Some(mut clusters) = start_with_v2() else { return };
+    clusters.old().ok("put /v3/key kept");
+    Client::new(clusters.etcd.endpoint().parse().unwrap())
+        .put("/v2", &[("value", "copied")])
+        .unwrap();
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let copying = new.spawn(&format!("migrate-v2 --overwrite --from={}", clusters.etcd.endpoint()));
+    new.wait_for("get /v2", "copied");
+    drop(copying);
+    clusters.migrate("--switch").exits(0, &["which --switch does not block"]);
+    assert!([old, new].iter().all(|side| side.ok("get /v3/key").contains("kept")));
+}
+
+#[test]
 fn uncopied_changes_users_and_authentication_are_differences() {
     let Some(mut clusters) = start_with_v2() else { return };
     let add_root = |side: Side<'_>| {

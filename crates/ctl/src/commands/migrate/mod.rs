@@ -26,13 +26,14 @@ use std::{
 use rustix::process::Signal;
 
 pub use self::args::MigrateArgs;
+pub(super) use self::engine::position::POSITION_KEY;
 use self::{
     account_sync::UserCopier,
     cluster::Cluster,
     engine::{
         Engine, Options, Status,
         contract::{Cluster as _, Error, Operation},
-        position::{MARK_KEY, POSITION_KEY},
+        position::MARK_KEY,
     },
     host::SystemHost,
     remote::Remote,

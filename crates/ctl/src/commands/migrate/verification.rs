@@ -153,6 +153,11 @@ impl Verification<'_> {
         if old.nodes.is_empty() && self.compares_v3_keys() {
             return Ok(());
         }
+        if self.v2_hidden.is_none() {
+            let what = "later writes to etcd's v2 store, which --switch does not block, \
+                        and new v2 keys that a rollback needs there; use migrate-v2 for both";
+            comparison.not_compared.push(what.to_owned());
+        }
         let new = Tree::read(&v2_client(self.new)?, &hidden).await.map_err(CommandError::from)?;
         if !self.compares_v3_keys() {
             (comparison.old_revision, comparison.new_revision) =

@@ -116,7 +116,7 @@ impl Migration<'_> {
     /// only at the target are kept and counted, unless the target is known to be a copy.
     async fn copy_unreported(&self, position: u64) -> Result<(), V2Error> {
         let source = Tree::read(self.source, self.hidden).await?;
-        let target = Tree::read(self.target, self.hidden).await?;
+        let target = self.read_target(&source).await?;
         self.extra_nodes.set(0);
         for (path, difference) in source.differences(&target) {
             let Some(node) = source.nodes.get(path) else {
@@ -161,7 +161,7 @@ impl Migration<'_> {
     /// index, so that clients resuming from it do not miss them. Returns that index.
     pub async fn make_same(&self) -> Result<u64, V2Error> {
         let source = Tree::read(self.source, self.hidden).await?;
-        let target = Tree::read(self.target, self.hidden).await?;
+        let target = self.read_target(&source).await?;
         self.raise_index(source.index).await?;
         let differences = source.differences(&target);
         for (path, _) in differences.iter().filter(|(_, kind)| *kind == NodeDifference::Extra) {

@@ -5,9 +5,11 @@ mod following;
 
 use std::{cell::Cell, path::PathBuf};
 
+use bytes::Bytes;
+
 use super::migrate::{
-    self, connection,
-    v2_cluster::{Cluster, MARKER},
+    self, POSITION_KEY, connection,
+    v2_cluster::{Cluster, MARKER, V2Error},
     v2_tree::{NodeDifference, Tree},
     verification::{Verification, hidden_paths},
 };
@@ -15,7 +17,7 @@ use crate::{
     context::Context,
     error::{CommandError, ExitStatus},
     input::password,
-    rpc::client::Client,
+    rpc::{api::etcdserverpb::RangeRequest, client::Client},
     settings::GlobalArgs,
     system::signals::StopSignals,
 };
@@ -75,6 +77,9 @@ struct Migration<'a> {
     owns_target: Cell<bool>,
     /// The number of nodes that exist only at the target.
     extra_nodes: Cell<usize>,
+    /// Whether such nodes may be copies of the source's v3 keys. `migrate` would delete those in the
+    /// source too.
+    keeps_extra_nodes: bool,
 }
 
 /// Runs the command.
@@ -97,15 +102,16 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     let client = context.client().await?;
     let mut new_v3 = migrate::cluster::Cluster::new(context, client, &context.global);
     let connected = connection::connect(context, &mut new_v3).await;
+    let old_client = Client::new(&settings, settings.endpoints.clone(), login)?;
+    let mut old_v3 = migrate::cluster::Cluster::new(context, &old_client, &settings);
+    let version = connection::version_over_http(&settings, &old_client).await;
+    let has_v3 = version.is_some_and(|version| version.starts_with('3'))
+        && connection::connect(context, &mut old_v3).await.is_ok();
     if args.verify {
         connected?;
-        let client = Client::new(&settings, settings.endpoints.clone(), login)?;
-        let mut old = migrate::cluster::Cluster::new(context, &client, &settings);
-        let version = connection::version_over_http(&settings, &client).await;
-        let has_v3 = version.is_some_and(|version| version.starts_with('3'));
         let verification = Verification {
-            has_v3: has_v3 && connection::connect(context, &mut old).await.is_ok(),
-            old: &old,
+            has_v3,
+            old: &old_v3,
             new: &new_v3,
             v2_hidden: Some(&args.hidden),
             leaves_v2_keys: false,
@@ -122,6 +128,15 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     } else {
         args.hidden.clone()
     };
+    let has_v3_keys = (has_v3 && !old_v3.is_callboard && has_key(&old_v3, b"/", b"0").await)
+        || (connected.is_ok() && has_key(&new_v3, &POSITION_KEY, b"").await);
+    let keeps_extra_nodes = has_v3_keys && !args.reverse;
+    if keeps_extra_nodes {
+        context.note(format_args!(
+            "{} also has v3 keys, so keys that only {} has are kept, even with --overwrite",
+            old.name, new.name
+        ));
+    }
     let migration = Migration {
         context,
         source,
@@ -131,6 +146,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         keeps_index: Cell::new(true),
         owns_target: Cell::new(args.overwrite),
         extra_nodes: Cell::new(0),
+        keeps_extra_nodes,
     };
     let mut signals = StopSignals::new()
         .map_err(|error| CommandError::io("cannot install signal handlers", &error))?;
@@ -141,10 +157,17 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     }
 }
 
+/// Returns whether the v3 API shows a key in a range.
+async fn has_key(cluster: &migrate::cluster::Cluster<'_>, key: &[u8], range_end: &[u8]) -> bool {
+    let (key, range_end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(range_end));
+    let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
+    cluster.try_call(request).await.is_ok_and(|response| response.count > 0)
+}
+
 impl Migration<'_> {
     async fn run(&self) -> Result<(), CommandError> {
         let source = Tree::read(self.source, self.hidden).await?;
-        let target = Tree::read(self.target, self.hidden).await?;
+        let target = self.read_target(&source).await?;
         let marker = self.target.get(MARKER).await?;
         if marker.is_some_and(|marker| marker.node.value == self.source.id())
             || target.nodes.is_empty()
@@ -178,6 +201,15 @@ impl Migration<'_> {
         };
         let Err(error) = self.follow(position).await;
         Err(error)
+    }
+
+    /// Reads the part of the target's tree that this migration may change.
+    async fn read_target(&self, source: &Tree) -> Result<Tree, V2Error> {
+        let mut target = Tree::read(self.target, self.hidden).await?;
+        if self.keeps_extra_nodes {
+            target.nodes.retain(|path, _| source.nodes.contains_key(path));
+        }
+        Ok(target)
     }
 
     /// Reports once that the target has caught up.

@@ -153,6 +153,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         if !self.renew_leases(cursor, merged_at).await? {
             return Ok(false);
         }
+        self.accounts.activate().await?;
         let name = &self.target.identity().name;
         self.host.note(format!("the switch is already complete; point the clients at {name}"));
         Ok(true)
