@@ -28,7 +28,11 @@ impl World {
     /// Starts the bootstrap of a member without data, unless it is in progress.
     pub fn begin_bootstrap(&mut self, m: usize) {
         if self.members[m].admission.is_none() {
-            self.members[m].admission = Some(Admission::new(self.applicant(m)));
+            let mut applicant = self.applicant(m);
+            if self.members[m].corrupt {
+                applicant.policy = AdmissionPolicy::AllFounders; // as in `former_member`
+            }
+            self.members[m].admission = Some(Admission::new(applicant));
             self.bootstrap(m);
         }
     }
