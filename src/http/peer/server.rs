@@ -221,7 +221,7 @@ async fn route(
         STREAM_PATH if !is_upgrade(request.headers()) => {
             let reason = format!("a stream needs Connection: upgrade and Upgrade: {UPGRADE}");
             api.rejections.peer(address, &reason);
-            text(StatusCode::UPGRADE_REQUIRED, reason + "\n")
+            with_proof(api, text(StatusCode::UPGRADE_REQUIRED, reason + "\n"))
         }
         STREAM_PATH => match accepted(api, request.headers()).await {
             Ok(hello) => {
@@ -285,18 +285,22 @@ fn rejection(api: &PeerApiContext, from: Option<SocketAddr>, error: &HelloError)
         api.rejections.peer(from, &error.to_string());
     }
     let status = StatusCode::from_u16(error.status()).unwrap_or(StatusCode::BAD_REQUEST);
-    let mut response = text(status, format!("{error}\n"));
+    let mut response = with_proof(api, text(status, format!("{error}\n")));
     // The body of a snapshot transfer is not read.
     response.headers_mut().insert(header::CONNECTION, HeaderValue::from_static("close"));
-    // Proves that the rejection comes from this cluster, since it causes a removed member to stop.
-    let cluster = format!("{:x}", api.published.identity.cluster_id);
-    if let Ok(cluster) = HeaderValue::from_str(&cluster) {
-        response.headers_mut().insert(PROOF, cluster);
-    }
     match error {
         HelloError::DifferentHistory | HelloError::NotWitnessed => {
             add_introduction(response, &api.published.introduce())
         }
         _ => response,
     }
+}
+
+/// Adds proof that a rejection comes from this cluster, since it may cause a removed member to stop.
+fn with_proof(api: &PeerApiContext, mut response: PeerResponse) -> PeerResponse {
+    let cluster = format!("{:x}", api.published.identity.cluster_id);
+    if let Ok(cluster) = HeaderValue::from_str(&cluster) {
+        response.headers_mut().insert(PROOF, cluster);
+    }
+    response
 }
