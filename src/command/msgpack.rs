@@ -20,6 +20,11 @@ impl<'a> FastMsgpackReader<'a> {
         self.0.is_empty()
     }
 
+    /// Returns the bytes that have not been read.
+    pub(crate) fn rest(self) -> &'a [u8] {
+        self.0
+    }
+
     /// Reads exactly these bytes.
     #[inline]
     pub(crate) fn literal(&mut self, bytes: &[u8]) -> Option<()> {

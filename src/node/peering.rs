@@ -276,7 +276,8 @@ impl PeerRuntime {
         let published = Arc::clone(&self.published);
         let cluster = published.identity.cluster_id;
         receiver::spawn(receiver::SnapshotReceiverDeps {
-            uploads: SnapshotUpload::new(self.snapshots.clone(), cluster),
+            uploads: SnapshotUpload::new(self.snapshots.clone(), cluster)
+                .sharing(Arc::clone(&published)),
             applied: Box::new(move || published.state.load().applied_index),
             arrived: Box::new(move |message, state| {
                 raft_node.do_send(SnapshotArrived { message, state });

@@ -70,7 +70,8 @@ pub struct Header {
     /// The version of the payload encoding, starting at 1.
     pub version: u8,
     len: u32,
-    payload_crc: u32,
+    /// The checksum of the payload.
+    pub payload_crc: u32,
 }
 
 /// A complete frame whose checksums have been verified.
@@ -87,6 +88,23 @@ pub struct Frame<'a> {
 }
 
 impl Header {
+    /// Creates the header for a payload with this length and checksum.
+    pub fn new(kind: u8, version: u8, len: u32, payload_crc: u32) -> Header {
+        assert!(kind != 0, "a frame's first byte must not look unwritten");
+        Header { kind, version, len, payload_crc }
+    }
+
+    /// Encodes the header of a frame at `offset` in the file.
+    pub fn encode(&self, salt: Salt, offset: u64) -> [u8; HEADER_LEN] {
+        let mut header = [0; HEADER_LEN];
+        header[..2].copy_from_slice(&[self.kind, self.version]);
+        header[4..8].copy_from_slice(&self.len.to_le_bytes());
+        header[8..12].copy_from_slice(&self.payload_crc.to_le_bytes());
+        let header_crc = salt.header_crc(&header[..12], offset);
+        header[12..].copy_from_slice(&header_crc.to_le_bytes());
+        header
+    }
+
     /// Decodes the header at the start of `bytes`, which were read at `offset` in the file.
     pub fn decode(bytes: &[u8], salt: Salt, offset: u64) -> Result<Header, FrameError> {
         let Some(header) = bytes.first_chunk::<HEADER_LEN>() else {
@@ -142,14 +160,8 @@ pub fn finish(out: &mut [u8], start: usize, kind: u8, version: u8, salt: Salt, o
     let payload_start = start + HEADER_LEN;
     let len = out.len() - payload_start;
     assert!(len <= PAYLOAD_MAX, "the size is limited when a proposal is accepted");
-    assert!(kind != 0, "a frame's first byte must not look unwritten");
-    let payload_crc = crc32c(&out[payload_start..]);
-    let header = &mut out[start..payload_start];
-    header[..2].copy_from_slice(&[kind, version]);
-    header[4..8].copy_from_slice(&(len as u32).to_le_bytes());
-    header[8..12].copy_from_slice(&payload_crc.to_le_bytes());
-    let header_crc = salt.header_crc(&header[..12], offset);
-    header[12..].copy_from_slice(&header_crc.to_le_bytes());
+    let header = Header::new(kind, version, len as u32, crc32c(&out[payload_start..]));
+    out[start..payload_start].copy_from_slice(&header.encode(salt, offset));
 }
 
 #[cfg(test)]

@@ -33,7 +33,7 @@ pub mod sim_disk;
 pub mod snapshot;
 pub mod state_file;
 #[cfg(test)]
-mod test_store;
+pub(crate) mod test_store;
 pub mod tree;
 pub mod v2_tree;
 pub mod v3;

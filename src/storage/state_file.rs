@@ -78,9 +78,9 @@ pub fn save_with(
     on_record: &mut dyn FnMut(usize),
 ) -> Result<u64, SnapshotError> {
     let mut writer = SnapshotWriter::create(Arc::clone(disk), dir, meta)?;
-    codec::encode(state, |record| {
-        on_record(record.len());
-        writer.push(record)
+    codec::encode_parts(state, |part, remaining| {
+        on_record(part.len());
+        writer.push_part(part, remaining)
     })?;
     writer.finish()
 }
@@ -91,21 +91,33 @@ pub fn save_with(
 /// A checksum mismatch takes precedence over all other errors in the file.
 pub fn load(
     reader: &mut SnapshotReader,
+    on_progress: impl FnMut(u64, u64),
+) -> Result<State, StateFileError> {
+    load_with(reader, Loader::default(), on_progress)
+}
+
+/// Like [`load`], with a given loader.
+pub fn load_with(
+    reader: &mut SnapshotReader,
+    mut loader: Loader,
     mut on_progress: impl FnMut(u64, u64),
 ) -> Result<State, StateFileError> {
     let name = reader.meta().name().file_name();
     let found = reader.meta().state_version;
     if found != STATE_VERSION {
-        while reader.next()?.is_some() {}
+        while reader.verify_some(u64::MAX)?.is_some() {}
         return Err(StateFileError::Version { name, found });
     }
     let total = reader.progress().1;
-    let mut loader = Loader::default();
+
     let mut record_error = None;
     let (used_buffers, free_buffers) = crossbeam_channel::bounded(READ_AHEAD_MAX);
     let take = |chunk: Chunk| {
         if record_error.is_none() {
-            record_error = chunk.records().try_for_each(|record| loader.push(record)).err();
+            record_error = chunk
+                .parts()
+                .try_for_each(|(part, remaining)| loader.push_part(part, remaining))
+                .err();
         }
         on_progress(chunk.done, total);
         let _ = used_buffers.try_send(chunk.into_buffer()); // dropped if the channel is full

@@ -7,7 +7,7 @@
 //! been read in full. Until then the data is in a temporary file, which is removed at the next
 //! startup.
 
-use std::time::Duration;
+use std::{sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use raft::eraftpb::{ConfState, Message};
@@ -15,10 +15,14 @@ use raft::eraftpb::{ConfState, Message};
 use super::driver::metadata_of;
 use crate::{
     actors::raft_node::conf_change::conf_state,
+    published::PublishedState,
     storage::{
         disk::DiskError,
-        mvcc::State,
-        snapshot::{SnapshotDir, SnapshotError, SnapshotMeta, SnapshotName, SnapshotReceiver},
+        mvcc::{State, codec::Loader},
+        snapshot::{
+            SnapshotDir, SnapshotError, SnapshotMeta, SnapshotName, SnapshotReader,
+            SnapshotReceiver,
+        },
         state_file::{self, StateFileError},
     },
     types::{ClusterId, Index, Term},
@@ -30,6 +34,9 @@ pub const ABANDONED: Duration = Duration::from_secs(300);
 /// An upload without progress for this long yields to that of an older snapshot. Its sender may be
 /// a former leader, and the current leader may have no newer snapshot.
 const STALLED: Duration = Duration::from_secs(3);
+
+/// A longer file gets its final name before its state is loaded.
+const LARGE_BYTES: u64 = 64 << 20;
 
 /// Identifies a snapshot file. Files from different members have different headers even for the
 /// same state, and an interrupted upload can resume only with the same file.
@@ -136,12 +143,29 @@ pub struct SnapshotUpload {
     cluster: ClusterId,
     last_body: u64,
     partial: Option<Partial>,
+    /// Has the state with which a received one shares its memory.
+    published: Option<Arc<PublishedState>>,
 }
 
 impl SnapshotUpload {
     /// Creates the receiving end for a member of `cluster` whose snapshots are in `dir`.
     pub fn new(dir: SnapshotDir, cluster: ClusterId) -> SnapshotUpload {
-        SnapshotUpload { dir, cluster, last_body: 0, partial: None }
+        SnapshotUpload { dir, cluster, last_body: 0, partial: None, published: None }
+    }
+
+    /// Makes received states share the versions that the published state has too.
+    #[must_use]
+    pub fn sharing(self, published: Arc<PublishedState>) -> SnapshotUpload {
+        SnapshotUpload { published: Some(published), ..self }
+    }
+
+    fn load(&self, reader: &mut SnapshotReader, message: &Message) -> Result<State, UploadError> {
+        self.check_meta(reader.meta(), message)?;
+        let current = self.published.as_ref().map(|published| published.state.load_full());
+        let loader = current.map_or_else(Loader::default, Loader::sharing);
+        let state = state_file::load_with(reader, loader, |_, _| {})?;
+        check_state(&state, message)?;
+        Ok(state)
     }
 
     /// Returns how much of a file was received. `applied` is the last applied index.
@@ -247,11 +271,17 @@ impl SnapshotUpload {
             return Ok(None);
         }
         let state = match file {
-            File::Growing(mut receiver) => {
+            // The old and the new state may not fit in memory together. If the process is killed for
+            // that, it starts from this file alone, instead of receiving it again and again.
+            File::Growing(mut receiver) if id.len > LARGE_BYTES => {
                 let mut reader = receiver.reader()?;
                 self.check_meta(reader.meta(), message)?;
-                let state = state_file::load(&mut reader, |_, _| {})?;
-                check_state(&state, message)?;
+                while reader.verify_some(u64::MAX)?.is_some() {}
+                receiver.commit()?;
+                self.load_again(id.name, message)?
+            }
+            File::Growing(mut receiver) => {
+                let state = self.load(&mut receiver.reader()?, message)?;
                 receiver.commit()?;
                 state
             }
@@ -263,14 +293,8 @@ impl SnapshotUpload {
     /// Loads a previously received file. If it is no longer valid, it is moved aside and the next
     /// upload sends it again.
     fn load_again(&self, name: SnapshotName, message: &Message) -> Result<State, UploadError> {
-        let load = || {
-            let mut reader = self.dir.open(name)?;
-            self.check_meta(reader.meta(), message)?;
-            let state = state_file::load(&mut reader, |_, _| {})?;
-            check_state(&state, message)?;
-            Ok(state)
-        };
-        let loaded = load();
+        let opened = self.dir.open(name).map_err(UploadError::from);
+        let loaded = opened.and_then(|mut reader| self.load(&mut reader, message));
         if let Err(UploadError::Invalid(_)) = loaded {
             self.dir.set_aside(name).map_err(UploadError::Disk)?;
         }

@@ -9,6 +9,7 @@
 mod extras;
 mod fast_path;
 mod loader;
+mod parts;
 #[cfg(test)]
 mod tests;
 
@@ -23,7 +24,7 @@ use serde::{Deserialize, Serialize};
 use super::{
     auth::AuthState,
     membership::{Member, Membership},
-    record::{DirBefore, DirChange, DirRecord, KeyHead, KeyRecord, RevisionRecord},
+    record::{Change, DirBefore, DirChange, DirRecord, KeyHead, KeyRecord, RevisionRecord},
     state::State,
 };
 use crate::{
@@ -173,26 +174,48 @@ impl<'a> InlineKey<'a> {
     }
 }
 
-/// Passes each record of `state` to `sink`, in order.
-pub fn encode<E>(state: &State, sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+/// Passes each record of `state` to `sink`, in order. A record can be as large as the state; see
+/// [`encode_parts`].
+pub fn encode<E>(state: &State, mut sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
+    let mut record = Vec::new();
+    encode_parts(state, |part, remaining| {
+        record.extend_from_slice(part);
+        if remaining == 0 {
+            sink(&record)?;
+            record.clear();
+        }
+        Ok(())
+    })
+}
+
+/// Like [`encode`], but passes a large revision in several parts. The second argument of `sink` is
+/// the number of bytes of the record that follow.
+pub fn encode_parts<E>(
+    state: &State,
+    sink: impl FnMut(&[u8], u64) -> Result<(), E>,
+) -> Result<(), E> {
     encode_with(state, state.compacted_record(), sink)
 }
 
 fn encode_with<E>(
     state: &State,
     compacted: Option<&Arc<RevisionRecord>>,
-    sink: impl FnMut(&[u8]) -> Result<(), E>,
+    mut sink: impl FnMut(&[u8], u64) -> Result<(), E>,
 ) -> Result<(), E> {
-    let mut put = buffered(sink);
-    encode_front(state, &mut put)?;
-    if let Some(record) = compacted {
-        put(&RevisionWire { kind: COMPACTED, ..revision_wire(state, record) })?;
+    encode_front(state, &mut buffered(|record| sink(record, 0)))?;
+    let history = state.history_from(Revision(0)).map(|record| (REVISION, record));
+    let (mut buffer, mut revisions) = (Vec::new(), 0);
+    for (kind, record) in compacted.map(|record| (COMPACTED, record)).into_iter().chain(history) {
+        revisions += u64::from(kind == REVISION);
+        if record.is_large() {
+            parts::encode(state, kind, record, &mut sink)?;
+        } else {
+            buffer.clear();
+            revision_wire(state, kind, record, &record.changes).write(&mut buffer);
+            sink(&buffer, 0)?;
+        }
     }
-    let mut revisions = 0;
-    for record in state.history_from(Revision(0)) {
-        put(&revision_wire(state, record))?;
-        revisions += 1;
-    }
+    let mut put = buffered(|record| sink(record, 0));
     for key in &state.keys {
         put(&(KEY, key_wire(state, key)))?;
     }
@@ -260,7 +283,7 @@ pub fn digest(state: &State) -> u32 {
 /// Like [`digest`], but also calls `on_record` with the length of each record.
 pub fn digest_with(state: &State, on_record: &mut dyn FnMut(usize)) -> u32 {
     let mut crc = 0;
-    let Ok(()) = encode_with(state, None, |record| {
+    let Ok(()) = encode_with(state, None, |record, _| {
         on_record(record.len());
         crc = crc32c::crc32c_append(crc, record);
         Ok::<(), std::convert::Infallible>(())
@@ -285,8 +308,8 @@ fn key_wire<'a>(state: &State, record: &'a KeyRecord) -> KeyWire<'a> {
     KeyWire { at: None, inline: Some(InlineKey::from_record(record)) }
 }
 
-fn revision_wire<'a>(state: &State, record: &'a RevisionRecord) -> RevisionWire<'a> {
-    let changes = record.changes.iter().map(|change| ChangeWire {
+fn change_wire<'a>(state: &State, record: &RevisionRecord, change: &'a Change) -> ChangeWire<'a> {
+    ChangeWire {
         before: change.before.as_ref().map(|before| {
             if before.mod_revision == record.revision {
                 // Put and deleted by the same transaction: the reader has not loaded this revision
@@ -296,15 +319,23 @@ fn revision_wire<'a>(state: &State, record: &'a RevisionRecord) -> RevisionWire<
             key_wire(state, before)
         }),
         after: change.after.as_ref().map(InlineKey::from_record),
-    });
+    }
+}
+
+fn revision_wire<'a>(
+    state: &State,
+    kind: u8,
+    record: &'a RevisionRecord,
+    changes: &'a [Change],
+) -> RevisionWire<'a> {
     let file = |file| key_wire(state, file);
     RevisionWire {
-        kind: REVISION,
+        kind,
         revision: record.revision,
         time: record.time,
         action: record.action as u8,
         refresh: record.refresh,
-        changes: changes.collect(),
+        changes: changes.iter().map(|change| change_wire(state, record, change)).collect(),
         dir: record.dir.as_ref().map(|change| dir_wire(change, file)),
     }
 }

@@ -1,6 +1,13 @@
-//! Compaction: discards the history up to a revision.
+//! Compaction, which discards the history up to a revision, and defragmentation.
 
-use super::State;
+use std::ops::Bound;
+
+use bytes::Bytes;
+
+use super::{
+    State,
+    record::{KeyRecord, RevisionRecord},
+};
 use crate::{storage::tree::Tree, types::Revision};
 
 /// The highest revision that [`State::raise_revision`] allows. No cluster reaches it through its
@@ -39,9 +46,32 @@ impl State {
         if revision > self.revision {
             return Err(CompactError::Future);
         }
-        self.compacted_record = self.history.get(&revision).cloned();
+        self.compacted_record =
+            self.history.get(&revision).map(RevisionRecord::kept_after_compaction);
         self.compacted = revision;
         Ok(revision)
+    }
+
+    /// Copies some of the keys after `after` to new memory, and returns the last key that it has
+    /// visited, or `None` at the end. The allocator puts the copies into the gaps that deleted
+    /// versions have left, so that it can release other pages. The state's contents do not change.
+    pub fn relocate_keys(&mut self, after: Option<&[u8]>) -> Option<Bytes> {
+        /// These limits keep a step below a millisecond.
+        const KEYS_MAX: usize = 1000;
+        const BYTES_MAX: usize = 1 << 20;
+        let from = after.map_or(Bound::Unbounded, Bound::Excluded);
+        let mut bytes = 0;
+        let keys = self.keys.range(from, Bound::Unbounded).take(KEYS_MAX).take_while(|key| {
+            let has_room = bytes < BYTES_MAX;
+            bytes += key.len();
+            has_room
+        });
+        let keys: Vec<KeyRecord> = keys.cloned().collect();
+        // The history shares later versions, so a copy would free nothing.
+        for key in keys.iter().filter(|key| key.mod_revision <= self.compacted) {
+            self.keys.insert(key.relocated());
+        }
+        keys.last().map(|key| Bytes::copy_from_slice(key.key()))
     }
 
     /// Raises the revision to `revision` and compacts all history up to it. Does nothing unless

@@ -4,7 +4,14 @@
 //! Records are immutable. The current state, the history, published states, watchers and snapshots
 //! share them by reference.
 
-use std::{fmt, ops::Deref, sync::Arc};
+use std::{
+    fmt,
+    ops::{Deref, Range},
+    sync::{
+        Arc,
+        atomic::{AtomicU64, Ordering},
+    },
+};
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
@@ -12,6 +19,7 @@ use smallvec::SmallVec;
 use triomphe::ThinArc;
 
 use crate::{
+    command::KeyRange,
     storage::tree::{Item, tag_of_bytes},
     types::{LeaseId, Revision, UnixNanos},
 };
@@ -19,7 +27,28 @@ use crate::{
 /// A version of a key. Metadata, key and value share one allocation, so that each comparison during
 /// a lookup in the tree costs only one cache miss. Clones share the memory.
 #[derive(Clone, PartialEq)]
-pub struct KeyRecord(ThinArc<(KeyHead, u32, u32), u8>);
+pub struct KeyRecord(ThinArc<Header, u8>);
+
+/// The memory of a version besides its key and value, in bytes.
+const VERSION_BYTES: usize = 72;
+
+/// See [`KeyRecord::allocated_bytes`]. The state machine never reads it.
+static ALLOCATED_BYTES: AtomicU64 = AtomicU64::new(0);
+
+/// The part of a version's allocation that precedes its key and value.
+#[derive(PartialEq)]
+struct Header {
+    head: KeyHead,
+    key_len: u32,
+    sub: u32,
+    allocated_bytes: u64,
+}
+
+impl Drop for Header {
+    fn drop(&mut self) {
+        ALLOCATED_BYTES.fetch_sub(self.allocated_bytes, Ordering::Relaxed);
+    }
+}
 
 /// The metadata of a version of a key.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -50,16 +79,34 @@ impl KeyRecord {
         let mut data = SmallVec::<[u8; STACK_BYTES]>::with_capacity(key.len() + value.len());
         data.extend_from_slice(key);
         data.extend_from_slice(value);
-        KeyRecord(ThinArc::from_header_and_slice((head, key.len() as u32, sub), &data))
+        KeyRecord::allocate(&data, key.len(), head, sub)
+    }
+
+    fn allocate(data: &[u8], key_len: usize, head: KeyHead, sub: u32) -> Self {
+        let allocated_bytes = (VERSION_BYTES + data.len()) as u64;
+        ALLOCATED_BYTES.fetch_add(allocated_bytes, Ordering::Relaxed);
+        let header = Header { head, key_len: key_len as u32, sub, allocated_bytes };
+        KeyRecord(ThinArc::from_header_and_slice(header, data))
+    }
+
+    /// Returns the memory of all versions in this process, in bytes. Unlike the size of a state, it
+    /// includes the compacted versions that snapshots and slow readers still hold.
+    pub fn allocated_bytes() -> u64 {
+        ALLOCATED_BYTES.load(Ordering::Relaxed)
+    }
+
+    /// Returns a copy in new memory.
+    pub(super) fn relocated(&self) -> KeyRecord {
+        KeyRecord::allocate(&self.0.slice, self.key_len(), KeyHead::clone(self), self.sub())
     }
 
     fn key_len(&self) -> usize {
-        self.0.header.header.1 as usize
+        self.0.header.header.key_len as usize
     }
 
     /// Returns the sub-revision: the zero-based position among the revision's changes.
     pub fn sub(&self) -> u32 {
-        self.0.header.header.2
+        self.0.header.header.sub
     }
 
     /// Returns the key.
@@ -87,7 +134,7 @@ impl Deref for KeyRecord {
     type Target = KeyHead;
 
     fn deref(&self) -> &KeyHead {
-        &self.0.header.header.0
+        &self.0.header.header.head
     }
 }
 
@@ -299,9 +346,48 @@ impl RevisionRecord {
     /// record itself.
     pub fn superseded_bytes(&self) -> usize {
         const RECORD_BYTES: usize = 240; // measured: two records and their tree entries
-        let values: usize =
-            self.changes.iter().filter_map(|c| c.before.as_ref()).map(KeyRecord::len).sum();
-        RECORD_BYTES + values
+        let before = || self.changes.iter().filter_map(|change| change.before.as_ref());
+        let further_changes = size_of::<Change>() * self.changes.len().saturating_sub(1);
+        let further_versions = VERSION_BYTES * before().skip(1).count();
+        RECORD_BYTES
+            + further_changes
+            + further_versions
+            + before().map(KeyRecord::len).sum::<usize>()
+    }
+
+    /// Returns whether the changes are too large to be encoded at once. Only `max-request-bytes`
+    /// limits a single change, but a deletion can be as large as the store.
+    pub fn is_large(&self) -> bool {
+        const CHANGES_MAX: usize = 1024;
+        const BYTES_MAX: usize = 1 << 20;
+        let versions =
+            self.changes.iter().flat_map(|change| change.before.iter().chain(&change.after));
+        self.changes.len() > CHANGES_MAX
+            || (self.changes.len() > 1 && versions.map(KeyRecord::len).sum::<usize>() > BYTES_MAX)
+    }
+
+    /// Returns a range of positions in `changes` outside of which none of `keys` has changed.
+    pub fn positions_of(&self, keys: &KeyRange) -> Range<usize> {
+        if self.action == Action::Txn || self.changes.len() == 1 {
+            return 0..self.changes.len();
+        }
+        let start = self.changes.partition_point(|change| change.key() < &keys.key[..]);
+        start..start + self.changes[start..].partition_point(|change| keys.contains(change.key()))
+    }
+
+    /// Returns what remains of this revision once it is the compacted one. That memory does not
+    /// count toward the quota, so a large revision leaves only a placeholder without changes.
+    pub(super) fn kept_after_compaction(self: &Arc<Self>) -> Arc<RevisionRecord> {
+        const KEPT_BYTES_MAX: usize = 8 << 20;
+        if self.superseded_bytes() <= KEPT_BYTES_MAX {
+            return Arc::clone(self);
+        }
+        Arc::new(RevisionRecord { changes: SmallVec::new(), dir: None, ..**self })
+    }
+
+    /// Returns whether the changes were dropped by [`Self::kept_after_compaction`].
+    pub(super) fn is_placeholder(&self) -> bool {
+        self.changes.is_empty() && self.dir.is_none()
     }
 }
 

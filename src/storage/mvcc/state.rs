@@ -211,6 +211,15 @@ impl State {
         self.compacted.next()
     }
 
+    /// Returns the oldest revision at which a v3 watch can start. As in etcd, that is the compacted
+    /// one, unless it was too large to keep.
+    pub fn oldest_watchable(&self) -> Revision {
+        match &self.compacted_record {
+            Some(record) if record.is_placeholder() => self.compacted.next(),
+            _ => self.compacted,
+        }
+    }
+
     /// Returns the records of revision `from` and later, oldest first. Omits compacted revisions.
     pub fn history_from(&self, from: Revision) -> impl Iterator<Item = &Arc<RevisionRecord>> {
         let from = from.max(self.oldest_revision());

@@ -1,7 +1,9 @@
 //! Frame kind 3 of a snapshot file: the footer, whose totals verify that the file is complete.
 
-use crc32c::{crc32c, crc32c_append};
+use crc32c::crc32c_append;
 use serde::{Deserialize, Serialize};
+
+use crate::storage::frame::{HEADER_LEN, Header};
 
 pub(super) const KIND: u8 = 3;
 pub(super) const VERSION: u8 = 1;
@@ -20,11 +22,11 @@ pub struct SnapshotFooter {
 }
 
 impl SnapshotFooter {
-    /// Adds a chunk to the totals.
-    pub(super) fn add(&mut self, payload: &[u8], records: u64) {
+    /// Adds a frame in which this many records end.
+    pub(super) fn add(&mut self, header: &Header, records: u64) {
         self.records += records;
         self.chunks += 1;
-        self.bytes += payload.len() as u64;
-        self.crc = crc32c_append(self.crc, &crc32c(payload).to_le_bytes());
+        self.bytes += (header.frame_len() - HEADER_LEN) as u64;
+        self.crc = crc32c_append(self.crc, &header.payload_crc.to_le_bytes());
     }
 }

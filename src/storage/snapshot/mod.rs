@@ -2,7 +2,7 @@
 //!
 //! Guarantees:
 //! - A file is renamed to its final name only after it is complete and durable.
-//! - A reader never returns data that fails its checksum.
+//! - A reader never returns a whole record that fails its checksum.
 //! - A snapshot that may still be needed is never removed.
 //!
 //! Records are opaque to this module; `mvcc::codec` encodes them. Except for one field, the
@@ -10,7 +10,7 @@
 //! unchanged.
 
 mod dir;
-mod encoder;
+
 mod error;
 mod footer;
 mod meta;

@@ -112,6 +112,24 @@ impl RangeAtRevision {
     }
 }
 
+impl State {
+    /// Returns a state without history in which `keys` are as they were at `revision`, which must
+    /// come from [`revision_of`]. Other keys are unspecified.
+    #[must_use]
+    pub fn rewound(&self, keys: &KeyRange, revision: Revision) -> State {
+        let mut rewound = State { keys: self.keys.clone(), revision, ..State::new(Vec::new()) };
+        for ChangedKey { any_version, old_version } in
+            RangeAtRevision::new(self, keys, revision).changed
+        {
+            match old_version {
+                Some(version) => rewound.keys.insert(version),
+                None => rewound.keys.remove(any_version.key()),
+            };
+        }
+        rewound
+    }
+}
+
 /// Iterates over the keys of a [`RangeAtRevision`] in ascending order.
 #[derive(Default)]
 pub struct RangeIter<'a> {
@@ -170,7 +188,8 @@ fn version_at(state: &State, now: &KeyRecord, revision: Revision) -> Option<KeyR
 fn changed_since(state: &State, keys: &KeyRange, revision: Revision) -> Vec<ChangedKey> {
     let mut changes_by_key: BTreeMap<&[u8], (&KeyRecord, Option<&KeyRecord>)> = BTreeMap::new();
     for record in state.history.range(Bound::Excluded(&revision), Bound::Unbounded) {
-        for change in record.changes.iter().filter(|change| keys.contains(change.key())) {
+        let changes = record.changes[record.positions_of(keys)].iter();
+        for change in changes.filter(|change| keys.contains(change.key())) {
             let old_version = change.before.as_ref();
             let Some(any_version) = old_version.or(change.after.as_ref()) else { continue };
             changes_by_key.entry(change.key()).or_insert((any_version, old_version));

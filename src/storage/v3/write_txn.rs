@@ -90,11 +90,11 @@ impl<'a> V3WriteTxn<'a> {
             }
             Some((from, to)) => self.state.keys.range(from, to).cloned().collect(),
         };
+        self.changes.reserve_exact(records.len());
         for record in &records {
             self.delete(record);
         }
-        let prev = if delete.prev_kv { records.to_vec() } else { Vec::new() };
-        (records.len() as u64, prev)
+        (records.len() as u64, if delete.prev_kv { records.into_vec() } else { Vec::new() })
     }
 
     /// Deletes an existing key.
@@ -119,7 +119,8 @@ impl<'a> V3WriteTxn<'a> {
         if self.changes.is_empty() {
             return;
         }
-        let changes = std::mem::take(&mut self.changes);
+        let mut changes = std::mem::take(&mut self.changes);
+        changes.shrink_to_fit();
         let record = Arc::new(RevisionRecord {
             revision: self.state.revision.next(),
             time: self.time,

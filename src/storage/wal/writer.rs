@@ -32,6 +32,9 @@ pub struct WalBatch<'a> {
 
 /// The maximum size in bytes of a framed record, excluding an entry's data.
 const RECORD_LEN_MAX: usize = 96;
+/// The maximum number of released segments that are kept for reuse.
+const SPARES_MAX: usize = 4;
+
 /// A buffer larger than this is written immediately and then freed.
 const BUFFER_MAX: usize = 4 << 20;
 
@@ -318,7 +321,7 @@ impl Wal {
         {
             let path = oldest.path(&self.dir);
             let file_len = self.disk.open_read_only(&path)?.len()?;
-            if file_len == self.options.segment_bytes {
+            if file_len == self.options.segment_bytes && spares.len() < SPARES_MAX {
                 self.disk.rename(&path, &oldest.spare_path(&self.dir))?;
                 spares.push(oldest);
             } else {

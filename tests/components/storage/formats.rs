@@ -5,7 +5,7 @@
 
 use std::fmt::Write as _;
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -182,6 +182,54 @@ fn snapshot_version_1_stays_readable() {
         writeln!(text, "{} bytes: {}", record.len(), start.escape_ascii()).unwrap();
     }
     check_format(&format!("{folder}/records.txt"), &text);
+}
+
+/// Writes a short record, `long` in parts, and another short one.
+fn write_long_record(long: &[u8], part_len: usize, chunk_bytes_max: u64) -> (SimDisk, PathBuf) {
+    let disk = SimDisk::new();
+    disk.create_dir(Path::new(DIR)).unwrap();
+    let meta = SnapshotMeta { term: Term(3), index: Index(500), ..SnapshotMeta::default() };
+    let mut writer = SnapshotWriter::create(Arc::new(disk.clone()), Path::new(DIR), &meta).unwrap();
+    writer.limit_chunks(chunk_bytes_max);
+    writer.push(b"first").unwrap();
+    let mut remaining = long.len();
+    for part in long.chunks(part_len) {
+        remaining -= part.len();
+        writer.push_part(part, remaining as u64).unwrap();
+    }
+    writer.push(b"last").unwrap();
+    writer.finish().unwrap();
+    (disk, meta.name().path(Path::new(DIR)))
+}
+
+fn read_records(disk: &SimDisk, path: &Path) -> Vec<Vec<u8>> {
+    let mut reader = SnapshotReader::open(disk, path).unwrap();
+    std::iter::from_fn(|| reader.next().unwrap().map(<[u8]>::to_vec)).collect()
+}
+
+#[test]
+fn a_record_that_does_not_fit_in_a_chunk_stays_readable() {
+    let (folder, long) = ("snapshot-parts-v1", b"a record in three parts");
+    let (written, path) = write_long_record(long, 10, 20);
+    let name = path.file_name().unwrap().to_str().unwrap();
+    check_format(&format!("{folder}/{name}.hex"), &file_to_hex(&written.contents(&path).unwrap()));
+    assert_eq!(read_records(&load(folder, Path::new(DIR)), &path), [&b"first"[..], long, b"last"]);
+}
+
+#[test]
+fn a_long_record_is_read_in_parts_and_verified() {
+    let long: Vec<u8> = (0..5_000_000_u32).map(|at| (at % 251) as u8).collect();
+    for chunk_bytes_max in [u64::MAX, 1000] {
+        let (disk, path) = write_long_record(&long, 300_000, chunk_bytes_max);
+        assert!(read_records(&disk, &path) == [&b"first"[..], &long, b"last"]);
+        let bytes = disk.contents(&path).unwrap();
+        for at in (0..200).chain([2_000_000]).chain(bytes.len() - 100..bytes.len()) {
+            let mut file = disk.open(&path).unwrap();
+            file.write_at(&[bytes[at] ^ 1], at as u64).unwrap();
+            assert!(SnapshotReader::verify(&disk, &path).is_err(), "byte {at}");
+            file.write_at(&bytes[at..=at], at as u64).unwrap();
+        }
+    }
 }
 
 /// Commands in log entries, each in the form in which it was first written.

@@ -27,10 +27,7 @@ pub(super) fn revision(bytes: &[u8]) -> Option<RevisionWire<'_>> {
     let count = reader.array()?;
     let mut changes = Vec::with_capacity(count);
     for _ in 0..count {
-        reader.literal(&[0x92])?;
-        let before = if reader.nil() { None } else { Some(key_wire(&mut reader)?) };
-        let after = if reader.nil() { None } else { Some(inline_key(&mut reader)?) };
-        changes.push(ChangeWire { before, after });
+        changes.push(change(&mut reader)?);
     }
     let is_complete = reader.nil() && reader.is_at_end();
     is_complete.then_some(RevisionWire {
@@ -42,6 +39,19 @@ pub(super) fn revision(bytes: &[u8]) -> Option<RevisionWire<'_>> {
         changes,
         dir: None,
     })
+}
+
+/// Decodes the change at the start of `bytes`, and returns the bytes after it.
+pub(super) fn split_change(bytes: &[u8]) -> Option<(ChangeWire<'_>, &[u8])> {
+    let mut reader = FastMsgpackReader::new(bytes);
+    Some((change(&mut reader)?, reader.rest()))
+}
+
+fn change<'a>(reader: &mut FastMsgpackReader<'a>) -> Option<ChangeWire<'a>> {
+    reader.literal(&[0x92])?;
+    let before = if reader.nil() { None } else { Some(key_wire(reader)?) };
+    let after = if reader.nil() { None } else { Some(inline_key(reader)?) };
+    Some(ChangeWire { before, after })
 }
 
 fn key_wire<'a>(reader: &mut FastMsgpackReader<'a>) -> Option<KeyWire<'a>> {

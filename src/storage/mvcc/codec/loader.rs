@@ -7,8 +7,8 @@ use serde::de::DeserializeOwned;
 use smallvec::SmallVec;
 
 use super::{
-    COMPACTED, CodecError, DIR, HEAD, Head, InlineKey, KEY, KeyWire, LEASE, REVISION, RevisionWire,
-    TAIL, Tail, fast_path, state_of,
+    COMPACTED, ChangeWire, CodecError, DIR, HEAD, Head, InlineKey, KEY, KeyWire, LEASE, REVISION,
+    RevisionWire, TAIL, Tail, fast_path, state_of,
 };
 use crate::{
     storage::{
@@ -39,11 +39,41 @@ pub struct Loader {
     live_bytes: u64,
     /// Keys with a lease.
     leased: Vec<KeyRecord>,
+    pub(super) partial: Option<PartialRecord>,
+    /// A state whose versions are reused.
+    shared: Option<Arc<State>>,
+}
+
+/// A record of which only some parts have arrived.
+#[derive(Default)]
+pub(super) struct PartialRecord {
+    /// The bytes that are not decoded yet.
+    pub(super) pending: Vec<u8>,
+    /// Decoding resumes at this length, so that a long value is not scanned once per part.
+    pub(super) resume_at: usize,
+    /// For a revision: the bytes before its changes, and the number of changes still to come.
+    pub(super) start: Option<(Vec<u8>, u32)>,
+    pub(super) changes: SmallVec<[Change; 1]>,
 }
 
 impl Loader {
+    /// Creates a loader that reuses the versions that `state` has too, so that the two states
+    /// together need little more memory than their differences.
+    pub fn sharing(state: Arc<State>) -> Loader {
+        Loader { shared: Some(state), ..Loader::default() }
+    }
+
     /// Adds the next record.
     pub fn push(&mut self, bytes: &[u8]) -> Result<(), CodecError> {
+        self.push_with(bytes, SmallVec::new())
+    }
+
+    /// Adds the next record. If it is a revision, its changes follow `changes`.
+    pub(super) fn push_with(
+        &mut self,
+        bytes: &[u8],
+        changes: SmallVec<[Change; 1]>,
+    ) -> Result<(), CodecError> {
         // The first byte is the header of a short MessagePack array, the second is the kind.
         let &[_, kind, ..] = bytes else { return Err(self.misplaced("is empty")) };
         match (kind, &self.head, &self.tail) {
@@ -68,12 +98,13 @@ impl Loader {
                 if self.compacted_record.is_some() || !self.history.is_empty() {
                     return Err(self.misplaced("must come before history, and only once"));
                 }
-                self.compacted_record = Some(self.revision(bytes, head.compacted)?);
+                let record = self.revision(bytes, head.compacted, changes)?;
+                self.compacted_record = Some(record.kept_after_compaction());
             }
             (REVISION, Some(head), _) => {
                 let last = self.history.last().map(|record| record.revision);
                 let last = last.unwrap_or(head.compacted.max(Revision(1)));
-                let record = self.revision(bytes, last.next())?;
+                let record = self.revision(bytes, last.next(), changes)?;
                 self.history_bytes += record.superseded_bytes() as u64;
                 self.history.push(record);
             }
@@ -96,7 +127,7 @@ impl Loader {
 
     /// Returns the state after the last record.
     pub fn finish(self) -> Result<State, CodecError> {
-        let (Some(head), Some(tail)) = (&self.head, &self.tail) else {
+        let (Some(head), Some(tail), None) = (&self.head, &self.tail, &self.partial) else {
             return Err(CodecError::Incomplete);
         };
         let actual = [self.leases.len(), self.dirs.len(), self.history.len(), self.keys.len()];
@@ -175,13 +206,29 @@ impl Loader {
         if !(Revision(2)..=last).contains(&wire.modified) {
             return Err(self.misplaced("has a revision that does not exist"));
         }
-        Ok(wire.to_record())
+        let record = wire.to_record();
+        let shared = self.shared.as_deref().and_then(|state| {
+            let written = state.history.get(&wire.modified);
+            let written = written.and_then(|revision| revision.change_of(wire.key)?.after.as_ref());
+            written.or_else(|| state.key(wire.key)).filter(|shared| **shared == record)
+        });
+        Ok(shared.cloned().unwrap_or(record))
+    }
+
+    pub(super) fn change(&self, wire: &ChangeWire<'_>) -> Result<Change, CodecError> {
+        let before = wire.before.as_ref().map(|wire| self.resolve(wire)).transpose()?;
+        let after = wire.after.as_ref().map(|wire| self.inline(wire)).transpose()?;
+        if before.is_none() && after.is_none() {
+            return Err(self.misplaced("has a change without a version before or after"));
+        }
+        Ok(Change { before, after })
     }
 
     fn revision(
         &self,
         bytes: &[u8],
         expected: Revision,
+        mut changes: SmallVec<[Change; 1]>,
     ) -> Result<Arc<RevisionRecord>, CodecError> {
         let wire: RevisionWire<'_> = match fast_path::revision(bytes) {
             Some(wire) => wire,
@@ -192,14 +239,9 @@ impl Loader {
         if wire.revision != expected || wire.revision > head.revision {
             return Err(self.misplaced("is not the next revision"));
         }
-        let mut changes = SmallVec::with_capacity(wire.changes.len().min(1024));
+        changes.reserve_exact(wire.changes.len());
         for change in &wire.changes {
-            let before = change.before.as_ref().map(|wire| self.resolve(wire)).transpose()?;
-            let after = change.after.as_ref().map(|wire| self.inline(wire)).transpose()?;
-            if before.is_none() && after.is_none() {
-                return Err(self.misplaced("has a change without a version before or after"));
-            }
-            changes.push(Change { before, after });
+            changes.push(self.change(change)?);
         }
         let dir = match &wire.dir {
             None => None,

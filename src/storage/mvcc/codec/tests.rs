@@ -118,3 +118,66 @@ fn the_record_of_the_compacted_revision_is_kept() {
     late.insert(at + 1, records[at].clone());
     assert!(load(&late).is_err());
 }
+
+/// Returns a store whose last revision deletes 3,000 compacted keys, some with a negative lease ID.
+fn store_with_large_deletion() -> TestStore {
+    let mut store = TestStore::new();
+    store.grant(-7).unwrap();
+    for key in 0..3000 {
+        store.put(&format!("k{key}"), &"v".repeat(key % 500));
+        if key % 100 == 0 {
+            store.put_on(&format!("k{key}"), -7).unwrap();
+        }
+    }
+    store.put("z", "kept");
+    store.compact(store.state.revision.0 as i64 - 10).unwrap();
+    assert_eq!(store.delete("k..l"), 3000);
+    store
+}
+
+#[test]
+fn a_large_revision_has_the_same_bytes_in_parts_of_any_size() {
+    let state = store_with_large_deletion().state;
+    let deletion = state.history.last().unwrap();
+    let mut whole = Vec::new();
+    revision_wire(&state, REVISION, deletion, &deletion.changes).write(&mut whole);
+    let (mut records, mut longest_part) = (Vec::new(), 0);
+    let Ok(()) = encode(&state, |record| {
+        records.push(record.to_vec());
+        Ok::<(), std::convert::Infallible>(())
+    });
+    digest_with(&state, &mut |len| longest_part = longest_part.max(len));
+    assert!(records.contains(&whole) && longest_part < whole.len() / 2);
+
+    for part_len in [1, 7, 1000, 300_000] {
+        let mut loader = Loader::default();
+        for record in &records {
+            let mut remaining = record.len();
+            for part in record.chunks(part_len) {
+                remaining -= part.len();
+                loader.push_part(part, remaining as u64).unwrap();
+            }
+        }
+        let loaded = loader.finish().unwrap();
+        assert!(loaded.history.last() == Some(deletion) && digest(&loaded) == digest(&state));
+    }
+    let mut loader = Loader::default();
+    records.iter().take_while(|it| **it != whole).try_for_each(|it| loader.push(it)).unwrap();
+    loader.push_part(&whole[..1000], 1000).unwrap();
+    assert!(loader.push_part(&whole[1000..2000], 0).is_err(), "changes are missing");
+}
+
+#[test]
+fn a_loaded_state_shares_versions_until_they_are_relocated() {
+    let state = Arc::new(store_with_large_deletion().state);
+    let mut loader = Loader::sharing(Arc::clone(&state));
+    encode_parts(&state, |part, remaining| loader.push_part(part, remaining)).unwrap();
+    let mut loaded = loader.finish().unwrap();
+    let address = |state: &State| state.key(b"z").unwrap().value().as_ptr();
+    assert_eq!(address(&loaded), address(&state));
+    loaded.compact(loaded.revision).unwrap();
+    let before = digest(&loaded);
+    assert_eq!(loaded.relocate_keys(None).as_deref(), Some(&b"z"[..]));
+    assert_eq!(loaded.relocate_keys(Some(b"z")), None);
+    assert!(address(&loaded) != address(&state) && digest(&loaded) == before);
+}
