@@ -162,6 +162,12 @@ impl RaftCore {
         self.0.raft.set_randomized_election_timeout(ticks);
     }
 
+    /// Advances the election timer so that at most `ticks` remain.
+    pub fn campaign_within(&mut self, ticks: usize) {
+        let elapsed = self.0.raft.randomized_election_timeout().saturating_sub(ticks);
+        self.set_election_elapsed(elapsed.max(self.election_elapsed()));
+    }
+
     /// Returns whether the next tick would start a campaign.
     pub fn is_campaign_due(&self) -> bool {
         self.role() != StateRole::Leader

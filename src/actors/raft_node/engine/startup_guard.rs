@@ -183,6 +183,11 @@ impl RaftEngine {
         let have_all_responded = guard.voters.values().all(|voter| voter.log_end.is_some());
         if have_all_responded && mem::take(&mut guard.is_waiting) {
             guard.voted_until = self.node.term();
+            // All voters are running, so a leader would be heard within a tick or two. Otherwise the
+            // whole cluster has restarted. A pre-vote cannot disturb a leader that is merely late.
+            if self.node.has_pre_vote() && self.node.leader().is_none() {
+                self.node.campaign_within(2 + (self.draw() % 3) as usize);
+            }
         }
     }
 }

@@ -132,3 +132,13 @@ fn member_whose_voters_are_gone_reports_them_and_recovers() {
         .handle(RaftInput::Step(Message { from: 4, ..message(MessageType::MsgHeartbeat, 11, 0) }));
     assert_eq!(engine.leader(), Some(MemberId(4)));
 }
+
+#[test]
+fn a_cluster_that_has_restarted_elects_a_leader_before_the_election_timeout() {
+    let mut cluster = Cluster::of(3, false, 100);
+    cluster.put(5);
+    (0..3).for_each(|n| cluster.stop(n));
+    (0..3).for_each(|n| cluster.start(n));
+    cluster.run(6);
+    assert_eq!(cluster.leaders().len(), 1);
+}
