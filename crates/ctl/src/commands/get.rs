@@ -2,7 +2,9 @@
 
 use std::ffi::OsString;
 
+use futures_util::stream;
 use prost::Message as _;
+use tokio::time::timeout;
 
 use crate::{
     context::Context,
@@ -14,6 +16,7 @@ use crate::{
         responses::{header_fields, key_value_fields, key_value_lines, key_value_list},
         to_json, without_control_characters,
     },
+    rpc::RpcError,
     rpc::api::{
         etcdserverpb::{
             RangeRequest, RangeResponse,
@@ -83,6 +86,9 @@ pub struct GetArgs {
     #[arg(long, value_name = "REVISION", value_parser = parse_option_number)]
     #[arg(default_value = "0", hide_default_value = true, hide_short_help = true)]
     max_mod_rev: i64,
+    /// Read the keys as one stream instead of in pages; needs etcd 3.7 or Callboard
+    #[arg(long, hide_short_help = true)]
+    stream: bool,
 }
 
 impl GetArgs {
@@ -153,18 +159,23 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
         let message = "print-value-only is only for `--write-out=simple`";
         return Err(CommandError::arguments(message));
     }
-    if output.format == Format::Table {
+    if output.format == Format::Table && args.stream {
+        return context.print(&read_stream(context, request).await?);
+    } else if output.format == Format::Table {
         return print_table(context, request).await;
     }
     let mut pages = Pages::new(context, request.clone());
+    let mut streamed =
+        if args.stream { Some(read_stream(context, request.clone()).await?) } else { None };
     let mut is_first = true;
     let (mut count, mut is_truncated) = (0, false);
-    while let Some(mut response) = pages.next().await? {
+    while let Some(mut response) = if args.stream { streamed.take() } else { pages.next().await? } {
         if is_first {
             count = response.count;
         }
         response.count = count;
-        let page = Page { response: &response, is_first, is_last: pages.is_finished() };
+        let page =
+            Page { response: &response, is_first, is_last: args.stream || pages.is_finished() };
         let mut text = output.text();
         match output.format {
             Format::Simple if args.count_only => text.line(&count.to_string()),
@@ -189,6 +200,29 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
         explain_nothing(context, request).await;
     }
     Ok(())
+}
+
+/// Reads a range with the `RangeStream` RPC. Only the last chunk has the header, which most formats
+/// print first, so the chunks are merged.
+async fn read_stream(
+    context: &Context,
+    request: RangeRequest,
+) -> Result<RangeResponse, CommandError> {
+    let (client, limit) = (context.client().await?, context.global.command_timeout());
+    let endpoint = client.wait_for_endpoint(limit).await?;
+    let attempts = vec![(endpoint.to_owned(), "the stream has stalled".to_owned())];
+    let timed_out = |_| RpcError::Timeout { attempts: attempts.clone(), after: limit };
+    let chunks = timeout(limit, client.stream_from(endpoint, stream::iter([request])));
+    let (mut chunks, mut all) = (chunks.await.map_err(timed_out)??, RangeResponse::default());
+    loop {
+        let next = timeout(limit, chunks.message()).await.map_err(timed_out)?;
+        let Some(next) = next.map_err(|status| client.failed(endpoint, &status))? else {
+            return Ok(all);
+        };
+        let chunk = next.range_response.unwrap_or_default();
+        all.kvs.extend(chunk.kvs);
+        all = RangeResponse { kvs: all.kvs, ..chunk };
+    }
 }
 
 /// Prints a table, which requires reading all keys first.
