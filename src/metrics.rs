@@ -8,7 +8,9 @@ mod adder;
 pub mod backup;
 mod healing;
 mod http_requests;
+mod memory;
 mod process;
+mod rpc_durations;
 
 use std::{
     sync::{
@@ -29,6 +31,7 @@ use self::{
 pub use self::{
     healing::{REJOIN_STEPS, RejoinEvent, RejoinMetrics, ScrubMetrics},
     http_requests::V2RequestKind,
+    memory::{memory_limit, resident_bytes},
     process::ProcessCollector,
 };
 
@@ -131,6 +134,10 @@ pub struct Metrics {
     pub scrapes: IntCounter,
     /// The state of the backup.
     pub backup: backup::BackupMetrics,
+    /// Defragmentation and automatic compaction.
+    pub memory: memory::MemoryMetrics,
+    /// The latencies of v3 requests and watch streams.
+    pub rpc_durations: rpc_durations::RpcDurations,
     /// The steps of automatic rejoins.
     pub rejoin: RejoinMetrics,
     /// The progress and the findings of scrubbing.
@@ -215,6 +222,8 @@ impl Metrics {
         };
         let metrics = Metrics {
             backup: backup::BackupMetrics::new(&add),
+            memory: memory::MemoryMetrics::new(&add),
+            rpc_durations: rpc_durations::RpcDurations::new(&add),
             rejoin: RejoinMetrics::new(&registry),
             scrub: ScrubMetrics::new(&registry),
             request_seconds: RequestDurations {

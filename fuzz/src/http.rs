@@ -6,10 +6,10 @@ use std::{
     pin::Pin,
     rc::Rc,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use actix_http::header::{HeaderMap, HeaderName, HeaderValue};
+
 use callboard::{
     http::{
         grpc::metadata::Metadata,
@@ -20,6 +20,7 @@ use callboard::{
             protocol::{self, Protocol},
             stream::ClientStream,
         },
+        stall::StallTimer,
     },
     service::auth::certificate::ClientInfo,
 };
@@ -59,7 +60,8 @@ fn detect_protocol(bytes: &[u8], read_size: usize) -> Option<(Protocol, Vec<u8>)
 /// next request is waiting.
 fn read_all(bytes: &[u8], read_size: usize) -> Vec<u8> {
     let mut all = Vec::new();
-    let mut stream = ClientStream::new(ChunkedReader(bytes, read_size), Duration::ZERO, usize::MAX);
+    let mut stream =
+        ClientStream::new(ChunkedReader(bytes, read_size), StallTimer::default(), usize::MAX);
     let state = Rc::clone(stream.state());
     loop {
         match stream.read_buf(&mut all).now_or_never() {

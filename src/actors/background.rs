@@ -1,6 +1,9 @@
 //! Keeps long-running background work, such as a snapshot, from delaying requests.
 
-use std::{thread, time::Duration};
+use std::{
+    thread,
+    time::{Duration, Instant},
+};
 
 /// The nice value of a background thread (the maximum is 19).
 const NICENESS: i32 = 10;
@@ -16,17 +19,21 @@ pub fn lower_priority() {
 
 /// Returns a function that takes the length of each processed record and sleeps periodically.
 ///
-/// Low priority is not enough: Linux lets a thread finish its time slice of several milliseconds
-/// before scheduling another. Sleeping ends the slice. Yielding would too, but can nearly starve
-/// the thread on a busy machine.
+/// Linux lets a thread finish its time slice of several milliseconds before scheduling another.
+/// Sleeping ends the slice. On a saturated machine it also loses the core for a while, so the thread
+/// then works for as long as it has waited.
 #[allow(clippy::disallowed_methods, reason = "only background threads call it")]
 pub fn pauses() -> impl FnMut(usize) + Send {
-    let mut bytes = 0;
+    let (mut bytes, mut next_pause) = (0, Instant::now());
     move |len| {
         bytes += len;
         if bytes >= BYTES_BETWEEN_PAUSES {
             bytes = 0;
-            thread::sleep(PAUSE);
+            let started = Instant::now();
+            if started >= next_pause {
+                thread::sleep(PAUSE);
+                next_pause = Instant::now() + started.elapsed();
+            }
         }
     }
 }

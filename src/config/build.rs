@@ -18,6 +18,17 @@ use callboard_common::go_values::{parse_duration, parse_i64, parse_u64};
 const QUOTA_DEFAULT_BYTES: u64 = 2 << 30;
 /// Larger quotas cause a warning, as in etcd.
 const QUOTA_WARN_BYTES: u64 = 8 << 30;
+/// History does not make room under a smaller quota. etcd's tests set one to provoke NOSPACE by
+/// overwriting a key.
+const HISTORY_QUOTA_MIN: u64 = 1 << 20;
+
+impl Config {
+    /// Returns the quota under which the history must leave room, which only the default one does.
+    pub fn history_quota(&self) -> Option<u64> {
+        let is_default = self.auto_compaction == AutoCompaction::Default;
+        self.quota_backend_bytes.filter(|&quota| is_default && quota >= HISTORY_QUOTA_MIN)
+    }
+}
 /// The valid costs of bcrypt. Any other value is replaced by the default, as in etcd.
 const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 const BCRYPT_COST_DEFAULT: u32 = 10;
@@ -94,7 +105,7 @@ pub(super) fn build(
         quota_backend_bytes: quota(raw, notices)?,
         quota_auto_disarm: raw.bool("quota-auto-disarm")?,
         auto_compaction: auto_compaction(raw, notices)?,
-        history_bytes_max: raw.count("history-bytes-max")?,
+        history_bytes_max: history_bytes_max(raw)?,
         max_request_bytes: raw.count("max-request-bytes")?,
         max_txn_ops: raw.count("max-txn-ops")?,
         limits: limits(raw)?,
@@ -158,6 +169,7 @@ pub(super) fn build(
             peer_inbox: raw.size("mailbox-peer-inbox")?,
             watch: raw.size("mailbox-watch")?,
             dns: raw.size("mailbox-dns")?,
+            large_reads: raw.size("mailbox-large-reads")?,
         },
         proxy: proxy(raw)?,
         name,
@@ -264,9 +276,19 @@ fn quota(raw: &RawSettings, notices: &mut Vec<String>) -> Result<Option<u64>, Co
     Ok(bytes)
 }
 
+/// Returns `history-bytes-max`. Unless it is set, only the default retention has a limit.
+fn history_bytes_max(raw: &RawSettings) -> Result<u64, ConfigError> {
+    if let Ok(bytes) = u64::try_from(raw.read("history-bytes-max", parse_i64)?) {
+        return Ok(bytes);
+    }
+    let has_retention = !raw.text("auto-compaction-retention").is_empty();
+    let quota = quota(raw, &mut Vec::new())?.filter(|&quota| quota >= HISTORY_QUOTA_MIN);
+    Ok(if has_retention { 0 } else { quota.unwrap_or(QUOTA_DEFAULT_BYTES) / 2 })
+}
+
 /// Combines `auto-compaction-mode` and `auto-compaction-retention`.
 ///
-/// If neither is set, Callboard retains the default number of revisions. Otherwise etcd's rules
+/// If neither is set, the default retention applies. Otherwise etcd's rules
 /// apply: the mode is `periodic` if only the retention is set (`1` is an hour, not a revision), and
 /// `periodic` without a retention disables compaction.
 fn auto_compaction(
@@ -289,10 +311,8 @@ fn auto_compaction(
             );
             return Ok(AutoCompaction::Off);
         }
-        None => {
-            let default = raw.effective("auto-compaction-retention");
-            (default.text, default.source)
-        }
+        None if mode.eq_ignore_ascii_case("revision") => return Ok(AutoCompaction::Default),
+        None => (String::new(), mode_source.clone()), // the mode is rejected below
     };
     let retention_error = |expected: &str| ConfigError::Rule {
         setting: retention_source.clone(),

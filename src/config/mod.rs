@@ -125,7 +125,7 @@ pub struct Config {
     pub quota_auto_disarm: bool,
     /// The compaction policy (`auto-compaction-mode` and `auto-compaction-retention`).
     pub auto_compaction: AutoCompaction,
-    /// The size of old values at which history is compacted regardless of `auto_compaction`.
+    /// The size of old values at which history is compacted regardless of `auto_compaction`, or 0.
     pub history_bytes_max: u64,
 
     /// The maximum request size.
@@ -322,6 +322,8 @@ pub enum DiscoveryFallback {
 /// The automatic compaction policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AutoCompaction {
+    /// Keep recent revisions, as far as they leave room under the quota.
+    Default,
     /// History grows until a client compacts it or it reaches `history_bytes_max`.
     Off,
     /// Keep this many revisions.
@@ -418,6 +420,8 @@ pub struct MailboxCapacities {
     pub watch: usize,
     /// Queries queued for the DNS server.
     pub dns: usize,
+    /// Large reads waiting for their turn.
+    pub large_reads: usize,
 }
 
 impl MailboxCapacities {
@@ -432,6 +436,7 @@ impl MailboxCapacities {
             "peer-inbox" => self.peer_inbox,
             "watch" => self.watch,
             "dns" => self.dns,
+            "large-reads" => self.large_reads,
             _ => return None,
         })
     }

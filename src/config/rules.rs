@@ -108,7 +108,7 @@ pub(super) fn validate(
     if config.max_request_bytes == 0 {
         return Err(raw.expected("max-request-bytes", "a positive integer"));
     }
-    check_feature_gates(raw)
+    check_feature_gates(raw, notices)
 }
 
 fn check_raft_timing(config: &Config, raw: &RawSettings) -> Result<(), ConfigError> {
@@ -197,17 +197,18 @@ const FEATURE_GATES: [&str; 11] = [
     "TxnModeWriteWithSharedBuffer",
 ];
 
-/// Fails if `feature-gates` has an unknown name, as etcd does. The gates have no effect.
-fn check_feature_gates(raw: &RawSettings) -> Result<(), ConfigError> {
+/// Checks the syntax of `feature-gates`. The gates have no effect, so an unknown one, perhaps of a
+/// later etcd, only gets a notice.
+fn check_feature_gates(raw: &RawSettings, notices: &mut Vec<String>) -> Result<(), ConfigError> {
     let text = raw.effective("feature-gates").text;
     for gate in text.split(',').map(str::trim).filter(|gate| !gate.is_empty()) {
-        let is_valid = gate.split_once('=').is_some_and(|(name, value)| {
-            FEATURE_GATES.contains(&name.trim())
-                && callboard_common::go_values::parse_bool(value.trim()).is_some()
-        });
-        if !is_valid {
-            let expected = format!("Name=true or Name=false; names: {}", FEATURE_GATES.join(", "));
-            return Err(raw.expected("feature-gates", expected));
+        let is_bool = |value: &str| callboard_common::go_values::parse_bool(value.trim()).is_some();
+        let Some((name, _)) = gate.split_once('=').filter(|(_, value)| is_bool(value)) else {
+            return Err(raw.expected("feature-gates", "Name=true or Name=false"));
+        };
+        if !FEATURE_GATES.contains(&name.trim()) {
+            notices
+                .push(format!("option feature-gates: unknown gate {:?} is ignored", name.trim()));
         }
     }
     Ok(())

@@ -9,7 +9,10 @@ use futures_util::stream;
 use tokio::runtime::Handle;
 
 use super::{blocking::run_blocking, response::ApiBody};
-use crate::service::limits::{LimitExceeded, Limits, Permit};
+use crate::service::{
+    limits::{self, Limits},
+    read_queue::ReadTurn,
+};
 
 /// Responses up to roughly this size are encoded in a single step.
 pub const WHOLE_BYTES_MAX: usize = 1 << 20;
@@ -24,6 +27,9 @@ pub trait StepEncoder: Send + 'static {
 
     /// Rewinds to the start of the response.
     fn rewind(&mut self);
+
+    /// Returns the memory that the encoder holds in bytes, without the store's keys and values.
+    fn held_bytes(&self) -> usize;
 }
 
 /// A response that is ready to send, either whole or in chunks.
@@ -48,25 +54,30 @@ impl From<Chunks> for EncodedResponse {
 }
 
 impl EncodedResponse {
-    /// Accounts for a large response until it is sent. Exceeding the limit is an error only if
-    /// `only_reads` is set.
-    pub fn track(
-        self,
-        limits: &Limits,
-        only_reads: bool,
-    ) -> Result<EncodedResponse, LimitExceeded> {
-        Ok(match self {
-            EncodedResponse::Whole(bytes) if only_reads => limits.track_response(bytes)?.into(),
-            EncodedResponse::Whole(bytes) => limits.track_response_anyway(bytes).into(),
-            // Charge the full size, because the response keeps overwritten values in memory.
-            EncodedResponse::Chunked(mut chunks) => {
-                let (limiter, len) = (limits.responses(), chunks.len);
-                let permit =
-                    if only_reads { limiter.acquire(len)? } else { limiter.acquire_anyway(len) };
-                chunks.permit = Some(permit);
+    /// Accounts for the response's memory until it is sent: in `turn` if it belongs to a large read.
+    #[must_use]
+    pub fn track(self, limits: &Limits, turn: Option<ReadTurn>) -> EncodedResponse {
+        match (self, turn) {
+            (EncodedResponse::Whole(bytes), None) => {
+                limits.responses().track_response(bytes).into()
+            }
+            (EncodedResponse::Whole(bytes), Some(mut turn)) => {
+                turn.finish(bytes.len());
+                limits::attach(bytes, turn).into()
+            }
+            (EncodedResponse::Chunked(mut chunks), turn) => {
+                let encoder = chunks.encoder.as_ref().map_or(0, |encoder| encoder.held_bytes());
+                let bytes = encoder + 2 * CHUNK_BYTES; // one is sent while the next is encoded
+                chunks.guard = Some(match turn {
+                    None => Box::new(limits.responses().acquire_anyway(bytes)),
+                    Some(mut turn) => {
+                        turn.finish(bytes);
+                        Box::new(turn)
+                    }
+                });
                 EncodedResponse::Chunked(chunks)
             }
-        })
+        }
     }
 
     /// Converts the response to an HTTP body. Chunks are encoded on the blocking pool.
@@ -89,7 +100,8 @@ pub struct Chunks {
     /// `None` only during drop.
     encoder: Option<Box<dyn StepEncoder>>,
     len: usize,
-    permit: Option<Permit>,
+    /// Accounts for the memory until dropped.
+    guard: Option<Box<dyn Send>>,
     /// The Protobuf-encoded length, reported in RPC metrics.
     pub message_len: usize,
 }
@@ -97,7 +109,7 @@ pub struct Chunks {
 impl Chunks {
     /// Creates the chunks of a response with a known length.
     pub fn new(encoder: impl StepEncoder, len: usize) -> Chunks {
-        Chunks { encoder: Some(Box::new(encoder)), len, permit: None, message_len: len }
+        Chunks { encoder: Some(Box::new(encoder)), len, guard: None, message_len: len }
     }
 
     /// Encodes a response once to determine its length. Call this on the blocking pool.
@@ -142,7 +154,6 @@ impl fmt::Debug for Chunks {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::service::limits::LimitsConfig;
 
     /// Encodes 768 parts of 1 KiB.
     struct Zeros(usize);
@@ -160,19 +171,19 @@ mod tests {
         fn rewind(&mut self) {
             self.0 = 0;
         }
+
+        fn held_bytes(&self) -> usize {
+            8
+        }
     }
 
     #[test]
     fn a_response_is_counted_until_its_last_chunk_is_sent() {
-        let limits = Limits::new(LimitsConfig { response_bytes: 1 << 20, ..Default::default() });
-        let long = |only_reads| {
-            EncodedResponse::from(Chunks::measure(Zeros(0))).track(&limits, only_reads)
-        };
-        let EncodedResponse::Chunked(mut chunks) = long(true).unwrap() else { panic!("in chunks") };
+        let limits = Limits::default();
+        let long = EncodedResponse::from(Chunks::measure(Zeros(0))).track(&limits, None);
+        let EncodedResponse::Chunked(mut chunks) = long else { panic!("in chunks") };
         assert_eq!(chunks.next().unwrap().len(), CHUNK_BYTES);
-        assert_eq!(limits.responses().used(), 6 * CHUNK_BYTES);
-        assert!(long(true).is_err(), "two exceed the limit");
-        assert!(long(false).is_ok(), "the response to a write is always sent");
+        assert_eq!(limits.responses().used(), 2 * CHUNK_BYTES + 8, "only what it holds");
         assert_eq!(chunks.count(), 5);
         assert_eq!(limits.responses().used(), 0);
     }

@@ -28,6 +28,7 @@ pub mod rest;
 pub mod scrape;
 pub mod server;
 mod services;
+pub mod stall;
 pub mod startup;
 mod ui;
 pub mod v2;

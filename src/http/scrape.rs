@@ -285,13 +285,14 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     for (class, limiter) in classes() {
         page.labelled(name, "class", class, limiter.used() as u64);
     }
+    page.labelled(name, "class", "large", limits.large_reads.running() as u64);
     let name = "callboard_requests_refused_total";
     page.head(name, "Requests rejected because of the limit of their class.", "counter");
     for (class, limiter) in classes() {
         page.labelled(name, "class", class, limiter.rejected());
     }
-    let responses = limits.responses();
-    let waiting = responses.used() as u64;
+    page.labelled(name, "class", "large", 0); // counted by the `large-reads` mailbox
+    let waiting = (limits.responses().used() + limits.large_reads.bytes()) as u64;
     page.gauge(
         "callboard_response_bytes",
         "Bytes of large responses that clients have not read yet.",
@@ -299,8 +300,8 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     );
     page.counter(
         "callboard_responses_refused_total",
-        "Large responses rejected because of max-response-bytes.",
-        responses.rejected(),
+        "Always 0: reads wait for max-response-bytes.",
+        0,
     );
 }
 

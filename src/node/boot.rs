@@ -22,7 +22,7 @@ use crate::{
         },
         store::{
             apply_timer::ApplyTimer,
-            compactor::{Compactor, Retention},
+            compactor::{Compactor, HistoryLimit, Retention},
             driver::{StoreDriver, StoreDriverConfig},
             engine::StoreEngine,
         },
@@ -289,7 +289,11 @@ pub fn store_driver(
     metrics: &Arc<Metrics>,
 ) -> StoreDriver {
     let state = State::clone(&published.state.load());
-    let compactor = Compactor::new(retention(config.auto_compaction), config.history_bytes_max);
+    let compactor = Compactor::with_limit(retention(config.auto_compaction), history_limit(config));
+    metrics
+        .memory
+        .compacts_automatically
+        .set((config.auto_compaction != AutoCompaction::Off).into());
     let member = published.identity.member_id;
     let engine = StoreEngine::new(member, state, compactor, wall_clock());
     let timer =
@@ -415,9 +419,16 @@ impl ProgressLog {
     }
 }
 
+/// Returns the size at which history is compacted regardless of its retention.
+pub(super) fn history_limit(config: &Config) -> HistoryLimit {
+    HistoryLimit { bytes_max: config.history_bytes_max, quota: config.history_quota() }
+}
+
 /// Converts `--auto-compaction-mode` and `--auto-compaction-retention` for Store.
 fn retention(setting: AutoCompaction) -> Retention {
     match setting {
+        // Kubernetes needs five minutes for its paged lists and watches.
+        AutoCompaction::Default => Retention::AtLeast(100_000, 600),
         AutoCompaction::Off => Retention::Off,
         AutoCompaction::Revisions(revisions) => Retention::Revisions(revisions),
         AutoCompaction::Period(period) => Retention::Seconds(period.as_secs().max(1)),

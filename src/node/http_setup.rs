@@ -67,8 +67,20 @@ pub(super) fn open_audit_log(config: &Config) -> Result<Option<AuditLog>, RunErr
 pub(super) fn limits(config: &Config) -> LimitsConfig {
     let ClientLimits { leases, writes, reads, large, held, watches, .. } = config.limits;
     let response_bytes = usize::try_from(config.limits.response_bytes).unwrap_or(usize::MAX);
-    let watch_events = config.mailbox.watch;
-    LimitsConfig { leases, writes, reads, large, held, response_bytes, watches, watch_events }
+    let (watch_events, queued_reads) = (config.mailbox.watch, config.mailbox.large_reads);
+    // More threads would only take the cores from other requests.
+    let large = large.min(std::thread::available_parallelism().map_or(1, usize::from));
+    LimitsConfig {
+        leases,
+        writes,
+        reads,
+        large,
+        queued_reads,
+        held,
+        response_bytes,
+        watches,
+        watch_events,
+    }
 }
 
 /// Returns the HTTP server's options. With 0 `workers`, it has no dedicated threads.

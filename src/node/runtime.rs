@@ -255,6 +255,8 @@ impl MemberRuntime {
         peer_dialer: Arc<Dialer>,
     ) -> ApiContext {
         let raft_node = self.raft_node.clone();
+        let limits = service::limits::Limits::new(http_setup::limits(config));
+        self.metrics.register_mailbox(Arc::clone(&limits.large_reads.mailbox));
         ApiContext {
             propose: Mailbox::<Propose>::new(
                 raft_node.clone().recipient(),
@@ -265,8 +267,14 @@ impl MemberRuntime {
                 Arc::clone(&self.raft_limiter),
             ),
             transfer: raft_node.recipient(),
-            limits: service::limits::Limits::new(http_setup::limits(config)),
-            quota: service::quota::Quota::new(config.quota_auto_disarm),
+            limits,
+            page_cache: Arc::default(),
+            relocate_keys: self.store.clone().recipient(),
+            defragmenting: tokio::sync::Mutex::default(),
+            quota: service::quota::Quota::new(
+                config.quota_auto_disarm,
+                boot::history_limit(config),
+            ),
             subscribe: Mailbox::<Subscribe>::new(
                 self.store.clone().recipient(),
                 Arc::clone(&self.store_limiter),

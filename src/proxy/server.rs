@@ -36,6 +36,7 @@ use super::{
 use crate::{
     clock::unix_seconds,
     config::{Config, ProxyMode, Url},
+    http::stall::StallTimer,
     http::{
         body::{self, BodyError},
         cors::{HasCertificate, is_from_browser},
@@ -228,7 +229,9 @@ fn connection_service(
                 () = proxy.drain.triggered() => return Err(DispatchError::DisconnectTimeout),
             };
             match accepted {
-                Ok(stream) => Ok((ClientStream::new(stream, Duration::ZERO, body_bytes_max), peer)),
+                Ok(stream) => {
+                    Ok((ClientStream::new(stream, StallTimer::default(), body_bytes_max), peer))
+                }
                 Err(error) => {
                     if !matches!(error, AcceptError::Silent) {
                         Rejections::of_clients().client(peer, &error.to_string());

@@ -1,6 +1,6 @@
 //! [`DiskStatus`] tells requests and watches that this member cannot write to its disk.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use tokio::sync::Notify;
 
@@ -11,9 +11,16 @@ pub struct DiskStatus {
     is_unwritable: AtomicBool,
     is_detached: AtomicBool,
     waiters: Notify,
+    /// The size of the largest state in the retained snapshots and log, in bytes. Set by Snapshotter.
+    pub largest_state_bytes: AtomicU64,
 }
 
 impl DiskStatus {
+    /// Returns whether the files hold a much larger state than one of `state_bytes`.
+    pub fn has_oversized_files(&self, state_bytes: u64) -> bool {
+        self.largest_state_bytes.load(Ordering::Relaxed) > 2 * state_bytes + (32 << 20)
+    }
+
     /// Returns whether clients should use another member.
     pub fn is_unwritable(&self) -> bool {
         self.is_unwritable.load(Ordering::SeqCst)

@@ -17,6 +17,7 @@ use super::{
 };
 use crate::{
     command::{AuthInfo, KeyRange, V3Op, V3Txn},
+    service::read_queue::ReadClient,
     storage::{
         mvcc::{
             State,
@@ -142,6 +143,12 @@ impl ApiContext {
     /// Returns the caller's name for the audit log, empty if it has none.
     pub fn name_of(&self, caller: &RequestContext) -> String {
         self.user_of(caller).ok().flatten().unwrap_or_default()
+    }
+
+    /// Returns the client in whose turn the caller's large reads run: the user, or else the address.
+    pub fn read_client(&self, caller: &RequestContext) -> ReadClient {
+        let address = || ReadClient::Address(caller.remote.map(|remote| remote.ip()));
+        self.user_of(caller).ok().flatten().map_or_else(address, ReadClient::User)
     }
 
     /// Waits until the login that issued the caller's token is applied on this member.

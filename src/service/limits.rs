@@ -1,23 +1,28 @@
-//! Limits concurrent requests and the response bytes buffered for slow clients. Requests over a
-//! limit are rejected immediately and counted, which protects the remaining requests.
+//! Limits concurrent requests and the memory of responses that clients have not read yet. Requests
+//! over a limit are rejected immediately and counted, which protects the remaining requests. Large
+//! reads and responses wait instead.
 //!
 //! Each request class has a separate limit, so a flood of reads cannot delay writes, and neither
 //! can delay leases. Raft and admin requests are not limited. A request acquires its permit when it
 //! starts waiting (for the log, a read index or a thread), so requests that do not wait are never
 //! rejected.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicU64, AtomicUsize, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicU64, AtomicUsize, Ordering},
+    },
+    time::Duration,
 };
 
 use bytes::Bytes;
+use tokio::{sync::Notify, time::timeout};
 
 pub mod connections;
 
 use crate::{
     command::{Command, V3Op},
-    service::limits::connections::ConnectionMetrics,
+    service::{limits::connections::ConnectionMetrics, read_queue::ReadQueue},
 };
 
 /// Responses up to this size are not counted, because each stream has at most one.
@@ -32,11 +37,14 @@ pub struct LimitsConfig {
     pub writes: usize,
     /// Linearizable reads.
     pub reads: usize,
-    /// Reads of many keys or of old revisions.
+    /// Running reads of many keys or of old revisions.
     pub large: usize,
+    /// `--mailbox-large-reads`: the initial capacity for such reads that wait.
+    pub queued_reads: usize,
     /// Long polls and streams. The same limit applies separately to keep-alive streams.
     pub held: usize,
-    /// `--max-response-bytes`: the total size of large responses buffered for clients.
+    /// `--max-response-bytes`: the memory of unread responses. Large reads get one half, so that
+    /// they never delay others.
     pub response_bytes: usize,
     /// `--max-watches-per-connection`.
     pub watches: usize,
@@ -51,9 +59,10 @@ impl Default for LimitsConfig {
             leases: 16_384,
             writes: 16_384,
             reads: 16_384,
-            large: 64,
+            large: 4,
+            queued_reads: 16_384,
             held: 100_000,
-            response_bytes: 512 << 20,
+            response_bytes: 128 << 20,
             watches: 100_000,
             watch_events: 128,
         }
@@ -62,8 +71,8 @@ impl Default for LimitsConfig {
 
 impl LimitsConfig {
     /// Returns the limit of each class, in the order of [`RequestClass::ALL`].
-    fn classes(&self) -> [usize; 6] {
-        [self.leases, self.writes, self.reads, self.large, self.held, self.held]
+    fn classes(&self) -> [usize; 5] {
+        [self.leases, self.writes, self.reads, self.held, self.held]
     }
 }
 
@@ -76,8 +85,7 @@ pub enum RequestClass {
     Writes,
     /// Linearizable reads.
     Reads,
-    /// Reads of many keys or of old revisions.
-    Large,
+
     /// Requests that wait for events: long polls and streams.
     Held,
     /// Lease keep-alive streams.
@@ -86,11 +94,10 @@ pub enum RequestClass {
 
 impl RequestClass {
     /// All classes, in numeric order.
-    pub const ALL: [RequestClass; 6] = [
+    pub const ALL: [RequestClass; 5] = [
         RequestClass::Leases,
         RequestClass::Writes,
         RequestClass::Reads,
-        RequestClass::Large,
         RequestClass::Held,
         RequestClass::KeepAlives,
     ];
@@ -101,7 +108,7 @@ impl RequestClass {
             RequestClass::Leases => "leases",
             RequestClass::Writes => "writes",
             RequestClass::Reads => "reads",
-            RequestClass::Large => "large",
+
             RequestClass::Held => "held",
             RequestClass::KeepAlives => "keep-alives",
         }
@@ -113,7 +120,7 @@ impl RequestClass {
             RequestClass::Leases => "max-requests-leases",
             RequestClass::Writes => "max-requests-writes",
             RequestClass::Reads => "max-requests-reads",
-            RequestClass::Large => "max-requests-large",
+
             RequestClass::Held | RequestClass::KeepAlives => "max-requests-held",
         }
     }
@@ -151,12 +158,15 @@ pub struct Limiter {
     max: AtomicUsize,
     in_use: AtomicUsize,
     rejected: AtomicU64,
+    /// Notified when the limiter is no longer full.
+    has_room: Notify,
 }
 
 impl Limiter {
     /// Creates a limiter for `max` permits.
     pub fn new(max: usize) -> Arc<Limiter> {
-        Arc::new(Limiter { max: max.into(), in_use: 0.into(), rejected: 0.into() })
+        let has_room = Notify::new();
+        Arc::new(Limiter { max: max.into(), in_use: 0.into(), rejected: 0.into(), has_room })
     }
 
     /// Returns the number of permits in use.
@@ -180,13 +190,33 @@ impl Limiter {
         Permit { limiter: Arc::clone(self), amount }
     }
 
-    /// Accounts for a large response until its last byte is sent.
-    pub fn track_response(self: &Arc<Self>, response: Bytes) -> Result<Bytes, LimitExceeded> {
-        if response.len() <= SHORT_BYTES {
-            return Ok(response);
+    /// Returns whether all permits are in use.
+    pub fn is_full(&self) -> bool {
+        self.used() >= self.max()
+    }
+
+    /// Waits until a response of `len` bytes may be encoded.
+    pub async fn wait_for_room(&self, len: usize) {
+        const RECHECK_INTERVAL: Duration = Duration::from_millis(200);
+        if len > SHORT_BYTES && self.is_full() {
+            Box::pin(async {
+                while self.is_full() {
+                    // A stream that is blocked by its client does not pass a notification on.
+                    _ = timeout(RECHECK_INTERVAL, self.has_room.notified()).await;
+                }
+            })
+            .await; // rare; boxing keeps the futures of reads small
+            self.has_room.notify_one(); // there may be room for the next one too
         }
-        let permit = self.acquire(response.len())?;
-        Ok(attach_permit(response, permit))
+    }
+
+    /// Accounts for a response until its last byte is sent.
+    pub fn track_response(self: &Arc<Self>, response: Bytes) -> Bytes {
+        if response.len() <= SHORT_BYTES {
+            return response;
+        }
+        let permit = self.acquire_anyway(response.len());
+        attach(response, permit)
     }
 
     /// Acquires `amount` permits. An amount above the limit succeeds if no permit is in use.
@@ -217,7 +247,10 @@ pub struct Permit {
 
 impl Drop for Permit {
     fn drop(&mut self) {
-        self.limiter.in_use.fetch_sub(self.amount, Ordering::Relaxed);
+        let before = self.limiter.in_use.fetch_sub(self.amount, Ordering::Relaxed);
+        if (before - self.amount + 1..=before).contains(&self.limiter.max()) {
+            self.limiter.has_room.notify_one();
+        }
     }
 }
 
@@ -234,7 +267,9 @@ impl Drop for ScopedPermit<'_> {
 /// The limiters of a member.
 #[derive(Debug)]
 pub struct Limits {
-    classes: [Arc<Limiter>; 6],
+    classes: [Arc<Limiter>; 5],
+    /// The queue of large reads.
+    pub large_reads: Arc<ReadQueue>,
     responses: Arc<Limiter>,
     watches: AtomicUsize,
     watch_events: AtomicUsize,
@@ -251,9 +286,12 @@ impl Default for Limits {
 impl Limits {
     /// Creates the limiters with no permits in use.
     pub fn new(settings: LimitsConfig) -> Limits {
+        let large_reads = ReadQueue::new(settings.queued_reads);
+        large_reads.set_limits(settings.large, settings.response_bytes / 2);
         Limits {
             classes: settings.classes().map(Limiter::new),
-            responses: Limiter::new(settings.response_bytes),
+            large_reads,
+            responses: Limiter::new(settings.response_bytes / 2),
             watches: settings.watches.into(),
             watch_events: settings.watch_events.into(),
             connections: Arc::default(),
@@ -266,7 +304,9 @@ impl Limits {
         for (limiter, max) in self.classes.iter().zip(settings.classes()) {
             limiter.max.store(max, Ordering::Relaxed);
         }
-        self.responses.max.store(settings.response_bytes, Ordering::Relaxed);
+        self.large_reads.set_limits(settings.large, settings.response_bytes / 2);
+        self.responses.max.store(settings.response_bytes / 2, Ordering::Relaxed);
+        self.responses.has_room.notify_one();
         self.watches.store(settings.watches, Ordering::Relaxed);
         self.watch_events.store(settings.watch_events, Ordering::Relaxed);
     }
@@ -286,7 +326,7 @@ impl Limits {
         &self.classes[class as usize]
     }
 
-    /// Returns the byte limiter for large responses.
+    /// Returns the byte limiter for responses other than those of large reads.
     pub fn responses(&self) -> &Arc<Limiter> {
         &self.responses
     }
@@ -303,32 +343,21 @@ impl Limits {
         Ok(ScopedPermit(limiter))
     }
 
-    /// Accounts for a large response until its last byte is sent.
-    pub fn track_response(&self, response: Bytes) -> Result<Bytes, LimitExceeded> {
-        self.responses.track_response(response)
-    }
-
-    /// Like [`track_response`](Self::track_response), but ignores the limit. Used for the response
-    /// to a write that has already been applied.
-    pub fn track_response_anyway(&self, response: Bytes) -> Bytes {
-        if response.len() <= SHORT_BYTES {
-            return response;
-        }
-        let permit = self.responses.acquire_anyway(response.len());
-        attach_permit(response, permit)
+    /// Returns whether requests have to wait because clients have not read their responses.
+    pub fn is_short_of_response_memory(&self) -> bool {
+        self.responses.is_full() || self.large_reads.is_waiting_for_memory()
     }
 }
 
-/// Attaches a permit to the bytes. It is released when the last reference to them is dropped.
-fn attach_permit(response: Bytes, permit: Permit) -> Bytes {
-    struct CountedBytes(Bytes, Permit);
-    impl AsRef<[u8]> for CountedBytes {
+/// Attaches a guard to the bytes. It is dropped with the last reference to them.
+pub fn attach(response: Bytes, guard: impl Send + 'static) -> Bytes {
+    struct GuardedBytes<G>(Bytes, G);
+    impl<G> AsRef<[u8]> for GuardedBytes<G> {
         fn as_ref(&self) -> &[u8] {
-            debug_assert!(self.1.amount >= self.0.len());
             &self.0
         }
     }
-    Bytes::from_owner(CountedBytes(response, permit))
+    Bytes::from_owner(GuardedBytes(response, guard))
 }
 
 #[cfg(test)]
@@ -360,27 +389,20 @@ mod tests {
         }
     }
 
-    #[test]
-    fn a_long_response_is_counted_until_its_last_byte_is_sent() {
-        let limits = Limits::new(LimitsConfig { response_bytes: 250_000, ..Default::default() });
-        let response = |len| limits.track_response(Bytes::from(vec![7; len]));
-        let mut first = response(200_000).unwrap();
-        assert_eq!(response(100_000).unwrap_err(), LimitExceeded);
-        assert!(response(SHORT_BYTES).is_ok(), "short responses are not counted");
+    #[actix::test]
+    async fn a_long_response_is_counted_until_its_last_byte_is_sent() {
+        use futures_util::FutureExt as _;
+        let limiter = Limiter::new(200_000);
+        let mut first = limiter.track_response(Bytes::from(vec![7; 200_000]));
+        let mut waiting = [(); 2].map(|()| Box::pin(limiter.wait_for_room(100_000)));
+        assert!(waiting.iter_mut().all(|wait| wait.now_or_never().is_none()));
+        assert!(limiter.wait_for_room(SHORT_BYTES).now_or_never().is_some());
         let piece = first.split_to(1000);
         drop(first);
-        assert_eq!(limits.responses().used(), 200_000);
-        assert_eq!(piece, [7; 1000][..]);
+        assert_eq!(limiter.used(), 200_000);
         drop(piece);
-        assert_eq!(limits.responses().used(), 0);
-        let full = response(200_000).unwrap();
-        let done = limits.track_response_anyway(Bytes::from(vec![7; 100_000]));
-        assert_eq!(limits.responses().used(), 300_000, "counted above the limit");
-        drop((full, done));
-        assert_eq!(limits.responses().used(), 0);
-        let alone = response(1_000_000).expect("accepted, because nothing else is in use");
-        drop(alone);
-        assert_eq!(limits.responses().rejected(), 1);
+        assert_eq!(limiter.used(), 0);
+        assert!(waiting.into_iter().all(|wait| wait.now_or_never().is_some()));
     }
 
     #[test]

@@ -19,7 +19,7 @@ use crate::{
         mailbox::Mailbox,
         raft_node::{Propose, ReadIndex, TransferLeadership},
         store::{
-            Cancel, ListLeaseExpiries, Subscribe,
+            Cancel, ListLeaseExpiries, RelocateKeys, Subscribe,
             watch_channel::{RequestProgress, SubscribeRange},
         },
     },
@@ -41,8 +41,11 @@ pub mod drain;
 pub mod error;
 pub mod limits;
 pub mod membership;
+pub mod memory;
 pub mod overload;
+pub mod page_cache;
 pub mod quota;
+pub mod read_queue;
 pub mod rpc_metrics;
 pub mod subscription;
 pub mod v2_access;
@@ -85,6 +88,12 @@ pub struct ApiContext {
     pub quota: quota::Quota,
     /// Limits concurrent requests.
     pub limits: limits::Limits,
+    /// The keys at the revisions that paged lists are reading.
+    pub page_cache: Arc<page_cache::PageCache>,
+    /// Performs a step of defragmentation.
+    pub relocate_keys: Recipient<RelocateKeys>,
+    /// Held while the member defragments.
+    pub defragmenting: tokio::sync::Mutex<()>,
     /// Counts RPCs.
     pub grpc: Arc<rpc_metrics::GrpcMetrics>,
     /// The API configuration.

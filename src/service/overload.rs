@@ -68,7 +68,6 @@ fn totals(api: &ApiContext) -> BTreeMap<String, u64> {
     let (limits, connections) = (&api.limits, &api.limits.connections);
     let classes = RequestClass::ALL.map(|class| (class.option(), limits.class(class).rejected()));
     let others = [
-        ("max-response-bytes", limits.responses().rejected()),
         ("max-connections", connections.rejected_by_listener.load(Ordering::Relaxed)),
         ("max-connections-per-address", connections.rejected_by_address.load(Ordering::Relaxed)),
     ];

@@ -15,9 +15,9 @@ use std::{
 use tokio::{sync::Notify, time::timeout};
 
 use crate::{
-    actors::raft_node::Propose,
+    actors::{raft_node::Propose, store::compactor::HistoryLimit},
     command::{AlarmKind, Command, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
-    service::ApiContext,
+    service::{ApiContext, memory},
     storage::mvcc::State,
 };
 
@@ -33,6 +33,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 pub struct Quota {
     /// `--quota-auto-disarm`: whether this member clears its own alarm once space is available.
     auto_disarm: bool,
+    history: HistoryLimit,
     alarm: Arc<OwnAlarm>,
 }
 
@@ -56,8 +57,16 @@ struct Cause {
 
 impl Quota {
     /// Creates the state. `auto_disarm` is `--quota-auto-disarm`.
-    pub fn new(auto_disarm: bool) -> Quota {
-        Quota { auto_disarm, alarm: Arc::default() }
+    pub fn new(auto_disarm: bool, history: HistoryLimit) -> Quota {
+        Quota { auto_disarm, history, alarm: Arc::default() }
+    }
+
+    /// Returns whether history is about to be freed without any client's help.
+    fn is_making_room(&self, state: &State) -> bool {
+        let history = state.history_bytes();
+        state.has_revisions_to_free()
+            || (self.history.quota.is_some()
+                && self.history.is_exceeded(history, state.size_bytes() - history))
     }
 }
 
@@ -120,11 +129,35 @@ fn txn_cost(txn: &V3Txn) -> u64 {
 /// request times out.
 pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
     let Some(limit) = api.settings.quota_backend_bytes else { return true };
-    if api.published.state.load().size_bytes() + bytes < limit {
-        return true;
+    memory::throttle(api, bytes).await;
+    // The second case is rare; boxing keeps write futures small.
+    api.published.state.load().size_bytes() + bytes < limit
+        || Box::pin(wait_for_room(api, bytes, limit)).await
+}
+
+/// Waits for compaction if that will make room for `bytes`, and rejects the write otherwise.
+async fn wait_for_room(api: &ApiContext, bytes: u64, limit: u64) -> bool {
+    const RETRY_DELAY: Duration = Duration::from_millis(10);
+    let compacted = async {
+        loop {
+            let state = api.published.state.load_full();
+            let size = state.size_bytes() + bytes;
+            if size < limit
+                || size - state.history_bytes() >= limit
+                || !api.quota.is_making_room(&state)
+            {
+                return size < limit;
+            }
+            drop(state);
+            tokio::time::sleep(RETRY_DELAY).await;
+        }
+    };
+
+    let has_room = timeout(api.settings.request_timeout, compacted).await.unwrap_or(false);
+    if !has_room {
+        reject(api, bytes, limit).await;
     }
-    Box::pin(reject(api, bytes, limit)).await; // rare; boxing keeps write futures small
-    false
+    has_room
 }
 
 fn is_raised(api: &ApiContext, state: &State) -> bool {

@@ -18,6 +18,7 @@ use super::{
 use crate::{
     command::{AuthInfo, V2AuthInfo, V2Op},
     published::PublishedState,
+    service::read_queue::ReadClient,
     storage::{
         mvcc::State,
         v2_tree::permissions::{self, RequestPath},
@@ -94,6 +95,7 @@ pub struct Writer {
 #[derive(Clone, Debug)]
 pub struct ReadGrant {
     caller: V2AuthInfo,
+    remote: Option<IpAddr>,
     scope: ReadScope,
 }
 
@@ -146,7 +148,7 @@ impl Credentials {
         api: &ApiContext,
         scope: ReadScope,
     ) -> Result<ReadGrant, V2AccessError> {
-        let grant = ReadGrant { caller: self.caller(api).await?, scope };
+        let grant = ReadGrant { caller: self.caller(api).await?, remote: self.remote, scope };
         let state = api.published.state.load();
         if grant.is_still_valid(&state) { Ok(grant) } else { Err(V2AccessError::Unauthorized) }
     }
@@ -223,6 +225,14 @@ impl Credentials {
 }
 
 impl ReadGrant {
+    /// Returns the client in whose turn the read runs if it is large.
+    pub fn read_client(&self) -> ReadClient {
+        match &self.caller {
+            V2AuthInfo::User(caller) => ReadClient::User(caller.user.clone()),
+            V2AuthInfo::Guest => ReadClient::Address(self.remote),
+        }
+    }
+
     /// Whether the read is still allowed by the users and roles of `state`.
     pub fn is_still_valid(&self, state: &State) -> bool {
         let ReadScope { path, has_slash, recursive } = &self.scope;

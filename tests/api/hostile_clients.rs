@@ -230,7 +230,7 @@ fn connections_are_limited_per_listener_and_address() {
 }
 
 /// Clients that request large responses and do not read them: the memory for responses is bounded,
-/// further requests get "too many requests", and stalled clients are disconnected.
+/// further requests wait, and stalled clients are disconnected.
 #[test]
 fn unread_responses_use_bounded_memory() {
     let server = Server::start(&["--max-response-bytes=33554432", "--stalled-client-timeout=2s"]);
@@ -260,9 +260,8 @@ fn unread_responses_use_bounded_memory() {
             tcp
         })
         .collect();
-    let rejected =
-        poll(TIMEOUT, || (metric(addr, "callboard_responses_refused_total") > 20).then_some(()));
-    assert!(rejected.is_some(), "most responses are refused");
+    let queued = r#"callboard_mailbox_depth{mailbox="large-reads"}"#;
+    poll(TIMEOUT, || (metric(addr, queued) > 20).then_some(())).expect("most requests wait");
     let held_bytes = metric(addr, "callboard_response_bytes") as usize;
     assert!(held_bytes <= 32 * MIB, "{held_bytes}");
     let grown = resident_bytes(&server).saturating_sub(before);
@@ -273,13 +272,10 @@ fn unread_responses_use_bounded_memory() {
 
     let freed = poll(TIMEOUT, || (metric(addr, "callboard_response_bytes") == 0).then_some(()));
     assert!(freed.is_some(), "stalled clients are disconnected");
-    // Some of those requests may have waited until now, so this one may be rejected too, and is
-    // retried.
-    let request = || grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/big/", "/big0")).ok();
-    let response = poll(TIMEOUT, request).expect("large responses are possible again");
+    let response: pb::RangeResponse = grpc.unary(RANGE, &range("/big/", "/big0")).unwrap();
     assert_eq!(response.kvs.len(), 8);
     let ends = calls.into_iter().map(|mut call| call.recv_bytes().is_err()).filter(|end| *end);
-    assert!(ends.count() > 20, "they were refused, or reset");
+    assert!(ends.count() > 20, "they were reset");
     drop(unread);
 }
 

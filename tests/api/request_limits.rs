@@ -2,12 +2,12 @@
 //! process. Every request frees its permit when it ends, and a rejected request gets an error in
 //! the format of its API; a write that was already applied always gets its response.
 
-use std::net::SocketAddr;
+use std::{net::SocketAddr, time::Duration};
 
 use crate::support::{
     clock::poll,
-    grpc::{Call, ClientOptions, Grpc, framed},
-    http::{Client, Request, Response, StreamingResponse, TIMEOUT},
+    grpc::{Call, ClientOptions, Grpc},
+    http::{Client, Request, StreamingResponse, TIMEOUT},
     server::Server,
 };
 use base64::{Engine as _, engine::general_purpose::STANDARD};
@@ -49,59 +49,78 @@ fn slow_client(addr: SocketAddr) -> Grpc {
     Grpc::connect_with(addr, ClientOptions { window_bytes: 1024, connection_window_bytes: 65_535 })
 }
 
-fn assert_too_many(response: &Response) {
-    assert_eq!(response.status(), 429, "{}", response.text());
-    assert_eq!(response.header("Retry-After"), Some("1"));
-    assert!(response.text().contains(TOO_MANY), "{}", response.text());
-}
-
-/// There is no memory left for responses above 4 KiB. Reads get an error in every API, but a write
-/// always gets its response, however long.
+/// A client that does not read holds all memory for responses. Reads of every API wait until it is
+/// disconnected, but short responses and writes do not.
 #[test]
-fn without_response_memory_reads_are_rejected_but_writes_get_a_response() {
+fn without_response_memory_reads_wait_but_writes_get_a_response() {
     let server = Server::start(&["--max-response-bytes=1048576", "--stalled-client-timeout=10m"]);
     let addr = server.client_addr();
     let (grpc, mut http) = (Grpc::connect(addr), Client::new(addr));
-    let long = http.put("/long", &[("value", &"v".repeat(100_000))]).unwrap();
-    assert_eq!(long.status(), 201, "{}", long.text());
-    grpc.unary::<_, pb::PutResponse>(PUT, &put("/long", MIB)).unwrap();
+    grpc.unary::<_, pb::PutResponse>(PUT, &put("/long", 200_000)).unwrap();
     let events = Request::new("GET", "/kv/long").header("Accept", "text/event-stream");
     let mut events = StreamingResponse::open(addr, &events, TIMEOUT).unwrap();
     let slow_reader = slow_client(addr);
-    let mut unread = slow_reader.stream(RANGE);
-    unread.send_bytes(framed(&range("/long")), true);
-    let full = || (metric(addr, "callboard_response_bytes") > MIB as u64).then_some(());
-    poll(TIMEOUT, full).expect("a response waits for its reader");
+    let _unread = [(); 3].map(|()| start(&slow_reader, RANGE, &range("/long")));
+    let full = || (metric(addr, "callboard_response_bytes") > 600_000).then_some(());
+    poll(TIMEOUT, full).expect("the responses wait for their reader");
 
-    let rejected = grpc.unary::<_, pb::RangeResponse>(RANGE, &range("/long")).unwrap_err();
-    assert!(rejected.is(8, TOO_MANY), "{rejected:?}");
-    let key = STANDARD.encode("/long");
-    let read = Request::new("POST", "/v3/kv/range").body(format!(r#"{{"key":"{key}"}}"#));
-    assert_too_many(&http.send(&read).unwrap());
-    for target in ["/v2/keys/long", "/kv/long", "/kv/lo?prefix=true", "/kv/long?wait=true&since=1"]
-    {
-        assert_too_many(&http.get(target).unwrap());
-    }
     assert_eq!(http.get("/v2/keys/none").unwrap().status(), 404, "short responses are not limited");
-
-    let before = pb::PutRequest { prev_kv: true, ..put("/long", 10_000) };
+    let before = pb::PutRequest { prev_kv: true, ..put("/long", 100_000) };
     let response: pb::PutResponse = grpc.unary(PUT, &before).expect("the write succeeds");
-    assert_eq!(response.prev_kv.unwrap().fields().value.len(), MIB);
-    let body = format!(r#"{{"key":"{key}","prev_kv":true}}"#);
-    let response = http.send(&Request::new("POST", "/v3/kv/deleterange").body(body)).unwrap();
-    assert_eq!(response.status(), 200, "{}", response.text());
-    assert!(response.text().len() > 10_000);
-    let mut lines = Vec::new();
-    while let Some(line) = events.next_line(TIMEOUT).unwrap() {
-        lines.push(String::from_utf8(line).unwrap());
-    }
-    assert_eq!(lines[lines.len() - 3], "event: error", "{lines:?}");
-    assert!(lines[lines.len() - 2].contains(TOO_MANY), "{lines:?}");
+    assert_eq!(response.prev_kv.unwrap().fields().value.len(), 200_000);
+    let mut waiting = start(&grpc, RANGE, &range("/long"));
+    let is_silent = waiting.is_silent_for(Duration::from_millis(200));
+    assert!(is_silent || server.log().contains("memory is short"));
 
-    drop(unread);
-    wait_for_metric(addr, "callboard_response_bytes", 0);
-    grpc.unary::<_, pb::PutResponse>(PUT, &put("/long", MIB)).unwrap();
-    assert_eq!(http.get("/kv/long").unwrap().status(), 200);
+    let key = STANDARD.encode("/long");
+    let gateway = Request::new("POST", "/v3/kv/range").body(format!(r#"{{"key":"{key}"}}"#));
+    let gets =
+        ["/v2/keys/long", "/kv/long", "/kv/lo?prefix=true"].map(|it| Request::new("GET", it));
+    std::thread::scope(|scope| {
+        for request in gets.iter().chain([&gateway]) {
+            scope.spawn(|| {
+                assert!(Client::new(addr).send(request).unwrap().text().len() >= 100_000);
+            });
+        }
+    });
+    assert_eq!(waiting.recv::<pb::RangeResponse>().unwrap().unwrap().count, 1);
+    while events.next_line(TIMEOUT).unwrap().expect("the stream stays open").len() < 100_000 {}
+    server.wait_for_log("memory is short");
+}
+
+/// etcd's Go client opens its watches again only after `Unavailable` and `Internal`.
+#[test]
+fn a_paused_watcher_is_reset_with_a_code_after_which_clients_resume() {
+    let server = Server::start(&["--stalled-client-timeout=1s"]);
+    let paused = slow_client(server.client_addr());
+    let mut stream = paused.stream("/etcdserverpb.Watch/Watch");
+    let create = pb::WatchCreateRequest { key: "w".into(), ..Default::default() };
+    let union = pb::watch_request::RequestUnion::CreateRequest(create);
+    stream.send(&pb::WatchRequest { request_union: Some(union) });
+    assert!(stream.recv::<pb::WatchResponse>().unwrap().unwrap().created);
+    Grpc::connect(server.client_addr()).unary::<_, pb::PutResponse>(PUT, &put("w", MIB)).unwrap();
+    server.wait_for_log(r#"does not read","remote":"127.0.0.1:"#);
+    let status = stream.recv_bytes().unwrap_err();
+    assert!(status.message.contains("internal error"), "{status:?}");
+}
+
+#[test]
+fn a_transaction_cannot_read_the_store_many_times_over() {
+    let server = Server::start(&["--max-txn-ops=2000"]);
+    let grpc = Grpc::connect(server.client_addr());
+    let txn = |ops: Vec<pb::request_op::Request>| {
+        let success = ops.into_iter().map(|op| pb::RequestOp { request: Some(op) }).collect();
+        let request = pb::TxnRequest { success, ..Default::default() };
+        grpc.unary::<_, pb::TxnResponse>("/etcdserverpb.KV/Txn", &request)
+    };
+    let puts = (0..1000).map(|key| pb::PutRequest { key: format!("k{key}").into(), ..put("", 1) });
+    txn(puts.map(pb::request_op::Request::RequestPut).collect()).unwrap();
+    let all = pb::request_op::Request::RequestRange(pb::RangeRequest {
+        range_end: "l".into(),
+        ..range("k")
+    });
+    assert!(txn(vec![all.clone(); 10]).is_ok());
+    assert!(txn(vec![all; 2000]).unwrap_err().message.contains("cover too many keys"));
 }
 
 /// Starts an RPC that stays open.
@@ -177,7 +196,8 @@ fn every_kind_of_stream_is_limited_and_frees_its_permit() {
         wait_for_metric(addr, &open_requests, 1);
         wait_for_queue(keys_in_queue);
         let status = start(&grpc).end();
-        assert!(status.is(8, TOO_MANY), "{name}: {status:?}");
+        // etcd's client reopens a watch stream only after `Unavailable`.
+        assert!(status.is(if name == "Watch" { 14 } else { 8 }, TOO_MANY), "{name}: {status:?}");
         assert_eq!(metric(addr, &rejected), before + 1, "{name}");
         if class == "held" {
             assert_eq!(

@@ -8,6 +8,7 @@ mod crash_loop;
 mod etcd_db;
 mod etcd_v2;
 mod gateway;
+mod memory;
 mod proxy;
 mod released_data_dirs;
 mod reload;

@@ -437,7 +437,7 @@ fn metrics_of_etcd_are_exported() {
     let page = page.unwrap_or_else(|| panic!("{}", http.get("/metrics").unwrap().text()));
     assert!(page.contains("etcd_server_learner_promote_failures{Reason=\""), "{page}");
     assert_eq!(metric(&page, "etcd_mvcc_hash_duration_seconds_count"), Some(1.0));
-    assert_eq!(metric(&page, "etcd_disk_backend_defrag_duration_seconds_count"), Some(0.0));
+    assert_eq!(metric(&page, "etcd_disk_backend_defrag_duration_seconds_count"), Some(1.0));
 
     let etcd_metrics = fs::read_to_string("tests/golden/metrics/etcd-3.5.1.txt").unwrap();
     let missing: Vec<_> = etcd_metrics.lines().filter(|line| !exports(&page, line)).collect();

@@ -19,6 +19,19 @@ pub fn format_size(bytes: u64) -> String {
     format!("{rounded:.decimals$} {unit}")
 }
 
+/// The memory that a member needs besides its data, in bytes.
+const BASE_MEMORY_BYTES: u64 = 256 << 20;
+
+/// Returns the memory that a member with this quota can need, without connections.
+pub fn memory_for_quota(quota: u64) -> u64 {
+    quota.saturating_add(quota / 2).saturating_add(BASE_MEMORY_BYTES)
+}
+
+/// Returns the largest quota that fits in `memory`, in whole MiB and at least 16 MiB.
+pub fn quota_for_memory(memory: u64) -> u64 {
+    ((memory.saturating_sub(BASE_MEMORY_BYTES) / 3 * 2) >> 20).max(16) << 20
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

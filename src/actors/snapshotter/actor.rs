@@ -15,10 +15,8 @@ pub fn spawn(
     deps: SnapshotterDeps,
     inbox: Receiver<QueuedCommand>,
 ) -> std::io::Result<thread::JoinHandle<()>> {
-    thread::Builder::new().name("snapshotter".to_owned()).spawn(move || {
-        background::lower_priority();
-        run(deps, &inbox);
-    })
+    // Not at low priority: on a busy machine, the log would grow faster than snapshots release it.
+    thread::Builder::new().name("snapshotter".to_owned()).spawn(move || run(deps, &inbox))
 }
 
 #[allow(clippy::disallowed_methods, reason = "the thread keeps the time; the driver is given it")]

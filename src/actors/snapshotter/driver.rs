@@ -5,6 +5,7 @@
 //! each snapshot and then removes the log that no retained snapshot needs.
 
 use std::{
+    collections::VecDeque,
     sync::{Arc, PoisonError, atomic::Ordering},
     time::Duration,
 };
@@ -72,6 +73,8 @@ pub struct SnapshotterDriver {
     /// The index of the newest snapshot that was either taken locally or received and installed.
     last: Index,
     failed_at: Option<Duration>,
+    /// For each retained snapshot, oldest first: the largest size of the state from it to the next.
+    peak_sizes: VecDeque<u64>,
     scrubber: Scrubber,
     clean_scrubs: u64,
 }
@@ -88,9 +91,21 @@ impl SnapshotterDriver {
         let scrubber =
             Scrubber::new(deps.scrub.clone(), Arc::clone(&deps.disk), deps.dir.clone(), clock());
         let (failed_at, clean_scrubs) = (None, 0);
-        let driver =
-            SnapshotterDriver { deps, clock, on_record, last, failed_at, scrubber, clean_scrubs };
+        let names = deps.dir.list().unwrap_or_default().into_iter().take(deps.keep).rev();
+        let peak_sizes =
+            names.filter_map(|name| deps.dir.open_file(name).ok()?.len().ok()).collect();
+        let driver = SnapshotterDriver {
+            deps,
+            clock,
+            on_record,
+            last,
+            failed_at,
+            peak_sizes,
+            scrubber,
+            clean_scrubs,
+        };
         driver.offer_newest(Index(0));
+
         driver
     }
 
@@ -113,6 +128,7 @@ impl SnapshotterDriver {
             }
             SnapshotterCommand::Verify(index) => self.verify(index),
             SnapshotterCommand::CheckDue => {
+                self.record_size(self.deps.published.state.load().size_bytes());
                 if self.is_due() && !self.has_just_failed() {
                     self.take_or_log();
                 }
@@ -223,11 +239,14 @@ impl SnapshotterDriver {
             return false; // WalWriter has not seen the last snapshot, so its log size is stale
         }
         let state = published.state.load();
-        policy.is_due(Growth {
-            log_bytes: wal.bytes_since_snapshot.load(Ordering::Acquire),
-            entries: state.applied_index.0.saturating_sub(self.last.0),
-            state_bytes: state.live_bytes() + state.history_bytes(),
-        })
+        // After a large deletion, new snapshots take the place of the large ones and of their log.
+        let has_shrunk = published.disk.has_oversized_files(state.size_bytes());
+        (has_shrunk && state.applied_index > self.last)
+            || policy.is_due(Growth {
+                log_bytes: wal.bytes_since_snapshot.load(Ordering::Acquire),
+                entries: state.applied_index.0.saturating_sub(self.last.0),
+                state_bytes: state.live_bytes() + state.history_bytes(),
+            })
     }
 
     /// Adopts a peer's snapshot once it is installed, as if it had been taken locally. Nothing may
@@ -242,7 +261,8 @@ impl SnapshotterDriver {
             Ok(names) => {
                 if let Some(name) = names.iter().find(|name| name.index == installed) {
                     let (index, term) = (name.index, name.term);
-                    self.release_old(SnapshotMark { index, term, installed: false });
+                    let bytes = self.deps.published.state.load().size_bytes();
+                    self.release_old(SnapshotMark { index, term, installed: false }, bytes);
                 }
             }
             Err(error) => {
@@ -272,7 +292,7 @@ impl SnapshotterDriver {
     }
 
     /// Removes old snapshots and lets WalWriter remove the log that the remaining ones do not need.
-    fn release_old(&self, mark: SnapshotMark) {
+    fn release_old(&mut self, mark: SnapshotMark, state_bytes: u64) {
         let keep = if self.deps.keep == 0 { usize::MAX } else { self.deps.keep };
         // WalWriter must be notified even if an old snapshot could not be removed, or no further
         // snapshot would ever be due. In that case it removes nothing.
@@ -285,11 +305,24 @@ impl SnapshotterDriver {
         };
         // Fails only during shutdown, in which case the next startup finds the snapshot anyway.
         _ = self.deps.wal_writer.send(Control::Snapshotted { mark, release });
+        self.peak_sizes.push_back(0);
+        self.peak_sizes.drain(..self.peak_sizes.len().saturating_sub(self.deps.keep));
+        self.record_size(state_bytes);
+    }
+
+    /// Records a size of the state since the newest snapshot, and publishes the largest one that new
+    /// snapshots can remove from the disk.
+    fn record_size(&mut self, state_bytes: u64) {
+        if let Some(peak) = self.peak_sizes.back_mut() {
+            *peak = state_bytes.max(*peak);
+        }
+        let largest = self.peak_sizes.iter().copied().max().unwrap_or(0);
+        self.deps.published.disk.largest_state_bytes.store(largest, Ordering::Relaxed);
     }
 
     /// Saves the published state.
     fn take(&mut self) -> Result<(), SnapshotError> {
-        let SnapshotterDeps { published, disk, dir, metrics, taken, .. } = &self.deps;
+        let SnapshotterDeps { published, disk, dir, metrics, .. } = &self.deps;
         let state = published.state.load_full();
         let started = (self.clock)();
         let identity = &published.identity;
@@ -299,8 +332,11 @@ impl SnapshotterDriver {
         let took = (self.clock)().saturating_sub(started);
         metrics.observe_snapshot(took, bytes);
         tracing::info!(index = %meta.index, revision = %meta.revision, bytes, ?took, "saved snapshot");
-        self.release_old(SnapshotMark { index: meta.index, term: meta.term, installed: false });
-        taken(metadata_of(&meta));
+        self.release_old(
+            SnapshotMark { index: meta.index, term: meta.term, installed: false },
+            state.size_bytes(),
+        );
+        (self.deps.taken)(metadata_of(&meta));
         Ok(())
     }
 }

@@ -178,6 +178,14 @@ impl Handler<RequestProgress> for Store {
     }
 }
 
+impl Handler<super::RelocateKeys> for Store {
+    type Result = Option<bytes::Bytes>;
+
+    fn handle(&mut self, step: super::RelocateKeys, _ctx: &mut Self::Context) -> Self::Result {
+        self.driver.relocate_keys(step.0)
+    }
+}
+
 impl Handler<Cancel> for Store {
     type Result = ();
 

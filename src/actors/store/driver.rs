@@ -8,6 +8,7 @@ use std::{
     sync::{Arc, atomic::Ordering},
 };
 
+use bytes::Bytes;
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::{
@@ -197,6 +198,23 @@ impl StoreDriver {
         let is_leader = self.published.is_leader();
         let term = self.published.raft.term();
         self.handle(StoreInput::Tick { is_leader, term }, output);
+        let (gauge, is_shortened) =
+            (&self.timer.metrics.memory.history_shortened, self.engine.is_history_shortened());
+        if is_shortened && gauge.get() == 0 {
+            tracing::warn!(
+                history_bytes = self.engine.state().history_bytes(),
+                "history is too large for its retention and is compacted earlier; raise \
+                 history-bytes-max if it is set, and quota-backend-bytes otherwise"
+            );
+        }
+        gauge.set(is_shortened.into());
+    }
+
+    /// See [`StoreEngine::relocate_keys`].
+    pub fn relocate_keys(&mut self, after: Option<Bytes>) -> Option<Bytes> {
+        let next = self.engine.relocate_keys(after);
+        self.publish(); // the published state would keep the originals in memory
+        next
     }
 
     fn handle(&mut self, input: StoreInput, output: &mut impl StoreOutput) {

@@ -163,8 +163,8 @@ pub struct StoreEngine {
 }
 
 /// The number of compacted revisions freed per tick, in addition to those freed per batch. This
-/// takes about half a millisecond.
-const FREE_PER_TICK: usize = 500;
+/// takes about two milliseconds.
+const FREE_PER_TICK: usize = 2000;
 
 /// The maximum number of revisions replayed to a new range subscription. A subscriber that is
 /// further behind must read history itself.
@@ -199,6 +199,21 @@ impl StoreEngine {
     /// Returns the number of subscriptions to v2 paths.
     pub fn watchers(&self) -> usize {
         self.hub.len()
+    }
+
+    /// Returns whether a size limit has recently cut the history shorter than its retention.
+    pub fn is_history_shortened(&self) -> bool {
+        self.compactor.has_shortened()
+    }
+
+    /// Performs a step of defragmentation: frees compacted revisions if there are any, and otherwise
+    /// calls [`State::relocate_keys`]. Returns the argument of the next step.
+    pub fn relocate_keys(&mut self, after: Option<Bytes>) -> Option<Bytes> {
+        if !self.state.has_revisions_to_free() {
+            return self.state.relocate_keys(after.as_deref());
+        }
+        self.state.free_compacted(FREE_PER_TICK);
+        Some(after.unwrap_or_default()) // no key is empty
     }
 
     /// Handles one input.
@@ -397,6 +412,7 @@ impl StoreEngine {
             // Compacted revisions count as history until they are freed. The size limit must ignore
             // them, or it would keep compacting further.
             bytes: if self.state.has_revisions_to_free() { 0 } else { self.state.history_bytes() },
+            live_bytes: self.state.size_bytes() - self.state.history_bytes(),
         };
         if let Some(revision) = self.compactor.tick(size, is_leader) {
             effects.push(StoreEffect::Propose(Command::Compact { revision }));

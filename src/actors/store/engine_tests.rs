@@ -48,9 +48,9 @@ fn history_over_its_limit_is_compacted_once() {
         tick(&mut engine);
     }
     let kept = engine.state().revision.0 - engine.state().compacted.0;
-    let expected = u128::from(WRITES) * u128::from(LIMIT) * 3 / 4 / u128::from(bytes);
+    let expected = u128::from(WRITES) * u128::from(LIMIT) * 7 / 8 / u128::from(bytes);
     assert!(!engine.state().has_revisions_to_free());
-    assert_eq!(u128::from(kept), expected, "three quarters of the limit");
+    assert_eq!(u128::from(kept), expected, "seven eighths of the limit");
 }
 
 #[test]

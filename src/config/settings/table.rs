@@ -110,7 +110,7 @@ pub const SETTINGS: &[Setting] = &[
         "Time without a leader before a member starts an election, in milliseconds. At least 5 times heartbeat-interval, and at most 50000.").cluster_wide(),
     setting(Section::Member, "initial-election-tick-advance", Kind::Bool, "true",
         "Skip most of the first election timeout at startup.")
-        .ignored("a sole member becomes the leader immediately, and others wait a full election timeout"),
+        .ignored("a sole member becomes the leader immediately, and a cluster elects one as soon as all voters are running"),
     setting(Section::Member, "pre-vote", Kind::Bool, "true",
         "Enable Raft's pre-vote phase, which keeps a member that was partitioned from disrupting the cluster when it rejoins.").cluster_wide(),
 
@@ -126,7 +126,7 @@ pub const SETTINGS: &[Setting] = &[
         "Take a snapshot when the log written since the last one exceeds both this percentage of that snapshot's size and snapshot-wal-bytes-min.").not_in_etcd(),
     setting(Section::Storage, "snapshot-wal-bytes-min", NUMBER, "67108864",
         "Minimum log size, in bytes, that triggers a snapshot by size.").not_in_etcd(),
-    setting(Section::Storage, "max-snapshots", NUMBER, "3",
+    setting(Section::Storage, "max-snapshots", NUMBER, "2",
         "Number of snapshots retained on disk; 0 retains all. If the newest one is corrupt, the previous one is used. etcd's default is 5."),
     setting(Section::Storage, "wal-segment-bytes", Kind::Count(1_048_576, 4_294_967_296), "67108864",
         "Size of a preallocated log segment, in bytes.").not_in_etcd(),
@@ -136,11 +136,11 @@ pub const SETTINGS: &[Setting] = &[
         "Clear the NOSPACE alarm once usage falls below 90% of the quota. If false, the alarm stays until `etcdctl alarm disarm`.").not_in_etcd(),
     setting(Section::Storage, "auto-compaction-mode", Kind::Text, "revision",
         "How to interpret auto-compaction-retention: revision (a number of revisions) or periodic (a duration). If only the retention is set, the mode is periodic, as in etcd.").cluster_wide(),
-    setting(Section::Storage, "auto-compaction-retention", Kind::Text, "100000",
-        "How much history to retain: a number of revisions, or a duration (5m, 1h30m; a bare number means hours). 0 disables automatic compaction. If only the periodic mode is set, the retention is 0, as in etcd.")
+    setting(Section::Storage, "auto-compaction-retention", Kind::Text, "",
+        "How much history to retain: a number of revisions, or a duration (5m, 1h30m; a bare number means hours). 0 disables automatic compaction. By default, both 100000 revisions and 10 minutes are retained. If only the periodic mode is set, the retention is 0, as in etcd.")
         .aliases(&["experimental-auto-compaction-retention"]).cluster_wide(),
-    setting(Section::Storage, "history-bytes-max", NUMBER, "268435456",
-        "Maximum size of old values, in bytes. Beyond it, history is compacted regardless of the retention.").not_in_etcd().cluster_wide(),
+    setting(Section::Storage, "history-bytes-max", Kind::Signed, "-1",
+        "Maximum size of old values, in bytes. Beyond it, history is compacted regardless of the retention. 0 sets no limit. -1 selects half the quota, or no limit if auto-compaction-retention is set.").not_in_etcd().cluster_wide(),
 
     setting(Section::Storage, "backup-to", Kind::Text, "",
         "Destination to which the leader backs up continuously: a directory, or s3://BUCKET/PREFIX with the standard AWS_* environment variables. Empty disables continuous backup.").not_in_etcd().cluster_wide(),
@@ -198,11 +198,11 @@ pub const SETTINGS: &[Setting] = &[
     setting(Section::Clients, "max-requests-reads", CAPACITY, "16384",
         "Maximum linearizable reads in flight; additional ones are rejected.").not_in_etcd(),
     setting(Section::Clients, "max-requests-large", CAPACITY, "64",
-        "Maximum large reads (of many keys) in flight; additional ones are rejected.").not_in_etcd(),
+        "Maximum large reads (of many keys) that run at once; additional ones wait. No more than one per core is used.").not_in_etcd(),
     setting(Section::Clients, "max-requests-held", CAPACITY, "100000",
         "Maximum open long polls and streams; additional ones are rejected. Keep-alive streams have a separate limit of the same size.").not_in_etcd(),
-    setting(Section::Clients, "max-response-bytes", Kind::Count(1_048_576, u64::MAX), "536870912",
-        "Maximum total size, in bytes, of large responses that clients have not read yet; additional ones are rejected.").not_in_etcd(),
+    setting(Section::Clients, "max-response-bytes", Kind::Count(1_048_576, u64::MAX), "134217728",
+        "Maximum memory, in bytes, for responses that clients have not read yet. Beyond it, reads wait.").not_in_etcd(),
     setting(Section::Clients, "max-watches-per-connection", CAPACITY, "100000",
         "Maximum v3 watches per client connection.").not_in_etcd(),
     setting(Section::Clients, "cors", Kind::Origins, "*",
@@ -266,6 +266,8 @@ pub const SETTINGS: &[Setting] = &[
         "Queue capacity for batches received from peers. When it is full, batches are dropped and the peer resends them.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-watch", CAPACITY, "128",
         "Queue capacity for the events of one watch. A watch that overflows it catches up from history.").not_in_etcd(),
+    setting(Section::Mailbox, "mailbox-large-reads", CAPACITY, "16384",
+        "Queue capacity for large reads waiting for their turn. When it is full, reads of the client with the most are rejected.").not_in_etcd(),
     setting(Section::Mailbox, "mailbox-dns", CAPACITY, "1024",
         "Queue capacity for DNS queries. When it is full, queries are answered with SERVFAIL.").not_in_etcd(),
 

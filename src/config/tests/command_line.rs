@@ -372,7 +372,9 @@ fn settings_without_effect_are_accepted_and_reported() {
             "option --v has no",
         ]
     );
-    let (line, code) = rejected(&["--feature-gates=InitialCorruptCheck=true,Nonsense=true"], &[]);
+    let notices = loaded(&["--feature-gates=InitialCorruptCheck=true,Later=true"], &[]).notices;
+    assert!(notices.iter().any(|notice| notice.contains(r#"unknown gate "Later""#)), "{notices:?}");
+    let (line, code) = rejected(&["--feature-gates=InitialCorruptCheck"], &[]);
     assert!(line.contains("expected Name=true or Name=false"), "{line}");
     assert_eq!(code, 1);
 }
@@ -381,8 +383,8 @@ fn settings_without_effect_are_accepted_and_reported() {
 fn auto_compaction_settings_mean_what_they_mean_in_etcd() {
     let hours = |h: u64| AutoCompaction::Period(Duration::from_secs(3600 * h));
     for (args, expected) in [
-        (&[][..], AutoCompaction::Revisions(100_000)),
-        (&["--auto-compaction-mode=Revision"], AutoCompaction::Revisions(100_000)),
+        (&[][..], AutoCompaction::Default),
+        (&["--auto-compaction-mode=Revision"], AutoCompaction::Default),
         (
             &["--auto-compaction-mode=revision", "--auto-compaction-retention=10"],
             AutoCompaction::Revisions(10),
@@ -562,4 +564,22 @@ fn a_proxy_has_timeouts_and_needs_no_advertised_urls() {
         assert_eq!(parsed.proxy, expected);
     }
     assert!(rejected(&["--proxy=off", listen], &[]).0.contains("--advertise-client-urls"));
+}
+
+#[test]
+fn an_explicit_retention_wins_over_the_default_history_limit() {
+    for (args, bytes_max, quota) in [
+        (&[][..], 1 << 30, Some(2 << 30)),
+        (&["--quota-backend-bytes=104857600"], 50 << 20, Some(100 << 20)),
+        (&["--quota-backend-bytes=-1"], 1 << 30, None),
+        (&["--auto-compaction-retention=1h"], 0, None),
+        (&["--auto-compaction-retention=1h", "--history-bytes-max=7"], 7, None),
+    ] {
+        let config = config(args);
+        assert_eq!(
+            (config.history_bytes_max, config.history_quota()),
+            (bytes_max, quota),
+            "{args:?}"
+        );
+    }
 }

@@ -22,9 +22,9 @@ fn defaults_are_those_of_etcd_except_for_the_documented_ones() {
     assert!(config.http_workers >= 1);
     assert_eq!(config.cors, ["*"]);
     // Different from etcd:
-    assert_eq!(config.max_snapshots, 3);
+    assert_eq!(config.max_snapshots, 2);
     assert!(config.enable_v2);
-    assert_eq!(config.auto_compaction, AutoCompaction::Revisions(100_000));
+    assert_eq!(config.auto_compaction, AutoCompaction::Default);
     assert_eq!(config.mailbox.raft_node, 4096);
     assert_eq!(verify_bootstrap(&config), Ok(()));
 }

@@ -7,10 +7,10 @@ use bytes::{Buf as _, BufMut as _, Bytes};
 use crate::http::{
     chunked::{Chunks, EncodedResponse},
     v3::{
-        codec::{Codec, Encode},
+        codec::{Codec, Encode, Piece},
         error::{Code, RpcError},
         long_response::LongResponse,
-        pb::etcdserverpb::response_op::Response,
+        pb::etcdserverpb::{WatchResponse, response_op::Response},
     },
 };
 
@@ -46,6 +46,33 @@ impl Codec for Json {
         }
         if let Json::Lines = self {
             out.extend_from_slice(b"}\n");
+        }
+        Bytes::from(out)
+    }
+
+    /// Only the first piece has a length other than 0.
+    fn encode_piece(&self, response: &WatchResponse, piece: Piece) -> Bytes {
+        /// The events are the last field of a line.
+        const END: &[u8] = b"]}}\n";
+        let mut out = Vec::new();
+        if piece.is_first {
+            out.put_u64(piece.response_len as u64);
+            let Ok((_, line)) = split_len(Json::Lines.encode(response)) else {
+                return Bytes::new();
+            };
+            out.extend_from_slice(
+                line.strip_suffix(END).expect("a line that ends with its events"),
+            );
+        } else {
+            out.put_u64(0);
+            for event in &response.events {
+                out.push(b',');
+                serde_json::to_writer(&mut out, event)
+                    .expect("an event has only texts and numbers");
+            }
+        }
+        if piece.is_last {
+            out.extend_from_slice(END);
         }
         Bytes::from(out)
     }

@@ -133,7 +133,7 @@ impl JsonLines {
         };
         match line {
             Some(Ok((len, line))) => {
-                self.metrics.sent(1, len);
+                self.metrics.sent(usize::from(line.ends_with(b"\n")), len);
                 Some(line)
             }
             Some(Err(error)) => {

@@ -8,7 +8,6 @@ use std::{
     pin::{Pin, pin},
     rc::Rc,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use actix_http::{
@@ -32,6 +31,7 @@ use super::{
 };
 use crate::{
     clock::wall_clock,
+    http::stall::StallTimer,
     http::{
         cors::HasCertificate,
         path::escape,
@@ -53,7 +53,7 @@ pub async fn handle(
     mut respond: SendResponse<TrackedBytes>,
 ) {
     let (head, body) = request.into_parts();
-    let is_head = head.method == Method::HEAD;
+    let (is_head, stall_timer) = (head.method == Method::HEAD, context.stall_timer(from.address));
     let response = match to_http1_request(&head, body, from) {
         None => response::error_text(actix_http::StatusCode::BAD_REQUEST, "400 Bad Request\n"),
         Some(request) => {
@@ -71,8 +71,8 @@ pub async fn handle(
             }
         }
     };
-    let stalled_timeout = context.api.settings.stalled_timeout;
-    _ = send(response, is_head, stalled_timeout, &mut respond).await; // fails only if the client is gone
+
+    _ = send(response, is_head, stall_timer, &mut respond).await; // fails only if the client is gone
 }
 
 /// Converts the request for the HTTP/1.1 handlers. Returns `None` if it has no target.
@@ -133,7 +133,7 @@ impl Stream for Body {
 async fn send(
     response: ApiResponse,
     is_head: bool,
-    stalled_timeout: Duration,
+    mut stall_timer: StallTimer,
     respond: &mut SendResponse<TrackedBytes>,
 ) -> Result<(), ClientGone> {
     let (response, body) = response.into_parts();
@@ -153,7 +153,7 @@ async fn send(
         });
         match chunk.await? {
             Some(Ok(bytes)) => {
-                send_all(&mut stream, bytes, stalled_timeout, |_| Poll::<ClientGone>::Pending)
+                send_all(&mut stream, bytes, &mut stall_timer, |_| Poll::<ClientGone>::Pending)
                     .await?;
             }
             Some(Err(_)) => {

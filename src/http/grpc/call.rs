@@ -43,8 +43,8 @@ pub fn start(
     respond: SendResponse<TrackedBytes>,
 ) {
     let (head, body) = request.into_parts();
-    let stalled_timeout = context.api.settings.stalled_timeout;
-    let mut responder = GrpcResponder::new(respond, stalled_timeout, client_version.is_before_3_6);
+    let stall_timer = context.stall_timer(from.address);
+    let mut responder = GrpcResponder::new(respond, stall_timer, client_version.is_before_3_6);
     // Send errors are ignored here and below: they mean that the client has gone away.
     let admitted = check_origin(&context.cors, &head, from);
     let metadata = match admitted.and_then(|()| Metadata::read(&head, from)) {

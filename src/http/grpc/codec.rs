@@ -7,10 +7,10 @@ use super::framing::HEAD_BYTES;
 use crate::http::{
     chunked::{Chunks, EncodedResponse},
     v3::{
-        codec::{Codec, Encode, FrameHead},
+        codec::{Codec, Encode, FrameHead, Piece},
         error::{Code, RpcError},
         long_response::LongResponse,
-        pb::etcdserverpb::response_op::Response,
+        pb::etcdserverpb::{WatchResponse, response_op::Response},
     },
 };
 
@@ -47,6 +47,20 @@ impl Codec for Proto {
         let mut head = BytesMut::new();
         put_head(&mut head, len);
         Chunks::new(LongResponse::protobuf(head.into(), response), HEAD_BYTES + len).into()
+    }
+
+    fn encode_piece(&self, response: &WatchResponse, piece: Piece) -> Bytes {
+        if piece.response_len > SENT_BYTES_MAX {
+            return Bytes::new();
+        }
+        let mut out = BytesMut::with_capacity(HEAD_BYTES + response.protobuf_len());
+        if piece.is_first {
+            put_head(&mut out, piece.response_len);
+            response.write_protobuf(&mut out);
+        } else {
+            response.events.iter().for_each(|event| event.put_field(&mut out));
+        }
+        out.freeze()
     }
 
     fn frame_head(&self) -> Option<FrameHead> {

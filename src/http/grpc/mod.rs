@@ -15,11 +15,11 @@
 //!
 //! The RPCs are implemented in [`crate::http::v3`]; this module uses only its method table.
 
-use std::{pin::Pin, sync::Arc, time::Duration};
+use std::{pin::Pin, sync::Arc};
 
 use actix_http::Request;
 
-use crate::{audit_log::AuditLog, service::ApiContext};
+use crate::{audit_log::AuditLog, http::stall::StallTimer, service::ApiContext};
 
 use super::{api_set::ApiSet, cors::Cors, response::ApiResponse, v3::Services};
 
@@ -84,10 +84,9 @@ impl GrpcContext {
         self.api.audit.as_ref()
     }
 
-    /// How long a client may stall reading a large response before it is disconnected. Zero
-    /// disables the timeout.
-    pub fn stalled_timeout(&self) -> Duration {
-        self.api.settings.stalled_timeout
+    /// Returns a timer for a response that `client` stops reading.
+    pub fn stall_timer(&self, client: Option<std::net::SocketAddr>) -> StallTimer {
+        StallTimer::new(self.api.settings.stalled_timeout, client)
     }
 
     /// Maximum request body size for the HTTP/1.1 handlers. JSON encodes message bytes as base64,

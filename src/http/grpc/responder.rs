@@ -2,17 +2,14 @@
 //! without messages carries its status in the headers.
 
 use std::{
-    future::{Future as _, poll_fn},
-    pin::Pin,
+    future::poll_fn,
     sync::Arc,
     task::{Context, Poll},
-    time::Duration,
 };
 
 use bytes::{Buf as _, Bytes};
 use h2::{Reason, SendStream, server::SendResponse};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
-use tokio::time::{Instant, Sleep, sleep};
 
 use super::{
     framing::HEAD_BYTES,
@@ -21,7 +18,10 @@ use super::{
     zero_copy::TrackedBytes,
 };
 use crate::{
-    http::v3::error::{Code, NOT_SUPPORTED_FOR_LEARNER, RpcError},
+    http::{
+        stall::StallTimer,
+        v3::error::{Code, NOT_SUPPORTED_FOR_LEARNER, RpcError},
+    },
     service::{
         limits::SHORT_BYTES,
         rpc_metrics::{CallMetricsGuard, GrpcMetrics},
@@ -54,27 +54,20 @@ impl From<h2::Error> for ClientGone {
 pub struct GrpcResponder {
     respond: SendResponse<TrackedBytes>,
     stream: Option<SendStream<TrackedBytes>>,
-    stalled_timeout: Duration,
+    stall_timer: StallTimer,
     metrics: Option<CallMetricsGuard>,
     /// Whether the client was built for etcd 3.5 or older.
     is_client_before_3_6: bool,
 }
 
 impl GrpcResponder {
-    /// Prepares a response. A client that stalls on a large message for `stalled_timeout` is
-    /// disconnected; zero disables the timeout. The client's version affects one error code.
+    /// Prepares a response. The client's version affects one error code.
     pub fn new(
         respond: SendResponse<TrackedBytes>,
-        stalled_timeout: Duration,
+        stall_timer: StallTimer,
         is_client_before_3_6: bool,
     ) -> GrpcResponder {
-        GrpcResponder {
-            respond,
-            stream: None,
-            stalled_timeout,
-            metrics: None,
-            is_client_before_3_6,
-        }
+        GrpcResponder { respond, stream: None, stall_timer, metrics: None, is_client_before_3_6 }
     }
 
     /// Returns the status code for an error. When a learner rejects a request, clients built for
@@ -114,8 +107,9 @@ impl GrpcResponder {
         interrupted: impl FnMut(&mut Context<'_>) -> Poll<E>,
     ) -> Result<(), E> {
         self.count_sent(&frames, messages);
-        let stalled_timeout = self.stalled_timeout;
-        send_all(self.stream()?, frames, stalled_timeout, interrupted).await
+        self.stream()?;
+        let stream = self.stream.as_mut().ok_or(ClientGone)?;
+        send_all(stream, frames, &mut self.stall_timer, interrupted).await
     }
 
     /// Sends `messages` framed messages if they are small and flow control permits it immediately.
@@ -190,21 +184,18 @@ impl GrpcResponder {
     }
 }
 
-/// Sends bytes as flow control allows, polling `interrupted` while blocked. If there are more than
-/// `SHORT_BYTES` to send and the client stalls for `stalled_timeout`, the stream is reset to free
-/// memory for other requests.
+/// Sends bytes as flow control allows, polling `interrupted` while blocked. If the client stalls for
+/// too long, the stream is reset.
 pub async fn send_all<E: From<ClientGone>>(
     stream: &mut SendStream<TrackedBytes>,
     mut bytes: Bytes,
-    stalled_timeout: Duration,
+    stall_timer: &mut StallTimer,
     mut interrupted: impl FnMut(&mut Context<'_>) -> Poll<E>,
 ) -> Result<(), E> {
     if try_send_short(stream, &bytes)? {
         return Ok(());
     }
-    let is_long = bytes.len() > SHORT_BYTES && !stalled_timeout.is_zero();
-    // Started when flow control first blocks, and restarted after each chunk.
-    let mut stall_timer: Option<Pin<Box<Sleep>>> = None;
+    let is_long = bytes.len() > SHORT_BYTES;
     while bytes.has_remaining() {
         stream.reserve_capacity(bytes.len().min(CHUNK_BYTES));
         let capacity = poll_fn(|cx| {
@@ -215,23 +206,18 @@ pub async fn send_all<E: From<ClientGone>>(
                 0 => match stream.poll_capacity(cx) {
                     Poll::Ready(Some(Ok(capacity))) => Poll::Ready(Ok(capacity)),
                     Poll::Ready(_) => Poll::Ready(Err(ClientGone.into())),
-                    Poll::Pending if is_long => {
-                        let stall_timer =
-                            stall_timer.get_or_insert_with(|| Box::pin(sleep(stalled_timeout)));
-                        stall_timer.as_mut().poll(cx).map(|()| {
-                            stream.send_reset(Reason::CANCEL);
-                            Err(ClientGone.into())
-                        })
-                    }
-                    Poll::Pending => Poll::Pending,
+                    Poll::Pending => stall_timer.poll(is_long, cx).map(|()| {
+                        // After CANCEL, etcd's client would end its watches for good. After
+                        // REFUSED_STREAM, gRPC might repeat a write.
+                        stream.send_reset(Reason::INTERNAL_ERROR);
+                        Err(ClientGone.into())
+                    }),
                 },
                 capacity => Poll::Ready(Ok(capacity)),
             }
         })
         .await?;
-        if let Some(stall_timer) = &mut stall_timer {
-            stall_timer.as_mut().reset(Instant::now() + stalled_timeout);
-        }
+        stall_timer.reset();
         let chunk = bytes.split_to(capacity.min(bytes.len()));
         stream.send_data(chunk.into(), false).map_err(|_| E::from(ClientGone))?;
     }

@@ -53,7 +53,7 @@ pub struct Change {
     /// The revision.
     pub record: Arc<RevisionRecord>,
     /// The response body in each format of values. Set by the first poll that sends it.
-    pub bodies: [OnceCell<Result<Bytes, RpcError>>; 2],
+    pub bodies: [OnceCell<Bytes>; 2],
 }
 
 impl Change {
@@ -136,7 +136,7 @@ impl<'a> KeyWatch<'a> {
             // As in a watch, the compacted revision itself is still available.
             let compacted = match state.compacted_record() {
                 _ if self.after >= state.compacted => None,
-                Some(record) if record.revision == self.after.next() => Some(record),
+                Some(record) if self.after.next() >= state.oldest_watchable() => Some(record),
                 _ => return Err(COMPACTED),
             };
             let later = state.history_from(self.after.max(state.compacted).next());

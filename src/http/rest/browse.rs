@@ -80,7 +80,7 @@ impl RestRequest {
             }
             body.push(b'}');
         }
-        let mut response = self.finish(body, &header, page.next_after, "folders")?;
+        let mut response = self.finish(body, &header, page.next_after, "folders");
         if let Ok(Some(user)) = self.api.user_of(&self.caller) {
             response::set_header(&mut response, &USER, percent_encoded(user.as_bytes()).into());
         }
@@ -117,7 +117,7 @@ impl RestRequest {
             push_key_value(&mut body, &KeyValue::Stored(record).fields(), None);
             body.push(b'}');
         }
-        self.finish(body, &header, page.next_after, &query)
+        Ok(self.finish(body, &header, page.next_after, &query))
     }
 
     fn begin(header: &ResponseHeader) -> Vec<u8> {
@@ -134,7 +134,7 @@ impl RestRequest {
         header: &ResponseHeader,
         next_after: Option<Bytes>,
         query: &str,
-    ) -> Result<ApiResponse, RestError> {
+    ) -> ApiResponse {
         body.push(b']');
         if let Some(after) = next_after {
             let (key, after) = (percent_encoded(&self.key), percent_encoded(&after));
@@ -146,8 +146,8 @@ impl RestRequest {
             body.push(b'"');
         }
         body.extend_from_slice(b"}\n");
-        let mut response = response::json(StatusCode::OK, self.track_response(body)?);
+        let mut response = response::json(StatusCode::OK, self.track_response(body));
         set_revision_header(&mut response, Some(header));
-        Ok(response)
+        response
     }
 }

@@ -65,7 +65,7 @@ impl RestRequest {
         if list && since.is_some() {
             return Err(RestError::bad("parameters list and since cannot be combined"));
         }
-        let compacted = self.api.published.state.load().compacted.0 as i64;
+        let compacted = self.api.published.state.load().oldest_watchable().0 as i64;
         let is_compacted = since.is_some_and(|since| since.saturating_add(1) < compacted);
         if is_compacted && last_event_revision.is_none() {
             return Err(COMPACTED.into());
@@ -236,7 +236,7 @@ impl SseEncoder {
             let revision = revision_of(event);
             text.extend_from_slice(format!("event: {}\n", name_of(event)).as_bytes());
             let next = response.events.get(at + 1);
-            if !self.list && next.is_none_or(|next| revision_of(next) != revision) {
+            if !self.list && next.map_or(!response.fragment, |next| revision_of(next) != revision) {
                 text.extend_from_slice(format!("id: {revision}\n").as_bytes());
             }
             text.extend_from_slice(b"data: {");

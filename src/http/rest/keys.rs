@@ -65,7 +65,8 @@ impl RestRequest {
         let mut response = if self.conditions.is_not_modified(current.mod_revision) {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
-            let value = self.api.limits.track_response(Bytes::copy_from_slice(current.value))?;
+            self.api.limits.responses().wait_for_room(current.value.len()).await;
+            let value = self.track_response(current.value.to_vec());
             response::whole(StatusCode::OK, "application/octet-stream", value)
         };
         set_key_headers(&mut response, &current);

@@ -49,13 +49,14 @@ impl RestRequest {
             keys_only: self.params.keys_only,
             ..RangeRequest::default()
         };
-        let result = self.services.range(&self.caller, request).await?;
-        let range = &result.message;
+        let range = self.services.range(&self.caller, request).await?.message;
         let now = range.header.as_ref().map_or(0, |header| header.revision);
         let revision = if self.params.rev > 0 { self.params.rev } else { now };
 
         let ttls = self.remaining_ttls(range.kvs.iter().map(|key| key.fields().lease)).await?;
 
+        let len = range.kvs.iter().map(prost::Message::encoded_len).sum();
+        self.api.limits.responses().wait_for_room(len).await;
         let mut body = br#"{"revision":"#.to_vec();
         json::push_i64(&mut body, revision);
         body.extend_from_slice(br#","keys":["#);
@@ -84,7 +85,7 @@ impl RestRequest {
             body.push(b'"');
         }
         body.extend_from_slice(b"}\n");
-        let mut response = response::json(StatusCode::OK, self.track_response(body)?);
+        let mut response = response::json(StatusCode::OK, self.track_response(body));
         set_revision_header(&mut response, range.header.as_ref());
         Ok(response)
     }

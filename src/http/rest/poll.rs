@@ -88,9 +88,9 @@ impl RestRequest {
         };
         let values = self.params.values;
         let body = change.bodies[values as usize].get_or_init(|| {
-            Ok(api.limits.track_response(events_json(&change.record, &keys, values))?)
+            api.limits.responses().track_response(events_json(&change.record, &keys, values))
         });
-        let mut response = response::json(StatusCode::OK, body.clone()?);
+        let mut response = response::json(StatusCode::OK, body.clone());
         response::set_number(&mut response, &REVISION, change.record.revision.0);
         long_poll::forbid_caching(&mut response);
         Ok(response)

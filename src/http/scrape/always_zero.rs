@@ -9,11 +9,10 @@ const COUNTER: &str = "counter";
 
 const NO_PAGES: &str =
     "Always empty: there is no page file to rebalance, and a commit writes only to the WAL.";
-const NO_FRAGMENTS: &str = "Always 0: freed memory is reused, so no defragmentation is needed.";
 const NO_PROXY: &str = "Always 0: a member is not a gRPC proxy.";
 
 /// Name, type and help text of each metric.
-const METRICS: [(&str, &str, &str); 13] = [
+const METRICS: [(&str, &str, &str); 11] = [
     ("etcd_debugging_disk_backend_commit_rebalance_duration_seconds", HISTOGRAM, NO_PAGES),
     ("etcd_debugging_disk_backend_commit_spill_duration_seconds", HISTOGRAM, NO_PAGES),
     ("etcd_debugging_disk_backend_commit_write_duration_seconds", HISTOGRAM, NO_PAGES),
@@ -32,8 +31,6 @@ const METRICS: [(&str, &str, &str); 13] = [
         HISTOGRAM,
         "Always empty: a snapshot is encoded while it is written, not before.",
     ),
-    ("etcd_disk_backend_defrag_duration_seconds", HISTOGRAM, NO_FRAGMENTS),
-    ("etcd_disk_defrag_inflight", GAUGE, NO_FRAGMENTS),
     ("etcd_grpc_proxy_cache_hits_total", GAUGE, NO_PROXY),
     ("etcd_grpc_proxy_cache_keys_total", GAUGE, NO_PROXY),
     ("etcd_grpc_proxy_cache_misses_total", GAUGE, NO_PROXY),

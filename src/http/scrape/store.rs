@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use super::text::PrometheusText;
-use crate::service::{ApiContext, limits::RequestClass};
+use crate::service::ApiContext;
 
 /// Writes the metrics from the published state and the v2 statistics.
 pub fn write(page: &mut PrometheusText, api: &ApiContext) {
@@ -35,7 +35,7 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
     page.gauge(
         "etcd_mvcc_db_open_read_transactions",
         "Large reads in flight.",
-        api.limits.class(RequestClass::Large).used() as u64,
+        api.limits.large_reads.running() as u64,
     );
     page.gauge(
         "etcd_debugging_auth_revision",

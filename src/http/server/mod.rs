@@ -450,7 +450,7 @@ where
         }
         Ok(Ok((Protocol::Http1, _))) if !grpc.has_http() => {} // closed without a response, as in etcd
         Ok(Ok((Protocol::Http1, io))) => {
-            let io = ClientStream::new(io, grpc.stalled_timeout(), grpc.body_bytes_max());
+            let io = ClientStream::new(io, grpc.stall_timer(peer), grpc.body_bytes_max());
             _ = http.call((io, peer)).await;
         }
         Ok(Err(_)) | Err(_) => {} // nothing was sent

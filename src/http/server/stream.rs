@@ -21,9 +21,12 @@ use tokio::{
     time::{Sleep, sleep},
 };
 
-use crate::http::server::{
-    connection::ConnectionState,
-    framing::{RequestRewriter, Step},
+use crate::http::{
+    server::{
+        connection::ConnectionState,
+        framing::{RequestRewriter, Step},
+    },
+    stall::StallTimer,
 };
 
 /// Maximum read-ahead while a request waits for earlier responses.
@@ -59,15 +62,13 @@ pub struct ClientStream<S> {
     reset_delay: Option<Pin<Box<Sleep>>>,
     /// Whether the client's remaining input is ignored.
     is_rest_ignored: bool,
-    /// How long the client may stall reading a response. Zero disables the timeout.
-    stalled_timeout: Duration,
     /// Runs while the client is not reading.
-    stall_timer: Option<Pin<Box<Sleep>>>,
+    stall_timer: StallTimer,
 }
 
 impl<S> ClientStream<S> {
     /// Wraps a new connection. `body_bytes_max` is the maximum body size that any handler reads.
-    pub fn new(io: S, stalled_timeout: Duration, body_bytes_max: usize) -> ClientStream<S> {
+    pub fn new(io: S, stall_timer: StallTimer, body_bytes_max: usize) -> ClientStream<S> {
         ClientStream {
             io,
             rewriter: RequestRewriter::new(body_bytes_max),
@@ -80,8 +81,7 @@ impl<S> ClientStream<S> {
             unwanted_timer: None,
             reset_delay: None,
             is_rest_ignored: false,
-            stalled_timeout,
-            stall_timer: None,
+            stall_timer,
         }
     }
 
@@ -90,22 +90,17 @@ impl<S> ClientStream<S> {
         &self.state
     }
 
-    /// Returns the result of a write, or an error if it has been pending for `stalled_timeout`.
+    /// Returns the result of a write, or an error if it has been pending for too long.
     fn check_stalled(
         &mut self,
         written: Poll<io::Result<usize>>,
         cx: &mut Context<'_>,
     ) -> Poll<io::Result<usize>> {
         if written.is_ready() {
-            self.stall_timer = None;
+            self.stall_timer.reset();
             return written;
         }
-        if self.stalled_timeout.is_zero() {
-            return written;
-        }
-        let stalled_timeout = self.stalled_timeout;
-        let stall_timer = self.stall_timer.get_or_insert_with(|| Box::pin(sleep(stalled_timeout)));
-        ready!(stall_timer.as_mut().poll(cx));
+        ready!(self.stall_timer.poll(true, cx));
         Poll::Ready(Err(io::ErrorKind::TimedOut.into()))
     }
 
@@ -338,7 +333,7 @@ mod tests {
         client.write_all(&PUT.repeat(2)).await.unwrap();
         client.write_all(b"PUT / HT").await.unwrap(); // incomplete, so it is ignored
         drop(client);
-        let mut stream = ClientStream::new(Abrupt(server), Duration::ZERO, 100);
+        let mut stream = ClientStream::new(Abrupt(server), StallTimer::default(), 100);
         let state = Rc::clone(stream.state());
         let mut read = Vec::new();
         for answered in 0..2 {

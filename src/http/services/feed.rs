@@ -30,7 +30,7 @@ use crate::{
         },
         v3::error::{RpcError, STOPPED, TOO_MANY_REQUESTS},
     },
-    service::{ApiContext, limits::RequestClass},
+    service::ApiContext,
     storage::mvcc::auth::KeySpan,
     types::Revision,
 };
@@ -60,7 +60,7 @@ pub struct View {
     pub changed_at: Revision,
     /// The entity tag, without quotes.
     pub etag: Rc<str>,
-    /// The body, unless it has been discarded or would exceed `--max-response-bytes`.
+    /// The body, unless it has been discarded.
     pub body: Option<Bytes>,
 }
 
@@ -90,13 +90,8 @@ impl Feed {
         })
     }
 
-    /// Returns the result for the published state or a later one. `class` limits the work on the
-    /// blocking pool, unless the caller already counts as a held request.
-    pub async fn view(
-        &self,
-        needs_body: bool,
-        class: Option<RequestClass>,
-    ) -> Result<View, RpcError> {
+    /// Returns the result for the published state or a later one.
+    pub async fn view(&self, needs_body: bool) -> Result<View, RpcError> {
         let api = &self.api;
         let catalog = api.catalog.current(api.published.state.load_full()).await.ok_or(STOPPED)?;
         let (revision, changed_at) = (catalog.revision(), catalog.changed_at());
@@ -112,12 +107,13 @@ impl Feed {
         let (key, readable) = (Arc::clone(&self.key), Arc::clone(&self.readable));
         let encode = move || render(&catalog, &readable, &key.1);
         let rendered = if is_large {
-            let _permit = class.map(|class| api.limits.acquire(class)).transpose()?;
+            api.limits.responses().wait_for_room(usize::MAX).await;
+
             run_blocking(encode).await.ok_or(STOPPED)?
         } else {
             encode()
         };
-        let body = api.limits.track_response(rendered.body.into()).ok();
+        let body = Some(api.limits.responses().track_response(rendered.body.into()));
         Ok(latest.insert(View { revision, changed_at, etag: rendered.etag.into(), body }).clone())
     }
 
@@ -157,7 +153,7 @@ impl Feed {
                 Err(error) if error == TOO_MANY_REQUESTS => sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error),
             }
-            let view = self.view(false, None).await?;
+            let view = self.view(false).await?;
             if *view.etag != *etag {
                 return Ok(view);
             }

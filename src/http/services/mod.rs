@@ -30,7 +30,7 @@ use super::{
     },
 };
 use crate::{
-    service::{ApiContext, caller::RequestContext, limits::RequestClass},
+    service::{ApiContext, caller::RequestContext},
     storage::{
         catalog::is_in_spans,
         mvcc::{State, auth::KeySpan},
@@ -106,7 +106,7 @@ impl ServicesRequest {
 
         let mut auth_changes = api.published.auth_stamp.subscribe();
         let mut feed = self.feed()?;
-        let mut view = feed.view(false, Some(self.offload_class())).await?;
+        let mut view = feed.view(false).await?;
         let is_required = |tag: &String| tag == "*" || (!self.is_etag_weak() && *tag == *view.etag);
         if !query.required_etags.is_empty() && !query.required_etags.iter().any(is_required) {
             let text = "the result does not match If-Match\n";
@@ -139,7 +139,7 @@ impl ServicesRequest {
                 Some(next) if Rc::ptr_eq(&feed, &permitted) && next.revision > view.revision => {
                     next
                 }
-                _ => permitted.view(false, None).await?,
+                _ => permitted.view(false).await?,
             };
             feed = permitted;
             let has_changed = view.etag != first_etag;
@@ -162,12 +162,6 @@ impl ServicesRequest {
         Ok(Feed::of(&self.api, &self.query.selection, readable))
     }
 
-    /// Returns the class that limits this request's work on the blocking pool. One change wakes the
-    /// long polls of many selections, which could exceed the much lower limit on large reads.
-    fn offload_class(&self) -> RequestClass {
-        if self.query.waits { RequestClass::Held } else { RequestClass::Large }
-    }
-
     /// Whether the keys or the drains may have changed between revision `since` and the view.
     async fn has_changed_since(
         &self,
@@ -186,7 +180,7 @@ impl ServicesRequest {
         let drains = [self.api.catalog.latest().span(Some(DRAINS_NAME))];
         let is_relevant =
             move |key: &[u8]| is_in_spans(&readable, key) || is_in_spans(&drains, key);
-        let _permit = self.api.limits.acquire(self.offload_class())?;
+
         run_blocking(move || has_changes(&state, since, is_relevant)).await.ok_or(STOPPED)
     }
 
@@ -205,7 +199,7 @@ impl ServicesRequest {
             return Ok(self.with_headers(response::empty(StatusCode::NOT_MODIFIED), &view));
         }
         if view.body.is_none() {
-            view = feed.view(true, Some(self.offload_class())).await?;
+            view = feed.view(true).await?;
         }
         let shared = view.body.take().ok_or(TOO_MANY_REQUESTS)?;
         let start = (self.query.selection.format == Format::Json)

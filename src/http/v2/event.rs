@@ -41,6 +41,14 @@ struct Listing {
 }
 
 impl StepEncoder for Listing {
+    fn held_bytes(&self) -> usize {
+        fn bytes_of(node: &V2Node) -> usize {
+            size_of::<V2Node>()
+                + node.key.len()
+                + children_of(node).iter().map(bytes_of).sum::<usize>()
+        }
+        bytes_of(&self.root)
+    }
     fn encode_next(&mut self, out: &mut Vec<u8>) -> bool {
         let Some(open_dirs) = &mut self.open_dirs else {
             out.extend_from_slice(GET_START);

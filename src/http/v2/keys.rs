@@ -17,7 +17,6 @@ use crate::{
     clock::wall_clock,
     command::{Command, V2Command, V2Compare, V2Op, V2Write},
     http::{
-        blocking::run_blocking,
         body::{self, BodyError},
         chunked::EncodedResponse,
         credentials::v2_credentials,
@@ -28,8 +27,9 @@ use crate::{
     service::{
         ApiContext,
         error::RequestError,
-        limits::RequestClass,
+        limits::SHORT_BYTES,
         quota,
+        read_queue::ReadTurn,
         v2_access::{Credentials, ReadGrant, ReadScope},
     },
     storage::{
@@ -285,7 +285,7 @@ async fn read(api: Arc<ApiContext>, key: Bytes, recursive: bool, grant: ReadGran
 }
 
 /// Reads a file or a small directory (few keys, little data). Returns `None` if the read is too
-/// expensive for this thread.
+/// expensive for this thread, or has to wait for memory.
 fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Option<ApiResponse> {
     const KEYS_MAX: usize = 200;
     const BYTES_MAX: usize = 1 << 20;
@@ -296,7 +296,10 @@ fn read_now(api: &ApiContext, state: &State, key: &[u8], recursive: bool) -> Opt
         }
         None => return None,
     };
-    Some(read_response(api, state.revision, node.map(|node| event::node_json(node, wall_clock()))))
+    let body = node.map(|node| event::node_json(node, wall_clock()));
+    let is_short = !matches!(&body, Ok(EncodedResponse::Whole(bytes)) if bytes.len() > SHORT_BYTES);
+    (is_short || !api.limits.responses().is_full())
+        .then(|| read_response(api, state.revision, body, None))
 }
 
 /// Reads a large directory on the blocking pool, to avoid delaying this thread's other connections.
@@ -307,12 +310,8 @@ async fn read_on_blocking_pool(
     recursive: bool,
     grant: ReadGrant,
 ) -> ApiResponse {
-    let _permit = match api.limits.acquire_scoped(RequestClass::Large) {
-        Ok(permit) => permit,
-        Err(error) => return error_response(&api, &error.into()),
-    };
-    let published = Arc::clone(&api);
-    let result = run_blocking(move || {
+    let (published, client) = (Arc::clone(&api), grant.read_client());
+    let read = move || {
         let state = published.published.state.load_full();
         if !grant.is_still_valid(&state) {
             return Err(V2Error::Unauthorized);
@@ -320,11 +319,12 @@ async fn read_on_blocking_pool(
         let body =
             read::get(&state, &key, recursive).map(|node| event::node_json(node, wall_clock()));
         Ok((state.revision, body))
-    });
+    };
+    let result = async { api.limits.large_reads.enter(client, 0).await?.run(read).await };
     match result.await {
-        Some(Ok((revision, body))) => read_response(&api, revision, body),
-        Some(Err(error)) => error_response(&api, &error),
-        None => error_response(&api, &RequestError::Stopped.into()), // the runtime is shutting down
+        Ok((Ok((revision, body)), turn)) => read_response(&api, revision, body, Some(turn)),
+        Ok((Err(error), _)) => error_response(&api, &error),
+        Err(error) => error_response(&api, &error.into()),
     }
 }
 
@@ -332,12 +332,11 @@ fn read_response(
     api: &ApiContext,
     revision: Revision,
     body: Result<EncodedResponse, V2StoreError>,
+    turn: Option<ReadTurn>,
 ) -> ApiResponse {
     api.stats.gets.count(body.is_ok());
-    let body = body.map(|body| body.track(&api.limits, true));
-    match body {
-        Ok(Err(error)) => error_response(api, &error.into()),
-        Ok(Ok(body)) => {
+    match body.map(|body| body.track(&api.limits, turn)) {
+        Ok(body) => {
             let mut response =
                 response::with_body(StatusCode::OK, response::JSON, body.into_body());
             set_indexes(&mut response, api, revision.0);

@@ -9,7 +9,10 @@ use bytes::{Bytes, BytesMut};
 use prost::{DecodeError, Message};
 use serde::Serialize;
 
-use super::{error::RpcError, pb::etcdserverpb::response_op::Response};
+use super::{
+    error::RpcError,
+    pb::etcdserverpb::{WatchResponse, response_op::Response},
+};
 use crate::http::chunked::EncodedResponse;
 
 /// The wire format of a transport.
@@ -20,11 +23,25 @@ pub trait Codec: Sync {
     fn encode(&self, message: &dyn Encode) -> Bytes;
     /// Prepares chunked encoding of a large response whose Protobuf size is `len` bytes.
     fn encode_long(&self, response: Response, len: usize) -> EncodedResponse;
+    /// Encodes a piece of a watch response. `response` has only the events of that piece. Returns no
+    /// bytes if the response cannot be sent.
+    fn encode_piece(&self, response: &WatchResponse, piece: Piece) -> Bytes;
     /// Returns the function that frames Protobuf messages, so that several can be sent in one
     /// buffer. `None` for other formats.
     fn frame_head(&self) -> Option<FrameHead> {
         None
     }
+}
+
+/// The position of some events in a watch response that is too large to be encoded at once.
+#[derive(Clone, Copy, Debug)]
+pub struct Piece {
+    /// Whether the response starts with this piece.
+    pub is_first: bool,
+    /// Whether it ends with this piece.
+    pub is_last: bool,
+    /// The Protobuf size of the whole response, in bytes.
+    pub response_len: usize,
 }
 
 /// Writes the frame header for a Protobuf message of this length. The caller appends the message.

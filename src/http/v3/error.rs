@@ -191,6 +191,10 @@ errors! { new:
 errors! { rejection:
     /// A mailbox is full or a request limit has been reached.
     TOO_MANY_REQUESTS = ResourceExhausted "etcdserver: too many requests";
+    /// etcd's client never reopens a watch stream that has ended with `ResourceExhausted`.
+    TOO_MANY_STREAMS = Unavailable "etcdserver: too many requests";
+    /// The response would take more memory than reading the whole store twice.
+    TXN_READS_TOO_MUCH = InvalidArgument "the ranges of this transaction cover too many keys; read them separately";
     /// The request requires a token but has none.
     USER_EMPTY = InvalidArgument "etcdserver: user name is empty";
     /// Users or roles have changed since the caller was authenticated.

@@ -8,8 +8,8 @@ use prost::Message as _;
 use super::{
     Services, check,
     convert::{self, range_response, txn_response},
-    error::{CORRUPT, REQUEST_TOO_LARGE, RpcError},
-    offload::{self, WithPermit},
+    error::{CORRUPT, REQUEST_TOO_LARGE, RpcError, TXN_READS_TOO_MUCH},
+    offload::WithPermit,
     pb::{
         KeyValue,
         etcdserverpb::{
@@ -20,12 +20,13 @@ use super::{
     },
 };
 use crate::{
-    command::V3Op,
+    command::{V3Op, V3Range, V3RequestOp, V3Txn},
     service::caller::RequestContext,
     storage::{
         mvcc::{State, auth::KeySpan},
         v3::{self, V3Outcome},
     },
+    types::Revision,
 };
 
 impl Services {
@@ -39,16 +40,21 @@ impl Services {
         self.api.metrics.mvcc_ranges.inc();
         let serializable = request.serializable;
         let query = convert::range(request);
-        self.api.authorize_read(caller, &query.keys)?;
+        let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
+            authorize(&query)?;
             self.reject_learner()?;
             self.api.read_index().await?;
-            self.api.authorize_read(caller, &query.keys)?; // permissions may have changed
         }
-        let state = self.state()?;
-        let (cost, header) = (v3::range_cost(&state, &query), self.header(state.revision));
-        let read = move || Ok(range_response(header, v3::range(&state, &query)?));
-        offload::run_read(&self.api.limits, cost, read).await
+        let (pages, header) = (&self.api.page_cache, self.header(Revision(0)));
+        let cost = |state: &State, query: &V3Range, (): &()| pages.range_cost(state, query);
+        let pages = (query.limit > 0).then(|| Arc::clone(pages));
+        let read = move |state: &Arc<State>, query: &V3Range, (): &()| {
+            let range =
+                pages.map_or_else(|| v3::range(state, query), |pages| pages.range(state, query));
+            Ok(range_response(header_at(header, state), range?))
+        };
+        self.run_read(caller, query, authorize, cost, read).await
     }
 
     /// Runs `read` on the current state, restricted to the part of `keys` that the caller may read.
@@ -61,17 +67,18 @@ impl Services {
         cost: impl FnOnce(&State, &[KeySpan]) -> usize,
         read: impl FnOnce(&State, &[KeySpan]) -> T + Send + 'static,
     ) -> Result<(T, ResponseHeader), RpcError> {
-        let mut readable = self.api.readable_part(caller, keys)?;
+        let authorize = |(): &()| Ok(self.api.readable_part(caller, keys)?);
         if !serializable {
+            authorize(&())?;
             self.reject_learner()?;
             self.api.read_index().await?;
-            readable = self.api.readable_part(caller, keys)?; // permissions may have changed
         }
-        let state = self.state()?;
-        let header = self.header(state.revision).unwrap_or_default();
-        let cost = cost(&state, &readable);
-        let read = move || Ok(read(&state, &readable));
-        Ok((offload::run_read(&self.api.limits, cost, read).await?.message, header))
+        let header = self.header(Revision(0));
+        let cost = |state: &State, (): &(), readable: &Vec<KeySpan>| cost(state, readable);
+        let read = move |state: &Arc<State>, (): &(), readable: &Vec<KeySpan>| {
+            Ok((read(state, readable), header_at(header, state).unwrap_or_default()))
+        };
+        Ok(self.run_read(caller, (), authorize, cost, read).await?.message)
     }
 
     /// Writes a key.
@@ -118,6 +125,7 @@ impl Services {
         let size = request.encoded_len();
         let serializable = is_serializable(&request);
         let txn = convert::txn(request)?;
+        self.check_reads(&txn)?;
         if v3::writes(&txn) {
             self.check_size(size)?;
             let (revision, outcome) = self.change(caller, V3Op::Txn(txn)).await?;
@@ -126,15 +134,39 @@ impl Services {
             };
             return Ok(txn_response(self.header(revision), outcome).into());
         }
-        self.api.authorize_txn(caller, &txn)?;
+        let authorize = |txn: &V3Txn| Ok(self.api.authorize_txn(caller, txn)?);
         if !serializable {
+            authorize(&txn)?;
             self.api.read_index().await?;
-            self.api.authorize_txn(caller, &txn)?; // permissions may have changed
         }
-        let state = self.state()?;
-        let (cost, header) = (v3::read_txn_cost(&state, &txn), self.header(state.revision));
-        let read = move || Ok(txn_response(header, v3::read_txn(&state, &txn)?));
-        offload::run_read(&self.api.limits, cost, read).await
+        let header = self.header(Revision(0));
+        let cost = |state: &State, txn: &V3Txn, (): &()| v3::read_txn_cost(state, txn);
+        let read = move |state: &Arc<State>, txn: &V3Txn, (): &()| {
+            Ok(txn_response(header_at(header, state), v3::read_txn(state, txn)?))
+        };
+        self.run_read(caller, txn, authorize, cost, read).await
+    }
+
+    /// Rejects a transaction that reads the store many times over. Every member would have to hold
+    /// the results.
+    fn check_reads(&self, txn: &V3Txn) -> Result<(), RpcError> {
+        const KEYS_ALLOWED: usize = 1 << 20;
+        fn keys_read(state: &State, txn: &V3Txn) -> usize {
+            let branch = |ops: &[V3RequestOp]| -> usize {
+                let keys = ops.iter().map(|op| match op {
+                    V3RequestOp::Range(query) => {
+                        v3::range_cost(state, &V3Range { revision: 0, ..query.clone() })
+                    }
+                    V3RequestOp::Txn(inner) => keys_read(state, inner),
+                    V3RequestOp::Put(_) | V3RequestOp::DeleteRange(_) => 0,
+                });
+                keys.sum()
+            };
+            branch(&txn.success).max(branch(&txn.failure))
+        }
+        let state = self.api.published.state.load();
+        let fits = keys_read(&state, txn) <= KEYS_ALLOWED + 2 * state.key_count();
+        if fits { Ok(()) } else { Err(TXN_READS_TOO_MUCH) }
     }
 
     /// Compacts the history up to a revision.
@@ -159,6 +191,11 @@ impl Services {
     fn check_size(&self, bytes: usize) -> Result<(), RpcError> {
         if bytes > self.api.settings.max_request_bytes { Err(REQUEST_TOO_LARGE) } else { Ok(()) }
     }
+}
+
+/// Returns `header` with the revision of `state`.
+pub(super) fn header_at(header: Option<ResponseHeader>, state: &State) -> Option<ResponseHeader> {
+    header.map(|header| ResponseHeader { revision: state.revision.0 as i64, ..header })
 }
 
 /// Whether a read-only transaction may use this member's applied state, which requires all of its

@@ -140,6 +140,16 @@ impl StepEncoder for LongResponse {
     fn rewind(&mut self) {
         (self.next_part, self.next_key) = (0, 0);
     }
+
+    fn held_bytes(&self) -> usize {
+        let parts = self.parts.iter().map(|part| match part {
+            Part::Encoded(bytes) => bytes.capacity(),
+            Part::ProtobufKeys(_, keys) | Part::JsonKeys(keys) => {
+                keys.capacity() * size_of::<KeyValue>()
+            }
+        });
+        parts.sum()
+    }
 }
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
 //! The Maintenance service. `Status` and `Snapshot` use only this member's published state.
 
-use std::{ops::ControlFlow, time::Duration};
+use std::{ops::ControlFlow, sync::Arc, time::Duration};
 
 use bytes::Bytes;
 use futures_util::stream;
@@ -20,7 +20,7 @@ use crate::{
     actors::raft_node::TransferLeadership,
     command::{AlarmKind, Command},
     http::probes::{ETCD_VERSION, alarm_name},
-    service::{access::Access, caller::RequestContext},
+    service::{access::Access, caller::RequestContext, memory},
     storage::{apply::Applied, etcd_db, mvcc::State, snapshot::SnapshotMeta, state_file},
     types::MemberId,
 };
@@ -85,7 +85,7 @@ impl Services {
         Ok(StatusResponse {
             header: self.header(state.revision),
             version: ETCD_VERSION.to_owned(),
-            // There is no fragmentation, so the entire size is in use.
+            // The quota counts no fragmentation, so the entire size is in use.
             db_size: bytes,
             db_size_in_use: bytes,
             leader: leader.map_or(0, |id| id.0),
@@ -100,14 +100,16 @@ impl Services {
         })
     }
 
-    /// Does nothing: data is kept in memory, and freed memory is reused.
+    /// Returns the memory and disk space of compacted data. Continues if the client stops waiting.
     pub async fn defragment(
         &self,
         caller: &RequestContext,
         _request: DefragmentRequest,
     ) -> Result<DefragmentResponse, RpcError> {
         self.api.authorize_root(caller)?;
-        std::future::ready(()).await; // async like all RPCs, though it does not wait
+        let api = Arc::clone(&self.api);
+        let task = actix::spawn(async move { memory::defragment(&api).await });
+        task.await.map_err(|_| error::STOPPED)??;
         Ok(DefragmentResponse { header: None })
     }
 

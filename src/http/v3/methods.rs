@@ -4,14 +4,14 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use futures_util::{StreamExt as _, future::LocalBoxFuture};
+use futures_util::{StreamExt as _, future::LocalBoxFuture, stream};
 use tokio::time::{Instant, timeout};
 
 use super::{
     RequestStream, ResponseStream, Services,
     audit::{Auditable, RpcAuditGuard, StreamAudit},
     codec::{Codec, Encode, decode},
-    error::RpcError,
+    error::{RpcError, TOO_MANY_REQUESTS, TOO_MANY_STREAMS},
     offload::{self, HandlerOutput as _, WithPermit},
     pb::{
         etcdserverpb::{RangeRequest, ResponseHeader, SnapshotRequest, WatchResponse},
@@ -148,6 +148,24 @@ impl Unary {
         result
     }
 
+    /// Returns a number for the request's type, and its name in `etcd_server_request_duration_seconds`.
+    fn request_type(self, only_reads: bool) -> Option<(usize, &'static str)> {
+        let name = match self {
+            Unary::Txn if only_reads => return Some((Unary::ALL.len(), "ReadonlyTxn")),
+            Unary::Compact => "Compaction",
+            Unary::Range
+            | Unary::Put
+            | Unary::DeleteRange
+            | Unary::Txn
+            | Unary::LeaseGrant
+            | Unary::LeaseRevoke
+            | Unary::Alarm
+            | Unary::Authenticate => self.grpc_path().rsplit('/').next()?,
+            _ => return None,
+        };
+        Some((self as usize, name))
+    }
+
     async fn call_handler(
         self,
         services: &Services,
@@ -168,12 +186,18 @@ impl Unary {
         }
         let UnaryCall { only_reads, mut audit, handler } =
             self.start(services, caller, codec, request)?;
-        let encoded = match handler.await {
+        let started = Instant::now();
+        let outcome = handler.await;
+        if let Some((number, name)) = self.request_type(only_reads) {
+            let durations = &services.api.metrics.rpc_durations;
+            durations.observe(number, name, outcome.is_ok(), started.elapsed());
+        }
+        let encoded = match outcome {
             Ok((header, response)) => {
                 if let Some(audit) = &mut audit {
                     audit.succeeded(header, &*response.message);
                 }
-                offload::encode(&services.api.limits, codec, response, only_reads).await
+                offload::encode(&services.api, caller, codec, response, only_reads).await
             }
             Err(error) => Err(error),
         };
@@ -305,7 +329,11 @@ impl Streaming {
                     Ok(codec.encode(response))
                 };
                 let requests = decoded(codec, requests);
-                let started_stream = services.watch(caller, requests, encode, codec.frame_head());
+                let started_stream = services.watch(caller, requests, encode, Some(codec));
+                let is_grpc = codec.frame_head().is_some();
+                let started_stream = started_stream.map_err(|error| {
+                    if is_grpc && error == TOO_MANY_REQUESTS { TOO_MANY_STREAMS } else { error }
+                });
                 let audit = services.audit_stream(caller, &started_stream, || {
                     AuditedOperation::rejections_only("watch")
                 });
@@ -373,8 +401,7 @@ where
     Box::pin(requests.map(move |request| decode(codec, request?)))
 }
 
-/// Encodes each response when the transport polls for it. Holds the permit until the stream ends. A
-/// response that exceeds `--max-response-bytes` ends the stream with an error.
+/// Encodes each response when the transport polls for it. Holds the permit until the stream ends.
 fn encoded<M>(
     services: &Services,
     codec: &'static dyn Codec,
@@ -384,14 +411,21 @@ fn encoded<M>(
 where
     M: Encode,
 {
-    let api = Arc::clone(&services.api);
-    Box::pin(responses.map(move |response| {
+    let limiter = Arc::clone(services.api.limits.responses());
+    let responses = responses.inspect(move |response| {
         let _permit = &permit;
-        let encoded =
-            response.and_then(|response| Ok(api.limits.track_response(codec.encode(&response))?));
-        if let (Some(audit), Err(error)) = (&audit, &encoded) {
+        if let (Some(audit), Err(error)) = (&audit, response) {
             audit.failed(error);
         }
-        encoded.map(EncodedMessages::from)
+    });
+    Box::pin(stream::unfold((responses, limiter), move |(mut responses, limiter)| async move {
+        let encoded = match responses.next().await? {
+            Ok(response) => {
+                limiter.wait_for_room(response.protobuf_len()).await;
+                Ok(limiter.track_response(codec.encode(&response)).into())
+            }
+            Err(error) => Err(error),
+        };
+        Some((encoded, (responses, limiter)))
     }))
 }

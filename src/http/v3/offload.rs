@@ -1,20 +1,24 @@
 //! Offloads expensive work to the blocking pool: reads of many keys or of old revisions, and the
 //! encoding of large responses. Cheap work runs inline, because switching threads would cost more.
 
-use std::{any::Any, mem};
+use std::{any::Any, mem, sync::Arc};
 
 use super::{
+    Services,
     codec::{Codec, Encode},
     error::{RpcError, STOPPED},
-    pb::etcdserverpb::{DeleteRangeResponse, RangeResponse, TxnResponse, response_op::Response},
+    pb::{
+        KeyValue,
+        etcdserverpb::{DeleteRangeResponse, RangeResponse, TxnResponse, response_op::Response},
+    },
 };
 use crate::{
     http::{
         blocking::run_blocking,
         chunked::{EncodedResponse, WHOLE_BYTES_MAX},
     },
-    service::limits::{Limits, Permit, RequestClass},
-    storage::v3::V3Error,
+    service::{ApiContext, caller::RequestContext, read_queue::ReadTurn},
+    storage::{mvcc::State, v3::V3Error},
 };
 
 /// A read of at most this many keys and revisions runs inline.
@@ -22,13 +26,13 @@ pub const INLINE_WORK_MAX: usize = 400;
 /// A response of at most this many bytes is encoded inline.
 const INLINE_BYTES_MAX: usize = 1 << 18;
 
-/// The result of a read and, for an expensive read, its permit. The permit is held until the
-/// response is encoded.
+/// The result of a read and, for an expensive read, its turn, which lasts until the response is
+/// encoded.
 #[derive(Debug)]
 pub struct WithPermit<M> {
     /// The response.
     pub message: M,
-    permit: Option<Permit>,
+    permit: Option<ReadTurn>,
 }
 
 impl<M> From<M> for WithPermit<M> {
@@ -71,41 +75,69 @@ impl<M: Encode> HandlerOutput for WithPermit<M> {
     }
 }
 
-/// Runs `read` inline, or on the blocking pool if `work` exceeds [`INLINE_WORK_MAX`].
-pub async fn run_read<T: Send + 'static>(
-    limits: &Limits,
-    work: usize,
-    read: impl FnOnce() -> Result<T, V3Error> + Send + 'static,
-) -> Result<WithPermit<T>, RpcError> {
-    if work <= INLINE_WORK_MAX {
-        return Ok(read()?.into());
+impl Services {
+    /// Runs `read` on the current state: inline, or in the caller's turn on the blocking pool if
+    /// `cost` exceeds [`INLINE_WORK_MAX`]. `authorize` is called just before, and its result is
+    /// passed to the others, as is `query`.
+    pub(super) async fn run_read<Q: Send + 'static, A: Send + 'static, T: Send + 'static>(
+        &self,
+        caller: &RequestContext,
+        query: Q,
+        authorize: impl Fn(&Q) -> Result<A, RpcError>,
+        cost: impl FnOnce(&State, &Q, &A) -> usize,
+        read: impl FnOnce(&Arc<State>, &Q, &A) -> Result<T, V3Error> + Send + 'static,
+    ) -> Result<WithPermit<T>, RpcError> {
+        let work = {
+            let (granted, state) = (authorize(&query)?, self.state()?);
+            let work = cost(&state, &query, &granted);
+            if work <= INLINE_WORK_MAX {
+                return Ok(read(&state, &query, &granted)?.into());
+            }
+            work
+        };
+        // Boxed so that it does not enlarge the future of an inline read.
+        Box::pin(async move {
+            let bytes = work.saturating_mul(size_of::<KeyValue>());
+            let turn =
+                self.api.limits.large_reads.enter(self.api.read_client(caller), bytes).await?;
+            // A waiting read holds no state, which would keep compacted versions in memory.
+            let (granted, state) = (authorize(&query)?, self.state()?);
+            let (message, turn) = turn.run(move || read(&state, &query, &granted)).await?;
+            Ok(WithPermit { message: message?, permit: Some(turn) })
+        })
+        .await
     }
-    // Boxed so that it does not enlarge the future of an inline read.
-    Box::pin(async move {
-        let permit = limits.acquire(RequestClass::Large)?;
-        let message = run_blocking(read).await.ok_or(STOPPED)??;
-        Ok(WithPermit { message, permit: Some(permit) })
-    })
-    .await
 }
 
-/// Encodes a response. A read fails if a limit is exceeded. The response to a write is always sent,
-/// because the client must know that it was applied.
+/// Encodes a response. A read waits for memory. The response to a write does not, because the client
+/// must know that it was applied.
 pub async fn encode(
-    limits: &Limits,
+    api: &ApiContext,
+    caller: &RequestContext,
     codec: &'static dyn Codec,
-    WithPermit { message, permit }: WithPermit<Box<dyn Encode>>,
+    WithPermit { message, permit: turn }: WithPermit<Box<dyn Encode>>,
     only_read: bool,
 ) -> Result<EncodedResponse, RpcError> {
-    if keys_in(&*message) <= INLINE_WORK_MAX && message.protobuf_len() <= INLINE_BYTES_MAX {
-        return Ok(EncodedResponse::from(codec.encode(&*message)).track(limits, only_read)?);
+    let limits = &api.limits;
+    if keys_in(&*message) <= INLINE_WORK_MAX
+        && let len @ ..=INLINE_BYTES_MAX = message.protobuf_len()
+    {
+        if only_read && turn.is_none() {
+            limits.responses().wait_for_room(len).await;
+        }
+        return Ok(EncodedResponse::from(codec.encode(&*message)).track(limits, turn));
     }
-    let _permit = match permit {
-        None if only_read => Some(limits.acquire(RequestClass::Large)?),
-        taken => taken,
-    };
-    let encoded = run_blocking(move || encode_long(codec, message)).await.ok_or(STOPPED)?;
-    Ok(encoded.track(limits, only_read)?)
+    let encode = move || encode_long(codec, message);
+    Box::pin(async move {
+        let turn = match turn {
+            Some(turn) => turn,
+            None if only_read => limits.large_reads.enter(api.read_client(caller), 0).await?,
+            None => return Ok(run_blocking(encode).await.ok_or(STOPPED)?.track(limits, None)),
+        };
+        let (encoded, turn) = turn.run(encode).await?;
+        Ok(encoded.track(limits, Some(turn)))
+    })
+    .await
 }
 
 fn encode_long(codec: &dyn Codec, mut message: Box<dyn Encode>) -> EncodedResponse {
@@ -150,82 +182,4 @@ fn keys_in_txn(txn: &TxnResponse) -> usize {
         Response::ResponseTxn(inner) => keys_in_txn(inner),
     });
     keys.sum()
-}
-
-#[cfg(test)]
-mod tests {
-    use bytes::{Bytes, BytesMut};
-
-    use super::*;
-    use crate::{
-        http::v3::{error::TOO_MANY_REQUESTS, pb::etcdserverpb::AuthenticateResponse},
-        service::limits::LimitsConfig,
-    };
-
-    /// Encodes messages without framing.
-    #[derive(Clone, Copy)]
-    struct Protobuf;
-
-    impl Codec for Protobuf {
-        fn malformed(&self, _: prost::DecodeError) -> RpcError {
-            unreachable!("these tests have no requests")
-        }
-
-        fn encode(&self, message: &dyn Encode) -> Bytes {
-            let mut out = BytesMut::new();
-            message.write_protobuf(&mut out);
-            out.freeze()
-        }
-
-        fn encode_long(&self, _: Response, _: usize) -> EncodedResponse {
-            unreachable!("no response of these tests has keys")
-        }
-    }
-
-    async fn encoded(
-        limits: &Limits,
-        outcome: impl Into<WithPermit<AuthenticateResponse>>,
-        only_read: bool,
-    ) -> Result<usize, RpcError> {
-        encode(limits, &Protobuf, outcome.into().boxed(), only_read).await.map(|response| {
-            match response {
-                EncodedResponse::Whole(bytes) => bytes.len(),
-                EncodedResponse::Chunked(chunks) => chunks.message_len,
-            }
-        })
-    }
-
-    fn response(len: usize) -> AuthenticateResponse {
-        AuthenticateResponse { token: "t".repeat(len), ..AuthenticateResponse::default() }
-    }
-
-    #[actix::test]
-    async fn only_responses_of_reads_are_rejected() {
-        let settings = LimitsConfig { large: 1, response_bytes: 10_000, ..Default::default() };
-        let limits = Limits::new(settings);
-        let large = limits.acquire(RequestClass::Large).unwrap();
-        let long = 2 * INLINE_BYTES_MAX;
-        assert_eq!(encoded(&limits, response(long), true).await, Err(TOO_MANY_REQUESTS));
-        assert!(encoded(&limits, response(long), false).await.unwrap() > long);
-        drop(large);
-        let waits = limits.track_response(vec![0; 9_000].into()).unwrap();
-        for len in [6_000, long] {
-            assert_eq!(encoded(&limits, response(len), true).await, Err(TOO_MANY_REQUESTS));
-            assert!(encoded(&limits, response(len), false).await.unwrap() > len);
-        }
-        drop(waits);
-        assert_eq!(limits.responses().used(), 0);
-    }
-
-    /// An expensive read does not fail for lack of a permit when its response is encoded.
-    #[actix::test]
-    async fn one_permit_covers_a_read_and_its_encoding() {
-        let limits = Limits::new(LimitsConfig { large: 1, ..Default::default() });
-        let read = run_read(&limits, INLINE_WORK_MAX + 1, || Ok(response(2 * INLINE_BYTES_MAX)))
-            .await
-            .unwrap();
-        assert!(limits.acquire(RequestClass::Large).is_err(), "the permit is still held");
-        assert!(encoded(&limits, read, true).await.is_ok());
-        assert_eq!(limits.class(RequestClass::Large).used(), 0);
-    }
 }

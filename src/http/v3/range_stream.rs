@@ -9,7 +9,7 @@ use tokio::task;
 use super::{
     ResponseStream, Services, check, convert,
     error::{Code, RpcError},
-    offload,
+    kv::header_at,
     pb::{
         KeyValue,
         etcdserverpb::{RangeRequest, RangeResponse, RangeStreamResponse, ResponseHeader},
@@ -22,6 +22,7 @@ use crate::{
         mvcc::{State, record::KeyRecord},
         v3,
     },
+    types::Revision,
 };
 
 const SORT_UNSUPPORTED: RpcError =
@@ -50,21 +51,21 @@ impl Services {
         if v3::has_filters(&query) {
             return Err(FILTERS_UNSUPPORTED);
         }
-        self.api.authorize_read(caller, &query.keys)?;
+        let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
         if !serializable {
+            authorize(&query)?;
             self.api.read_index().await?;
-            self.api.authorize_read(caller, &query.keys)?; // permissions may have changed
         }
-        let state = self.state()?;
-        let header = self.header(state.revision);
-        let revisions_back = state.revision.0.saturating_sub(query.revision.max(0) as u64);
-        let work = if query.revision <= 0 { 0 } else { revisions_back as usize };
+        let header = self.header(Revision(0));
+        let revisions_back = |state: &State, query: &V3Range, (): &()| match query.revision {
+            ..=0 => 0,
+            revision => state.revision.0.saturating_sub(revision as u64) as usize,
+        };
+        let begin = move |state: &Arc<State>, query: &V3Range, (): &()| {
+            RangeCursor::begin(Arc::clone(state), query, header_at(header, state))
+        };
         let authorization = self.api.stream_authorization(caller, Access::Read(query.keys.clone()));
-        let cursor = offload::run_read(&self.api.limits, work, move || {
-            RangeCursor::begin(state, &query, header)
-        })
-        .await?
-        .message;
+        let cursor = self.run_read(caller, query, authorize, revisions_back, begin).await?.message;
         Ok(Box::pin(stream::unfold(Some((authorization, cursor)), |cursor| async {
             let (authorization, mut cursor) = cursor?;
             if cursor.sent > 0 {

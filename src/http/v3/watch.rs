@@ -48,7 +48,7 @@ use bytes::Bytes;
 use self::{response_buffer::ResponseBuffer, stream::WatchStream};
 use super::{
     RequestStream, ResponseStream, Services,
-    codec::FrameHead,
+    codec::Codec,
     error::RpcError,
     methods::EncodedMessages,
     pb::etcdserverpb::{WatchRequest, WatchResponse},
@@ -59,18 +59,18 @@ impl Services {
     /// Serves a watch stream. `encode` encodes a response for the client's API and, if the response
     /// cancels a watch, also receives the cause. An error from `encode` ends the stream.
     ///
-    /// With `frame_head`, events are instead sent in the Protobuf encoding shared by all watches,
-    /// and an item may contain several responses.
+    /// With `codec`, an item may be a part of a response or, for gRPC, several responses. Without it,
+    /// a large revision is sent as fragments.
     pub fn watch(
         &self,
         caller: &RequestContext,
         requests: RequestStream<WatchRequest>,
         encode: impl FnMut(&WatchResponse, Option<&RpcError>) -> Result<Bytes, RpcError> + 'static,
-        frame_head: Option<FrameHead>,
+        codec: Option<&'static dyn Codec>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
         let permit = self.api.limits.acquire(RequestClass::Held)?;
         let response_limiter = Arc::clone(self.api.limits.responses());
-        let buffer = ResponseBuffer::new(Box::new(encode), frame_head, response_limiter);
+        let buffer = ResponseBuffer::new(Box::new(encode), codec, response_limiter);
         let (services, caller) = (self.clone(), caller.clone());
         Ok(Box::pin(queue::response_stream(buffer, async move |sender| {
             let error = WatchStream::new(services, caller, sender).run(requests).await;

@@ -69,10 +69,11 @@ fn a_flood_of_writes_is_rejected_while_leases_still_work() {
     assert_healthy(addr);
 }
 
-/// Large ranges have a low limit of their own; small reads, writes and leases do not wait for them.
+/// Large ranges wait for each other, and are rejected only when their queue is full. Small reads,
+/// writes and leases do not wait for them.
 #[test]
 fn a_flood_of_large_ranges_is_rejected_while_writes_still_work() {
-    let server = Server::start(&["--max-requests-large=1"]);
+    let server = Server::start(&["--max-requests-large=1", "--mailbox-large-reads=1"]);
     let addr = server.client_addr();
     let grpc = Grpc::connect(addr);
     for block in 0..20 {
@@ -121,6 +122,23 @@ fn a_flood_of_large_ranges_is_rejected_while_writes_still_work() {
     assert_eq!(response.status(), 200, "{}", response.text());
 }
 
+/// etcd's clients do not retry a rejected list.
+#[test]
+fn hundreds_of_simultaneous_lists_all_succeed() {
+    let server = Server::start(&[]);
+    let grpc = Grpc::connect(server.client_addr());
+    for key in 0..500 {
+        grpc.unary::<_, pb::PutResponse>(PUT, &put(&format!("/l/{key}"), 10)).unwrap();
+    }
+    let mut lists: Vec<_> = (0..300).map(|_| grpc.stream(RANGE)).collect();
+    for list in &mut lists {
+        list.send_bytes(framed(&range("/l/", "/l0")), true);
+    }
+    for mut list in lists {
+        assert_eq!(list.recv::<pb::RangeResponse>().unwrap().unwrap().kvs.len(), 500);
+    }
+}
+
 /// Long polls and streams share a limit; streams that keep leases alive have a separate one.
 #[test]
 fn long_polls_and_streams_are_limited() {
@@ -143,7 +161,7 @@ fn long_polls_and_streams_are_limited() {
     assert_too_many(&client.send(&Request::new("POST", "/v3/watch").body(body)).unwrap());
     let grpc = Grpc::connect(addr);
     let mut watch = grpc.stream("/etcdserverpb.Watch/Watch");
-    assert!(watch.recv::<pb::WatchResponse>().unwrap_err().is(8, "etcdserver: too many requests"));
+    assert!(watch.recv::<pb::WatchResponse>().unwrap_err().is(14, "etcdserver: too many requests"));
     assert_healthy(addr);
     drop(open_requests);
     poll(TIMEOUT, || (metric(addr, name) == 0).then_some(())).expect("no open requests");

@@ -54,7 +54,7 @@ impl Client {
             let encode =
                 move |response: &WatchResponse, _: Option<&RpcError>| Ok(codec.encode(response));
             let chunks = services
-                .watch(&RequestContext::default(), requests, encode, codec.frame_head())
+                .watch(&RequestContext::default(), requests, encode, Some(&Proto::Streamed))
                 .unwrap();
             let messages = chunks.scan(BytesMut::new(), |rest, chunk| {
                 rest.extend_from_slice(&chunk.unwrap().bytes);

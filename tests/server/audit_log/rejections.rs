@@ -156,13 +156,13 @@ fn rejections_of_every_api_are_logged_without_secrets() {
 }
 
 /// Election errors always have the code Unknown. A stream may be rejected before or after it has
-/// started, and a response may exceed the memory limit.
+/// started.
 #[test]
 fn every_kind_of_rejection_is_logged() {
     const OBSERVE: &str = "/v3electionpb.Election/Observe";
     const RANGE_STREAM: &str = "/etcdserverpb.KV/RangeStream";
     const KEEP_ALIVE: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
-    let fixture = Fixture::start(&["--max-requests-held=2", "--max-response-bytes=3000000"]);
+    let fixture = Fixture::start(&["--max-requests-held=2"]);
     let grpc = fixture.grpc();
     let [root, bob] = create_users(&grpc);
     let name = |name: &'static str| LeaderRequest { name: name.into() };
@@ -208,7 +208,7 @@ fn every_kind_of_rejection_is_logged() {
     }
     drop(open_streams);
 
-    // No memory left for the response.
+    // A stream that stays open.
     for key in ["in/a", "in/b", "in/c", "in/d", "in/e"] {
         let value = vec![b'v'; 1 << 20].into();
         let put = pb::PutRequest { key: key.into(), value, ..pb::PutRequest::default() };
@@ -222,12 +222,6 @@ fn every_kind_of_rejection_is_logged() {
         slow_stream.recv_bytes().is_ok().then_some(slow_stream)
     });
     let mut slow_stream = slow_stream.expect("a new stream is accepted");
-    let rejected = poll(TIMEOUT, || {
-        unary(&grpc, &bob, "/etcdserverpb.KV/Range", &range("in/a", "in/d")).err()
-    });
-    assert_eq!(rejected.and_then(|status| status.code), Some(8));
-    fixture.wait_for_line(&[("op", "range"), ("key", "in/a"), ("result", "ResourceExhausted")]);
-    assert_eq!(fixture.count(&[("op", "range"), ("result", "ok")]), 0);
 
     // Streams that end later because the user was deleted.
     let mut keep_alive = start(&grpc, &bob, KEEP_ALIVE, &pb::LeaseKeepAliveRequest { id: 7 });

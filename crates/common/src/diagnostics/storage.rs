@@ -3,7 +3,7 @@
 use super::{Problem, Severity, count, names};
 use crate::{
     cluster::{ClusterState, MemberState, Metrics},
-    sizes::format_size,
+    sizes::{format_size, memory_for_quota, quota_for_memory},
 };
 
 /// The fraction of the quota at which action is needed.
@@ -72,6 +72,42 @@ pub fn quota(state: &ClusterState) -> Vec<Problem> {
     vec![problem.setting(&state.members, "quota-backend-bytes", quota * 2)]
 }
 
+/// A full store should fit in a member's memory.
+pub fn memory(state: &ClusterState) -> Vec<Problem> {
+    let too_small = state.members.iter().filter_map(|member| {
+        let memory = member.metrics.value("callboard_memory_limit_bytes")? as u64;
+        let needed = memory_for_quota(member.quota?);
+        (1..needed).contains(&memory).then_some((member, memory, needed))
+    });
+    let Some((member, memory, needed)) = too_small.min_by_key(|(_, memory, _)| *memory) else {
+        return Vec::new();
+    };
+    let quota = quota_for_memory(memory);
+    let used = member.metrics.value("etcd_mvcc_db_total_size_in_bytes").unwrap_or(0.0) as u64;
+    let severity = if used > quota / 2 { Severity::Warning } else { Severity::Advice };
+    let (name, memory, needed) = (member.label(), format_size(memory), format_size(needed));
+    let message = format!("{name} has {memory} of memory, but a full store can need {needed}");
+    let problem = Problem::new(severity, "memory", message).because(
+        "It could be killed before it reaches the quota. Add memory, or lower the quota on all members",
+    );
+    vec![problem.setting(&state.members, "quota-backend-bytes", quota)]
+}
+
+/// A size limit should not cut the history shorter than its retention.
+pub fn shortened_history(state: &ClusterState) -> Vec<Problem> {
+    let is_shortened = |member: &MemberState| {
+        member.metrics.value("callboard_mvcc_history_shortened") == Some(1.0)
+    };
+    if !state.members.iter().any(is_shortened) {
+        return Vec::new();
+    }
+    let message = "history was compacted earlier than its retention because of its size";
+    vec![Problem::new(Severity::Advice, "history-shortened", message).because(
+        "Paged lists and resumed watches may fail. Raise history-bytes-max if it is set, and \
+         quota-backend-bytes otherwise",
+    )]
+}
+
 /// Adds the commands that reclaim space from history and, for etcd, from deleted data.
 fn free_space(problem: Problem, state: &ClusterState) -> Problem {
     let problem = problem.client(format!("compaction {}", state.revision));
@@ -87,7 +123,8 @@ pub fn compaction(state: &ClusterState) -> Vec<Problem> {
     let never = |metrics: &Metrics| {
         let value = |name| metrics.value(name);
         Some(
-            value("etcd_debugging_mvcc_compact_revision")? <= 0.0
+            value("callboard_mvcc_auto_compaction") != Some(1.0)
+                && value("etcd_debugging_mvcc_compact_revision")? <= 0.0
                 && value("etcd_debugging_mvcc_current_revision")? > REVISIONS_MAX,
         )
     };

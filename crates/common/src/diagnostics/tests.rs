@@ -343,6 +343,17 @@ fn check_metrics(lines: &[&str], expected: &str) {
 }
 
 #[test]
+fn a_quota_that_does_not_fit_in_memory_is_reported_with_one_that_does() {
+    let mut state = cluster(&[]);
+    state.members[1].metrics = Metrics::parse("callboard_memory_limit_bytes 1879048192");
+    let problems = described(&state);
+    assert!(
+        problems.iter().any(|it| it.contains("can need 3.5 GB") && it.contains("1073741824")),
+        "{problems:?}"
+    );
+}
+
+#[test]
 fn problems_are_detected_from_metrics() {
     for (lines, expected) in [
         (

@@ -19,11 +19,11 @@ use crate::{
 /// The default timeout per member.
 const TIMEOUT: Duration = Duration::from_secs(600);
 
-/// Reclaim unused disk space on members
+/// Return the memory and disk space of compacted data
 #[derive(clap::Args, Debug)]
 #[command(
-    after_help = "Callboard reuses freed space, so this is needed only for etcd. An etcd member does not respond
-while it is being defragmented.
+    after_help = "Compact the history first. A Callboard member keeps serving, and also defragments by itself after
+large deletions. An etcd member does not respond meanwhile.
 
 Examples:
   callboard defrag --cluster"

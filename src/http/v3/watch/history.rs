@@ -32,13 +32,16 @@ pub struct HistoryChunk {
 }
 
 impl HistoryChunk {
-    /// Reads starting at `watch.next`, which must not be compacted.
+    /// Reads starting at `watch.next`, which must not be compacted. Stops before a large revision.
     pub fn read(state: &State, watch: &Watch) -> HistoryChunk {
         let (keys, filter, from) = (watch.keys.clone(), watch.filter, watch.next);
         let (mut events, mut offsets) = (BytesMut::new(), Vec::new());
         let mut next = state.revision.next();
         for (records_read, record) in state.history_from(from).enumerate() {
-            if records_read >= RECORDS_MAX || events.len() >= RESPONSE_BYTES_MAX {
+            if records_read >= RECORDS_MAX
+                || events.len() >= RESPONSE_BYTES_MAX
+                || record.is_large()
+            {
                 next = record.revision;
                 break;
             }

@@ -9,13 +9,16 @@ use std::{
     future::poll_fn,
     pin::Pin,
     rc::Rc,
+    sync::Arc,
     task::{Context, Poll},
 };
 
 use futures_util::Stream;
 
 use super::{changes::Changes, response_buffer::ResponseBuffer, responses::cancel_reason};
-use crate::http::v3::{error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse};
+use crate::http::v3::{
+    codec::Piece, error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse,
+};
 
 /// The future's handle to the buffer.
 pub struct ResponseSender(Rc<RefCell<ResponseBuffer>>);
@@ -49,6 +52,25 @@ impl ResponseSender {
     /// which is at least 1.
     pub fn push_shared(&self, changes: &mut Changes<'_>, ids: &[i64]) -> Result<usize, RpcError> {
         self.0.borrow_mut().push_shared(changes, ids)
+    }
+
+    /// Returns whether the API allows [`Self::send_piece`].
+    pub fn can_send_pieces(&self) -> bool {
+        self.0.borrow().has_codec()
+    }
+
+    /// Like [`Self::send`], for a piece of a response.
+    pub async fn send_piece(&self, response: &WatchResponse, piece: Piece) {
+        self.0.borrow_mut().push_piece(response, piece);
+        self.wait_for_room().await;
+    }
+
+    /// Waits until `--max-response-bytes` allows a response of `len` bytes.
+    pub async fn wait_for_memory(&self, len: usize) {
+        if self.0.borrow().limiter().is_full() {
+            let limiter = Arc::clone(self.0.borrow().limiter());
+            limiter.wait_for_room(len).await;
+        }
     }
 
     /// Waits while the buffer is full.
@@ -127,7 +149,7 @@ mod tests {
         let encode = |response: &WatchResponse, _: Option<&RpcError>| {
             Ok(Bytes::from(vec![response.watch_id as u8; SHORT_BYTES]))
         };
-        ResponseBuffer::new(Box::new(encode), frame_head, Limiter::new(1))
+        ResponseBuffer::new(Box::new(encode), None, Limiter::new(1)).batching(frame_head)
     }
 
     fn response(watch_id: i64) -> WatchResponse {

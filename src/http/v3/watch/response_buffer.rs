@@ -11,7 +11,9 @@ use super::{
 };
 use crate::{
     http::v3::{
-        codec::FrameHead, error::RpcError, methods::EncodedMessages,
+        codec::{Codec, FrameHead, Piece},
+        error::RpcError,
+        methods::EncodedMessages,
         pb::etcdserverpb::WatchResponse,
     },
     service::limits::{Limiter, SHORT_BYTES},
@@ -31,6 +33,8 @@ type EncodeResponse = Box<dyn FnMut(&WatchResponse, Option<&RpcError>) -> Result
 /// `--max-response-bytes` until it is sent.
 pub struct ResponseBuffer {
     encode: EncodeResponse,
+    /// Set if a response can be sent in pieces.
+    codec: Option<&'static dyn Codec>,
     /// Set if responses are Protobuf messages that can be batched.
     frame_head: Option<FrameHead>,
     response_limiter: Arc<Limiter>,
@@ -47,16 +51,17 @@ pub struct ResponseBuffer {
 }
 
 impl ResponseBuffer {
-    /// Creates an empty buffer. With `frame_head`, events are sent in the Protobuf encoding shared
-    /// by all watches. Without it, each response is encoded with `encode` as a separate item.
+    /// Creates an empty buffer. If `codec` has a frame header, events are sent in the Protobuf encoding
+    /// shared by all watches. Otherwise, each response is encoded with `encode` as a separate item.
     pub fn new(
         encode: EncodeResponse,
-        frame_head: Option<FrameHead>,
+        codec: Option<&'static dyn Codec>,
         response_limiter: Arc<Limiter>,
     ) -> ResponseBuffer {
         ResponseBuffer {
             encode,
-            frame_head,
+            codec,
+            frame_head: codec.and_then(Codec::frame_head),
             response_limiter,
             closed: VecDeque::new(),
             open: BytesMut::new(),
@@ -64,6 +69,12 @@ impl ResponseBuffer {
             run_bytes: 0,
             messages: 0,
         }
+    }
+
+    /// Batches responses with this frame header.
+    #[cfg(test)]
+    pub fn batching(self, frame_head: Option<FrameHead>) -> ResponseBuffer {
+        ResponseBuffer { frame_head, ..self }
     }
 
     /// Adds a response, with the cause if it cancels a watch.
@@ -79,7 +90,24 @@ impl ResponseBuffer {
             self.open.extend_from_slice(&bytes);
             return Ok(());
         }
-        self.push_alone(bytes)
+        self.push_alone(bytes, 1);
+        Ok(())
+    }
+
+    /// Returns whether [`Self::push_piece`] may be used.
+    pub fn has_codec(&self) -> bool {
+        self.codec.is_some()
+    }
+
+    /// Adds a piece of a response.
+    pub fn push_piece(&mut self, response: &WatchResponse, piece: Piece) {
+        let bytes = self.codec.expect("a buffer with a codec").encode_piece(response, piece);
+        self.push_alone(bytes, piece.is_first.into());
+    }
+
+    /// Returns the limiter for the memory of unsent responses.
+    pub fn limiter(&self) -> &Arc<Limiter> {
+        &self.response_limiter
     }
 
     /// Adds a response with encoded events.
@@ -98,7 +126,7 @@ impl ResponseBuffer {
         {
             // These events are a history chunk that several watches may share, so avoid copying
             // them for each.
-            let events = self.response_limiter.track_response(events.clone())?;
+            let events = self.response_limiter.track_response(events.clone());
             let mut head = BytesMut::new();
             put_head(&mut head, len);
             changes.write_head(&mut head);
@@ -110,7 +138,8 @@ impl ResponseBuffer {
         let mut alone = BytesMut::with_capacity(framed_len);
         put_head(&mut alone, len);
         changes.write(&mut alone);
-        self.push_alone(alone.freeze())
+        self.push_alone(alone.freeze(), 1);
+        Ok(())
     }
 
     /// Adds one response with the same events for as many of the watches `ids` as fit in a batch.
@@ -201,12 +230,11 @@ impl ResponseBuffer {
         }
     }
 
-    /// Adds a response as a separate item.
-    fn push_alone(&mut self, bytes: Bytes) -> Result<(), RpcError> {
-        let bytes = self.response_limiter.track_response(bytes)?;
+    /// Adds a separate item in which this many responses start.
+    fn push_alone(&mut self, bytes: Bytes, messages: usize) {
+        let bytes = self.response_limiter.track_response(bytes);
         self.close();
-        self.closed.push_back(bytes.into());
-        Ok(())
+        self.closed.push_back(EncodedMessages { bytes, messages, is_last: false });
     }
 
     /// Completes the current batch.

@@ -71,7 +71,7 @@ pub fn fragments(mut response: WatchResponse, max: usize) -> Vec<WatchResponse> 
 }
 
 /// Returns the bytes that an event adds to an encoded response.
-fn encoded_event_len(event: &Event) -> usize {
+pub fn encoded_event_len(event: &Event) -> usize {
     let len = event.encoded_len();
     1 + prost::length_delimiter_len(len) + len
 }

@@ -4,6 +4,7 @@
 //! It buffers nothing itself: memory is bounded by its channel from Store and by the response sink.
 
 mod catch_up;
+mod large;
 mod live;
 
 use std::{
@@ -13,6 +14,8 @@ use std::{
     sync::Arc,
     task::{Context, Poll},
 };
+
+use tokio::time::Instant;
 
 use self::live::WatchGroup;
 use super::{
@@ -157,15 +160,24 @@ impl WatchStream {
             if !matches!(next, Next::Message(WatchMessage::Record { .. })) {
                 self.dissolve_group();
             }
+            let started = Instant::now();
+            let seconds = || started.elapsed().as_secs_f64();
             match next {
                 Next::Message(WatchMessage::Record { tags, record }) => {
                     self.record(&tags, &record).await?;
+                    let (durations, seconds) = (&self.api().metrics.rpc_durations, seconds());
+                    durations.watch_events.observe(seconds);
+                    durations.watch_event.observe(seconds / tags.len().max(1) as f64);
                 }
                 Next::Message(WatchMessage::Progress(revision)) => {
                     self.progress_confirmed(revision).await?;
+                    self.api().metrics.rpc_durations.watch_progress.observe(seconds());
                 }
                 Next::Message(WatchMessage::Recheck) => self.restart_overflowed(),
-                Next::External(ExternalEvent::Request(request)) => self.request(request?).await?,
+                Next::External(ExternalEvent::Request(request)) => {
+                    self.request(request?).await?;
+                    self.api().metrics.rpc_durations.watch_control.observe(seconds());
+                }
                 Next::External(ExternalEvent::Tick) => self.progress.is_due = true,
                 Next::External(ExternalEvent::Interrupted(error)) => return Err(error.into()),
                 Next::CatchUp => {
@@ -341,7 +353,7 @@ impl WatchStream {
     }
 
     fn compacted(&self, watch_id: i64, state: &State) -> WatchResponse {
-        responses::compacted(self.header(Revision(0)), watch_id, state.compacted.0 as i64)
+        responses::compacted(self.header(Revision(0)), watch_id, state.oldest_watchable().0 as i64)
     }
 
     /// Restarts catch-up from history for watches whose subscriptions Store ended because the

@@ -12,7 +12,10 @@ use crate::{
         etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType},
     },
     service::{auth::AuthenticatedUser, limits::Permit, subscription::Subscription},
-    storage::mvcc::{record::RevisionRecord, watch::SharedRecord},
+    storage::mvcc::{
+        record::{Change, RevisionRecord},
+        watch::SharedRecord,
+    },
     types::Revision,
 };
 
@@ -110,13 +113,13 @@ impl EventFilter {
         keys: &'a KeyRange,
         record: &'a RevisionRecord,
     ) -> impl Iterator<Item = usize> + 'a {
-        let changes = record.changes.iter().enumerate();
-        changes
-            .filter(move |(_, change)| {
-                let unwanted = if change.after.is_some() { self.no_put } else { self.no_delete };
-                !unwanted && keys.contains(change.key())
-            })
-            .map(|(at, _)| at)
+        record.positions_of(keys).filter(move |&at| self.selects(keys, &record.changes[at]))
+    }
+
+    /// Returns whether a watch of `keys` receives this change.
+    pub fn selects(self, keys: &KeyRange, change: &Change) -> bool {
+        let unwanted = if change.after.is_some() { self.no_put } else { self.no_delete };
+        !unwanted && keys.contains(change.key())
     }
 
     /// Appends the matching events of a revision, encoded as fields of a `WatchResponse`.

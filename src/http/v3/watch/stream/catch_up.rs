@@ -24,12 +24,17 @@ impl WatchStream {
     /// Advances an unsubscribed watch by one step: sends some of its initial keys, sends a history
     /// chunk, or subscribes it. Requeues it in `catching_up` unless it has subscribed or ended.
     pub(super) async fn catch_up(&mut self, tag: u64) -> Result<(), RpcError> {
+        let published = self.api().published.state.load().revision;
+        if self.watches.get(&tag).is_some_and(|it| it.initial.is_some() || it.next <= published) {
+            self.sender.wait_for_memory(usize::MAX).await; // before the events are encoded
+        }
         let state = self.state();
         let Some(watch) = self.watches.get_mut(&tag) else { return Ok(()) };
         if self.services.api.is_corrupt(&state) {
             return Err(CORRUPT);
         }
         let (watch_id, mut revision, mut is_initial_done) = (watch.watch_id, state.revision, false);
+        let large = state.history_from(watch.next).next().filter(|it| it.is_large()).cloned();
         let events = if let Some(initial) = &mut watch.initial {
             revision = initial.revision;
             let (events, is_last) =
@@ -39,14 +44,21 @@ impl WatchStream {
             }
             is_initial_done = is_last;
             events
-        } else if watch.next < state.compacted {
+        } else if watch.next < state.oldest_watchable() {
             self.remove(tag);
-            return self.send(self.compacted(watch_id, &state)).await;
+            let compacted = self.compacted(watch_id, &state);
+            drop(state);
+            return self.send(compacted).await;
         } else if watch.next > state.revision {
             return self.subscribe(tag).await;
         } else if watch.next == state.compacted {
             watch.next = state.compacted.next();
             history::events_of_compacted_revision(&state, &watch.keys, watch.filter)?
+        } else if let Some(record) = large {
+            watch.next = record.revision.next();
+            drop(state);
+            self.catching_up.push_back(tag);
+            return self.send_large(tag, &record).await;
         } else {
             let shared = self.chunk.take().filter(|chunk| chunk.covers(watch));
             let chunk = shared.unwrap_or_else(|| HistoryChunk::read(&state, watch));

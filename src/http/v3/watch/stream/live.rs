@@ -50,11 +50,16 @@ impl WatchStream {
             return Ok(());
         }
         self.dissolve_group();
+        let is_large = shared.record.is_large();
         for tag in tags.iter() {
             self.sender.wait_for_room().await;
             let watch = self.watches.get_mut(tag).filter(|watch| watch.next <= revision);
             let Some(watch) = watch else { continue };
             watch.next = revision.next();
+            if is_large {
+                self.send_large(*tag, &shared.record).await?;
+                continue;
+            }
             let events = watch.filter.shared_events(&watch.keys, shared);
             self.send_events(*tag, header, events, tags.len()).await?;
         }
@@ -97,6 +102,7 @@ impl WatchStream {
         let mut sent = 0;
         while sent < group.ids.len() {
             self.sender.wait_for_room().await;
+            self.sender.wait_for_memory(event.len()).await;
             if self.services.api.auth_revision() != self.auth_revision {
                 // Users or roles have changed, so each watch must be reauthorized.
                 self.mark_sent(&tags[..sent], revision);
@@ -131,6 +137,14 @@ impl WatchStream {
         Some(WatchGroup { tags: Arc::clone(tags), ids, filter, sent_revision })
     }
 
+    /// Returns whether a watch may still read its keys. If not, it is canceled.
+    pub(super) async fn is_authorized(&mut self, tag: u64) -> Result<bool, RpcError> {
+        let auth_revision = self.services.api.auth_revision();
+        let is_current =
+            self.watches.get(&tag).is_some_and(|watch| watch.auth_revision == auth_revision);
+        Ok(is_current || self.reauthorize(tag).await?)
+    }
+
     /// Sends events to one watch, in fragments if it accepts them. Does nothing if the watch has
     /// ended or may no longer read its keys. `watch_count` is the number of watches receiving these
     /// events. The caller must then wait for buffer space.
@@ -144,10 +158,8 @@ impl WatchStream {
         if events.iter().all(|events| events.is_empty()) {
             return Ok(());
         }
-        let auth_revision = self.services.api.auth_revision();
-        let is_authorized =
-            self.watches.get(&tag).is_some_and(|watch| watch.auth_revision == auth_revision);
-        if !is_authorized && !self.reauthorize(tag).await? {
+        self.sender.wait_for_memory(events.iter().map(|events| events.len()).sum()).await;
+        if !self.is_authorized(tag).await? {
             return Ok(());
         }
         let max = self.response_bytes_max();

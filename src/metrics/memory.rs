@@ -1,0 +1,106 @@
+//! Metrics for defragmentation and the history, and the memory that the process has and may use.
+
+use std::{fs, path::Path};
+
+use prometheus::{Histogram, IntGauge};
+
+use super::adder::{Adder, powers_of_two};
+
+/// The metrics of defragmentation and of automatic compaction.
+#[derive(Debug)]
+pub struct MemoryMetrics {
+    /// 1 while the member defragments.
+    pub defragmenting: IntGauge,
+    /// The duration of defragmentations.
+    pub defragment_seconds: Histogram,
+    /// 1 if the member compacts its history by itself.
+    pub compacts_automatically: IntGauge,
+    /// 1 if a size limit has recently cut the history shorter than its retention.
+    pub history_shortened: IntGauge,
+}
+
+impl MemoryMetrics {
+    pub(super) fn new(add: &Adder<'_>) -> MemoryMetrics {
+        let help = "Memory of the machine or the container, whichever is less; 0 if unknown.";
+        add.gauge("callboard_memory_limit_bytes", help).set(memory_limit().unwrap_or(0) as i64);
+        MemoryMetrics {
+            defragmenting: add.gauge("etcd_disk_defrag_inflight", "1 while the member defragments."),
+            defragment_seconds: add.histogram(
+                "etcd_disk_backend_defrag_duration_seconds",
+                "Duration of defragmentations. Requests are served meanwhile.",
+                powers_of_two(0.1, 13),
+            ),
+            compacts_automatically: add.gauge(
+                "callboard_mvcc_auto_compaction",
+                "1 if history is compacted automatically.",
+            ),
+            history_shortened: add.gauge(
+                "callboard_mvcc_history_shortened",
+                "1 if a size limit has cut history shorter than its retention in the last 10 minutes.",
+            ),
+        }
+    }
+}
+
+/// Returns the resident memory of this process in bytes, without its program.
+pub fn resident_bytes() -> Option<u64> {
+    field_bytes(&fs::read_to_string("/proc/self/status").ok()?, "RssAnon:")
+}
+
+/// Returns the memory of the machine, or the lowest limit of this process's control groups.
+pub fn memory_limit() -> Option<u64> {
+    memory_limit_from(|path| fs::read_to_string(path).ok())
+}
+
+fn memory_limit_from(read: impl Fn(&Path) -> Option<String>) -> Option<u64> {
+    let machine = field_bytes(&read(Path::new("/proc/meminfo"))?, "MemTotal:")?;
+    let groups = read(Path::new("/proc/self/cgroup")).unwrap_or_default();
+    let limits = groups.lines().filter_map(|line| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let (root, file) = match controllers {
+            "" => ("/sys/fs/cgroup", "memory.max"),
+            "memory" => ("/sys/fs/cgroup/memory", "memory.limit_in_bytes"),
+            _ => return None,
+        };
+        // In a container, the root is often the group itself.
+        let files =
+            Path::new(group).ancestors().map(|group| Path::new(root).join(group).join(file));
+        files.filter_map(|file| read(&file)?.trim().parse::<u64>().ok()).min()
+    });
+    limits.chain([machine]).min()
+}
+
+/// Returns the value of a line such as `MemTotal: 16 kB`, in bytes.
+fn field_bytes(text: &str, name: &str) -> Option<u64> {
+    let value = text.lines().find_map(|line| line.strip_prefix(name))?;
+    Some(value.split_whitespace().next()?.parse::<u64>().ok()? << 10)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_limit_applies() {
+        for (groups, file, limit, expected) in [
+            ("0::/a/b", "/sys/fs/cgroup/a/b/memory.max", "max\n", 8192),
+            ("0::/a/b", "/sys/fs/cgroup/a/memory.max", "4096\n", 4096),
+            ("0::/", "/sys/fs/cgroup/memory.max", "100\n", 100),
+            ("0::/", "/sys/fs/cgroup/memory.max", "9000\n", 8192),
+            ("5:cpu:/x\n4:memory:/x", "/sys/fs/cgroup/memory/memory.limit_in_bytes", "7", 7),
+        ] {
+            let files = [
+                ("/proc/meminfo", "MemTotal:  8 kB\n"),
+                ("/proc/self/cgroup", groups),
+                (file, limit),
+            ];
+            let read = |path: &Path| {
+                files
+                    .iter()
+                    .find(|(name, _)| Path::new(name) == path)
+                    .map(|(_, text)| (*text).to_owned())
+            };
+            assert_eq!(memory_limit_from(read), Some(expected), "{file}");
+        }
+    }
+}

@@ -1,0 +1,143 @@
+//! Remembers the keys at the revisions that paged lists are reading.
+//!
+//! A read at an older revision has to undo all later changes. Each page of a list would repeat that
+//! work, although it has the same revision and the rest of the same range. A cached view shares its
+//! versions with the history, so it costs only the tree nodes that have changed since.
+
+use std::{
+    collections::VecDeque,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use bytes::Bytes;
+
+use crate::{
+    command::{KeyRange, V3Range},
+    storage::{
+        mvcc::State,
+        v3::{self, RangeOutcome, V3Error},
+    },
+    types::Revision,
+};
+
+const VIEWS_MAX: usize = 64;
+/// The maximum number of keys in all views. If they share no nodes, that takes about 64 MiB.
+const KEYS_MAX: usize = 2_000_000;
+/// A view is dropped after this many calls of [`PageCache::expire`] without a read.
+const IDLE_CHECKS_MAX: u32 = 100;
+
+/// The views of recent paged lists, least recently used first.
+#[derive(Debug, Default)]
+pub struct PageCache(Mutex<VecDeque<View>>);
+
+#[derive(Debug)]
+struct View {
+    /// The keys for which `state` is valid.
+    keys: KeyRange,
+    state: Arc<State>,
+    idle_checks: u32,
+}
+
+impl PageCache {
+    /// Estimates the cost of [`Self::range`], like [`v3::range_cost`].
+    pub fn range_cost(&self, state: &State, query: &V3Range) -> usize {
+        let view = self.view(state, query);
+        v3::range_cost(view.as_deref().unwrap_or(state), query)
+    }
+
+    /// Reads a range, like [`v3::range`].
+    pub fn range(&self, state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
+        if query.limit <= 0 || query.keys.is_one() {
+            return v3::range(state, query);
+        }
+        let revision = v3::revision_of(state, query.revision)?;
+        let cached = self.view(state, query);
+        let is_cached = cached.is_some();
+        let view = cached.unwrap_or_else(|| Arc::new(state.rewound(&query.keys, revision)));
+        let outcome = v3::range(&view, query)?;
+        if outcome.more && !is_cached {
+            self.insert(&query.keys, view);
+        }
+        Ok(RangeOutcome { revision: state.revision, ..outcome })
+    }
+
+    /// Drops the views that are idle, or that would keep compacted versions in memory.
+    pub fn expire(&self, compacted: Revision) {
+        let mut views = self.lock();
+        let is_useful =
+            |view: &View| view.idle_checks < IDLE_CHECKS_MAX && view.state.revision >= compacted;
+        let expired;
+        (*views, expired) = views.drain(..).partition(is_useful);
+        views.iter_mut().for_each(|view| view.idle_checks += 1);
+        drop(views);
+        if !expired.is_empty() {
+            tokio::task::spawn_blocking(move || drop(expired)); // each node costs a cache miss
+        }
+    }
+
+    fn lock(&self) -> MutexGuard<'_, VecDeque<View>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Returns the view for a page after the first one.
+    fn view(&self, state: &State, query: &V3Range) -> Option<Arc<State>> {
+        if query.revision <= 0 || query.limit <= 0 {
+            return None;
+        }
+        let revision = v3::revision_of(state, query.revision).ok()?;
+        let mut views = self.lock();
+        let at = views.iter().position(|View { keys, state, .. }| {
+            state.revision == revision
+                && keys.range_end == query.keys.range_end
+                && keys.key <= query.keys.key
+        })?;
+        let view = views.remove(at)?;
+        let state = Arc::clone(&view.state);
+        views.push_back(View { idle_checks: 0, ..view });
+        Some(state)
+    }
+
+    fn insert(&self, keys: &KeyRange, state: Arc<State>) {
+        // Copied, so that the request's buffer can be freed.
+        let [key, range_end] = [&keys.key, &keys.range_end].map(|key| Bytes::copy_from_slice(key));
+        let views_max = (KEYS_MAX / state.key_count().max(1)).clamp(1, VIEWS_MAX);
+        let mut views = self.lock();
+        views.push_back(View { keys: KeyRange { key, range_end }, state, idle_checks: 0 });
+        let excess = views.len().saturating_sub(views_max);
+        let evicted: Vec<View> = views.drain(..excess).collect();
+        drop(views);
+        drop(evicted);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::storage::test_store::TestStore;
+
+    fn page(from: &str, revision: Revision) -> V3Range {
+        let keys = KeyRange { key: from.to_owned().into(), range_end: "l".into() };
+        V3Range { keys, limit: 3, revision: revision.0 as i64, ..V3Range::default() }
+    }
+
+    #[actix::test]
+    async fn later_pages_do_not_depend_on_the_number_of_later_writes() {
+        let (mut store, cache) = (TestStore::new(), PageCache::default());
+        let revisions = (0..10).map(|key| store.put(&format!("k{key}"), "old"));
+        let listed = revisions.last().unwrap();
+        assert!(cache.range(&store.state, &page("k2", Revision(0))).unwrap().more);
+        for write in 0..100 {
+            store.put(&format!("k{}", write % 20), "new");
+        }
+        // The view of the first page does not cover `k0`, which gets one of its own.
+        for (from, cost) in [("k5", 3), ("k8", 2), ("k0", 103), ("k1", 3)] {
+            let query = page(from, listed);
+            assert_eq!(cache.range_cost(&store.state, &query), cost, "{from}");
+            assert_eq!(cache.range(&store.state, &query), v3::range(&store.state, &query));
+        }
+        store.state.compact(listed.next()).unwrap();
+        assert_eq!(cache.range(&store.state, &page("k5", listed)), Err(V3Error::Compacted));
+        cache.expire(store.state.compacted);
+        assert!(cache.lock().is_empty());
+    }
+}

@@ -1,0 +1,206 @@
+//! The memory bound as the kernel measures it, the size of the history, and the return of memory
+//! and disk space.
+
+use std::{fs, path::Path, time::Duration};
+
+use bytes::Bytes;
+use callboard::http::v3::pb::etcdserverpb::{self as pb, request_op, watch_request::RequestUnion};
+use rustix::process::Signal;
+
+use crate::support::{
+    clock::poll,
+    grpc::{Call, Grpc, framed},
+    http::{Client, Request, StreamingResponse},
+    server::Server,
+};
+
+const MIB: usize = 1 << 20;
+const QUOTA: usize = 256 * MIB;
+const BOUND: usize = QUOTA * 3 / 2 + 256 * MIB;
+const VALUE_BYTES: usize = 60_000;
+/// This many keys take 90% of the quota.
+const KEYS: usize = 4000;
+const WAIT: Duration = Duration::from_secs(120);
+
+fn start(quota: usize) -> (Server, Grpc) {
+    let server = Server::start(&[&format!("--quota-backend-bytes={quota}"), "--unsafe-no-fsync"]);
+    let grpc = Grpc::connect(server.client_addr());
+    (server, grpc)
+}
+
+/// Returns a field of the process's status, in bytes.
+fn memory(server: &Server, field: &str) -> usize {
+    let status = fs::read_to_string(format!("/proc/{}/status", server.pid())).unwrap();
+    let line = status.lines().find_map(|line| line.strip_prefix(field)).unwrap();
+    line.split_whitespace().next().unwrap().parse::<usize>().unwrap() << 10
+}
+
+fn assert_within_bound(server: &Server) {
+    let peak = memory(server, "VmHWM:");
+    assert!(peak < BOUND, "the peak was {} MiB", peak / MIB);
+}
+
+fn disk_bytes(path: &Path) -> usize {
+    match fs::read_dir(path) {
+        Ok(entries) => entries.flatten().map(|entry| disk_bytes(&entry.path())).sum(),
+        Err(_) => path.metadata().map_or(0, |file| file.len() as usize),
+    }
+}
+
+/// Writes the keys, and returns the last revision.
+fn put_all(grpc: &Grpc, keys: impl Iterator<Item = String>, len: usize) -> i64 {
+    let value = Bytes::from(vec![b'v'; len]);
+    let put = |key: String| {
+        let put = pb::PutRequest { key: key.into(), value: value.clone(), ..Default::default() };
+        pb::RequestOp { request: Some(request_op::Request::RequestPut(put)) }
+    };
+    let puts: Vec<_> = keys.map(put).collect();
+    let revisions = puts.chunks((MIB / len).min(128)).map(|puts| {
+        let txn = pb::TxnRequest { success: puts.to_vec(), ..Default::default() };
+        let response: pb::TxnResponse = grpc.unary("/etcdserverpb.KV/Txn", &txn).unwrap();
+        response.header.unwrap().revision
+    });
+    revisions.max().unwrap()
+}
+
+fn fill(grpc: &Grpc) -> i64 {
+    put_all(grpc, (0..KEYS).map(|key| format!("a/{key:05}")), VALUE_BYTES)
+}
+
+fn delete_all(grpc: &Grpc, prev_kv: bool) -> pb::DeleteRangeResponse {
+    let delete = pb::DeleteRangeRequest { key: "a/".into(), range_end: "a0".into(), prev_kv };
+    grpc.unary("/etcdserverpb.KV/DeleteRange", &delete).unwrap()
+}
+
+fn compact(grpc: &Grpc, revision: i64) {
+    let request = pb::CompactionRequest { revision, physical: true };
+    // The member may have compacted by itself.
+    let result = grpc.unary::<_, pb::CompactionResponse>("/etcdserverpb.KV/Compact", &request);
+    assert!(result.as_ref().err().is_none_or(|status| status.code == Some(11)), "{result:?}");
+}
+
+fn watch(grpc: &Grpc, create: pb::WatchCreateRequest) -> Call {
+    let create = pb::WatchCreateRequest { key: "a/".into(), range_end: "a0".into(), ..create };
+    let mut stream = grpc.stream("/etcdserverpb.Watch/Watch");
+    stream.send(&pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) });
+    assert!(next(&mut stream).created);
+    stream
+}
+
+fn next(stream: &mut Call) -> pb::WatchResponse {
+    stream.recv().unwrap().unwrap()
+}
+
+#[test]
+fn deleting_a_full_store_stays_within_the_bound() {
+    let quota = format!("--quota-backend-bytes={QUOTA}");
+    let mut server =
+        Server::start(&[&quota, "--unsafe-no-fsync", "--auto-compaction-retention=1h"]);
+    let grpc = Grpc::connect(server.client_addr());
+    let filled = fill(&grpc);
+    compact(&grpc, filled); // the deletion then holds the only copy of the values
+    let with_values = pb::WatchCreateRequest { prev_kv: true, ..Default::default() };
+    let watcher = Grpc::connect(server.client_addr());
+    let mut live = watch(&watcher, with_values.clone());
+    assert_eq!(delete_all(&grpc, true).prev_kvs.len(), KEYS);
+    let whole = next(&mut live);
+    assert_eq!(whole.events.len(), KEYS);
+    assert!(
+        whole
+            .events
+            .iter()
+            .all(|it| it.prev_kv.as_ref().unwrap().fields().value.len() == VALUE_BYTES)
+    );
+
+    server.signal(Signal::USR1);
+    let saved = format!(r#""revision":"{}","bytes""#, filled + 1);
+    poll(WAIT, || server.log().contains(&saved).then_some(())).expect("a snapshot");
+    assert_within_bound(&server);
+    server.restart();
+    let grpc = Grpc::connect(server.client_addr());
+    let resumed = pb::WatchCreateRequest { start_revision: filled + 1, ..with_values };
+    let mut fragments = watch(&grpc, pb::WatchCreateRequest { fragment: true, ..resumed.clone() });
+    let mut events = Vec::new();
+    while events.len() < KEYS {
+        let fragment = next(&mut fragments);
+        events.extend(fragment.events);
+        assert_eq!(fragment.fragment, events.len() < KEYS);
+    }
+    assert!(events == whole.events);
+    assert_within_bound(&server);
+
+    // The compacted revision is too large to keep, so a watch is told instead of missing it.
+    compact(&grpc, filled + 1);
+    assert_eq!(next(&mut watch(&grpc, resumed)).compact_revision, filled + 2);
+}
+
+#[test]
+fn a_large_revision_reaches_http_watchers_whole() {
+    let (server, grpc) = start(QUOTA);
+    let filled = put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 10);
+    delete_all(&grpc, false);
+    let open =
+        |request: Request| StreamingResponse::open(server.client_addr(), &request, WAIT).unwrap();
+    let next_line = |lines: &mut StreamingResponse| {
+        String::from_utf8(lines.next_line(WAIT).unwrap().unwrap()).unwrap()
+    };
+
+    let create = format!(r#"{{"key":"YS8=","range_end":"YTA=","start_revision":{}}}"#, filled + 1);
+    let mut lines =
+        open(Request::new("POST", "/v3/watch").body(format!(r#"{{"create_request":{create}}}"#)));
+    assert!(next_line(&mut lines).contains("created"));
+    let response: serde_json::Value = serde_json::from_str(&next_line(&mut lines)).unwrap();
+    assert_eq!(response["result"]["events"].as_array().unwrap().len(), 20_000);
+
+    // A client that resumes from an ID must have all events up to it.
+    let target = format!("/kv?key=a/&prefix&since={filled}");
+    let mut lines = open(Request::new("GET", &target).header("Accept", "text/event-stream"));
+    let id = format!("id: {}", filled + 1);
+    let before_id = std::iter::repeat_with(|| next_line(&mut lines)).take_while(|line| *line != id);
+    assert_eq!(before_id.filter(|line| line == "event: delete").count(), 20_000);
+}
+
+#[test]
+fn readers_that_hold_old_versions_are_disconnected_before_the_bound() {
+    let (server, grpc) = start(QUOTA);
+    let all = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
+    let mut readers = Vec::new();
+    for _ in 0..3 {
+        fill(&grpc);
+        let reader = Grpc::connect(server.client_addr());
+        let mut unread = reader.stream("/etcdserverpb.KV/RangeStream");
+        unread.send_bytes(framed(&all), true);
+        assert!(unread.recv_bytes().unwrap().is_some());
+        readers.push((reader, unread));
+        compact(&grpc, delete_all(&grpc, false).header.unwrap().revision);
+    }
+    assert_within_bound(&server);
+    server.wait_for_log("memory is short");
+}
+
+#[test]
+fn the_default_history_makes_room_instead_of_raising_an_alarm() {
+    let (server, grpc) = start(8 * MIB);
+    put_all(&grpc, (0..6).map(|key| format!("kept/{key}")), 1_000_000);
+    for _ in 0..30 {
+        put_all(&grpc, ["rewritten".to_owned()].into_iter(), 500_000);
+    }
+    server.wait_for_log("history is too large for its retention");
+    let cluster = Client::new(server.client_addr()).get("/cluster").unwrap().text();
+    assert!(cluster.contains("history-shortened"), "{cluster}");
+}
+
+#[test]
+fn defragmentation_returns_memory_and_disk_space() {
+    let server = Server::start(&["--unsafe-no-fsync", "--wal-segment-bytes=4194304"]);
+    let grpc = Grpc::connect(server.client_addr());
+    // Every tenth key stays, so no page of the allocator becomes empty.
+    let name = |key| format!("{}/{key:05}", if key % 10 == 0 { "b" } else { "a" });
+    put_all(&grpc, (0..50_000).map(name), 5000);
+    compact(&grpc, delete_all(&grpc, false).header.unwrap().revision);
+    let path = "/etcdserverpb.Maintenance/Defragment";
+    grpc.unary::<_, pb::DefragmentResponse>(path, &pb::DefragmentRequest {}).unwrap();
+    let usage = || (memory(&server, "RssAnon:") / MIB, disk_bytes(&server.data_dir()) / MIB);
+    let is_returned = poll(WAIT / 4, || matches!(usage(), (..110, ..110)).then_some(()));
+    assert!(is_returned.is_some(), "MiB of memory and disk for 24 MiB of data: {:?}", usage());
+}
