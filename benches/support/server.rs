@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{now, pause, process};
 
-/// A server binary that serves the v2 API.
+/// A server binary.
 #[derive(Clone, Debug)]
 pub struct Program {
     /// The name in the tables.
@@ -153,7 +153,10 @@ impl Server {
         let log = OpenOptions::new().create(true).append(true).open(&log_path).expect("a log");
         let mut command = Command::new(&self.program.path);
         if self.program.is_etcd {
-            command.args(["--enable-v2=true", "--logger=zap", "--log-level=error"]);
+            command.args(["--logger=zap", "--log-level=error"]);
+            if self.program.name.as_str() < "etcd 3.6" {
+                command.arg("--enable-v2=true");
+            }
         } else {
             // All clients have the same address.
             command.args(["serve", "--max-connections-per-address=0"]);
@@ -219,6 +222,39 @@ impl Server {
         process::peak_resident(self.pid)
     }
 
+    /// The size of this member's files, in bytes.
+    pub fn disk_bytes(&self) -> u64 {
+        fn size(path: &Path) -> u64 {
+            match std::fs::read_dir(path) {
+                Ok(entries) => entries.flatten().map(|entry| size(&entry.path())).sum(),
+                Err(_) => path.metadata().map_or(0, |file| file.len()),
+            }
+        }
+        size(&self.dir.path().join("data"))
+    }
+
+    /// Has Callboard take a snapshot, and returns the seconds that it took.
+    pub async fn snapshot(&self) -> f64 {
+        let taken = || self.metric("etcd_debugging_snap_save_total_duration_seconds_count");
+        let (before, started) = (taken(), now());
+        self.signal(Signal::USR1);
+        while taken() <= before {
+            tokio::time::sleep(Duration::from_millis(100)).await;
+        }
+        started.elapsed().as_secs_f64()
+    }
+
+    /// Kills all members and starts them again. Returns the time until they all serve requests.
+    pub fn restart_cluster(&mut self) -> Duration {
+        self.followers.iter_mut().for_each(Server::kill);
+        self.kill();
+        let started = now();
+        self.followers.iter_mut().for_each(Server::spawn);
+        self.restart();
+        self.followers.iter_mut().for_each(Server::wait_until_serving);
+        started.elapsed()
+    }
+
     /// The other members of the cluster.
     pub fn followers(&self) -> &[Server] {
         &self.followers
@@ -265,15 +301,20 @@ impl Drop for Server {
 }
 
 fn is_serving(address: SocketAddr) -> bool {
-    get(address, "/v2/keys/absent?quorum=true").is_some_and(|response| response.contains("404 Not"))
+    let range = "POST /v3/kv/range HTTP/1.0\r\nContent-Length: 14\r\n\r\n{\"key\":\"eA==\"}";
+    exchange(address, range).is_some_and(|response| response.contains("200 OK"))
 }
 
 /// Sends one request on a new connection and returns head and body. It uses HTTP/1.0, so the
 /// response is not chunked.
 fn get(address: SocketAddr, target: &str) -> Option<String> {
+    exchange(address, &format!("GET {target} HTTP/1.0\r\nHost: bench\r\n\r\n"))
+}
+
+fn exchange(address: SocketAddr, request: &str) -> Option<String> {
     let mut stream = TcpStream::connect(address).ok()?;
     stream.set_read_timeout(Some(Duration::from_secs(10))).ok()?;
-    let request = format!("GET {target} HTTP/1.0\r\nHost: bench\r\n\r\n");
+
     stream.write_all(request.as_bytes()).ok()?;
     let mut response = Vec::new();
     stream.read_to_end(&mut response).ok()?;

@@ -1,4 +1,4 @@
-//! Three members: throughput, and the interruption after the leader is killed.
+//! Three members: throughput, and the interruption after the leader or all members are killed.
 
 use std::{cell::RefCell, rc::Rc, time::Duration};
 
@@ -63,4 +63,18 @@ pub async fn failover(bench: &mut Bench, program: &Program) {
     let gap = acknowledged.borrow().windows(2).map(|pair| pair[1] - pair[0]).max();
     let millis = gap.expect("acknowledged puts").as_secs_f64() * 1e3;
     bench.results.add_figure("Gap in writes after `kill -9` of the leader (ms)", program, millis);
+}
+
+/// Measures the time until a put succeeds when all members are killed and started again.
+pub async fn restart(bench: &mut Bench, program: &Program) {
+    let mut cluster = Server::start_cluster(program, &bench.parent, 3, &[]);
+    Target::filled(&cluster).await;
+    let (restarted, serving) = (cluster.restart_cluster(), now());
+    v3::put(&Channel::open(cluster.address()).await, v3::key(0), 0).await;
+    let millis = (restarted + serving.elapsed()).as_secs_f64() * 1e3;
+    bench.results.add_figure(
+        "First write after restarting all three members (ms)",
+        program,
+        millis,
+    );
 }

@@ -2,13 +2,14 @@
 //! incorrect response ends the run. The output is the Markdown tables of docs/performance.md.
 //!
 //! `cargo bench --bench vs_etcd`, with these environment variables:
-//! - `ETCD`: the etcd binary (3.4 or 3.5) to compare with, by default the one on `PATH`. Without
+//! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
 //! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `handshakes`, `cluster`, `memory`,
-//!   `leases`, `overhead` and `large`, separated by commas
+//!   `restart`, `kubernetes`, `leases`, `overhead` and `large`, separated by commas
 //! - `BENCH_SECONDS`: how long each workload runs in each round (2)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
+//! - `BENCH_OBJECTS`: the number of objects for `kubernetes` (300000)
 //! - `BENCH_CHART`: an SVG file to write the chart to
 //! - `BENCH_PROGRAM`: the binary to measure, by default the release build
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
@@ -17,6 +18,7 @@
 mod chart;
 mod cluster;
 mod grpc;
+mod kubernetes;
 mod large;
 mod leases;
 mod load;
@@ -95,9 +97,11 @@ async fn run(bench: &mut Bench) {
         compare(bench, &programs, "handshakes", tls::handshakes).await;
         compare(bench, &programs, "cluster", cluster::throughput).await;
         compare(bench, &programs, "cluster", cluster::failover).await;
+        compare(bench, &programs, "restart", cluster::restart).await;
         programs.reverse(); // so that drift in the machine's speed affects both equally
     }
     compare(bench, &programs, "memory", v3::memory).await;
+    compare(bench, &programs, "kubernetes", kubernetes::run).await;
     if is_wanted("leases") {
         leases::expire_together(bench).await;
     }

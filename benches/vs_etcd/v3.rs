@@ -113,15 +113,23 @@ pub async fn throughput(bench: &mut Bench, program: &Program) {
     bench.results.add_load("Watch event, 1,000 watches of one key", program, events);
 }
 
-/// Measures the peak memory of a member while its keys are overwritten for long enough to fill the
-/// default history several times and to cause snapshots.
+/// Measures the peak memory of a member while its keys are overwritten: with the default history,
+/// which keeps all of these puts, and with a short one.
 pub async fn memory(bench: &mut Bench, program: &Program) {
-    let server = bench.start(program, &[]);
-    let channel = Channel::open(server.address()).await;
-    let puts = stream::iter(0..500_000);
-    puts.for_each_concurrent(64, |number| put(&channel, key(number % KEYS), 0)).await;
-    let peak = server.peak_resident() as f64 / f64::from(1 << 20);
-    bench.results.add_figure("Peak memory during 500,000 puts (MiB)", program, peak);
+    let short = ["--auto-compaction-mode=revision", "--auto-compaction-retention=10000"];
+    for (name, flags) in [("", &[][..]), (", keeping 10,000 revisions", &short.map(str::to_owned))]
+    {
+        let server = bench.start(program, flags);
+        let channel = Channel::open(server.address()).await;
+        let puts = stream::iter(0..500_000);
+        puts.for_each_concurrent(64, |number| put(&channel, key(number % KEYS), 0)).await;
+        let peak = server.peak_resident() as f64 / f64::from(1 << 20);
+        bench.results.add_figure(
+            &format!("Peak memory during 500,000 puts{name} (MiB)"),
+            program,
+            peak,
+        );
+    }
 }
 
 /// Measures a single client that waits for each put.
@@ -179,7 +187,7 @@ async fn run(channel: &Channel, recorder: &Recorder, client: usize, op: Op, keys
             Op::Range(count) => _ = range(channel, random.below(keys - count), count).await,
             Op::Update => {
                 revision = Some(match revision {
-                    Some(revision) => update(channel, client, revision).await,
+                    Some(revision) => compare_and_put(channel, key(client), VALUE, revision).await,
                     None => range(channel, client, 1).await,
                 });
             }
@@ -192,17 +200,17 @@ async fn run(channel: &Channel, recorder: &Recorder, client: usize, op: Op, keys
     }
 }
 
-/// Puts the client's own key if it still has this revision. Returns the next one.
-async fn update(channel: &Channel, client: usize, revision: i64) -> i64 {
+/// Puts a key if it still has this revision. Returns the next one.
+pub async fn compare_and_put(channel: &Channel, key: Bytes, value: Bytes, revision: i64) -> i64 {
     let compare = Compare {
         result: CompareResult::Equal.into(),
         target: CompareTarget::Mod.into(),
-        key: key(client),
+        key: key.clone(),
         target_union: Some(TargetUnion::ModRevision(revision)),
         ..Compare::default()
     };
-    let put = PutRequest { key: key(client), value: VALUE, ..PutRequest::default() };
-    let get = RangeRequest { key: key(client), ..RangeRequest::default() };
+    let put = PutRequest { key: key.clone(), value, ..PutRequest::default() };
+    let get = RangeRequest { key, ..RangeRequest::default() };
     let op = |request| vec![RequestOp { request: Some(request) }];
     let request = TxnRequest {
         compare: vec![compare],
