@@ -161,6 +161,21 @@ fn a_large_revision_reaches_http_watchers_whole() {
 }
 
 #[test]
+fn a_large_revision_reaches_a_v2_stream_whole() {
+    let server = Server::start(&["--mailbox-watch=10000"]);
+    let grpc = Grpc::connect(server.client_addr());
+    put_all(&grpc, (0..3000).map(|key| format!("/a/{key:04}")), 10);
+    let request = Request::new("GET", "/v2/keys/a?wait=true&recursive=true&stream=true");
+    let mut lines = StreamingResponse::open(server.client_addr(), &request, WAIT).unwrap();
+    let delete = Request::new("DELETE", "/kv/a/?prefix");
+    assert!(Client::new(server.client_addr()).send(&delete).unwrap().status() < 300);
+    for key in 0..3000 {
+        let line = String::from_utf8(lines.next_line(WAIT).unwrap().unwrap()).unwrap();
+        assert!(line.contains(&format!("/a/{key:04}")), "{line}");
+    }
+}
+
+#[test]
 fn readers_that_hold_old_versions_are_disconnected_before_the_bound() {
     let (server, grpc) = start(QUOTA);
     let all = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };

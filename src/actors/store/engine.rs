@@ -17,7 +17,7 @@ use super::{
     range_hub::RangeHub,
     v3_lessor::V3Lessor,
     watch_channel::SubscribeRangeError,
-    watch_hub::WatchHub,
+    watch_hub::{EVENTS_MAX, WatchHub},
 };
 use crate::{
     command::{
@@ -98,8 +98,8 @@ pub enum StoreEffect {
     Applied(Index),
     /// Respond to a [`StoreInput::Subscribe`].
     Subscribed(SubscriptionId, Result<(), SubscribeError>),
-    /// End subscriptions as if they were slow, because history has a gap after their last event or
-    /// this member's data must not be served.
+    /// End subscriptions as if they were slow, because they have too many events at once, history has
+    /// a gap after their last event, or this member's data must not be served.
     EndSubscriptions(Vec<SubscriptionId>),
     /// Send an event to subscribers of v2 paths.
     NotifyPaths(Arc<SharedEvent>, Vec<SubscriptionId>),
@@ -329,6 +329,10 @@ impl StoreEngine {
         for (part, ids) in self.hub.notify(record) {
             effects.push(StoreEffect::NotifyPaths(SharedEvent::new(Arc::clone(record), part), ids));
         }
+        let overflowed = self.hub.take_overflowed();
+        if !overflowed.is_empty() {
+            effects.push(StoreEffect::EndSubscriptions(overflowed));
+        }
         let ids = self.ranges.notify(record);
         if !ids.is_empty() {
             effects.push(StoreEffect::NotifyRanges(SharedRecord::new(Arc::clone(record)), ids));
@@ -364,10 +368,12 @@ impl StoreEngine {
         }
         let mut effects = vec![StoreEffect::Subscribed(id, Ok(()))];
         let missed = self.state.replay(&pattern, after.next());
-        let missed = missed.take(if once { 1 } else { usize::MAX });
+        let missed = missed.take(if once { 1 } else { EVENTS_MAX });
         effects.extend(missed.map(|event| StoreEffect::NotifyPaths(event, vec![id])));
         let served = once && effects.len() > 1;
-        if !served {
+        if effects.len() > EVENTS_MAX {
+            effects.push(StoreEffect::EndSubscriptions(vec![id]));
+        } else if !served {
             self.hub.add(id, pattern, after.max(self.state.revision), once);
         }
         effects

@@ -16,6 +16,10 @@ use crate::{
     types::Revision,
 };
 
+/// After about this many events at once, a stream is left to read the rest from history. One
+/// deletion can have an event for every key.
+pub const EVENTS_MAX: usize = 1024;
+
 /// A watcher of a path.
 #[derive(Clone, Copy, Debug)]
 struct Watcher {
@@ -29,6 +33,8 @@ struct Watcher {
 pub struct WatchHub {
     by_path: BTreeMap<Bytes, BTreeMap<SubscriptionId, Watcher>>,
     paths: BTreeMap<SubscriptionId, Bytes>,
+    /// Watchers that were removed because of [`EVENTS_MAX`].
+    overflowed: Vec<SubscriptionId>,
 }
 
 impl WatchHub {
@@ -91,6 +97,10 @@ impl WatchHub {
                     collect(at, watchers, record, part, &mut ids, &mut served);
                 }
             }
+            if notified.len() >= EVENTS_MAX {
+                self.overflowed.extend(&ids);
+                served.clone_from(&ids);
+            }
             for id in served {
                 self.remove(id);
             }
@@ -99,6 +109,11 @@ impl WatchHub {
             }
         }
         notified
+    }
+
+    /// Returns the watchers that [`Self::notify`] has removed before their last event.
+    pub fn take_overflowed(&mut self) -> Vec<SubscriptionId> {
+        std::mem::take(&mut self.overflowed)
     }
 }
 

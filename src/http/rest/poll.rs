@@ -23,7 +23,7 @@ use crate::{
             pb::{Event, KeyValue, etcdserverpb::RangeRequest},
         },
     },
-    storage::mvcc::record::RevisionRecord,
+    storage::mvcc::record::{KeyRecord, RevisionRecord},
     types::Revision,
 };
 
@@ -87,6 +87,15 @@ impl RestRequest {
             return Ok(long_poll::timed_out(Box::pin(watch.unchanged_until()).await.0 as i64));
         };
         let values = self.params.values;
+        if change.bodies[values as usize].get().is_none() {
+            let written = change.record.changes.iter().filter_map(|change| change.after.as_ref());
+            let len = if change.record.is_large() {
+                usize::MAX
+            } else {
+                written.map(KeyRecord::len).sum()
+            };
+            api.limits.responses().wait_for_room(len).await;
+        }
         let body = change.bodies[values as usize].get_or_init(|| {
             api.limits.responses().track_response(events_json(&change.record, &keys, values))
         });
@@ -138,7 +147,7 @@ fn events_json(record: &RevisionRecord, keys: &KeyRange, values: ValueFormat) ->
     let mut body = br#"{"revision":"#.to_vec();
     json::push_i64(&mut body, record.revision.0 as i64);
     body.extend_from_slice(br#","events":["#);
-    let indexes = (0..record.changes.len()).filter(|&at| keys.contains(record.changes[at].key()));
+    let indexes = record.positions_of(keys).filter(|&at| keys.contains(record.changes[at].key()));
     for (at, event) in indexes.map(|index| Event::of_change(record, index, false)).enumerate() {
         let comma = if at > 0 { "," } else { "" };
         body.extend_from_slice(format!(r#"{comma}{{"type":"{}","#, name_of(&event)).as_bytes());

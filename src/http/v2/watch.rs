@@ -26,7 +26,7 @@ use crate::{
     storage::{
         mvcc::{
             State,
-            watch::{DeliveryMode, SharedEvent, WatchPattern},
+            watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern},
         },
         v2_tree::{V2Code, V2StoreError},
     },
@@ -72,13 +72,8 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
         return Err(history_cleared(&state, next));
     }
     drop(state);
-    let history = HistoryReader {
-        api: Arc::clone(api),
-        pattern,
-        next,
-        delivered: (Revision(0), 0),
-        queued: VecDeque::new(),
-    };
+    let history =
+        HistoryReader { api: Arc::clone(api), pattern, next, position: 0, queued: VecDeque::new() };
     let body = if request.stream {
         let mut watch_stream = V2WatchStream {
             history,
@@ -142,16 +137,15 @@ async fn long_poll(
     }))))
 }
 
-/// Appends matching history events to `events`, starting at `next`. Stops after `SCAN_RECORDS_MAX`
-/// records, or after the record that brings the total to `events_max`. Returns the first unread
-/// revision.
+/// Appends matching history events to `events`, starting at the change `position` of revision `next`.
+/// Stops after `SCAN_RECORDS_MAX` records, or at `events_max` events. Returns where to continue.
 fn scan_history(
     state: &State,
     pattern: &WatchPattern,
-    mut next: Revision,
+    (mut next, mut position): (Revision, usize),
     events_max: usize,
     events: &mut VecDeque<Arc<SharedEvent>>,
-) -> Result<Revision, V2Error> {
+) -> Result<(Revision, usize), V2Error> {
     if next < state.oldest_revision() {
         return Err(history_cleared(state, next));
     }
@@ -159,37 +153,48 @@ fn scan_history(
     for record in state.history_from(next).take(SCAN_RECORDS_MAX) {
         records_read += 1;
         next = record.revision.next();
-        if record.refresh {
-            continue;
-        }
-        let parts =
-            record.v2_events().filter(|&part| pattern.matches(record, part, DeliveryMode::Replay));
-        events.extend(parts.map(|part| SharedEvent::new(Arc::clone(record), part)));
-        if events.len() >= events_max {
-            return Ok(next);
+        let parts = record.v2_events_from(std::mem::take(&mut position));
+        for part in parts
+            .filter(|&part| !record.refresh && pattern.matches(record, part, DeliveryMode::Replay))
+        {
+            let event = SharedEvent::new(Arc::clone(record), part);
+            let after = after(&event);
+            events.push_back(event);
+            if events.len() >= events_max {
+                return Ok(after);
+            }
         }
     }
     if records_read < SCAN_RECORDS_MAX {
         next = next.max(state.revision.next());
     }
-    Ok(next)
+    Ok((next, 0))
+}
+
+/// Returns the revision and the position in it that follow an event.
+fn after(event: &SharedEvent) -> (Revision, usize) {
+    match event.part {
+        EventSelector::Change(at) if at + 1 < event.record.changes.len() => {
+            (event.revision(), at + 1)
+        }
+        _ => (event.revision().next(), 0),
+    }
 }
 
 /// Reads a watch's events from the published history until it has caught up and can subscribe.
 struct HistoryReader {
     api: Arc<ApiContext>,
     pattern: WatchPattern,
-    /// The first revision not yet read from history, or the last one received from Store.
+    /// The first revision with events that have not been read.
     next: Revision,
-    /// The last revision received from Store, and how many of its events were sent. If the channel
-    /// closes partway through this revision, the rest is read from history.
-    delivered: (Revision, usize),
+    /// The first change of that revision that has not been read.
+    position: usize,
     /// Unsent events from history.
     queued: VecDeque<Arc<SharedEvent>>,
 }
 
 impl HistoryReader {
-    /// Reads until `queued` contains events (up to about `events_max`) or no revisions remain.
+    /// Reads until `queued` contains events (up to `events_max`) or no revisions remain.
     async fn read(&mut self, events_max: usize) -> Result<(), V2Error> {
         loop {
             let state = self.api.published.state.load_full();
@@ -199,20 +204,9 @@ impl HistoryReader {
             if self.next > state.revision {
                 return Ok(());
             }
-            if self.next == self.delivered.0 && self.next <= state.compacted {
-                // The revision was compacted after its event was sent. That was its only v2 event.
-                (self.next, self.delivered) = (self.next.next(), (Revision(0), 0));
-            }
-            self.next =
-                scan_history(&state, &self.pattern, self.next, events_max, &mut self.queued)?;
-            // The channel may have closed partway through this revision: skip the events already
-            // sent.
-            let (revision, delivered) = std::mem::take(&mut self.delivered);
-            for _ in 0..delivered {
-                if self.queued.front().is_some_and(|event| event.revision() == revision) {
-                    self.queued.pop_front();
-                }
-            }
+            let from = (self.next, self.position);
+            (self.next, self.position) =
+                scan_history(&state, &self.pattern, from, events_max, &mut self.queued)?;
             if !self.queued.is_empty() {
                 return Ok(());
             }
@@ -294,11 +288,8 @@ impl V2WatchStream {
                 _ = api.watches_interrupted() => return None,
             };
             if let Some(event) = event {
-                let HistoryReader { next, delivered, .. } = &mut self.history;
-                let revision = event.revision();
-                let count = if delivered.0 == revision { delivered.1 } else { 0 };
-                *delivered = (revision, count + 1);
-                *next = revision; // resume from history if the channel closes here
+                // If the channel closes, the stream resumes from history here.
+                (self.history.next, self.history.position) = after(&event);
                 return Some(event);
             }
             // Store closed the channel because it was full. It has been drained; the remaining

@@ -3,6 +3,7 @@
 use super::*;
 use crate::{
     command::{Command, Proposal, ProposalId, V2Command, V2Op, V2Write},
+    storage::test_store::TestStore,
     types::{MemberId, Term, UnixNanos},
 };
 
@@ -40,10 +41,25 @@ fn no_event_is_missed_between_two_scans() {
         let (mut next, mut seen) = (Revision(2), Vec::new());
         while next <= state.revision {
             let mut found = VecDeque::new();
-            next = scan_history(&state, &pattern, next, events_max, &mut found).unwrap();
+            (next, _) = scan_history(&state, &pattern, (next, 0), events_max, &mut found).unwrap();
             seen.extend(found.iter().map(|event| event.revision()));
         }
         assert!(seen == all, "{path}, {rare}: {} of {} events", seen.len(), all.len());
         assert_eq!(next, state.revision.next());
     }
+}
+
+#[test]
+fn a_revision_with_many_events_is_read_in_steps_and_never_cut_silently() {
+    let mut store = TestStore::new();
+    (0..5).for_each(|key| _ = store.put(&format!("/a/{key}"), "v"));
+    store.delete("/a/../a0");
+    let pattern = WatchPattern { path: Bytes::from("/a"), recursive: true };
+    let (deletion, mut found) = (store.state.revision, VecDeque::new());
+    let rest = scan_history(&store.state, &pattern, (deletion, 0), 2, &mut found).unwrap();
+    assert_eq!((rest, found.len()), ((deletion, 2), 2));
+    let end = scan_history(&store.state, &pattern, rest, 64, &mut found).unwrap();
+    assert!(end == (deletion.next(), 0) && found.iter().map(|it| it.path()[3]).eq(*b"01234"));
+    store.compact(deletion.0 as i64).unwrap();
+    assert!(scan_history(&store.state, &pattern, rest, 64, &mut found).is_err());
 }

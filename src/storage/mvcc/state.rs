@@ -8,7 +8,7 @@ use super::{
     auth::{AuthState, KeySpan},
     membership::{Member, Membership},
     record::{Attached, DirRecord, KeyRecord, LeaseHolder, LeaseRecord, RevisionRecord},
-    watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern, bounds_below, is_tree_key},
+    watch::{DeliveryMode, SharedEvent, WatchPattern, bounds_below, is_tree_key},
 };
 use crate::{
     command::AlarmKind,
@@ -233,11 +233,10 @@ impl State {
         from: Revision,
     ) -> impl Iterator<Item = Arc<SharedEvent>> + 'a {
         self.history_from(from).filter(|record| !record.refresh).flat_map(move |record| {
-            let parts: smallvec::SmallVec<[EventSelector; 1]> = record
+            let parts = record
                 .v2_events()
-                .filter(|&part| pattern.matches(record, part, DeliveryMode::Replay))
-                .collect();
-            parts.into_iter().map(|part| SharedEvent::new(Arc::clone(record), part))
+                .filter(move |&part| pattern.matches(record, part, DeliveryMode::Replay));
+            parts.map(|part| SharedEvent::new(Arc::clone(record), part))
         })
     }
 

@@ -83,10 +83,17 @@ impl RevisionRecord {
     /// Returns the v2 events of this revision: one for a directory, or one per key. Keys that are
     /// invisible to v2 (see [`is_tree_key`]) have no event.
     pub fn v2_events(&self) -> impl Iterator<Item = EventSelector> + '_ {
+        self.v2_events_from(0)
+    }
+
+    /// Like [`Self::v2_events`], without the changes before the position `first`.
+    pub fn v2_events_from(&self, first: usize) -> impl Iterator<Item = EventSelector> + '_ {
         let has_dir = self.dir.is_some();
         let changes = if has_dir { 0 } else { self.changes.len() };
         has_dir.then_some(EventSelector::Dir).into_iter().chain(
-            (0..changes).filter(|&i| is_tree_key(self.changes[i].key())).map(EventSelector::Change),
+            (first..changes)
+                .filter(|&i| is_tree_key(self.changes[i].key()))
+                .map(EventSelector::Change),
         )
     }
 
