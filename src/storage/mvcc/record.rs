@@ -376,13 +376,23 @@ impl RevisionRecord {
     }
 
     /// Returns what remains of this revision once it is the compacted one. That memory does not
-    /// count toward the quota, so a large revision leaves only a placeholder without changes.
+    /// count toward the quota, so a large revision loses its previous values, which no watch can get
+    /// any more. If even its keys are too large, only a placeholder without changes remains.
     pub(super) fn kept_after_compaction(self: &Arc<Self>) -> Arc<RevisionRecord> {
-        const KEPT_BYTES_MAX: usize = 8 << 20;
+        const KEPT_BYTES_MAX: usize = 16 << 20;
         if self.superseded_bytes() <= KEPT_BYTES_MAX {
             return Arc::clone(self);
         }
-        Arc::new(RevisionRecord { changes: SmallVec::new(), dir: None, ..**self })
+        let key_bytes = |change: &Change| size_of::<Change>() + VERSION_BYTES + change.key().len();
+        let has_room = self.changes.iter().map(key_bytes).sum::<usize>() <= KEPT_BYTES_MAX;
+        let without_value =
+            |it: &KeyRecord| KeyRecord::with_sub(it.key(), &[], KeyHead::clone(it), it.sub());
+        let changes =
+            self.changes.iter().take_while(|_| has_room).map(|Change { before, after }| Change {
+                before: before.as_ref().map(without_value),
+                after: after.clone(),
+            });
+        Arc::new(RevisionRecord { changes: changes.collect(), dir: None, ..**self })
     }
 
     /// Returns whether the changes were dropped by [`Self::kept_after_compaction`].
