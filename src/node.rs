@@ -217,7 +217,8 @@ async fn serve(
         })
     };
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
-    actix::spawn(service::memory::guard(Arc::clone(&api)));
+    let guarded = Arc::clone(&api); // on Store's thread, whose heap holds the keys
+    runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
     let (start, socket_files) = ports.into_client_ports().await;
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
     actix::spawn(service::overload::log_rejections(Arc::clone(&api)));

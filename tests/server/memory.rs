@@ -129,9 +129,40 @@ fn deleting_a_full_store_stays_within_the_bound() {
     assert!(events == whole.events);
     assert_within_bound(&server);
 
-    // The compacted revision is too large to keep, so a watch is told instead of missing it.
+    // A watch can still start at the compacted revision, but its values are freed.
     compact(&grpc, filled + 1);
-    assert_eq!(next(&mut watch(&grpc, resumed)).compact_revision, filled + 2);
+    assert_eq!(next(&mut watch(&grpc, resumed)).events.len(), KEYS);
+    poll(WAIT, || (memory(&server, "RssAnon:") < QUOTA / 2).then_some(())).expect("memory returns");
+}
+
+#[test]
+fn a_watch_is_told_if_the_compacted_revision_was_too_large_to_keep() {
+    let (_server, grpc) = start(QUOTA);
+    let deleted = put_all(&grpc, (0..2000).map(|key| format!("a/{key:09000}")), 1) + 1;
+    delete_all(&grpc, false);
+    compact(&grpc, deleted);
+    let resumed = pb::WatchCreateRequest { start_revision: deleted, ..Default::default() };
+    assert_eq!(next(&mut watch(&grpc, resumed)).compact_revision, deleted + 1);
+}
+
+#[test]
+fn writing_transactions_wait_for_the_memory_of_their_ranges() {
+    let server = Server::start(&["--max-response-bytes=1048576", "--stalled-client-timeout=10m"]);
+    let grpc = Grpc::connect(server.client_addr());
+    put_all(&grpc, (0..20_000).map(|key| format!("a/{key:05}")), 100);
+    let range = pb::RangeRequest { key: "a/".into(), range_end: "a0".into(), ..Default::default() };
+    let put = pb::PutRequest { key: "b".into(), ..Default::default() };
+    let ops = [request_op::Request::RequestPut(put), request_op::Request::RequestRange(range)];
+    let success = ops.map(|op| pb::RequestOp { request: Some(op) }).to_vec();
+    let txn = framed(&pb::TxnRequest { success, ..Default::default() });
+    let mut unread = [(); 10].map(|()| grpc.stream("/etcdserverpb.KV/Txn"));
+    for call in &mut unread {
+        call.send_bytes(txn.clone(), true);
+    }
+    let metrics = || Client::new(server.client_addr()).get("/metrics").unwrap().text();
+    let is_waiting =
+        |count| metrics().contains(&format!("depth{{mailbox=\"large-reads\"}} {count}\n"));
+    poll(WAIT, || (5..10).any(is_waiting).then_some(())).expect("most of them wait");
 }
 
 #[test]

@@ -270,7 +270,7 @@ fn a_corrupt_log_prevents_startup() {
 
 #[test]
 fn corrupt_snapshots_are_renamed_and_skipped() {
-    let mut server = Server::start(&[]);
+    let mut server = Server::start(&["--max-snapshots=3"]);
     let mut client = Client::new(server.client_addr());
     for n in 0..3 {
         client.put(&format!("/k{n}"), &[("value", &format!("needle-{n}."))]).unwrap();

@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     clock::wall_clock,
-    command::{Command, V2Command, V2Compare, V2Op, V2Write},
+    command::{Command, KeyRange, V2Command, V2Compare, V2Op, V2Write, V3Range},
     http::{
         body::{self, BodyError},
         chunked::EncodedResponse,
@@ -44,6 +44,7 @@ use crate::{
             permissions::{self, RequestPath},
             read,
         },
+        v3,
     },
     types::Revision,
 };
@@ -310,7 +311,12 @@ async fn read_on_blocking_pool(
     recursive: bool,
     grant: ReadGrant,
 ) -> ApiResponse {
+    /// The memory of a node in a listing, with a short name.
+    const NODE_BYTES: usize = 200;
     let (published, client) = (Arc::clone(&api), grant.read_client());
+    let keys = KeyRange::children_of(key.strip_suffix(b"/").unwrap_or(&key));
+    let nodes =
+        v3::range_cost(&api.published.state.load(), &V3Range { keys, ..V3Range::default() });
     let read = move || {
         let state = published.published.state.load_full();
         if !grant.is_still_valid(&state) {
@@ -320,7 +326,8 @@ async fn read_on_blocking_pool(
             read::get(&state, &key, recursive).map(|node| event::node_json(node, wall_clock()));
         Ok((state.revision, body))
     };
-    let result = async { api.limits.large_reads.enter(client, 0).await?.run(read).await };
+    let result =
+        async { api.limits.large_reads.enter(client, nodes * NODE_BYTES).await?.run(read).await };
     match result.await {
         Ok((Ok((revision, body)), turn)) => read_response(&api, revision, body, Some(turn)),
         Ok((Err(error), _)) => error_response(&api, &error),

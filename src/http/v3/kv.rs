@@ -9,7 +9,7 @@ use super::{
     Services, check,
     convert::{self, range_response, txn_response},
     error::{CORRUPT, REQUEST_TOO_LARGE, RpcError, TXN_READS_TOO_MUCH},
-    offload::WithPermit,
+    offload::{INLINE_WORK_MAX, WithPermit},
     pb::{
         KeyValue,
         etcdserverpb::{
@@ -125,14 +125,22 @@ impl Services {
         let size = request.encoded_len();
         let serializable = is_serializable(&request);
         let txn = convert::txn(request)?;
-        self.check_reads(&txn)?;
+        let keys_read = self.check_reads(&txn)?;
         if v3::writes(&txn) {
             self.check_size(size)?;
+            let mut turn = None;
+            if keys_read > INLINE_WORK_MAX {
+                self.api.authorize_txn(caller, &txn)?;
+                turn = Some(Box::pin(self.reserve_for_keys(caller, keys_read)).await?);
+            }
             let (revision, outcome) = self.change(caller, V3Op::Txn(txn)).await?;
             let V3Outcome::Txn(outcome) = outcome else {
                 unreachable!("the outcome of a transaction")
             };
-            return Ok(txn_response(self.header(revision), outcome).into());
+            return Ok(WithPermit {
+                message: txn_response(self.header(revision), outcome),
+                permit: turn,
+            });
         }
         let authorize = |txn: &V3Txn| Ok(self.api.authorize_txn(caller, txn)?);
         if !serializable {
@@ -147,9 +155,9 @@ impl Services {
         self.run_read(caller, txn, authorize, cost, read).await
     }
 
-    /// Rejects a transaction that reads the store many times over. Every member would have to hold
-    /// the results.
-    fn check_reads(&self, txn: &V3Txn) -> Result<(), RpcError> {
+    /// Returns how many keys a transaction can read. Rejects it if it reads the store many times over,
+    /// because every member would have to hold the results.
+    fn check_reads(&self, txn: &V3Txn) -> Result<usize, RpcError> {
         const KEYS_ALLOWED: usize = 1 << 20;
         fn keys_read(state: &State, txn: &V3Txn) -> usize {
             let branch = |ops: &[V3RequestOp]| -> usize {
@@ -165,8 +173,12 @@ impl Services {
             branch(&txn.success).max(branch(&txn.failure))
         }
         let state = self.api.published.state.load();
-        let fits = keys_read(&state, txn) <= KEYS_ALLOWED + 2 * state.key_count();
-        if fits { Ok(()) } else { Err(TXN_READS_TOO_MUCH) }
+        let keys = keys_read(&state, txn);
+        if keys <= KEYS_ALLOWED + 2 * state.key_count() {
+            Ok(keys)
+        } else {
+            Err(TXN_READS_TOO_MUCH)
+        }
     }
 
     /// Compacts the history up to a revision.

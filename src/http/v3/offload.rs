@@ -32,7 +32,7 @@ const INLINE_BYTES_MAX: usize = 1 << 18;
 pub struct WithPermit<M> {
     /// The response.
     pub message: M,
-    permit: Option<ReadTurn>,
+    pub(super) permit: Option<ReadTurn>,
 }
 
 impl<M> From<M> for WithPermit<M> {
@@ -76,6 +76,19 @@ impl<M: Encode> HandlerOutput for WithPermit<M> {
 }
 
 impl Services {
+    /// Waits for the memory of a write whose response has this many keys. The write needs no thread.
+    pub(super) async fn reserve_for_keys(
+        &self,
+        caller: &RequestContext,
+        keys: usize,
+    ) -> Result<ReadTurn, RpcError> {
+        let bytes = keys.saturating_mul(size_of::<KeyValue>());
+        let mut turn =
+            self.api.limits.large_reads.enter(self.api.read_client(caller), bytes).await?;
+        turn.finish(bytes);
+        Ok(turn)
+    }
+
     /// Runs `read` on the current state: inline, or in the caller's turn on the blocking pool if
     /// `cost` exceeds [`INLINE_WORK_MAX`]. `authorize` is called just before, and its result is
     /// passed to the others, as is `query`.

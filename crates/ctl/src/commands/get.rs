@@ -208,6 +208,15 @@ async fn read_stream(
     context: &Context,
     request: RangeRequest,
 ) -> Result<RangeResponse, CommandError> {
+    let filters = [
+        request.min_mod_revision,
+        request.max_mod_revision,
+        request.min_create_revision,
+        request.max_create_revision,
+    ];
+    if request.sort_order() != SortOrder::None || filters != [0; 4] {
+        return Err(CommandError::arguments("--stream cannot sort, or filter by revision"));
+    }
     let (client, limit) = (context.client().await?, context.global.command_timeout());
     let endpoint = client.wait_for_endpoint(limit).await?;
     let attempts = vec![(endpoint.to_owned(), "the stream has stalled".to_owned())];
