@@ -394,13 +394,14 @@ impl RaftEngine {
         self.compact_log();
     }
 
-    /// Returns applied entries for BackupWriter, up to `bytes_max` but at least one. Returns `None`
+    /// Returns committed entries for BackupWriter, up to `bytes_max` but at least one. Returns `None`
     /// if the first is no longer in memory. Entries before `from` may then be dropped from memory.
     pub fn read_log(&mut self, from: Index, to: Index, bytes_max: u64) -> Option<Vec<Entry>> {
         self.replication.retention.archive_from(from);
         let log = self.node.store();
         let context = GetEntriesContext::empty(false);
-        let end = to.min(self.applied).next();
+        // Store publishes a state before it reports the entries as applied, so `to` can be ahead.
+        let end = to.min(self.commit()).min(Index(log.last_index().ok()?)).next();
         if from <= log.offset() || from >= end {
             return None;
         }

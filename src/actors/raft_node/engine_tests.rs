@@ -247,6 +247,16 @@ fn entries_stay_in_memory_until_they_are_in_the_backup() {
     settle(&mut engine);
     assert_eq!(engine.node.store().first_index().unwrap(), 900);
     assert_eq!(engine.read_log(Index(899), Index(1001), 1), None);
+
+    // BackupWriter sees the published state before RaftNode learns that it is applied.
+    propose(&mut engine, 1002, b"");
+    for effect in engine.end_turn(true) {
+        if let RaftEffect::Append { number, .. } = effect {
+            engine.handle(RaftInput::Persisted { number });
+        }
+    }
+    assert_eq!(applied_data(&engine.end_turn(true)).len(), 1);
+    assert_eq!(engine.read_log(Index(1003), Index(1003), 1).map(|it| it.len()), Some(1));
 }
 
 #[test]
