@@ -69,7 +69,7 @@ fn a_key_is_written_read_and_deleted_with_conditions() {
         ("GET /kv/a/b | If-None-Match: *", (304, Some("\"3\""), "")),
         ("GET /kv/a/b | If-None-Match: \"2\"", (200, Some("\"3\""), "two")),
         ("GET /kv/a/b | If-Match: \"2\"", (412, Some("\"3\""), "the key is there")),
-        ("GET /kv/no | If-Match: *", (404, None, "there is no such key")),
+        ("GET /kv/no | If-Match: *", (412, None, "there is no such key")),
         // Compare and swap.
         ("PUT /kv/a/b | If-Match: \"2\" | = no", (412, Some("\"3\""), "the key is there")),
         ("PUT /kv/a/b | If-None-Match: * | = no", (412, Some("\"3\""), "the key is there")),
@@ -77,7 +77,7 @@ fn a_key_is_written_read_and_deleted_with_conditions() {
         ("PUT /kv/no | If-Match: \"3\" | = no", (412, None, "there is no such key")),
         ("PUT /kv/a/b | If-None-Match: \"3\" | = no", (412, Some("\"3\""), "the key is there")),
         ("DELETE /kv/a/b | If-Match: \"2\"", (412, Some("\"3\""), "the key is there")),
-        ("DELETE /kv/no | If-Match: *", (404, None, "there is no such key")),
+        ("DELETE /kv/no | If-Match: *", (412, None, "there is no such key")),
         ("GET /kv/a/b", (200, Some("\"3\""), "two")),
         ("PUT /kv/a/b | If-Match: \"3\" | = three", (200, Some("\"4\""), "")),
         ("PUT /kv/c | If-None-Match: * | = new", (201, Some("\"5\""), "")),
@@ -343,7 +343,7 @@ fn conditions_may_list_several_tags() {
         ("GET /kv/a | If-None-Match: \"x,y\" | If-None-Match: W/\"4\"", (304, Some("\"4\""), "")),
         ("GET /kv/a | If-Match: \"9\", \"4\"", (200, Some("\"4\""), "3")),
         ("DELETE /kv/a | If-Match: \"9\", \"4\"", (204, None, "")),
-        ("DELETE /kv/a | If-Match: \"9\", \"4\"", (404, None, "there is no such key")),
+        ("DELETE /kv/a | If-Match: \"9\", \"4\"", (412, None, "there is no such key")),
     ] {
         rest.check(line, expected);
     }

@@ -65,10 +65,7 @@ export async function writeKey(key, body, expected, lease, ttl) {
 export function deleteKey(key, expected) {
   return conditionalResult(
     request(keyUrl(key), { method: "DELETE", headers: { "If-Match": `"${expected}"` } }),
-  ).catch((error) => {
-    if (error.status === 404) return null; // another client has deleted the key
-    throw error;
-  });
+  );
 }
 
 async function conditionalResult(response) {

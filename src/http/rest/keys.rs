@@ -55,13 +55,12 @@ impl RestRequest {
         &self,
         range: &RangeResponse,
     ) -> Result<ApiResponse, RestError> {
-        // Conditions do not apply to a request that fails without them (RFC 9110, section 13.2.1).
-        let Some(current) = range.kvs.first().map(KeyValue::fields) else {
-            return Ok(not_found(range.header.as_ref()));
-        };
-        if !self.conditions.matches(Some(current.mod_revision)) {
-            return Ok(precondition_failed(range.header.as_ref(), Some(current.mod_revision)));
+        let current = range.kvs.first().map(KeyValue::fields);
+        let revision = current.as_ref().map(|current| current.mod_revision);
+        if !self.conditions.matches(revision) {
+            return Ok(precondition_failed(range.header.as_ref(), revision));
         }
+        let Some(current) = current else { return Ok(not_found(range.header.as_ref())) };
         let mut response = if self.conditions.is_not_modified(current.mod_revision) {
             response::empty(StatusCode::NOT_MODIFIED)
         } else {
@@ -151,10 +150,7 @@ impl RestRequest {
         }
         let txn = self.write_if(&key, None, vec![op(Request::RequestDeleteRange(delete))]).await?;
         if !txn.succeeded {
-            return Ok(match current_revision(&txn) {
-                None => not_found(txn.header.as_ref()),
-                revision => precondition_failed(txn.header.as_ref(), revision),
-            });
+            return Ok(precondition_failed(txn.header.as_ref(), current_revision(&txn)));
         }
         let deleted = match txn.responses.first().and_then(|op| op.response.as_ref()) {
             Some(Response::ResponseDeleteRange(response)) => response.deleted,
