@@ -25,8 +25,11 @@ fn wait_for_state(key: &str, tag: &str, timeout: &str) -> Request {
 /// Sends a request, runs `change` once it is waiting, and returns the response.
 fn while_waiting(addr: SocketAddr, request: &Request, change: impl FnOnce()) -> Response {
     let await_watchers = |count: u8| {
-        let line = format!("\netcd_debugging_mvcc_watcher_total {count}\n");
-        poll(SETTLE, || get(addr, "/metrics").text().contains(&line).then_some(())).expect(&line);
+        for metric in ["watcher", "watch_stream"] {
+            let line = format!("\netcd_debugging_mvcc_{metric}_total {count}\n");
+            poll(SETTLE, || get(addr, "/metrics").text().contains(&line).then_some(()))
+                .expect(&line);
+        }
     };
     await_watchers(0);
     thread::scope(|scope| {

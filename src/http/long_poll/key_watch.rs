@@ -34,6 +34,7 @@ use crate::{
         availability,
         v3::error::{COMPACTED, CORRUPT, NO_LEADER, RpcError, STOPPED, TOO_MANY_REQUESTS},
     },
+    metrics::GaugeGuard,
     service::{
         ApiContext, auth::AuthenticatedUser, caller::RequestContext, subscription::Subscription,
     },
@@ -82,6 +83,8 @@ pub struct KeyWatch<'a> {
     /// A subscription that began at or before `after`, once the history has been read.
     subscription: Option<SharedFuture<Wakeup>>,
     _permit: PollPermit<'a>,
+    /// Counts the poll as a watch stream.
+    _gauge: GaugeGuard,
 }
 
 impl<'a> KeyWatch<'a> {
@@ -94,7 +97,8 @@ impl<'a> KeyWatch<'a> {
     ) -> Result<KeyWatch<'a>, RpcError> {
         api.authorize_read(caller, &keys)?;
         let (user, permit) = (api.stream_user(caller), PollPermit::acquire(api)?);
-        Ok(KeyWatch { api, user, keys, after, subscription: None, _permit: permit })
+        let gauge = GaugeGuard::new(&api.metrics.watch_streams);
+        Ok(KeyWatch { api, user, keys, after, subscription: None, _permit: permit, _gauge: gauge })
     }
 
     /// Returns the first revision that changes the keys. Fails if it may have been compacted, and as

@@ -24,7 +24,7 @@ use super::{
     initial_keys::InitialKeys,
     queue::ResponseSender,
     responses,
-    watcher::{EventFilter, GaugeGuard, Watch, requested_keys},
+    watcher::{EventFilter, Watch, requested_keys},
 };
 use crate::{
     actors::store::watch_channel::{RequestProgress, WatchChannel, WatchMessage, WatchReceiver},
@@ -38,6 +38,7 @@ use crate::{
             watch_request::RequestUnion,
         },
     },
+    metrics::GaugeGuard,
     service::{ApiContext, caller::RequestContext, limits::Permit},
     storage::mvcc::State,
     types::Revision,

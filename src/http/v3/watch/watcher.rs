@@ -1,7 +1,6 @@
 //! A single watch on a stream: its keys, its filter and the next revision to deliver.
 
 use bytes::{Bytes, BytesMut};
-use prometheus::IntGauge;
 use smallvec::SmallVec;
 
 use super::initial_keys::InitialKeys;
@@ -11,6 +10,7 @@ use crate::{
         Event,
         etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType},
     },
+    metrics::GaugeGuard,
     service::{auth::AuthenticatedUser, limits::Permit, subscription::Subscription},
     storage::mvcc::{
         record::{Change, RevisionRecord},
@@ -58,7 +58,7 @@ impl Watch {
     /// Creates a watch that starts reading at `next`.
     #[cfg(test)]
     pub fn for_test(keys: KeyRange, next: Revision) -> Watch {
-        let gauge = IntGauge::new("watchers", "watchers").expect("a name");
+        let gauge = prometheus::IntGauge::new("watchers", "watchers").expect("a name");
         Watch {
             watch_id: 0,
             keys,
@@ -145,21 +145,4 @@ pub fn requested_keys(request: &WatchCreateRequest) -> KeyRange {
     let key = if request.key.is_empty() { b"\0" } else { &request.key[..] };
     let range_end = Bytes::copy_from_slice(&request.range_end);
     KeyRange { key: Bytes::copy_from_slice(key), range_end }
-}
-
-/// Increments a gauge, and decrements it when dropped.
-pub struct GaugeGuard(IntGauge);
-
-impl GaugeGuard {
-    /// Increments `gauge`.
-    pub fn new(gauge: &IntGauge) -> GaugeGuard {
-        gauge.inc();
-        GaugeGuard(gauge.clone())
-    }
-}
-
-impl Drop for GaugeGuard {
-    fn drop(&mut self) {
-        self.0.dec();
-    }
 }
