@@ -19,7 +19,12 @@ use clap::ArgMatches;
 use prost::Message as _;
 
 pub(super) use self::arguments::{after_client_options, command};
-use self::{error::CommandError, point::format_time, scratch::Scratch, source::Source};
+use self::{
+    error::CommandError,
+    point::{Warning, format_time},
+    scratch::Scratch,
+    source::Source,
+};
 use super::{StdStreams, cert::in_one_line, local_data::StoredData};
 use crate::{
     actors::background,
@@ -104,14 +109,18 @@ fn verify(
     source.verify(&full, scratch.path())?;
     let (restored, warning) = restore(source, point, &scratch)?;
     streams.print(&format!("{} can be restored\n", describe(&restored)));
-    if let Some(warning) = warning {
-        return Err(CommandError::Shortfall(warning));
-    }
-    if point != RestorePoint::Latest {
-        return Ok(0);
-    }
     let (cluster, revision) = (full.cluster.to_string(), restored.state.revision.to_string());
-    Ok(run_client(vec!["backup-compare".into(), cluster.into(), revision.into()]))
+    let mut compare = vec!["backup-compare".into(), cluster.into(), revision.into()];
+    match warning {
+        Some(Warning { text, after_end: None }) => return Err(CommandError::Shortfall(text)),
+        Some(Warning { text, after_end: Some(time) }) => {
+            streams.print_error(format_args!("warning: {text}"));
+            compare.push(format!("--until={time}").into());
+        }
+        None if point != RestorePoint::Latest => return Ok(0),
+        None => {}
+    }
+    Ok(run_client(compare))
 }
 
 /// Returns the state at `point`, or an earlier state and a warning that says so.
@@ -119,33 +128,36 @@ fn restore(
     mut source: Source,
     point: RestorePoint,
     scratch: &Scratch,
-) -> Result<(Restored, Option<String>), CommandError> {
+) -> Result<(Restored, Option<Warning>), CommandError> {
     let (_, warning) = point::resolve(&source.catalog()?, point)?;
     let restored = source.restore(point, scratch.path())?;
     let found = restored.state.revision;
     let warning = match point {
-        RestorePoint::Revision(wanted) if wanted != found => Some(format!(
-            "revision {wanted} cannot be restored: one log entry takes the cluster from revision \
-             {found} past it"
-        )),
+        RestorePoint::Revision(wanted) if wanted != found => {
+            let text = format!(
+                "revision {wanted} cannot be restored: one log entry takes the cluster from \
+                 revision {found} past it"
+            );
+            Some(Warning { text, after_end: None })
+        }
         _ => warning,
     };
     Ok((restored, warning))
 }
 
-/// Restores the selected point, and prints any warning. Also returns whether there was one.
+/// Restores the selected point, and prints and returns any warning.
 fn restore_selected(
     source: Source,
     args: &ArgMatches,
     streams: &mut StdStreams<'_>,
-) -> Result<(Restored, Scratch, bool), CommandError> {
+) -> Result<(Restored, Scratch, Option<Warning>), CommandError> {
     let point = arguments::restore_point(args)?;
     let scratch = Scratch::create(args.get_one("scratch-dir"))?;
     let (restored, warning) = restore(source.with_progress(), point, &scratch)?;
     if let Some(warning) = &warning {
-        streams.print_error(format_args!("warning: {warning}"));
+        streams.print_error(format_args!("warning: {}", warning.text));
     }
-    Ok((restored, scratch, warning.is_some()))
+    Ok((restored, scratch, warning))
 }
 
 fn restore_member(
@@ -169,7 +181,9 @@ fn restore_prefix(
     streams: &mut StdStreams<'_>,
     run_client: ClientRunner<'_>,
 ) -> Result<u8, CommandError> {
-    let (restored, scratch, is_earlier) = restore_selected(source, args, streams)?;
+    let cluster = source.catalog()?.files.first().map_or(0, |file| file.cluster.0);
+    let (restored, scratch, warning) = restore_selected(source, args, streams)?;
+    let revision = restored.state.revision;
     let prefix = if prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") };
     let contents = prefix::contents(&restored.state, prefix.as_bytes());
     if !contents.leased.is_empty() {
@@ -186,8 +200,13 @@ fn restore_prefix(
     let mut command = vec!["backup-restore-prefix".into(), path.into()];
     let flags = ["yes", "dry-run"].into_iter().filter(|flag| args.get_flag(flag));
     command.extend(flags.map(|flag| format!("--{flag}").into()));
-    if is_earlier && !args.get_flag("accept-earlier") {
+    if let Some(warning) = warning.filter(|_| !args.get_flag("accept-earlier")) {
         command.push("--unconfirmed-earlier".into());
+        if let Some(time) = warning.after_end {
+            command.push(format!("--until={time}").into());
+            command.push(format!("--backup-cluster={cluster}").into());
+            command.push(format!("--backup-revision={revision}").into());
+        }
     }
     command.extend(args.get_many::<OsString>("client").into_iter().flatten().cloned());
     Ok(run_client(command))

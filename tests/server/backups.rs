@@ -236,9 +236,34 @@ fn restore_point_that_the_backup_does_not_reach_needs_confirmation() {
     fails_with(&["verify", &from, "--time=0s"], gap);
     fails_with(&restore, gap);
     fails_with(&["restore", &from, "--only=/app/", "--yes", &endpoint(&live)], "--accept-earlier");
+    fails_with(&["restore", &from, "--only=/app/", &endpoint(&live)], "--accept-earlier");
     assert_eq!(get(&live, "app/live"), "x");
     assert!(succeed(&[&restore[..], &["--accept-earlier"]].concat()).contains(gap));
     assert!(get(&live, "app/2") == "x" && get(&live, "app/live").contains("no such key"));
+}
+
+#[test]
+fn time_after_the_end_of_the_backup_is_checked_against_the_cluster() {
+    let dir = tempfile::tempdir().unwrap();
+    let (target, copy) = (dir.path().join("backup"), dir.path().join("copy"));
+    let location = target.display().to_string();
+    let server = Server::start(&[&format!("--backup-to={location}"), "--backup-interval=100ms"]);
+    wait_for_any(&location);
+    put(&server, "app/a", "1");
+    wait_for(&location, &[], 2);
+    assert!(Command::new("cp").arg("-r").args([&target, &copy]).status().unwrap().success());
+    let (from, live) = (format!("--from={}", copy.display()), endpoint(&server));
+    let idle = format!("--time={}", jiff::Timestamp::now());
+    assert!(succeed(&["verify", &from, &idle]).contains("is after the end of the backup"));
+    assert!(succeed(&["verify", &from, &idle, &live]).contains("no key changed in between"));
+
+    put(&server, "app/a", "2");
+    for args in [&["verify"][..], &["restore", "--only=/app/", "--yes"]] {
+        let output = backup(&[args, &[&from, "--time=0s", &live]].concat(), &[]);
+        assert!(!output.status.success() && get(&server, "app/a") == "2", "{}", text(&output));
+    }
+    succeed(&["restore", &from, &idle, "--only=/app/", "--yes", &live]);
+    assert_eq!(get(&server, "app/a"), "1");
 }
 
 #[test]

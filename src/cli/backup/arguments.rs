@@ -96,7 +96,7 @@ pub(in crate::cli) fn command() -> Command {
                 .long("only")
                 .value_name("PREFIX")
                 .conflicts_with_all(["data-dir", "initial-cluster", "name", "bump-revision"])
-                .help("Restore only this prefix into the running cluster, skipping keys with a lease or TTL"),
+                .help("Restore only the keys under PREFIX/ into the running cluster, skipping those with a lease or TTL"),
         )
         .arg(prefix_flag("yes").short('y').help("With --only, do not prompt for confirmation"))
         .arg(prefix_flag("dry-run").help("With --only, show the differences without applying them"))

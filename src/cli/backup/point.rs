@@ -8,17 +8,25 @@ use crate::{
     types::UnixNanos,
 };
 
+/// The reason that a restored state may be earlier than the requested one.
+pub(super) struct Warning {
+    pub(super) text: String,
+    /// The requested time, if it is after the end of a backup without a gap. Only the running
+    /// cluster can then tell whether anything is missing.
+    pub(super) after_end: Option<jiff::Timestamp>,
+}
+
 /// Returns the chain that restores `point`, and a warning if the result may be an earlier state.
 pub(super) fn resolve(
     catalog: &Catalog,
     point: RestorePoint,
-) -> Result<(&Chain, Option<String>), CommandError> {
+) -> Result<(&Chain, Option<Warning>), CommandError> {
     let (chain, shortfall) = catalog.resolve(point).map_err(|error| match error {
         BackupError::OutOfRange => out_of_range(catalog, point),
         error => error.into(),
     })?;
     let (revision, time) = (chain.end().revision, format_time(chain.end().time));
-    let warning = shortfall.map(|shortfall| match shortfall {
+    let text = shortfall.map(|shortfall| match shortfall {
         Shortfall::Gap(last) => format!(
             "the changes after revision {revision} of {time}, up to revision {}, cannot be \
              restored: a file is missing, or a full backup is still in progress",
@@ -30,7 +38,11 @@ pub(super) fn resolve(
             describe(point)
         ),
     });
-    Ok((chain, warning))
+    let after_end = match (point, shortfall) {
+        (RestorePoint::Time(time), Some(Shortfall::AfterEnd)) => Some(timestamp(time)),
+        _ => None,
+    };
+    Ok((chain, text.map(|text| Warning { text, after_end })))
 }
 
 fn out_of_range(catalog: &Catalog, point: RestorePoint) -> CommandError {
@@ -53,5 +65,9 @@ fn describe(point: RestorePoint) -> String {
 
 /// Formats a time in UTC and local time.
 pub(super) fn format_time(time: UnixNanos) -> String {
-    revision_times::format_time(jiff::Timestamp::from_nanosecond(time.0.into()).unwrap_or_default())
+    revision_times::format_time(timestamp(time))
+}
+
+fn timestamp(time: UnixNanos) -> jiff::Timestamp {
+    jiff::Timestamp::from_nanosecond(time.0.into()).unwrap_or_default()
 }

@@ -155,7 +155,7 @@ impl Source {
             }
             match point::resolve(catalog, RestorePoint::Latest) {
                 Ok((_, None)) => {}
-                Ok((_, Some(warning))) => _ = writeln!(text, "  gap: {warning}"),
+                Ok((_, Some(warning))) => _ = writeln!(text, "  gap: {}", warning.text),
                 Err(_) => text += "  gap: there are log files, but no full backup\n",
             }
         }

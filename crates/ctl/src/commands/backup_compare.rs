@@ -3,10 +3,12 @@
 use std::cmp::Ordering;
 
 use futures_util::future::join_all;
+use jiff::Timestamp;
 
 use crate::{
     context::Context,
     error::CommandError,
+    keys::revision_times::RevisionOrTime,
     rpc::api::etcdserverpb::{ResponseHeader, StatusRequest},
 };
 
@@ -18,11 +20,20 @@ pub struct BackupCompareArgs {
     cluster: u64,
     /// The latest revision in the backup
     revision: i64,
+    /// Instead, fail if the backup lacks changes that were made up to this time
+    #[arg(long)]
+    until: Option<Timestamp>,
 }
 
 /// Runs the command. An unreachable cluster is not an error, because backups are often verified
 /// after their cluster is gone.
 pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), CommandError> {
+    if let Some(time) = args.until {
+        return match is_complete(context, args.cluster, args.revision, time).await {
+            Some(false) => Err(CommandError::failure("the backup lacks changes up to that time")),
+            _ => Ok(()),
+        };
+    }
     match latest_header(context).await {
         Ok(header) => context.output.write(format!("{}\n", describe(&args, &header)).as_bytes()),
         Err(error) => {
@@ -32,6 +43,26 @@ pub async fn run(context: &Context, args: BackupCompareArgs) -> Result<(), Comma
             Ok(())
         }
     }
+}
+
+/// Whether a backup of `cluster` that ends at `revision` has all changes up to `time`, according to
+/// the running cluster. Returns `None` if that is unreachable, is another one, or cannot tell.
+pub async fn is_complete(
+    context: &Context,
+    cluster: u64,
+    revision: i64,
+    time: Timestamp,
+) -> Option<bool> {
+    let header = latest_header(context).await.ok().filter(|header| header.cluster_id == cluster)?;
+    let reached = match header.revision.cmp(&revision) {
+        Ordering::Less => return None,
+        Ordering::Equal => revision,
+        Ordering::Greater => RevisionOrTime::Time(time).revision(context).await.ok()?,
+    };
+    if reached <= revision {
+        context.note("the running cluster confirms that no key changed in between");
+    }
+    Some(reached <= revision)
 }
 
 /// Queries each endpoint once, and returns the header with the highest revision.
@@ -84,7 +115,8 @@ mod tests {
             (11, 5, "of cluster a, not of the running cluster b"),
         ] {
             let header = ResponseHeader { cluster_id, revision, ..ResponseHeader::default() };
-            let text = describe(&BackupCompareArgs { cluster: 10, revision: 5 }, &header);
+            let text =
+                describe(&BackupCompareArgs { cluster: 10, revision: 5, until: None }, &header);
             assert!(text.contains(expected), "{text}");
         }
     }

@@ -12,8 +12,10 @@ use bytes::Bytes;
 use callboard_common::http1::HttpClient;
 use http::{Method, Request, StatusCode, header};
 use http_body_util::Full;
+use jiff::Timestamp;
 use prost::Message as _;
 
+use super::backup_compare;
 use crate::{
     context::Context,
     error::CommandError,
@@ -76,6 +78,15 @@ pub struct BackupPrefixArgs {
     /// The contents may predate the requested restore point, and the user has not accepted that
     #[arg(long)]
     unconfirmed_earlier: bool,
+    /// The requested time, if it is after the end of the backup
+    #[arg(long)]
+    until: Option<Timestamp>,
+    /// With --until, the ID of the backup's cluster, in decimal
+    #[arg(long, default_value_t)]
+    backup_cluster: u64,
+    /// With --until, the latest revision in the backup
+    #[arg(long, default_value_t)]
+    backup_revision: i64,
 }
 
 /// Runs the command. As with `apply`, exit status 2 means that a dry run found differences.
@@ -127,7 +138,13 @@ async fn restore(context: &Context, args: &BackupPrefixArgs) -> Result<bool, Com
     }
     let is_interactive = io::stdin().is_terminal() && io::stderr().is_terminal();
     let question = "These keys may be older than the requested restore point. Use them anyway?";
-    if args.unconfirmed_earlier && !(is_interactive && !args.yes && context.ask(question)?) {
+    let mut is_earlier = args.unconfirmed_earlier;
+    if let Some(time) = args.until.filter(|_| is_earlier) {
+        let (cluster, revision) = (args.backup_cluster, args.backup_revision);
+        is_earlier =
+            backup_compare::is_complete(context, cluster, revision, time).await != Some(true);
+    }
+    if is_earlier && !(is_interactive && !args.yes && context.ask(question)?) {
         let message = "nothing was restored: the backup does not reach the restore point";
         return Err(CommandError::failure(message)
             .with_hint("--accept-earlier restores the earlier state that is shown above"));
