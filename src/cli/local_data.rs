@@ -9,7 +9,7 @@ use callboard_ctl::{
     },
 };
 
-use super::log_entry;
+use super::{log_entry, snapshot_input};
 use crate::{
     clock,
     config::{InitialMember, Url, have_same_addresses, parse_members},
@@ -26,11 +26,16 @@ use crate::{
     types::UnixNanos,
 };
 
+fn check_input(file: &Path) -> Result<(), LocalDataError> {
+    snapshot_input::check(file).map_err(|error| LocalDataError::read(file, error))
+}
+
 /// Accesses the files of this Callboard version and etcd databases.
 pub(super) struct StoredData;
 
 impl LocalData for StoredData {
     fn snapshot_status(&self, file: &Path) -> Result<SnapshotStatus, LocalDataError> {
+        check_input(file)?;
         let status = etcd_db::status(&RealDisk, file).map_err(LocalDataError::storage)?;
         Ok(SnapshotStatus {
             hash: status.hash,
@@ -41,6 +46,7 @@ impl LocalData for StoredData {
     }
 
     fn restore(&self, request: &RestoreRequest) -> Result<String, LocalDataError> {
+        check_input(&request.file)?;
         let disk: Arc<dyn Disk> = Arc::new(RealDisk);
         // Each member of a new cluster reads the snapshot independently, and all must reach the
         // same state. In that case, changes without a timestamp in the file get none.
@@ -85,6 +91,7 @@ impl LocalData for StoredData {
     }
 
     fn hash_kv(&self, file: &Path, revision: i64) -> Result<KeyspaceHash, LocalDataError> {
+        check_input(file)?;
         let loaded = member_init::load(&RealDisk, file, clock::wall_clock())
             .map_err(|error| LocalDataError::read(file, error))?;
         let (hash, revision) =

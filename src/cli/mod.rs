@@ -15,6 +15,7 @@ mod log_entry;
 mod proxy;
 mod restore;
 mod serve;
+mod snapshot_input;
 mod startup;
 
 use std::ffi::{OsStr, OsString};

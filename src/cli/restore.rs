@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
-use super::{StdStreams, cert::in_one_line};
+use super::{StdStreams, cert::in_one_line, snapshot_input};
 use crate::clock;
 use crate::config::{ExitStatus, Url};
 use crate::identity::{cluster_id, member_id};
@@ -116,12 +116,24 @@ pub(super) fn run(args: impl IntoIterator<Item = OsString>, streams: &mut StdStr
     let (Some(file), Some(dir)) = (path("FILE"), path("DIR")) else {
         return ExitStatus::Usage.code();
     };
+    if let Err(error) = snapshot_input::check(file) {
+        streams.print_error(format_args!("{}: {error}", file.display()));
+        return ExitStatus::Failure.code();
+    }
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
     let loaded = member_init::load(&*disk, file, clock::wall_clock());
     let loaded = loaded.map_err(RestoreError::from);
     let restored = loaded.and_then(|loaded| restore_state(&matches, &disk, loaded, dir));
     match restored {
         Ok(summary) => {
+            if let Ok(false) = member_init::has_checksum(&*disk, file) {
+                streams.print_error(format_args!(
+                    "warning: {} has no checksum, so corrupt values cannot be detected; this is \
+                     expected for a copy of member/snap/db, but the output of `snapshot save` is \
+                     then incomplete",
+                    file.display()
+                ));
+            }
             streams.print(&summary);
             0
         }

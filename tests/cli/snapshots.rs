@@ -30,6 +30,9 @@ fn a_snapshot_restores_a_multi_member_cluster() {
     assert!(rejected.stderr.contains("snapshot missing hash"), "{}", rejected.stderr);
     let accepted = run(&server, &[&restore[..], &["--skip-hash-check"]].concat());
     assert_eq!(accepted.status, 0, "{}", accepted.stderr);
+    let warned = run(&server, &["restore", "without-sum.db", "unchecked"]);
+    assert!(warned.status == 0 && warned.stderr.contains("has no checksum"), "{warned:?}");
+    assert_eq!(run(&server, &["restore", "a.db", "checked"]).stderr, "");
     let again = run(&server, &["snapshot", "restore", "a.db", "--data-dir", "n1.etcd"]);
     assert_eq!(again.status, 1);
     assert!(again.stderr.contains("n1.etcd already contains a member's data"), "{}", again.stderr);
@@ -93,5 +96,20 @@ fn a_snapshot_can_be_written_to_standard_output_and_pipes() {
         let output =
             run(&server, &["snapshot", "restore", "a.db", &format!("--data-dir={number}")]);
         assert!(output.stderr.contains("restored revision 2 with 1 keys"), "{output:?}");
+    }
+}
+
+#[test]
+fn a_compressed_or_piped_snapshot_is_rejected_with_a_remedy() {
+    let server = Server::start(&[]);
+    fs::write(server.folder().join("a.db.gz"), b"\x1f\x8b\x08\x00").unwrap();
+    for (file, remedy) in [("a.db.gz", "gzip -d"), ("-", "to a file"), ("/dev/stdin", "to a file")]
+    {
+        for args in
+            [["restore", file, "new"], ["snapshot", "restore", file], ["snapshot", "status", file]]
+        {
+            let output = run(&server, &args);
+            assert!(output.status == 1 && output.stderr.contains(remedy), "{args:?}: {output:?}");
+        }
     }
 }

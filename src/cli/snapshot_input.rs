@@ -1,0 +1,35 @@
+//! Recognizes snapshots that must be saved to a file or decompressed before they can be read.
+
+use std::{fs, os::unix::fs::FileTypeExt as _, path::Path};
+
+use crate::storage::disk::{Disk as _, RealDisk};
+
+/// The first bytes of each compressed format, and the program that decompresses it.
+const COMPRESSED_FORMATS: [(&[u8], &str); 4] =
+    [(b"\x1f\x8b", "gzip"), (b"\x28\xb5\x2f\xfd", "zstd"), (b"\xfd7zX", "xz"), (b"BZh", "bzip2")];
+
+/// The reason that a snapshot cannot be read as it is given.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum SnapshotInputError {
+    #[error("cannot read a snapshot from standard input or a pipe; save it to a file first")]
+    Stream,
+    #[error("the file is compressed; decompress it first with `{0} -dk`")]
+    Compressed(&'static str),
+}
+
+/// Fails for a stream or a compressed file. Reading the snapshot reports all other problems.
+pub(super) fn check(path: &Path) -> Result<(), SnapshotInputError> {
+    let is_stream = match fs::metadata(path).map(|metadata| metadata.file_type()) {
+        Ok(kind) => kind.is_fifo() || kind.is_socket() || kind.is_char_device(),
+        Err(_) => path == Path::new("-"),
+    };
+    if is_stream {
+        return Err(SnapshotInputError::Stream);
+    }
+    let mut start = [0; 4];
+    _ = RealDisk.open_read_only(path).and_then(|file| file.read_at(&mut start, 0));
+    match COMPRESSED_FORMATS.iter().find(|(magic, _)| start.starts_with(magic)) {
+        Some((_, program)) => Err(SnapshotInputError::Compressed(program)),
+        None => Ok(()),
+    }
+}
