@@ -56,3 +56,14 @@ fn mirror_resumes_from_a_revision() {
         start(&source, &["--prefix=/a/", "--no-dest-prefix", "--rev=3", &copy.endpoint()]);
     wait_for_output(&copy, &["get", "", "--prefix"], "new\n1\n");
 }
+
+#[test]
+fn mirror_does_not_suggest_a_compacted_revision() {
+    let (source, copy) = (Server::start(&[]), Server::start(&[]));
+    for value in ["1", "2", "3"] {
+        run(&source, &["put", "/a", value]);
+    }
+    assert_eq!(run(&source, &["compaction", "4"]).status, 0);
+    let stderr = run(&source, &["make-mirror", "--rev=2", &copy.endpoint()]).stderr;
+    assert!(stderr.contains("without --rev") && !stderr.contains("--rev=2"), "{stderr}");
+}

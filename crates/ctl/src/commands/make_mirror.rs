@@ -243,8 +243,11 @@ impl Mirror<'_> {
             let response = watcher.next().await?;
             if response.compact_revision != 0 {
                 let message = "etcdserver: mvcc: required revision has been compacted";
-                let error = CommandError::failure(message);
-                return Err(error.with_hint("omit --rev to copy all keys again"));
+                self.next_revision.set(0); // there is no revision to resume from
+                return Err(CommandError::failure(message).with_hint(
+                    "run the command without --rev to copy all keys again; keys that were deleted \
+                     in the meantime remain in the destination",
+                ));
             }
             if response.canceled {
                 return Err(CommandError::watch_ended(response.cancel_reason));
