@@ -183,3 +183,14 @@ fn commands_that_rewrite_or_copy_a_key_keep_its_ttl_or_say_so() {
     check(&mut client, "moved", "5");
     assert!(succeed("revert /app/ --to=3", "").contains("2 keys had a lease or TTL"));
 }
+
+#[test]
+fn revert_says_that_a_later_ttl_remains() {
+    let server = Server::start(&[]);
+    assert_eq!(run(&server, &["put", "/key", "permanent"]).status, 0);
+    for value in ["temporary", "permanent"] {
+        assert_eq!(run(&server, &["put", "/key", value, "--ttl=600"]).status, 0);
+        let output = run(&server, &["revert", "/key", "--to=2"]);
+        assert!(output.status == 0 && output.stderr.contains("will still expire"), "{output:?}");
+    }
+}

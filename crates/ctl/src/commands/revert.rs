@@ -86,6 +86,13 @@ pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError
         }
         context.output.write(&text.into_bytes())?;
     }
+    if comparison.leased_only_before > 0 {
+        let keys = number_of_keys(comparison.leased_only_before);
+        context.note(format_args!(
+            "warning: {keys} had no lease or TTL at revision {revision}, but will still expire; \
+             `callboard put` makes a key permanent"
+        ));
+    }
     if changes.is_empty() {
         return print(context, &format!("no changes: {name} already matches revision {revision}"));
     }

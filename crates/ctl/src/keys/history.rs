@@ -123,6 +123,9 @@ pub struct RevisionDiff<'a> {
     context: &'a Context,
     before: Cursor<'a>,
     after: Cursor<'a>,
+    /// The number of keys so far that have a lease at the first revision and are permanent at the
+    /// second, whether or not their values differ.
+    pub leased_only_before: u64,
 }
 
 impl<'a> RevisionDiff<'a> {
@@ -137,7 +140,12 @@ impl<'a> RevisionDiff<'a> {
             let request = RangeRequest { revision, keys_only: true, ..target.range() };
             Cursor::new(context, request)
         };
-        RevisionDiff { context, before: cursor(before), after: cursor(after) }
+        RevisionDiff {
+            context,
+            before: cursor(before),
+            after: cursor(after),
+            leased_only_before: 0,
+        }
     }
 
     /// Returns the first revision, which is known once the first changes have been read.
@@ -154,6 +162,9 @@ impl<'a> RevisionDiff<'a> {
             }
             let before = read_keys(self.context, keys.clone(), self.before.revision()).await?;
             let after = read_keys(self.context, keys.clone(), self.after.revision()).await?;
+            let both = before.iter().zip(&after).filter_map(|(a, b)| a.as_ref().zip(b.as_ref()));
+            self.leased_only_before +=
+                both.filter(|(a, b)| a.lease != 0 && b.lease == 0).count() as u64;
             let changes = keys.into_iter().zip(before).zip(after);
             let changes: Vec<ChangedKey> = changes
                 .map(|((key, before), after)| ChangedKey { key, before, after })
