@@ -39,9 +39,9 @@ pub enum CheckTarget {
     Command(String),
 }
 
-/// What a check does with its connection.
+/// The request that a health check sends on its connection.
 pub enum Protocol {
-    /// Nothing.
+    /// Sends no request; the check passes once the connection is established.
     Tcp,
     /// Sends this request. The response body is not read.
     Http(Request<Empty<Bytes>>),

@@ -14,9 +14,9 @@ use crate::context::Context;
 /// service with a long TTL is still registered soon after it has started.
 const STARTUP_INTERVAL: Duration = Duration::from_millis(500);
 
-/// A periodic check.
+/// A health check of a service instance, with its interval and thresholds.
 pub struct HealthCheck {
-    /// What to check.
+    /// The server or command that is checked.
     pub target: CheckTarget,
     /// The pause between checks, and the timeout of each.
     pub interval: Duration,

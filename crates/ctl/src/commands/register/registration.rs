@@ -57,12 +57,12 @@ pub struct Registration<'a> {
     has_noted_unreadable: Cell<bool>,
 }
 
-/// What has become of the key.
+/// The state of the instance's key, compared with what this command wrote.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum KeyState {
     /// It has this command's value and lease.
     Intact,
-    /// It does not exist.
+    /// The key has been deleted or has expired.
     Missing,
     /// It has another value, or no lease. This is its mod revision.
     Edited(i64),
