@@ -128,6 +128,9 @@ pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandErr
 /// Fails with etcdutl's message if a file does not exist.
 fn check_exists(operation: &str, path: &Path) -> Result<(), CommandError> {
     let Err(error) = fs::metadata(path) else { return Ok(()) };
+    if path == Path::new("-") {
+        return Ok(()); // the reader explains that it needs a file
+    }
     let message = format!("{operation} {}: {}", path.display(), go_cause(&error));
     let explanation = Some(format!("cannot open {}: {error}", path.display()));
     Err(CommandError { explanation, ..CommandError::failure(message) })
