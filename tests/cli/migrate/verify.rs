@@ -3,7 +3,10 @@
 use super::clusters::{Clusters, Side};
 use crate::{
     harness::Server,
-    support::{etcd::Etcd, http::Client},
+    support::{
+        etcd::Etcd,
+        http::{Client, Request},
+    },
 };
 
 /// Checks the exit status and the output of both commands that verify.
@@ -39,6 +42,7 @@ fn both_stores_of_etcd_are_compared() {
     clusters.migrate("--switch").exits(1, &["v2 store: /v2", "--leave-v2-keys"]);
     assert!(clusters.old().accepts_writes(""));
     clusters.migrate("--switch --leave-v2-keys").exits(0, &["v2 store: /v2"]);
+    clusters.migrate("--switch").exits(1, &["v2 store: /v2"]);
 
     new.put("/v2", &[("value", "1")]).unwrap();
     old.put("/_hidden", &[("value", "new")]).unwrap();
@@ -58,7 +62,7 @@ fn copying_the_v2_store_keeps_the_v3_keys() {
     let copying = new.spawn(&format!("migrate-v2 --overwrite --from={}", clusters.etcd.endpoint()));
     new.wait_for("get /v2", "copied");
     drop(copying);
-    clusters.migrate("--switch").exits(0, &["which --switch does not block"]);
+    clusters.migrate("--switch").exits(0, &["still accepts writes to its v2 store"]);
     assert!([old, new].iter().all(|side| side.ok("get /v3/key").contains("kept")));
 }
 
@@ -97,4 +101,80 @@ fn uncopied_changes_users_and_authentication_are_differences() {
         output.stdout.contains("authentication: enabled only in the old cluster"),
         "{output:?}"
     );
+}
+
+/// Migrates the v3 key `/v3/key` and the v2 key `/v2/key`, and returns v2 clients of both clusters.
+fn switch_both_stores(clusters: &Clusters) -> [Client; 2] {
+    let [mut old, new] = [clusters.etcd.endpoint(), clusters.server.endpoint()]
+        .map(|endpoint| Client::new(endpoint.parse().unwrap()));
+    clusters.old().ok("put /v3/key 1");
+    old.put("/v2/key", &[("value", "copied")]).unwrap();
+    drop(clusters.migrate("").in_sync());
+    let side = clusters.new_side();
+    let copying = side.spawn(&format!("migrate-v2 --from={}", clusters.etcd.endpoint()));
+    side.wait_for("get /_callboard_migration", "_callboard");
+    side.wait_for("get /v2/key", "copied");
+    drop(copying);
+    clusters.migrate("--switch").exits(0, &[]);
+    assert_eq!(clusters.old().ok("get / --prefix"), "/v3/key\n1\n");
+    [old, new]
+}
+
+#[test]
+fn v2_writes_after_the_cutover_are_reported() {
+    let Some(clusters) = start_with_v2() else { return };
+    let [mut old, mut new] = switch_both_stores(&clusters);
+    new.put("/v2/key", &[("value", "moved")]).unwrap();
+    clusters.migrate("--switch").exits(0, &["already complete"]);
+    old.put("/v2/key", &[("value", "late")]).unwrap();
+    for option in ["--switch", "--finish"] {
+        clusters.migrate(option).exits(1, &["v2 store: /v2/key: different value"]);
+    }
+    clusters.migrate("--finish --leave-v2-keys").exits(0, &["is finished"]);
+}
+
+#[test]
+fn rollback_fails_without_new_v2_keys() {
+    let Some(clusters) = start_with_v2() else { return };
+    let [mut old, mut new] = switch_both_stores(&clusters);
+    clusters.new_side().ok("put /v3/new 1");
+    new.put("/v2/new", &[("value", "1")]).unwrap();
+    let log = clusters.migrate("--reverse --switch").exits(1, &["v2 store: /v2/new: created"]);
+    assert!(!log.contains("v2 store: /v3"), "{log}");
+    old.put("/v2/new", &[("value", "1")]).unwrap();
+    clusters.migrate("--reverse --switch").exits(0, &[]);
+    clusters.migrate("--finish").exits(0, &["is finished"]);
+}
+
+#[test]
+fn both_migrations_can_run_together() {
+    let Some(clusters) = start_with_v2() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    let mut v2 = Client::new(clusters.etcd.endpoint().parse().unwrap());
+    old.ok("put /app/v3 kept");
+    v2.put("/app/v2", &[("value", "copied")]).unwrap();
+    let _migration = clusters.migrate("").in_sync();
+    let _copying = new.spawn(&format!("migrate-v2 --from={}", clusters.etcd.endpoint()));
+    new.wait_for("get /app/v2", "copied");
+    v2.send(&Request::new("DELETE", "/v2/keys/app?recursive=true")).unwrap();
+    v2.put("/last", &[("value", "copied")]).unwrap();
+    new.wait_for("get /last", "copied");
+    clusters.migrate("--switch").exits(0, &[]);
+    assert_eq!(old.ok("get / --prefix"), "/app/v3\nkept\n");
+    assert_eq!(new.ok("get /app/ --prefix"), "/app/v3\nkept\n");
+}
+
+#[test]
+fn finishing_fails_while_the_old_cluster_has_uncopied_writes() {
+    let Some(clusters) = Clusters::start() else { return };
+    let (old, new) = (clusters.old(), clusters.new_side());
+    old.ok("put a 1");
+    clusters.migrate("--switch").exits(0, &[]);
+    drop(clusters.migrate("--reverse").in_sync());
+    new.ok("put a 2");
+    old.ok("put late 1");
+    let log = clusters.migrate("--finish").exits(1, &["late: only in the old cluster"]);
+    assert!(!log.contains("a: different"), "{log}");
+    clusters.migrate("--finish --force").exits(0, &["keys were removed"]);
+    clusters.migrate("--finish").exits(0, &["no stored position"]);
 }

@@ -1,4 +1,4 @@
-//! Copies users and roles when the engine asks for it.
+//! Copies users and roles, and checks etcd's v2 store, on behalf of the engine.
 
 use std::{
     cell::{Cell, RefCell},
@@ -58,6 +58,27 @@ impl AccountSync for UserCopier<'_> {
 
     async fn compare(&self, comparison: &mut Comparison) -> Result<(), Error> {
         Box::pin(self.verification.complete(self.is_reverse, comparison)).await
+    }
+
+    async fn recheck(&self, is_switched: bool) -> Result<Comparison, Error> {
+        let (verification, mut comparison) = (&self.verification, Comparison::default());
+        // After a rollback, the source is Callboard, whose block also applies to the v2 API.
+        if verification.leaves_v2_keys || (is_switched && self.is_reverse) {
+            return Ok(comparison);
+        }
+        if is_switched && !verification.v2_store.is_used().await? {
+            return Ok(comparison);
+        }
+        if is_switched && let Some(uncopied) = Box::pin(verification.uncopied_writes()).await? {
+            return Ok(uncopied);
+        }
+        let scope = verification.scope(self.is_reverse);
+        Box::pin(verification.v2_store.compare(scope, &mut comparison)).await?;
+        Ok(comparison)
+    }
+
+    async fn is_v2_key(&self, key: &[u8]) -> Result<bool, Error> {
+        Ok(!self.is_reverse && Box::pin(self.verification.v2_store.has(key)).await?)
     }
 
     async fn activate(&self) -> Result<(), Error> {

@@ -21,21 +21,24 @@ pub struct MigrateArgs {
     #[arg(long)]
     pub(super) reverse: bool,
     /// Catch up, block writes to the source, copy the final changes and exit
-    #[arg(long)]
+    #[arg(long, group = "ending")]
     pub(super) switch: bool,
     /// Cancel the switch if writes have been blocked for this long
     #[arg(long, value_name = "DURATION", value_parser = parse_duration, default_value = "30s")]
     #[arg(requires = "switch")]
     pub(super) switch_timeout: Duration,
-    /// Switch even though the new cluster lacks keys of etcd's v2 store
-    #[arg(long, requires = "switch")]
+    /// Switch or finish even though etcd's v2 store differs from the new cluster
+    #[arg(long, requires = "ending")]
     pub(super) leave_v2_keys: bool,
     /// Compare the clusters and exit
     #[arg(long, conflicts_with_all = ["switch", "reverse"])]
     pub(super) verify: bool,
-    /// Remove the migration's bookkeeping keys from both clusters
-    #[arg(long, conflicts_with_all = ["switch", "reverse", "verify"])]
+    /// Check that the new cluster has all writes to the old one, and remove the bookkeeping keys
+    #[arg(long, group = "ending", conflicts_with_all = ["reverse", "verify"])]
     pub(super) finish: bool,
+    /// Finish without that check, for example to abandon the migration
+    #[arg(long, requires = "finish", conflicts_with_all = ["switch", "reverse", "verify"])]
+    pub(super) force: bool,
     /// Delete or replace existing keys in the destination
     #[arg(long)]
     pub(super) overwrite: bool,

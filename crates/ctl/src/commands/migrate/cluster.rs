@@ -38,7 +38,7 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 pub const SWITCHING_MEMBER: u64 = 0x63_616c_6c62_6f60;
 pub const SWITCHED_MEMBER: u64 = 0x63_616c_6c62_6f61;
 
-/// A cluster.
+/// A v3 client for one of the two clusters, which retries requests and reports outages.
 pub struct Cluster<'a> {
     context: &'a Context,
     settings: &'a GlobalArgs,

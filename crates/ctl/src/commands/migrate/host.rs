@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use super::engine::contract::Host;
 use crate::context::Context;
 
-/// The running command.
+/// Implements [`Host`] with the system clock and standard error.
 pub struct SystemHost<'a> {
     context: &'a Context,
     started: Instant,

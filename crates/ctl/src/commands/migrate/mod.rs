@@ -13,6 +13,7 @@ mod remote;
 mod status;
 mod users;
 pub(super) mod v2_cluster;
+pub(super) mod v2_store;
 pub(super) mod v2_tree;
 pub(super) mod verification;
 mod watch;
@@ -38,6 +39,7 @@ use self::{
     host::SystemHost,
     remote::Remote,
     users::{UserOptions, UserPlan},
+    v2_store::V2Store,
     verification::Verification,
 };
 use crate::{
@@ -124,7 +126,7 @@ async fn execute<'a>(
         old,
         new,
         has_v3: true,
-        v2_hidden: None,
+        v2_store: V2Store::new(old, new, None),
         leaves_v2_keys: args.leave_v2_keys,
         enables_auth: args.enable_auth,
     };
@@ -132,6 +134,9 @@ async fn execute<'a>(
         return verification.run(context).await;
     }
     if args.finish {
+        if !args.force {
+            check_uncopied_writes(context, &verification).await?;
+        }
         return remove_own_keys(context, old, new).await;
     }
     let (source, target) = if args.reverse { (new, old) } else { (old, new) };
@@ -164,9 +169,37 @@ async fn execute<'a>(
         }
     };
     tokio::select! {
-        result = Box::pin(engine.run()) => Ok(result?),
+        result = Box::pin(engine.run()) => result?,
         result = status.report(context, source, when_current) => match result? {},
     }
+    if args.switch && !args.reverse && users.verification.v2_store.is_used().await? {
+        context.note(
+            "warning: etcd still accepts writes to its v2 store, so keep its v2 clients stopped; \
+             repeating this command or --finish reports any such writes",
+        );
+    }
+    Ok(())
+}
+
+/// Fails if shutting down the old cluster would lose writes.
+async fn check_uncopied_writes(
+    context: &Context,
+    verification: &Verification<'_>,
+) -> Result<(), CommandError> {
+    let Some(comparison) = Box::pin(verification.uncopied_writes()).await? else {
+        context.note("not compared: the keys, because the clusters have no stored position");
+        return Ok(());
+    };
+    comparison.check("cannot finish: the old cluster has changes that the new one lacks").map_err(
+        |error| {
+            CommandError::from(error)
+                .with_hint("run the migration again to copy them, or pass --force to discard them")
+        },
+    )?;
+    for line in comparison.details() {
+        context.note(line);
+    }
+    Ok(())
 }
 
 fn for_old_cluster(error: CommandError) -> CommandError {

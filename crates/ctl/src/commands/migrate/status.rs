@@ -18,7 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 /// How often a line is printed if there is no terminal.
 const LINE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// A line for scripts.
+/// The status line that is printed with `-w json`.
 #[derive(Serialize)]
 struct Line {
     phase: Phase,

@@ -46,7 +46,7 @@ const CONFIRMATION_TIME: Duration = Duration::from_secs(1);
 /// A key that never exists, and is therefore cheap to read.
 const ABSENT_KEY: &str = "/_callboard_migration_absent";
 
-/// One of the clusters.
+/// A v2 client for one of the two clusters, which tracks that cluster's index and ID.
 pub struct Cluster {
     client: Client,
     /// The endpoints, for messages.
@@ -64,7 +64,7 @@ pub enum V2Error {
     Rejected {
         /// The code; 0 if there is none.
         code: i64,
-        /// The message.
+        /// The error text, prefixed with the cluster's endpoints.
         message: String,
     },
     /// No member responded in time. The change may have been applied.

@@ -10,11 +10,13 @@ use crate::v2::node::Node;
 /// The tolerance for comparing expiration times, since TTLs are whole seconds.
 const EXPIRATION_TOLERANCE_MS: u64 = 2500;
 
-/// A key or directory.
+/// A key or directory of the v2 tree, without its children.
 #[derive(Clone, Debug, PartialEq)]
 pub struct TreeNode {
     /// The value, or `None` for a directory.
     pub value: Option<String>,
+    /// The index at which the node was created.
+    pub created: u64,
     /// The index of the last change.
     pub modified: u64,
     /// When the node expires.
@@ -28,11 +30,10 @@ pub struct TreeNode {
 pub struct Tree {
     /// The index at which the visible nodes were read.
     pub index: u64,
-    /// The nodes.
     pub nodes: BTreeMap<String, TreeNode>,
 }
 
-/// How a node differs.
+/// The way in which a node differs between the source's tree and the target's.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum NodeDifference {
     /// The node exists only in the source.
@@ -54,11 +55,17 @@ impl Tree {
             tree.add(response.node);
         }
         for path in hidden {
-            if let Some(response) = cluster.get(path).await? {
-                tree.add(response.node);
-            }
+            tree.add_path(cluster, path).await?;
         }
         Ok(tree)
+    }
+
+    /// Reads and adds the node at a path, if there is one, and the visible nodes below it.
+    pub async fn add_path(&mut self, cluster: &Cluster, path: &str) -> Result<(), V2Error> {
+        if let Some(response) = cluster.get(path).await? {
+            self.add(response.node);
+        }
+        Ok(())
     }
 
     /// Adds a node and everything below it. The root has no path and is left out.
@@ -71,8 +78,8 @@ impl Tree {
             }
             let expires = node.expiration.as_ref().and_then(|time| time.parse().ok());
             let (ttl, modified) = (seconds_left(&node), node.modified_index);
-            let value = (!node.dir).then_some(node.value);
-            self.nodes.insert(node.key, TreeNode { value, modified, expires, ttl });
+            let (value, created) = ((!node.dir).then_some(node.value), node.created_index);
+            self.nodes.insert(node.key, TreeNode { value, created, modified, expires, ttl });
         }
     }
 
@@ -118,7 +125,7 @@ mod tests {
         let nodes = nodes.iter().map(|&(path, value, expires)| {
             let expires = expires.map(|time| Timestamp::from_millisecond(time).unwrap());
             let value = value.map(str::to_owned);
-            (path.to_owned(), TreeNode { value, modified: 1, expires, ttl: None })
+            (path.to_owned(), TreeNode { value, created: 1, modified: 1, expires, ttl: None })
         });
         Tree { index: 1, nodes: nodes.collect() }
     }

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use bytes::Bytes;
 use serde::Serialize;
 use tonic::Code;
 
@@ -12,13 +11,12 @@ use super::{
     cluster::Cluster,
     engine::{
         comparison::{Clusters, Comparison},
-        contract::Error,
-        pairs::{Pair, key_after},
+        contract::{Access, Cluster as _, Error},
+        pairs::Pair,
     },
     host::SystemHost,
     remote::Remote,
-    v2_cluster::{self, MARKER, V2Error},
-    v2_tree::{NodeDifference, Tree},
+    v2_store::{Scope, V2Store, v2_client},
 };
 use crate::{
     context::Context,
@@ -27,13 +25,10 @@ use crate::{
     progress::Progress,
     rpc::{
         RpcError,
-        api::etcdserverpb::{AuthStatusRequest, AuthenticateRequest, RangeRequest},
+        api::etcdserverpb::{AuthStatusRequest, AuthenticateRequest},
         server_error::ServerErrorKind,
     },
 };
-
-/// The number of key names that are listed per request.
-const PAGE_KEYS: i64 = 10_000;
 
 /// The two clusters, and what is known about their differences in advance.
 pub struct Verification<'a> {
@@ -42,8 +37,7 @@ pub struct Verification<'a> {
     pub new: &'a Cluster<'a>,
     /// Whether the old cluster serves the v3 API.
     pub has_v3: bool,
-    /// The hidden nodes that the user has named, if the migration uses the v2 API.
-    pub v2_hidden: Option<&'a [String]>,
+    pub v2_store: V2Store<'a>,
     /// Whether clients can do without the keys of the v2 store.
     pub leaves_v2_keys: bool,
     /// Whether the cutover enables authentication.
@@ -75,15 +69,12 @@ impl Verification<'_> {
             (Remote::new(self.old), Remote::new(self.new), SystemHost::new(context));
         let mut clusters = Clusters { source: &old, target: &new, is_reverse: false };
         let mut comparison = Comparison::default();
-        let store = self.read_v2_store().await?;
         if self.compares_v3_keys() {
             clusters = Clusters::of_latest_run(&old, &new).await?;
             // Callboard has one keyspace, so etcd's v2 keys also appear among its v3 keys.
             let is_v2_key = async |pair: &Pair| {
                 let at_old = if clusters.is_reverse { &pair.target } else { &pair.source };
-                let path = str::from_utf8(&pair.key).unwrap_or_default();
-                let is_v2 = |(tree, _): &(Tree, _)| path == MARKER || tree.nodes.contains_key(path);
-                Ok(at_old.is_none() && store.as_ref().is_ok_and(is_v2))
+                Ok(at_old.is_none() && self.v2_store.had(&pair.key).await?)
             };
             let revisions = clusters.current_revisions(&host).await?;
             comparison = clusters.compare_keys(revisions, is_v2_key).await?;
@@ -95,8 +86,7 @@ impl Verification<'_> {
             let reason = text.lines().next().unwrap_or_default();
             comparison.not_compared.push(format!("alarms and the quota: {reason}"));
         }
-        self.compare_v2_store(store, &mut comparison).await?;
-        self.compare_accounts(clusters.is_reverse, &mut comparison).await?;
+        self.complete(clusters.is_reverse, &mut comparison).await?;
         if comparison.users > 0 {
             comparison.not_compared.push("passwords, which --switch compares".to_owned());
         }
@@ -109,78 +99,49 @@ impl Verification<'_> {
         is_reverse: bool,
         comparison: &mut Comparison,
     ) -> Result<(), Error> {
-        self.compare_v2_store(self.read_v2_store().await?, comparison).await?;
+        self.compare_v2_store(self.scope(is_reverse), comparison).await?;
         self.compare_accounts(is_reverse, comparison).await
+    }
+
+    /// Returns the scope of a comparison of the v2 trees before a cutover.
+    pub fn scope(&self, is_reverse: bool) -> Scope {
+        match (self.compares_v3_keys(), is_reverse) {
+            (false, _) => Scope::WholeTree,
+            (true, false) => Scope::OldNodes,
+            (true, true) => Scope::Rollback,
+        }
+    }
+
+    /// Returns the writes to the old cluster that the new one lacks, although clients may have
+    /// changed the new one too. Returns `None` if there is no position to compare from.
+    pub async fn uncopied_writes(&self) -> Result<Option<Comparison>, Error> {
+        let (old, new) = (Remote::new(self.old), Remote::new(self.new));
+        if new.access().await? == Access::Switched {
+            return Ok(Some(Comparison::default())); // after a rollback, the old cluster stays
+        }
+        let clusters = Clusters { source: &old, target: &new, is_reverse: false };
+        let is_v2_key = async |pair: &Pair| self.v2_store.had(&pair.key).await;
+        let Some(mut comparison) = clusters.compare_uncopied(is_v2_key).await? else {
+            return Ok(None);
+        };
+        self.compare_v2_store(Scope::AfterCutover, &mut comparison).await?;
+        Ok(Some(comparison))
     }
 
     /// Whether the v3 keys are compared. In Callboard, they are the same as the v2 keys.
     fn compares_v3_keys(&self) -> bool {
-        self.has_v3 && !(self.old.is_callboard && self.v2_hidden.is_some())
-    }
-
-    /// Returns the old cluster's v2 tree and the hidden paths in it, or else what is not compared.
-    async fn read_v2_store(&self) -> Result<Result<(Tree, Vec<String>), String>, Error> {
-        if self.old.is_callboard && self.v2_hidden.is_none() {
-            return Ok(Err("empty v2 directories, and the TTLs of directories".to_owned()));
-        }
-        let client = v2_client(self.old)?;
-        match client.check_health().await {
-            Err(error) if self.v2_hidden.is_some() => return Err(CommandError::from(error).into()),
-            Err(V2Error::Rejected { message, .. } | V2Error::NoResponse(message)) => {
-                return Ok(Err(format!("etcd's v2 store, which cannot be read: {message}")));
-            }
-            Ok(()) => {}
-        }
-        let hidden = hidden_paths(self.new, self.v2_hidden.unwrap_or_default()).await;
-        let tree = Tree::read(&client, &hidden).await.map_err(CommandError::from)?;
-        Ok(Ok((tree, hidden)))
+        self.has_v3 && !(self.old.is_callboard && self.v2_store.named.is_some())
     }
 
     async fn compare_v2_store(
         &self,
-        store: Result<(Tree, Vec<String>), String>,
+        scope: Scope,
         comparison: &mut Comparison,
     ) -> Result<(), Error> {
-        let (old, hidden) = match store {
-            Ok(store) => store,
-            Err(what) => {
-                comparison.not_compared.push(what);
-                return Ok(());
-            }
-        };
-        let what = "hidden v2 keys that the new cluster lacks; name them with migrate-v2 --hidden";
-        comparison.not_compared.push(what.to_owned());
-        if old.nodes.is_empty() && self.compares_v3_keys() {
-            return Ok(());
-        }
-        if self.v2_hidden.is_none() {
-            let what = "later writes to etcd's v2 store, which --switch does not block, \
-                        and new v2 keys that a rollback needs there; use migrate-v2 for both";
-            comparison.not_compared.push(what.to_owned());
-        }
-        let new = Tree::read(&v2_client(self.new)?, &hidden).await.map_err(CommandError::from)?;
-        if !self.compares_v3_keys() {
-            (comparison.old_revision, comparison.new_revision) =
-                (old.index as i64, new.index as i64);
-            comparison.keys = old.nodes.values().filter(|node| node.value.is_some()).count() as u64;
-        }
         let losses = comparison.losses;
-        for (path, difference) in old.differences(&new) {
-            let difference = match difference {
-                NodeDifference::Extra if self.compares_v3_keys() => continue,
-                NodeDifference::Extra => "only in the new cluster",
-                NodeDifference::Missing => "only in the old cluster",
-                NodeDifference::Content => "different value",
-                NodeDifference::Expiration => "different expiration time",
-            };
-            comparison.add_loss(format!("v2 store: {path}: {difference}"));
-        }
+        self.v2_store.compare(scope, comparison).await?;
         if self.leaves_v2_keys {
-            comparison.losses = losses;
-        } else if comparison.losses > losses && self.v2_hidden.is_none() {
-            let hint =
-                "`callboard migrate-v2` copies the v2 store; --leave-v2-keys switches without it";
-            comparison.hint = Some(hint);
+            (comparison.losses, comparison.hint) = (losses, None);
         }
         Ok(())
     }
@@ -266,31 +227,6 @@ async fn is_auth_enabled(cluster: &Cluster<'_>) -> Result<bool, RpcError> {
         Err(error) => Some(error),
     };
     Ok(!error.is_some_and(|error| error.is(ServerErrorKind::AuthNotEnabled)))
-}
-
-fn v2_client(cluster: &Cluster<'_>) -> Result<v2_cluster::Cluster, CommandError> {
-    let mut settings = cluster.settings().clone();
-    settings.endpoints = cluster.client().endpoints().to_vec();
-    v2_cluster::Cluster::new(&settings, cluster.client().credentials().cloned())
-}
-
-/// Returns `named` and the paths of the hidden v2 nodes in a Callboard cluster, whose v3 API lists
-/// them. Without permission for that, the messages about hidden keys still hold.
-pub async fn hidden_paths(cluster: &Cluster<'_>, named: &[String]) -> Vec<String> {
-    let mut paths: BTreeSet<String> = named.iter().cloned().collect();
-    let (mut key, range_end) = (Bytes::from_static(b"/"), Bytes::from_static(b"0"));
-    let request =
-        RangeRequest { range_end, keys_only: true, limit: PAGE_KEYS, ..Default::default() };
-    while let Ok(page) = cluster.call(RangeRequest { key, ..request.clone() }).await {
-        for name in page.kvs.iter().filter_map(|key| str::from_utf8(&key.key).ok()) {
-            let end = |at: usize| name[at + 1..].find('/').map_or(name.len(), |len| at + 1 + len);
-            paths.extend(name.match_indices("/_").map(|(at, _)| name[..end(at)].to_owned()));
-        }
-        let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-        key = key_after(&last.key);
-    }
-    paths.remove(MARKER);
-    paths.into_iter().collect()
 }
 
 /// The printed result of a comparison.

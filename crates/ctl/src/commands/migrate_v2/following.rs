@@ -16,7 +16,7 @@ use super::Migration;
 use crate::{
     commands::migrate::{
         v2_cluster::{
-            Cluster, INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_DIR, NOT_FILE, V2Error,
+            Cluster, INDEX_CLEARED, KEY_NOT_FOUND, MARKER, NODE_EXISTS, NOT_FILE, V2Error,
             seconds_left,
         },
         v2_tree::{NodeDifference, Tree, TreeNode},
@@ -100,10 +100,11 @@ impl Migration<'_> {
         let (node, target) = (&change.node, self.target);
         self.raise_index(node.modified_index - 1).await?;
         if matches!(&change.action[..], "delete" | "expire" | "compareAndDelete") {
-            return ignore(target.delete(&node.key).await, &[KEY_NOT_FOUND, NOT_DIR]);
+            return self.delete(&node.key).await;
         }
         let new = TreeNode {
             value: (!node.dir).then(|| node.value.clone()),
+            created: node.created_index,
             modified: node.modified_index,
             expires: None,
             ttl: seconds_left(node),

@@ -9,9 +9,10 @@ use bytes::Bytes;
 
 use super::migrate::{
     self, POSITION_KEY, connection,
-    v2_cluster::{Cluster, MARKER, V2Error},
+    v2_cluster::{Cluster, KEY_NOT_FOUND, MARKER, NOT_DIR, V2Error},
+    v2_store::{V2Store, hidden_paths, v2_client},
     v2_tree::{NodeDifference, Tree},
-    verification::{Verification, hidden_paths},
+    verification::Verification,
 };
 use crate::{
     context::Context,
@@ -80,6 +81,8 @@ struct Migration<'a> {
     /// Whether such nodes may be copies of the source's v3 keys. `migrate` would delete those in the
     /// source too.
     keeps_extra_nodes: bool,
+    /// The source's v3 store, if it is separate from the v2 store.
+    source_v3: Option<&'a migrate::cluster::Cluster<'a>>,
 }
 
 /// Runs the command.
@@ -113,14 +116,13 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
             has_v3,
             old: &old_v3,
             new: &new_v3,
-            v2_hidden: Some(&args.hidden),
+            v2_store: V2Store::new(&old_v3, &new_v3, Some(&args.hidden)),
             leaves_v2_keys: false,
             enables_auth: false,
         };
         return verification.run(context).await;
     }
-    let new = GlobalArgs { endpoints: client.endpoints().to_vec(), ..context.global.clone() };
-    let new = Cluster::new(&new, client.credentials().cloned())?;
+    let new = v2_client(&new_v3)?;
     let (source, target) = if args.reverse { (&new, &old) } else { (&old, &new) };
     // Replication itself needs only the v2 API.
     let hidden = if connected.is_ok() {
@@ -128,8 +130,9 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     } else {
         args.hidden.clone()
     };
-    let has_v3_keys = (has_v3 && !old_v3.is_callboard && has_key(&old_v3, b"/", b"0").await)
-        || (connected.is_ok() && has_key(&new_v3, &POSITION_KEY, b"").await);
+    let has_v3_keys =
+        (has_v3 && !old_v3.is_callboard && count_keys(&old_v3, b"/", b"0").await > Some(0))
+            || (connected.is_ok() && count_keys(&new_v3, &POSITION_KEY, b"").await > Some(0));
     let keeps_extra_nodes = has_v3_keys && !args.reverse;
     if keeps_extra_nodes {
         context.note(format_args!(
@@ -147,6 +150,7 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
         owns_target: Cell::new(args.overwrite),
         extra_nodes: Cell::new(0),
         keeps_extra_nodes,
+        source_v3: (has_v3 && !old_v3.is_callboard && !args.reverse).then_some(&old_v3),
     };
     let mut signals = StopSignals::new()
         .map_err(|error| CommandError::io("cannot install signal handlers", &error))?;
@@ -157,11 +161,15 @@ pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandEr
     }
 }
 
-/// Returns whether the v3 API shows a key in a range.
-async fn has_key(cluster: &migrate::cluster::Cluster<'_>, key: &[u8], range_end: &[u8]) -> bool {
+/// Returns the number of keys that the v3 API shows in a range, or `None` if it rejects the request.
+async fn count_keys(
+    cluster: &migrate::cluster::Cluster<'_>,
+    key: &[u8],
+    range_end: &[u8],
+) -> Option<i64> {
     let (key, range_end) = (Bytes::copy_from_slice(key), Bytes::copy_from_slice(range_end));
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
-    cluster.try_call(request).await.is_ok_and(|response| response.count > 0)
+    cluster.call(request).await.ok().map(|response| response.count)
 }
 
 impl Migration<'_> {
@@ -210,6 +218,32 @@ impl Migration<'_> {
             target.nodes.retain(|path, _| source.nodes.contains_key(path));
         }
         Ok(target)
+    }
+
+    /// Deletes a node at the target, except for the source's v3 keys below it. `migrate` would
+    /// delete those in the source too.
+    async fn delete(&self, path: &str) -> Result<(), V2Error> {
+        let mut paths = vec![path.to_owned()];
+        let (first, end) = (format!("{path}/"), format!("{path}0"));
+        if let Some(v3) = self.source_v3
+            && count_keys(v3, first.as_bytes(), end.as_bytes()).await > Some(0)
+        {
+            paths.clear();
+            let mut below = Tree::default();
+            below.add_path(self.target, path).await?;
+            for (path, _) in below.nodes.into_iter().filter(|(_, node)| node.value.is_some()) {
+                if count_keys(v3, path.as_bytes(), b"").await == Some(0) {
+                    paths.push(path);
+                }
+            }
+        }
+        for path in paths {
+            match self.target.delete(&path).await {
+                Err(error) if !error.is(&[KEY_NOT_FOUND, NOT_DIR]) => return Err(error),
+                _ => {}
+            }
+        }
+        Ok(())
     }
 
     /// Reports once that the target has caught up.

@@ -40,7 +40,7 @@ pub struct Comparison {
     /// How many of the differences would make clients lose data or fail after a cutover.
     #[serde(skip)]
     pub losses: u64,
-    /// What to do about them.
+    /// The advice that is printed if there are losses.
     #[serde(skip)]
     pub hint: Option<&'static str>,
 }
@@ -58,6 +58,16 @@ impl Comparison {
         if self.differences.len() < SHOWN_MAX {
             self.differences.push(difference);
         }
+    }
+
+    /// Fails with `message`, the details and the hint if there are any losses.
+    pub fn check(&self, message: &str) -> Result<(), Error> {
+        if self.losses == 0 {
+            return Ok(());
+        }
+        let mut lines = self.details();
+        lines.extend(self.hint.map(str::to_owned));
+        Err(Error::Failed(format!("{message}\n{}", lines.join("\n"))))
     }
 
     /// Returns the differences and what was not compared, one per line.
@@ -139,6 +149,33 @@ impl<'a, C: Cluster> Clusters<'a, C> {
             comparison.add_loss(format!("{}: {difference}", shown(&pair.key)));
         }
         Ok(comparison)
+    }
+
+    /// Finds the changes at the source that no migration has brought to the target, and ignores the
+    /// target's own changes. `is_foreign` excuses a key that only the target has. Returns `None` if
+    /// no position says up to which revisions the clusters were the same.
+    pub async fn compare_uncopied(
+        &self,
+        mut is_foreign: impl AsyncFnMut(&Pair) -> Result<bool, Error>,
+    ) -> Result<Option<Comparison>, Error> {
+        let (source, target) = (Stored::read(self.source).await?, Stored::read(self.target).await?);
+        // A blocked source still has the position of an earlier rollback.
+        let is_reversed = Self::of_latest_run(self.source, self.target).await?.is_reverse
+            && self.source.access().await? != Access::Switched;
+        let (source_base, target_base) = if is_reversed {
+            (source.merged_until(), source.position.revision)
+        } else if target.position.from == self.source.identity().id {
+            (target.position.revision, target.merged_until())
+        } else {
+            return Ok(None);
+        };
+        let is_expected = async |pair: &Pair| match (&pair.source, &pair.target) {
+            (Some(entry), _) => Ok(entry.mod_revision <= source_base),
+            // Leases expire at the source once their clients have left.
+            (None, Some(entry)) if entry.lease != 0 || entry.mod_revision > target_base => Ok(true),
+            (None, _) => is_foreign(pair).await,
+        };
+        self.compare_keys((source.revision, target.revision), is_expected).await.map(Some)
     }
 
     /// Checks that each lease of the source is alive at the target, with at least the same TTL.

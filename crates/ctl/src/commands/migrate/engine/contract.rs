@@ -35,7 +35,7 @@ pub struct Page {
     pub revision: i64,
 }
 
-/// A watch event.
+/// The put or delete of one key, as a watch reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Change {
     pub key: Bytes,
@@ -58,7 +58,7 @@ pub struct Revision {
     pub changes: Vec<Change>,
 }
 
-/// A put or a delete.
+/// A put of one key, or a delete of a key or range, within a transaction.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Operation {
     pub key: Bytes,
@@ -81,7 +81,7 @@ impl Operation {
     }
 }
 
-/// The state of a lease.
+/// The TTLs and keys of a lease, as one cluster reports them.
 #[derive(Clone, Debug)]
 pub struct Lease {
     /// The seconds left. Negative if the lease has expired, but a blocked etcd cannot revoke it.
@@ -127,7 +127,7 @@ pub enum Error {
 /// What is known about a cluster once it is connected.
 #[derive(Clone, Debug, Default)]
 pub struct Identity {
-    /// The name for messages.
+    /// The cluster's endpoints, which name it in messages.
     pub name: String,
     /// The cluster ID in hexadecimal.
     pub id: String,
@@ -200,7 +200,7 @@ pub trait Cluster {
     }
 }
 
-/// Time and messages.
+/// Gives the engine a clock, and a way to print messages for the user.
 pub trait Host {
     /// Returns the time since the start.
     fn now(&self) -> Duration;

@@ -125,6 +125,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.waiting_for.set("writes to the source to stop; etcd 3.2 cannot block them");
             return Ok(false);
         }
+        self.waiting_for.set("the comparison of the v2 store");
+        check(&self.accounts.recheck(false).await?)?;
         if !self.renew_leases(cursor, merged_at).await? {
             return Ok(false);
         }
@@ -150,6 +152,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.merge(cursor).await?;
         }
         self.check_target().await?;
+        check(&self.accounts.recheck(true).await?)?;
         if !self.renew_leases(cursor, merged_at).await? {
             return Ok(false);
         }
@@ -216,13 +219,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
 }
 
 fn check(comparison: &Comparison) -> Result<(), Error> {
-    if comparison.losses == 0 {
-        return Ok(());
-    }
-    let mut details = comparison.details();
-    details.extend(comparison.hint.map(str::to_owned));
-    let details = details.join("\n");
-    Err(Error::Failed(format!("cannot switch: clients would lose data or access\n{details}")))
+    comparison.check("cannot switch: clients would lose data or access")
 }
 
 async fn accepts_writes(cluster: &impl Cluster) -> Result<bool, Error> {

@@ -53,6 +53,8 @@ enum Outcome {
     Postponed,
     /// The key's lease exists only at the target, where the key stays.
     Local,
+    /// The key is a copy from the source's v2 store, and does not belong in its v3 store.
+    V2Key,
     /// The key has also changed at the source, which wins.
     Conflict,
     /// The key was deleted because its lease ended at the target, but not at the source.
@@ -92,6 +94,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 Outcome::Merged | Outcome::Unnecessary => {}
                 Outcome::Postponed => _ = postponed.insert(key),
                 Outcome::Local => local.push(key),
+                Outcome::V2Key => cursor.is_partial = true,
                 Outcome::Conflict | Outcome::Lapsed => {
                     conflicts.extend((outcome == Outcome::Conflict).then(|| key.clone()));
                     // A later change at the source is about to be replicated anyway.
@@ -238,6 +241,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         let current = content_of(entry.as_ref());
         let outcome = if current == *content {
             Outcome::Unnecessary
+        } else if entry.is_none() && self.accounts.is_v2_key(key).await? {
+            Outcome::V2Key
         } else if self.has_lapsed(write).await? {
             Outcome::Lapsed
         } else if !may_write {

@@ -41,7 +41,7 @@ const STALL_TIME: Duration = Duration::from_secs(10);
 /// The maximum number of transactions in flight.
 const WINDOW_MAX: usize = 64;
 
-/// The parts of a migration that are neither keys nor leases.
+/// Copies and compares what the engine does not: users, roles, authentication and etcd's v2 store.
 pub trait AccountSync {
     /// Decides how to copy users and roles, without changing anything.
     async fn plan(&self) -> Result<(), Error>;
@@ -49,11 +49,16 @@ pub trait AccountSync {
     async fn copy(&self, checks_passwords: bool) -> Result<(), Error>;
     /// Compares users, roles, authentication and the v2 store.
     async fn compare(&self, comparison: &mut Comparison) -> Result<(), Error>;
+    /// Compares the v2 store again, because blocking etcd does not stop writes to it.
+    /// `is_switched` means that clients may have changed the target since an earlier cutover.
+    async fn recheck(&self, is_switched: bool) -> Result<Comparison, Error>;
+    /// Whether a key that only the target has is a copy from the source's v2 store.
+    async fn is_v2_key(&self, key: &[u8]) -> Result<bool, Error>;
     /// Enables authentication at the target, if that was requested.
     async fn activate(&self) -> Result<(), Error>;
 }
 
-/// What the operator asked for.
+/// The command-line options that affect the engine's decisions.
 #[derive(Clone, Copy, Debug)]
 pub struct Options {
     /// Whether the source is the new cluster.

@@ -15,7 +15,7 @@ use super::{
 pub const NUL: Bytes = Bytes::from_static(&[0]);
 /// The number of keys in the first page, and the maximum per page.
 const PAGE_KEYS: (i64, i64) = (1000, 50_000);
-/// The target page size.
+/// The approximate size of the keys and values in one page.
 const PAGE_BYTES: usize = 4 << 20;
 
 /// The same key in both clusters. At least one has it.
@@ -71,8 +71,14 @@ impl<'a, C: Cluster> Keys<'a, C> {
         Keys { cluster, revision, page: VecDeque::new(), next: Some((NUL, PAGE_KEYS.0)) }
     }
 
+    /// Returns the next key, or `None` after the last one.
+    pub async fn next(&mut self) -> Result<Option<Entry>, Error> {
+        self.peek().await?;
+        Ok(self.page.pop_front())
+    }
+
     /// Returns the next key without consuming it.
-    pub async fn peek(&mut self) -> Result<Option<&Entry>, Error> {
+    async fn peek(&mut self) -> Result<Option<&Entry>, Error> {
         while self.page.is_empty()
             && let Some((key, limit)) = self.next.take()
         {

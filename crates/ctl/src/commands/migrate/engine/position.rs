@@ -47,6 +47,9 @@ pub struct Position {
     /// Counts the transactions of a run. A late one must not mistake another for its predecessor.
     #[serde(default)]
     pub sequence: u64,
+    /// The result of [`Stored::cutover_revision`] for the position that a later run has replaced.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cutover_at: Option<i64>,
 }
 
 impl Position {
@@ -75,6 +78,12 @@ impl Stored {
         let (entry, revision) = cluster.get(POSITION_KEY, 0).await?;
         let entry = entry.unwrap_or(Entry { key: POSITION_KEY, ..Entry::default() });
         Ok(Stored { position: Position::parse(&entry.value), entry, revision })
+    }
+
+    /// Returns the local revision at which clients moved to this cluster, or 0 if that is unknown.
+    pub fn cutover_revision(&self) -> i64 {
+        let merged_until = if self.position.expected_at == 0 { 0 } else { self.merged_until() };
+        self.position.cutover_at.unwrap_or(merged_until)
     }
 
     /// Returns the last local revision up to which the other cluster has all client writes.
@@ -112,12 +121,17 @@ impl Cursor {
         self.add_own_revisions(1, self.target_revision + 1);
         self.revision = revision;
         self.is_renumbered |= revision != self.target_revision;
-        let is_partial = self.is_partial || self.merged_until < self.target_revision;
-        let is_renumbered = self.is_renumbered;
-        let from = from.to_owned();
-        let store =
-            Position { from, revision, expected_at, run, is_partial, is_renumbered, sequence }
-                .store();
+        let position = Position {
+            from: from.to_owned(),
+            revision,
+            expected_at,
+            run,
+            is_partial: self.is_partial || self.merged_until < self.target_revision,
+            is_renumbered: self.is_renumbered,
+            sequence,
+            cutover_at: None,
+        };
+        let store = position.store();
         self.guard.value = store.content.clone().unwrap_or_default().0;
         self.guard.mod_revision = self.target_revision;
         store

@@ -54,8 +54,12 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(())
     }
 
-    /// Whether a client has written a key at the target with a lease that the source lacks.
+    /// Whether a key belongs only at the target: it is a copy from the source's v2 store, or a client
+    /// has written it with a lease that the source lacks.
     pub(super) async fn is_local(&self, cursor: &Cursor, pair: &Pair) -> Result<bool, Error> {
+        if pair.source.is_none() && self.accounts.is_v2_key(&pair.key).await? {
+            return Ok(true);
+        }
         let lease = pair.target.as_ref().map_or(0, |entry| entry.lease);
         Ok(cursor.is_partial && lease != 0 && self.source.lease(lease, false).await?.is_none())
     }

@@ -39,10 +39,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             // Under load, an earlier process wins every race for the position, until it sees a
             // higher run at the source. A source that rejects this write has no load.
             let run = self.run.replace(self.run.get() + 1);
-            _ = self
-                .source
-                .commit(None, vec![Position { run, ..Position::default() }.store()])
-                .await;
+            let cutover_at = Some(opposite.cutover_revision());
+            let position = Position { run, cutover_at, ..Position::default() };
+            _ = self.source.commit(None, vec![position.store()]).await;
         }
         self.status.source_revision.set(opposite.revision);
         let is_valid = |cursor: &Cursor| {
@@ -85,10 +84,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         }
         let copy =
             Cursor { merged_until: stored.revision, is_renumbered: true, ..Cursor::default() };
-        if Keys::new(self.target, 0).peek().await?.is_none() {
+        if !self.has_v3_keys().await? {
             self.host.note(
-                "the destination is empty, so the keys will get new revisions; to preserve \
-                 revisions, start with `callboard snapshot save` and `callboard restore`"
+                "the destination has no v3 keys, so the copies will get new revisions; to \
+                 preserve revisions, start with `callboard snapshot save` and `callboard restore`"
                     .to_owned(),
             );
             return Ok(copy);
@@ -122,6 +121,17 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         )))
     }
 
+    /// Whether the target has keys other than copies from the source's v2 store.
+    async fn has_v3_keys(&self) -> Result<bool, Error> {
+        let mut keys = Keys::new(self.target, 0);
+        while let Some(entry) = keys.next().await? {
+            if !self.accounts.is_v2_key(&entry.key).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Whether both clusters have the same keys with the same history at a revision.
     async fn is_snapshot(&self, revision: i64) -> Result<bool, Error> {
         let mut pairs = Pairs::new((self.source, revision), (self.target, revision));
@@ -147,6 +157,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 // Its lease may have ended at the target.
                 (Some(source), None) if source.lease != 0 => {}
                 (Some(source), _) if source.mod_revision <= revision => return Ok(false),
+                (None, _) if self.accounts.is_v2_key(&pair.key).await? => {}
                 (_, Some(_)) => others += 1,
                 _ => {}
             }
@@ -209,6 +220,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 is_partial: cursor.revision == 0,
                 is_renumbered: cursor.is_renumbered,
                 sequence: 0,
+                cutover_at: Some(Stored::read(self.source).await?.cutover_revision()),
             };
             self.source.commit(None, vec![fence.store()]).await?;
         }

@@ -7,7 +7,10 @@ use super::{
     situations::{assert_rejected, put, quiet, set},
     world::World,
 };
-use crate::commands::migrate::engine::{Options, contract::Operation};
+use crate::commands::migrate::engine::{
+    Options,
+    contract::{Access, Operation},
+};
 
 /// Grants a lease that outlasts the test.
 fn grant_long(world: &World, side: usize, id: i64) {
@@ -134,4 +137,21 @@ fn keys_that_a_repeated_cutover_restored_are_copied_back() {
     put(&mut world, 1, "after");
     assert_eq!(world.run(options), "");
     converge(&mut world);
+}
+
+#[test]
+fn lease_that_the_target_rejects_ends_the_run() {
+    let mut world = quiet(true);
+    grant_long(&world, 0, 7);
+    world.model(1).access = Access::Full;
+    assert!(world.run(world.replicate()).contains("space exceeded"));
+}
+
+#[test]
+fn end_of_a_lease_with_many_keys_takes_one_revision() {
+    let mut world = quiet(false);
+    (0..2).for_each(|_| _ = world.grant(8));
+    world.restore_snapshot();
+    world.end_lease(true);
+    assert_eq!(world.run(world.switch()), "");
 }

@@ -3,11 +3,14 @@
 //!
 //! `CALLBOARD_SEEDS` sets the number of seeds, and `CALLBOARD_SEED` the first.
 
+mod efficiency;
 mod leases;
 mod model;
 mod network;
 mod races;
+mod reports;
 mod situations;
+mod uncopied;
 mod world;
 
 use std::{ops::Range, time::Duration};

@@ -200,6 +200,9 @@ impl Model {
 
     pub fn grant(&mut self, id: i64, ttl: i64, now: Duration) -> Result<(), Error> {
         self.check_unblocked()?;
+        if self.access == Access::Full {
+            return Err(Error::Failed("database space exceeded".to_owned()));
+        }
         self.leases.entry(id).or_insert((ttl, now + Duration::from_secs(ttl as u64)));
         Ok(())
     }

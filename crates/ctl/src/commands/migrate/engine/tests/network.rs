@@ -255,6 +255,16 @@ impl AccountSync for ProcessState {
         Ok(())
     }
 
+    async fn recheck(&self, _: bool) -> Result<Comparison, Error> {
+        let mut comparison = Comparison::default();
+        self.compare(&mut comparison).await?;
+        Ok(comparison)
+    }
+
+    async fn is_v2_key(&self, key: &[u8]) -> Result<bool, Error> {
+        Ok(!self.options.is_reverse && key.starts_with(b"v2"))
+    }
+
     async fn activate(&self) -> Result<(), Error> {
         self.models().1.borrow_mut().is_auth_enabled = true;
         Ok(())

@@ -236,3 +236,20 @@ fn late_merge_does_not_bring_back_a_deleted_key() {
         converge(&mut world);
     }
 }
+
+#[test]
+fn process_that_has_missed_a_cutover_exits() {
+    for is_reversed in [false, true] {
+        let mut world = quiet(true);
+        let earlier = world.start(world.replicate());
+        world.run_for(1000);
+        earlier.is_paused.set(true);
+        assert_eq!(world.run(world.switch()), "");
+        if is_reversed {
+            world.start(world.replicate());
+            world.run_for(1000);
+        }
+        earlier.is_paused.set(false);
+        assert_eq!(world.finish(&earlier).ends_with("exiting"), is_reversed);
+    }
+}

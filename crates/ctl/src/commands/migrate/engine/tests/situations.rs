@@ -51,8 +51,22 @@ pub fn quiet(is_restored: bool) -> World {
     world
 }
 
+/// Replicates for two seconds, and returns the messages of that process.
+pub fn replicate_once(world: &mut World) -> String {
+    let process = world.start(world.replicate());
+    world.run_for(2000);
+    process.fault.set(Some(Fault::Signal));
+    assert_eq!(world.finish(&process), "interrupted");
+    process.notes.borrow().join("\n")
+}
+
+/// Returns the position that is stored in the new cluster.
+pub fn position(world: &World) -> Position {
+    Position::parse(&world.model(1).content(&POSITION_KEY).unwrap().0)
+}
+
 /// Starts a cutover, and returns its result after `interfere` has run while writes are blocked.
-fn switch_with(world: &mut World, interfere: impl FnOnce(&mut World)) -> String {
+pub fn switch_with(world: &mut World, interfere: impl FnOnce(&mut World)) -> String {
     let (process, source) = (world.start(world.switch()), world.active);
     world.run_until(60_000, |world| world.model(source).access == Access::Switching);
     interfere(world);
@@ -73,7 +87,7 @@ pub fn assert_rejected(world: &mut World, expected: &str) {
 }
 
 /// Compares the clusters as `--verify` does.
-fn verify(world: &mut World) -> Comparison {
+pub fn verify(world: &mut World) -> Comparison {
     world.call(async |process| {
         let [old, new] = process.connect();
         let clusters = Clusters::of_latest_run(&old, &new).await.unwrap();
@@ -364,7 +378,7 @@ fn earlier_run_yields_to_a_later_one() {
         world.has_clients = true;
         let first = world.start(world.replicate());
         world.run_for(2000);
-        let mut position = Position::parse(&world.model(1).content(&POSITION_KEY).unwrap().0);
+        let mut position = position(world);
         position.run += 1;
         position.from = "new".to_owned();
         world.model(0).apply(&[position.store()]);
@@ -379,7 +393,7 @@ fn earlier_run_yields_to_a_later_one() {
         // The earlier run must not clear the block that the later one relies on.
         second.fault.set(Some(Fault::Crash));
         let message = switch_with(world, |world| {
-            let mut position = Position::parse(&world.model(1).content(&POSITION_KEY).unwrap().0);
+            let mut position = position(world);
             position.run += 5;
             world.model(1).apply(&[position.store()]);
         });

@@ -1,0 +1,110 @@
+//! Data that replication does not copy: etcd's v2 store, and writes made while it is not running.
+//! In the model, v2 keys begin with `v2`, and `accounts == u32::MAX` means that the stores differ.
+
+use std::time::Duration;
+
+use super::{
+    situations::{position, put, quiet, replicate_once, set, switch_with},
+    world::World,
+};
+use crate::commands::migrate::engine::{comparison::Clusters, contract::Access};
+
+/// Returns the differences that prevent `--finish`, or `None` if it cannot compare.
+fn uncopied(world: &mut World) -> Option<Vec<String>> {
+    world.call(async |process| {
+        let [source, target] = &process.connect();
+        let clusters = Clusters { source, target, is_reverse: false };
+        let found = clusters.compare_uncopied(async |pair| Ok(pair.key.starts_with(b"v2"))).await;
+        found.unwrap().map(|comparison| comparison.differences)
+    })
+}
+
+#[test]
+fn v2_keys_are_neither_merged_nor_deleted() {
+    for (is_restored, is_copied_first) in [(false, true), (true, true), (false, false)] {
+        let mut world = quiet(is_restored);
+        if !is_copied_first {
+            replicate_once(&mut world);
+        }
+        world.model(1).apply(&["v2a", "v2b", "v2c", "v2d", "v2e"].map(|key| set(key, "1", 0)));
+        world.model(0).apply(&[set("unused", "", 0)]);
+        world.delete(0, "unused");
+        put(&mut world, 0, "e");
+        world.may_renumber = true;
+        if is_restored {
+            world.model(0).compact(i64::MAX);
+        }
+        assert_eq!(world.run(world.switch()), "");
+        assert!(
+            world.model(0).content(b"v2a").is_none() && world.model(1).content(b"v2a").is_some()
+        );
+    }
+}
+
+#[test]
+fn v2_writes_during_or_after_a_cutover_make_it_fail() {
+    let mut world = quiet(true);
+    let message = switch_with(&mut world, |world| world.model(0).accounts = u32::MAX);
+    assert!(message.contains("the v2 store") && world.model(0).accepts_writes(), "{message:?}");
+
+    let mut world = quiet(true);
+    let options = world.switch();
+    assert_eq!(world.run(options), "");
+    world.model(0).accounts = u32::MAX;
+    assert!(world.run(options).contains("the v2 store"));
+    assert_eq!(world.model(0).access, Access::Switched);
+}
+
+#[test]
+fn only_uncopied_changes_of_the_old_cluster_prevent_finishing() {
+    for is_reversed in [false, true] {
+        let mut world = quiet(false);
+        assert_eq!(uncopied(&mut world), None);
+        _ = world.model(0).grant(7, 900, Duration::ZERO);
+        world.put(0, &["leased".to_owned()], 7);
+        replicate_once(&mut world);
+        world.model(1).apply(&[set("v2", "1", 0)]);
+        assert_eq!(world.run(world.switch()), "");
+        if is_reversed {
+            replicate_once(&mut world);
+        }
+        for key in ["a", "new"] {
+            put(&mut world, 1, key);
+        }
+        world.delete(1, "b");
+        world.model(0).revoke(7);
+        assert_eq!(uncopied(&mut world), Some(Vec::new()));
+
+        world.model(0).access = Access::Accepted;
+        put(&mut world, 0, "c");
+        world.delete(0, "d");
+        let expected = ["c: different value", "d: only in the new cluster"].map(str::to_owned);
+        assert_eq!(uncopied(&mut world), Some(expected.to_vec()));
+    }
+}
+
+#[test]
+fn position_left_in_a_blocked_cluster_is_not_compared_from() {
+    let mut world = quiet(false);
+    for _ in 0..3 {
+        let active = world.active;
+        put(&mut world, active, "e");
+        assert_eq!(world.run(world.switch()), "");
+    }
+    world.delete(1, "callboard/");
+    assert_eq!(uncopied(&mut world), None);
+}
+
+#[test]
+fn cutover_revision_survives_the_reversal() {
+    let mut world = quiet(false);
+    replicate_once(&mut world);
+    world.model(1).apply(&[set("v2", "1", 0)]);
+    replicate_once(&mut world);
+    assert!(position(&world).is_partial);
+    assert_eq!(world.run(world.switch()), "");
+    let cutover = world.model(1).revision();
+    put(&mut world, 1, "later");
+    replicate_once(&mut world);
+    assert_eq!(position(&world).cutover_at, Some(cutover));
+}
