@@ -124,3 +124,16 @@ fn password_changes_are_copied_at_the_switch_and_block_a_rollback() {
     clusters.migrate(&format!("{rollback} --passwords=given")).exits(0, &[]);
     assert!(can_log_in(&old, "ann:latest"));
 }
+
+#[test]
+fn users_that_were_deleted_in_etcd_are_deleted_in_the_new_cluster() {
+    let Some(mut clusters) = Clusters::start() else { return };
+    clusters.old().ok("user add ann:old");
+    clusters.old().ok("put a 1");
+    clusters.restore_snapshot("");
+    let (old, new) = (clusters.old(), clusters.new_side());
+    old.ok("user delete ann");
+    new.ok("user add local:new");
+    clusters.migrate("--switch").exits(0, &["deleted the user ann"]);
+    assert_eq!(new.ok("user list"), "local\n");
+}

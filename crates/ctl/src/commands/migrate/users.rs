@@ -12,6 +12,7 @@ use super::{
     accounts::{Accounts, ROOT, copy_grants, copy_roles, repeatable},
     cluster::Cluster,
     passwords::{self, Passwords},
+    v2_store::v2_client,
 };
 use crate::{
     context::Context,
@@ -50,7 +51,7 @@ pub struct UserOptions {
 /// What happens to a user's password at the target.
 #[derive(Clone, PartialEq, Eq)]
 enum PasswordAction {
-    /// It is already correct.
+    /// The target already has the source's password.
     Keep,
     /// It is set to this password.
     Set(String),
@@ -72,6 +73,8 @@ pub struct UserPlan {
     actions: BTreeMap<String, PasswordAction>,
     /// The users that must be deleted first, because `no_password` cannot be changed.
     recreated: BTreeSet<String>,
+    /// The users that were copied from the source, and have since been deleted there.
+    deleted: Vec<String>,
     /// The new credentials of this process, if the plan changes its own password at the target.
     next_login: Option<Credentials>,
     /// The credentials with which root can log in, if authentication is to be enabled.
@@ -94,7 +97,12 @@ impl UserPlan {
         }
         let wanted = plan.accounts.clone().unwrap_or_default().users;
         warn(context, "unknown users in --passwords", &missing_from(&wanted, options.given.keys()));
-        if wanted.is_empty() && !options.enables_auth {
+        let extra = if plan.accounts.is_some() && target.is_callboard {
+            extra_users(source, target, &wanted).await?
+        } else {
+            Vec::new()
+        };
+        if wanted.is_empty() && extra.is_empty() && !options.enables_auth {
             return Ok(plan);
         }
         let present = read_target(target).await?.users;
@@ -104,6 +112,11 @@ impl UserPlan {
         } else {
             passwords::hashes(context, target).await?
         };
+        let is_copy = |name: &String| {
+            let hash = at_target.by_user.get(name).and_then(Option::as_deref);
+            hash.is_some_and(|hash| hash.starts_with(ETCD_HASH_PREFIX))
+        };
+        plan.deleted = extra.into_iter().filter(is_copy).collect();
         let mut known = options.given.clone();
         if let Some(path) = &options.generated_file {
             let needs_password = |name: &&String| {
@@ -248,9 +261,15 @@ impl UserPlan {
         Ok(())
     }
 
-    /// Applies the plan. It can be applied again after a failure. Other users and roles at the
-    /// target are left unchanged.
+    /// Applies the plan. It can be applied again after a failure. The target's own users and roles
+    /// are left unchanged.
     pub async fn apply(&self, context: &Context, target: &Cluster<'_>) -> Result<(), CommandError> {
+        for name in &self.deleted {
+            if read_target(target).await?.users.contains_key(name) {
+                target.call(AuthUserDeleteRequest { name: name.clone() }).await?;
+                context.note(format_args!("deleted the user {name}, as in the source"));
+            }
+        }
         let Some(wanted) = self.accounts.as_ref().filter(|it| **it != Accounts::default()) else {
             return Ok(());
         };
@@ -372,6 +391,28 @@ async fn source_hashes(
     passwords::hashes(context, source)
         .await
         .map_err(|error| error.with_hint("no snapshot is needed if --passwords lists every user"))
+}
+
+/// Returns the users that only the target has, except root, this process's user, and any that may
+/// have been restored from the source's v2 store.
+async fn extra_users(
+    source: &Cluster<'_>,
+    target: &Cluster<'_>,
+    wanted: &BTreeMap<String, BTreeSet<String>>,
+) -> Result<Vec<String>, CommandError> {
+    let login = target.client().credentials().map(|login| login.name.clone());
+    let mut names: Vec<_> =
+        Accounts::read(target).await?.unwrap_or_default().users.into_keys().collect();
+    names.retain(|name| !wanted.contains_key(name) && name != ROOT && Some(name) != login.as_ref());
+    if !names.is_empty() && !source.is_callboard {
+        let client = v2_client(source)?;
+        match client.account_names().await {
+            Some(v2_names) => names.retain(|name| !v2_names.contains(&("user", name.clone()))),
+            None if client.is_auth_enabled().await => names.clear(),
+            None => {}
+        }
+    }
+    Ok(names)
 }
 
 async fn read_target(target: &Cluster<'_>) -> Result<Accounts, CommandError> {
