@@ -170,7 +170,9 @@ mod tests {
         for (expected_at, written_at, merged_until) in [(9, 9, 9), (9, 11, 8), (0, 11, 20)] {
             let entry = Entry { mod_revision: written_at, ..Entry::default() };
             let position = Position { expected_at, ..position.clone() };
-            assert_eq!(Stored { entry, position, revision: 20 }.merged_until(), merged_until);
+            let stored = Stored { entry, position, revision: 20 };
+            assert_eq!(stored.merged_until(), merged_until);
+            assert_eq!(stored.cutover_revision() == 0, expected_at == 0);
         }
     }
 }

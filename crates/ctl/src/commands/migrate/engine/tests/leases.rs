@@ -155,3 +155,13 @@ fn end_of_a_lease_with_many_keys_takes_one_revision() {
     world.end_lease(true);
     assert_eq!(world.run(world.switch()), "");
 }
+
+#[test]
+fn revision_without_a_position_can_use_a_lease_that_has_ended() {
+    let mut world = quiet(true);
+    grant_long(&world, 0, 7);
+    world.model(0).apply(&["1", "2", "3", "4", "5", "6"].map(|key| set(key, "", 7)));
+    world.model(0).revoke(7);
+    world.may_renumber = true;
+    assert_eq!(world.run(world.switch()), "");
+}

@@ -108,3 +108,16 @@ fn cutover_revision_survives_the_reversal() {
     replicate_once(&mut world);
     assert_eq!(position(&world).cutover_at, Some(cutover));
 }
+
+#[test]
+fn position_advances_past_writes_that_need_no_merge() {
+    let mut world = quiet(false);
+    world.start(world.replicate());
+    for key in ["v2a", "v2b", "v2c"] {
+        world.run_for(2000);
+        world.model(1).apply(&[set(key, "1", 0)]);
+    }
+    world.run_for(2000);
+    let expected_at = position(&world).expected_at;
+    assert_eq!(expected_at, world.model(1).revision());
+}
