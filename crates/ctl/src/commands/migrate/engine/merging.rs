@@ -62,22 +62,29 @@ enum Outcome {
 }
 
 impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
-    /// Merges the client writes up to the cursor's target revision, and restores the keys that the
-    /// target has lost. Returns the keys that must wait because the source rejects writes.
-    pub(super) async fn merge(&self, cursor: &mut Cursor) -> Result<BTreeSet<Bytes>, Error> {
+    /// Merges the client writes up to at least the cursor's target revision, and restores the keys
+    /// that the target has lost. Returns the last revision that it has examined, and the keys that
+    /// must wait because the source rejects writes.
+    pub(super) async fn merge(&self, cursor: &mut Cursor) -> Result<(i64, BTreeSet<Bytes>), Error> {
         self.skip_unmarked(cursor).await?;
-        let until = cursor.target_revision;
-        let (writes, mut conflicts) = self.client_writes(cursor).await?;
+        let mut until = cursor.target_revision;
+        let (mut writes, mut conflicts) = self.client_writes(cursor).await?;
         if self.needs_copy.get() {
             cursor.revision = 0;
         }
         if cursor.merged_until >= until {
-            return Ok(BTreeSet::new());
+            return Ok((until, BTreeSet::new()));
         }
         let may_write = self.source_access().await? == Access::Accepted;
         let needs_claim = may_write && !writes.values().all(|it| it.change.is_leased_delete());
+        let source_revision = self.status.source_revision.get();
         let claim = if needs_claim { Some(self.claim_merges().await?) } else { None };
-        self.check_position(cursor).await?; // another process may have merged later writes
+        let latest = self.check_position(cursor).await?;
+        // Until a new claim, another process may have merged writes without storing a position.
+        if self.status.source_revision.get() > source_revision {
+            (cursor.target_revision, until) = (latest, latest);
+            (writes, conflicts) = self.client_writes(cursor).await?;
+        }
         let merges =
             stream::iter(writes.values()).map(|it| self.merge_key(it, may_write, claim.clone()));
         self.open_merge_rounds.update(|rounds| rounds + 1);
@@ -114,7 +121,7 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
             self.report(&conflicts, "changed in both clusters; the source's value is kept");
             self.report(&local, "written with a lease that only the destination has; not copied");
         }
-        Ok(postponed)
+        Ok((until, postponed))
     }
 
     /// Advances past target revisions that replicate the source's but had no room for a position.
@@ -214,8 +221,9 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(writes)
     }
 
-    /// Stops earlier runs and failed rounds from writing to the source, and returns the guard for this
-    /// round's merges. A merge that arrived after a later round has looked at the key would never be corrected.
+    /// Stops earlier runs and failed rounds from writing to the source, and returns the guard for
+    /// this round's merges. A merge that arrived after a later round has looked at the key would
+    /// never be corrected. A new claim advances the source's revision in the status.
     async fn claim_merges(&self) -> Result<Entry, Error> {
         let stored = self.source.get(MARK_KEY, 0).await?.0.unwrap_or_default();
         let value = Bytes::from(format!("{}.{}", self.run.get(), self.open_merge_rounds.get()));
@@ -224,7 +232,8 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
                 expected: Some(stored.mod_revision),
                 ..Operation::set(MARK_KEY, Some((value.clone(), 0)))
             };
-            self.source.commit(None, vec![claim]).await?.ok_or(Error::Outdated)?;
+            let revision = self.source.commit(None, vec![claim]).await?.ok_or(Error::Outdated)?;
+            self.status.source_revision.set(revision);
         }
         Ok(Entry { key: MARK_KEY, value, mod_revision: ANY_REVISION, ..Entry::default() })
     }

@@ -218,8 +218,7 @@ impl<'a, C: Cluster, H: Host, A: AccountSync> Engine<'a, C, H, A> {
         if self.stage.get() == Stage::Switched {
             return self.repeat_cutover(cursor).await;
         }
-        let merged_at = cursor.target_revision;
-        let unmerged = self.merge(cursor).await?;
+        let (merged_at, unmerged) = self.merge(cursor).await?;
         if cursor.revision == 0 {
             self.copy_keys(cursor, merged_at, &unmerged).await?;
             return Ok(false);

@@ -104,10 +104,10 @@ impl<C: Cluster, H: Host, A: AccountSync> Engine<'_, C, H, A> {
         Ok(())
     }
 
-    /// Fails if another process has stored a position.
-    pub(super) async fn check_position(&self, cursor: &Cursor) -> Result<(), Error> {
-        let stored = Stored::read(self.target).await?.entry;
-        if stored.mod_revision == cursor.guard.mod_revision { Ok(()) } else { Err(Error::Outdated) }
+    /// Fails if another process has stored a position. Returns the target's current revision.
+    pub(super) async fn check_position(&self, cursor: &Cursor) -> Result<i64, Error> {
+        let Stored { entry, revision, .. } = Stored::read(self.target).await?;
+        (entry.mod_revision == cursor.guard.mod_revision).then_some(revision).ok_or(Error::Outdated)
     }
 
     /// Makes progress with a first step that leaves no room for the position.

@@ -31,6 +31,9 @@ const EXPECTED_FAILURES: [&str; 6] = [
     "was blocked by a cutover in the other direction",
 ];
 
+/// Seeds that have found a lost write.
+const REGRESSION_SEEDS: [u64; 3] = [477, 959, 3794];
+
 fn seeds(count: u64) -> Range<u64> {
     let variable = |name| std::env::var(name).ok().map(|text| text.parse().expect("a number"));
     let first = variable("CALLBOARD_SEED").unwrap_or(0);
@@ -39,7 +42,7 @@ fn seeds(count: u64) -> Range<u64> {
 
 #[test]
 fn random_faults_break_no_invariant() {
-    for seed in seeds(150) {
+    for seed in seeds(150).chain(REGRESSION_SEEDS) {
         let mut world = prepare(seed);
         let rarity = [0, 15, 40, 100][world.network.below(4) as usize];
         for _ in 0..3 {
