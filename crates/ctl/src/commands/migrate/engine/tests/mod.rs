@@ -22,12 +22,13 @@ use self::{
 use super::{Options, contract::Access, position::POSITION_KEY};
 
 /// The reasons for which a run may fail in these scenarios.
-const EXPECTED_FAILURES: [&str; 6] = [
+const EXPECTED_FAILURES: [&str; 7] = [
     "crashed",
     "interrupted",
     "; exiting",
     "did not complete within",
     "clients have switched",
+    "unblocked by someone else",
     "was blocked by a cutover in the other direction",
 ];
 
