@@ -20,34 +20,38 @@ const ARRIVALS_MAX: usize = 4096;
 const ACCEPT_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The connections that are waiting at a listener.
-pub(super) struct Backlog<L> {
+pub(super) struct Backlog<L: Listener> {
     listener: L,
     /// The same socket, of whatever family. Only its readiness is used, which is set again by each
     /// new connection.
     events: UnixStream,
     /// When connections arrived. Several that arrive together may have only one entry.
     arrivals: VecDeque<Instant>,
-    /// Every recorded arrival has expired, so the connections without an entry have too.
-    is_draining: bool,
+    /// Accepted connections that have waited too long.
+    expired: VecDeque<L::Stream>,
 }
 
 impl<L: Listener> Backlog<L> {
     /// Watches `listener`, of which `socket` is a duplicate.
     pub(super) fn new(listener: L, socket: OwnedFd) -> io::Result<Backlog<L>> {
         let events = UnixStream::from_std(socket.into())?;
-        Ok(Backlog { listener, events, arrivals: VecDeque::new(), is_draining: false })
+        Ok(Backlog { listener, events, arrivals: VecDeque::new(), expired: VecDeque::new() })
     }
 
     /// Returns the next connection that has waited for `wait`, which may change between arrivals.
     pub(super) async fn next_expired(&mut self, wait: impl Fn() -> Duration) -> L::Stream {
         loop {
-            if !self.is_draining {
-                self.wait_for_expiry(&wait).await;
-            }
-            let accepted = timeout(ACCEPT_TIMEOUT, self.listener.next()).await;
-            self.is_draining = self.arrivals.is_empty() && matches!(accepted, Ok(Ok(_)));
-            if let Ok(Ok(stream)) = accepted {
+            if let Some(stream) = self.expired.pop_front() {
                 return stream;
+            }
+            self.wait_for_expiry(&wait).await;
+            // Once every recorded arrival has expired, the connections without an entry have too. They
+            // are all accepted before any gets a response, so that its retry is not among them.
+            while let Ok(Ok(stream)) = timeout(ACCEPT_TIMEOUT, self.listener.next()).await {
+                self.expired.push_back(stream);
+                if !self.arrivals.is_empty() || self.expired.len() >= ARRIVALS_MAX {
+                    break;
+                }
             }
         }
     }
