@@ -186,7 +186,9 @@ impl RaftEngine {
             // All voters are running, so a leader would be heard within a tick or two. Otherwise the
             // whole cluster has restarted. A pre-vote cannot disturb a leader that is merely late.
             if self.node.has_pre_vote() && self.node.leader().is_none() {
-                self.node.campaign_within(2 + (self.draw() % 3) as usize);
+                // A fifth to a half of the timeout, so that members with a longer one still go last.
+                let fifth = self.config.election_ticks.div_ceil(5);
+                self.node.campaign_within(fifth + (self.draw() % (fifth as u64 * 3 / 2)) as usize);
             }
         }
     }
