@@ -175,7 +175,16 @@ impl RaftEngine {
         if is_first && response.reject && response.term > self.node.term() {
             self.node.become_follower(response.term, None);
         }
+        let was_waiting = self.elections.guard.is_waiting;
         self.check_responses();
+        // All voters are running, so a leader would be heard within a tick or two. Otherwise the
+        // whole cluster has restarted. A pre-vote cannot disturb a leader that is merely late.
+        let is_complete = was_waiting && !self.elections.guard.is_waiting;
+        if is_complete && self.node.has_pre_vote() && self.node.leader().is_none() {
+            // A fifth to a half of the timeout, so that members with a longer one still go last.
+            let fifth = self.config.election_ticks.div_ceil(5);
+            self.node.campaign_within(fifth + (self.draw() % (fifth as u64 * 3 / 2)) as usize);
+        }
     }
 
     fn check_responses(&mut self) {
@@ -183,13 +192,6 @@ impl RaftEngine {
         let have_all_responded = guard.voters.values().all(|voter| voter.log_end.is_some());
         if have_all_responded && mem::take(&mut guard.is_waiting) {
             guard.voted_until = self.node.term();
-            // All voters are running, so a leader would be heard within a tick or two. Otherwise the
-            // whole cluster has restarted. A pre-vote cannot disturb a leader that is merely late.
-            if self.node.has_pre_vote() && self.node.leader().is_none() {
-                // A fifth to a half of the timeout, so that members with a longer one still go last.
-                let fifth = self.config.election_ticks.div_ceil(5);
-                self.node.campaign_within(fifth + (self.draw() % (fifth as u64 * 3 / 2)) as usize);
-            }
         }
     }
 }
