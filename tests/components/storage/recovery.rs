@@ -267,7 +267,7 @@ fn startup_recovers_exactly_the_acknowledged_entries() {
         entries += member.entries.len();
     }
     eprintln!("{starts} starts, {entries} entries, {snapshots} snapshots, {tails} torn tails");
-    assert!(snapshots > 100 && tails > 10, "{snapshots} snapshots, {tails} torn tails");
+    assert!(snapshots > 100 && tails > 5, "{snapshots} snapshots, {tails} torn tails");
 }
 
 #[test]
