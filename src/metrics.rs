@@ -21,7 +21,8 @@ use std::{
 };
 
 use prometheus::{
-    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncoder,
+    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    TextEncoder,
 };
 
 use self::{
@@ -132,6 +133,8 @@ pub struct Metrics {
     pub slow_read_indexes: IntCounter,
     /// Requests for `/metrics`.
     pub scrapes: IntCounter,
+    /// 1 for each place that sets options, by `source` and `name`.
+    pub config_sources: IntGaugeVec,
     /// The state of the backup.
     pub backup: backup::BackupMetrics,
     /// Defragmentation and automatic compaction.
@@ -221,6 +224,11 @@ impl Metrics {
             add.histogram_with(opts.const_label("class", class).buckets(buckets))
         };
         let metrics = Metrics {
+            config_sources: add.gauges(
+                "callboard_config_source_info",
+                "1 for the configuration file, or for each flag and variable that sets an option.",
+                &["source", "name"],
+            ),
             backup: backup::BackupMetrics::new(&add),
             memory: memory::MemoryMetrics::new(&add),
             rpc_durations: rpc_durations::RpcDurations::new(&add),

@@ -40,7 +40,7 @@ use crate::{
     actors::proposal::ProposeError,
     admission::AdmissionError,
     bootstrap::BootstrapError,
-    config::{Config, ConfigFile},
+    config::{Config, ConfigFile, ConfigSources},
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
@@ -100,6 +100,9 @@ pub enum RunError {
     Publish(ProposeError),
 }
 
+/// How long a startup on a terminal shows only warnings. After that, the log says what it waits for.
+const QUIET_STARTUP: Duration = Duration::from_secs(5);
+
 /// The result of a run without errors.
 #[derive(Debug)]
 pub enum RunOutcome {
@@ -123,11 +126,21 @@ pub fn check_files(config: &Config) -> Result<(), RunError> {
 pub fn run(
     config: &Config,
     file: Option<ConfigFile>,
+    sources: &ConfigSources,
     telemetry: Telemetry,
 ) -> Result<RunOutcome, RunError> {
     boot::abort_on_panic();
     let system = actix::System::new();
-    let result = system.block_on(serve(config, file, telemetry));
+    telemetry.hold_startup_lines();
+    let result = system.block_on(async {
+        let held = telemetry.clone();
+        actix::spawn(async move {
+            tokio::time::sleep(QUIET_STARTUP).await;
+            held.release_startup_lines();
+        });
+        Box::pin(serve(config, file, sources, telemetry.clone())).await
+    });
+    telemetry.release_startup_lines();
     actix::System::current().stop();
     result
 }
@@ -135,6 +148,7 @@ pub fn run(
 async fn serve(
     config: &Config,
     file: Option<ConfigFile>,
+    sources: &ConfigSources,
     telemetry: Telemetry,
 ) -> Result<RunOutcome, RunError> {
     let (mut signals, [hangup, config_hangup]) =
@@ -144,6 +158,9 @@ async fn serve(
 
     let dialer = config.peer_tls.dialer()?;
     let metrics = Metrics::new();
+    for (source, name) in &sources.0 {
+        metrics.config_sources.with_label_values(&[source, name.as_str()]).set(1);
+    }
     // A process that was just killed releases its ports together with this lock.
     let locked = boot::open_existing_data_dir(config)?;
     let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
@@ -180,7 +197,7 @@ async fn serve(
         let api = Arc::clone(&api);
         runtime.peering.show_metrics(Box::new(move || http::scrape::text(&api)));
     }
-    runtime.peering.accept_rejoins(&api);
+    runtime.peering.connect_api(&api);
     actix::spawn(joining::report_promotion(Arc::clone(&api)));
     // DNS needs no leader, so it starts as soon as the data is loaded.
     let _dns = match dns {
@@ -222,6 +239,7 @@ async fn serve(
     let (start, socket_files) = ports.into_client_ports().await;
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
     actix::spawn(service::overload::log_rejections(Arc::clone(&api)));
+    actix::spawn(api.activity.maintain());
     actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
     let ready = async {
         if !is_published {
@@ -264,7 +282,7 @@ fn announce_readiness(config: &Config, api: &ApiContext) {
         cluster = format!("{:x}", identity.cluster_id),
         "ready to serve client requests"
     );
-    api.telemetry.iter().for_each(|log| log.print_on_terminal(&greeting::text(config)));
+    api.telemetry.iter().for_each(|log| log.print_banner(&greeting::text(config)));
     // This fails if the process does not run under systemd, which is fine.
     _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }

@@ -8,7 +8,7 @@ use std::fmt::{self, Write as _};
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use serde_json::Value;
 use tracing::field::{Field, Visit};
@@ -69,6 +69,17 @@ enum LineStyle {
 pub struct Telemetry {
     filter: reload::Handle<Targets, Registry>,
     style: LineStyle,
+    held: HeldLines,
+}
+
+/// The informational lines of a startup on a terminal. `None` while lines are not held back.
+#[derive(Clone, Debug, Default)]
+struct HeldLines(Arc<Mutex<Option<String>>>);
+
+impl HeldLines {
+    fn lock(&self) -> MutexGuard<'_, Option<String>> {
+        self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
 }
 
 impl Telemetry {
@@ -86,8 +97,24 @@ impl Telemetry {
         Ok(telemetry)
     }
 
-    /// Prints `text` if the log is formatted for a person at a terminal.
-    pub fn print_on_terminal(&self, text: &str) {
+    /// Holds back informational lines if the log is formatted for a person at a terminal, unless
+    /// that person has asked for debugging output.
+    pub fn hold_startup_lines(&self) {
+        if self.style == LineStyle::Terminal && !tracing::enabled!(Level::DEBUG) {
+            *self.held.lock() = Some(String::new());
+        }
+    }
+
+    /// Prints the lines that were held back, because the startup is slow or has failed.
+    pub fn release_startup_lines(&self) {
+        let lines = self.held.lock().take().unwrap_or_default();
+        _ = io::stderr().write_all(lines.as_bytes()); // the terminal may be gone
+    }
+
+    /// Prints `text` instead of the lines that were held back, if the log is formatted for a person
+    /// at a terminal.
+    pub fn print_banner(&self, text: &str) {
+        *self.held.lock() = None;
         if self.style == LineStyle::Terminal {
             _ = io::stderr().write_all(text.as_bytes()); // the terminal may be gone
         }
@@ -109,11 +136,12 @@ where
     W: for<'a> MakeWriter<'a> + Send + Sync + 'static,
 {
     let (filter, handle) = reload::Layer::new(targets(level)?);
+    let held = HeldLines::default();
     let lines = tracing_subscriber::fmt::layer()
-        .event_format(LogLines { style })
+        .event_format(LogLines { style, held: held.clone() })
         .with_writer(outputs)
         .with_filter(filter);
-    Ok((tracing_subscriber::registry().with(lines), Telemetry { filter: handle, style }))
+    Ok((tracing_subscriber::registry().with(lines), Telemetry { filter: handle, style, held }))
 }
 
 /// Parses one of etcd's level names, ignoring case. etcd has three levels above `error`, which
@@ -140,6 +168,7 @@ fn targets(level: &str) -> Result<Targets, TelemetryError> {
 /// Formats each event as one line.
 struct LogLines {
     style: LineStyle,
+    held: HeldLines,
 }
 
 impl<S, N> FormatEvent<S, N> for LogLines
@@ -191,6 +220,11 @@ where
                 writeln!(writer)
             }
             LineStyle::Terminal => {
+                let mut held = self.held.lock();
+                let writer: &mut dyn fmt::Write = match held.as_mut() {
+                    Some(lines) if *metadata.level() == Level::INFO => lines,
+                    _ => &mut writer,
+                };
                 let now = jiff::Timestamp::now().to_zoned_datetime(jiff::tz::TimeZone::system());
                 let time = now.strftime("%H:%M:%S%.3f");
                 let level = level_name(*metadata.level()).to_ascii_uppercase();

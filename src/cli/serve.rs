@@ -7,7 +7,7 @@ use super::data_owner::DataOwner;
 use super::proxy::{self, ProxyError};
 use super::startup::{load_config, with_logging};
 use super::{StdStreams, serve_help};
-use crate::config::{Config, ConfigFile, ProxyMode, verify_bootstrap};
+use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode, verify_bootstrap};
 use crate::node::{self, RunOutcome};
 use crate::telemetry::Telemetry;
 
@@ -56,19 +56,22 @@ pub(super) fn run(
         }
         (DataOwner::None | DataOwner::Proxy, _) | (DataOwner::Member, ProxyMode::Off) => {}
     }
-    let file = loaded.file.take();
-    with_logging(loaded, streams, |config, telemetry| serve(config, file, telemetry))
+    let (file, sources) = (loaded.file.take(), loaded.sources.clone());
+    with_logging(loaded, streams, |config, telemetry| serve(config, file, &sources, telemetry))
 }
 
 fn serve(
     config: &Config,
     file: Option<ConfigFile>,
+    sources: &ConfigSources,
     telemetry: Telemetry,
 ) -> Result<(), ServeError> {
     if config.proxy.mode != ProxyMode::Off {
         return Ok(proxy::run_for_members(config, telemetry)?);
     }
-    match node::run(config, file, telemetry).map_err(|error| ServeError::Member(Box::new(error)))? {
+    match node::run(config, file, sources, telemetry)
+        .map_err(|error| ServeError::Member(Box::new(error)))?
+    {
         RunOutcome::Stopped => Ok(()),
         RunOutcome::Restart => Err(ServeError::Restart(restart())),
         RunOutcome::Proxy(urls) => Ok(proxy::run_for_full_cluster(config, &urls)?),

@@ -8,7 +8,7 @@ use super::data_owner::DataOwner;
 use super::{StdStreams, version};
 use crate::config::env::Variables;
 use crate::config::flags::{self, ParsedArgs};
-use crate::config::{self, Config, ExitStatus, LoadedConfig, ProxyMode};
+use crate::config::{self, Config, ConfigSources, ExitStatus, LoadedConfig, ProxyMode};
 use crate::node;
 use crate::telemetry::Telemetry;
 
@@ -23,7 +23,7 @@ pub(super) fn load_config(
     readonly: Option<bool>,
     streams: &mut StdStreams<'_>,
 ) -> Result<LoadedConfig, u8> {
-    let (mut notices, mut is_check) = (Vec::new(), false);
+    let (mut notices, mut is_check, mut sources) = (Vec::new(), false, ConfigSources::default());
     let config = match flags::parse(args) {
         Ok(ParsedArgs::Help) => {
             streams.print(&help());
@@ -38,14 +38,16 @@ pub(super) fn load_config(
             if let Some(is_readonly) = readonly {
                 flags.set_proxy(is_readonly);
             }
-            Variables::new(environment)
-                .and_then(|variables| config::read(&flags, &variables, &mut notices))
+            Variables::new(environment).and_then(|variables| {
+                sources = ConfigSources::of(&flags, &variables);
+                config::read(&flags, &variables, &mut notices)
+            })
         }
         Err(error) => Err(error),
     };
     match config {
         Ok((config, _)) if is_check => Err(check(&config, &notices, streams)),
-        Ok((config, file)) => Ok(LoadedConfig { config, notices, file }),
+        Ok((config, file)) => Ok(LoadedConfig { config, notices, file, sources }),
         Err(error) => {
             streams.print_error_with_notices(&notices, &error);
             Err(error.exit_status().code())

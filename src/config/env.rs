@@ -56,6 +56,14 @@ impl Variables {
         self.0.keys().filter(|name| !name.ends_with("_CONFIG_FILE")).cloned()
     }
 
+    /// Returns the names of the variables that set options.
+    pub(super) fn option_variables(&self) -> impl Iterator<Item = &String> {
+        self.0.keys().filter(|name| {
+            let suffix = PREFIXES.iter().find_map(|p| name.strip_prefix(p)).unwrap_or(name);
+            by_name(&suffix.to_ascii_lowercase().replace('_', "-")).is_some()
+        })
+    }
+
     /// Reads the settings from the variables. Fails if a flag sets one of them as well: as in etcd, neither
     /// takes precedence.
     pub(super) fn settings(

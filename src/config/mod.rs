@@ -22,6 +22,7 @@ mod reload;
 mod rules;
 mod services;
 pub mod settings;
+mod source;
 #[cfg(test)]
 mod tests;
 mod tls;
@@ -37,6 +38,7 @@ pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse
 pub use self::reload::{Change, ConfigFile, Reloaded};
 pub use self::rules::verify_bootstrap;
 pub use self::services::DnsSettings;
+pub use self::source::ConfigSources;
 pub use self::tls::{PeerTls, PortTls};
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
@@ -451,6 +453,8 @@ pub struct LoadedConfig {
     pub notices: Vec<String>,
     /// The file that the configuration came from, if any.
     pub file: Option<ConfigFile>,
+    /// The places that set the options.
+    pub sources: ConfigSources,
 }
 
 /// Builds the configuration from flags and variables, or from the configuration file that one of
@@ -458,7 +462,7 @@ pub struct LoadedConfig {
 pub fn load(flags: &flags::Flags, variables: &env::Variables) -> Result<LoadedConfig, ConfigError> {
     let mut notices = Vec::new();
     let (config, file) = read(flags, variables, &mut notices)?;
-    Ok(LoadedConfig { config, notices, file })
+    Ok(LoadedConfig { config, notices, file, sources: ConfigSources::of(flags, variables) })
 }
 
 /// Like [`load`], but appends the notices to a parameter so that they survive an error, which one
@@ -504,5 +508,5 @@ pub fn load_text(path: &std::path::Path, text: &str) -> Result<LoadedConfig, Con
     let mut notices = Vec::new();
     let (raw, is_toml) = file::parse(path, text, &mut notices)?;
     let config = build::build(&raw, is_toml, &mut notices)?;
-    Ok(LoadedConfig { config, notices, file: None })
+    Ok(LoadedConfig { config, notices, file: None, sources: ConfigSources::default() })
 }

@@ -3,6 +3,11 @@
 
 use tokio::sync::{Semaphore, oneshot};
 
+use crate::service::activity::{
+    clients::Counter,
+    trace::{self, Stage},
+};
+
 /// Maximum number of concurrent jobs, so that actors and other requests keep a share of the CPU.
 /// Additional jobs are queued; a queued job is dropped with its request.
 const JOBS_MAX: usize = 4;
@@ -14,13 +19,16 @@ pub async fn run_blocking<R: Send + 'static>(
 ) -> Option<R> {
     let (sender, result) = oneshot::channel();
     let job = move || _ = sender.send(work()); // the request may have been dropped
+    trace::mark(Counter::QueuedReads);
     run_job(Box::new(job)).await;
+    let _stage = Stage::Read.start();
     result.await.ok()
 }
 
 /// Spawns a job. The job is boxed so that the large task code is not monomorphized for each type of
 /// work.
 async fn run_job(job: Box<dyn FnOnce() + Send>) {
+    let _stage = Stage::Queue.start();
     let Ok(permit) = JOB_PERMITS.acquire().await else { return };
     tokio::task::spawn_blocking(move || {
         job();

@@ -6,6 +6,11 @@ use actix_http::{Payload, RequestHead, header};
 use bytes::{Bytes, BytesMut};
 use futures_util::StreamExt;
 
+use crate::service::activity::{
+    clients::Counter,
+    trace::{self, Stage},
+};
+
 /// How long a client may take to send a body.
 const BODY_SECONDS_MAX: u64 = 30;
 
@@ -39,9 +44,11 @@ pub async fn read(
         return Err(BodyError::TooLarge);
     }
     let body = collect(payload, declared.unwrap_or(0) as usize, limit);
-    tokio::time::timeout(Duration::from_secs(BODY_SECONDS_MAX), body)
-        .await
-        .unwrap_or(Err(BodyError::Slow))
+    let _stage = Stage::Receive.start();
+    let body = tokio::time::timeout(Duration::from_secs(BODY_SECONDS_MAX), body).await;
+    let body = body.unwrap_or(Err(BodyError::Slow))?;
+    trace::count(Counter::ReceivedBytes, body.len());
+    Ok(body)
 }
 
 async fn collect(mut payload: Payload, declared: usize, limit: usize) -> Result<Bytes, BodyError> {

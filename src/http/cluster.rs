@@ -146,8 +146,10 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
     };
     if member.id == api.published.identity.member_id {
         let started = now();
-        let read = api.read_index().await;
-        let read = read.map_err(|error| ProbeError::Request(error.to_string()));
+        let read = match tokio::time::timeout(TIMEOUT, api.read_index()).await {
+            Ok(read) => read.map_err(|error| ProbeError::Request(error.to_string())),
+            Err(_) => Err(ProbeError::Timeout(TIMEOUT)),
+        };
         described.read = Some(read.map(|()| started.elapsed()));
         described.version = Some(program(env!("CARGO_PKG_VERSION")));
         described.metrics_time = Some(now());

@@ -4,8 +4,10 @@
 //!
 //! A handler parses a request, calls [`crate::service`] and encodes the response. The top-level
 //! files contain code shared by several APIs, and the small routes: [`probes`], [`scrape`]
-//! (`/metrics`), [`log_level`], `cluster` and `ui` (the dashboard).
+//! (`/metrics`), [`log_level`], `cluster` and `ui` (the dashboard). `activity` reports the clients
+//! and watchers.
 
+mod activity;
 pub mod api_set;
 mod availability;
 mod blocking;

@@ -1,7 +1,8 @@
 //! Helpers that create and register metrics.
 
 use prometheus::{
-    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, Opts, Registry, core::Collector,
+    Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts, Registry,
+    core::Collector,
 };
 
 /// Returns etcd's buckets for disk operations: 1 ms to 8 s.
@@ -37,6 +38,12 @@ impl Adder<'_> {
         let gauge = IntGauge::new(name, help).expect("a valid name");
         self.collector(Box::new(gauge.clone()));
         gauge
+    }
+
+    pub(super) fn gauges(&self, name: &str, help: &str, labels: &[&str]) -> IntGaugeVec {
+        let gauges = IntGaugeVec::new(Opts::new(name, help), labels).expect("valid names");
+        self.collector(Box::new(gauges.clone()));
+        gauges
     }
 
     pub(super) fn histogram(&self, name: &str, help: &str, buckets: Vec<f64>) -> Histogram {

@@ -25,11 +25,7 @@ pub struct BackupMetrics {
 
 impl BackupMetrics {
     pub(super) fn new(add: &Adder<'_>) -> BackupMetrics {
-        let gauges = |name: &str, help: &str, label| {
-            let gauges = IntGaugeVec::new(Opts::new(name, help), &[label]).expect("a valid name");
-            add.collector(Box::new(gauges.clone()));
-            gauges
-        };
+        let gauges = |name: &str, help: &str, label| add.gauges(name, help, &[label]);
         BackupMetrics {
             enabled: add.gauge("callboard_backup_enabled", "1 if backup-to is set."),
             key: gauges("callboard_backup_key_info", "The ID of the backup key.", "key_id"),

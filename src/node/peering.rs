@@ -231,6 +231,7 @@ impl PeerRuntime {
             streams: Streams::default(),
             rejections: Rejections::default(),
             metrics_page: OnceLock::new(),
+            client_api: OnceLock::new(),
             rejoin: OnceLock::new(),
         });
         let PeerListeners { tcp, local, files } = listeners;
@@ -261,9 +262,11 @@ impl PeerRuntime {
         }
     }
 
-    /// Lets members that have lost their data request a replacement.
-    pub(super) fn accept_rejoins(&self, client_api: &Arc<ApiContext>) {
+    /// Lets members that have lost their data request a replacement, and lets all members request
+    /// the clients and watchers of this one.
+    pub(super) fn connect_api(&self, client_api: &Arc<ApiContext>) {
         if let Some(api) = self.api.get() {
+            _ = api.client_api.set(Arc::clone(client_api));
             _ = api.rejoin.set(Arc::new(RejoinHandler::new(Arc::clone(client_api))));
         }
     }

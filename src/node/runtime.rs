@@ -305,6 +305,7 @@ impl MemberRuntime {
                 config.metrics == MetricsDetail::Extensive,
             )),
             settings: http_setup::api_config(config),
+            activity: service::activity::Activity::default(),
             backup: None,
             peer_dialer,
             cluster_state: tokio::sync::Mutex::default(),

@@ -12,6 +12,7 @@ use arc_swap::Guard;
 
 use super::{
     ApiContext,
+    activity::trace,
     auth::{AuthenticatedUser, certificate::CommonName},
     caller::RequestContext,
 };
@@ -128,6 +129,7 @@ impl ApiContext {
         let is_outdated = found.pinned && found.auth_revision < auth.revision();
         match permissions {
             Some(permissions) => {
+                trace::identify(&found.user);
                 Ok(Some(AuthorizedUser { user: found.user, permissions, is_outdated, state }))
             }
             None if is_outdated => Err(AccessError::OldRevision),

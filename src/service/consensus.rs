@@ -7,6 +7,7 @@ use tokio::time::{Instant, timeout_at};
 
 use super::{
     ApiContext,
+    activity::trace::Stage,
     error::{RequestError, TimeoutCause},
     limits::{RequestClass, ScopedPermit},
 };
@@ -38,13 +39,15 @@ impl ApiContext {
         async move {
             let (response, _permit) = sent?;
             let outcome = timeout_at(started + self.settings.request_timeout, response).await;
+            let took = started.elapsed();
+            Stage::Consensus.add(took);
             let durations = &self.metrics.request_seconds;
             match class {
                 Some(RequestClass::Writes) => Some(&durations.writes),
                 Some(RequestClass::Leases) => Some(&durations.leases),
                 _ => None,
             }
-            .inspect(|seconds| seconds.observe(started.elapsed().as_secs_f64()));
+            .inspect(|seconds| seconds.observe(took.as_secs_f64()));
             match outcome {
                 Ok(outcome) => outcome?.map_err(|error| self.with_cause(started, error.into())),
                 Err(_) => Err(self.timed_out(started)),
@@ -73,7 +76,9 @@ impl ApiContext {
         let started = Instant::now();
         let response = self.read_index.send(ReadIndex)?;
         let outcome = timeout_at(started + self.settings.request_timeout, response).await;
-        self.metrics.observe_read_index(started.elapsed());
+        let took = started.elapsed();
+        Stage::ReadIndex.add(took);
+        self.metrics.observe_read_index(took);
         match outcome {
             Ok(outcome) => match outcome? {
                 Ok(_) => Ok(()),

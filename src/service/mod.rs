@@ -34,6 +34,7 @@ use crate::{
 };
 
 pub mod access;
+pub mod activity;
 pub mod auth;
 pub mod caller;
 mod consensus;
@@ -94,6 +95,8 @@ pub struct ApiContext {
     pub relocate_keys: Recipient<RelocateKeys>,
     /// Held while the member defragments.
     pub defragmenting: tokio::sync::Mutex<()>,
+    /// The clients and their watchers.
+    pub activity: activity::Activity,
     /// Counts RPCs.
     pub grpc: Arc<rpc_metrics::GrpcMetrics>,
     /// The API configuration.

@@ -6,7 +6,10 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::diagnostics::overload::{DiskLoad, remedy};
+use callboard_common::{
+    activity::ClientOrder,
+    diagnostics::overload::{DiskLoad, remedy},
+};
 use tokio::time::{MissedTickBehavior, interval};
 
 use super::{ApiContext, limits::RequestClass};
@@ -58,7 +61,15 @@ pub async fn log_rejections(api: Arc<ApiContext>) {
         };
         earlier = now;
         for (option, rejected) in log.check(totals(&api)) {
-            tracing::warn!(option, rejected, "rejecting load; {}", remedy(&option, disk));
+            let busiest = api.activity.clients.busiest(ClientOrder::of_option(&option));
+            let busiest_client = busiest.map(|load| load.client.to_string());
+            tracing::warn!(
+                option,
+                rejected,
+                busiest_client,
+                "rejecting load; {}",
+                remedy(&option, disk)
+            );
         }
     }
 }

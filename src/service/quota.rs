@@ -17,7 +17,11 @@ use tokio::{sync::Notify, time::timeout};
 use crate::{
     actors::{raft_node::Propose, store::compactor::HistoryLimit},
     command::{AlarmKind, Command, V2Command, V2Op, V3Op, V3Put, V3RequestOp, V3Txn},
-    service::{ApiContext, memory},
+    service::{
+        ApiContext,
+        activity::{clients::Counter, trace},
+        memory,
+    },
     storage::mvcc::State,
 };
 
@@ -166,6 +170,7 @@ fn is_raised(api: &ApiContext, state: &State) -> bool {
 
 /// Records a rejected write, and waits until the alarm is raised.
 async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
+    trace::mark(Counter::Rejections);
     let alarm = &api.quota.alarm;
     let mut attempted = std::pin::pin!(alarm.attempted.notified());
     attempted.as_mut().enable(); // register now so that no notification is missed
@@ -183,12 +188,19 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
         !std::mem::replace(&mut cause.is_raising, true)
     };
     if is_first {
-        tracing::warn!(
-            used_bytes = api.published.state.load().size_bytes(),
-            refused_bytes = bytes,
-            quota_bytes = limit,
-            "storage quota exceeded; rejecting writes and raising the NOSPACE alarm"
-        );
+        let state = api.published.state.load_full();
+        let (used_bytes, largest) = (state.size_bytes(), api.activity.largest_prefix(state));
+        let warning = actix::spawn(async move {
+            let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
+            tracing::warn!(
+                used_bytes,
+                refused_bytes = bytes,
+                quota_bytes = limit,
+                largest_prefix,
+                largest_prefix_bytes,
+                "storage quota exceeded; rejecting writes and raising the NOSPACE alarm"
+            );
+        });
         let member = api.published.identity.member_id;
         let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: true };
         match api.propose.send_urgent(Propose(command)) {
@@ -196,7 +208,7 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
             Ok(response) => {
                 let alarm = Arc::clone(alarm);
                 drop(actix::spawn(async move {
-                    _ = response.await;
+                    _ = tokio::join!(response, warning);
                     alarm.end_attempt();
                 }));
             }
@@ -265,9 +277,13 @@ pub async fn guard(api: Arc<ApiContext>) {
         };
         let action = monitor.check(used, rejected.unwrap_or(0), limit);
         if let Some(percent) = action.warn {
+            let largest = api.activity.largest_prefix(api.published.state.load_full());
+            let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
             tracing::warn!(
                 used_bytes = used,
                 quota_bytes = limit,
+                largest_prefix,
+                largest_prefix_bytes,
                 "more than {percent} % of the storage quota is in use; delete or compact, or raise quota-backend-bytes"
             );
         }

@@ -12,6 +12,7 @@ use bytes::Bytes;
 
 use super::{
     ApiContext,
+    activity::trace,
     auth::{AuthenticatedUser, PasswordError, certificate::CommonName},
     error::RequestError,
 };
@@ -106,7 +107,7 @@ impl Credentials {
         api: &ApiContext,
         accepted: Accepted,
     ) -> Result<Option<AuthenticatedUser>, V2AccessError> {
-        match (&self.authorization, accepted) {
+        let user = match (&self.authorization, accepted) {
             (Authorization::Missing, _) => Ok(self.user_of_certificate(api)),
             (Authorization::Password { user, password }, _) => {
                 match api
@@ -130,7 +131,8 @@ impl Credentials {
                 let user = api.authenticator.identify(&api.published, token);
                 user.map(Some).ok_or(V2AccessError::Unauthorized)
             }
-        }
+        }?;
+        Ok(user.inspect(|found| trace::identify(&found.user)))
     }
 
     fn user_of_certificate(&self, api: &ApiContext) -> Option<AuthenticatedUser> {

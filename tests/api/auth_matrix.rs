@@ -267,7 +267,7 @@ fn every_rpc_over_the_gateway_checks_access() {
 }
 
 /// Every route that is not an RPC: method, target, body, required access.
-const ROUTES: [(&str, &str, &str, Access); 63] = [
+const ROUTES: [(&str, &str, &str, Access); 66] = [
     ("GET", "/version", "", Access::Anyone),
     ("GET", "/health", "", Access::Anyone),
     ("GET", "/livez", "", Access::Anyone),
@@ -317,6 +317,9 @@ const ROUTES: [(&str, &str, &str, Access); 63] = [
     ("GET", "/", "", Access::Anyone),
     ("GET", "/ui/", "", Access::Anyone),
     ("GET", "/cluster", "", Access::Root), // with `metrics-auth`
+    ("GET", "/clients", "", Access::Root),
+    ("GET", "/usage", "", Access::Root),
+    ("GET", "/watchers?prefix=/in/", "", Access::Root),
     ("GET", "/services", "", Access::Root),
     ("GET", "/services/web?wait&since=99999999", "", Access::Root),
     ("PUT", "/kv/in/a", "v", Access::Bob),

@@ -132,6 +132,7 @@ fn start_member(
         drain: DrainSignal::default(),
         streams: Streams::default(),
         rejections: Rejections::default(),
+        client_api: std::sync::OnceLock::new(),
         rejoin: std::sync::OnceLock::new(),
         metrics_page: std::sync::OnceLock::new(),
     });

@@ -3,9 +3,10 @@
 use std::{
     io::{BufRead as _, BufReader, Write as _},
     process::{Command, Stdio},
+    time::Duration,
 };
 
-use crate::support::server::free_addrs;
+use crate::support::{clock::now, server::free_addrs};
 
 /// Runs a member on a new terminal until it prints `last`, and returns its output.
 fn output_on_terminal(flags: &str, last: &str) -> (String, String) {
@@ -33,8 +34,13 @@ fn output_on_terminal(flags: &str, last: &str) -> (String, String) {
 
 #[test]
 fn a_terminal_gets_readable_lines_and_a_command_to_try() {
+    let started = now();
     let (output, url) = output_on_terminal("", "Try:");
-    assert!(output.contains(" INFO  ready to serve client requests member="), "{output}");
+    let (before, after) = output.split_once("Callboard is ready.").expect(&output);
+    // A startup that takes several seconds shows its whole log.
+    let is_slow = now() - started > Duration::from_secs(5);
+    assert!(is_slow || !before.contains(" INFO "), "{output}");
+    assert!(after.contains(" INFO  stopped"), "{output}");
     assert!(output.contains(&format!("Dashboard:   {url}/ui/\n")), "{output}");
     assert!(output.contains(&format!("callboard --endpoints {url} put ")), "{output}");
     assert!(!output.contains("{\"level\""), "{output}");

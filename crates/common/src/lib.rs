@@ -1,6 +1,7 @@
 //! Code shared by the server and the client commands: TLS, DNS, the HTTP/1.1 client, and the
 //! cluster model and diagnostics behind `/cluster` and `callboard doctor`.
 
+pub mod activity;
 pub mod client_options;
 pub mod cluster;
 pub mod diagnostics;

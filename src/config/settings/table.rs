@@ -281,7 +281,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(Section::Monitoring, "warning-apply-duration", Kind::Duration, "100ms",
         "Log a warning if applying a batch of entries takes longer than this.").aliases(&["experimental-warning-apply-duration"]),
     setting(Section::Monitoring, "warning-unary-request-duration", Kind::Duration, "300ms",
-        "Log a warning if a unary RPC takes longer than this.").aliases(&["experimental-warning-unary-request-duration"]),
+        "Log a warning if a request takes longer than this.").aliases(&["experimental-warning-unary-request-duration"]),
     setting(Section::Monitoring, "enable-pprof", Kind::Bool, "false",
         "Serve Go profiles under /debug/pprof.").ignored("Callboard has no built-in profiler; use perf"),
     setting(Section::Monitoring, "corrupt-check-time", Kind::Duration, "10m",

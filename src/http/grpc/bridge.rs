@@ -37,7 +37,7 @@ use crate::{
         path::escape,
         response::{self, ApiResponse},
     },
-    service::auth::certificate::ClientInfo,
+    service::{activity::connection::TrackedConnection, auth::certificate::ClientInfo},
 };
 
 /// Hop-by-hop headers, which describe a connection rather than a request or response.
@@ -48,7 +48,7 @@ const HOP_BY_HOP: [&str; 6] =
 pub async fn handle(
     _open: OpenCall,
     context: Rc<GrpcContext>,
-    from: ClientInfo,
+    (from, tracked): (ClientInfo, Rc<TrackedConnection>),
     request: Request<RecvStream>,
     mut respond: SendResponse<TrackedBytes>,
 ) {
@@ -58,6 +58,7 @@ pub async fn handle(
         None => response::error_text(actix_http::StatusCode::BAD_REQUEST, "400 Bad Request\n"),
         Some(request) => {
             drop(head);
+            request.extensions_mut().insert(tracked);
             let mut pending = (context.http)(request);
             let response = poll_fn(|cx| {
                 if let Poll::Ready(response) = pending.as_mut().poll(cx) {

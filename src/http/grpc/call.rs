@@ -9,7 +9,7 @@ use std::{
 };
 
 use h2::{RecvStream, server::SendResponse};
-use http::Request;
+use http::{HeaderName, HeaderValue, Request, header};
 use tokio::time::{Sleep, sleep};
 
 use super::{
@@ -29,15 +29,21 @@ use crate::{
         chunked::EncodedResponse,
         v3::error::{Code, DEADLINE_EXCEEDED, NO_LEADER, RpcError},
     },
-    service::{auth::certificate::ClientInfo, limits::SHORT_BYTES},
+    service::{
+        activity::{connection::TrackedConnection, trace::RequestTrace},
+        auth::certificate::ClientInfo,
+        limits::SHORT_BYTES,
+    },
 };
+
+const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// Starts a gRPC call, spawning a dedicated task unless the call is invalid. `open` counts it as in
 /// flight until it ends.
 pub fn start(
     open: OpenCall,
     context: &Rc<GrpcContext>,
-    from: &ClientInfo,
+    (from, tracked): (&ClientInfo, &Rc<TrackedConnection>),
     client_version: &ClientVersion,
     request: Request<RecvStream>,
     respond: SendResponse<TrackedBytes>,
@@ -62,13 +68,19 @@ pub fn start(
     responder.count(&context.api.grpc, method);
     client_version.metrics.count(method.kind() == "unary");
     let mut incoming = GrpcRequestStream::new(context, method, body, metadata.encoding);
+    let text = |name: HeaderName| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);
+    let mut trace = RequestTrace::new(tracked, text(header::USER_AGENT), text(FORWARDED_FOR));
     let context = Rc::clone(context);
     match method {
         // Borrow the arguments: otherwise the call's future reserves space for them twice, once as
         // owned values and once for passing them on.
         Method::Unary(_) | Method::HealthCheck => actix::spawn(async move {
             let _open = open;
-            let ended = run_unary(&context, method, &metadata, &mut incoming, &mut responder).await;
+            let ended = {
+                let call =
+                    pin!(run_unary(&context, method, &metadata, &mut incoming, &mut responder));
+                trace.run(call).await
+            };
             if ended.is_ok() && !incoming.has_ended() {
                 Box::pin(incoming.finish()).await;
             }
@@ -76,7 +88,10 @@ pub fn start(
         Method::Streaming(_) | Method::HealthWatch | Method::Reflection => {
             actix::spawn(async move {
                 let _open = open;
-                _ = streaming::handle(&context, method, &metadata, incoming, responder).await;
+                trace.set_long_lived();
+                let call =
+                    pin!(streaming::handle(&context, method, &metadata, incoming, responder));
+                _ = trace.run(call).await;
             })
         }
     };

@@ -24,7 +24,10 @@ use super::{
     metadata::Encoding,
     methods::Method,
 };
-use crate::http::v3::error::{Code, RpcError};
+use crate::{
+    http::v3::error::{Code, RpcError},
+    service::activity::trace,
+};
 
 /// The decoded and decompressed request messages of one call.
 pub struct GrpcRequestStream {
@@ -64,6 +67,7 @@ impl GrpcRequestStream {
             match self.decoder.take() {
                 Ok(Some(message)) => {
                     self.context.api.grpc.received(self.method.index(), message.bytes.len());
+                    trace::count_request(message.bytes.len());
                     return Poll::Ready(Some(self.decompressed(message)));
                 }
                 Ok(None) => {}

@@ -8,6 +8,7 @@
 //! | [`metadata`], [`incoming`], [`framing`] | parse headers and request messages |
 //! | [`responder`], [`codec`] | encode and send responses |
 //! | [`write_buffer`], [`zero_copy`] | coalesce frames from many calls into few writes |
+//! | `write_monitor` | notices when the socket does not accept everything |
 //! | [`keepalive`], [`pings`] | handle pings |
 //! | [`authority`] | rewrites `:authority` values that h2 rejects |
 //! | [`health`], [`reflection`] | implement the standard gRPC services |
@@ -19,7 +20,11 @@ use std::{pin::Pin, sync::Arc};
 
 use actix_http::Request;
 
-use crate::{audit_log::AuditLog, http::stall::StallTimer, service::ApiContext};
+use crate::{
+    audit_log::AuditLog,
+    http::stall::StallTimer,
+    service::{ApiContext, activity::clients::ClientTable},
+};
 
 use super::{api_set::ApiSet, cors::Cors, response::ApiResponse, v3::Services};
 
@@ -40,6 +45,7 @@ pub mod response_batch;
 pub mod server;
 pub mod streaming;
 pub mod write_buffer;
+mod write_monitor;
 pub mod zero_copy;
 
 /// Allowance above `--max-request-bytes` for the fields surrounding keys and values, as in etcd.
@@ -77,6 +83,11 @@ impl GrpcContext {
     /// Completes when the member begins to shut down.
     pub async fn drained(&self) {
         self.api.drain.triggered().await;
+    }
+
+    /// The table of the member's clients.
+    pub fn clients(&self) -> &Arc<ClientTable> {
+        &self.api.activity.clients
     }
 
     /// The audit log, if it is enabled.

@@ -23,6 +23,7 @@ use crate::{
         v3::error::{Code, NOT_SUPPORTED_FOR_LEARNER, RpcError},
     },
     service::{
+        activity::{clients::Counter, trace},
         limits::SHORT_BYTES,
         rpc_metrics::{CallMetricsGuard, GrpcMetrics},
     },
@@ -130,6 +131,7 @@ impl GrpcResponder {
     }
 
     fn count_sent(&self, frames: &Bytes, messages: usize) {
+        trace::count(Counter::SentBytes, frames.len());
         if let Some(metrics) = &self.metrics {
             metrics.sent(messages, frames.len().saturating_sub(messages * HEAD_BYTES));
         }
@@ -173,6 +175,9 @@ impl GrpcResponder {
     ) -> Result<(), ClientGone> {
         let code = self.code_for(error);
         self.record_end(Some(code));
+        if error.is_rejection || code == Code::ResourceExhausted {
+            trace::mark(Counter::Rejections);
+        }
         if let Some(stream) = &mut self.stream {
             let mut trailers = HeaderMap::with_capacity(2);
             put_status(&mut trailers, code, &error.message);

@@ -40,6 +40,11 @@ impl ResponseBatcher {
         ResponseBatcher { responses, next: None }
     }
 
+    /// Whether it holds a response that no batch has included yet.
+    pub fn has_next(&self) -> bool {
+        self.next.is_some()
+    }
+
     /// Polls for the next batch. Only small responses are copied: the limiter accounts for a large
     /// one as long as its bytes exist, and a copy would escape that accounting.
     pub fn poll(&mut self, cx: &mut Context<'_>) -> Poll<ResponseBatch> {

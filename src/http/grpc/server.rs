@@ -4,6 +4,7 @@
 //! request tasks, and writes everything they sent in one turn as a single batch.
 
 use std::{
+    cell::Cell,
     future::poll_fn,
     pin::pin,
     rc::Rc,
@@ -19,9 +20,12 @@ use super::{
     keepalive::{ConnectionActivity, Keepalive, MonitoredStream, OpenCall},
     metadata::{self, ClientVersion},
     write_buffer::WriteBuffer,
+    write_monitor::WriteMonitor,
     zero_copy::TrackedBytes,
 };
-use crate::service::{auth::certificate::ClientInfo, limits::Limiter};
+use crate::service::{
+    activity::connection::TrackedConnection, auth::certificate::ClientInfo, limits::Limiter,
+};
 
 /// How long the client may take to send the connection preface and its settings.
 const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(30);
@@ -44,11 +48,16 @@ const FRAME_OVERHEAD_BYTES: usize = 4 * 1024 * 1024;
 const PENDING_RESETS_MAX: usize = 100;
 
 /// Runs a connection until it is closed.
-pub async fn serve<S>(io: S, from: ClientInfo, context: Rc<GrpcContext>)
-where
+pub async fn serve<S>(
+    io: S,
+    from: ClientInfo,
+    tracked: Rc<TrackedConnection>,
+    context: Rc<GrpcContext>,
+) where
     S: AsyncRead + AsyncWrite + Unpin,
 {
     let activity = Rc::new(ConnectionActivity::default());
+    let (io, is_write_incomplete) = WriteMonitor::new(io);
     let write_buffer = WriteBuffer::new(io);
     let io = MonitoredStream::new(
         write_buffer.clone(),
@@ -62,7 +71,15 @@ where
         () = context.drained() => return,
     };
     let Ok(Ok(connection)) = handshake else { return }; // not an HTTP/2 client, or too slow
-    accept_requests(connection, write_buffer, from, context, activity).await;
+    accept_requests(
+        connection,
+        (write_buffer, is_write_incomplete),
+        from,
+        tracked,
+        context,
+        activity,
+    )
+    .await;
 }
 
 /// Returns the per-connection stream limit. As in grpc-go, 0 means that no limit is configured.
@@ -88,8 +105,9 @@ fn builder(context: &GrpcContext) -> Builder {
 /// after the last response.
 async fn accept_requests<S>(
     mut connection: Connection<MonitoredStream<WriteBuffer<S>>, TrackedBytes>,
-    write_buffer: WriteBuffer<S>,
+    (write_buffer, is_write_incomplete): (WriteBuffer<S>, Rc<Cell<bool>>),
     mut from: ClientInfo,
+    tracked: Rc<TrackedConnection>,
     context: Rc<GrpcContext>,
     activity: Rc<ConnectionActivity>,
 ) where
@@ -115,15 +133,18 @@ async fn accept_requests<S>(
                 // End of the turn: flush the buffered writes. Any error also surfaces on the next
                 // read or write.
                 _ = write_buffer.poll_send(cx);
+                if !is_write_incomplete.take() && accepted.is_pending() {
+                    tracked.flushed();
+                }
             }
             // On error, h2 has already sent the reason to the client.
             let Some(Ok((request, respond))) = ready!(accepted) else { return Poll::Ready(()) };
             let (open_call, headers) = (OpenCall::new(&activity), request.headers());
             if context.apis.has_grpc() && (metadata::is_grpc(headers) || !context.apis.has_http()) {
                 let version = ClientVersion::of(headers, &mut client_version, &context.api.grpc);
-                call::start(open_call, &context, &from, version, request, respond);
+                call::start(open_call, &context, (&from, &tracked), version, request, respond);
             } else {
-                let (context, from) = (Rc::clone(&context), from.clone());
+                let (context, from) = (Rc::clone(&context), (from.clone(), Rc::clone(&tracked)));
                 actix::spawn(bridge::handle(open_call, context, from, request, respond));
             }
         }

@@ -31,7 +31,7 @@ use crate::{
         },
         wake_tracker::WakeTracker,
     },
-    service::ApiContext,
+    service::{ApiContext, activity::trace},
 };
 
 /// Why a stream was cancelled, or the error returned by its service.
@@ -95,8 +95,12 @@ async fn run(
             if !cancel.reset_wakes.suppress_wakes(try_send)? {
                 is_last = false; // the stream may wake this task while it waits for flow control
                 let is_cancelled = |cx: &mut Context<'_>| cancel.poll(cx).map(StreamEnd::Error);
+                trace::set_blocked();
                 responder.send(batch.bytes, batch.messages, is_cancelled).await?;
                 cancel.reset_wakes.set_woken();
+            }
+            if !batcher.has_next() {
+                trace::hand_over();
             }
         }
         match batch.end {

@@ -36,7 +36,7 @@ use crate::{
     },
     http::server::accept::SourceCheck,
     published::PublishedState,
-    service::drain::DrainSignal,
+    service::{ApiContext, drain::DrainSignal},
     types::MemberId,
     wire::{PeerStanding, introduction::Introduction},
 };
@@ -79,6 +79,8 @@ pub struct PeerApiContext {
     pub metrics_page: OnceLock<MetricsPage>,
     /// Handles `/raft/rejoin`. Unset during startup.
     pub rejoin: OnceLock<Arc<rejoin::RejoinHandler>>,
+    /// Has the clients and watchers for `/activity`. Unset during startup.
+    pub client_api: OnceLock<Arc<ApiContext>>,
 }
 
 /// Renders the body of `/metrics`.

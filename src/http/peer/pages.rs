@@ -1,5 +1,6 @@
 //! The endpoints that etcd serves on its peer port. Joining members and clients that use DNS
-//! discovery read `/members`, which encodes IDs as numbers. `/metrics` is specific to Callboard.
+//! discovery read `/members`, which encodes IDs as numbers. `/metrics` and `/activity` are specific
+//! to Callboard.
 
 use bytes::Bytes;
 use http_body_util::Full;
@@ -8,7 +9,7 @@ use hyper::{Method, Request, Response, StatusCode, header::HeaderValue};
 use super::{PeerApiContext, PeerResponse, text, whole};
 use crate::{
     clock::wall_clock,
-    http::{json, probes::version_json, scrape},
+    http::{activity::members, json, probes::version_json, scrape},
     storage::mvcc::Member,
 };
 
@@ -25,6 +26,21 @@ pub fn handle<B>(api: &PeerApiContext, request: &Request<B>) -> PeerResponse {
         return method_not_allowed("GET,HEAD");
     }
     handler(api)
+}
+
+/// Serves this member's part of `/clients` or `/watchers` to another member.
+pub async fn activity(api: &PeerApiContext, head: &http::request::Parts) -> PeerResponse {
+    let Some(api) = api.client_api.get() else {
+        return text(StatusCode::NOT_FOUND, "404 page not found\n");
+    };
+    if head.method != Method::GET {
+        return method_not_allowed("GET");
+    }
+    let query = head.uri.query().unwrap_or("");
+    match members::serve(api, head.uri.path(), query, &head.headers).await {
+        (StatusCode::OK, body) => whole(StatusCode::OK, "application/json", body),
+        (status, reason) => text(status, reason),
+    }
 }
 
 /// The response to a method that is not allowed.

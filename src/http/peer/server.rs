@@ -30,10 +30,13 @@ use super::{
     pages, rejoin, snapshot, stream, text,
 };
 use crate::{
-    http::server::{
-        BoundListener, BoundUnixListener,
-        accept::{AcceptError, Security, Socket, TLS_HANDSHAKE, accept},
-        unix::Listener,
+    http::{
+        activity::members::{CLIENTS_PATH, WATCHERS_PATH},
+        server::{
+            BoundListener, BoundUnixListener,
+            accept::{AcceptError, Security, Socket, TLS_HANDSHAKE, accept},
+            unix::Listener,
+        },
     },
     service::limits::connections::ConnectionLimiter,
     tls::MaybeTlsStream,
@@ -217,6 +220,7 @@ async fn route(
             pages::method_not_allowed("GET")
         }
         REPORT_PATH => api.registry.report(&api.published).await,
+        CLIENTS_PATH | WATCHERS_PATH => pages::activity(api, &request.into_parts().0).await,
         REJOIN_PATH => rejoin::handle(api, address, request).await,
         STREAM_PATH if !is_upgrade(request.headers()) => {
             let reason = format!("a stream needs Connection: upgrade and Upgrade: {UPGRADE}");

@@ -3,11 +3,12 @@
 
 use actix_http::{StatusCode, header::HeaderName};
 use bytes::Bytes;
+use callboard_common::activity::encode_key;
 
 use super::{
     RestError, RestRequest,
     keys::set_revision_header,
-    listing::{percent_encoded, push_base64, push_key_value, push_ttl},
+    listing::{push_base64, push_key_value, push_ttl},
 };
 use crate::{
     http::{
@@ -60,7 +61,7 @@ impl RestRequest {
             body.extend_from_slice(if at > 0 { b",{" } else { b"{" });
             match entry {
                 FolderEntry::Folder { prefix, keys } => {
-                    let prefix = percent_encoded(&prefix);
+                    let prefix = encode_key(&prefix);
                     body.extend_from_slice(
                         format!(r#""folder":"{prefix}","keys":{keys}"#).as_bytes(),
                     );
@@ -82,7 +83,7 @@ impl RestRequest {
         }
         let mut response = self.finish(body, &header, page.next_after, "folders");
         if let Ok(Some(user)) = self.api.user_of(&self.caller) {
-            response::set_header(&mut response, &USER, percent_encoded(user.as_bytes()).into());
+            response::set_header(&mut response, &USER, encode_key(user.as_bytes()).into());
         }
         Ok(response)
     }
@@ -97,7 +98,7 @@ impl RestRequest {
             return Err(RestError::bad("parameter contains requires prefix and keys_only"));
         }
         let text = self.params.contains.clone().unwrap_or_default();
-        let query = format!("prefix&keys_only&contains={}", percent_encoded(&text));
+        let query = format!("prefix&keys_only&contains={}", encode_key(&text));
         let after = self.params.after.clone();
         let limit = self.params.limit as usize;
         let span = KeySpan::of_prefix(&self.key);
@@ -137,7 +138,7 @@ impl RestRequest {
     ) -> ApiResponse {
         body.push(b']');
         if let Some(after) = next_after {
-            let (key, after) = (percent_encoded(&self.key), percent_encoded(&after));
+            let (key, after) = (encode_key(&self.key), encode_key(&after));
             let (base, limit) = (&self.base_path, self.params.limit);
             let next =
                 format!(r#","next":"{base}/kv?key={key}&{query}&after={after}&limit={limit}"#);

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use actix_http::StatusCode;
 use base64::{Engine as _, engine::general_purpose::STANDARD};
+use callboard_common::activity::encode_key;
 
 use super::{RestError, RestRequest, keys::set_revision_header, params::ValueFormat};
 use crate::http::{
@@ -91,7 +92,7 @@ impl RestRequest {
     }
 
     fn next_page(&self, last: &KeyValue, revision: i64) -> String {
-        let (key, after) = (percent_encoded(&self.key), percent_encoded(last.key()));
+        let (key, after) = (encode_key(&self.key), encode_key(last.key()));
         let limit = self.params.limit;
         let base = &self.base_path;
         let mut next =
@@ -150,7 +151,7 @@ pub(super) fn push_key_value(
     values: Option<ValueFormat>,
 ) {
     out.extend_from_slice(br#""key":"#);
-    json::push_string(out, percent_encoded(key_value.key).as_bytes());
+    json::push_string(out, encode_key(key_value.key).as_bytes());
     for (name, number) in [
         ("create_revision", key_value.create_revision),
         ("mod_revision", key_value.mod_revision),
@@ -189,20 +190,6 @@ pub(super) fn push_ttl(out: &mut Vec<u8>, ttls: &BTreeMap<i64, u64>, lease: i64)
         out.extend_from_slice(br#","ttl":"#);
         json::push_u64(out, ttl);
     }
-}
-
-/// Percent-encodes a key for use in a path or a query.
-pub(super) fn percent_encoded(key: &[u8]) -> String {
-    use std::fmt::Write as _;
-    let mut out = String::with_capacity(key.len());
-    for &byte in key {
-        if byte.is_ascii_alphanumeric() || b"-_.~/:@".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            _ = write!(out, "%{byte:02X}");
-        }
-    }
-    out
 }
 
 #[cfg(test)]

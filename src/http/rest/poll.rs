@@ -5,6 +5,7 @@ use std::pin::pin;
 
 use actix_http::StatusCode;
 use bytes::Bytes;
+use smallvec::smallvec;
 
 use super::{
     RestError, RestRequest,
@@ -22,6 +23,10 @@ use crate::{
             error::{COMPACTED, RpcError},
             pb::{Event, KeyValue, etcdserverpb::RangeRequest},
         },
+    },
+    service::activity::{
+        trace,
+        watchers::{Interest, Selection, WatcherGuard},
     },
     storage::mvcc::record::{KeyRecord, RevisionRecord},
     types::Revision,
@@ -57,6 +62,16 @@ impl RestRequest {
         KeyRange { key: key.into(), range_end: range_end.into() }
     }
 
+    /// Lists the poll in `/watchers`. `start` applies if the client has named no revision.
+    fn register(&self, start: Revision) -> WatcherGuard {
+        let (ranges, selection) = (smallvec![self.key_range()], Selection::ALL);
+        let interest = Interest { api: "kv", is_long_poll: true, ranges, selection };
+        let after = self.params.since.map(|since| Revision(since as u64));
+        let listing = self.api.activity.watchers.register(interest, after, start);
+        listing.set_live(true);
+        listing
+    }
+
     /// Returns the current revision if the keys are known not to have changed after `since`. This
     /// needs no history, so a client of quiet keys can continue although other keys have caused a
     /// compaction.
@@ -82,10 +97,17 @@ impl RestRequest {
     async fn next_events(&self, since: i64) -> Result<ApiResponse, RpcError> {
         let (api, keys) = (&self.api, self.key_range());
         let mut watch = KeyWatch::new(api, &self.caller, keys.clone(), Revision(since as u64))?;
+        let mut listing = self.register(Revision(since as u64));
         let change = self.poll.wait(api, pin!(watch.next())).await?;
+        listing.complete();
         let Some(change) = change else {
-            return Ok(long_poll::timed_out(Box::pin(watch.unchanged_until()).await.0 as i64));
+            let revision = Box::pin(watch.unchanged_until()).await;
+            if self.params.since.is_some() {
+                listing.advance(revision);
+            }
+            return Ok(long_poll::timed_out(revision.0 as i64));
         };
+        listing.set_live(false);
         let values = self.params.values;
         if change.bodies[values as usize].get().is_none() {
             let written = change.record.changes.iter().filter_map(|change| change.after.as_ref());
@@ -100,6 +122,7 @@ impl RestRequest {
             api.limits.responses().track_response(events_json(&change.record, &keys, values))
         });
         let mut response = response::json(StatusCode::OK, body.clone());
+        trace::attach(listing.receipt(change.record.revision));
         response::set_number(&mut response, &REVISION, change.record.revision.0);
         long_poll::forbid_caching(&mut response);
         Ok(response)
@@ -110,13 +133,17 @@ impl RestRequest {
         self.params.allow_only(&["prefix", "wait", "timeout", "ttl"])?;
         self.params.shows_ttl()?;
         let mut range = self.poll.read(&self.api, pin!(self.read_key(false))).await?;
-        let mut is_timed_out = false;
-        loop {
+        let (mut is_timed_out, mut listing) = (false, self.register(Revision(0)));
+        let revision = loop {
             let exists = range.kvs.first().map(KeyValue::fields).map(|key| key.mod_revision);
-            if is_timed_out || !self.conditions.is_known_state(exists) {
-                break;
-            }
             let after = Revision(range.header.map_or(0, |header| header.revision) as u64);
+            if !self.conditions.is_known_state(exists) {
+                break after;
+            }
+            listing.advance(after);
+            if is_timed_out {
+                break after;
+            }
             let mut watch = KeyWatch::new(&self.api, &self.caller, self.key_range(), after)?;
             is_timed_out = match self.poll.wait(&self.api, pin!(watch.next())).await {
                 Err(error) if error == COMPACTED => false,
@@ -124,7 +151,7 @@ impl RestRequest {
             };
             // This member's state is at least as new as that of the first, linearizable read.
             range = self.read_key(true).await?;
-        }
+        };
         let mut response = if range.kvs.is_empty() {
             let mut response = if self.conditions.is_known_state(None) {
                 response::empty(StatusCode::NOT_MODIFIED)
@@ -137,6 +164,8 @@ impl RestRequest {
         } else {
             self.key_response(&range).await?
         };
+        trace::attach(listing.receipt(revision));
+        listing.complete();
         long_poll::forbid_caching(&mut response);
         Ok(response)
     }

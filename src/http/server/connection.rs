@@ -2,7 +2,7 @@
 //! the service, which handles them. Both run in the same task.
 
 use std::{
-    cell::Cell,
+    cell::{Cell, OnceCell},
     fmt,
     future::poll_fn,
     pin::pin,
@@ -13,6 +13,8 @@ use std::{
 
 use actix_http::{ConnectionType, Request, ResponseHead};
 use tokio::time::sleep;
+
+use crate::service::activity::connection::TrackedConnection;
 
 /// How long a request waits for an event after the client has half-closed the connection. Most such
 /// clients are gone; the rest receive the events that already exist.
@@ -30,6 +32,8 @@ pub fn end_with_connection(head: &mut ResponseHead) {
 /// The state of one connection.
 #[derive(Default)]
 pub struct ConnectionState {
+    /// Attributes the requests to clients. Unset on a proxy.
+    pub tracked: OnceCell<Rc<TrackedConnection>>,
     /// Number of responses started.
     answered: Cell<u64>,
     /// Whether the rest of the last request's body can be discarded.

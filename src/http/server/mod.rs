@@ -46,6 +46,7 @@ use crate::{
     },
     service::{
         ApiContext,
+        activity::connection::TrackedConnection,
         auth::certificate::{ClientInfo, CommonName},
         limits::connections::{ConnectionLimiter, PROBES_MAX, connections_per_listener},
     },
@@ -65,6 +66,7 @@ pub mod rejections;
 pub mod route;
 mod service;
 pub mod stream;
+mod tracking;
 pub mod unix;
 
 /// How long a client may take to send the head of its first request.
@@ -366,7 +368,13 @@ fn connections<C: Connection>(
             });
             let grpc = Rc::new(GrpcContext::new(api, handler, apis));
             Ok::<_, ()>(fn_service(move |connection: C| {
-                let permit = connection.address().and_then(|from| limiter.acquire(from));
+                let permit = connection.address().and_then(|from| {
+                    let permit = limiter.acquire(from);
+                    if permit.is_none() {
+                        grpc.clients().reject_connection(from);
+                    }
+                    permit
+                });
                 let (tls, http, grpc) = (tls.clone(), Rc::clone(&http), Rc::clone(&grpc));
                 async move {
                     let Some(_permit) = permit else { return Ok(()) }; // above a limit: closed, and counted there
@@ -429,6 +437,7 @@ pub(super) async fn serve<S>(
 where
     S: Service<(ClientStream<PeekedStream<MaybeTlsStream>>, Option<SocketAddr>)>,
 {
+    let tracked = TrackedConnection::open(grpc.clients(), peer);
     let detected = tokio::select! {
         detected = tokio::time::timeout(HEAD_TIMEOUT, protocol::read(io)) => detected,
         () = grpc.drained() => return Ok(()),
@@ -446,11 +455,12 @@ where
             let has_certificate = io.get_ref().peer_certificates().is_some();
             let from = ClientInfo { address: peer, has_certificate, certificate, watches: None };
             // Boxed: HTTP/1.1 connections would otherwise reserve memory for it.
-            Box::pin(grpc::server::serve(io, from, grpc)).await;
+            Box::pin(grpc::server::serve(io, from, tracked, grpc)).await;
         }
         Ok(Ok((Protocol::Http1, _))) if !grpc.has_http() => {} // closed without a response, as in etcd
         Ok(Ok((Protocol::Http1, io))) => {
             let io = ClientStream::new(io, grpc.stall_timer(peer), grpc.body_bytes_max());
+            _ = io.state().tracked.set(tracked);
             _ = http.call((io, peer)).await;
         }
         Ok(Err(_)) | Err(_) => {} // nothing was sent

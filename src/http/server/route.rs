@@ -14,6 +14,7 @@ use actix_http::{
 
 use crate::{
     http::{
+        activity::{self, Report},
         api_set::ApiSet,
         body, cluster,
         cors::Cors,
@@ -161,6 +162,12 @@ pub enum Route {
     GatewayRoot,
     /// `/cluster`
     Cluster,
+    /// `/clients`
+    Clients,
+    /// `/usage`
+    Usage,
+    /// `/watchers`
+    Watchers,
     /// `/ui` and everything below it.
     Ui,
     /// `/`
@@ -183,7 +190,7 @@ pub enum Route {
 
 impl Route {
     /// All routes, each with an example path.
-    pub const ALL: [(Route, &str); 19] = [
+    pub const ALL: [(Route, &str); 22] = [
         (Route::Metrics, "/metrics"),
         (Route::Version, "/version"),
         (Route::Health, "/health"),
@@ -194,6 +201,9 @@ impl Route {
         (Route::Gateway, "/v3/kv/range"),
         (Route::GatewayRoot, "/v3"),
         (Route::Cluster, "/cluster"),
+        (Route::Clients, "/clients"),
+        (Route::Usage, "/usage"),
+        (Route::Watchers, "/watchers"),
         (Route::Ui, "/ui/"),
         (Route::Root, "/"),
         (Route::V2Keys, "/v2/keys/a"),
@@ -214,6 +224,9 @@ impl Route {
             b"/config/local/log" => Route::LogLevel,
             b"/v3" => Route::GatewayRoot,
             b"/cluster" => Route::Cluster,
+            b"/clients" => Route::Clients,
+            b"/usage" => Route::Usage,
+            b"/watchers" => Route::Watchers,
             b"/" => Route::Root,
             b"/v2/machines" => Route::V2Machines,
             b"/v2/stats/self" => Route::V2StatsSelf,
@@ -253,6 +266,9 @@ impl Route {
             | Route::Kv
             | Route::Services
             | Route::Cluster
+            | Route::Clients
+            | Route::Usage
+            | Route::Watchers
             | Route::Ui
             | Route::Root
             | Route::Gateway
@@ -270,9 +286,13 @@ impl Route {
         };
         match self {
             Route::Ui | Route::Root => has_dashboard,
-            Route::Kv | Route::Services | Route::Cluster | Route::Gateway => {
-                apis != ApiSet::Probes || has_dashboard
-            }
+            Route::Kv
+            | Route::Services
+            | Route::Cluster
+            | Route::Clients
+            | Route::Usage
+            | Route::Watchers
+            | Route::Gateway => apis != ApiSet::Probes || has_dashboard,
             _ => apis != ApiSet::Probes,
         }
     }
@@ -347,6 +367,9 @@ fn dispatch(
         Route::V2Members => return v2::members::handle(api, rest(MEMBERS), request),
         Route::V2Auth => return v2::auth::handle(api, path, request),
         Route::Cluster => return cluster::handle(api, request),
+        Route::Clients => return activity::handle(api, Report::Clients, query, request),
+        Route::Usage => return activity::handle(api, Report::Usage, query, request),
+        Route::Watchers => return activity::handle(api, Report::Watchers, query, request),
         Route::Ui => ui::handle(path, request),
         Route::Root if ui::accepts_html(request) => ui::redirect(),
         Route::Root => response::not_found(),

@@ -22,6 +22,7 @@ use crate::{
         server::{
             connection::{ConnectionState, NO_EVENT, end_with_connection},
             route,
+            tracking::TrackedRequest,
         },
     },
     service::ApiContext,
@@ -53,14 +54,17 @@ impl ServiceFactory<Request> for ApiServiceFactory {
 
     fn new_service(&self, (): ()) -> Self::Future {
         crate::actors::mailbox::wake_batch::start(); // runs on the worker's own thread
-        let (api, cors, apis) = (Arc::clone(&self.api), self.cors.clone(), self.apis);
+        let (api, cors, apis) = (Rc::new(Arc::clone(&self.api)), self.cors.clone(), self.apis);
         ready(Ok(ApiService { api, cors, apis }))
     }
 }
 
+/// A worker's reference to the context. Cloning it touches no memory that other threads write.
+type WorkerApi = Rc<Arc<ApiContext>>;
+
 /// Handles the requests of a listener on one worker.
 pub struct ApiService {
-    api: Arc<ApiContext>,
+    api: WorkerApi,
     cors: Cors,
     apis: ApiSet,
 }
@@ -73,13 +77,16 @@ impl Service<Request> for ApiService {
     always_ready!();
 
     fn call(&self, request: Request) -> ApiFuture {
+        let connection = ConnectionState::of(&request);
         let mut delivery = Delivery {
-            connection: ConnectionState::of(&request),
+            tracked: TrackedRequest::new(&request, connection.as_deref()),
+            api: Rc::clone(&self.api),
+            connection,
             is_http10: request.version() == Version::HTTP_10,
             awaits_event: false,
             allowed_origin: self.cors.allowed(request.head()),
         };
-        match route::route(&self.api, &self.cors, self.apis, request) {
+        match delivery.tracked.begin(|| route::route(&self.api, &self.cors, self.apis, request)) {
             RouteOutcome::Now(response) => ApiFuture::Now(Some(delivery.finish(response))),
             RouteOutcome::Later(future) => ApiFuture::Later(future, delivery),
             RouteOutcome::Awaiting(future) => {
@@ -96,6 +103,8 @@ impl Service<Request> for ApiService {
 
 /// The properties of a request that affect how its response is sent.
 pub struct Delivery {
+    api: WorkerApi,
+    tracked: TrackedRequest,
     /// The state of an HTTP/1 connection. `None` for HTTP/2.
     connection: Option<Rc<ConnectionState>>,
     is_http10: bool,
@@ -106,7 +115,8 @@ pub struct Delivery {
 
 impl Delivery {
     /// Adapts the response to the client and the state of the connection.
-    fn finish(&mut self, mut response: ApiResponse) -> ApiResponse {
+    fn finish(&mut self, response: ApiResponse) -> ApiResponse {
+        let mut response = self.tracked.finish(&self.api, response);
         cors::allow(&mut response, self.allowed_origin.take());
         let is_whole = response.body().is_whole();
         let Some(connection) = &self.connection else { return response };
@@ -153,6 +163,7 @@ fn until_half_closed(
 }
 
 /// A future that resolves to a response. Must not be polled after completion.
+#[allow(clippy::large_enum_variant, reason = "a box would cost each request an allocation")]
 pub enum ApiFuture {
     /// The response is ready.
     Now(Option<ApiResponse>),
@@ -169,7 +180,8 @@ impl Future for ApiFuture {
                 Poll::Ready(Ok(response.take().expect("a future is not polled after completion")))
             }
             ApiFuture::Later(future, delivery) => {
-                future.as_mut().poll(cx).map(|response| Ok(delivery.finish(response)))
+                let polled = delivery.tracked.trace.enter(|| future.as_mut().poll(cx));
+                polled.map(|response| Ok(delivery.finish(response)))
             }
         }
     }

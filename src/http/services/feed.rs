@@ -30,7 +30,7 @@ use crate::{
         },
         v3::error::{RpcError, STOPPED, TOO_MANY_REQUESTS},
     },
-    service::ApiContext,
+    service::{ApiContext, activity::progress::Progress},
     storage::mvcc::auth::KeySpan,
     types::Revision,
 };
@@ -62,6 +62,9 @@ pub struct View {
     pub etag: Rc<str>,
     /// The body, unless it has been discarded.
     pub body: Option<Bytes>,
+    /// The revision up to which the result is known to be the same. A client that has the result
+    /// needs none of those changes.
+    pub unchanged: Arc<Progress>,
 }
 
 /// The results of one selection, for all users who may read the same keys. It exists for as long as
@@ -100,6 +103,7 @@ impl Feed {
             && (view.changed_at == changed_at || view.revision >= revision)
             && (view.body.is_some() || !needs_body)
         {
+            view.unchanged.advance(revision);
             return Ok(View { revision: revision.max(view.revision), ..view.clone() });
         }
         let instances = self.key.1.names().flat_map(|name| catalog.instances(name));
@@ -114,7 +118,11 @@ impl Feed {
             encode()
         };
         let body = Some(api.limits.responses().track_response(rendered.body.into()));
-        Ok(latest.insert(View { revision, changed_at, etag: rendered.etag.into(), body }).clone())
+        let same = latest.take().filter(|view| *view.etag == *rendered.etag);
+        let unchanged = same.map(|view| view.unchanged).unwrap_or_default();
+        unchanged.advance(revision);
+        let etag = rendered.etag.into();
+        Ok(latest.insert(View { revision, changed_at, etag, body, unchanged }).clone())
     }
 
     /// Waits for a result that differs from `seen`. It may be older than `seen`, if other polls have
@@ -134,15 +142,19 @@ impl Feed {
         })
     }
 
-    async fn follow(&self, etag: &str, mut revision: Revision) -> Result<View, RpcError> {
+    /// Returns the keys on which the result depends.
+    pub fn ranges(&self) -> Vec<KeyRange> {
         let (catalog, selection) = (self.api.catalog.latest(), &self.key.1);
         let drains = (!selection.services.is_empty()).then_some(Some(DRAINS_NAME));
         let ranges = selection.names().chain(drains).map(|name| {
             let KeySpan { from, to } = catalog.span(name);
             KeyRange { key: from, range_end: to.unwrap_or(Bytes::from_static(b"\0")) }
         });
-        let ranges: Vec<KeyRange> = ranges.collect();
-        drop(catalog); // it keeps old instances alive
+        ranges.collect()
+    }
+
+    async fn follow(&self, etag: &str, mut revision: Revision) -> Result<View, RpcError> {
+        let ranges = self.ranges();
         loop {
             let changed = tokio::select! {
                 changed = next_record(&self.api, &ranges, revision) => changed,

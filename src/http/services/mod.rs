@@ -30,7 +30,14 @@ use super::{
     },
 };
 use crate::{
-    service::{ApiContext, caller::RequestContext},
+    service::{
+        ApiContext,
+        activity::{
+            trace,
+            watchers::{Interest, Selection, WatcherGuard},
+        },
+        caller::RequestContext,
+    },
     storage::{
         catalog::is_in_spans,
         mvcc::{State, auth::KeySpan},
@@ -120,11 +127,13 @@ impl ServicesRequest {
                 Some(since) => !self.has_changed_since(Revision(since), &feed, &view).await?,
                 None => !is_conditional || is_known,
             };
+        let mut listing = self.register(&feed);
         if !must_wait {
-            return self.response(is_known, &feed, view).await;
+            return self.response(is_known, &feed, view, listing).await;
         }
         let (first_etag, permit) = (Rc::clone(&view.etag), PollPermit::acquire(api)?);
         loop {
+            listing.share(&view.unchanged);
             view.body = None; // it is not needed while waiting
             let change = async {
                 tokio::select! {
@@ -145,12 +154,25 @@ impl ServicesRequest {
             let has_changed = view.etag != first_etag;
             if has_changed || (is_timed_out && is_conditional) {
                 drop(permit);
-                return self.response(!has_changed, &feed, view).await;
+                return self.response(!has_changed, &feed, view, listing).await;
             }
             if is_timed_out {
+                listing.complete();
                 return Ok(long_poll::timed_out(view.revision.0 as i64));
             }
         }
+    }
+
+    /// Lists the request in `/watchers` if it is a long poll.
+    fn register(&self, feed: &Feed) -> WatcherGuard {
+        if !self.query.waits {
+            return WatcherGuard::default();
+        }
+        let (ranges, selection) = (feed.ranges().into(), Selection::ALL);
+        let interest = Interest { api: "services", is_long_poll: true, ranges, selection };
+        let listing = self.api.activity.watchers.register(interest, None, Revision(0));
+        listing.set_live(true);
+        listing
     }
 
     /// Returns the feed for the caller's current permissions.
@@ -194,14 +216,18 @@ impl ServicesRequest {
         is_not_modified: bool,
         feed: &Feed,
         mut view: View,
+        mut listing: WatcherGuard,
     ) -> Result<ApiResponse, RpcError> {
+        listing.complete();
         if is_not_modified {
+            listing.advance(view.revision);
             return Ok(self.with_headers(response::empty(StatusCode::NOT_MODIFIED), &view));
         }
         if view.body.is_none() {
             view = feed.view(true).await?;
         }
         let shared = view.body.take().ok_or(TOO_MANY_REQUESTS)?;
+        trace::attach(listing.receipt(view.revision));
         let start = (self.query.selection.format == Format::Json)
             .then(|| Bytes::from(format!(r#"{{"revision":{},"#, view.revision.0)));
         let length = start.as_ref().map_or(0, Bytes::len) + shared.len();

@@ -10,14 +10,20 @@ use std::{collections::VecDeque, sync::Arc};
 use actix_http::StatusCode;
 use bytes::Bytes;
 use futures_util::stream;
+use smallvec::{SmallVec, smallvec};
 use tokio::sync::{mpsc, oneshot};
 
 use super::{error::V2Error, event, headers::set_indexes};
 use crate::{
     actors::store::{EventSink, Subscribe, SubscribeError},
+    command::KeyRange,
     http::response::{self, ApiBody, ApiResponse},
     service::{
         ApiContext,
+        activity::{
+            trace,
+            watchers::{Interest, Selection, WatcherGuard},
+        },
         error::RequestError,
         limits::{Permit, RequestClass},
         subscription::Subscription,
@@ -26,7 +32,9 @@ use crate::{
     storage::{
         mvcc::{
             State,
-            watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern},
+            watch::{
+                DeliveryMode, EventSelector, SharedEvent, WatchPattern, bounds_below, is_tree_key,
+            },
         },
         v2_tree::{V2Code, V2StoreError},
     },
@@ -72,8 +80,15 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
         return Err(history_cleared(&state, next));
     }
     drop(state);
-    let history =
-        HistoryReader { api: Arc::clone(api), pattern, next, position: 0, queued: VecDeque::new() };
+    let since = request.wait_index.checked_sub(1).map(Revision);
+    let history = HistoryReader {
+        api: Arc::clone(api),
+        listing: api.activity.watchers.register(interest(&pattern, !request.stream), since, index),
+        pattern,
+        next,
+        position: 0,
+        queued: VecDeque::new(),
+    };
     let body = if request.stream {
         let mut watch_stream = V2WatchStream {
             history,
@@ -87,6 +102,9 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
             let event = watch_stream.event().await?;
             let V2WatchStream { history, grant, .. } = &watch_stream;
             let is_allowed = grant.is_still_valid(&history.api.published.state.load());
+            if is_allowed && history.is_last_of_revision(&event) {
+                trace::attach(history.listing.receipt(event.revision()));
+            }
             is_allowed.then(|| (event::shared_event_json(&event), watch_stream))
         });
         ApiBody::Stream(Box::pin(events))
@@ -96,6 +114,23 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
     let mut response = response::with_body(StatusCode::OK, "application/json", body);
     set_indexes(&mut response, api, index.0);
     Ok(response)
+}
+
+/// Describes a watch for `/watchers`.
+fn interest(pattern: &WatchPattern, is_long_poll: bool) -> Interest {
+    let mut ranges: SmallVec<_> = smallvec![KeyRange::one(pattern.path.clone())];
+    if pattern.recursive {
+        let (key, range_end) = bounds_below(&pattern.path);
+        ranges.push(KeyRange { key: key.into(), range_end: range_end.into() });
+    }
+    Interest { api: "v2", is_long_poll, ranges, selection: Selection::V2 }
+}
+
+/// Returns the body that ends a long poll.
+fn poll_body(event: &Arc<SharedEvent>, listing: &mut WatcherGuard) -> Bytes {
+    trace::attach(listing.receipt(event.revision()));
+    listing.complete();
+    event::shared_event_json(event)
 }
 
 fn history_cleared(state: &State, requested: Revision) -> V2Error {
@@ -116,11 +151,11 @@ async fn long_poll(
         if !grant.is_still_valid(&history.api.published.state.load()) {
             return Err(V2Error::Unauthorized);
         }
-        return Ok(ApiBody::Whole(event::shared_event_json(&event)));
+        return Ok(ApiBody::Whole(poll_body(&event, &mut history.listing)));
     }
     let (sender, receiver) = oneshot::channel();
     let subscription = history.subscribe(EventSink::Once(sender)).await?;
-    let api = history.api;
+    let HistoryReader { api, mut listing, .. } = history;
     Ok(ApiBody::Once(Some(Box::pin(async move {
         let _permit = permit;
         tokio::select! {
@@ -129,7 +164,7 @@ async fn long_poll(
                 subscription.ended();
                 let state = api.published.state.load();
                 let event = event.ok().filter(|_| grant.is_still_valid(&state));
-                event.map(|event| event::shared_event_json(&event))
+                event.map(|event| poll_body(&event, &mut listing))
             }
             () = grant.revoked(&api.published) => None,
             _ = api.watches_interrupted() => None,
@@ -184,6 +219,8 @@ fn after(event: &SharedEvent) -> (Revision, usize) {
 /// Reads a watch's events from the published history until it has caught up and can subscribe.
 struct HistoryReader {
     api: Arc<ApiContext>,
+    /// Lists the watch in `/watchers`.
+    listing: WatcherGuard,
     pattern: WatchPattern,
     /// The first revision with events that have not been read.
     next: Revision,
@@ -215,13 +252,25 @@ impl HistoryReader {
         }
     }
 
+    /// Whether the event's revision has no later event for this watch.
+    fn is_last_of_revision(&self, event: &SharedEvent) -> bool {
+        let (EventSelector::Change(at), record) = (event.part, &event.record) else { return true };
+        let later =
+            (at + 1..record.changes.len()).filter(|&at| is_tree_key(record.changes[at].key()));
+        let mut later = later.map(EventSelector::Change);
+        !later.any(|part| self.pattern.matches(record, part, DeliveryMode::Replay))
+    }
+
     /// Subscribes starting at the first unread revision.
     async fn subscribe(&self, sink: EventSink) -> Result<Subscription, V2Error> {
         let HistoryReader { api, pattern, next, .. } = self;
         let after = Revision(next.0 - 1);
         let subscribe = Subscribe { pattern: pattern.clone(), after, sink };
         match Subscription::start(&api.subscribe, subscribe, &api.cancel).await? {
-            Ok(subscription) => Ok(subscription),
+            Ok(subscription) => {
+                self.listing.set_live(true);
+                Ok(subscription)
+            }
             // The history was compacted after it was read.
             Err(SubscribeError::Compacted { .. }) => {
                 Err(history_cleared(&api.published.state.load(), *next))
@@ -296,6 +345,7 @@ impl V2WatchStream {
             // events are in history.
             if let Some(live) = self.live.take() {
                 live.subscription.ended();
+                self.history.listing.set_live(false);
             }
         }
     }

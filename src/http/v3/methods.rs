@@ -17,6 +17,7 @@ use super::{
         etcdserverpb::{RangeRequest, ResponseHeader, SnapshotRequest, WatchResponse},
         v3electionpb::LeaderRequest,
     },
+    slow,
 };
 use crate::{
     audit_log::AuditedOperation,
@@ -136,14 +137,13 @@ impl Unary {
         request: Bytes,
     ) -> Result<EncodedResponse, RpcError> {
         let started = Instant::now();
-        let result = self.call_handler(services, caller, codec, request).await;
+        let result = self.call_handler(services, caller, codec, request.clone()).await;
         let elapsed = started.elapsed();
         // Locks and elections wait for other clients.
         if elapsed > services.api.settings.slow_request
             && !matches!(self, Unary::Lock | Unary::Campaign)
         {
-            let error = result.as_ref().err().map(|error| &*error.message);
-            tracing::warn!(method = self.grpc_path(), took = ?elapsed, error, "slow request");
+            slow::log(&services.api, self.grpc_path(), request, &result, elapsed);
         }
         result
     }

@@ -43,6 +43,7 @@ mod offload;
 pub mod pb;
 mod range_stream;
 mod revision_times;
+mod slow;
 mod watch;
 
 /// Whether a transaction passes the stateless checks.

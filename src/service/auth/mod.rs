@@ -24,6 +24,7 @@ use crate::{
     clock::wall_clock,
     command::{PasswordHash, TokenHash},
     published::PublishedState,
+    service::activity::trace::Stage,
     service::limits::connections::limit_key,
     types::{Index, UnixNanos},
 };
@@ -165,6 +166,7 @@ impl Authenticator {
         user: &str,
         password: &str,
     ) -> Result<u64, PasswordError> {
+        let _stage = Stage::Password.start();
         let attempt = throttle::AttemptKey::of(remote.map(limit_key), user);
         let may_try = || lock(&self.throttle).may_try(attempt, now());
         if !may_try() {

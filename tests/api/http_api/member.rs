@@ -234,6 +234,7 @@ impl Member {
             certificates: Vec::new(),
             grpc: Arc::new(GrpcMetrics::new(&Method::labels(), false)),
             drain: DrainSignal::default(),
+            activity: callboard::service::activity::Activity::default(),
             backup: None,
             peer_dialer: callboard::tls::Dialer::with_system_roots(),
             cluster_state: tokio::sync::Mutex::default(),

@@ -19,6 +19,9 @@ pub struct ClusterJson<'a, P> {
     other_endpoints: Vec<EndpointJson<'a>>,
     alarms: Vec<AlarmJson<'a>>,
     certificates: Vec<CertificateJson<'a>>,
+    /// Only if a member has a backup destination.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    backup: Option<BackupJson>,
     not_known: Vec<String>,
     problems: Vec<P>,
 }
@@ -36,6 +39,12 @@ struct MemberJson<'a> {
     endpoints: Vec<EndpointJson<'a>>,
     #[serde(skip_serializing_if = "Option::is_none")]
     snapshot: Option<SnapshotJson>,
+}
+
+#[derive(Serialize)]
+struct BackupJson {
+    /// The age of the latest time up to which a member has had everything in the backup.
+    age_seconds: Option<i64>,
 }
 
 #[derive(Serialize)]
@@ -86,10 +95,21 @@ impl<'a, P: Serialize> ClusterJson<'a, P> {
                     expires: certificate.not_after,
                 })
                 .collect(),
+            backup: backup(state),
             not_known: state.missing(),
             problems,
         }
     }
+}
+
+fn backup(state: &ClusterState) -> Option<BackupJson> {
+    let highest = |name| {
+        let values = state.members.iter().filter_map(|member| member.metrics.value(name));
+        values.map(|value| value as i64).filter(|value| *value > 0).max()
+    };
+    highest("callboard_backup_enabled")?;
+    let last_success = highest("callboard_backup_last_success_seconds");
+    Some(BackupJson { age_seconds: last_success.map(|time| (state.time - time).max(0)) })
 }
 
 fn describe<'a>(state: &ClusterState, member: &'a MemberState) -> MemberJson<'a> {

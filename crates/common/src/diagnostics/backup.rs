@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{Problem, Severity, names, storage};
+use super::{Problem, Severity, names, options, storage};
 use crate::cluster::{ClusterState, MemberState};
 
 const SHOW_LOG: &str = "journalctl -u callboard --grep backup -n 20";
@@ -124,7 +124,7 @@ fn different_keys(state: &ClusterState) -> Option<Problem> {
     let message =
         format!("members have different backup keys: {}", groups.collect::<Vec<_>>().join("; "));
     let problem = Problem::new(Severity::Error, "backup", message).because(WHY);
-    Some(problem.on(by_key.into_values().flatten(), "grep -i backup /etc/default/callboard"))
+    Some(problem.on_each(by_key.into_values().flatten(), |member| options::show(member, "backup")))
 }
 
 /// If any member has a backup destination, all should.
@@ -143,7 +143,7 @@ fn unconfigured(state: &ClusterState) -> Option<Problem> {
     let message = format!("backup-to is not set on {}", names(&members));
     let problem = Problem::new(Severity::Warning, "backup", message)
         .because("Nothing is backed up while such a member is the leader");
-    Some(problem.on(members, "grep -i backup /etc/default/callboard"))
+    Some(problem.on_each(members, |member| options::show(member, "backup")))
 }
 
 #[cfg(test)]

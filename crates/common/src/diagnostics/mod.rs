@@ -9,6 +9,7 @@ mod events;
 mod history;
 mod load;
 mod members;
+mod options;
 pub mod overload;
 #[cfg(test)]
 mod overload_tests;
@@ -22,6 +23,7 @@ mod tests;
 
 use serde::Serialize;
 
+use self::options::Activation;
 use crate::cluster::{ClusterState, MemberState};
 
 /// A current or impending problem.
@@ -153,11 +155,36 @@ impl Problem {
         name: &str,
         value: impl std::fmt::Display,
     ) -> Problem {
+        self.setting_by(members, (name, &value.to_string()), Activation::Restart)
+    }
+
+    /// Like [`setting`](Self::setting), with a choice of how a configuration file is applied.
+    fn setting_by<'a>(
+        self,
+        members: impl IntoIterator<Item = &'a MemberState>,
+        setting: (&str, &str),
+        activation: Activation,
+    ) -> Problem {
         let members: Vec<&MemberState> = members.into_iter().collect();
         let service = service(&members);
-        let name = name.to_uppercase().replace('-', "_");
-        let line = format!("echo ETCD_{name}={value} >> /etc/default/{service}");
-        self.on(members, format!("{line} && systemctl restart {service}"))
+        self.on_each(members, |member| options::change(member, service, setting, activation))
+    }
+
+    /// Adds each member's command. Members with the same command share a step.
+    fn on_each<'a>(
+        mut self,
+        members: impl IntoIterator<Item = &'a MemberState>,
+        command_of: impl Fn(&MemberState) -> String,
+    ) -> Problem {
+        let first = self.steps.len();
+        for member in members {
+            let command = command_of(member);
+            match self.steps[first..].iter_mut().find(|step| step.command == command) {
+                Some(step) => step.on.push(member.label()),
+                None => self = self.on([member], command),
+            }
+        }
+        self
     }
 }
 

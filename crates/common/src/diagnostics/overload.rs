@@ -4,6 +4,7 @@ use super::{
     Problem, Severity,
     events::{all_members, describe, events, explained},
     names,
+    options::{Activation, has_sources},
 };
 use crate::cluster::{ClusterState, MemberState};
 
@@ -176,7 +177,10 @@ fn with_remedy(
     if slow_disk.is_some() {
         return problem.on(members, "iostat -x 1 3");
     }
-    let reload = "If the member uses a configuration file, change the option there and run \
-                  `systemctl reload callboard` instead of this command";
-    explained(problem, reload).setting(members, option, value)
+    if !members.iter().all(|member| has_sources(member)) {
+        let reload = "If the member uses a configuration file, change the option there and run \
+                      `systemctl reload callboard` instead of this command";
+        problem = explained(problem, reload);
+    }
+    problem.setting_by(members, (option, &value.to_string()), Activation::Reload)
 }

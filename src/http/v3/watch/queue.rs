@@ -16,8 +16,11 @@ use std::{
 use futures_util::Stream;
 
 use super::{changes::Changes, response_buffer::ResponseBuffer, responses::cancel_reason};
-use crate::http::v3::{
-    codec::Piece, error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse,
+use crate::{
+    http::v3::{
+        codec::Piece, error::RpcError, methods::EncodedMessages, pb::etcdserverpb::WatchResponse,
+    },
+    service::activity::{progress::Receipt, trace},
 };
 
 /// The future's handle to the buffer.
@@ -26,9 +29,27 @@ pub struct ResponseSender(Rc<RefCell<ResponseBuffer>>);
 impl ResponseSender {
     /// Pushes a response, and waits while the buffer is full.
     pub async fn send(&self, response: &WatchResponse) -> Result<(), RpcError> {
+        self.send_with(response, None).await
+    }
+
+    /// Like [`Self::send`], with a receipt for this response and the earlier ones.
+    pub async fn send_with(
+        &self,
+        response: &WatchResponse,
+        receipt: Option<Receipt>,
+    ) -> Result<(), RpcError> {
         self.0.borrow_mut().push(response, None)?;
+        self.push_receipt(receipt);
         self.wait_for_room().await;
         Ok(())
+    }
+
+    /// Pushes a receipt for the responses so far. It is passed on with the last of them, so the
+    /// caller must not have waited since it pushed that.
+    pub fn push_receipt(&self, receipt: Option<Receipt>) {
+        if let Some(receipt) = receipt {
+            self.0.borrow_mut().push_receipt(receipt);
+        }
     }
 
     /// Like [`Self::send`], for a response that cancels a watch because of an error.
@@ -109,6 +130,7 @@ impl<W: Future<Output = Option<RpcError>>> Stream for ProducedStream<W> {
     fn poll_next(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Option<Self::Item>> {
         let closed = self.buffer.borrow_mut().take_closed();
         if let Some(item) = closed {
+            trace::attach(self.buffer.borrow_mut().take_receipts());
             return Poll::Ready(Some(Ok(item)));
         }
         let mut is_idle = false;
@@ -120,6 +142,7 @@ impl<W: Future<Output = Option<RpcError>>> Stream for ProducedStream<W> {
         }
         let mut buffer = self.buffer.borrow_mut();
         if let Some(mut item) = buffer.take() {
+            trace::attach(buffer.take_receipts());
             item.is_last = is_idle && buffer.is_empty();
             return Poll::Ready(Some(Ok(item)));
         }

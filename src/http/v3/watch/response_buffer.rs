@@ -16,7 +16,10 @@ use crate::{
         methods::EncodedMessages,
         pb::etcdserverpb::WatchResponse,
     },
-    service::limits::{Limiter, SHORT_BYTES},
+    service::{
+        activity::progress::Receipt,
+        limits::{Limiter, SHORT_BYTES},
+    },
 };
 
 /// Maximum size of a batch of small responses: the payload of one HTTP/2 frame.
@@ -48,6 +51,10 @@ pub struct ResponseBuffer {
     run_bytes: usize,
     /// Responses in the current batch.
     messages: usize,
+    /// The number of items that have been taken.
+    taken: usize,
+    /// Receipts, each with the value of `taken` at which its responses have all been taken.
+    receipts: VecDeque<(usize, Receipt)>,
 }
 
 impl ResponseBuffer {
@@ -68,6 +75,8 @@ impl ResponseBuffer {
             run: None,
             run_bytes: 0,
             messages: 0,
+            taken: 0,
+            receipts: VecDeque::new(),
         }
     }
 
@@ -168,6 +177,17 @@ impl ResponseBuffer {
         Ok(pushed)
     }
 
+    /// Adds a receipt for the responses that have just been added.
+    pub fn push_receipt(&mut self, receipt: Receipt) {
+        let due = self.taken + self.closed.len() + usize::from(self.messages > 0);
+        self.receipts.push_back((due, receipt));
+    }
+
+    /// Takes the receipts whose responses have been taken.
+    pub fn take_receipts(&mut self) -> impl Iterator<Item = Receipt> {
+        std::iter::from_fn(|| Some(self.receipts.pop_front_if(|(due, _)| *due <= self.taken)?.1))
+    }
+
     /// Whether the buffer can accept another response without exceeding its limit.
     pub fn has_room(&self) -> bool {
         self.closed.is_empty() && self.open.len() + self.run_bytes < BATCH_BYTES_MAX
@@ -180,12 +200,12 @@ impl ResponseBuffer {
 
     /// Takes the next item if it is complete: no response will be added to it.
     pub fn take_closed(&mut self) -> Option<EncodedMessages> {
-        self.closed.pop_front()
+        self.closed.pop_front().inspect(|_| self.taken += 1)
     }
 
     /// Takes the next item, complete or not.
     pub fn take(&mut self) -> Option<EncodedMessages> {
-        self.closed.pop_front().or_else(|| self.take_open())
+        self.closed.pop_front().or_else(|| self.take_open()).inspect(|_| self.taken += 1)
     }
 
     /// Accounts for another response of `len` bytes in the current batch, closing the batch first

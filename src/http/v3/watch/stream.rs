@@ -15,6 +15,7 @@ use std::{
     task::{Context, Poll},
 };
 
+use smallvec::smallvec;
 use tokio::time::Instant;
 
 use self::live::WatchGroup;
@@ -39,7 +40,12 @@ use crate::{
         },
     },
     metrics::GaugeGuard,
-    service::{ApiContext, caller::RequestContext, limits::Permit},
+    service::{
+        ApiContext,
+        activity::watchers::{Interest, Selection},
+        caller::RequestContext,
+        limits::Permit,
+    },
     storage::mvcc::State,
     types::Revision,
 };
@@ -246,6 +252,9 @@ impl WatchStream {
             Some(RequestUnion::CreateRequest(request)) => self.create(&request).await,
             Some(RequestUnion::CancelRequest(request)) => {
                 let Some(&tag) = self.tags.get(&request.watch_id) else { return Ok(()) };
+                if let Some(watch) = self.watches.get_mut(&tag) {
+                    watch.listing.complete();
+                }
                 self.remove(tag);
                 let header = self.services.header_now();
                 self.send(responses::canceled(header, request.watch_id)).await
@@ -283,9 +292,18 @@ impl WatchStream {
             next = start.next();
         }
         let metrics = &self.api().metrics;
+        let filter = EventFilter::from_request(request);
+        let interest = Interest {
+            api: self.caller.api,
+            is_long_poll: false,
+            ranges: smallvec![keys.clone()],
+            selection: Selection::Events { puts: !filter.no_put, deletions: !filter.no_delete },
+        };
+        let after = Revision(if initial.is_some() { 0 } else { next.0 - 1 });
         let watch = Watch {
             watch_id,
-            filter: EventFilter::from_request(request),
+            filter,
+            listing: self.api().activity.watchers.register(interest, None, after),
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             is_idle: true,
@@ -369,6 +387,7 @@ impl WatchStream {
             if let Some(subscription) = watch.subscription.take() {
                 subscription.ended();
             }
+            watch.listing.set_live(false);
             watch.slow_gauge = Some(GaugeGuard::new(&self.services.api.metrics.slow_watchers));
             self.catching_up.push_back(tag);
         }

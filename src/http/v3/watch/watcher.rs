@@ -11,7 +11,10 @@ use crate::{
         etcdserverpb::{WatchCreateRequest, watch_create_request::FilterType},
     },
     metrics::GaugeGuard,
-    service::{auth::AuthenticatedUser, limits::Permit, subscription::Subscription},
+    service::{
+        activity::watchers::WatcherGuard, auth::AuthenticatedUser, limits::Permit,
+        subscription::Subscription,
+    },
     storage::mvcc::{
         record::{Change, RevisionRecord},
         watch::SharedRecord,
@@ -48,6 +51,8 @@ pub struct Watch {
     pub user: Option<AuthenticatedUser>,
     /// The auth revision at which it was last authorized.
     pub auth_revision: u64,
+    /// Lists the watch in `/watchers`.
+    pub listing: WatcherGuard,
     /// Counts the watch.
     pub _gauge: GaugeGuard,
     /// Counts towards the connection's watch limit, if there is one.
@@ -73,6 +78,7 @@ impl Watch {
             slow_gauge: None,
             user: None,
             auth_revision: 0,
+            listing: WatcherGuard::default(),
             _gauge: GaugeGuard::new(&gauge),
             _permit: None,
         }

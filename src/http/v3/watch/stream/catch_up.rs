@@ -69,12 +69,15 @@ impl WatchStream {
             }
             events
         };
+        let is_initial = is_initial_done || watch.initial.is_some();
+        let up_to = (!is_initial).then(|| Revision(watch.next.0 - 1));
         drop(state); // a slow client must not keep old versions alive
         self.catching_up.push_back(tag);
         let header = header_field(self.header(revision));
-        self.send_events(tag, &header, smallvec![&events], 1).await?;
-        if is_initial_done && self.watches.contains_key(&tag) {
-            self.send(responses::initial_done(self.header(revision), watch_id)).await?;
+        self.send_events(tag, &header, smallvec![&events], 1, up_to).await?;
+        if is_initial_done && let Some(watch) = self.watches.get(&tag) {
+            let done = responses::initial_done(self.header(revision), watch_id);
+            self.sender.send_with(&done, watch.listing.receipt(revision)).await?;
         }
         Ok(())
     }
@@ -97,6 +100,7 @@ impl WatchStream {
         if let Some(watch) = self.watches.get_mut(&tag) {
             watch.subscription = Some(subscription);
             watch.slow_gauge = None;
+            watch.listing.set_live(true);
         }
         Ok(())
     }

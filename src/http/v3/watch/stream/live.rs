@@ -20,6 +20,7 @@ use super::{
 use crate::{
     actors::store::watch_channel::WatchTags,
     http::v3::{error::RpcError, pb::Event},
+    service::activity::progress::Progress,
     storage::mvcc::watch::SharedRecord,
     types::Revision,
 };
@@ -34,6 +35,8 @@ pub(super) struct WatchGroup {
     filter: EventFilter,
     /// The last revision that was sent to all of them.
     sent_revision: Revision,
+    /// What has been written to the connection for all of them. Set at the first shared revision.
+    progress: Option<Arc<Progress>>,
 }
 
 impl WatchStream {
@@ -61,7 +64,7 @@ impl WatchStream {
                 continue;
             }
             let events = watch.filter.shared_events(&watch.keys, shared);
-            self.send_events(*tag, header, events, tags.len()).await?;
+            self.send_events(*tag, header, events, tags.len(), Some(revision)).await?;
         }
         self.group = self.group_of(tags, revision);
         Ok(())
@@ -106,12 +109,22 @@ impl WatchStream {
             if self.services.api.auth_revision() != self.auth_revision {
                 // Users or roles have changed, so each watch must be reauthorized.
                 self.mark_sent(&tags[..sent], revision);
+                for watch in tags[..sent].iter().filter_map(|tag| self.watches.get(tag)) {
+                    self.sender.push_receipt(watch.listing.receipt(revision));
+                }
                 self.mark_sent(&tags[sent..], group.sent_revision);
                 return Ok(false);
             }
             sent += self.sender.push_shared(&mut changes, &group.ids[sent..])?;
         }
         group.sent_revision = revision;
+        let progress = group.progress.get_or_insert_with(|| {
+            let progress = Arc::default();
+            let watches = tags.iter().filter_map(|tag| self.watches.get(tag));
+            watches.for_each(|watch| watch.listing.share(&progress));
+            progress
+        });
+        self.sender.push_receipt(Some(progress.receipt(revision)));
         self.group = Some(group);
         Ok(true)
     }
@@ -134,7 +147,7 @@ impl WatchStream {
             is_like_first.then_some(watch.watch_id)
         });
         let ids = ids.collect::<Option<Vec<i64>>>()?;
-        Some(WatchGroup { tags: Arc::clone(tags), ids, filter, sent_revision })
+        Some(WatchGroup { tags: Arc::clone(tags), ids, filter, sent_revision, progress: None })
     }
 
     /// Returns whether a watch may still read its keys. If not, it is canceled.
@@ -147,13 +160,15 @@ impl WatchStream {
 
     /// Sends events to one watch, in fragments if it accepts them. Does nothing if the watch has
     /// ended or may no longer read its keys. `watch_count` is the number of watches receiving these
-    /// events. The caller must then wait for buffer space.
+    /// events, and `up_to` the revision that they complete, if any. The caller must then wait for
+    /// buffer space.
     pub(super) async fn send_events<'a>(
         &mut self,
         tag: u64,
         header: &'a Bytes,
         events: SmallVec<[&'a Bytes; 2]>,
         watch_count: usize,
+        up_to: Option<Revision>,
     ) -> Result<(), RpcError> {
         if events.iter().all(|events| events.is_empty()) {
             return Ok(());
@@ -166,11 +181,14 @@ impl WatchStream {
         let Some(watch) = self.watches.get_mut(&tag) else { return Ok(()) };
         watch.is_idle = false;
         let changes = Changes { header, watch_id: watch.watch_id, events, watch_count };
+        let mut receipt = up_to.and_then(|revision| watch.listing.receipt(revision));
         if !watch.fragment || changes.len() < max {
-            return self.sender.push_changes(&changes);
+            self.sender.push_changes(&changes)?;
+            self.sender.push_receipt(receipt);
+            return Ok(());
         }
-        for fragment in responses::fragments(changes.to_message(), max) {
-            self.send(fragment).await?;
+        for part in responses::fragments(changes.to_message(), max) {
+            self.sender.send_with(&part, receipt.take_if(|_| !part.fragment)).await?;
         }
         Ok(())
     }

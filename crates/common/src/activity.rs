@@ -1,0 +1,319 @@
+//! The JSON documents of `/clients`, `/usage` and `/watchers`.
+//!
+//! Keys and prefixes are percent-encoded, as in `/kv`. Agents and forwarded addresses are the
+//! clients' own text, so they must be escaped for display.
+
+use std::fmt::Write as _;
+
+use serde::{Deserialize, Serialize};
+
+/// The agent of `callboard top`. Its watch only observes, so it is not listed as a watcher.
+pub const TOP_AGENT: &str = "callboard-top";
+
+/// The number of transferred bytes that count as much as one request when sorting by load.
+const BYTES_PER_REQUEST: f64 = 10_000.0;
+
+/// What distinguishes one client from another.
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+pub struct ClientName {
+    /// The authenticated user. Empty if there is none.
+    pub user: String,
+    /// The source address of the connection, or `unix` for a Unix socket.
+    pub address: String,
+    /// The `User-Agent` header.
+    pub agent: String,
+    /// The `X-Forwarded-For` header, which any client can set.
+    pub forwarded_for: String,
+}
+
+impl std::fmt::Display for ClientName {
+    /// Writes `alice at 10.0.0.5 (curl/8.5.0)`. The text is not escaped.
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        if !self.user.is_empty() {
+            write!(f, "{} at ", self.user)?;
+        }
+        f.write_str(&self.address)?;
+        if !self.agent.is_empty() {
+            write!(f, " ({})", self.agent)?;
+        }
+        if !self.forwarded_for.is_empty() {
+            write!(f, " forwarded for {} (unverified)", self.forwarded_for)?;
+        }
+        Ok(())
+    }
+}
+
+/// The load that one client causes.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct ClientLoad {
+    /// The client.
+    #[serde(flatten)]
+    pub client: ClientName,
+    /// The members that it has used.
+    pub members: Vec<String>,
+    /// Open connections.
+    pub connections: u64,
+    /// Open watches and long polls.
+    pub watches: u64,
+    /// Requests since the members began to track the client.
+    pub requests: u64,
+    /// The recent rate of requests. Each message on a gRPC stream is one request.
+    pub requests_per_second: f64,
+    /// The recent rate of request bytes, without headers.
+    pub received_bytes_per_second: f64,
+    /// The recent rate of response bytes, without headers.
+    pub sent_bytes_per_second: f64,
+    /// The recent rate of requests and connections that were rejected or denied.
+    pub rejections_per_second: f64,
+    /// The recent rate of reads that were large enough to be queued.
+    pub queued_reads_per_second: f64,
+}
+
+impl ClientLoad {
+    /// Returns the bytes per second in both directions.
+    pub fn bytes_per_second(&self) -> f64 {
+        self.received_bytes_per_second + self.sent_bytes_per_second
+    }
+
+    /// Adds the same client's load on another member.
+    pub fn add(&mut self, other: ClientLoad) {
+        self.members.extend(other.members);
+        self.connections += other.connections;
+        self.watches += other.watches;
+        self.requests += other.requests;
+        self.requests_per_second += other.requests_per_second;
+        self.received_bytes_per_second += other.received_bytes_per_second;
+        self.sent_bytes_per_second += other.sent_bytes_per_second;
+        self.rejections_per_second += other.rejections_per_second;
+        self.queued_reads_per_second += other.queued_reads_per_second;
+    }
+}
+
+/// The figure by which clients are sorted, highest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientOrder {
+    /// Requests and bytes together.
+    Load,
+    /// Requests per second.
+    Requests,
+    /// Bytes per second.
+    Bytes,
+    /// Open connections.
+    Connections,
+    /// Open watches.
+    Watches,
+    /// Rejections per second.
+    Rejections,
+    /// Queued reads per second.
+    Queued,
+}
+
+impl ClientOrder {
+    /// The values of the `sort` parameter.
+    pub const NAMES: [(&str, ClientOrder); 7] = [
+        ("load", ClientOrder::Load),
+        ("requests", ClientOrder::Requests),
+        ("bytes", ClientOrder::Bytes),
+        ("connections", ClientOrder::Connections),
+        ("watches", ClientOrder::Watches),
+        ("rejections", ClientOrder::Rejections),
+        ("queued", ClientOrder::Queued),
+    ];
+
+    /// Returns the order that puts first the client that uses most of what `option` limits.
+    pub fn of_option(option: &str) -> ClientOrder {
+        match option {
+            "max-connections" | "max-connections-per-address" => ClientOrder::Connections,
+            "max-requests-held" => ClientOrder::Watches,
+            "max-requests-large" => ClientOrder::Queued,
+            "max-response-bytes" => ClientOrder::Bytes,
+            _ => ClientOrder::Load,
+        }
+    }
+
+    /// Sorts clients. Ties are ordered by load.
+    pub fn sort(self, clients: &mut [ClientLoad]) {
+        clients.sort_by(|a, b| {
+            let by = |order: ClientOrder| order.figure(b).total_cmp(&order.figure(a));
+            by(self).then_with(|| by(ClientOrder::Load)).then_with(|| a.client.cmp(&b.client))
+        });
+    }
+
+    fn figure(self, load: &ClientLoad) -> f64 {
+        match self {
+            ClientOrder::Load => {
+                load.requests_per_second + load.bytes_per_second() / BYTES_PER_REQUEST
+            }
+            ClientOrder::Requests => load.requests_per_second,
+            ClientOrder::Bytes => load.bytes_per_second(),
+            ClientOrder::Connections => load.connections as f64,
+            ClientOrder::Watches => load.watches as f64,
+            ClientOrder::Rejections => load.rejections_per_second,
+            ClientOrder::Queued => load.queued_reads_per_second,
+        }
+    }
+}
+
+/// A member whose part of a report is missing or incomplete.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Unavailable {
+    /// The member's name.
+    pub member: String,
+    /// The reason.
+    pub error: String,
+}
+
+/// The response to `GET /clients`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct ClientsReport {
+    /// One page of the clients.
+    pub clients: Vec<ClientLoad>,
+    /// The number of clients on all pages.
+    pub total: usize,
+    /// The `after` parameter of the next page, if there is one.
+    pub next: Option<String>,
+    /// The members whose clients are missing.
+    pub unavailable: Vec<Unavailable>,
+}
+
+/// The space and the writes of the keys with one prefix.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct PrefixUsage {
+    /// The prefix. Its figures exclude longer prefixes that are listed separately.
+    pub prefix: String,
+    /// The number of keys.
+    pub keys: u64,
+    /// The size of the keys and their values.
+    pub bytes: u64,
+    /// The size that compacting the history would free.
+    pub history_bytes: u64,
+    /// The recent rate of puts and deletions.
+    pub writes_per_second: f64,
+}
+
+/// The writes to one key.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+pub struct KeyWrites {
+    /// The key.
+    pub key: String,
+    /// Its puts and deletions in the retained history.
+    pub writes: u64,
+    /// The size that compacting its history would free.
+    pub history_bytes: u64,
+    /// The recent rate of its puts and deletions.
+    pub writes_per_second: f64,
+}
+
+/// The figure by which prefixes are sorted, highest first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum UsageOrder {
+    /// Recent writes.
+    Writes,
+    /// The share of the storage quota: keys, values and history.
+    Size,
+    /// The number of keys.
+    Keys,
+    /// The size of the history.
+    History,
+}
+
+impl UsageOrder {
+    /// The values of the `sort` parameter.
+    pub const NAMES: [(&str, UsageOrder); 4] = [
+        ("writes", UsageOrder::Writes),
+        ("size", UsageOrder::Size),
+        ("keys", UsageOrder::Keys),
+        ("history", UsageOrder::History),
+    ];
+}
+
+/// The response to `GET /usage`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct UsageReport {
+    /// The revision of the state that was examined.
+    pub revision: u64,
+    /// The figures of the requested prefix as a whole.
+    pub sum: PrefixUsage,
+    /// One page of the prefixes.
+    pub prefixes: Vec<PrefixUsage>,
+    /// The number of prefixes on all pages.
+    pub total: usize,
+    /// The `after` parameter of the next page, if there is one.
+    pub next: Option<String>,
+    /// The keys that were written most often.
+    pub most_rewritten: Vec<KeyWrites>,
+}
+
+/// Whether a watcher has a request open.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum WatcherState {
+    /// A watch or a long poll is open.
+    Open,
+    /// The client's last long poll has ended, and its next one is expected.
+    BetweenPolls,
+    /// The watch ended before all of its changes were sent.
+    Disconnected,
+}
+
+/// A watch, or the long polls of one client for the same keys.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+pub struct WatcherStatus {
+    /// The member that serves it.
+    pub member: String,
+    /// Identifies it on that member.
+    pub id: u64,
+    /// The client. Its address includes the port.
+    #[serde(flatten)]
+    pub client: ClientName,
+    /// `grpc`, `gateway`, `kv`, `v2` or `services`.
+    pub api: String,
+    /// Whether it is a long poll.
+    pub long_poll: bool,
+    /// The key, or the first key of the range.
+    pub key: String,
+    /// The end of the range, as in the v3 API. Empty for a single key.
+    pub range_end: String,
+    /// The time since the watch or the first poll began.
+    pub age_seconds: f64,
+    /// Whether a request is open.
+    pub state: WatcherState,
+    /// The time for which no request has been open.
+    pub absent_seconds: Option<f64>,
+    /// The revision of the last change that was written to the connection, or else the revision
+    /// after which the watcher started.
+    pub sent_revision: u64,
+    /// Whether a change to the requested keys has yet to be sent.
+    pub behind: bool,
+}
+
+/// The response to `GET /watchers`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct WatchersReport {
+    /// The revision up to which changes were considered. Lower than the requested one if the
+    /// responding member has not reached that.
+    pub revision: u64,
+    /// One page of the watchers. Those that are behind come first.
+    pub watchers: Vec<WatcherStatus>,
+    /// The number of watchers on all pages.
+    pub total: usize,
+    /// How many of them are behind.
+    pub behind: usize,
+    /// The `after` parameter of the next page, if there is one.
+    pub next: Option<String>,
+    /// The members whose watchers are missing.
+    pub unavailable: Vec<Unavailable>,
+}
+
+/// Percent-encodes a key for use in a path, a query or a JSON document.
+pub fn encode_key(key: &[u8]) -> String {
+    let mut out = String::with_capacity(key.len());
+    for &byte in key {
+        if byte.is_ascii_alphanumeric() || b"-_.~/:@".contains(&byte) {
+            out.push(char::from(byte));
+        } else {
+            _ = write!(out, "%{byte:02X}");
+        }
+    }
+    out
+}

@@ -1,0 +1,26 @@
+//! Where the options of a member come from. `doctor` needs that to suggest changes that take
+//! effect.
+
+use super::{env::Variables, flags::Flags};
+
+/// The places that set options, each as its kind and its name: the `file` and its path, or else
+/// each `flag` and `variable`. A member without any has the single place `default`.
+#[derive(Clone, Debug, Default)]
+pub struct ConfigSources(pub Vec<(&'static str, String)>);
+
+impl ConfigSources {
+    /// Lists the places that [`super::read`] uses.
+    pub fn of(flags: &Flags, variables: &Variables) -> ConfigSources {
+        if let Some(path) = flags.config_file.clone().or_else(|| variables.config_file()) {
+            let absolute = std::path::absolute(&path).map(|path| path.display().to_string());
+            return ConfigSources(vec![("file", absolute.unwrap_or(path))]);
+        }
+        let flags = flags.raw.by_name().map(|(name, _)| ("flag", name.to_owned()));
+        let variables = variables.option_variables().map(|name| ("variable", name.clone()));
+        let mut places: Vec<_> = flags.chain(variables).collect();
+        if places.is_empty() {
+            places.push(("default", String::new()));
+        }
+        ConfigSources(places)
+    }
+}

@@ -1,0 +1,77 @@
+//! Combines the members' parts into the responses of `/clients` and `/watchers`.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use callboard_common::activity::{
+    ClientLoad, ClientName, ClientsReport, Unavailable, WatchersReport,
+};
+
+use super::{
+    members::Parts,
+    query::{ClientsQuery, encode_position},
+};
+use crate::service::activity::lag::{Absence, MemberWatchers};
+
+const INCOMPLETE: &str = "it has had too many different long polls to remember them all";
+
+/// Adds up each client's load on all members, and returns one page.
+pub fn clients(parts: Parts<Vec<ClientLoad>>, query: &ClientsQuery) -> ClientsReport {
+    let mut by_name = BTreeMap::<ClientName, ClientLoad>::new();
+    for (member, loads) in parts.responses {
+        for load in loads {
+            let empty = || ClientLoad { client: load.client.clone(), ..ClientLoad::default() };
+            let sum = by_name.entry(load.client.clone()).or_insert_with(empty);
+            sum.add(ClientLoad { members: vec![member.name.clone()], ..load });
+        }
+    }
+    let mut clients: Vec<ClientLoad> = by_name.into_values().collect();
+    query.order.sort(&mut clients);
+    let (total, end) = (clients.len(), query.offset + query.limit);
+    ClientsReport {
+        clients: clients.into_iter().take(end).skip(query.offset).collect(),
+        total,
+        next: (end < total).then(|| end.to_string()),
+        unavailable: parts.unavailable,
+    }
+}
+
+/// Merges the members' pages into one of at most `limit` watchers.
+pub fn watchers(parts: Parts<MemberWatchers>, limit: usize) -> WatchersReport {
+    let Parts { responses, unavailable } = parts;
+    let mut report = WatchersReport { unavailable, ..WatchersReport::default() };
+    let mut replaced = BTreeSet::new();
+    for (member, part) in &responses {
+        report.total += part.total;
+        report.behind += part.behind;
+        // Behind a load balancer, a client that has left one member arrives at another. On the
+        // same member, the next poll has already taken over the entry of the previous one.
+        let has_returned = |absence: &&Absence| {
+            let others =
+                responses.iter().filter(|it| it.0.id != member.id || !absence.is_long_poll);
+            let mut arrivals = others.filter_map(|it| it.1.arrivals.get(&absence.fingerprint));
+            arrivals.any(|seconds| *seconds < absence.seconds)
+        };
+        for absence in part.absent.iter().filter(has_returned) {
+            replaced.insert((member.id.0, absence.id));
+            report.total -= 1;
+            report.behind -= usize::from(absence.is_behind);
+        }
+        if part.is_incomplete {
+            let (member, error) = (member.name.clone(), INCOMPLETE.to_owned());
+            report.unavailable.push(Unavailable { member, error });
+        }
+    }
+    let mut all = BTreeMap::new();
+    for (member, part) in responses {
+        for mut watcher in part.page {
+            watcher.member.clone_from(&member.name);
+            all.insert((!watcher.behind, member.id.0, watcher.id), watcher);
+        }
+    }
+    let last = all.keys().nth(limit - 1).filter(|_| report.total > limit || all.len() > limit);
+    report.next = last.copied().map(encode_position);
+    let page = all.into_iter().take(limit);
+    let page = page.filter(|((_, member, id), _)| !replaced.contains(&(*member, *id)));
+    report.watchers = page.map(|(_, watcher)| watcher).collect();
+    report
+}

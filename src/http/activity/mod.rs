@@ -1,0 +1,159 @@
+//! `GET /clients`, `GET /usage` and `GET /watchers`: which clients and keys cause the load, and
+//! which watchers have been sent a change. See docs/load-and-watchers.md for the reference.
+//!
+//! [`query`] parses the parameters, [`members`] exchanges the members' parts of a report, and
+//! [`combine`] merges them.
+
+use std::{sync::Arc, time::Duration};
+
+use actix_http::{Method, Request, StatusCode, header};
+use bytes::Bytes;
+
+use self::{members::PartError, query::QueryError};
+use super::{
+    credentials::{self, Challenge},
+    long_poll::{self, LongPoll},
+    response::{self, ApiResponse, CHUNK_BYTES, RouteOutcome},
+    rest::{RestError, check_credentials},
+    v3::error::{CORRUPT, RpcError, STOPPED},
+};
+use crate::{
+    clock::wall_clock,
+    service::{
+        ApiContext,
+        activity::{lag, usage},
+        caller::RequestContext,
+        limits::LimitExceeded,
+    },
+};
+
+mod combine;
+pub(super) mod members;
+mod query;
+
+/// How long the latest change may take to be sent before its watchers are listed as behind.
+const SEND_TIME: Duration = Duration::from_millis(50);
+
+/// The subject of a request.
+#[derive(Clone, Copy, Debug)]
+pub enum Report {
+    /// `/clients`
+    Clients,
+    /// `/usage`
+    Usage,
+    /// `/watchers`
+    Watchers,
+}
+
+/// Why there is no report.
+#[derive(Debug, thiserror::Error)]
+enum ReportError {
+    #[error(transparent)]
+    Query(#[from] QueryError),
+    #[error(transparent)]
+    Part(#[from] PartError),
+    #[error("the request was rejected")]
+    Rejected(RestError),
+}
+
+impl From<RpcError> for ReportError {
+    fn from(error: RpcError) -> ReportError {
+        ReportError::Rejected(error.into())
+    }
+}
+
+/// Handles a request for a report. With authentication enabled, it requires `root`.
+pub fn handle(
+    api: &Arc<ApiContext>,
+    report: Report,
+    query: &str,
+    request: &Request,
+) -> RouteOutcome {
+    if request.method() != Method::GET {
+        return RouteOutcome::Now(response::method_not_allowed(Some("GET")));
+    }
+    let (api, query, headers) = (Arc::clone(api), query.to_owned(), request.head().headers());
+    let mut caller = RequestContext { api: "http", ..credentials::caller(request) };
+    let password = headers.get(header::AUTHORIZATION);
+    let password = password.and_then(|value| credentials::basic(value.as_bytes()));
+    let challenge = Challenge::for_request(headers);
+    RouteOutcome::later(async move {
+        let response = async {
+            let checked = check_credentials(&api, &mut caller, password, LongPoll::start(None));
+            checked.await.map_err(ReportError::Rejected)?;
+            api.authorize_root(&caller).map_err(RpcError::from)?;
+            respond(&api, report, &query).await
+        };
+        response.await.unwrap_or_else(|error| {
+            let status = match &error {
+                ReportError::Rejected(error) => return challenge.add_to(error.to_response()),
+                ReportError::Query(_) => StatusCode::BAD_REQUEST,
+                ReportError::Part(_) => StatusCode::SERVICE_UNAVAILABLE,
+            };
+            response::error_text(status, format!("{error}\n"))
+        })
+    })
+}
+
+async fn respond(
+    api: &ApiContext,
+    report: Report,
+    query: &str,
+) -> Result<ApiResponse, ReportError> {
+    let _permit = api.activity.requests.acquire().await.map_err(|_| STOPPED)?;
+    let mut body = match report {
+        Report::Clients => clients(api, query).await?,
+        Report::Usage => prefixes(api, query).await?,
+        Report::Watchers => watchers(api, query).await?,
+    };
+    body.push(b'\n');
+    let body = track_response(api, body.into()).map_err(RpcError::from)?;
+    let mut response = response::json(StatusCode::OK, body);
+    long_poll::forbid_caching(&mut response);
+    Ok(response)
+}
+
+/// Counts a body towards `--max-response-bytes`. A short report is sent even above the limit, since
+/// it shows which client has exhausted that.
+fn track_response(api: &ApiContext, body: Bytes) -> Result<Bytes, LimitExceeded> {
+    if body.len() <= CHUNK_BYTES {
+        return Ok(api.limits.track_response_anyway(body));
+    }
+    api.limits.track_response(body)
+}
+
+async fn clients(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
+    let query = query::clients(query)?;
+    let parts = members::collect(api, members::CLIENTS_PATH, members::own_clients(api)).await;
+    let report = api.activity.scan(move || combine::clients(parts, &query)).await;
+    Ok(members::encode(api, report.ok_or(STOPPED)?).await?)
+}
+
+/// All members have the same keys and history, so this one's state is enough.
+async fn prefixes(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
+    let (query, state) = (query::usage(query)?, api.published.state.load_full());
+    if api.is_corrupt(&state) {
+        return Err(CORRUPT.into());
+    }
+    let report = api.activity.scan(move || usage::report(&state, &query, wall_clock())).await;
+    Ok(members::encode(api, report.ok_or(STOPPED)?).await?)
+}
+
+async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
+    let (mut query, requested) = query::watchers(query)?;
+    members::wait_for_revision(api, query.revision).await;
+    let state = api.published.state.load_full();
+    let (current, keys, limit) = (state.revision, query.keys.clone(), query.limit);
+    let wanted = requested.unwrap_or(current);
+    let last_change = api.activity.scan(move || lag::last_change(&state, &keys, wanted)).await;
+    query.revision = last_change.ok_or(STOPPED)?;
+    if requested.is_none() {
+        tokio::time::sleep(SEND_TIME).await;
+    }
+    let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
+    let parts = members::collect(api, &target, members::own_watchers(api, query)).await;
+    let report = api.activity.scan(move || combine::watchers(parts, limit)).await;
+    let mut report = report.ok_or(STOPPED)?;
+    report.revision = wanted.min(current).0;
+    Ok(members::encode(api, report).await?)
+}

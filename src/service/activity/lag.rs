@@ -1,0 +1,309 @@
+//! Decides which watchers are behind: those for which the history has a change that they should
+//! receive and have not been sent. A watcher of quiet keys is therefore current however old its
+//! last event is, and sending an event needs no bookkeeping for other watchers.
+
+use std::{
+    collections::BTreeMap,
+    ops::Bound::{Included, Unbounded},
+    time::Duration,
+};
+
+use callboard_common::activity::{ClientName, WatcherState, WatcherStatus};
+use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
+
+use super::{
+    key_text,
+    watchers::{Entry, Interest, RETENTION, Selection, WatcherTable},
+};
+use crate::{
+    command::KeyRange,
+    storage::mvcc::{
+        State,
+        watch::{below, is_tree_key},
+    },
+    types::Revision,
+};
+
+/// The maximum number of keys that one report compares with watchers' ranges.
+const STEPS_MAX: usize = 100_000_000;
+
+/// There are so many different ranges and keys that the report would take too long.
+#[derive(Clone, Copy, Debug, thiserror::Error)]
+#[error("too many watched ranges and changed keys; use a longer prefix")]
+pub struct TooExpensive;
+
+/// The position of a watcher in the list: whether it is current, its member's ID, and its own ID.
+pub type Position = (bool, u64, u64);
+
+/// Selects watchers, and the changes that they should have been sent.
+#[derive(Clone, Debug)]
+pub struct LagQuery {
+    /// The keys.
+    pub keys: KeyRange,
+    /// Later changes are ignored.
+    pub revision: Revision,
+    /// If set, only watchers with a change after this revision are included.
+    pub changed_after: Option<Revision>,
+    /// Watches that ended within this time are included if they are behind.
+    pub disconnected_within: Duration,
+    /// The position after which the page begins.
+    pub after: Option<Position>,
+    /// The maximum number of watchers on the page.
+    pub limit: usize,
+}
+
+/// One member's watchers.
+#[derive(Debug, Default, Serialize, Deserialize)]
+pub struct MemberWatchers {
+    /// The first watchers after the query's position, in order.
+    pub page: Vec<WatcherStatus>,
+    /// The number of watchers.
+    pub total: usize,
+    /// How many of them are behind.
+    pub behind: usize,
+    /// The watchers that have no open request.
+    pub absent: Vec<Absence>,
+    /// For each fingerprint, the time in seconds since a watcher with it last arrived. Omitted if
+    /// that was before all absences.
+    pub arrivals: BTreeMap<u64, f64>,
+    /// Whether watchers have been forgotten for lack of memory.
+    pub is_incomplete: bool,
+}
+
+/// A watcher without an open request. Its client may have continued on another member.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Absence {
+    /// The watcher's ID.
+    pub id: u64,
+    /// The hash of its client and its keys.
+    pub fingerprint: u64,
+    /// The time since its request ended.
+    pub seconds: f64,
+    /// Whether it is a long poll.
+    pub is_long_poll: bool,
+    /// Whether it is behind.
+    pub is_behind: bool,
+}
+
+/// Returns a revision up to `revision` that includes all changes to `keys` until then. A member
+/// that lags only in other keys has reached it.
+pub fn last_change(state: &State, keys: &KeyRange, revision: Revision) -> Revision {
+    if revision > state.revision {
+        return revision;
+    }
+    let records = state.history_from(Revision(0)).take_while(|it| it.revision <= revision);
+    let changing = records.filter(|it| it.changes.iter().any(|it| keys.contains(it.key())));
+    changing.last().map_or(state.compacted.min(revision), |record| record.revision)
+}
+
+/// Lists the watchers of the member with the ID `member`.
+pub fn report(
+    table: &WatcherTable,
+    state: &State,
+    member: u64,
+    query: &LagQuery,
+) -> Result<MemberWatchers, TooExpensive> {
+    let (now, mut entries) = (Instant::now(), Vec::new());
+    table.for_each(|entry| {
+        let Entry { watcher, ended } = &entry;
+        let retention =
+            if watcher.interest.is_long_poll { RETENTION } else { query.disconnected_within };
+        if ended.is_none_or(|ended| now - ended < retention)
+            && watches(&watcher.interest, &query.keys)
+        {
+            // In this order, a change that is sent in between cannot make it look idle and behind.
+            entries.push((watcher.is_idle(), watcher.sent(), entry));
+        }
+    });
+    let oldest = entries.iter().map(|(_, sent, _)| *sent).chain(query.changed_after).min();
+    let mut changes = Changes::new(state, query, oldest.unwrap_or(query.revision));
+    let mut report =
+        MemberWatchers { is_incomplete: table.is_incomplete(now), ..MemberWatchers::default() };
+    let mut listed = Vec::new();
+    for (is_idle, sent, entry) in &entries {
+        let Entry { watcher, ended } = entry;
+        let is_behind = changes.is_behind(&watcher.interest, *sent, *is_idle)?;
+        let is_affected = match query.changed_after {
+            Some(after) => is_behind || changes.latest(&watcher.interest)? > after,
+            None => true,
+        };
+        let is_long_poll = watcher.interest.is_long_poll;
+        if !is_affected || (ended.is_some() && !is_long_poll && !is_behind) {
+            continue;
+        }
+        report.total += 1;
+        report.behind += usize::from(is_behind);
+        let (id, fingerprint) = (watcher.id, watcher.fingerprint);
+        if let Some(ended) = ended {
+            let seconds = (now - *ended).as_secs_f64();
+            report.absent.push(Absence { id, fingerprint, seconds, is_long_poll, is_behind });
+        }
+        if now - watcher.present_since < RETENTION {
+            let seconds = (now - watcher.present_since).as_secs_f64();
+            let latest = report.arrivals.entry(fingerprint).or_insert(seconds);
+            *latest = latest.min(seconds);
+        }
+        let position = (!is_behind, member, id);
+        if query.after.is_none_or(|after| position > after) {
+            listed.push((position, *sent, entry));
+        }
+    }
+    listed.sort_by_key(|(position, ..)| *position);
+    let page = listed.into_iter().take(query.limit);
+    let page = page.map(|((is_current, ..), sent, entry)| {
+        status(entry, sent.min(state.revision.max(query.revision)), !is_current, now)
+    });
+    report.page = page.collect();
+    Ok(report)
+}
+
+fn status(entry: &Entry, sent: Revision, behind: bool, now: Instant) -> WatcherStatus {
+    let Entry { watcher, ended } = entry;
+    let Interest { api, is_long_poll, ranges, selection } = &watcher.interest;
+    // A recursive v2 watch is shown as the keys in its directory.
+    let keys = if *selection == Selection::V2 { ranges.last() } else { ranges.first() };
+    let (name, keys) = (watcher.client.name(), keys.cloned().unwrap_or_default());
+    let address = watcher.remote.map_or(name.address.clone(), |remote| remote.to_string());
+    WatcherStatus {
+        member: String::new(),
+        id: watcher.id,
+        client: ClientName { address, ..name },
+        api: (*api).to_owned(),
+        long_poll: *is_long_poll,
+        key: key_text(&keys.key),
+        range_end: key_text(&keys.range_end),
+        age_seconds: (now - watcher.created).as_secs_f64(),
+        state: match ended {
+            None => WatcherState::Open,
+            Some(_) if *is_long_poll => WatcherState::BetweenPolls,
+            Some(_) => WatcherState::Disconnected,
+        },
+        absent_seconds: ended.map(|ended| (now - ended).as_secs_f64()),
+        sent_revision: sent.0,
+        behind,
+    }
+}
+
+/// Whether a watcher receives changes to any of `keys`.
+fn watches(interest: &Interest, keys: &KeyRange) -> bool {
+    let overlaps = |range: &KeyRange| {
+        let first = (&range.key).max(&keys.key);
+        range.contains(first) && keys.contains(first)
+    };
+    interest.ranges.iter().any(overlaps) && (!keys.is_one() || is_visible(interest, &keys.key))
+}
+
+/// Whether the watcher's API reports a key that is in its ranges.
+fn is_visible(interest: &Interest, key: &[u8]) -> bool {
+    let is_hidden = |rest: &[u8]| rest.split(|&byte| byte == b'/').any(|it| it.starts_with(b"_"));
+    interest.selection != Selection::V2
+        || (is_tree_key(key) && !below(&interest.ranges[0].key, key).is_some_and(is_hidden))
+}
+
+/// The latest revisions that changed a key.
+#[derive(Clone, Copy, Default)]
+struct KeyChanges {
+    put: Revision,
+    deletion: Revision,
+    /// Either of the two, unless it only refreshed a v2 TTL.
+    v2: Revision,
+}
+
+/// Many watchers have the same keys, so results are cached by them.
+type Cache<'a> = BTreeMap<(&'a [KeyRange], Selection), Revision>;
+
+/// The changes to the requested keys.
+struct Changes<'a> {
+    state: &'a State,
+    query: &'a LagQuery,
+    by_key: BTreeMap<&'a [u8], KeyChanges>,
+    latest: Cache<'a>,
+    latest_compacted: Cache<'a>,
+    steps: usize,
+}
+
+impl<'a> Changes<'a> {
+    /// Indexes the history after revision `after`.
+    fn new(state: &'a State, query: &'a LagQuery, after: Revision) -> Changes<'a> {
+        let mut by_key = BTreeMap::<&[u8], KeyChanges>::new();
+        let records = state.history_from(after.min(state.revision).next());
+        for record in records.take_while(|record| record.revision <= query.revision) {
+            for change in record.changes.iter().filter(|it| query.keys.contains(it.key())) {
+                let of_key = by_key.entry(change.key()).or_default();
+                if change.after.is_some() {
+                    of_key.put = record.revision;
+                } else {
+                    of_key.deletion = record.revision;
+                }
+                if !record.refresh {
+                    of_key.v2 = record.revision;
+                }
+            }
+        }
+        let (latest, latest_compacted) = Default::default();
+        Changes { state, query, by_key, latest, latest_compacted, steps: 0 }
+    }
+
+    fn is_behind(
+        &mut self,
+        interest: &'a Interest,
+        sent: Revision,
+        is_idle: bool,
+    ) -> Result<bool, TooExpensive> {
+        if sent >= self.query.revision {
+            return Ok(false);
+        }
+        if self.state.revision < self.query.revision || self.latest(interest)? > sent {
+            return Ok(true);
+        }
+        if is_idle || sent >= self.state.compacted {
+            return Ok(false);
+        }
+        // The history no longer shows whether the waiting changes include one for this watcher.
+        Ok(self.state.may_have_deletions_after(sent) || self.latest_put(interest)? > sent)
+    }
+
+    /// Returns the revision of the last change in the history that the watcher receives.
+    fn latest(&mut self, interest: &'a Interest) -> Result<Revision, TooExpensive> {
+        let cache_key = (&interest.ranges[..], interest.selection);
+        if let Some(latest) = self.latest.get(&cache_key) {
+            return Ok(*latest);
+        }
+        let mut latest = Revision(0);
+        for bounds in interest.ranges.iter().filter_map(KeyRange::bounds) {
+            for (key, changes) in self.by_key.range::<[u8], _>(bounds) {
+                self.steps += 1;
+                let if_set = |is_set, revision| if is_set { revision } else { Revision(0) };
+                latest = latest.max(match interest.selection {
+                    Selection::V2 => if_set(is_visible(interest, key), changes.v2),
+                    Selection::Events { puts, deletions } => {
+                        if_set(puts, changes.put).max(if_set(deletions, changes.deletion))
+                    }
+                });
+            }
+        }
+        self.latest.insert(cache_key, latest);
+        if self.steps > STEPS_MAX { Err(TooExpensive) } else { Ok(latest) }
+    }
+
+    /// Returns the highest mod revision of the watcher's current keys.
+    fn latest_put(&mut self, interest: &'a Interest) -> Result<Revision, TooExpensive> {
+        let cache_key = (&interest.ranges[..], interest.selection);
+        if let Some(latest) = self.latest_compacted.get(&cache_key) {
+            return Ok(*latest);
+        }
+        let (mut latest, keys) = (Revision(0), &self.query.keys);
+        for range in &interest.ranges {
+            let records = self.state.keys_between(Included((&range.key).max(&keys.key)), Unbounded);
+            for record in
+                records.take_while(|it| range.contains(it.key()) && keys.contains(it.key()))
+            {
+                self.steps += 1;
+                latest = latest.max(record.mod_revision);
+            }
+        }
+        self.latest_compacted.insert(cache_key, latest);
+        if self.steps > STEPS_MAX { Err(TooExpensive) } else { Ok(latest) }
+    }
+}

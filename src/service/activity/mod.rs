@@ -1,0 +1,133 @@
+//! Tracks which clients cause the load, and which changes each watcher has been sent.
+//!
+//! | module | responsibility |
+//! |-|-|
+//! | [`clients`] | the table of clients and their counters |
+//! | [`connection`] | attributes a connection's requests to clients, and confirms what was written |
+//! | [`trace`] | collects the figures of the request that a thread is running |
+//! | [`slow_log`] | logs slow requests |
+//! | [`progress`] | how far a watcher has been sent its changes |
+//! | [`watchers`] | the table of watches and long polls |
+//! | [`lag`] | decides from the history which watchers are behind |
+//! | [`usage`] | derives the figures of prefixes from the state and the history |
+//!
+//! Requests only add to counters. Everything else is derived when a report is requested.
+
+use std::{
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+    time::Duration,
+};
+
+use callboard_common::activity::encode_key;
+use tokio::{
+    sync::Semaphore,
+    time::{Instant, MissedTickBehavior, interval},
+};
+
+use crate::{clock::wall_clock, storage::mvcc::State};
+
+pub mod clients;
+pub mod connection;
+pub mod lag;
+pub mod progress;
+pub mod slow_log;
+pub mod trace;
+pub mod usage;
+pub mod watchers;
+
+/// The period over which rates are averaged.
+const RATE_WINDOW: Duration = Duration::from_secs(60);
+/// The interval between samples of the clients' counters.
+const SAMPLE_INTERVAL: Duration = Duration::from_secs(5);
+/// Longer keys are truncated in reports and in the log.
+const KEY_BYTES_MAX: usize = 512;
+/// The number of requests for a report that are served concurrently. Others wait.
+const REQUESTS_MAX: usize = 4;
+
+/// The clients and watchers of a member.
+pub struct Activity {
+    /// The clients.
+    pub clients: Arc<clients::ClientTable>,
+    /// The watches and long polls.
+    pub watchers: Arc<watchers::WatcherTable>,
+    /// The log of slow requests.
+    pub slow_log: slow_log::SlowLog,
+    /// Limits the requests for reports, each of which holds the parts of all members.
+    pub requests: Semaphore,
+    /// Limits the scans for reports to one at a time.
+    scans: Arc<Semaphore>,
+}
+
+impl Default for Activity {
+    fn default() -> Activity {
+        Activity {
+            clients: Arc::default(),
+            watchers: Arc::default(),
+            slow_log: slow_log::SlowLog::default(),
+            requests: Semaphore::new(REQUESTS_MAX),
+            scans: Arc::new(Semaphore::new(1)),
+        }
+    }
+}
+
+impl Activity {
+    /// Samples the counters and forgets old entries until the member stops.
+    pub fn maintain(&self) -> impl Future<Output = ()> + use<> {
+        let (clients, watchers) = (Arc::clone(&self.clients), Arc::clone(&self.watchers));
+        async move {
+            let mut ticks = interval(SAMPLE_INTERVAL);
+            ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+            loop {
+                ticks.tick().await;
+                clients.sample(Instant::now());
+                while watchers.expire(Instant::now()) {
+                    tokio::task::yield_now().await;
+                }
+            }
+        }
+    }
+
+    /// Runs the work for a report on the blocking pool. It does not queue behind large reads,
+    /// because reports are needed most when those overload the member. Returns `None` at shutdown.
+    pub async fn scan<T: Send + 'static>(
+        &self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Option<T> {
+        scan(Arc::clone(&self.scans), work).await
+    }
+
+    /// Returns the prefix that uses most of the storage quota, and the size of its keys, values and
+    /// history.
+    pub fn largest_prefix(
+        &self,
+        state: Arc<State>,
+    ) -> impl Future<Output = Option<(String, u64)>> + use<> {
+        let find = move || usage::largest_prefix(&state, wall_clock());
+        let largest = scan(Arc::clone(&self.scans), find);
+        async { largest.await?.map(|it| (it.prefix, it.bytes + it.history_bytes)) }
+    }
+}
+
+async fn scan<T: Send + 'static>(
+    scans: Arc<Semaphore>,
+    work: impl FnOnce() -> T + Send + 'static,
+) -> Option<T> {
+    let permit = scans.acquire_owned().await.ok()?;
+    let job = move || {
+        let _permit = permit; // the job completes even if its request is dropped
+        work()
+    };
+    tokio::task::spawn_blocking(job).await.ok()
+}
+
+/// Percent-encodes a key for a report. A long key is truncated, and ends with `...`.
+pub fn key_text(key: &[u8]) -> String {
+    match key.get(..KEY_BYTES_MAX) {
+        Some(start) if start.len() < key.len() => encode_key(start) + "...",
+        _ => encode_key(key),
+    }
+}
+
+fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+    mutex.lock().unwrap_or_else(PoisonError::into_inner)
+}

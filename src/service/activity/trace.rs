@@ -1,0 +1,216 @@
+//! Collects the figures of one request: its client, its sizes, and the time that it spends in each
+//! stage.
+//!
+//! Like a `tracing` span, a trace is current on its thread while the transport polls the request.
+//! The functions of this module add to the current trace, and do nothing if there is none.
+
+use std::{
+    cell::RefCell,
+    future::poll_fn,
+    mem,
+    pin::Pin,
+    rc::Rc,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use tokio::time::Instant;
+
+use super::{
+    clients::{Counter, Counts},
+    connection::{TrackedClient, TrackedConnection},
+    progress::Receipt,
+};
+
+thread_local! {
+    static CURRENT: RefCell<Option<Figures>> = const { RefCell::new(None) };
+}
+
+/// Something that a request waits for.
+#[derive(Clone, Copy, Debug)]
+pub enum Stage {
+    /// The request body.
+    Receive,
+    /// The verification of a password.
+    Password,
+    /// A proposal, until it is applied.
+    Consensus,
+    /// A read index.
+    ReadIndex,
+    /// The request's turn among the large reads.
+    Queue,
+    /// Reading and encoding on the blocking pool.
+    Read,
+}
+
+impl Stage {
+    /// The names in the log, in the order of the variants.
+    pub const NAMES: [&str; 6] =
+        ["receive", "password", "consensus", "read_index", "queue", "read"];
+
+    /// Times the stage until the result is dropped.
+    pub fn start(self) -> StageTimer {
+        StageTimer(self, Instant::now())
+    }
+
+    /// Adds to the time that the current request has spent in the stage.
+    pub fn add(self, time: Duration) {
+        with(|figures| {
+            let micros = &mut figures.stage_micros[self as usize];
+            *micros = micros.saturating_add(u32::try_from(time.as_micros()).unwrap_or(u32::MAX));
+        });
+    }
+}
+
+/// Adds the time until it is dropped to a stage.
+pub struct StageTimer(Stage, Instant);
+
+impl Drop for StageTimer {
+    fn drop(&mut self) {
+        self.0.add(self.1.elapsed());
+    }
+}
+
+/// What is known about a request.
+pub struct Figures {
+    /// The request's connection.
+    pub connection: Rc<TrackedConnection>,
+    /// The request's sender.
+    pub client: Rc<TrackedClient>,
+    /// The time in each [`Stage`].
+    pub stage_micros: [u32; 6],
+    /// Not yet added to the client's counters, because authentication may change the client.
+    pub counts: Counts,
+    /// The receipts of changes that the transport has not yet handed to the connection.
+    receipts: Vec<Receipt>,
+    /// Whether the transport is waiting to send. `None` unless the request has watchers.
+    is_blocked: Option<Arc<AtomicBool>>,
+    /// Whether counts are added to the client's after each poll, instead of at the end.
+    is_long_lived: bool,
+}
+
+impl Figures {
+    /// Marks the request as one with watchers. Returns the flag that is set while its transport is
+    /// waiting to send.
+    pub fn add_watcher(&mut self) -> Arc<AtomicBool> {
+        self.is_long_lived = true;
+        Arc::clone(self.is_blocked.get_or_insert_default())
+    }
+
+    fn settle(&mut self) {
+        self.client.counters.add(mem::take(&mut self.counts));
+    }
+}
+
+impl Drop for Figures {
+    fn drop(&mut self) {
+        self.settle();
+    }
+}
+
+/// The trace of one request. The default records nothing.
+#[derive(Default)]
+pub struct RequestTrace(Option<Figures>);
+
+impl RequestTrace {
+    /// Starts the trace of a request with these `User-Agent` and `X-Forwarded-For` headers.
+    pub fn new(
+        connection: &Rc<TrackedConnection>,
+        agent: &[u8],
+        forwarded_for: &[u8],
+    ) -> RequestTrace {
+        RequestTrace(Some(Figures {
+            connection: Rc::clone(connection),
+            client: connection.client(agent, forwarded_for),
+            stage_micros: [0; 6],
+            counts: Counts::default(),
+            receipts: Vec::new(),
+            is_blocked: None,
+            is_long_lived: false,
+        }))
+    }
+
+    /// Makes the request's counts visible while it is running.
+    pub fn set_long_lived(&mut self) {
+        if let Some(figures) = &mut self.0 {
+            figures.is_long_lived = true;
+        }
+    }
+
+    /// Whether the response carries changes for a watcher.
+    pub fn has_receipts(&self) -> bool {
+        self.0.as_ref().is_some_and(|figures| !figures.receipts.is_empty())
+    }
+
+    /// Runs `work` with this trace as the current one.
+    pub fn enter<T>(&mut self, work: impl FnOnce() -> T) -> T {
+        CURRENT.with_borrow_mut(|current| mem::swap(current, &mut self.0));
+        let result = work();
+        CURRENT.with_borrow_mut(|current| mem::swap(current, &mut self.0));
+        if let Some(figures) = self.0.as_mut().filter(|figures| figures.is_long_lived) {
+            figures.settle();
+        }
+        result
+    }
+
+    /// Runs `future` with this trace as the current one.
+    pub fn run<F: Future>(&mut self, mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
+        poll_fn(move |cx| self.enter(|| future.as_mut().poll(cx)))
+    }
+}
+
+/// Calls `work` with the current request's figures, if there is one.
+pub fn with<T>(work: impl FnOnce(&mut Figures) -> T) -> Option<T> {
+    // The variable is already gone if the thread is exiting.
+    CURRENT.try_with(|current| current.borrow_mut().as_mut().map(work)).ok().flatten()
+}
+
+/// Attributes the request to a user whose credentials have been verified.
+pub fn identify(user: &str) {
+    with(|figures| {
+        if figures.client.key.user != user {
+            figures.client = figures.connection.authenticated(&figures.client.key, user);
+        }
+    });
+}
+
+/// Counts a request, or a message on a stream.
+pub fn count_request(bytes: usize) {
+    with(|figures| {
+        figures.counts[Counter::Requests as usize] += 1;
+        figures.counts[Counter::ReceivedBytes as usize] += bytes as u64;
+    });
+}
+
+/// Adds to a counter.
+pub fn count(counter: Counter, amount: usize) {
+    with(|figures| figures.counts[counter as usize] += amount as u64);
+}
+
+/// Counts the request as rejected, or as queued. Repeating this has no effect.
+pub fn mark(counter: Counter) {
+    with(|figures| figures.counts[counter as usize] = 1);
+}
+
+/// Attaches receipts to the response data that the transport receives next.
+pub fn attach(receipts: impl IntoIterator<Item = Receipt>) {
+    with(|figures| figures.receipts.extend(receipts));
+}
+
+/// Records that the transport holds response data that the connection has not yet accepted.
+pub fn set_blocked() {
+    with(|figures| figures.is_blocked.as_ref().map(|flag| flag.store(true, Relaxed)));
+}
+
+/// Records that the connection has accepted all response data that the transport has received.
+pub fn hand_over() {
+    with(|figures| {
+        if let Some(is_blocked) = &figures.is_blocked {
+            is_blocked.store(false, Relaxed);
+            figures.connection.accept(&mut figures.receipts);
+        }
+    });
+}

@@ -1,0 +1,422 @@
+//! The table of watches and long polls.
+//!
+//! A long-poll client has no open request between two polls, so its entry stays for a while, and
+//! its next poll for the same keys takes it over. A watch that ends with unsent changes also stays,
+//! so that a client which is disconnected for not reading does not pass for one that has read.
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    hash::{DefaultHasher, Hash as _, Hasher as _},
+    net::SocketAddr,
+    sync::{
+        Arc, Mutex,
+        atomic::{AtomicBool, Ordering::Relaxed},
+    },
+    time::Duration,
+};
+
+use callboard_common::activity::TOP_AGENT;
+use smallvec::SmallVec;
+use tokio::time::Instant;
+
+use super::{
+    clients::{ClientCounters, ClientKey},
+    lock,
+    progress::{Progress, Receipt},
+    trace,
+};
+use crate::{command::KeyRange, types::Revision};
+
+/// The agent of the dashboard. Its watches only observe, so they are not listed.
+pub const DASHBOARD_AGENT: &str = "callboard-dashboard";
+/// How long a watcher without an open request is remembered.
+pub const RETENTION: Duration = Duration::from_mins(3);
+/// The memory for watchers without an open request.
+const ABSENT_BYTES_MAX: usize = 32 << 20;
+/// The approximate size of an entry without its keys.
+const ENTRY_BYTES: usize = 512;
+/// A poll that begins within this time of the end of another continues it.
+const POLL_GAP_MAX: Duration = Duration::from_secs(1);
+/// The number of entries that are copied or removed each time the table is locked.
+const CHUNK_ENTRIES: usize = 1024;
+
+/// Which changes to its keys a watcher receives.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
+pub enum Selection {
+    /// Puts and deletions, as far as they are set.
+    Events {
+        /// Whether it receives puts.
+        puts: bool,
+        /// Whether it receives deletions.
+        deletions: bool,
+    },
+    /// The changes that a v2 watch of the first range's key reports.
+    V2,
+}
+
+impl Selection {
+    /// All changes.
+    pub const ALL: Selection = Selection::Events { puts: true, deletions: true };
+}
+
+/// What a watcher waits for.
+#[derive(Clone, Debug, Hash)]
+pub struct Interest {
+    /// The name of the API.
+    pub api: &'static str,
+    /// Whether the response ends with the first change.
+    pub is_long_poll: bool,
+    /// The keys.
+    pub ranges: SmallVec<[KeyRange; 1]>,
+    /// The changes to them.
+    pub selection: Selection,
+}
+
+/// A watch, or one long poll.
+#[derive(Debug)]
+pub struct Watcher {
+    /// Identifies it on this member. A poll inherits it from the previous one.
+    pub id: u64,
+    /// A hash of the client and the interest, which is the same on all members.
+    pub fingerprint: u64,
+    /// The client.
+    pub client: Arc<ClientKey>,
+    /// The source address of the connection.
+    pub remote: Option<SocketAddr>,
+    /// What it waits for.
+    pub interest: Interest,
+    /// When the watch or the first poll began.
+    pub created: Instant,
+    /// Since when the client has had a request open without interruption.
+    pub present_since: Instant,
+    progress: Arc<Progress>,
+    /// The progress that it shares with other watchers, which spares each event a write for each.
+    shared: Mutex<Option<Arc<Progress>>>,
+    /// Whether it has read the history and waits for new changes.
+    is_live: AtomicBool,
+    /// Whether its transport is waiting to send.
+    is_blocked: Arc<AtomicBool>,
+}
+
+impl Watcher {
+    /// Returns the revision up to which all changes have been written to the connection.
+    pub fn sent(&self) -> Revision {
+        self.furthest(Progress::sent)
+    }
+
+    /// Whether no change is known to be waiting for the client.
+    pub fn is_idle(&self) -> bool {
+        self.is_live.load(Relaxed)
+            && !self.is_blocked.load(Relaxed)
+            && self.furthest(Progress::queued) <= self.sent()
+    }
+
+    fn furthest(&self, position: fn(&Progress) -> Revision) -> Revision {
+        let shared = lock(&self.shared).as_deref().map(position);
+        position(&self.progress).max(shared.unwrap_or_default())
+    }
+
+    fn bytes(&self) -> usize {
+        let keys = self.interest.ranges.iter().map(|keys| keys.key.len() + keys.range_end.len());
+        ENTRY_BYTES + keys.sum::<usize>()
+    }
+
+    /// Returns the key in [`Entries::between_polls`].
+    fn poll_key(&self) -> (u64, Revision, u64) {
+        (self.fingerprint, self.progress.queued(), self.id)
+    }
+}
+
+/// A watcher in the table.
+#[derive(Clone, Debug)]
+pub struct Entry {
+    /// The watcher.
+    pub watcher: Arc<Watcher>,
+    /// When its request ended, if it has.
+    pub ended: Option<Instant>,
+}
+
+/// The watchers of a member.
+#[derive(Debug, Default)]
+pub struct WatcherTable(Mutex<Entries>);
+
+#[derive(Debug, Default)]
+struct Entries {
+    last_id: u64,
+    by_id: BTreeMap<u64, Entry>,
+    /// The IDs of the entries that have ended, oldest first.
+    absent: BTreeSet<(Instant, u64)>,
+    absent_bytes: usize,
+    /// The long polls among them, by fingerprint, position and ID.
+    between_polls: BTreeSet<(u64, Revision, u64)>,
+    /// The open long polls, by fingerprint, start and ID.
+    polling: BTreeSet<(u64, Instant, u64)>,
+    /// When the latest entry ended that was forgotten for lack of memory.
+    forgotten: Option<Instant>,
+}
+
+impl Entries {
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        let entry = self.by_id.remove(&id)?;
+        if let Some(ended) = entry.ended {
+            self.absent.remove(&(ended, id));
+            self.absent_bytes -= entry.watcher.bytes();
+            self.between_polls.remove(&entry.watcher.poll_key());
+        }
+        Some(entry)
+    }
+
+    /// Removes the previous poll of a client. Processes on one host can have the same fingerprint,
+    /// so the poll that ended closest to `after` is the most likely one.
+    fn take_previous(&mut self, fingerprint: u64, after: Option<Revision>) -> Option<Entry> {
+        let up_to = |revision: Revision| {
+            let range = (fingerprint, Revision(0), 0)..=(fingerprint, revision, u64::MAX);
+            self.between_polls.range(range).next_back().map(|(_, _, id)| *id)
+        };
+        let id = after.and_then(up_to).or_else(|| up_to(Revision(u64::MAX)))?;
+        self.remove(id)
+    }
+
+    fn remember(&mut self, watcher: &Arc<Watcher>, now: Instant) {
+        self.by_id.insert(watcher.id, Entry { watcher: Arc::clone(watcher), ended: Some(now) });
+        self.absent.insert((now, watcher.id));
+        self.absent_bytes += watcher.bytes();
+        if watcher.interest.is_long_poll {
+            self.between_polls.insert(watcher.poll_key());
+        }
+        while self.absent_bytes > ABSENT_BYTES_MAX
+            && let Some(&(ended, id)) = self.absent.first()
+        {
+            self.forgotten = Some(ended);
+            self.remove(id);
+        }
+    }
+}
+
+impl WatcherTable {
+    /// Adds a watcher of the current request, which needs the changes after revision `after`. If
+    /// the client has named no revision, it continues from its previous poll, or else from `start`.
+    pub fn register(
+        self: &Arc<Self>,
+        interest: Interest,
+        after: Option<Revision>,
+        start: Revision,
+    ) -> WatcherGuard {
+        let request = trace::with(|it| (it.add_watcher(), it.client.clone(), it.connection.remote));
+        let Some((is_blocked, client, remote)) = request else { return WatcherGuard(None) };
+        if [TOP_AGENT, DASHBOARD_AGENT].iter().any(|it| client.key.agent.starts_with(it.as_bytes()))
+        {
+            return WatcherGuard(None);
+        }
+        let mut hasher = DefaultHasher::new();
+        (&client.key, &interest).hash(&mut hasher);
+        let (fingerprint, now, is_long_poll) =
+            (hasher.finish(), Instant::now(), interest.is_long_poll);
+        let mut entries = lock(&self.0);
+        entries.last_id += 1;
+        let mut watcher = Watcher {
+            id: entries.last_id,
+            fingerprint,
+            client: Arc::clone(&client.key),
+            remote,
+            interest,
+            created: now,
+            present_since: now,
+            progress: Arc::default(),
+            shared: Mutex::default(),
+            is_live: AtomicBool::new(false),
+            is_blocked,
+        };
+        let mut position = after;
+        if is_long_poll {
+            if let Some(Entry { watcher: previous, ended }) =
+                entries.take_previous(fingerprint, after)
+            {
+                (watcher.id, watcher.created) = (previous.id, previous.created);
+                if ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {
+                    watcher.present_since = previous.present_since;
+                }
+                position = position.or(Some(previous.sent()));
+            }
+            entries.polling.insert((fingerprint, now, watcher.id));
+        }
+        watcher.progress.advance(position.unwrap_or(start));
+        let watcher = Arc::new(watcher);
+        entries.by_id.insert(watcher.id, Entry { watcher: Arc::clone(&watcher), ended: None });
+        client.counters.watches.fetch_add(1, Relaxed);
+        WatcherGuard(Some(Box::new(Registration {
+            table: Arc::clone(self),
+            counters: Arc::clone(&client.counters),
+            watcher,
+            started: now,
+            is_complete: false,
+        })))
+    }
+
+    /// Calls `visit` for each entry, without holding the lock.
+    pub fn for_each(&self, mut visit: impl FnMut(Entry)) {
+        let mut next = 0;
+        loop {
+            let chunk: Vec<Entry> = {
+                let entries = lock(&self.0);
+                entries.by_id.range(next..).take(CHUNK_ENTRIES).map(|(_, it)| it.clone()).collect()
+            };
+            let Some(last) = chunk.last() else { return };
+            next = last.watcher.id + 1;
+            chunk.into_iter().for_each(&mut visit);
+        }
+    }
+
+    /// Whether a watcher that should still be listed has been forgotten for lack of memory.
+    pub fn is_incomplete(&self, now: Instant) -> bool {
+        lock(&self.0).forgotten.is_some_and(|ended| now - ended < RETENTION)
+    }
+
+    /// Removes some of the entries that have been absent for [`RETENTION`]. Returns whether there
+    /// may be more.
+    pub fn expire(&self, now: Instant) -> bool {
+        let mut entries = lock(&self.0);
+        for _ in 0..CHUNK_ENTRIES {
+            match entries.absent.first() {
+                Some(&(ended, id)) if now - ended >= RETENTION => drop(entries.remove(id)),
+                _ => return false,
+            }
+        }
+        true
+    }
+}
+
+/// Keeps a watcher open until it is dropped. The default is not listed.
+#[derive(Default)]
+pub struct WatcherGuard(Option<Box<Registration>>);
+
+struct Registration {
+    table: Arc<WatcherTable>,
+    counters: Arc<ClientCounters>,
+    watcher: Arc<Watcher>,
+    started: Instant,
+    is_complete: bool,
+}
+
+impl WatcherGuard {
+    fn watcher(&self) -> Option<&Watcher> {
+        self.0.as_ref().map(|registration| &*registration.watcher)
+    }
+
+    /// Returns the receipt for a response with the changes up to `revision`.
+    pub fn receipt(&self, revision: Revision) -> Option<Receipt> {
+        self.watcher().map(|watcher| watcher.progress.receipt(revision))
+    }
+
+    /// Records that the client needs nothing up to `revision`.
+    pub fn advance(&self, revision: Revision) {
+        self.watcher().inspect(|watcher| watcher.progress.advance(revision));
+    }
+
+    /// Records whether the watcher has read the history and waits for new changes.
+    pub fn set_live(&self, is_live: bool) {
+        self.watcher().inspect(|watcher| watcher.is_live.store(is_live, Relaxed));
+    }
+
+    /// Makes the watcher advance with `shared` too, instead of any earlier shared progress.
+    pub fn share(&self, shared: &Arc<Progress>) {
+        if let Some(watcher) = self.watcher()
+            && let Some(earlier) = lock(&watcher.shared).replace(Arc::clone(shared))
+        {
+            watcher.progress.advance(earlier.sent());
+        }
+    }
+
+    /// Records that the poll has a response, or that the client has canceled the watch.
+    pub fn complete(&mut self) {
+        if let Some(registration) = &mut self.0 {
+            registration.is_complete = true;
+        }
+    }
+}
+
+impl Drop for Registration {
+    fn drop(&mut self) {
+        let Registration { table, counters, watcher, started, is_complete } = self;
+        counters.watches.fetch_sub(1, Relaxed);
+        let (now, was_idle, fingerprint) = (Instant::now(), watcher.is_idle(), watcher.fingerprint);
+        watcher.is_live.store(false, Relaxed);
+        let mut entries = lock(&table.0);
+        let is_remembered = if watcher.interest.is_long_poll {
+            entries.polling.remove(&(fingerprint, *started, watcher.id));
+            // A client that gives up on a poll may send the next before the member notices.
+            let latest = entries.polling.range(..=(fingerprint, now, u64::MAX)).next_back();
+            let has_successor = latest.is_some_and(|&(other, began, _)| {
+                other == fingerprint && began > *started && now - began < POLL_GAP_MAX
+            });
+            *is_complete || !has_successor
+        } else {
+            // A stream can end with many watches, which must not displace the long polls.
+            !*is_complete
+                && !was_idle
+                && entries.absent_bytes + watcher.bytes() < ABSENT_BYTES_MAX / 2
+        };
+        if is_remembered {
+            entries.remember(watcher, now);
+        } else {
+            entries.remove(watcher.id);
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use smallvec::smallvec;
+
+    use super::*;
+    use crate::service::activity::{connection::TrackedConnection, trace::RequestTrace};
+
+    fn poll(table: &Arc<WatcherTable>, key: &str, after: u64) -> WatcherGuard {
+        let ranges = smallvec![KeyRange::one(key.to_owned())];
+        let interest =
+            Interest { api: "kv", is_long_poll: true, ranges, selection: Selection::ALL };
+        let connection = TrackedConnection::open(&Arc::default(), None);
+        let register = || table.register(interest, Some(Revision(after)), Revision(0));
+        RequestTrace::new(&connection, b"curl", b"").enter(register)
+    }
+
+    fn listed(table: &WatcherTable) -> Vec<(u64, u64, bool)> {
+        let mut all = Vec::new();
+        table.for_each(|it| all.push((it.watcher.id, it.watcher.sent().0, it.ended.is_some())));
+        all
+    }
+
+    #[test]
+    fn a_poll_takes_over_only_its_own_entry() {
+        let table = Arc::new(WatcherTable::default());
+        for mut guard in [poll(&table, "/a", 5), poll(&table, "/a", 9)] {
+            guard.complete();
+        }
+        assert_eq!(listed(&table), [(1, 5, true), (2, 9, true)]);
+        let _next = poll(&table, "/a", 10);
+        assert_eq!(listed(&table), [(1, 5, true), (2, 10, false)]);
+        table.expire(Instant::now() + RETENTION);
+        assert_eq!(listed(&table), [(2, 10, false)]);
+    }
+
+    #[test]
+    fn an_abandoned_poll_is_remembered_unless_it_has_a_successor() {
+        let table = Arc::new(WatcherTable::default());
+        let first = poll(&table, "/a", 5);
+        let second = poll(&table, "/a", 5);
+        drop(first);
+        assert_eq!(listed(&table), [(2, 5, false)]);
+        drop(second);
+        assert_eq!(listed(&table), [(2, 5, true)]);
+    }
+
+    #[test]
+    fn memory_is_bounded_and_the_loss_is_reported() {
+        let table = Arc::new(WatcherTable::default());
+        assert!(!table.is_incomplete(Instant::now()));
+        (0..40).for_each(|n| drop(poll(&table, &format!("{n:>50000}").repeat(20), 1)));
+        assert_eq!(listed(&table).len(), 33);
+        assert!(table.is_incomplete(Instant::now()));
+        assert!(!table.is_incomplete(Instant::now() + RETENTION));
+    }
+}
