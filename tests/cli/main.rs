@@ -1,5 +1,6 @@
 //! Runs the client commands as processes against a server. One module for each topic.
 
+mod activity;
 mod connections;
 mod contexts;
 mod documents;

@@ -94,6 +94,12 @@ pub fn snapshot_tool() -> Option<PathBuf> {
     tool.or_else(|| skip_or_fail("etcdutl or etcdctl"))
 }
 
+/// Returns `etcdctl`, from the same place as [`snapshot_tool`].
+pub fn etcdctl() -> Option<PathBuf> {
+    let tool = etcd_path().with_file_name("etcdctl");
+    if runs(Command::new(&tool).arg("version")) { Some(tool) } else { skip_or_fail("etcdctl") }
+}
+
 /// Returns an absolute path, or a bare name to look up in `PATH`.
 fn etcd_path() -> PathBuf {
     let path = env::var_os("ETCD").filter(|path| !path.is_empty());

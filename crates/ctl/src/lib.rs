@@ -101,6 +101,7 @@ fn run_with(
     };
     global.given = given;
     global.is_etcdctl = program != Program::Callboard;
+    global.is_top = matches!(command, AnyCommand::Client(Command::Top(_)));
     global.endpoints = split_endpoints(&global.endpoints);
     let uses_contexts = program == Program::Callboard
         && !matches!(command, AnyCommand::Client(Command::Context(_)));

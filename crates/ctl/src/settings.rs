@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
-use callboard_common::go_values;
+use callboard_common::{activity::TOP_AGENT, go_values};
 use clap::{
     Arg, ArgAction, ArgMatches, Args, Command, ValueEnum, builder::ValueParser, parser::ValueSource,
 };
@@ -122,9 +122,18 @@ pub struct GlobalArgs {
     /// Whether the binary was invoked as `etcdctl` or `etcdutl`.
     #[arg(skip)]
     pub is_etcdctl: bool,
+    /// Whether the command is `top`.
+    #[arg(skip)]
+    pub is_top: bool,
 }
 
 impl GlobalArgs {
+    /// Returns the `User-Agent` of requests, by which `callboard clients` lists the command.
+    pub fn agent(&self) -> String {
+        let name = if self.is_top { TOP_AGENT } else { "callboard" };
+        format!("{name}/{}", env!("CARGO_PKG_VERSION"))
+    }
+
     /// Returns how long a command may wait for a response.
     pub fn command_timeout(&self) -> Duration {
         self.command_timeout.unwrap_or(Duration::from_secs(5))

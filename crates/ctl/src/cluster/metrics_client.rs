@@ -37,6 +37,7 @@ pub struct MetricsClient {
     is_secure_by_default: bool,
     /// The authorization header for members whose metrics require authentication.
     authorization: Option<String>,
+    agent: String,
 }
 
 /// The `/version` response. etcd members omit the `callboard` field.
@@ -75,6 +76,7 @@ impl MetricsClient {
             dialer,
             is_secure_by_default: is_secure_by_default(settings),
             authorization,
+            agent: settings.agent(),
         })
     }
 
@@ -180,6 +182,16 @@ impl MetricsClient {
         Some(stream.peer_certificates()?.iter().map(|certificate| certificate.to_vec()).collect())
     }
 
+    /// Requests a route with the user's credentials.
+    pub(super) async fn get_as_user(
+        &self,
+        address: &PeerAddress,
+        target: &str,
+        limit: Duration,
+    ) -> Result<Response<Bytes>, ProbeError> {
+        self.get(address, target, self.authorization.as_deref(), limit).await
+    }
+
     async fn get(
         &self,
         address: &PeerAddress,
@@ -187,7 +199,7 @@ impl MetricsClient {
         authorization: Option<&str>,
         limit: Duration,
     ) -> Result<Response<Bytes>, ProbeError> {
-        let mut request = Request::get(path);
+        let mut request = Request::get(path).header(header::USER_AGENT, &self.agent);
         if let Some(authorization) = authorization {
             request = request.header(header::AUTHORIZATION, authorization);
         }

@@ -1,7 +1,10 @@
-//! Finds the members of a cluster and probes their state for `status`, `doctor` and `top`.
+//! Finds the members of a cluster and probes their state for `status`, `doctor` and `top`,
+//! and requests its reports of clients, prefixes and watchers.
 //!
 //! The resulting model is [`callboard_common::cluster`], which the server shares.
 
+pub mod activity;
+pub mod delivery;
 pub mod members;
 mod metrics_client;
 mod probe;

@@ -9,6 +9,7 @@ use std::{
 use bytes::Bytes;
 
 use crate::{
+    cluster::delivery::{DeliveryWait, WaitOptions, key_parameter, prefix_parameter},
     context::Context,
     documents::source::{self, SourceOptions},
     error::CommandError,
@@ -17,6 +18,7 @@ use crate::{
         changes::{self, PlannedChange},
         folders::{folder_prefix, shown},
     },
+    rpc::api::etcdserverpb::RangeRequest,
 };
 
 /// Sync a prefix to match a file
@@ -28,6 +30,7 @@ use crate::{
 #[command(after_help = "Examples:
   callboard apply app.yaml /app/
   callboard apply app.yaml /app/ --prune --dry-run
+  callboard apply app.yaml /app/ --yes --wait-for-watchers
   callboard apply all.yaml --yes    # with full keys in the file, like /app/version: 2")]
 pub struct ApplyArgs {
     /// A file, a directory with one file per key, or - for standard input
@@ -44,6 +47,11 @@ pub struct ApplyArgs {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
+    /// Wait until the changes have been written to the connection of every watcher of their keys
+    #[arg(id = "wait", long = "wait-for-watchers", conflicts_with = "dry_run")]
+    wait_for_watchers: bool,
+    #[command(flatten)]
+    wait_options: WaitOptions,
     #[command(flatten)]
     options: SourceOptions,
 }
@@ -60,10 +68,14 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError>
 }
 
 async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> {
-    let changes = find_changes(context, args).await?;
+    let (keys, changes) = find_changes(context, args).await?;
     if changes.is_empty() {
         context.note("no differences");
-        return Ok(());
+        return if args.wait_for_watchers {
+            wait_unchanged(context, args, &keys).await
+        } else {
+            Ok(())
+        };
     }
     for change in &changes {
         let mut text = context.output.text();
@@ -81,15 +93,45 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
         return Err(CommandError::failure("aborted; nothing was written"));
     }
-    changes::write(context, &changes, true).await?;
+    let wait = args.wait_for_watchers.then(|| DeliveryWait::new(args.wait_options));
+    let revisions = changes::write(context, &changes, true).await?;
     context.note(format_args!("written: {summary}"));
-    Ok(())
+    let Some(wait) = wait else { return Ok(()) };
+    let keys = covering_parameter(changes.iter().map(|change| &change.key));
+    let parameters = format!("{keys}&changed_after={}", revisions.start() - 1);
+    wait.after_write(context, &parameters, *revisions.end()).await
 }
 
+/// Waits for the watchers of keys that already match the file. The command may be repeating one
+/// whose wait has failed.
+async fn wait_unchanged(
+    context: &Context,
+    args: &ApplyArgs,
+    keys: &[Bytes],
+) -> Result<(), CommandError> {
+    let wait = DeliveryWait::new(args.wait_options);
+    let key = keys.first().cloned();
+    let key = key.ok_or_else(|| CommandError::failure("the file has no keys to wait for"))?;
+    let read = context.call(RangeRequest { key, count_only: true, ..RangeRequest::default() });
+    let revision = read.await?.header.map_or(0, |header| header.revision);
+    wait.after_write(context, &covering_parameter(keys.iter()), revision).await
+}
+
+/// Returns the parameter of `/watchers` for the only key, or for the keys' common prefix.
+fn covering_parameter<'a>(keys: impl Iterator<Item = &'a Bytes> + Clone) -> String {
+    let [first, last] =
+        [keys.clone().min(), keys.max()].map(|key| key.cloned().unwrap_or_default());
+    if first == last {
+        return key_parameter(&first);
+    }
+    prefix_parameter(&first[..first.iter().zip(&last).take_while(|(a, b)| a == b).count()])
+}
+
+/// Returns the keys of the file, and the changes that make the store match it.
 async fn find_changes(
     context: &Context,
     args: &ApplyArgs,
-) -> Result<Vec<PlannedChange>, CommandError> {
+) -> Result<(Vec<Bytes>, Vec<PlannedChange>), CommandError> {
     let (path, folder) = match &args.folder {
         Some(folder) => {
             let (path, folder) = source::order_arguments(&args.file, folder);
@@ -132,5 +174,5 @@ async fn find_changes(
         }
         changes.sort_by(|a, b| a.key.cmp(&b.key));
     }
-    Ok(changes)
+    Ok((keys, changes))
 }

@@ -3,11 +3,20 @@
 
 use std::fmt::Write as _;
 
-use callboard_common::diagnostics::{self, Problem, Severity, Step};
+use callboard_common::{
+    activity::{ClientOrder, ClientsReport, UsageReport},
+    diagnostics::{self, Problem, Severity, Step},
+    sizes::format_size,
+};
 use serde::Serialize;
 
+use super::usage::shown_prefix;
 use crate::{
-    cluster::{MetricsClient, Scope, measure_changes, probe_cluster},
+    cluster::{
+        MetricsClient, Scope,
+        activity::{ActivityClient, one_line},
+        measure_changes, probe_cluster,
+    },
     context::Context,
     error::CommandError,
     output::{Report, Table, Text, TextColor, to_json},
@@ -56,6 +65,7 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
         state.skipped_services = skipped.unwrap_or_default();
     }
     let mut problems = diagnostics::find(&state);
+    name_contributors(&ActivityClient::new(context).await?, &mut problems).await;
     for step in problems.iter_mut().flat_map(|problem| &mut problem.steps) {
         if let Some(command) = step.command.strip_prefix("callboard ").filter(|_| step.is_client) {
             step.command = context.command_line(command);
@@ -67,6 +77,41 @@ pub async fn run(context: &Context, _args: DoctorArgs) -> Result<(), CommandErro
         return Err(CommandError::failure(""));
     }
     Ok(())
+}
+
+/// Adds the largest prefix or the busiest client to the problems with the quota and with overload,
+/// if the user may see them.
+async fn name_contributors(client: &ActivityClient, problems: &mut [Problem]) {
+    for problem in problems.iter_mut().filter(|problem| problem.severity != Severity::Advice) {
+        let sentence = match problem.check {
+            "quota" | "alarm-nospace" => largest_prefix(client).await,
+            "full-mailbox" | "refused-requests" => busiest_client(client, &problem.message).await,
+            _ => None,
+        };
+        if let Some(sentence) = sentence {
+            let separator = if problem.explanation.is_empty() { "" } else { ". " };
+            _ = write!(problem.explanation, "{separator}{sentence}");
+        }
+    }
+}
+
+async fn largest_prefix(client: &ActivityClient) -> Option<String> {
+    let report: UsageReport = client.get("/usage?sort=size&limit=1").await.ok()?;
+    let usage = report.prefixes.first()?;
+    let size = format_size(usage.bytes + usage.history_bytes);
+    Some(format!(
+        "The largest prefix is {}, with {size} including history",
+        shown_prefix(&usage.prefix)
+    ))
+}
+
+/// `message` names the option whose limit is exceeded.
+async fn busiest_client(client: &ActivityClient, message: &str) -> Option<String> {
+    let option = message.split(' ').find(|word| word.starts_with("max-")).unwrap_or_default();
+    let order = ClientOrder::of_option(option);
+    let (sort, _) = ClientOrder::NAMES.into_iter().find(|(_, named)| *named == order)?;
+    let report: ClientsReport = client.get(&format!("/clients?sort={sort}&limit=1")).await.ok()?;
+    Some(format!("The busiest client is {}", one_line(&report.clients.first()?.client.to_string())))
 }
 
 #[derive(Serialize)]

@@ -7,6 +7,7 @@ pub mod backup_compare;
 pub mod backup_now;
 pub mod backup_prefix;
 pub mod check;
+pub mod clients;
 pub mod compaction;
 pub mod context;
 pub mod cp;
@@ -45,8 +46,10 @@ pub mod status;
 pub mod top;
 pub mod tree;
 pub mod txn;
+pub mod usage;
 pub mod user;
 pub mod watch;
+pub mod watchers;
 
 use crate::{context::Context, error::CommandError};
 
@@ -59,6 +62,8 @@ pub enum Command {
     Del(del::DelArgs),
     Txn(txn::TxnArgs),
     Compaction(compaction::CompactionArgs),
+    // `watchers` and `usage` would make these abbreviations ambiguous.
+    #[command(aliases = ["w", "wa", "wat", "watc"])]
     Watch(watch::WatchArgs),
     Lease(lease::LeaseArgs),
     Lock(lock::LockArgs),
@@ -80,6 +85,7 @@ pub enum Command {
     MigrateV2(migrate_v2::MigrateV2Args),
     Downgrade(downgrade::DowngradeArgs),
     Check(check::CheckArgs),
+    #[command(aliases = ["u", "us"])]
     User(user::UserArgs),
     Role(role::RoleArgs),
     Auth(auth::AuthArgs),
@@ -101,6 +107,9 @@ pub enum Command {
     Status(status::StatusArgs),
     Doctor(doctor::DoctorArgs),
     Top(top::TopArgs),
+    Clients(clients::ClientsArgs),
+    Usage(usage::UsageArgs),
+    Watchers(watchers::WatchersArgs),
     Log(log::LogArgs),
     Context(context::ContextArgs),
 }
@@ -152,6 +161,9 @@ pub async fn run(context: &Context, command: Command) -> Result<(), CommandError
         Command::Status(args) => status::run(context, args).await,
         Command::Doctor(args) => doctor::run(context, args).await,
         Command::Top(args) => top::run(context, args).await,
+        Command::Clients(args) => clients::run(context, args).await,
+        Command::Usage(args) => usage::run(context, args).await,
+        Command::Watchers(args) => watchers::run(context, args).await,
         Command::Log(args) => log::run(context, &args),
         Command::Context(args) => context::run(context, args).await,
     }

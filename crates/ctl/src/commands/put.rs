@@ -9,6 +9,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use crate::{
+    cluster::delivery::{DeliveryWait, WaitOptions, key_parameter},
     context::Context,
     error::CommandError,
     input::arguments::{parse_lease_id, parse_seconds, to_bytes},
@@ -31,6 +32,7 @@ Examples:
   callboard put /app/greeting hello
   callboard put /services/web/1 10.0.0.5:8080 --ttl 10s
   callboard put /app/config < config.yaml
+  callboard put /app/mode fast --wait-for-watchers --at-least 3
   callboard put /app/offset -- -5")]
 #[command(override_usage = "callboard put [OPTIONS] <KEY> [VALUE]")]
 pub struct PutArgs {
@@ -52,6 +54,11 @@ pub struct PutArgs {
     /// Keep the current lease
     #[arg(long)]
     ignore_lease: bool,
+    /// Wait until the change has been written to the connection of every watcher of the key
+    #[arg(id = "wait", long = "wait-for-watchers")]
+    pub wait_for_watchers: bool,
+    #[command(flatten)]
+    wait_options: WaitOptions,
 }
 
 impl PutArgs {
@@ -99,6 +106,8 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     }
     let is_callboard = !context.global.is_etcdctl;
     let request = args.request(is_callboard, || read_value(context.is_interactive()))?;
+    let wait = args.wait_for_watchers.then(|| DeliveryWait::new(args.wait_options));
+    let key = request.key.clone();
     let response = match args.ttl {
         Some(..=0) => return Err(CommandError::arguments("--ttl must be at least 1 second")),
         Some(_) if request.lease != 0 || request.ignore_lease => {
@@ -108,7 +117,6 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
         Some(ttl) => Box::pin(put_with_ttl(context, request, ttl)).await?,
         None => {
             let lease = resolve_lease_id(context, &args.lease).await?;
-            let key = request.key.clone();
             let is_detaching =
                 lease == 0 && !request.ignore_lease && has_lease(context, &key).await;
             let response = context.call(PutRequest { lease, ..request }).await?;
@@ -118,7 +126,10 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
             response
         }
     };
-    context.print(&response)
+    context.print(&response)?;
+    let Some(wait) = wait else { return Ok(()) };
+    let revision = response.header.map_or(0, |header| header.revision);
+    wait.after_write(context, &key_parameter(&key), revision).await
 }
 
 /// Whether a key has a lease. Only checked on a terminal: scripts make one request, as with etcdctl.

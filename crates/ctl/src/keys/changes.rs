@@ -1,5 +1,7 @@
 //! Plans and applies the changes that a document makes to the store.
 
+use std::ops::RangeInclusive;
+
 use bytes::Bytes;
 use futures_util::{StreamExt as _, stream};
 
@@ -111,12 +113,13 @@ pub async fn to_delete(
 }
 
 /// Applies the changes in as few transactions as possible. If `is_guarded`, the transactions run
-/// sequentially, and each fails if one of its keys has changed since the comparison.
+/// sequentially, and each fails if one of its keys has changed since the comparison. Returns the
+/// revisions from the first transaction to the last.
 pub async fn write(
     context: &Context,
     changes: &[PlannedChange],
     is_guarded: bool,
-) -> Result<(), CommandError> {
+) -> Result<RangeInclusive<i64>, CommandError> {
     let progress = Progress::counting(context, changes.len() as u64, "Writing");
     let mut rest = changes;
     let transactions = std::iter::from_fn(|| {
@@ -130,10 +133,11 @@ pub async fn write(
     let mut outcomes = stream::iter(transactions)
         .map(|(changes, transaction)| async move { (changes, transaction.commit(context).await) })
         .buffered(parallel);
-    let mut written = 0;
+    let (mut written, mut first, mut last) = (0, i64::MAX, 0);
     while let Some((changed, outcome)) = outcomes.next().await {
         let error = match outcome {
-            Ok(Outcome::Written { .. }) => {
+            Ok(Outcome::Written { revision }) => {
+                (first, last) = (first.min(revision), last.max(revision));
                 written += changed.len();
                 progress.add(changed.len() as u64);
                 continue;
@@ -156,5 +160,5 @@ pub async fn write(
             (_, total) => error.with_hint(format!("{written} of {total} keys were written")),
         });
     }
-    Ok(())
+    Ok(first..=last)
 }

@@ -2,6 +2,7 @@
 
 pub mod diff;
 pub mod json_format;
+pub mod paging;
 pub mod responses;
 
 use std::{

@@ -111,6 +111,7 @@ impl Client {
             },
             keepalive_time: settings.keepalive_time,
             keepalive_timeout: settings.keepalive_timeout,
+            agent: settings.agent(),
         };
         let is_secure = is_secure_by_default(settings);
         Ok(Client {

@@ -45,6 +45,8 @@ pub(super) struct ConnectOptions {
     pub dial_timeout: Duration,
     pub keepalive_time: Duration,
     pub keepalive_timeout: Duration,
+    /// The start of the `User-Agent` header.
+    pub agent: String,
 }
 
 /// An established connection. It never reconnects by itself.
@@ -76,6 +78,7 @@ impl Connection {
         let alive = Arc::downgrade(&socket.alive);
         let failed = |error| ConnectError::Network(io::Error::other(error));
         let channel = Endpoint::from_shared(origin)
+            .and_then(|endpoint| endpoint.user_agent(options.agent.as_str()))
             .map_err(failed)?
             .http2_keep_alive_interval(options.keepalive_time.max(KEEPALIVE_TIME_MIN))
             .keep_alive_timeout(options.keepalive_timeout)

@@ -10,13 +10,9 @@ use callboard_common::{
 
 use super::{
     folders::Activity,
-    metrics_table::{Column, MetricsTable, Unit, Value},
+    metrics_table::{Column, MetricsTable, Unit, Value, column},
 };
 use crate::output::without_control_characters;
-
-const fn column(heading: &'static str, field: &'static str, unit: Unit) -> Column {
-    Column { heading, field, unit }
-}
 
 const MEMBERS: &[Column] = &[
     column("Member", "name", Unit::Text),

@@ -33,6 +33,11 @@ pub struct Column {
     pub unit: Unit,
 }
 
+/// Returns a column.
+pub const fn column(heading: &'static str, field: &'static str, unit: Unit) -> Column {
+    Column { heading, field, unit }
+}
+
 impl Column {
     /// Returns the name in `--write-out=fields`, which scripts rely on.
     pub fn fields_name(&self) -> &'static str {
@@ -114,9 +119,10 @@ impl MetricsTable {
         });
     }
 
-    /// Whether the table is shown. etcd members have no mailboxes, and problems are rare.
+    /// Whether the table is shown. etcd members have no mailboxes, and problems and watchers that
+    /// are behind are rare.
     pub fn is_shown(&self) -> bool {
-        !self.rows.is_empty() || !matches!(self.name, "mailboxes" | "problems")
+        !self.rows.is_empty() || !matches!(self.name, "mailboxes" | "problems" | "watchers")
     }
 
     /// Returns the table as text.

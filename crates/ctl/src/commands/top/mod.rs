@@ -1,5 +1,6 @@
 //! `callboard top`: shows cluster load in real time.
 
+mod activity;
 mod folders;
 mod load;
 mod metrics_table;
@@ -16,18 +17,19 @@ use std::{
 
 use bytes::Bytes;
 use callboard_common::cluster::{ClusterState, MemberState};
-use futures_util::future::OptionFuture;
+use futures_util::{FutureExt as _, future::OptionFuture};
 use serde_json::{Map, Value as Json};
 use tokio::time::{sleep, sleep_until};
 
 use self::{
+    activity::ActivityTables,
     folders::FolderActivity,
     metrics_table::{MetricsTable, Order},
     screen::{Action, Screen},
     terminal::{Input, Terminal},
 };
 use crate::{
-    cluster::{MetricsClient, Scope, probe_cluster, read_metrics},
+    cluster::{MetricsClient, Scope, activity::ActivityClient, probe_cluster, read_metrics},
     context::Context,
     error::{CommandError, ExitStatus},
     keys::watcher::Watcher,
@@ -60,6 +62,10 @@ JSON fields (durations are p99; null means no measurement):
   requests[]     request, per_second, failed_per_second
   folders[]      folder, changes_per_second, bytes_per_second
   mailboxes[]    mailbox, member, depth, capacity, waited_seconds, refused_per_second
+  clients[]      client, requests_per_second, bytes_per_second, connections, watches,
+                 rejections_per_second, queued_reads_per_second
+  prefixes[]     prefix, writes_per_second, keys, bytes, history_bytes
+  watchers[]     those that are behind: client, member, range, sent_revision
   notes[]        missing information, with the reason";
 
 /// Monitor cluster load in real time
@@ -111,7 +117,8 @@ async fn measure_once(
     let folders = folders.table();
     let mut second = read_metrics(&state, metrics, INTERVAL).await;
     second.compare(&first);
-    let mut tables = tables(&second, folders);
+    let activity = activity::fetch(&ActivityClient::new(context).await?).await;
+    let mut tables = tables(&second, folders, &activity);
     for table in &mut tables {
         table.sort(default_order(table));
     }
@@ -126,8 +133,12 @@ async fn show(
     mut folders: Folders<'_>,
 ) -> Result<(), CommandError> {
     let failed = |error| CommandError::io("the terminal", &error);
+    let client = ActivityClient::new(context).await?;
+    let (mut activity, mut next_activity) =
+        (activity::empty(), activity::fetch(&client).boxed_local());
     let mut terminal = Terminal::open().map_err(failed)?;
-    let mut screen = Screen::new(tables(&state, folders.table()), context.output.has_colors);
+    let mut screen =
+        Screen::new(tables(&state, folders.table(), &activity), context.output.has_colors);
     let mut measurements = Measurements::new(context, metrics, state);
     loop {
         terminal.draw(|frame| screen.draw(frame)).map_err(failed)?;
@@ -135,8 +146,11 @@ async fn show(
             tokio::select! {
                 state = measurements.next() => {
                     let state = state?;
-                    screen.update(tables(&state, folders.table()));
+                    screen.update(tables(&state, folders.table(), &activity));
                     break;
+                }
+                tables = &mut next_activity => {
+                    (activity, next_activity) = (tables, activity::fetch_later(&client));
                 }
                 input = terminal.next() => match input {
                     Input::Key(key) => match screen.handle(key) {
@@ -274,19 +288,28 @@ impl<'a> Folders<'a> {
     }
 }
 
-fn tables(state: &ClusterState, folders: MetricsTable) -> Vec<MetricsTable> {
-    vec![
+fn tables(
+    state: &ClusterState,
+    folders: MetricsTable,
+    activity: &ActivityTables,
+) -> Vec<MetricsTable> {
+    let mut tables = vec![
         load::members(state),
         load::problems(state),
         load::requests(state),
         folders,
         load::mailboxes(state),
-    ]
+    ];
+    tables.extend_from_slice(activity);
+    tables
 }
 
-/// Members and mailboxes keep their order; requests and folders are sorted busiest first.
+/// Members and mailboxes keep their order; the other tables are sorted busiest first.
 fn default_order(table: &MetricsTable) -> Order {
-    Order::by(table.columns, usize::from(matches!(table.name, "requests" | "folders")))
+    Order::by(
+        table.columns,
+        usize::from(matches!(table.name, "requests" | "folders" | "clients" | "prefixes")),
+    )
 }
 
 /// One measurement, for text and scripts.

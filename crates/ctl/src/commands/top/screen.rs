@@ -27,6 +27,7 @@ Overload      load that is being rejected, and the remedy. Hidden if there is no
 Requests      by type, across all members. The rate includes failed requests
 Folders       with the most changes, excluding subfolders that are listed separately
 Mailboxes     the members' internal queues. A full mailbox rejects requests
+Clients, Prefixes and Watchers behind are those of `clients`, `usage` and `watchers`
 
 Tab  select and expand the next table      1-9  sort by a column; repeat to reverse
 q    quit                                  ?    close this help";
@@ -155,8 +156,12 @@ impl Screen {
             heights[position] += more;
             free -= more;
         }
+        // On a small screen, the tables before the selected one scroll out of view.
+        let selected = shown.iter().position(|index| *index == self.selected).unwrap_or(0);
+        let fits = |first: &usize| heights[*first..=selected].iter().sum::<u16>() <= body.height;
+        let first = (0..selected).find(fits).unwrap_or(selected);
         let mut y = body.y;
-        let areas = shown.into_iter().zip(heights).map(|(index, height)| {
+        let areas = shown.into_iter().zip(heights).skip(first).map(|(index, height)| {
             let area = Rect { y, height, ..body }.intersection(body);
             y = y.saturating_add(height);
             (index, area)

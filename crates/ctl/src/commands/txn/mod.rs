@@ -160,6 +160,11 @@ fn parse_operation(line: &[u8], is_strict: bool) -> Result<RequestOp, CommandErr
             let error = CommandError::arguments("--ttl cannot be used in a transaction");
             return Err(error.with_hint("grant a lease first, and use --lease"));
         }
+        Operation::Put(args) if args.wait_for_watchers => {
+            let error =
+                CommandError::arguments("--wait-for-watchers cannot be used in a transaction");
+            return Err(error.with_hint("use `callboard watchers --wait-for` afterwards"));
+        }
         Operation::Put(args) => Request::RequestPut(args.request(!is_strict, || Ok(Vec::new()))?),
         Operation::Del(args) => Request::RequestDeleteRange(args.request()?),
     };

@@ -1,0 +1,127 @@
+//! Requests `/clients`, `/usage` and `/watchers`. Any member can serve them, and collects the other
+//! members' parts itself.
+
+use std::{cell::Cell, time::Duration};
+
+use callboard_common::activity::Unavailable;
+use futures_util::{StreamExt as _, stream::FuturesUnordered};
+use http::StatusCode;
+use percent_encoding::percent_decode_str;
+use serde::de::DeserializeOwned;
+use tokio::time::sleep;
+
+use super::metrics_client::MetricsClient;
+use crate::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    output::without_control_characters,
+};
+
+/// How long an endpoint may take before the next one is tried as well.
+const HEDGE_DELAY: Duration = Duration::from_millis(500);
+/// The default timeout. It includes the time that a member waits for the others.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A client for the reports of a cluster.
+pub struct ActivityClient {
+    http: MetricsClient,
+    endpoints: Vec<String>,
+    /// The index of the endpoint that responded last.
+    preferred: Cell<usize>,
+    timeout: Duration,
+}
+
+impl ActivityClient {
+    /// Creates a client with the command's endpoints and credentials.
+    pub async fn new(context: &Context) -> Result<ActivityClient, CommandError> {
+        let client = context.client().await?;
+        Ok(ActivityClient {
+            http: MetricsClient::new(&context.global, client)?,
+            endpoints: client.endpoints().to_vec(),
+            preferred: Cell::new(0),
+            timeout: context.global.command_timeout.unwrap_or(TIMEOUT),
+        })
+    }
+
+    /// Returns the first report that an endpoint serves. The error has the status
+    /// [`ExitStatus::BadConnection`] if trying again may help.
+    pub async fn get<T: DeserializeOwned>(&self, target: &str) -> Result<T, CommandError> {
+        let count = self.endpoints.len();
+        let order = (0..count).map(|offset| (self.preferred.get() + offset) % count);
+        let attempts = order.zip(0..).map(|(index, turn)| async move {
+            sleep(HEDGE_DELAY * turn).await;
+            (index, self.get_from(&self.endpoints[index], target).await)
+        });
+        let (mut attempts, mut causes) = (attempts.collect::<FuturesUnordered<_>>(), Vec::new());
+        while let Some((index, result)) = attempts.next().await {
+            match result {
+                Err(error) if error.status == ExitStatus::BadConnection => {
+                    causes.push(format!("{}: {error}", self.endpoints[index]));
+                }
+                result => {
+                    self.preferred.set(index);
+                    return result;
+                }
+            }
+        }
+        let message = format!("no endpoint serves the report\n{}", causes.join("\n"));
+        Err(CommandError::new(ExitStatus::BadConnection, message))
+    }
+
+    async fn get_from<T: DeserializeOwned>(
+        &self,
+        endpoint: &str,
+        target: &str,
+    ) -> Result<T, CommandError> {
+        let unserved = |cause: String| CommandError::new(ExitStatus::BadConnection, cause);
+        let address = self.http.address_of(endpoint).ok_or_else(|| {
+            CommandError::arguments(format!("endpoint {endpoint:?} is not a URL or host:port"))
+        })?;
+        let response = self.http.get_as_user(&address, target, self.timeout).await;
+        let response = response.map_err(|error| unserved(error.to_string()))?;
+        let text = || {
+            let body = String::from_utf8_lossy(response.body());
+            one_line(&body.trim().chars().take(200).collect::<String>())
+        };
+        match response.status() {
+            StatusCode::OK => serde_json::from_slice(response.body())
+                .map_err(|error| unserved(format!("invalid response: {error}"))),
+            StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN => {
+                Err(CommandError::failure(text()).with_hint("this needs root; use --user root"))
+            }
+            StatusCode::BAD_REQUEST => Err(CommandError::failure(text())),
+            StatusCode::NOT_FOUND => {
+                Err(unserved("it runs etcd, or a release of Callboard without this report".into()))
+            }
+            _ => Err(unserved(text())),
+        }
+    }
+}
+
+/// Escapes a client's or a member's text for one line of a terminal.
+pub fn one_line(text: &str) -> String {
+    escaped(text.as_bytes())
+}
+
+/// Decodes a key of a report, and escapes it for one line of a terminal.
+pub fn shown_key(encoded: &str) -> String {
+    escaped(&percent_decode_str(encoded).collect::<Vec<u8>>())
+}
+
+fn escaped(bytes: &[u8]) -> String {
+    without_control_characters(bytes).replace('\n', "\\n").replace('\t', "\\t")
+}
+
+/// Returns a line for each member whose part of a report is missing.
+pub fn missing_parts(unavailable: &[Unavailable]) -> Vec<String> {
+    let line = |it: &Unavailable| one_line(&format!("no report from {}: {}", it.member, it.error));
+    unavailable.iter().map(line).collect()
+}
+
+/// Fails if a report that has been printed lacks the part of a member.
+pub fn require_complete(unavailable: &[Unavailable]) -> Result<(), CommandError> {
+    match missing_parts(unavailable).join("\n") {
+        lines if lines.is_empty() => Ok(()),
+        lines => Err(CommandError::failure(lines)),
+    }
+}

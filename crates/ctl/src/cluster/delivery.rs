@@ -1,0 +1,197 @@
+//! Waits until every watcher of some keys has been sent a change, for `watchers`, `put` and
+//! `apply`.
+
+use std::time::{Duration, Instant};
+
+use callboard_common::activity::{WatcherState, WatcherStatus, WatchersReport, encode_key};
+use tokio::time::{sleep, timeout_at};
+
+use super::activity::{ActivityClient, missing_parts, one_line, shown_key};
+use crate::{
+    context::Context,
+    error::{CommandError, ExitStatus},
+    progress::Progress,
+    settings::parse_duration,
+};
+
+/// The interval between two checks.
+const INTERVAL: Duration = Duration::from_millis(200);
+/// How long the last check may take beyond the timeout. It covers a member's wait for the others.
+const LAST_CHECK: Duration = Duration::from_secs(5);
+/// The maximum number of watchers that an error names.
+const NAMED_MAX: usize = 20;
+
+/// How long to wait, and for how many watchers. The command's option to wait has the ID `wait`.
+#[derive(clap::Args, Clone, Copy, Debug)]
+pub struct WaitOptions {
+    /// How long to wait for the watchers
+    #[arg(long, value_name = "DURATION", default_value = "30s", requires = "wait")]
+    #[arg(value_parser = parse_duration)]
+    timeout: Duration,
+    /// Fail unless there are at least this many watchers
+    #[arg(long, value_name = "N", default_value_t = 1, requires = "wait")]
+    #[arg(value_parser = clap::value_parser!(u32).range(1..))]
+    at_least: u32,
+}
+
+/// Returns the parameter of `/watchers` that selects one key.
+pub fn key_parameter(key: &[u8]) -> String {
+    format!("key={}", encode_key(key))
+}
+
+/// Returns the parameter of `/watchers` that selects a prefix.
+pub fn prefix_parameter(prefix: &[u8]) -> String {
+    format!("prefix={}", encode_key(prefix))
+}
+
+/// A wait for watchers. A watch that is disconnected after it was created, without having been sent
+/// the change, counts as behind.
+pub struct DeliveryWait {
+    options: WaitOptions,
+    created: Instant,
+}
+
+impl DeliveryWait {
+    /// Prepares to wait. Call this before the change is written.
+    pub fn new(options: WaitOptions) -> DeliveryWait {
+        DeliveryWait { options, created: Instant::now() }
+    }
+
+    /// Waits for the watchers that `parameters` select. Returns the last report, if there is one,
+    /// and the outcome. Every failure has the exit status 1.
+    pub async fn run(
+        &self,
+        context: &Context,
+        parameters: &str,
+        revision: u64,
+    ) -> (Option<WatchersReport>, Result<(), CommandError>) {
+        let client = match ActivityClient::new(context).await {
+            Ok(client) => client,
+            Err(error) => return (None, Err(CommandError { status: ExitStatus::Error, ..error })),
+        };
+        let _progress = Progress::waiting(context, "waiting for the watchers");
+        let deadline = Instant::now() + self.options.timeout;
+        loop {
+            // The members evaluate this a moment later, and must still see the whole wait.
+            let millis = (self.created.elapsed() + INTERVAL).as_millis();
+            let target = format!(
+                "/watchers?{parameters}&revision={revision}&disconnected_within={millis}ms"
+            );
+            let response = timeout_at((deadline + LAST_CHECK).into(), client.get(&target)).await;
+            let (report, problems) = match response {
+                Ok(Ok(report)) => {
+                    let problems = problems(&report, revision, self.options.at_least as usize);
+                    (Some(report), problems)
+                }
+                Ok(Err(error)) if error.status == ExitStatus::BadConnection => {
+                    (None, vec![error.message])
+                }
+                Ok(Err(error)) => {
+                    return (None, Err(CommandError { status: ExitStatus::Error, ..error }));
+                }
+                Err(_) => (None, vec!["no endpoint responds".to_owned()]),
+            };
+            if problems.is_empty() {
+                return (report, Ok(()));
+            }
+            let time_left = deadline.saturating_duration_since(Instant::now());
+            if time_left.is_zero() {
+                let (timeout, problems) = (self.options.timeout, problems.join("\n"));
+                let message = format!("revision {revision} is unconfirmed after {timeout:?}");
+                return (report, Err(CommandError::failure(format!("{message}\n{problems}"))));
+            }
+            sleep(INTERVAL.min(time_left)).await;
+        }
+    }
+
+    /// Waits after a write, and reports the outcome on standard error.
+    pub async fn after_write(
+        &self,
+        context: &Context,
+        parameters: &str,
+        revision: i64,
+    ) -> Result<(), CommandError> {
+        let (report, outcome) = self.run(context, parameters, revision as u64).await;
+        outcome.map_err(|error| error.with_hint("the store has the change nevertheless"))?;
+        context.note(confirmation(revision as u64, report.map_or(0, |report| report.total)));
+        Ok(())
+    }
+}
+
+/// Says what a successful wait has established.
+pub fn confirmation(revision: u64, watchers: usize) -> String {
+    format!(
+        "revision {revision} has been sent to {}: written to the connection, not necessarily applied",
+        count_watchers(watchers)
+    )
+}
+
+/// Returns `1 watcher` or `2 watchers`.
+pub fn count_watchers(count: usize) -> String {
+    format!("{count} watcher{}", if count == 1 { "" } else { "s" })
+}
+
+/// Returns the reasons why the report does not confirm that `revision` has been sent.
+fn problems(report: &WatchersReport, revision: u64, at_least: usize) -> Vec<String> {
+    let mut problems = missing_parts(&report.unavailable);
+    if report.revision < revision {
+        problems.push(format!("the member has only reached revision {}", report.revision));
+    }
+    match report.total {
+        0 => problems.push("no watchers were found for these keys".to_owned()),
+        total if total < at_least => {
+            problems.push(format!("found {}, expected at least {at_least}", count_watchers(total)));
+        }
+        _ => {}
+    }
+    if report.behind > 0 {
+        problems.push(format!(
+            "not sent to {} of {}:",
+            report.behind,
+            count_watchers(report.total)
+        ));
+        let behind = report.watchers.iter().filter(|watcher| watcher.behind).take(NAMED_MAX);
+        let named: Vec<String> = behind.map(describe).collect();
+        let more = report.behind.saturating_sub(named.len());
+        problems.extend(named);
+        problems.extend((more > 0).then(|| format!("  and {more} more")));
+    }
+    problems
+}
+
+fn describe(watcher: &WatcherStatus) -> String {
+    let WatcherStatus { client, member, api, sent_revision, .. } = watcher;
+    let absence = absence(watcher).map(|text| format!(", {text}")).unwrap_or_default();
+    let who = one_line(&format!("{client} on {member}, {api}"));
+    format!("  {who} {}, last sent revision {sent_revision}{absence}", range(watcher))
+}
+
+/// Says for how long a watcher has had no open request, if it has none.
+pub fn absence(watcher: &WatcherStatus) -> Option<String> {
+    let seconds = watcher.absent_seconds?;
+    Some(match watcher.state {
+        WatcherState::Disconnected => format!("disconnected {seconds:.0}s ago"),
+        _ => format!("between polls for {seconds:.0}s"),
+    })
+}
+
+/// Formats a watcher's keys: `/a`, `/a/*` or `/a to /c`.
+pub fn range(watcher: &WatcherStatus) -> String {
+    let [mut key, end] = [&watcher.key, &watcher.range_end]
+        .map(|text| percent_encoding::percent_decode_str(text).collect::<Vec<u8>>());
+    let shown = shown_key(&watcher.key);
+    match (&key[..], &end[..]) {
+        (_, []) => return shown,
+        ([0], [0]) => return "*".to_owned(),
+        (_, [0]) => return format!("from {shown}"),
+        _ => {}
+    }
+    if let Some(last) = key.last_mut() {
+        *last = last.wrapping_add(1);
+    }
+    if key == end {
+        format!("{shown}*")
+    } else {
+        format!("{shown} to {}", shown_key(&watcher.range_end))
+    }
+}

@@ -1,0 +1,131 @@
+//! `callboard watchers`: lists the watchers of a prefix, or waits until they have been sent a
+//! change.
+
+use std::{ffi::OsString, time::Duration};
+
+use callboard_common::{
+    activity::{WatcherStatus, WatchersReport},
+    go_values::format_duration,
+};
+
+use crate::{
+    cluster::{
+        activity::{ActivityClient, one_line, require_complete},
+        delivery::{self, DeliveryWait, WaitOptions, count_watchers},
+    },
+    context::Context,
+    error::CommandError,
+    input::arguments::to_bytes,
+    output::{
+        Report, Table, Text, TextColor,
+        paging::{PageOptions, next_page_line},
+        to_json,
+    },
+    settings::Format,
+};
+
+/// List the watchers of a prefix, or wait until they have been sent a change
+///
+/// Combines the watches and long polls of all members and APIs. A watcher is behind if a change to
+/// these keys has not been sent to it. "Sent" means written to its connection, not applied by its
+/// program. Exits with status 1 if a member does not respond. With authentication enabled, this
+/// needs root.
+#[derive(clap::Args, Debug)]
+#[command(after_help = "Examples:
+  callboard watchers /app/
+  callboard watchers /app/ --wait-for 1200 --timeout 30s --at-least 3
+  callboard put /app/mode fast --wait-for-watchers    # writes and waits")]
+pub struct WatchersArgs {
+    /// The prefix of the keys. An empty one selects all keys
+    prefix: OsString,
+    /// Wait until every watcher has been sent the changes up to this revision. Exits with status 1
+    /// at the timeout if one has not, if there are none, or if a member does not respond
+    #[arg(id = "wait", long = "wait-for", value_name = "REVISION")]
+    #[arg(value_parser = clap::value_parser!(u64).range(1..), conflicts_with_all = ["limit", "after"])]
+    wait_for: Option<u64>,
+    #[command(flatten)]
+    wait_options: WaitOptions,
+    #[command(flatten)]
+    page: PageOptions,
+}
+
+/// Runs the command.
+pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandError> {
+    let keys = delivery::prefix_parameter(&to_bytes(&args.prefix));
+    let Some(revision) = args.wait_for else {
+        let target = format!("/watchers?{keys}&{}", args.page.query());
+        let report: WatchersReport = ActivityClient::new(context).await?.get(&target).await?;
+        context.print(&report)?;
+        return require_complete(&report.unavailable);
+    };
+    let (report, outcome) =
+        DeliveryWait::new(args.wait_options).run(context, &keys, revision).await;
+    match report {
+        Some(report) if context.output.format != Format::Simple => context.print(&report)?,
+        Some(report) if outcome.is_ok() => {
+            let line = delivery::confirmation(revision, report.total) + "\n";
+            context.output.write(line.as_bytes())?;
+        }
+        _ => {}
+    }
+    outcome
+}
+
+fn table(report: &WatchersReport) -> Table {
+    let row = |watcher: &WatcherStatus| {
+        let state = if watcher.behind { "behind" } else { "current" };
+        let absence = delivery::absence(watcher).map(|text| format!(", {text}"));
+        vec![
+            one_line(&watcher.client.user),
+            one_line(&watcher.client.address),
+            one_line(&watcher.client.forwarded_for),
+            one_line(&watcher.client.agent),
+            one_line(&watcher.member),
+            one_line(&watcher.api) + if watcher.long_poll { " poll" } else { "" },
+            delivery::range(watcher),
+            format_duration(Duration::from_secs(watcher.age_seconds as u64)),
+            watcher.sent_revision.to_string(),
+            format!("{state}{}", absence.unwrap_or_default()),
+        ]
+    };
+    let headings = [
+        "User",
+        "Address",
+        "Forwarded for (unverified)",
+        "Agent",
+        "Member",
+        "API",
+        "Keys",
+        "Age",
+        "Last sent",
+        "State",
+    ];
+    let rows = report.watchers.iter().map(row).collect();
+    Table { headings: headings.map(str::to_owned).into(), rows }.without_empty_columns()
+}
+
+impl Report for WatchersReport {
+    fn simple(&self, text: &mut Text) {
+        if !self.watchers.is_empty() {
+            text.table(&table(self), |heading, content| {
+                (heading == "State" && content.starts_with("behind")).then_some(TextColor::Red)
+            });
+        }
+        next_page_line(text, self.next.as_deref(), self.total);
+        let (watchers, revision) = (count_watchers(self.total), self.revision);
+        let scope = if self.unavailable.is_empty() { "" } else { " on the members that responded" };
+        text.line(&match (self.total, self.behind) {
+            (0, _) => format!("No watchers{scope}."),
+            (_, 0) => format!("{watchers}{scope}, all current at revision {revision}."),
+            (_, behind) => format!("{watchers}{scope}, {behind} behind at revision {revision}."),
+        });
+    }
+
+    fn callboard_table(&self) -> Option<Table> {
+        Some(table(self))
+    }
+
+    fn json(&self) -> Option<String> {
+        to_json(self)
+    }
+}
