@@ -7,6 +7,7 @@
 
 import { onSignInRequired } from "./api/client.js";
 import { onConnectionChange } from "./api/transport.js";
+import { monitorHealth } from "./components/health.js";
 import { promptSignIn, showAccount } from "./components/sign-in.js";
 import { openDialog } from "./components/widgets.js";
 import { button, fill, h } from "./util/dom.js";
@@ -22,6 +23,8 @@ const VIEWS = { keys, watch, services, cluster };
 const TITLES = { keys: "Keys", watch: "Watch", services: "Services", cluster: "Cluster" };
 /** The views whose routes name a key. */
 const KEY_VIEWS = ["keys", "watch"];
+/** The views that show local data while there is no quorum. */
+const DATA_VIEWS = ["keys", "services"];
 
 const SHORTCUTS = [
   ["/", "Search or filter"],
@@ -64,6 +67,12 @@ function navigate() {
   current = { name: route.view, view: VIEWS[route.view].show(main, route) };
   // Otherwise focus would stay on the navigation link, and screen readers would miss the change.
   if (!isFirst && !main.contains(document.activeElement)) main.focus({ preventScroll: true });
+}
+
+function recreateView() {
+  current.view.close();
+  current = null;
+  navigate();
 }
 
 /**
@@ -136,9 +145,7 @@ document.getElementById("skip").addEventListener("click", (event) => {
 addEventListener("keydown", handleKey);
 addEventListener("hashchange", navigate);
 addEventListener("identified", () => showAccount());
-addEventListener("signedin", () => {
-  current.view.close();
-  current = null;
-  navigate();
-});
+addEventListener("signedin", recreateView);
+addEventListener("quorumchange", () => DATA_VIEWS.includes(current.name) && recreateView());
 navigate();
+monitorHealth(document.getElementById("health"));

@@ -3,6 +3,7 @@
 //! If a program is missing, its tests fail when `CI` is set, and are otherwise skipped with a
 //! notice on stderr. Set `SCREENSHOTS` to a directory to save screenshots there.
 
+mod bad_day;
 mod browser;
 mod dashboard;
 mod driver;

@@ -4,6 +4,7 @@
 // The auth token is held only in this module's memory, so it is lost when the page is unloaded.
 
 import { sleep } from "../util/wait.js";
+import { hasLocalForm, isQuorumError, isReadingLocally, localForm, setQuorum } from "./quorum.js";
 import { ApiError, fetchRoute, onConnectionChange } from "./transport.js";
 
 export { ApiError };
@@ -76,6 +77,11 @@ export async function request(path, options = {}) {
     }
     return send(path, options);
   }
+}
+
+/** Sends a request for information that is optional, and so never prompts for sign-in. */
+export function peek(path, options = {}) {
+  return send(path, options);
 }
 
 /** Sends a GET request and parses the response as JSON. */
@@ -154,9 +160,23 @@ function requiresSignIn(error) {
   );
 }
 
+/** Sends a request. Without a quorum, a read is repeated on the member's local data. */
 async function send(path, options) {
+  const mayBeLocal = hasLocalForm(path, options);
+  if (mayBeLocal && isReadingLocally()) return sendOnce(localForm(path), options);
+  try {
+    return await sendOnce(path, options);
+  } catch (error) {
+    if (!mayBeLocal || !isQuorumError(error)) throw error;
+    setQuorum(false);
+    return sendOnce(localForm(path), options);
+  }
+}
+
+async function sendOnce(path, options) {
   const headers = {
     "X-Requested-With": "XMLHttpRequest", // keeps a 401 from opening the browser's password dialog
+    "Callboard-Dashboard": "1", // its watches only observe, so they do not count as watchers
     ...options.headers,
     ...(token && { Authorization: token }),
   };

@@ -1,6 +1,7 @@
 // Reads, writes and deletes individual keys, and inspects leases.
 
 import { call, keyUrl, request } from "./client.js";
+import { isReadingLocally } from "./quorum.js";
 
 /**
  * Reads a key. Returns `{ key, bytes, size, revision, version, lease }`, or `null` if the key does
@@ -84,6 +85,7 @@ function revisionOf(headers) {
 
 /** Returns the remaining TTL of a lease in seconds, or `null` if it is unknown. */
 export async function leaseSecondsLeft(id) {
+  if (isReadingLocally()) return null; // only the leader knows it
   const lease = await call("lease/timetolive", { ID: id }).catch(() => null);
   return lease && Number(lease.TTL);
 }

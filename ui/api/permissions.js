@@ -3,6 +3,7 @@
 
 import { bytesToKey, compareKeys, decodeBase64, prefixRangeEnd } from "../util/keys.js";
 import { call, currentUser } from "./client.js";
+import { isReadingLocally } from "./quorum.js";
 
 /** How long permissions are reused before they are looked up again. */
 const CACHE_MILLISECONDS = 5000;
@@ -49,9 +50,10 @@ const UNRESTRICTED = new WriteAccess([folderRange("")]);
 
 /**
  * Resolves to what the current user may write. Nothing is restricted if authentication is disabled
- * or the permissions cannot be looked up.
+ * or the permissions cannot be looked up. Without a quorum, nothing may be written.
  */
 export function writeAccess() {
+  if (isReadingLocally()) return Promise.resolve(new WriteAccess([]));
   const user = currentUser();
   if (user === null) return Promise.resolve(UNRESTRICTED);
   if (cached?.user !== user || cached.expires < Date.now()) {
@@ -62,6 +64,14 @@ export function writeAccess() {
     cached = { user, access, expires: Date.now() + CACHE_MILLISECONDS };
   }
   return cached.access;
+}
+
+/** Resolves to whether the current user has the root role, or may have it as far as is known. */
+export async function isRoot() {
+  const name = currentUser();
+  if (name === null || name === "root" || isReadingLocally()) return true;
+  const { roles = [] } = await call("auth/user/get", { name }).catch(() => ({}));
+  return roles.includes("root");
 }
 
 /** Returns the key prefixes that the user is permitted to read in full. */

@@ -1,6 +1,7 @@
 // Maps between revisions and timestamps, within the retained history.
 
 import { call } from "./client.js";
+import { isReadingLocally } from "./quorum.js";
 
 const COMPACTED = /has been compacted/;
 const REVISIONS_MAX = 1000;
@@ -50,6 +51,7 @@ export async function firstRevision(signal) {
 
 /** Returns a `Map` from revision to `Date`, omitting revisions that the member does not know. */
 export async function revisionTimes(revisions) {
+  if (isReadingLocally()) return new Map(); // the RPC needs a quorum
   const { revisions: known = [] } = await call("history/revisiontimes", { revisions }).catch(
     () => ({}),
   );

@@ -1,5 +1,6 @@
 // Tables, dialogs, notifications and menus shared by all views.
 
+import { isReadingLocally } from "../api/quorum.js";
 import { fill, h } from "../util/dom.js";
 
 /**
@@ -29,13 +30,17 @@ export function responsiveTable(titleId, headings, rows) {
   );
 }
 
-/** The explanation on a control that is disabled for lack of permission. */
-export const NO_WRITE_PERMISSION = "You do not have permission to make this change.";
+/** Returns the explanation on a control that is disabled because the user may not write. */
+export function whyNotWritable() {
+  return isReadingLocally()
+    ? "Changes need a quorum."
+    : "You do not have permission to make this change.";
+}
 
 /** Enables a button if it is both available and permitted, and explains a lack of permission. */
 export function enable(element, isAvailable, isPermitted) {
   element.disabled = !isAvailable || !isPermitted;
-  element.title = isPermitted ? "" : NO_WRITE_PERMISSION;
+  element.title = isPermitted ? "" : whyNotWritable();
 }
 
 /**

@@ -45,10 +45,19 @@ export function keyToBytes(key) {
   return Uint8Array.from(bytes);
 }
 
-/** Formats a key for display. Invalid UTF-8 and control characters are escaped: `\xff`. */
+/**
+ * Formats a key for display. Invalid UTF-8 and control characters are escaped: `\xff`. Spaces at
+ * the start or end of a segment appear as `␣`.
+ */
 export function displayKey(key) {
   if (!key.includes("%")) return key;
-  return displayBytes(keyToBytes(key));
+  const showSpaces = (spaces) => "␣".repeat(spaces.length);
+  return displayBytes(keyToBytes(key)).replace(/(?<=^|\/) +|(?<! ) +(?=\/|$)/g, showSpaces);
+}
+
+/** Formats a name or other text of a client for display, like a key. */
+export function displayText(text) {
+  return displayKey(textToKey(text));
 }
 
 /** Formats bytes as a single line. Invalid UTF-8 and control characters are escaped: `\xff`. */

@@ -6,6 +6,7 @@
 import { getJson, request } from "../../api/client.js";
 import { fill, h } from "../../util/dom.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
+import { createActivitySection } from "./activity.js";
 import { Timeline } from "./graph.js";
 import { createLoadSection } from "./load.js";
 import { Metrics } from "./metrics.js";
@@ -45,6 +46,7 @@ export function show(element) {
       sections.facts,
       sections.members,
       sections.load.element,
+      createActivitySection(signal),
     ),
     timeline.tip,
   );

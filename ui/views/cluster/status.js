@@ -24,6 +24,8 @@ const ROLE_LEVELS = {
 /** Warning thresholds: the fraction of the quota in use, and a member's lag in changes. */
 const QUOTA_WARNING = 0.8;
 const LAG_WARNING = 1000;
+/** The age in seconds from which a backup is overdue. */
+const BACKUP_AGE_WARNING = 300;
 
 /** Renders the problems, most urgent first, or the error that prevented the check. */
 export function showProblems(element, state, error) {
@@ -95,8 +97,17 @@ export function showSummary(element, state) {
       "Authentication",
       state.authentication === null ? null : state.authentication ? "enabled" : "disabled",
     ),
+    fact("Last good backup", ...backupAge(state.backup)),
     state.certificates.length > 0 && fact("Certificate", certificates(state.certificates)),
   );
+}
+
+/** Returns the text and the level for the age of the backup. */
+function backupAge(backup) {
+  if (!backup) return ["not configured", "muted"];
+  const seconds = backup.age_seconds;
+  if (seconds === null) return ["none since the members started", "warning"];
+  return [`${formatDuration(Math.max(1, seconds))} ago`, seconds > BACKUP_AGE_WARNING && "warning"];
 }
 
 /** Renders the certificates. The server sorts them by expiry. */

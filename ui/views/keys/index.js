@@ -1,7 +1,7 @@
 // The Keys view: a tree of folders and keys next to a pane for the selected item.
 
 import { writeAccess } from "../../api/permissions.js";
-import { NO_WRITE_PERMISSION } from "../../components/widgets.js";
+import { whyNotWritable } from "../../components/widgets.js";
 import { fill, h } from "../../util/dom.js";
 import { parentOf } from "../../util/keys.js";
 import { folderRoute, keyRoute } from "../../util/routes.js";
@@ -79,7 +79,7 @@ export function show(element, route) {
     if (isPermitted) newKey.href = folderRoute(folder, "new");
     else newKey.removeAttribute("href");
     newKey.ariaDisabled = isPermitted ? null : "true";
-    newKey.title = isPermitted ? "Create a key in the selected folder" : NO_WRITE_PERMISSION;
+    newKey.title = isPermitted ? "Create a key in the selected folder" : whyNotWritable();
   }
 
   function selectedRoute() {

@@ -16,6 +16,7 @@ import { Editor, hasDraft } from "./editor.js";
 import { chooseFiles, download, replaceWithFile } from "./files.js";
 import { header } from "./header.js";
 import { KeyHistory } from "./history.js";
+import { watchersLine } from "./watchers.js";
 
 const FORMATS = { text: "Text", json: "JSON", hex: "Hex" };
 
@@ -68,6 +69,7 @@ export class KeyPane {
       element,
       header(key, false, actions),
       this.facts,
+      watchersLine(key, this.stop.signal),
       tabs,
       this.history ? this.history.element : this.body,
     );

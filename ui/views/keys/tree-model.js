@@ -5,6 +5,7 @@
 // straight to the middle of a large folder.
 
 import { call, formatError, getJson, keyUrl } from "../../api/client.js";
+import { isReadingLocally } from "../../api/quorum.js";
 import {
   bytesToKey,
   compareKeys,
@@ -130,6 +131,7 @@ export class KeyTree {
       range_end: base64(end),
       limit: PAGE_ENTRIES / 2,
       keys_only: true,
+      serializable: isReadingLocally(),
     };
     try {
       const { kvs } = await call("kv/range", {

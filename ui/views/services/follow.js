@@ -2,6 +2,7 @@
 // requested while the page is hidden.
 
 import { request } from "../../api/client.js";
+import { isQuorumError, isReadingLocally } from "../../api/quorum.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
 
 /** The timeout of a poll. It is below the idle timeout of any usual proxy. */
@@ -18,9 +19,11 @@ export async function follow(route, signal, { onResult, onError }) {
   let etag = null;
   while (!signal.aborted) {
     await waitUntilVisible(signal);
-    const interval = sleep(INTERVAL_MILLISECONDS, signal);
+    // A long poll fails without a quorum.
+    const isLocal = isReadingLocally();
+    const interval = sleep(isLocal ? RETRY_MILLISECONDS : INTERVAL_MILLISECONDS, signal);
     try {
-      const response = await (etag
+      const response = await (etag && !isLocal
         ? request(`${route}?all&wait&timeout=${WAIT_SECONDS}`, {
             headers: { "If-None-Match": etag },
             waitSeconds: WAIT_SECONDS,
@@ -35,7 +38,9 @@ export async function follow(route, signal, { onResult, onError }) {
       }
     } catch (error) {
       if (signal.aborted) return;
+      const wasWaiting = etag !== null && !isLocal;
       etag = null;
+      if (wasWaiting && isQuorumError(error)) continue; // a plain read falls back to local data
       onError(error);
       if (error.status === 401) return; // the view is recreated after a sign-in
       await sleep(RETRY_MILLISECONDS, signal);

@@ -5,15 +5,22 @@ import { writeAccess } from "../../api/permissions.js";
 import { BASE_PATH } from "../../api/transport.js";
 import { responsiveTable } from "../../components/widgets.js";
 import { fill, h, update } from "../../util/dom.js";
-import { formatCount, formatNumber } from "../../util/format.js";
-import { displayKey, textToKey } from "../../util/keys.js";
+import { formatCount, formatDuration, formatNumber } from "../../util/format.js";
+import { displayKey, displayText, textToKey } from "../../util/keys.js";
 import { folderRoute, keyRoute, routeTo } from "../../util/routes.js";
 import { drainButtons } from "./drain.js";
 import { follow } from "./follow.js";
+import { followTtls } from "./ttls.js";
 
 /** The maximum number of services or instances displayed. The filter finds the others. */
 const ROWS_MAX = 200;
-const HEADINGS = ["Instance", "Address", "Weight", "Tags", "Metadata", "Traffic"];
+const HEADINGS = ["Instance", "Address", "TTL", "Weight", "Tags", "Metadata", "Traffic"];
+/** The maximum number of services that stay listed after they have lost their instances. */
+const KNOWN_MAX = 10_000;
+
+// This outlives the view, so a service that has lost its last instance stays listed as empty.
+const knownNames = new Set();
+addEventListener("signedin", () => knownNames.clear());
 
 /** Renders the view into `element`. The route's key is a slash and the name of a service. */
 export function show(element, route) {
@@ -57,6 +64,7 @@ class ServicesView {
   constructor(element) {
     this.name = null; // of the selected service, encoded like a key
     this.instances = null;
+    this.ttls = null; // by key; `null` until they are followed
     this.access = null;
     this.serviceFilter = searchField("Filter services", () => this.drawServices());
     this.instanceFilter = searchField("Filter instances", () => this.drawInstances());
@@ -81,13 +89,14 @@ class ServicesView {
   select(name) {
     if (name === this.name) return;
     this.name = name;
+    this.ttls = null;
     this.instanceFilter.value = "";
     this.instances?.stop.abort();
     this.instances = name && new LiveResult(`/services/${name}`, () => this.drawInstances());
   }
 
   draw() {
-    const first = this.services.json?.services[0];
+    const first = this.services.json && listedServices(this.services.json)[0];
     if (this.name === null && first) this.select(textToKey(first.name));
     this.drawServices();
     this.drawInstances();
@@ -100,7 +109,7 @@ class ServicesView {
   drawServices() {
     const { json } = this.services;
     if (!json) return update(this.list, this.services.placeholder());
-    const matches = filter(json.services, this.serviceFilter, ({ name }) => name);
+    const matches = filter(listedServices(json), this.serviceFilter, ({ name }) => name);
     const links = matches.slice(0, ROWS_MAX).map(({ name, instances }) =>
       h(
         "a",
@@ -110,17 +119,23 @@ class ServicesView {
           "aria-label": `${name}, ${formatCount(instances, "instance")}`,
         },
         h("span", { class: "name" }, displayText(name)),
-        h("span", { class: "count" }, formatNumber(instances)),
+        h(
+          "span",
+          { class: instances > 0 ? "count" : "count bad" },
+          instances > 0 ? formatNumber(instances) : "empty",
+        ),
       ),
     );
-    update(this.list, links, countNote(matches.length, "services"));
+    const strays = json.skipped?.keys.filter(({ key }) => serviceOf(json, key) === null) ?? [];
+    const skipped = strays.length > 0 && skippedKeys({ count: strays.length, keys: strays });
+    update(this.list, links, countNote(matches.length, "services"), skipped);
   }
 
   drawInstances() {
     const catalog = this.services.json;
     this.header.hidden = this.name === null;
     if (this.name === null) {
-      return update(this.body, catalog && [instructions(catalog.prefix), skippedKeys(catalog)]);
+      return update(this.body, catalog && instructions(catalog.prefix));
     }
     const { json } = this.instances;
     const folder = catalog && `${textToKey(catalog.prefix)}${this.name}/`;
@@ -133,23 +148,48 @@ class ServicesView {
       json && folder && [" · ", h("a", { href: folderRoute(folder) }, "Show keys and TTLs")],
     );
     if (!json) return update(this.body, this.instances.placeholder());
+    if (folder && !this.ttls) {
+      this.ttls = new Map();
+      followTtls(folder, this.instances.stop.signal, (ttls) => {
+        this.ttls = ttls;
+        this.drawInstances();
+      });
+    }
     const matches = filter(json.instances, this.instanceFilter, (instance) =>
       [instance.id, addressOf(instance), ...instance.tags, ...metadataOf(instance)].join("\n"),
     );
     const rows = matches
       .slice(0, ROWS_MAX)
       .map((instance) => [
-        ...instanceRow(instance, folder),
+        ...instanceRow(instance, folder, this.ttls?.get(folder + textToKey(instance.id))),
         catalog && drainButtons(textToKey(catalog.prefix), this.name, instance, this.access),
       ]);
     const table = rows.length > 0 && responsiveTable(this.title.id, HEADINGS, rows);
-    update(this.body, table, countNote(matches.length, "instances"), skippedKeys(catalog));
+    update(this.body, table, countNote(matches.length, "instances"), skippedKeys(json.skipped));
   }
 
   close() {
     this.services.stop.abort();
     this.instances?.stop.abort();
   }
+}
+
+/**
+ * Returns the services of a catalog by name, including as empty those that had instances earlier
+ * or have only invalid registrations.
+ */
+function listedServices(catalog) {
+  const counts = new Map(catalog.services.map(({ name, instances }) => [name, instances]));
+  for (const name of counts.keys()) if (knownNames.size < KNOWN_MAX) knownNames.add(name);
+  const invalid = catalog.skipped?.keys.map(({ key }) => serviceOf(catalog, key)) ?? [];
+  const names = new Set([...counts.keys(), ...knownNames, ...invalid.filter(Boolean)]);
+  return [...names].sort().map((name) => ({ name, instances: counts.get(name) ?? 0 }));
+}
+
+/** Returns the name of the service in whose folder a key is, or `null` if there is none. */
+function serviceOf({ prefix }, key) {
+  const [name, ...rest] = key.slice(prefix.length).split("/");
+  return rest.length > 0 && !["", ".", "..", "_drained"].includes(name) ? name : null;
 }
 
 function searchField(label, oninput) {
@@ -172,7 +212,8 @@ function countNote(count, noun) {
   return h("p", { class: "muted" }, text);
 }
 
-function instanceRow(instance, folder) {
+/** `ttl` is `null` if the instance has none, and `undefined` if that is unknown. */
+function instanceRow(instance, folder, ttl) {
   const { id, weight, tags } = instance;
   const labels = (texts) => texts.map((text) => h("span", { class: "tag" }, displayText(text)));
   return [
@@ -181,6 +222,7 @@ function instanceRow(instance, folder) {
       instance.drained_by && [" ", h("span", { class: "tag warning" }, "drained")],
     ],
     h("code", null, addressOf(instance)),
+    ttl === undefined ? "" : ttl === null ? "none" : ttl >= 1 ? formatDuration(ttl) : "< 1 s",
     formatNumber(weight),
     labels(tags),
     labels(metadataOf(instance)),
@@ -193,11 +235,6 @@ function addressOf({ scheme, host, port }) {
 
 function metadataOf({ meta }) {
   return Object.entries(meta).map(([name, value]) => `${name}=${value}`);
-}
-
-/** Escapes control characters and invisible characters. */
-function displayText(text) {
-  return displayKey(textToKey(text));
 }
 
 /** Explains how to register the first instance. */
@@ -215,10 +252,10 @@ function instructions(prefix) {
   ];
 }
 
-/** Lists the keys below the services prefix that do not describe an instance. */
-function skippedKeys(catalog) {
-  if (!catalog?.skipped) return null;
-  const { count, keys } = catalog.skipped;
+/** Lists keys below the services prefix that do not describe an instance. */
+function skippedKeys(skipped) {
+  if (!skipped) return null;
+  const { count, keys } = skipped;
   const item = ({ key, error }) =>
     h("li", null, h("a", { href: keyRoute(textToKey(key)) }, displayText(key)), `: ${error}`);
   return h(

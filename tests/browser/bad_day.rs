@@ -1,0 +1,92 @@
+//! Tests what the dashboard shows when something is wrong: who causes the load, who has missed a
+//! change, and what remains without a quorum.
+
+use super::{
+    browser::Browser,
+    dashboard::Dashboard,
+    locator::{button, link, text},
+    support::{
+        cluster::{Cluster, FAST},
+        http::{Client, Request},
+    },
+};
+
+const AGENT: &str = "<img src=x onerror=alert(1)>";
+
+#[test]
+fn watchers_and_clients_are_shown_as_text() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    dashboard.put("/app/mode", "slow");
+    let page = browser.open(&dashboard.url("#/keys/app/mode"));
+    page.wait_text("Not watched");
+    let poll = Request::new("GET", "/kv/app/mode?wait&since=1").header("User-Agent", AGENT);
+    Client::new(dashboard.server.client_addr()).send(&poll).unwrap();
+    page.wait_text("Watched by 1, all current");
+    dashboard.put("/app/mode", "fast");
+    page.wait_text("Watched by 1, 1 behind (127.0.0.1:");
+    page.screenshot("key-watchers");
+
+    page.click(link("Cluster"));
+    page.wait(link("/app/mode"));
+    page.wait_text("Last good backup");
+    assert!(page.text_of("[aria-labelledby=clients-title]").contains(AGENT));
+    let watcher = page.text_of("[aria-labelledby=watchers-title] tbody tr");
+    assert!(watcher.contains(AGENT) && watcher.contains("behind, between polls"), "{watcher}");
+    assert!(!page.shows("main img"));
+    page.set_size(1280, 2400);
+    page.screenshot("cluster-activity");
+}
+
+#[test]
+fn local_data_is_shown_read_only_without_a_quorum() {
+    let Some(browser) = Browser::shared() else { return };
+    let mut cluster = Cluster::start(3, &FAST);
+    cluster.put(0, "/app/mode", "fast");
+    cluster.put(0, "/services/web/a", "10.0.0.1:80");
+    cluster.member(2).kill();
+    let url = format!("http://{}/ui/#/keys/app/mode", cluster.client(0).addr());
+    let page = browser.open(&url);
+    page.allow_problem("status of 503");
+    page.wait_text("Cluster problem: n2 is not responding");
+    page.screenshot("cluster-problem");
+
+    cluster.member(1).kill();
+    page.wait_text("possibly stale");
+    page.reload();
+    page.wait_text("possibly stale");
+    page.wait_text("fast");
+    page.wait("button[title='Changes need a quorum.']:disabled");
+    page.screenshot("keys-without-quorum");
+    page.click(link("Services"));
+    page.wait_text("10.0.0.1:80");
+    page.wait("[aria-label='Drain web/a']:disabled");
+    page.screenshot("services-without-quorum");
+
+    cluster.member(1).restart();
+    page.wait_gone(text("possibly stale"));
+    page.click(button("Drain web/a"));
+    page.click(button("Drain"));
+    page.wait_text("1 drained");
+}
+
+#[test]
+fn services_show_what_is_missing_or_mistyped() {
+    let Some(browser) = Browser::shared() else { return };
+    let dashboard = Dashboard::start();
+    let register = Request::new("PUT", "/kv/services/web/a?ttl=500").body("10.0.0.1:80");
+    Client::new(dashboard.server.client_addr()).send(&register).unwrap();
+    dashboard.put_all([("/services/web /b", "10.0.0.2:80"), ("/services/db/bad", "no port")]);
+    let page = browser.open(&dashboard.url("#/services/web"));
+    page.wait_text("web␣");
+    page.wait_until("/\\d+ min/.test(document.querySelector('tbody')?.innerText)");
+    assert!(!page.text().contains("invalid registration"));
+    dashboard.delete("/services/web/a");
+    page.wait(link("web, 0 instances"));
+    page.screenshot("services-emptied");
+    page.click(link("db, 0 instances"));
+    page.wait(link("/services/db/bad"));
+    page.click(link("Keys"));
+    page.click(link("Services"));
+    page.wait(link("web, 0 instances"));
+}

@@ -1,0 +1,82 @@
+// The banner that shows a problem of the cluster in every view.
+
+import { peek } from "../api/client.js";
+import { isReadingLocally, setQuorum } from "../api/quorum.js";
+import { h, update } from "../util/dom.js";
+import { sleep, waitUntilVisible } from "../util/wait.js";
+
+const POLL_MILLISECONDS = 10_000;
+/** Without a quorum, the member is checked more often, so that its return is noticed soon. */
+const LOCAL_POLL_MILLISECONDS = 2000;
+/** How long a check for a quorum may take. A member without one responds only at its timeout. */
+const QUORUM_CHECK_MILLISECONDS = 3000;
+
+/** Keeps the banner in `element` up to date for as long as the page is open. */
+export async function monitorHealth(element) {
+  let problems = [];
+  let mayReadStatus = true;
+  let pause = new AbortController();
+  addEventListener("signedin", () => {
+    mayReadStatus = true;
+    pause.abort();
+  });
+  addEventListener("quorumchange", () => {
+    show(element, problems);
+    pause.abort();
+  });
+  for (;;) {
+    await waitUntilVisible(new AbortController().signal);
+    try {
+      problems = mayReadStatus ? await loadProblems() : await checkQuorum();
+    } catch (error) {
+      // If the member is unreachable, another banner says so.
+      if ([401, 403].includes(error.status)) mayReadStatus = false;
+    }
+    show(element, problems);
+    pause = new AbortController();
+    await sleep(isReadingLocally() ? LOCAL_POLL_MILLISECONDS : POLL_MILLISECONDS, pause.signal);
+  }
+}
+
+async function loadProblems() {
+  const state = await (await peek("/cluster")).json();
+  const own = state.members.find(({ id }) => id === state.member_id);
+  // A member that sheds load can fail the read although it has a quorum.
+  if (own?.read_seconds != null) setQuorum(true);
+  else if (own?.role === "no leader") setQuorum(false);
+  return state.problems.filter(({ severity }) => severity !== "advice");
+}
+
+/** Checks what anyone may know, for a user who may not read the status of the cluster. */
+async function checkQuorum() {
+  const signal = AbortSignal.timeout(QUORUM_CHECK_MILLISECONDS);
+  try {
+    await peek("/readyz/linearizable_read", { signal });
+    setQuorum(true);
+  } catch (error) {
+    if (error.status === 503 || signal.aborted) setQuorum(false);
+  }
+  return [];
+}
+
+function show(element, problems) {
+  const [first, ...others] = problems;
+  element.className = isReadingLocally() || first?.severity === "error" ? "is-error" : "";
+  update(
+    element,
+    isReadingLocally() &&
+      h(
+        "p",
+        null,
+        h("strong", null, "No quorum. "),
+        "Keys and services are this member's local data: read-only, and possibly stale.",
+      ),
+    first &&
+      h(
+        "p",
+        { class: "cluster-problem" },
+        `Cluster problem: ${first.message}${others.length > 0 ? ` (and ${others.length} more)` : ""}. `,
+        h("a", { href: "#/cluster" }, "Show problems"),
+      ),
+  );
+}
