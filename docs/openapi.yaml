@@ -199,6 +199,136 @@ paths:
           description: The fields are those of `callboard status -w json`, with `member_id` and the `problems` of `callboard doctor -w json`.
           content: { application/json: { schema: { type: object } } }
         "401": { $ref: "#/components/responses/rejected" }
+  /clients:
+    get:
+      summary: The clients of all members and their load during the last minute. Needs root.
+      parameters:
+        - { name: sort, in: query, schema: { type: string, enum: [load, requests, bytes, connections, watches, rejections, queued], default: load } }
+        - &reportLimit { name: limit, in: query, description: The maximum number of rows., schema: { type: integer, minimum: 1, maximum: 10000, default: 100 } }
+        - &reportAfter { name: after, in: query, description: The `next` of the previous page., schema: { type: string } }
+      responses:
+        "200":
+          description: One page of the clients.
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  clients:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        user: { type: string, description: Empty without authentication. }
+                        address: { type: string }
+                        agent: { type: string }
+                        forwarded_for: { type: string, description: The unverified `X-Forwarded-For` header. }
+                        members: { type: array, items: { type: string } }
+                        connections: { type: integer }
+                        watches: { type: integer }
+                        requests: { type: integer, description: The total since the client appeared. }
+                        requests_per_second: { type: number }
+                        received_bytes_per_second: { type: number }
+                        sent_bytes_per_second: { type: number }
+                        rejections_per_second: { type: number }
+                        queued_reads_per_second: { type: number }
+                  total: { type: integer, description: The number of rows on all pages. }
+                  next: { type: string, nullable: true }
+                  unavailable: &unavailable
+                    type: array
+                    description: The members whose part is missing.
+                    items: { type: object, properties: { member: { type: string }, error: { type: string } } }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+  /usage:
+    get:
+      summary: The keys, the size, the history and the recent writes of each prefix. Needs root.
+      parameters:
+        - { name: prefix, in: query, description: Counts only the keys with this prefix., schema: { type: string } }
+        - { name: depth, in: query, description: The number of segments after `prefix` to group by., schema: { type: integer, minimum: 1, maximum: 256, default: 2 } }
+        - { name: sort, in: query, schema: { type: string, enum: [writes, size, keys, history], default: writes } }
+        - *reportLimit
+        - *reportAfter
+      responses:
+        "200":
+          description: One page of the prefixes, from this member's data. Keys and prefixes are percent-encoded.
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  revision: { type: integer, format: int64 }
+                  sum: &prefixUsage
+                    type: object
+                    properties:
+                      prefix: { type: string }
+                      keys: { type: integer }
+                      bytes: { type: integer }
+                      history_bytes: { type: integer }
+                      writes_per_second: { type: number }
+                  prefixes: { type: array, items: *prefixUsage }
+                  total: { type: integer, description: The number of rows on all pages. }
+                  next: { type: string, nullable: true }
+                  most_rewritten:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        key: { type: string }
+                        writes: { type: integer, description: In the retained history. }
+                        history_bytes: { type: integer }
+                        writes_per_second: { type: number }
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
+  /watchers:
+    get:
+      summary: The watches and long polls on all members, and whether they have been sent their changes. Needs root.
+      parameters:
+        - { name: prefix, in: query, description: Selects the watchers of any key with this prefix., schema: { type: string } }
+        - { name: key, in: query, description: "Selects the watchers of one key, instead of `prefix`.", schema: { type: string } }
+        - { name: revision, in: query, description: Ignores later changes. The default is the current revision., schema: { type: integer, format: int64 } }
+        - { name: changed_after, in: query, description: Selects only watchers whose keys have changed after this revision., schema: { type: integer, format: int64 } }
+        - { name: disconnected_within, in: query, description: "Includes watches that ended with unsent changes within this time, such as `30s`, for up to 3 minutes.", schema: { type: string } }
+        - *reportLimit
+        - *reportAfter
+      responses:
+        "200":
+          description: One page of the watchers. Those that are behind come first.
+          content:
+            application/json:
+              schema:
+                type: object
+                properties:
+                  revision: { type: integer, format: int64, description: Lower than requested if this member has not reached that revision. }
+                  watchers:
+                    type: array
+                    items:
+                      type: object
+                      properties:
+                        member: { type: string }
+                        id: { type: integer }
+                        user: { type: string }
+                        address: { type: string }
+                        agent: { type: string }
+                        forwarded_for: { type: string }
+                        api: { type: string, enum: [grpc, gateway, kv, v2, services] }
+                        long_poll: { type: boolean }
+                        key: { type: string, description: Percent-encoded. }
+                        range_end: { type: string, description: Percent-encoded. Empty for a single key. }
+                        age_seconds: { type: number }
+                        state: { type: string, enum: [open, between_polls, disconnected] }
+                        absent_seconds: { type: number, nullable: true }
+                        sent_revision: { type: integer, format: int64, description: "The last change that was written to the connection, or the revision after which the watcher started." }
+                        behind: { type: boolean }
+                  total: { type: integer, description: The number of rows on all pages. }
+                  behind: { type: integer }
+                  next: { type: string, nullable: true }
+                  unavailable: *unavailable
+        "400": { $ref: "#/components/responses/rejected" }
+        "401": { $ref: "#/components/responses/rejected" }
+        "403": { $ref: "#/components/responses/rejected" }
   /version:
     get:
       summary: The version of etcd whose API is supported, and the version of Callboard.
