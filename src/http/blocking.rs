@@ -3,10 +3,7 @@
 
 use tokio::sync::{Semaphore, oneshot};
 
-use crate::service::activity::{
-    clients::Counter,
-    trace::{self, Stage},
-};
+use crate::service::activity::trace::Stage;
 
 /// Maximum number of concurrent jobs, so that actors and other requests keep a share of the CPU.
 /// Additional jobs are queued; a queued job is dropped with its request.
@@ -19,7 +16,6 @@ pub async fn run_blocking<R: Send + 'static>(
 ) -> Option<R> {
     let (sender, result) = oneshot::channel();
     let job = move || _ = sender.send(work()); // the request may have been dropped
-    trace::mark(Counter::QueuedReads);
     run_job(Box::new(job)).await;
     let _stage = Stage::Read.start();
     result.await.ok()

@@ -12,7 +12,13 @@ use std::{
 
 use tokio::sync::oneshot;
 
-use super::error::RequestError;
+use super::{
+    activity::{
+        clients::Counter,
+        trace::{self, Stage},
+    },
+    error::RequestError,
+};
 use crate::actors::mailbox::{MailboxLimiter, MailboxPermit};
 
 /// The client whose turn a read waits for.
@@ -91,6 +97,8 @@ impl ReadQueue {
         client: ReadClient,
         bytes: usize,
     ) -> Result<ReadTurn, RequestError> {
+        trace::mark(Counter::QueuedReads);
+        let _stage = Stage::Queue.start();
         let (turn, granted) = oneshot::channel();
         let number = self.update(|schedule| {
             let permit = match self.mailbox.try_acquire() {
@@ -217,6 +225,7 @@ impl ReadTurn {
         self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<(T, ReadTurn), RequestError> {
+        let _stage = Stage::Read.start();
         let job = tokio::task::spawn_blocking(move || (work(), self));
         job.await.map_err(|_| RequestError::Stopped)
     }

@@ -83,10 +83,9 @@ fn a_client_that_keeps_changing_its_agent_does_not_grow_the_table() {
 fn large_reads_count_as_queued() {
     let server = Server::start(&[]);
     let addr = server.client_addr();
-    for number in 0..8 {
-        put(addr, &format!("/kv/large/{number}"), &"x".repeat(1_000_000));
-    }
-    send(addr, &Request::new("GET", "/kv/large/?prefix").header("User-Agent", "lister"));
+    put(addr, "/kv/large", &"x".repeat(1_000_000));
+    let range = json!({"key": STANDARD.encode("/large")}).to_string();
+    send(addr, &Request::new("POST", "/v3/kv/range").header("User-Agent", "lister").body(range));
     let first = poll(SETTLE, || {
         let report = json_of(&get(addr, "/clients?sort=queued"));
         let load: ClientLoad = serde_json::from_value(report["clients"][0].clone()).unwrap();
@@ -94,7 +93,7 @@ fn large_reads_count_as_queued() {
     });
     let load = first.expect("a client with queued reads");
     assert_eq!(load.client.agent, "lister");
-    assert!(load.sent_bytes_per_second / load.requests_per_second > 8e6, "{load:?}");
+    assert!(load.sent_bytes_per_second / load.requests_per_second > 1e6, "{load:?}");
 }
 
 #[test]

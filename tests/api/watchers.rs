@@ -126,6 +126,27 @@ fn a_grpc_watcher_is_behind_until_it_reads() {
 }
 
 #[test]
+fn a_revision_that_is_sent_in_pieces_counts_with_its_last_piece() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    for number in 0..4 {
+        put(addr, &format!("/kv/app/{number}"), &"x".repeat(900_000));
+    }
+    let with_values = WatchCreateRequest { prev_kv: true, ..of_prefix("/app/") };
+    let options = ClientOptions { window_bytes: 2_000_000, ..ClientOptions::default() };
+    let grpc = Grpc::connect_with(addr, options);
+    let live = watch(&grpc, "live", [with_values.clone()]);
+    assert_eq!(send(addr, &Request::new("DELETE", "/kv/app/?prefix")).status(), 200);
+    let late = watch(&grpc, "late", [WatchCreateRequest { start_revision: 6, ..with_values }]);
+    let mut calls = [live, late];
+    for (behind, call) in [2, 1].into_iter().zip(&mut calls) {
+        wait_for(addr, "prefix=/app/", (2, behind));
+        assert_eq!(call.recv::<WatchResponse>().unwrap().unwrap().events.len(), 4);
+    }
+    wait_for(addr, "prefix=/app/", (2, 0));
+}
+
+#[test]
 fn a_watcher_that_disconnects_with_unsent_changes_is_not_confirmed() {
     let server = Server::start(&[]);
     let (addr, query) = (server.client_addr(), "prefix=/app/&revision=2&disconnected_within=1m");

@@ -4,7 +4,7 @@
 use super::{
     browser::Browser,
     dashboard::Dashboard,
-    locator::{button, link, text},
+    locator::{button, link, role, text},
     support::{
         cluster::{Cluster, FAST},
         http::{Client, Request},
@@ -56,6 +56,7 @@ fn local_data_is_shown_read_only_without_a_quorum() {
     page.reload();
     page.wait_text("possibly stale");
     page.wait_text("fast");
+    page.wait(role("treeitem", "mode"));
     page.wait("button[title='Changes need a quorum.']:disabled");
     page.screenshot("keys-without-quorum");
     page.click(link("Services"));

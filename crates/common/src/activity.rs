@@ -125,8 +125,7 @@ impl ClientOrder {
         match option {
             "max-connections" | "max-connections-per-address" => ClientOrder::Connections,
             "max-requests-held" => ClientOrder::Watches,
-            "max-requests-large" => ClientOrder::Queued,
-            "max-response-bytes" => ClientOrder::Bytes,
+            "mailbox-large-reads" => ClientOrder::Queued,
             _ => ClientOrder::Load,
         }
     }

@@ -89,6 +89,7 @@ pub async fn collect<T: DeserializeOwned + Send + 'static>(
         }
     }
     parts.responses.sort_by(|(a, _), (b, _)| a.name.cmp(&b.name));
+    parts.unavailable.sort_by(|a, b| a.member.cmp(&b.member));
     parts
 }
 

@@ -116,10 +116,11 @@ async fn respond(
 /// Counts a body towards `--max-response-bytes`. A short report is sent even above the limit, since
 /// it shows which client has exhausted that.
 fn track_response(api: &ApiContext, body: Bytes) -> Result<Bytes, LimitExceeded> {
-    if body.len() <= CHUNK_BYTES {
-        return Ok(api.limits.track_response_anyway(body));
+    let responses = api.limits.responses();
+    if body.len() > CHUNK_BYTES && responses.is_full() {
+        return Err(LimitExceeded);
     }
-    api.limits.track_response(body)
+    Ok(responses.track_response(body))
 }
 
 async fn clients(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {

@@ -200,7 +200,7 @@ pub fn attach(receipts: impl IntoIterator<Item = Receipt>) {
     with(|figures| figures.receipts.extend(receipts));
 }
 
-/// Records that the transport holds response data that the connection has not yet accepted.
+/// Records that response data is waiting, for memory or for the connection to accept it.
 pub fn set_blocked() {
     with(|figures| figures.is_blocked.as_ref().map(|flag| flag.store(true, Relaxed)));
 }

@@ -65,7 +65,7 @@ fn large_services_and_host_names_resolve_through_forwarders() {
             assert_eq!(sorted_answers(forwarder, &format!("{name}.callboard SRV")), targets);
         }
     }
-    assert!(!try_command(&server, "doctor").1.contains("ADDRESS_LIMIT"));
+    assert!(!try_command(&server, "doctor").1.contains("dns-address-limit"));
 }
 
 #[test]
@@ -73,5 +73,8 @@ fn doctor_suggests_an_address_limit_for_a_large_service() {
     let (server, _) = start_with_dns(&[]);
     register_many(&server, "web", 30);
     let (_, report) = try_command(&server, "doctor");
-    assert!(report.contains("30 instances") && report.contains("DNS_ADDRESS_LIMIT=16"), "{report}");
+    assert!(
+        report.contains("30 instances") && report.contains("--dns-address-limit=16"),
+        "{report}"
+    );
 }

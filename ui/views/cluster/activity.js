@@ -64,7 +64,7 @@ function panel(id, title, note, headings, rows, unavailable = []) {
 }
 
 function shown(count, total) {
-  return count < total ? `the first ${count} of ${formatNumber(total)}` : formatNumber(total);
+  return `${count < total ? `the first ${count} of` : "all"} ${formatNumber(total)}`;
 }
 
 function clientCell({ user, address, agent, forwarded_for }) {
@@ -90,7 +90,7 @@ function clientsPanel({ clients, total, unavailable }) {
   return panel(
     "clients",
     "Clients",
-    `${shown(rows.length, total)} on all members, with rates over the last minute`,
+    `${shown(rows.length, total)} in the cluster, with rates over the last minute`,
     ["Client", "Connections", "Watches", "Requests", "In", "Out", "Rejected", "Queued reads"],
     rows,
     unavailable,

@@ -45,7 +45,7 @@ function describe({ total, behind, watchers, unavailable }) {
       ? h("span", { class: "bad" }, `${formatNumber(behind)} behind (${names.join(", ")}${more})`)
       : "all current";
   return [
-    total === 0 ? "Not watched" : [`Watched by ${formatNumber(total)}, `, state],
-    missing && h("span", { class: "warning" }, `, as far as known: no report from ${missing}`),
+    total === 0 ? (missing ? "No known watchers" : "Not watched") : [`Watched by ${formatNumber(total)}, `, state],
+    missing && h("span", { class: "warning" }, ` (no report from ${missing})`),
   ];
 }

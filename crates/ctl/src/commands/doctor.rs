@@ -105,10 +105,11 @@ async fn largest_prefix(client: &ActivityClient) -> Option<String> {
     ))
 }
 
-/// `message` names the option whose limit is exceeded.
+/// `message` names the option or the mailbox whose limit is exceeded.
 async fn busiest_client(client: &ActivityClient, message: &str) -> Option<String> {
-    let option = message.split(' ').find(|word| word.starts_with("max-")).unwrap_or_default();
-    let order = ClientOrder::of_option(option);
+    let mailbox = message.contains("large-reads").then_some("mailbox-large-reads");
+    let option = message.split(' ').find(|word| word.starts_with("max-")).or(mailbox);
+    let order = ClientOrder::of_option(option.unwrap_or_default());
     let (sort, _) = ClientOrder::NAMES.into_iter().find(|(_, named)| *named == order)?;
     let report: ClientsReport = client.get(&format!("/clients?sort={sort}&limit=1")).await.ok()?;
     Some(format!("The busiest client is {}", one_line(&report.clients.first()?.client.to_string())))

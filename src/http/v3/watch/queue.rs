@@ -80,15 +80,22 @@ impl ResponseSender {
         self.0.borrow().has_codec()
     }
 
-    /// Like [`Self::send`], for a piece of a response.
-    pub async fn send_piece(&self, response: &WatchResponse, piece: Piece) {
+    /// Like [`Self::send_with`], for a piece of a response.
+    pub async fn send_piece(
+        &self,
+        response: &WatchResponse,
+        piece: Piece,
+        receipt: Option<Receipt>,
+    ) {
         self.0.borrow_mut().push_piece(response, piece);
+        self.push_receipt(receipt);
         self.wait_for_room().await;
     }
 
     /// Waits until `--max-response-bytes` allows a response of `len` bytes.
     pub async fn wait_for_memory(&self, len: usize) {
         if self.0.borrow().limiter().is_full() {
+            trace::set_blocked();
             let limiter = Arc::clone(self.0.borrow().limiter());
             limiter.wait_for_room(len).await;
         }

@@ -3,7 +3,9 @@
 
 use std::{pin::Pin, time::Duration};
 
-use callboard_common::activity::{ClientLoad, ClientsReport, UsageReport, WatchersReport};
+use callboard_common::activity::{
+    ClientLoad, ClientsReport, TOP_AGENT, UsageReport, WatchersReport,
+};
 use tokio::time::sleep;
 
 use super::metrics_table::{Column, MetricsTable, Unit, Value, column};
@@ -101,7 +103,8 @@ fn client_rows(report: ClientsReport) -> Content {
         [name].into_iter().chain(figures.map(Value::Number)).collect()
     };
     let notes = [vec!["rates over the last minute".to_owned()], missing_parts(&report.unavailable)];
-    (report.clients.iter().map(row).collect(), notes.concat().join("; "))
+    let others = report.clients.iter().filter(|load| !load.client.agent.starts_with(TOP_AGENT));
+    (others.map(row).collect(), notes.concat().join("; "))
 }
 
 fn prefix_rows(report: UsageReport) -> Content {

@@ -85,10 +85,12 @@ impl WatchStream {
             self.sender.wait_for_memory(len).await;
             let is_last = cursor.positions.is_empty();
             (response.events, response.fragment) = (events, is_fragmented && !is_last);
+            let receipt = is_last.then(|| watch.listing.receipt(record.revision)).flatten();
             if is_fragmented || (is_first && is_last) {
-                self.sender.send(&response).await?;
+                self.sender.send_with(&response, receipt).await?;
             } else {
-                self.sender.send_piece(&response, Piece { is_first, is_last, response_len }).await;
+                let piece = Piece { is_first, is_last, response_len };
+                self.sender.send_piece(&response, piece, receipt).await;
             }
             (is_first, watch.is_idle) = (false, false);
             yield_now().await;
