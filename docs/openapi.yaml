@@ -318,7 +318,7 @@ paths:
                         key: { type: string, description: Percent-encoded. }
                         range_end: { type: string, description: Percent-encoded. Empty for a single key. }
                         age_seconds: { type: number }
-                        state: { type: string, enum: [open, between_polls, disconnected] }
+                        state: { type: string, enum: [open, between_polls, disconnected, ahead] }
                         absent_seconds: { type: number, nullable: true }
                         sent_revision: { type: integer, format: int64, description: "The last change that was written to the connection, or the revision after which the watcher started." }
                         behind: { type: boolean }

@@ -62,7 +62,8 @@ pub async fn log_rejections(api: Arc<ApiContext>) {
         earlier = now;
         for (option, rejected) in log.check(totals(&api)) {
             let busiest = api.activity.clients.busiest(ClientOrder::of_option(&option));
-            let busiest_client = busiest.map(|load| load.client.to_string());
+            let busiest_client =
+                busiest.map(|load| load.client.to_string().escape_debug().to_string());
             tracing::warn!(
                 option,
                 rejected,

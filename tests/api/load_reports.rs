@@ -72,7 +72,11 @@ fn a_client_that_keeps_changing_its_agent_does_not_grow_the_table() {
         let agent = format!("{number}{}", "x".repeat(1000));
         client.send(&Request::new("GET", "/version").header("User-Agent", &agent)).unwrap();
     }
+    for _ in 0..20 {
+        send(addr, &Request::new("GET", "/version").header("User-Agent", "newcomer"));
+    }
     let report: ClientsReport = serde_json::from_value(json_of(&get(addr, "/clients"))).unwrap();
+    assert!(report.clients.iter().any(|load| load.client.agent == "newcomer"));
     assert!(report.total <= 257, "{}", report.total);
     assert_eq!((report.clients.len(), report.next.as_deref()), (100, Some("100")));
     assert!(report.clients.iter().all(|load| load.client.agent.len() <= 128));
@@ -159,6 +163,7 @@ fn slow_requests_of_every_api_name_the_client_and_the_key_but_no_value() {
         assert!(text("stages").contains("consensus="), "{line}");
         assert!(line["request_bytes"].is_u64() && line["response_bytes"].is_u64(), "{line}");
     }
+    assert!(logged(&server, "Auth/Authenticate")["request_bytes"].is_null());
     assert!(!server.log().contains("secret") && !server.log().contains(&encoded));
 }
 

@@ -272,11 +272,28 @@ fn pages_cover_all_members_once() {
 fn a_long_poll_that_moves_to_another_member_is_listed_once() {
     let cluster = Cluster::start(2, &[]);
     let addrs = [0, 1].map(|n| cluster.client(n).addr());
-    for (since, addr) in (1..).zip(addrs) {
-        put(addr, "/kv/app/a", "x");
-        assert_eq!(get(addr, &format!("/kv/app/?prefix&wait&since={since}")).status(), 200);
+    for (since, n) in (1..).zip([0, 1, 0, 1, 0]) {
+        put(addrs[n], "/kv/app/a", "x");
+        assert_eq!(get(addrs[n], &format!("/kv/app/?prefix&wait&since={since}")).status(), 200);
+        let listed = wait_for(addrs[0], "prefix=/app/", (1, 0));
+        assert_eq!(listed.watchers[0].member, format!("n{n}"));
     }
-    assert_eq!(wait_for(addrs[0], "prefix=/app/", (1, 0)).watchers[0].member, "n1");
+}
+
+#[test]
+fn watchers_that_cannot_receive_a_change_are_behind() {
+    let server = Server::start(&[]);
+    let (addr, grpc) = (server.client_addr(), Grpc::connect(server.client_addr()));
+    let future = WatchCreateRequest { start_revision: 99, ..of_prefix("/a/") };
+    let _call = watch(&grpc, "restored", [future]);
+    assert_eq!(wait_for(addr, "prefix=/a/", (1, 1)).watchers[0].state, WatcherState::Ahead);
+
+    let exited = open(addr, &Request::new("GET", "/v2/keys/b?wait=true"));
+    wait_for(addr, "key=/b", (1, 0));
+    exited.hangup();
+    assert_eq!(report(addr, "key=/b").total, 1);
+    put(addr, "/kv/b", "1");
+    assert_eq!(report(addr, "key=/b").behind, 1);
 }
 
 #[test]

@@ -140,6 +140,11 @@ fn apply_waits_for_the_watchers_of_the_changed_keys() {
     check(&server, &impatient, 1, &["no differences", "kv /app/c"]);
     assert_eq!(client(&server).get("/kv/app/c?wait&since=2").unwrap().status(), 200);
     check(&server, apply, 0, &["revision 3 has been sent"]);
+
+    write("a: 2\n");
+    for _ in 0..2 {
+        check(&server, &format!("{impatient} --prune"), 1, &["kv /app/c"]);
+    }
 }
 
 #[test]
@@ -152,6 +157,7 @@ fn the_reports_need_root() {
     let _watch = spawn(command(&server, &["watch", "/a", "--user=root:pw"]));
     wait_for_watchers(&server, "/a --user=root:pw", 1);
     check(&server, "put /a 1 --wait-for-watchers --user=root:pw", 0, &["sent to 1 watcher"]);
+    check(&server, "put /a 2 --wait-for-watchers --user=ann:pw", 1, &["nothing was written"]);
     for line in ["clients", "usage", "watchers /a", "watchers /a --wait-for=2"] {
         check(&server, &format!("{line} --user=root:pw"), 0, &[]);
         check(&server, &format!("{line} --user=ann:pw"), 1, &["needs root"]);

@@ -253,6 +253,8 @@ pub enum WatcherState {
     BetweenPolls,
     /// The watch ended before all of its changes were sent.
     Disconnected,
+    /// It has asked for the changes after a revision that its member has not reached.
+    Ahead,
 }
 
 /// A watch, or the long polls of one client for the same keys.

@@ -49,7 +49,7 @@ pub fn watchers(parts: Parts<MemberWatchers>, limit: usize) -> WatchersReport {
             let others =
                 responses.iter().filter(|it| it.0.id != member.id || !absence.is_long_poll);
             let mut arrivals = others.filter_map(|it| it.1.arrivals.get(&absence.fingerprint));
-            arrivals.any(|seconds| *seconds < absence.seconds)
+            arrivals.any(|arrival| absence.is_continued_by(arrival))
         };
         for absence in part.absent.iter().filter(has_returned) {
             replaced.insert((member.id.0, absence.id));

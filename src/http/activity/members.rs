@@ -180,7 +180,7 @@ pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWat
     wait_for_revision(api, query.revision).await;
     let (table, published) = (Arc::clone(&api.activity.watchers), Arc::clone(&api.published));
     let report = move || {
-        lag::report(&table, &published.state.load_full(), published.identity.member_id.0, &query)
+        lag::report(&table, || published.state.load_full(), published.identity.member_id.0, &query)
     };
     Ok(api.activity.scan(report).await.ok_or(PartError::Stopped)??)
 }

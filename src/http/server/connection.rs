@@ -104,6 +104,13 @@ impl ConnectionState {
         self.is_half_closed.set(true);
     }
 
+    /// Confirms the changes that have been written, unless the client may have exited before.
+    pub fn flushed(&self) {
+        if let Some(connection) = self.tracked.get().filter(|_| !self.is_half_closed.get()) {
+            connection.flushed();
+        }
+    }
+
     /// Waits for `event`. Returns `None` if it does not occur within `GRACE` after the client
     /// half-closes the connection.
     pub async fn until_half_closed<T>(self: Rc<Self>, event: impl Future<Output = T>) -> Option<T> {

@@ -290,7 +290,7 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ClientStream<S> {
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
         ready!(Pin::new(&mut self.io).poll_flush(cx))?;
         // actix-http flushes only after it has written its whole buffer.
-        self.state.tracked.get().inspect(|connection| connection.flushed());
+        self.state.flushed();
         Poll::Ready(Ok(()))
     }
 

@@ -148,7 +148,12 @@ impl ClientTable {
         }
         if per_address.get(&key.address).is_some_and(|count| *count >= PER_ADDRESS_MAX) {
             let (address, agent) = (key.address, OTHERS.into());
-            found = Some(Arc::new(ClientKey { address, agent, ..ClientKey::default() }));
+            let others = Arc::new(ClientKey { address, agent, ..ClientKey::default() });
+            if by_key.contains_key(&Some(Arc::clone(&others))) && merge_idlest(by_key, &others) {
+                *per_address.entry(address).or_default() -= 1;
+            } else {
+                found = Some(others);
+            }
         }
         if !by_key.contains_key(&found) {
             if by_key.len() < CLIENTS_MAX {
@@ -225,6 +230,31 @@ impl ClientTable {
         });
         loads.collect()
     }
+}
+
+/// Merges the disconnected client that has sent the fewest requests into `others`, the row for the
+/// rest of its address. Returns whether there is one.
+fn merge_idlest(
+    by_key: &mut BTreeMap<Option<Arc<ClientKey>>, Row>,
+    others: &Arc<ClientKey>,
+) -> bool {
+    let (address, others) = (others.address, &Some(Arc::clone(others)));
+    let rows = by_key.range(Some(Arc::new(ClientKey { address, ..ClientKey::default() }))..);
+    let idlest = rows
+        .take_while(|(key, _)| key.as_ref().is_some_and(|key| key.address == address))
+        .filter(|(key, row)| *key != others && Arc::strong_count(&row.counters) == 1)
+        .min_by_key(|(_, row)| (row.counters.counts()[Counter::Requests as usize], row.last_active))
+        .map(|(key, _)| key.clone());
+    let Some(row) = idlest.and_then(|key| by_key.remove(&key)) else { return false };
+    if let Some(sum) = by_key.get_mut(others) {
+        sum.counters.add(row.counters.counts());
+        for (time, counts) in &mut sum.samples {
+            let then = row.samples.iter().rev().find(|(sampled, _)| *sampled <= *time);
+            let (_, merged) = then.unwrap_or(&row.samples[0]);
+            counts.iter_mut().zip(merged).for_each(|(count, merged)| *count += merged);
+        }
+    }
+    true
 }
 
 #[cfg(test)]

@@ -5,6 +5,7 @@
 use std::{
     collections::BTreeMap,
     ops::Bound::{Included, Unbounded},
+    sync::Arc,
     time::Duration,
 };
 
@@ -27,6 +28,9 @@ use crate::{
 
 /// The maximum number of keys that one report compares with watchers' ranges.
 const STEPS_MAX: usize = 100_000_000;
+
+/// How far apart the moments may be at which two members compute their parts of a report.
+const SKEW_SECONDS: f64 = 0.2;
 
 /// There are so many different ranges and keys that the report would take too long.
 #[derive(Clone, Copy, Debug, thiserror::Error)]
@@ -64,11 +68,22 @@ pub struct MemberWatchers {
     pub behind: usize,
     /// The watchers that have no open request.
     pub absent: Vec<Absence>,
-    /// For each fingerprint, the time in seconds since a watcher with it last arrived. Omitted if
-    /// that was before all absences.
-    pub arrivals: BTreeMap<u64, f64>,
+    /// For each fingerprint, the last watcher with it that has arrived. Omitted if that was before
+    /// all absences.
+    pub arrivals: BTreeMap<u64, Arrival>,
     /// Whether watchers have been forgotten for lack of memory.
     pub is_incomplete: bool,
+}
+
+/// A watcher that may continue an [`Absence`].
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub struct Arrival {
+    /// The time since it arrived.
+    pub seconds: f64,
+    /// The revision that it has been sent.
+    pub sent: u64,
+    /// Whether its request is open.
+    pub is_open: bool,
 }
 
 /// A watcher without an open request. Its client may have continued on another member.
@@ -80,10 +95,21 @@ pub struct Absence {
     pub fingerprint: u64,
     /// The time since its request ended.
     pub seconds: f64,
+    /// The revision that it has been sent.
+    pub sent: u64,
     /// Whether it is a long poll.
     pub is_long_poll: bool,
     /// Whether it is behind.
     pub is_behind: bool,
+}
+
+impl Absence {
+    /// Whether `arrival` is the same client's next request.
+    pub fn is_continued_by(&self, arrival: &Arrival) -> bool {
+        let is_further = arrival.sent > self.sent || arrival.is_open;
+        let skew = if is_further { SKEW_SECONDS } else { 0.0 };
+        arrival.sent >= self.sent && arrival.seconds < self.seconds + skew
+    }
 }
 
 /// Returns a revision up to `revision` that includes all changes to `keys` until then. A member
@@ -97,10 +123,10 @@ pub fn last_change(state: &State, keys: &KeyRange, revision: Revision) -> Revisi
     changing.last().map_or(state.compacted.min(revision), |record| record.revision)
 }
 
-/// Lists the watchers of the member with the ID `member`.
+/// Lists the watchers of the member with the ID `member`. `current` returns its state.
 pub fn report(
     table: &WatcherTable,
-    state: &State,
+    current: impl FnOnce() -> Arc<State>,
     member: u64,
     query: &LagQuery,
 ) -> Result<MemberWatchers, TooExpensive> {
@@ -116,6 +142,7 @@ pub fn report(
             entries.push((watcher.is_idle(), watcher.sent(), entry));
         }
     });
+    let state = &*current(); // now, so that it is as new as the start of every valid watcher
     let oldest = entries.iter().map(|(_, sent, _)| *sent).chain(query.changed_after).min();
     let mut changes = Changes::new(state, query, oldest.unwrap_or(query.revision));
     let mut report =
@@ -123,7 +150,8 @@ pub fn report(
     let mut listed = Vec::new();
     for (is_idle, sent, entry) in &entries {
         let Entry { watcher, ended } = entry;
-        let is_behind = changes.is_behind(&watcher.interest, *sent, *is_idle)?;
+        let is_behind = watcher.start > state.revision
+            || changes.is_behind(&watcher.interest, *sent, *is_idle)?;
         let is_affected = match query.changed_after {
             Some(after) => is_behind || changes.latest(&watcher.interest)? > after,
             None => true,
@@ -137,12 +165,22 @@ pub fn report(
         let (id, fingerprint) = (watcher.id, watcher.fingerprint);
         if let Some(ended) = ended {
             let seconds = (now - *ended).as_secs_f64();
-            report.absent.push(Absence { id, fingerprint, seconds, is_long_poll, is_behind });
+            report.absent.push(Absence {
+                id,
+                fingerprint,
+                seconds,
+                sent: sent.0,
+                is_long_poll,
+                is_behind,
+            });
         }
         if now - watcher.present_since < RETENTION {
             let seconds = (now - watcher.present_since).as_secs_f64();
-            let latest = report.arrivals.entry(fingerprint).or_insert(seconds);
-            *latest = latest.min(seconds);
+            let arrival = Arrival { seconds, sent: sent.0, is_open: ended.is_none() };
+            let latest = report.arrivals.entry(fingerprint).or_insert(arrival);
+            if seconds < latest.seconds {
+                *latest = arrival;
+            }
         }
         let position = (!is_behind, member, id);
         if query.after.is_none_or(|after| position > after) {
@@ -152,7 +190,12 @@ pub fn report(
     listed.sort_by_key(|(position, ..)| *position);
     let page = listed.into_iter().take(query.limit);
     let page = page.map(|((is_current, ..), sent, entry)| {
-        status(entry, sent.min(state.revision.max(query.revision)), !is_current, now)
+        let status = status(entry, sent, !is_current, now);
+        if entry.watcher.start > state.revision {
+            WatcherStatus { state: WatcherState::Ahead, ..status }
+        } else {
+            status
+        }
     });
     report.page = page.collect();
     Ok(report)

@@ -52,7 +52,9 @@ impl SlowLog {
         let current =
             trace::with(|it| (it.client.key.name(), it.connection.remote, it.stage_micros));
         let (name, remote, stage_micros) = current.unwrap_or_default();
-        let non_empty = |text: String| Some(text).filter(|text| !text.is_empty());
+        let non_empty = |text: String| (!text.is_empty()).then(|| text.escape_debug().to_string());
+        // The size would reveal the length of a password.
+        let is_auth = request.method.contains(".Auth/") || request.method.ends_with("/v2/auth");
         tracing::warn!(
             method = request.method,
             took = ?request.took,
@@ -63,7 +65,7 @@ impl SlowLog {
             forwarded_for = non_empty(name.forwarded_for),
             key = non_empty(key_text(request.key)),
             range_end = non_empty(key_text(request.range_end)),
-            request_bytes = request.request_bytes,
+            request_bytes = (!is_auth).then_some(request.request_bytes),
             response_bytes = request.response_bytes,
             stages = stages(stage_micros, request.took),
             unlogged,

@@ -89,6 +89,8 @@ pub struct Watcher {
     pub created: Instant,
     /// Since when the client has had a request open without interruption.
     pub present_since: Instant,
+    /// The revision after which it asked for changes.
+    pub start: Revision,
     progress: Arc<Progress>,
     /// The progress that it shares with other watchers, which spares each event a write for each.
     shared: Mutex<Option<Arc<Progress>>>,
@@ -222,6 +224,7 @@ impl WatcherTable {
             interest,
             created: now,
             present_since: now,
+            start: after.unwrap_or(start),
             progress: Arc::default(),
             shared: Mutex::default(),
             is_live: AtomicBool::new(false),
@@ -233,10 +236,13 @@ impl WatcherTable {
                 entries.take_previous(fingerprint, after)
             {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
-                if ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {
+                // A client that knows a later revision has been to another member.
+                let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
+                if has_stayed && ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {
                     watcher.present_since = previous.present_since;
                 }
-                position = position.or(Some(previous.sent()));
+                let has_advanced = previous.sent() > previous.start || previous.start <= start;
+                position = position.or(has_advanced.then(|| previous.sent()));
             }
             entries.polling.insert((fingerprint, now, watcher.id));
         }

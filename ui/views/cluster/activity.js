@@ -139,6 +139,7 @@ function watchersPanel({ watchers, total, behind, unavailable }) {
     [
       watcher.behind ? h("span", { class: "bad" }, "behind") : "current",
       watcher.state === "between_polls" && ", between polls",
+      watcher.state === "ahead" && ", starts at a future revision",
     ],
   ]);
   return panel(

@@ -52,7 +52,22 @@ pub struct DeliveryWait {
 }
 
 impl DeliveryWait {
-    /// Prepares to wait. Call this before the change is written.
+    /// Prepares to wait for a change that is about to be written. Fails if the report is denied or
+    /// no endpoint serves it, so that the change is not written in that case.
+    pub async fn before_write(
+        context: &Context,
+        options: WaitOptions,
+    ) -> Result<DeliveryWait, CommandError> {
+        let client = ActivityClient::new(context).await?;
+        let probe = client.get::<WatchersReport>("/watchers?key=%00&revision=0&limit=1").await;
+        probe.map_err(|error| {
+            let hint = "nothing was written, because the watchers cannot be listed";
+            CommandError { status: ExitStatus::Error, ..error }.with_hint(hint)
+        })?;
+        Ok(DeliveryWait::new(options))
+    }
+
+    /// Prepares to wait for a change that has been written.
     pub fn new(options: WaitOptions) -> DeliveryWait {
         DeliveryWait { options, created: Instant::now() }
     }
@@ -96,8 +111,8 @@ impl DeliveryWait {
             }
             let time_left = deadline.saturating_duration_since(Instant::now());
             if time_left.is_zero() {
-                let (timeout, problems) = (self.options.timeout, problems.join("\n"));
-                let message = format!("revision {revision} is unconfirmed after {timeout:?}");
+                let problems = problems.join("\n");
+                let message = format!("timed out waiting for revision {revision} to be sent");
                 return (report, Err(CommandError::failure(format!("{message}\n{problems}"))));
             }
             sleep(INTERVAL.min(time_left)).await;
@@ -166,8 +181,11 @@ fn describe(watcher: &WatcherStatus) -> String {
     format!("  {who} {}, last sent revision {sent_revision}{absence}", range(watcher))
 }
 
-/// Says for how long a watcher has had no open request, if it has none.
+/// Says why a watcher cannot be sent changes at the moment, if it cannot.
 pub fn absence(watcher: &WatcherStatus) -> Option<String> {
+    if watcher.state == WatcherState::Ahead {
+        return Some("starts at a future revision".to_owned());
+    }
     let seconds = watcher.absent_seconds?;
     Some(match watcher.state {
         WatcherState::Disconnected => format!("disconnected {seconds:.0}s ago"),

@@ -47,7 +47,8 @@ pub struct ApplyArgs {
     /// Do not prompt for confirmation
     #[arg(long, short)]
     yes: bool,
-    /// Wait until the changes have been written to the connection of every watcher of their keys
+    /// Wait until the changes have been written to the connection of every watcher of their keys.
+    /// With authentication enabled, this needs root
     #[arg(id = "wait", long = "wait-for-watchers", conflicts_with = "dry_run")]
     wait_for_watchers: bool,
     #[command(flatten)]
@@ -68,11 +69,11 @@ pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError>
 }
 
 async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> {
-    let (keys, changes) = find_changes(context, args).await?;
+    let (scope, changes) = find_changes(context, args).await?;
     if changes.is_empty() {
         context.note("no differences");
         return if args.wait_for_watchers {
-            wait_unchanged(context, args, &keys).await
+            wait_unchanged(context, args, scope).await
         } else {
             Ok(())
         };
@@ -93,7 +94,11 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
     if is_interactive && !args.yes && !context.ask(&format!("{summary}. Apply these changes?"))? {
         return Err(CommandError::failure("aborted; nothing was written"));
     }
-    let wait = args.wait_for_watchers.then(|| DeliveryWait::new(args.wait_options));
+    let wait = if args.wait_for_watchers {
+        Some(DeliveryWait::before_write(context, args.wait_options).await?)
+    } else {
+        None
+    };
     let revisions = changes::write(context, &changes, true).await?;
     context.note(format_args!("written: {summary}"));
     let Some(wait) = wait else { return Ok(()) };
@@ -107,14 +112,14 @@ async fn apply(context: &Context, args: &ApplyArgs) -> Result<(), CommandError> 
 async fn wait_unchanged(
     context: &Context,
     args: &ApplyArgs,
-    keys: &[Bytes],
+    scope: Option<(Bytes, String)>,
 ) -> Result<(), CommandError> {
     let wait = DeliveryWait::new(args.wait_options);
-    let key = keys.first().cloned();
-    let key = key.ok_or_else(|| CommandError::failure("the file has no keys to wait for"))?;
+    let (key, parameter) =
+        scope.ok_or_else(|| CommandError::failure("the file has no keys to wait for"))?;
     let read = context.call(RangeRequest { key, count_only: true, ..RangeRequest::default() });
     let revision = read.await?.header.map_or(0, |header| header.revision);
-    wait.after_write(context, &covering_parameter(keys.iter()), revision).await
+    wait.after_write(context, &parameter, revision).await
 }
 
 /// Returns the parameter of `/watchers` for the only key, or for the keys' common prefix.
@@ -127,11 +132,12 @@ fn covering_parameter<'a>(keys: impl Iterator<Item = &'a Bytes> + Clone) -> Stri
     prefix_parameter(&first[..first.iter().zip(&last).take_while(|(a, b)| a == b).count()])
 }
 
-/// Returns the keys of the file, and the changes that make the store match it.
+/// Returns the changes that make the store match the file. If the file has keys, also returns one of
+/// them and the parameter of `/watchers` for all keys that the command may change.
 async fn find_changes(
     context: &Context,
     args: &ApplyArgs,
-) -> Result<(Vec<Bytes>, Vec<PlannedChange>), CommandError> {
+) -> Result<(Option<(Bytes, String)>, Vec<PlannedChange>), CommandError> {
     let (path, folder) = match &args.folder {
         Some(folder) => {
             let (path, folder) = source::order_arguments(&args.file, folder);
@@ -174,5 +180,7 @@ async fn find_changes(
         }
         changes.sort_by(|a, b| a.key.cmp(&b.key));
     }
-    Ok((keys, changes))
+    let pruned = if args.prune { &folders[..] } else { &[] };
+    let scope = |key: &Bytes| (key.clone(), covering_parameter(keys.iter().chain(pruned)));
+    Ok((keys.first().map(scope), changes))
 }

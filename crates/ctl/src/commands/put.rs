@@ -54,7 +54,8 @@ pub struct PutArgs {
     /// Keep the current lease
     #[arg(long)]
     ignore_lease: bool,
-    /// Wait until the change has been written to the connection of every watcher of the key
+    /// Wait until the change has been written to the connection of every watcher of the key. With
+    /// authentication enabled, this needs root
     #[arg(id = "wait", long = "wait-for-watchers")]
     pub wait_for_watchers: bool,
     #[command(flatten)]
@@ -106,7 +107,11 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     }
     let is_callboard = !context.global.is_etcdctl;
     let request = args.request(is_callboard, || read_value(context.is_interactive()))?;
-    let wait = args.wait_for_watchers.then(|| DeliveryWait::new(args.wait_options));
+    let wait = if args.wait_for_watchers {
+        Some(DeliveryWait::before_write(context, args.wait_options).await?)
+    } else {
+        None
+    };
     let key = request.key.clone();
     let response = match args.ttl {
         Some(..=0) => return Err(CommandError::arguments("--ttl must be at least 1 second")),
@@ -129,7 +134,9 @@ pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     context.print(&response)?;
     let Some(wait) = wait else { return Ok(()) };
     let revision = response.header.map_or(0, |header| header.revision);
-    wait.after_write(context, &key_parameter(&key), revision).await
+    // `--ttl` may only renew the lease, which changes nothing.
+    let changed = args.ttl.is_none().then(|| format!("&changed_after={}", revision - 1));
+    wait.after_write(context, &(key_parameter(&key) + &changed.unwrap_or_default()), revision).await
 }
 
 /// Whether a key has a lease. Only checked on a terminal: scripts make one request, as with etcdctl.
