@@ -1,7 +1,7 @@
 //! Keeps memory within its bound when versions outlive the state, and returns freed memory.
 //!
 //! The quota limits the state, but snapshots and slow readers hold on to versions that compaction
-//! has removed from it. While all versions together exceed [`versions_bytes_max`], clients that do
+//! has removed from it. While all versions together exceed the quota by an eighth, clients that do
 //! not read are disconnected and writes are slowed, so that snapshots finish first.
 
 use std::{
