@@ -15,7 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use super::{now, pause, process};
 
-/// A server binary.
+/// The etcd or Callboard binary that a benchmark runs.
 #[derive(Clone, Debug)]
 pub struct Program {
     /// The name in the tables.

@@ -46,12 +46,12 @@ impl std::fmt::Display for ClientName {
 /// The load that one client causes.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct ClientLoad {
-    /// The client.
+    /// The user, address and agent that identify the client.
     #[serde(flatten)]
     pub client: ClientName,
     /// The members that it has used.
     pub members: Vec<String>,
-    /// Open connections.
+    /// The number of open connections on all of these members.
     pub connections: u64,
     /// Open watches and long polls.
     pub watches: u64,
@@ -94,15 +94,15 @@ impl ClientLoad {
 pub enum ClientOrder {
     /// Requests and bytes together.
     Load,
-    /// Requests per second.
+    /// Sorts by requests per second.
     Requests,
-    /// Bytes per second.
+    /// Sorts by bytes per second.
     Bytes,
-    /// Open connections.
+    /// Sorts by open connections.
     Connections,
-    /// Open watches.
+    /// Sorts by open watches.
     Watches,
-    /// Rejections per second.
+    /// Sorts by rejections per second.
     Rejections,
     /// Queued reads per second.
     Queued,

@@ -239,7 +239,7 @@ impl SnapshotterDriver {
             return false; // WalWriter has not seen the last snapshot, so its log size is stale
         }
         let state = published.state.load();
-        // After a large deletion, new snapshots take the place of the large ones and of their log.
+        // After a large deletion, new snapshots replace the large ones and release their log.
         let has_shrunk = published.disk.has_oversized_files(state.size_bytes());
         (has_shrunk && state.applied_index > self.last)
             || policy.is_due(Growth {

@@ -74,7 +74,7 @@ impl Drop for StageTimer {
     }
 }
 
-/// What is known about a request.
+/// The client, counters and timings of a request in flight.
 pub struct Figures {
     /// The request's connection.
     pub connection: Rc<TrackedConnection>,
