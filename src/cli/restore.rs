@@ -75,7 +75,7 @@ pub(super) fn cluster_args() -> Vec<Arg> {
             .long(TOKEN)
             .value_name("TOKEN")
             .default_value("etcd-cluster")
-            .help("Token from which the new IDs are derived, together with the current time"),
+            .help("Token that goes into the new IDs, which differ from the old ones in any case"),
         Arg::new(BUMP_REVISION)
                 .long(BUMP_REVISION)
                 .value_name("N")

@@ -208,7 +208,7 @@ pub const SETTINGS: &[Setting] = &[
     setting(Section::Clients, "cors", Kind::Origins, "*",
         "Comma-separated origins whose web pages may use this server; requests from other origins are rejected. * or an empty value allows all origins, and none allows only the server's own pages."),
     setting(Section::Clients, "host-whitelist", Kind::List, "*",
-        "Comma-separated host names accepted in the Host header of requests without TLS. * or an empty value accepts all."),
+        "Comma-separated host names accepted in the Host header of requests other than gRPC. * or an empty value accepts all."),
     setting(Section::Clients, "max-txn-ops", NUMBER, "128",
         "Maximum number of operations in a transaction.").cluster_wide(),
     setting(Section::Clients, "max-concurrent-streams", Kind::Count(0, 4_294_967_295), "4294967295",

@@ -32,7 +32,8 @@ enum AlarmCommand {
     },
     /// Clear all alarms. Fix their cause first
     #[command(after_help = "Examples:
-  callboard compaction 1000 --physical && callboard defrag --cluster
+  callboard compaction 1000 --physical
+  callboard defrag --cluster    # only etcd needs this
   callboard alarm disarm")]
     Disarm {
         #[arg(hide = true)]

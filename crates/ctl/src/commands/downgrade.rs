@@ -7,7 +7,7 @@ use crate::{
     rpc::api::etcdserverpb::{DowngradeRequest, downgrade_request::DowngradeAction},
 };
 
-/// Prepare the cluster for a downgrade
+/// Prepare an etcd cluster for a downgrade. Callboard members reject this
 #[derive(clap::Args, Debug)]
 pub struct DowngradeArgs {
     #[command(subcommand)]

@@ -55,7 +55,7 @@ pub struct ReplaceArgs {
     /// The replacement's client URLs, if different
     #[arg(long, value_name = "URLS", default_value = "", hide_default_value = true)]
     client_urls: String,
-    /// Do not prompt, and replace the member even if it is healthy
+    /// Do not prompt, skip the quorum check, and replace the member even if it is healthy
     #[arg(long)]
     yes: bool,
 }
