@@ -5,7 +5,6 @@
 
 use std::{
     collections::BTreeMap,
-    env,
     io::{self, BufRead, BufReader, Write},
     os::unix::process::CommandExt as _,
     path::{Path, PathBuf},
@@ -22,7 +21,11 @@ use std::{
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
 
-use super::{page::Page, problems::Problems, support::clock::poll};
+use super::{
+    page::Page,
+    problems::Problems,
+    support::{clock::poll, programs::require_from},
+};
 
 /// The timeout for one browser command, generous enough for a busy machine.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(30);
@@ -91,22 +94,10 @@ pub struct CommandError(pub String);
 impl Browser {
     /// Returns the shared browser, starting it on first use. Returns `None` if Chromium is not
     /// installed, in which case the caller skips its test.
-    ///
-    /// # Panics
-    ///
-    /// Panics if Chromium is not installed and `CI` is set.
     pub fn shared() -> Option<&'static Browser> {
-        static SHARED: OnceLock<Option<Browser>> = OnceLock::new();
-        let browser = SHARED.get_or_init(|| find_binary().map(|binary| Browser::start(&binary)));
-        if browser.is_none() {
-            let reason = "Chromium is not installed; run tests/browser/install or set CHROMIUM";
-            assert!(env::var_os("CI").is_none(), "{reason}");
-            let thread = thread::current();
-            let test = thread.name().unwrap_or("browser test");
-            // The test harness captures `eprintln!`, but not direct writes to stderr.
-            _ = io::stderr().write_all(format!("SKIPPED {test}: {reason}\n").as_bytes());
-        }
-        browser.as_ref()
+        static SHARED: OnceLock<Browser> = OnceLock::new();
+        let binary = find_binary()?;
+        Some(SHARED.get_or_init(|| Browser::start(&binary)))
     }
 
     /// Starts a browser process.
@@ -207,15 +198,8 @@ impl Shared {
     }
 }
 
-/// Returns the browser binary that `CHROMIUM` names, or else the first one on the `PATH`.
+/// Returns the browser binary that `CHROMIUM` names, or else the first one in `PATH`.
+/// `None` means that the test is to be skipped.
 pub fn find_binary() -> Option<PathBuf> {
-    if let Some(binary) = env::var_os("CHROMIUM").filter(|binary| !binary.is_empty()) {
-        return Some(binary.into());
-    }
-    let path = env::var_os("PATH")?;
-    let directories: Vec<PathBuf> = env::split_paths(&path).collect();
-    let candidates = BINARY_NAMES
-        .iter()
-        .flat_map(|name| directories.iter().map(move |directory| directory.join(name)));
-    candidates.into_iter().find(|binary| binary.is_file())
+    require_from("CHROMIUM", &BINARY_NAMES)
 }

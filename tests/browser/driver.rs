@@ -1,6 +1,6 @@
 //! Tests the browser driver that the other tests rely on, using a small fixture page.
 
-use std::{env, net::SocketAddr, panic::catch_unwind, process::Command};
+use std::{env, fs, net::SocketAddr, panic::catch_unwind, process::Command};
 
 use rustix::process::test_kill_process_group;
 
@@ -123,7 +123,7 @@ fn unexpected_page_problems_fail_the_test() {
 
 #[test]
 fn browser_exits_on_drop() {
-    let Some(binary) = Browser::shared().and_then(|_| find_binary()) else { return };
+    let Some(binary) = find_binary() else { return };
     let browser = Browser::start(&binary);
     let group = browser.process_group();
     assert!(test_kill_process_group(group).is_ok());
@@ -138,13 +138,18 @@ fn missing_chromium_fails_in_ci_and_is_reported_elsewhere() {
     const TEST: &str = "driver::browser_exits_on_drop";
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", TEST]).env_clear();
-    let skipped = command.output().unwrap();
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let skipped = command.env("CALLBOARD_SKIP_LOG", log.path()).output().unwrap();
     let stderr = String::from_utf8_lossy(&skipped.stderr);
     assert!(skipped.status.success(), "{skipped:?}");
-    assert!(stderr.contains(&format!("SKIPPED {TEST}: Chromium is not installed")), "{stderr}");
+    assert!(
+        stderr.contains(&format!("SKIPPED {TEST}: chromium-headless-shell is not installed")),
+        "{stderr}"
+    );
+    assert!(fs::read_to_string(log.path()).unwrap().starts_with(TEST));
 
     let failed = command.env("CI", "true").output().unwrap();
     let stdout = String::from_utf8_lossy(&failed.stdout);
     assert!(!failed.status.success(), "{failed:?}");
-    assert!(stdout.contains("Chromium is not installed"), "{stdout}");
+    assert!(stdout.contains("chromium-headless-shell is not installed"), "{stdout}");
 }

@@ -15,12 +15,13 @@ use serde_json::{Value, json};
 
 use super::{
     dashboard::Dashboard,
-    programs::{Background, require},
+    programs::Background,
     reverse_proxy::Nginx,
     support::{
         certs::{CertificateSpec, TestCa, VALID, write_file},
         clock::poll,
         process::free_addr,
+        programs::{require, require_any},
         server::Server,
     },
 };
@@ -148,7 +149,7 @@ fn create_certificates(directory: &Path) -> Option<()> {
         ("certutil", "-d sql:. -A -n ca -t CT,, -i ca.crt"),
         ("pk12util", "-d sql:. -i ann.p12 -W test"),
     ] {
-        let mut command = Command::new(require(&[program])?);
+        let mut command = Command::new(require(program)?);
         let output = command.args(arguments.split(' ')).current_dir(directory).output().unwrap();
         assert!(output.status.success(), "{program} {arguments}: {output:?}");
     }
@@ -157,7 +158,7 @@ fn create_certificates(directory: &Path) -> Option<()> {
 
 #[test]
 fn dashboard_works_with_a_client_certificate_and_behind_a_proxy() {
-    let Some(binary) = require(&["firefox-esr", "firefox"]) else { return };
+    let Some(binary) = require_any(&["firefox-esr", "firefox"]) else { return };
     let profile = tempfile::tempdir().unwrap();
     let Some(()) = create_certificates(profile.path()) else { return };
     let directory = profile.path().display();

@@ -1,7 +1,6 @@
 //! Tests the dashboard in Chromium, and briefly in Firefox. `tests/browser/install` installs both.
 //!
-//! If a program is missing, its tests fail when `CI` is set, and are otherwise skipped with a
-//! notice on stderr. Set `SCREENSHOTS` to a directory to save screenshots there.
+//! Set `SCREENSHOTS` to a directory to save screenshots there.
 
 mod bad_day;
 mod browser;

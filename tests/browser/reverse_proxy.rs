@@ -12,8 +12,8 @@ use super::{
     dashboard::Dashboard,
     locator::{button, field, link, role, text},
     page::{Page, WAIT},
-    programs::{Background, require},
-    support::{certs::write_file, clock::poll, process::free_addr},
+    programs::Background,
+    support::{certs::write_file, clock::poll, process::free_addr, programs::require},
 };
 
 /// `/login` sets the session cookie. The cookie `fail` makes the proxy respond by itself.
@@ -54,7 +54,7 @@ pub struct Nginx {
 impl Nginx {
     /// Starts nginx in front of a member. Returns `None` if the test is to be skipped.
     pub fn start(member: SocketAddr) -> Option<Nginx> {
-        let binary = require(&["nginx"])?;
+        let binary = require("nginx")?;
         let (directory, addr) = (tempfile::tempdir().unwrap(), free_addr());
         let configuration = CONFIGURATION
             .replace("LISTEN", &addr.to_string())

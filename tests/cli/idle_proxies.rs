@@ -2,16 +2,14 @@
 #![allow(clippy::disallowed_methods, reason = "the files of a test's own processes")]
 
 use std::{
-    env,
     fs::{self, File},
-    io::{self, Write as _},
     net::{SocketAddr, TcpStream},
     process::{Command, Stdio},
 };
 
 use crate::{
     harness::{Background, Server, command, eventually, run, wait_for_output},
-    support::process::free_addr,
+    support::{process::free_addr, programs::require},
 };
 
 #[test]
@@ -73,16 +71,9 @@ fn start_proxy(
 ) -> Option<Background> {
     fs::write(server.folder().join("proxy.conf"), config).unwrap();
     let log = File::create(server.folder().join("proxy.log")).unwrap();
-    let path = format!("{}:/usr/sbin", env::var("PATH").unwrap());
-    let mut command = Command::new(binary);
-    command.args(args).env("PATH", path).current_dir(server.folder()).stdout(log);
-    let Ok(child) = command.spawn() else {
-        assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "cannot run {binary}");
-        // The test harness captures `eprintln!`, but not direct writes to standard error.
-        _ = writeln!(io::stderr(), "SKIPPED: cannot run {binary}");
-        return None;
-    };
-    let proxy = Background(child);
+    let mut command = Command::new(require(binary)?);
+    command.args(args).current_dir(server.folder()).stdout(log);
+    let proxy = Background(command.spawn().unwrap());
     eventually(|| TcpStream::connect(address));
     Some(proxy)
 }

@@ -12,7 +12,7 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::{
     harness::{BINARY, Server, command, eventually, prepared},
-    support::clock::poll,
+    support::{clock::poll, programs::skip},
 };
 
 /// How long a test waits for a line before it fails.
@@ -105,11 +105,6 @@ pub fn wrapped(server: &Server, wrapper: &[&str], script: &str) -> Command {
 /// Whether this system lets the tests create namespaces. In CI, it must.
 pub fn has_namespaces() -> bool {
     let output = Command::new("unshare").args(["-Urpfm", "true"]).output();
-    let is_allowed = output.is_ok_and(|output| output.status.success());
-    if !is_allowed {
-        assert!(std::env::var_os("CI").is_none_or(|ci| ci.is_empty()), "cannot run unshare");
-        // The test harness captures `eprintln!`, but not direct writes to standard error.
-        _ = writeln!(std::io::stderr(), "SKIPPED: cannot create namespaces with unshare");
-    }
-    is_allowed
+    output.is_ok_and(|output| output.status.success())
+        || skip("cannot create namespaces with unshare").unwrap_or(false)
 }

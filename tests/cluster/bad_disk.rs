@@ -3,8 +3,7 @@
 //! The member runs in its own mount namespace, with a small tmpfs as its data directory.
 
 use std::{
-    env, fs,
-    io::{self, Write as _},
+    fs, io,
     net::SocketAddr,
     path::{Path, PathBuf},
     process::Command,
@@ -16,6 +15,7 @@ use crate::{
         clock::poll,
         cluster::{SETTLE, value_of},
         http::{Request, StreamingResponse, TIMEOUT},
+        programs::skip,
         server::{Server, free_addrs},
     },
 };
@@ -39,11 +39,7 @@ fn can_mount() -> bool {
     if output.as_ref().is_ok_and(|output| output.status.success()) {
         return true;
     }
-    let reason = format!("cannot mount a tmpfs in a user namespace: {output:?}");
-    assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
-    // The test harness captures `eprintln!`, but not direct writes to standard error.
-    _ = writeln!(io::stderr(), "SKIPPED bad_disk: {reason}");
-    false
+    skip(&format!("cannot mount a tmpfs in a user namespace: {output:?}")).unwrap_or(false)
 }
 
 /// Fills a member's disk, and returns the file that takes up the space.

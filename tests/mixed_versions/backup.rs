@@ -2,7 +2,7 @@
 
 use std::{fs, path::Path, process::Command};
 
-use super::{CURRENT, PREVIOUS};
+use super::{CURRENT, previous_release};
 use crate::support::{
     clock::poll,
     cluster::{Cluster, SETTLE},
@@ -18,7 +18,8 @@ fn run(binary: &Path, args: &[&str]) -> Option<String> {
 
 #[test]
 fn leaders_of_both_versions_continue_one_encrypted_backup() {
-    let binaries = [PREVIOUS.clone(), CURRENT.into()];
+    let Some(release) = previous_release() else { return };
+    let binaries = [release, CURRENT.into()];
     let dir = tempfile::tempdir().unwrap();
     let [target, key] = ["backup", "key"].map(|name| dir.path().join(name).display().to_string());
     fs::write(&key, "5a".repeat(32)).unwrap();

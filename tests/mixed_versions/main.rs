@@ -1,48 +1,21 @@
 //! Runs members of the previous release and of this build in one cluster, under load.
-//!
-//! On demand: `cargo test --test mixed_versions`. It builds the previous release from the Git
-//! history, which takes a few minutes the first time. `CALLBOARD_PREVIOUS` selects another commit,
-//! or the absolute path of a binary.
 
 mod backup;
 #[path = "../support/mod.rs"]
 mod support;
 
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
-use std::sync::{Arc, LazyLock};
 use std::thread::{self, JoinHandle};
-use std::{env, fs};
 
 use support::clock::poll;
 use support::cluster::{Cluster, SETTLE};
 use support::http::{Client, Request};
+use support::programs::previous_release;
 
-const PREVIOUS_RELEASE: &str = "aa9f1b5";
 const CURRENT: &str = env!("CARGO_BIN_EXE_callboard");
 const FLAGS: [&str; 2] = ["--snapshot-catchup-entries=100", "--corrupt-check-time=2s"];
-
-static PREVIOUS: LazyLock<PathBuf> = LazyLock::new(|| {
-    let commit = env::var("CALLBOARD_PREVIOUS").unwrap_or_else(|_| PREVIOUS_RELEASE.to_owned());
-    if Path::new(&commit).is_absolute() {
-        return commit.into();
-    }
-    let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("release-{commit}"));
-    let archive = dir.join("source.tar");
-    fs::create_dir_all(&dir).unwrap();
-    let mut git = Command::new("git");
-    run(git.args(["-C", env!("CARGO_MANIFEST_DIR"), "archive", &commit, "--output"]).arg(&archive));
-    run(Command::new("tar").arg("-xf").arg(&archive).current_dir(&dir));
-    let build = ["build", "--locked", "--bin=callboard", "--target-dir=target"];
-    run(Command::new(env!("CARGO")).args(build).current_dir(&dir));
-    dir.join("target/debug/callboard")
-});
-
-fn run(command: &mut Command) {
-    let output = command.output().unwrap();
-    assert!(output.status.success(), "{command:?}: {}", String::from_utf8_lossy(&output.stderr));
-}
 
 /// A client that writes distinct keys through all members in turn.
 struct Load {
@@ -107,10 +80,12 @@ fn move_leader(cluster: &mut Cluster, to: usize) {
     assert!(moved.is_some(), "n{to} does not become the leader");
 }
 
-/// Starts a new cluster in which the members `previous` run the previous release.
-fn start_cluster(previous: &[usize]) -> Cluster {
+/// Starts a new cluster in which the members `previous` run the binary `release`.
+fn start_cluster(release: &Path, previous: &[usize]) -> Cluster {
     let mut cluster = Cluster::stopped(3, &FLAGS);
-    previous.iter().for_each(|&n| cluster.member(n).set_binary(&PREVIOUS));
+    for &n in previous {
+        cluster.member(n).set_binary(release);
+    }
     (0..3).for_each(|n| cluster.member(n).spawn());
     (0..3).for_each(|n| cluster.member(n).wait_ready());
     cluster
@@ -119,8 +94,9 @@ fn start_cluster(previous: &[usize]) -> Cluster {
 /// Member 0 runs the previous release and member 1 this build; member 2 runs each in turn.
 #[test]
 fn each_version_leads_and_sends_snapshots_to_the_other() {
+    let Some(release) = previous_release() else { return };
     for previous in [&[0][..], &[0, 2]] {
-        let mut cluster = start_cluster(previous);
+        let mut cluster = start_cluster(&release, previous);
         let load = Load::start(&mut cluster);
         for (leader, follower) in [(0, 1), (1, 0)] {
             move_leader(&mut cluster, leader);
@@ -142,9 +118,10 @@ fn each_version_leads_and_sends_snapshots_to_the_other() {
 
 #[test]
 fn rolling_upgrade_and_downgrade_lose_nothing() {
-    let mut cluster = start_cluster(&[0, 1, 2]);
+    let Some(release) = previous_release() else { return };
+    let mut cluster = start_cluster(&release, &[0, 1, 2]);
     let load = Load::start(&mut cluster);
-    for binary in [Path::new(CURRENT), &PREVIOUS] {
+    for binary in [Path::new(CURRENT), &release] {
         for n in 0..3 {
             assert!(cluster.member(n).terminate().success());
             cluster.member(n).set_binary(binary);
@@ -157,7 +134,8 @@ fn rolling_upgrade_and_downgrade_lose_nothing() {
 
 #[test]
 fn this_build_joins_the_previous_release_but_not_under_a_used_id() {
-    let mut cluster = start_cluster(&[0, 1, 2]);
+    let Some(release) = previous_release() else { return };
+    let mut cluster = start_cluster(&release, &[0, 1, 2]);
     cluster.put(0, "/k", "v");
     let added = cluster.join(0, "");
     cluster.member(added).wait_ready();
@@ -170,8 +148,9 @@ fn this_build_joins_the_previous_release_but_not_under_a_used_id() {
 
 #[test]
 fn each_version_replaces_a_wiped_member_of_the_other() {
+    let Some(release) = previous_release() else { return };
     for (leader, wiped) in [(0, 2), (1, 0)] {
-        let mut cluster = start_cluster(&[0]);
+        let mut cluster = start_cluster(&release, &[0]);
         let load = Load::start(&mut cluster);
         move_leader(&mut cluster, leader);
         let old_id = cluster.id(wiped);
@@ -188,7 +167,8 @@ fn each_version_replaces_a_wiped_member_of_the_other() {
 
 #[test]
 fn upgraded_cluster_is_protected_from_a_second_history() {
-    let mut cluster = start_cluster(&[0, 1, 2]);
+    let Some(release) = previous_release() else { return };
+    let mut cluster = start_cluster(&release, &[0, 1, 2]);
     cluster.put(0, "/old", "1");
     for n in 0..3 {
         cluster.member(n).set_binary(Path::new(CURRENT));

@@ -16,10 +16,7 @@ use std::{
 
 use rustix::process::{Pid, Signal, kill_process_group};
 
-use crate::{
-    services::programs,
-    support::{clock::poll, process::free_addr},
-};
+use crate::support::{clock::poll, process::free_addr, programs::require};
 
 const TUTORIAL_TIMEOUT: Duration = Duration::from_secs(300);
 const DEFAULT_PORTS: [&str; 7] = ["8600", "2379", "2380", "22379", "22380", "32379", "32380"];
@@ -236,7 +233,7 @@ fn the_tutorial_works_as_written() {
     for (part, _) in RESULTS {
         assert!(all.iter().any(|command| command.contains(part)), "no command has {part:?}");
     }
-    if programs::find("dig").is_none() {
+    if require("dig").is_none() {
         all.retain(|command| !command.starts_with("dig "));
     }
     let (server, commands) = all.split_first().unwrap();

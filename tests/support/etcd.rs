@@ -1,12 +1,7 @@
-//! Finds and runs real etcd and its tools.
-//!
-//! etcd is `$ETCD`, or else `etcd` in `PATH`. If it is missing, a test fails when `CI` is set;
-//! otherwise the test is skipped with a message that plain `cargo test` shows.
+//! Finds and runs real etcd and its tools. etcd is `$ETCD`, or else `etcd` in `PATH`.
 
 use std::{
-    env,
     fs::{self, File},
-    io::{self, Write as _},
     net::SocketAddr,
     path::PathBuf,
     process::{Child, Command, Stdio},
@@ -16,7 +11,12 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{clock::poll, http::Client, process::free_addr};
+use super::{
+    clock::poll,
+    http::Client,
+    process::free_addr,
+    programs::{path_in, require_any},
+};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -32,10 +32,7 @@ impl Etcd {
     /// not installed and the test is to be skipped.
     #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
     pub fn start(flags: &[&str]) -> Option<Etcd> {
-        let binary = etcd_path();
-        if !runs(Command::new(&binary).arg("--version")) {
-            return skip_or_fail("etcd");
-        }
+        let binary = require_any(&[etcd_path()])?;
         let directory = tempfile::Builder::new().prefix("callboard-etcd-").tempdir().unwrap();
         let (client_addr, peer_addr) = (free_addr(), free_addr());
         let log = File::create(directory.path().join("log")).unwrap();
@@ -89,34 +86,14 @@ impl Drop for Etcd {
 /// etcd 3.5. It must be in the same directory as `$ETCD`, or else in `PATH`. `None` means that it
 /// is not installed and the test is to be skipped.
 pub fn snapshot_tool() -> Option<PathBuf> {
-    let mut tools = ["etcdutl", "etcdctl"].into_iter().map(|name| etcd_path().with_file_name(name));
-    let tool = tools.find(|tool| runs(Command::new(tool).arg("version")));
-    tool.or_else(|| skip_or_fail("etcdutl or etcdctl"))
+    require_any(&["etcdutl", "etcdctl"].map(|name| etcd_path().with_file_name(name)))
 }
 
 /// Returns `etcdctl`, from the same place as [`snapshot_tool`].
 pub fn etcdctl() -> Option<PathBuf> {
-    let tool = etcd_path().with_file_name("etcdctl");
-    if runs(Command::new(&tool).arg("version")) { Some(tool) } else { skip_or_fail("etcdctl") }
+    require_any(&[etcd_path().with_file_name("etcdctl")])
 }
 
-/// Returns an absolute path, or a bare name to look up in `PATH`.
 fn etcd_path() -> PathBuf {
-    let path = env::var_os("ETCD").filter(|path| !path.is_empty());
-    let path = PathBuf::from(path.unwrap_or_else(|| "etcd".into()));
-    if path.components().count() > 1 { std::path::absolute(path).unwrap() } else { path }
-}
-
-fn runs(command: &mut Command) -> bool {
-    command.output().is_ok_and(|output| output.status.success())
-}
-
-/// Fails the current test in CI. Elsewhere, reports that it is skipped and returns `None`.
-fn skip_or_fail<T>(binary: &str) -> Option<T> {
-    let reason = format!("cannot run {binary}; install etcd or set ETCD to its path");
-    assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
-    // The test harness captures `eprintln!`, but not direct writes to standard error.
-    let line = format!("SKIPPED {}: {reason}\n", thread::current().name().unwrap_or("a test"));
-    _ = io::stderr().write_all(line.as_bytes());
-    None
+    path_in("ETCD").unwrap_or_else(|| "etcd".into())
 }

@@ -1,12 +1,9 @@
 //! Runs MinIO, a real S3 server, with TLS and a bucket that has Object Lock.
 //!
-//! MinIO is `$MINIO`, or else `minio` in `PATH`. If it is missing, a test fails when `CI` is set;
-//! otherwise the test is skipped with a message that plain `cargo test` shows.
+//! MinIO is `$MINIO`, or else `minio` in `PATH`.
 
 use std::{
-    env,
     fs::{self, File},
-    io::{self, Write as _},
     net::SocketAddr,
     process::{Child, Command, Stdio},
     thread,
@@ -15,7 +12,7 @@ use std::{
 
 use tempfile::TempDir;
 
-use super::{clock::poll, process::free_addr, tunnel::make_certificates};
+use super::{clock::poll, process::free_addr, programs::require_from, tunnel::make_certificates};
 
 /// The name of the bucket.
 pub const BUCKET: &str = "bucket";
@@ -39,7 +36,7 @@ impl Minio {
     /// test is to be skipped.
     #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
     pub fn start() -> Option<Minio> {
-        let binary = env::var_os("MINIO").filter(|path| !path.is_empty());
+        let binary = require_from("MINIO", &["minio"])?;
         let dir = tempfile::Builder::new().prefix("callboard-minio-").tempdir().unwrap();
         let (addr, path) = (free_addr(), |name: &str| dir.path().join(name));
         make_certificates(dir.path(), &["server"]);
@@ -51,7 +48,7 @@ impl Minio {
         fs::write(path("credentials"), credentials).unwrap();
         fs::write(path("config"), format!("[profile test]\nregion = {REGION}\n")).unwrap();
         let log = File::create(path("log")).unwrap();
-        let spawned = Command::new(binary.unwrap_or_else(|| "minio".into()))
+        let child = Command::new(binary)
             .args(["server", "--address", &addr.to_string(), "--certs-dir"])
             .args([path("certs"), path("data")])
             .env("HOME", dir.path())
@@ -64,18 +61,8 @@ impl Minio {
             .stdin(Stdio::null())
             .stdout(log.try_clone().unwrap())
             .stderr(log)
-            .spawn();
-        let Ok(child) = spawned else {
-            let reason = "cannot run minio; install MinIO or set MINIO to its path";
-            assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
-            // The test harness captures `eprintln!`, but not direct writes to standard error.
-            _ = writeln!(
-                io::stderr(),
-                "SKIPPED {}: {reason}",
-                thread::current().name().unwrap_or("a test")
-            );
-            return None;
-        };
+            .spawn()
+            .unwrap();
         let minio = Minio { child, addr, dir };
         let create =
             || minio.request("", &["-XPUT", "-H", "x-amz-bucket-object-lock-enabled: true"]);

@@ -22,6 +22,7 @@ pub mod minio;
 pub mod normal;
 pub mod permissions;
 pub mod process;
+pub mod programs;
 pub mod random;
 pub mod released;
 pub mod script;

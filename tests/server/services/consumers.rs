@@ -11,13 +11,14 @@ use std::{
 use super::{
     dns::dig,
     metric,
-    programs::{Program, WAIT, documented, find},
+    programs::{Program, WAIT, documented},
     register, register_many, start_with_dns,
 };
 use crate::support::{
     clock::poll,
     http::{Client, Request},
     process::free_addr,
+    programs::require,
     server::Server,
 };
 
@@ -77,7 +78,7 @@ fn balanced_ports(proxy: SocketAddr) -> Option<BTreeSet<u16>> {
 
 #[test]
 fn dig_follows_registrations() {
-    let Some(_) = find("dig") else { return };
+    let Some(_) = require("dig") else { return };
     let (server, dns) = start_with_dns(&[]);
     follows_registrations(&server, || {
         let records = dig(dns, "+short web.service.callboard SRV");

@@ -14,13 +14,14 @@ use std::{
 
 use super::{
     consumers::{start_haproxy, start_traefik},
-    programs::{NGINX_ARGUMENTS, Program, WAIT, documented, find, nginx_configuration},
+    programs::{NGINX_ARGUMENTS, Program, WAIT, documented, nginx_configuration},
     start_with_dns,
 };
 use crate::support::{
     clock::{now, poll},
     http::Client,
     process::free_addr,
+    programs::require,
     server::Server,
 };
 
@@ -71,7 +72,7 @@ fn start_instance(server: &Server, address: SocketAddr, is_documented_delay: boo
     let mut command = documented("--shutdown-delay")
         .replace("10.0.0.5:8080", &address.to_string())
         .replace("127.0.0.1:8080", &address.to_string())
-        .replace("./server", find("nginx").unwrap().to_str().unwrap())
+        .replace("./server", require("nginx").unwrap().to_str().unwrap())
         .replace('\\', "");
     if !is_documented_delay {
         command = command.replace("--shutdown-delay 5s", "--shutdown-delay 10m");
@@ -95,7 +96,7 @@ fn start_nginx(server: &Server) -> ([Program; 2], SocketAddr) {
     let mut nginx =
         Program::start("nginx", ("nginx.conf", &configuration), &NGINX_ARGUMENTS).unwrap();
     nginx.wait_listening(address);
-    let (binary, directory) = (find("nginx").unwrap(), nginx.directory().display());
+    let (binary, directory) = (require("nginx").unwrap(), nginx.directory().display());
     let arguments = [
         &format!("--endpoints={}", server.client_addr()),
         "render",
@@ -109,7 +110,7 @@ fn start_nginx(server: &Server) -> ([Program; 2], SocketAddr) {
 
 #[test]
 fn a_rolling_restart_fails_no_request() {
-    let Some(_) = find("nginx") else { return };
+    let Some(_) = require("nginx") else { return };
     let is_documented_delay = env::var_os("CALLBOARD_DOCUMENTED_DELAY").is_some();
     let (server, dns) = start_with_dns(&[]);
     let Some((_traefik, traefik)) = start_traefik(&server, "service=web", "", &[]) else { return };

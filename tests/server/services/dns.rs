@@ -8,9 +8,10 @@ use std::{
 
 use rustix::process::Signal;
 
-use super::{command, enable_auth, metric, programs::find, register, start_with_dns, try_command};
+use super::{command, enable_auth, metric, register, start_with_dns, try_command};
 use crate::support::{
-    clock::poll, cluster::SETTLE, http::TIMEOUT, process::free_addr, server::Server,
+    clock::poll, cluster::SETTLE, http::TIMEOUT, process::free_addr, programs::require,
+    server::Server,
 };
 
 /// A query for the A records of `web.service.callboard`.
@@ -21,7 +22,7 @@ const REFUSED: u8 = 5;
 
 /// Runs `dig`, and returns its output with single spaces between fields.
 pub fn dig(server: SocketAddr, arguments: &str) -> String {
-    let output = Command::new(find("dig").unwrap())
+    let output = Command::new(require("dig").unwrap())
         .args(["-r", &format!("@{}", server.ip()), "-p", &server.port().to_string()])
         .args(arguments.split(' '))
         .output()
@@ -56,7 +57,7 @@ pub fn resolve(server: SocketAddr) -> (u8, u8) {
 
 #[test]
 fn dig_resolves_services() {
-    let Some(_) = find("dig") else { return };
+    let Some(_) = require("dig") else { return };
     let (server, dns) = start_with_dns(&["--dns-domain=sd.test", "--dns-ttl=5s"]);
     register(&server, "Web/a", r#"{"host":"10.0.0.1","port":80,"weight":2,"tags":["v2"]}"#);
     register(&server, "Web/b", "[2001:db8::1]:81");
@@ -91,7 +92,7 @@ fn dig_resolves_services() {
 
 #[test]
 fn dig_retries_a_truncated_response_over_tcp() {
-    let Some(_) = find("dig") else { return };
+    let Some(_) = require("dig") else { return };
     let (server, dns) = start_with_dns(&["--unsafe-no-fsync"]);
     (1..=100).for_each(|n| register(&server, &format!("web/{n}"), &format!("10.0.0.{n}:80")));
     let truncated = dig(dns, "+ignore web.service.callboard SRV");

@@ -4,10 +4,10 @@ use std::net::SocketAddr;
 
 use super::{
     dns::dig,
-    programs::{Program, documented, find},
+    programs::{Program, documented},
     register, register_many, start_with_dns, try_command,
 };
-use crate::support::process::free_addr;
+use crate::support::{process::free_addr, programs::require};
 
 fn sorted_answers(server: SocketAddr, arguments: &str) -> Vec<String> {
     let mut answers: Vec<String> =
@@ -18,7 +18,7 @@ fn sorted_answers(server: SocketAddr, arguments: &str) -> Vec<String> {
 
 #[test]
 fn large_services_and_host_names_resolve_through_forwarders() {
-    let Some(_) = find("dig") else { return };
+    let Some(_) = require("dig") else { return };
     let (dnsmasq, unbound) = (free_addr(), free_addr());
     // With a TTL, an alias in a forwarder's cache would hide the SRV records.
     let resolvers = format!("--dns-resolvers={dnsmasq}");

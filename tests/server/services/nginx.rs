@@ -11,13 +11,14 @@ use std::{
 
 use super::{
     json,
-    programs::{NGINX_ARGUMENTS, Program, documented, find, nginx_configuration},
+    programs::{NGINX_ARGUMENTS, Program, documented, nginx_configuration},
 };
 use crate::support::{
     clock::{Deadline, pause, poll},
     cluster::{Cluster, SETTLE},
     http::{Client, Request, Response},
     process::free_addr,
+    programs::require,
 };
 
 const CHANGES: usize = 30;
@@ -107,7 +108,7 @@ fn follow_service(proxy: SocketAddr, deadline: Deadline) -> Vec<usize> {
 
 #[test]
 fn long_polls_through_nginx_deliver_each_change_once() {
-    let Some(_) = find("nginx") else { return };
+    let Some(_) = require("nginx") else { return };
     let writes: u64 =
         env::var("CALLBOARD_OTHER_WRITES").map_or(4000, |text| text.parse().expect("a number"));
     let (mut cluster, proxy) = (Cluster::start(3, &[]), free_addr());

@@ -1,11 +1,9 @@
-//! Runs third-party programs from `PATH`. If one is missing, a test fails when `CI` is set;
-//! otherwise the test is skipped with a message that plain `cargo test` shows.
+//! Runs third-party programs from `PATH`.
 
 use std::{
-    env, fs,
-    io::{self, Write as _},
+    fs,
     net::SocketAddr,
-    path::{Path, PathBuf},
+    path::Path,
     process::{Child, Command, Stdio},
     thread,
     time::Duration,
@@ -14,25 +12,10 @@ use std::{
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::support::clock::poll;
+use crate::support::{clock::poll, programs::require};
 
 /// The limit for a program to start and to notice a change.
 pub const WAIT: Duration = Duration::from_secs(90);
-
-/// Returns the path of a program, or `None` if the test is to be skipped.
-pub fn find(name: &str) -> Option<PathBuf> {
-    let path = env::var_os("PATH").unwrap_or_default();
-    let directories = env::split_paths(&path).chain(["/usr/sbin".into()]);
-    let found = directories.map(|directory| directory.join(name)).find(|path| path.is_file());
-    if found.is_none() {
-        let reason = format!("{name} is not in PATH");
-        assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
-        // The test harness captures `eprintln!`, but not direct writes to standard error.
-        let line = format!("SKIPPED {}: {reason}\n", thread::current().name().unwrap_or("a test"));
-        _ = io::stderr().write_all(line.as_bytes());
-    }
-    found
-}
 
 /// A program that runs in a temporary directory. It is stopped when dropped.
 pub struct Program {
@@ -48,7 +31,7 @@ impl Program {
         (file, contents): (&str, &str),
         arguments: &[&str],
     ) -> Option<Program> {
-        let binary = find(name)?;
+        let binary = require(name)?;
         let directory = tempfile::tempdir().unwrap();
         fs::write(directory.path().join(file), contents).unwrap();
         let log = fs::OpenOptions::new()
