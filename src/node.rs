@@ -189,11 +189,11 @@ async fn serve(
     backup::export_problems(&runtime.metrics);
     let backup = config.backup.as_ref().map(|settings| runtime.start_backup(settings));
     let backup = backup.transpose().map_err(system("starting the backup"))?;
-    let api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
-    let api = ApiContext { dns: dns.as_ref().map(|dns| Arc::clone(&dns.status)), ..api };
-    let api =
-        Arc::new(ApiContext { backup: backup.as_ref().map(BackupHandle::full_backups), ..api });
-    if !config.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
+    let mut api = runtime.api(config, telemetry, certificate_metrics, authenticator, audit, dialer);
+    api.monitoring.dns = dns.as_ref().map(|dns| Arc::clone(&dns.status));
+    api.backup = backup.as_ref().map(BackupHandle::full_backups);
+    let api = Arc::new(api);
+    if !config.auth.metrics_auth || config.peer_tls.port.serving.client_cert_auth {
         let api = Arc::clone(&api);
         runtime.peering.show_metrics(Box::new(move || http::scrape::text(&api)));
     }
@@ -209,7 +209,7 @@ async fn serve(
     tokio::pin!(publishing);
     // Without a quorum, the member still serves requests that do not need one, but does not report
     // readiness.
-    let no_leader_timeout = Duration::from_millis(10 * config.election_timeout_ms);
+    let no_leader_timeout = Duration::from_millis(10 * config.raft.election_timeout_ms);
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
         () = publish::no_leader_for(no_leader_timeout, &runtime.published) => false,
@@ -225,7 +225,7 @@ async fn serve(
     };
     // With one worker, HTTP shares the thread of RaftNode and Store, so the server needs no
     // dedicated workers.
-    let workers = if config.http_workers == 1 { 0 } else { config.http_workers };
+    let workers = if config.serving.http_workers == 1 { 0 } else { config.serving.http_workers };
     let server_config = http_setup::server_config(config, workers);
     let server = {
         let api = Arc::clone(&api);
@@ -239,7 +239,7 @@ async fn serve(
     let (start, socket_files) = ports.into_client_ports().await;
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
     actix::spawn(service::overload::log_rejections(Arc::clone(&api)));
-    actix::spawn(api.activity.maintain());
+    actix::spawn(api.monitoring.activity.maintain());
     actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
     let ready = async {
         if !is_published {
@@ -263,11 +263,11 @@ async fn serve(
     if let Some(backup) = &backup {
         backup.stop().await;
     }
-    runtime.transfer_leadership(Duration::from_millis(config.election_timeout_ms)).await;
+    runtime.transfer_leadership(Duration::from_millis(config.raft.election_timeout_ms)).await;
     drop(socket_files); // so that no new clients connect
     _ = server.send(http::server::Drain).await; // fails if the server has already ended
     runtime.stop().await;
-    if let Some(audit) = &api.audit {
+    if let Some(audit) = &api.monitoring.audit {
         audit.close();
     }
     tracing::info!("stopped");
@@ -282,7 +282,7 @@ fn announce_readiness(config: &Config, api: &ApiContext) {
         cluster = format!("{:x}", identity.cluster_id),
         "ready to serve client requests"
     );
-    api.telemetry.iter().for_each(|log| log.print_banner(&greeting::text(config)));
+    api.monitoring.telemetry.iter().for_each(|log| log.print_banner(&greeting::text(config)));
     // This fails if the process does not run under systemd, which is fine.
     _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
 }

@@ -55,24 +55,30 @@ pub async fn resolve_with(
     resolver: impl FnOnce() -> Result<TokioResolver, BootstrapError>,
 ) -> Result<Bootstrap, BootstrapError> {
     let own_urls: Vec<String> =
-        config.initial_advertise_peer_urls.iter().map(|url| url.as_str().to_owned()).collect();
-    let members = match &config.discovery {
-        Discovery::Off => assign_member_ids(&config.initial_cluster, &config.initial_cluster_token),
+        config.urls.initial_advertise_peer.iter().map(|url| url.as_str().to_owned()).collect();
+    let members = match &config.bootstrap.discovery {
+        Discovery::Off => assign_member_ids(
+            &config.bootstrap.initial_cluster,
+            &config.bootstrap.initial_cluster_token,
+        ),
         Discovery::Srv { domain, service_name } => {
             let members = from_dns(
                 &resolver()?,
                 domain,
                 service_name,
                 &config.name,
-                &config.initial_advertise_peer_urls,
+                &config.urls.initial_advertise_peer,
             )
             .await?;
-            assign_member_ids(&members, &config.initial_cluster_token)
+            assign_member_ids(&members, &config.bootstrap.initial_cluster_token)
         }
         Discovery::Url { url, proxy, fallback } => {
             let own = member_id(&own_urls, url);
             let token = v2_discovery::Token::new(url, proxy.clone());
-            match token.join(own, &entry(&config.name, &own_urls), config.auto_rejoin).await {
+            match token
+                .join(own, &entry(&config.name, &own_urls), config.membership.auto_rejoin)
+                .await
+            {
                 Ok(entries) => assign_member_ids(&entries_to_members(&entries, url)?, url),
                 Err(BootstrapError::Full { entries, .. })
                     if *fallback == DiscoveryFallback::Proxy =>
@@ -102,21 +108,23 @@ pub async fn resolve_with(
     Ok(Bootstrap::Member(Applicant {
         own: own.clone(),
         initial: members,
-        is_new: config.initial_cluster_state == ClusterState::New,
-        policy: match config {
-            Config { unsafe_quorum_bootstrap: true, .. } => AdmissionPolicy::AnyQuorum,
-            _ if config.wait_for_all_founders || config.auto_rejoin => AdmissionPolicy::AllFounders,
-            _ => AdmissionPolicy::FoundingQuorum,
+        is_new: config.bootstrap.initial_cluster_state == ClusterState::New,
+        policy: if config.bootstrap.unsafe_quorum_bootstrap {
+            AdmissionPolicy::AnyQuorum
+        } else if config.bootstrap.wait_for_all_founders || config.membership.auto_rejoin {
+            AdmissionPolicy::AllFounders
+        } else {
+            AdmissionPolicy::FoundingQuorum
         },
     }))
 }
 
 /// Returns this member as its name, peer URLs and cluster token describe it.
 pub fn configured_member(config: &Config) -> Member {
-    let urls = config.initial_advertise_peer_urls.iter();
+    let urls = config.urls.initial_advertise_peer.iter();
     let mut peer_urls: Vec<String> = urls.map(|url| url.as_str().to_owned()).collect();
     peer_urls.sort();
-    let id = member_id(&peer_urls, &config.initial_cluster_token);
+    let id = member_id(&peer_urls, &config.bootstrap.initial_cluster_token);
     Member { id, name: config.name.clone(), peer_urls, ..Member::default() }
 }
 
@@ -127,9 +135,12 @@ pub async fn former_member(
     known: Vec<Member>,
 ) -> Result<Applicant, BootstrapError> {
     let own = configured_member(config);
-    let mut initial = assign_member_ids(&config.initial_cluster, &config.initial_cluster_token);
+    let mut initial = assign_member_ids(
+        &config.bootstrap.initial_cluster,
+        &config.bootstrap.initial_cluster_token,
+    );
     if known.is_empty()
-        && !matches!(config.discovery, Discovery::Off)
+        && !matches!(config.bootstrap.discovery, Discovery::Off)
         && let Bootstrap::Member(discovered) = resolve(config).await?
     {
         initial = discovered.initial;

@@ -79,7 +79,8 @@ pub(super) fn run(
         }
     };
     notices.extend(ignored_variables(environment));
-    let config = Config { log_level, ..Config::default() };
+    let mut config = Config::default();
+    config.log.level = log_level;
     if let Err(error) = Telemetry::init(&config) {
         streams.print_error(error);
         return ExitStatus::Failure.code();

@@ -8,9 +8,10 @@ use super::members::{InitialMember, parse_members};
 use super::raw::{RawSetting, RawSettings};
 use super::settings::{Setting, by_name, invalid_part};
 use super::{
-    AuditFile, AutoCompaction, ClientLimits, ClusterState, Config, LogFormat, LogOutput,
-    MailboxCapacities, MetricsDetail, ProxyConfig, ProxyMode, UiListeners, discovery, effects,
-    rules,
+    AuditFile, AuthSettings, AutoCompaction, BootstrapSettings, ClientLimits, ClusterState, Config,
+    KeyspaceSettings, LogFormat, LogOutput, LogSettings, MailboxCapacities, MemberUrls,
+    MembershipSettings, MetricsDetail, ProxyConfig, ProxyMode, RaftSettings, ServingSettings,
+    StorageSettings, UiListeners, discovery, effects, rules,
 };
 use callboard_common::go_values::{parse_duration, parse_i64, parse_u64};
 
@@ -25,8 +26,8 @@ const HISTORY_QUOTA_MIN: u64 = 1 << 20;
 impl Config {
     /// Returns the quota under which the history must leave room, which only the default one does.
     pub fn history_quota(&self) -> Option<u64> {
-        let is_default = self.auto_compaction == AutoCompaction::Default;
-        self.quota_backend_bytes.filter(|&quota| is_default && quota >= HISTORY_QUOTA_MIN)
+        let is_default = self.keyspace.auto_compaction == AutoCompaction::Default;
+        self.keyspace.quota_backend_bytes.filter(|&quota| is_default && quota >= HISTORY_QUOTA_MIN)
     }
 }
 /// The valid costs of bcrypt. Any other value is replaced by the default, as in etcd.
@@ -71,95 +72,65 @@ pub(super) fn build(
     let config = Config {
         data_dir: raw.path("data-dir").unwrap_or_else(|| default_data_dir(raw, &name)),
         wal_dir: raw.path("wal-dir"),
-        listen_client_urls: raw.urls("listen-client-urls")?,
-        advertise_client_urls: raw.urls("advertise-client-urls")?,
-        listen_peer_urls: raw.urls("listen-peer-urls")?,
-        initial_advertise_peer_urls,
-        listen_metrics_urls: raw.urls("listen-metrics-urls")?,
-        listen_client_http_urls: raw.urls("listen-client-http-urls")?,
-        initial_cluster,
-        initial_cluster_state: match raw.text("initial-cluster-state").as_str() {
-            "existing" => ClusterState::Existing,
-            _ => ClusterState::New,
+        urls: MemberUrls {
+            listen_client: raw.urls("listen-client-urls")?,
+            advertise_client: raw.urls("advertise-client-urls")?,
+            listen_peer: raw.urls("listen-peer-urls")?,
+            initial_advertise_peer: initial_advertise_peer_urls,
+            listen_metrics: raw.urls("listen-metrics-urls")?,
+            listen_client_http: raw.urls("listen-client-http-urls")?,
         },
-        initial_cluster_token: raw.text("initial-cluster-token"),
-        wait_for_all_founders: raw.bool("wait-for-all-founders")?,
-        unsafe_quorum_bootstrap: raw.bool("unsafe-quorum-bootstrap")?,
-        strict_reconfig_check: raw.bool("strict-reconfig-check")?,
-        max_learners: raw.count("max-learners")?,
-        promote_learners: raw.bool("promote-learners")?,
-        auto_rejoin: raw.bool("auto-rejoin")?,
-        force_new_cluster: raw.bool("force-new-cluster")?,
-        discovery: discovery::read(raw)?,
-        heartbeat_interval_ms: raw.count("heartbeat-interval")?,
-        election_timeout_ms: raw.count("election-timeout")?,
-        pre_vote: raw.bool("pre-vote")?,
-        snapshot_count: raw.count_or_default("snapshot-count")?,
-        snapshot_catchup_entries: raw.count_or_default("snapshot-catchup-entries")?,
-        snapshot_wal_ratio_percent: raw.count("snapshot-wal-ratio-percent")?,
-        snapshot_wal_bytes_min: raw.count("snapshot-wal-bytes-min")?,
-        max_snapshots: raw.count("max-snapshots")?,
-        max_wals: raw.count("max-wals")?,
-        wal_segment_bytes: raw.count("wal-segment-bytes")?,
-        unsafe_no_fsync: raw.bool("unsafe-no-fsync")?,
-        quota_backend_bytes: quota(raw, notices)?,
-        quota_auto_disarm: raw.bool("quota-auto-disarm")?,
-        auto_compaction: auto_compaction(raw, notices)?,
-        history_bytes_max: history_bytes_max(raw)?,
-        max_request_bytes: raw.count("max-request-bytes")?,
-        max_txn_ops: raw.count("max-txn-ops")?,
+        bootstrap: BootstrapSettings {
+            initial_cluster,
+            initial_cluster_state: match raw.text("initial-cluster-state").as_str() {
+                "existing" => ClusterState::Existing,
+                _ => ClusterState::New,
+            },
+            initial_cluster_token: raw.text("initial-cluster-token"),
+            wait_for_all_founders: raw.bool("wait-for-all-founders")?,
+            unsafe_quorum_bootstrap: raw.bool("unsafe-quorum-bootstrap")?,
+            force_new_cluster: raw.bool("force-new-cluster")?,
+            discovery: discovery::read(raw)?,
+        },
+        membership: MembershipSettings {
+            strict_reconfig_check: raw.bool("strict-reconfig-check")?,
+            max_learners: raw.count("max-learners")?,
+            promote_learners: raw.bool("promote-learners")?,
+            auto_rejoin: raw.bool("auto-rejoin")?,
+        },
+        raft: RaftSettings {
+            heartbeat_interval_ms: raw.count("heartbeat-interval")?,
+            election_timeout_ms: raw.count("election-timeout")?,
+            pre_vote: raw.bool("pre-vote")?,
+        },
+        storage: storage(raw)?,
+        keyspace: keyspace(raw, notices)?,
+        serving: serving(raw)?,
         limits: limits(raw)?,
-        max_concurrent_streams: match raw.count("max-concurrent-streams")? {
-            0 => u32::MAX,
-            streams => u32::try_from(streams).unwrap_or(u32::MAX),
-        },
-        grpc_keepalive_min_time: raw.duration("grpc-keepalive-min-time")?,
-        grpc_keepalive_interval: raw.duration("grpc-keepalive-interval")?,
-        grpc_keepalive_timeout: raw.duration("grpc-keepalive-timeout")?,
-        enable_grpc_gateway: raw.bool("enable-grpc-gateway")?,
-        enable_v2: raw.bool("enable-v2")?,
         backup: super::backup::read(raw)?,
         services_prefix: super::services::prefix(raw),
         dns: super::services::dns(raw)?,
-        ui: match raw.text("ui-listeners").as_str() {
-            _ if !raw.bool("ui")? => UiListeners::Off,
-            "http" => UiListeners::Http,
-            "metrics" => UiListeners::Metrics,
-            _ => UiListeners::Clients,
-        },
-        http_workers: match raw.size("http-workers")? {
-            0 => match std::thread::available_parallelism().map_or(1, std::num::NonZero::get) {
-                ..4 => 1,
-                cores => cores / 2,
-            },
-            workers => workers,
-        },
-        watch_progress_notify_interval: progress_interval(raw)?,
         client_tls: super::tls::client_port(raw, notices)?,
-        client_cert_auth: super::tls::client_cert_auth(raw)?,
         peer_tls: super::tls::peer_port(raw)?,
-        cors: raw.words_or_all("cors"),
-        host_whitelist: raw.words_or_all("host-whitelist"),
-        auth_token: super::auth_token::read(raw, notices)?,
-        auth_token_ttl: Duration::from_secs(raw.count("auth-token-ttl")?),
-        bcrypt_cost: bcrypt_cost(raw, notices)?,
-        metrics_auth: raw.bool("metrics-auth")?,
-        metrics: match raw.text("metrics").as_str() {
-            "extensive" => MetricsDetail::Extensive,
-            _ => MetricsDetail::Basic,
+        auth: AuthSettings {
+            token: super::auth_token::read(raw, notices)?,
+            token_ttl: Duration::from_secs(raw.count("auth-token-ttl")?),
+            bcrypt_cost: bcrypt_cost(raw, notices)?,
+            client_cert_auth: super::tls::client_cert_auth(raw)?,
+            metrics_auth: raw.bool("metrics-auth")?,
         },
-        scrub_interval: raw.duration("scrub-interval")?,
-        corrupt_check_time: corrupt_check_time(raw)?,
-        warning_apply_duration: raw.duration("warning-apply-duration")?,
-        warning_unary_request_duration: raw.duration("warning-unary-request-duration")?,
-        log_level: log_level(raw)?,
-        log_format: match raw.text("log-format").as_str() {
-            "auto" => LogFormat::Auto,
-            "json" => LogFormat::Json,
-            _ => LogFormat::Console,
+        log: LogSettings {
+            level: log_level(raw)?,
+            format: match raw.text("log-format").as_str() {
+                "auto" => LogFormat::Auto,
+                "json" => LogFormat::Json,
+                _ => LogFormat::Console,
+            },
+            outputs: log_outputs(raw)?,
+            warning_apply_duration: raw.duration("warning-apply-duration")?,
+            warning_unary_request_duration: raw.duration("warning-unary-request-duration")?,
+            audit: audit_log(raw)?,
         },
-        log_outputs: log_outputs(raw)?,
-        audit_log: audit_log(raw)?,
         mailbox: MailboxCapacities {
             raft_node: raw.size("mailbox-raft-node")?,
             wal_writer: raw.size("mailbox-wal-writer")?,
@@ -177,6 +148,66 @@ pub(super) fn build(
     effects::report_unused(&config, raw, notices);
     rules::validate(&config, raw, advertise_required, notices)?;
     Ok(config)
+}
+
+fn storage(raw: &RawSettings) -> Result<StorageSettings, ConfigError> {
+    Ok(StorageSettings {
+        snapshot_count: raw.count_or_default("snapshot-count")?,
+        snapshot_catchup_entries: raw.count_or_default("snapshot-catchup-entries")?,
+        snapshot_wal_ratio_percent: raw.count("snapshot-wal-ratio-percent")?,
+        snapshot_wal_bytes_min: raw.count("snapshot-wal-bytes-min")?,
+        max_snapshots: raw.count("max-snapshots")?,
+        max_wals: raw.count("max-wals")?,
+        wal_segment_bytes: raw.count("wal-segment-bytes")?,
+        unsafe_no_fsync: raw.bool("unsafe-no-fsync")?,
+        scrub_interval: raw.duration("scrub-interval")?,
+        corrupt_check_time: corrupt_check_time(raw)?,
+    })
+}
+
+fn keyspace(raw: &RawSettings, notices: &mut Vec<String>) -> Result<KeyspaceSettings, ConfigError> {
+    Ok(KeyspaceSettings {
+        quota_backend_bytes: quota(raw, notices)?,
+        quota_auto_disarm: raw.bool("quota-auto-disarm")?,
+        auto_compaction: auto_compaction(raw, notices)?,
+        history_bytes_max: history_bytes_max(raw)?,
+    })
+}
+
+fn serving(raw: &RawSettings) -> Result<ServingSettings, ConfigError> {
+    Ok(ServingSettings {
+        max_request_bytes: raw.count("max-request-bytes")?,
+        max_txn_ops: raw.count("max-txn-ops")?,
+        max_concurrent_streams: match raw.count("max-concurrent-streams")? {
+            0 => u32::MAX,
+            streams => u32::try_from(streams).unwrap_or(u32::MAX),
+        },
+        grpc_keepalive_min_time: raw.duration("grpc-keepalive-min-time")?,
+        grpc_keepalive_interval: raw.duration("grpc-keepalive-interval")?,
+        grpc_keepalive_timeout: raw.duration("grpc-keepalive-timeout")?,
+        enable_grpc_gateway: raw.bool("enable-grpc-gateway")?,
+        enable_v2: raw.bool("enable-v2")?,
+        ui: match raw.text("ui-listeners").as_str() {
+            _ if !raw.bool("ui")? => UiListeners::Off,
+            "http" => UiListeners::Http,
+            "metrics" => UiListeners::Metrics,
+            _ => UiListeners::Clients,
+        },
+        http_workers: match raw.size("http-workers")? {
+            0 => match std::thread::available_parallelism().map_or(1, std::num::NonZero::get) {
+                ..4 => 1,
+                cores => cores / 2,
+            },
+            workers => workers,
+        },
+        watch_progress_notify_interval: progress_interval(raw)?,
+        cors: raw.words_or_all("cors"),
+        host_whitelist: raw.words_or_all("host-whitelist"),
+        metrics: match raw.text("metrics").as_str() {
+            "extensive" => MetricsDetail::Extensive,
+            _ => MetricsDetail::Basic,
+        },
+    })
 }
 
 /// Returns `<name>.etcd`. If the name was quoted and a directory exists for the quoted name,

@@ -184,7 +184,7 @@ mod tests {
 
     #[test]
     fn every_discovery_method_is_read() {
-        let of = |args: &[&str]| read(args).unwrap().discovery;
+        let of = |args: &[&str]| read(args).unwrap().bootstrap.discovery;
         assert_eq!(of(&[]), Discovery::Off);
         assert_eq!(of(&["--initial-cluster=default=http://localhost:2380"]), Discovery::Off);
         let url = "http://a/v2/keys/_etcd/registry/T";

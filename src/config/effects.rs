@@ -65,8 +65,10 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
         }
         return;
     }
-    let may_be_proxy =
-        matches!(config.discovery, Discovery::Url { fallback: DiscoveryFallback::Proxy, .. });
+    let may_be_proxy = matches!(
+        config.bootstrap.discovery,
+        Discovery::Url { fallback: DiscoveryFallback::Proxy, .. }
+    );
     let [client_auto_tls, peer_auto_tls] =
         [&config.client_tls, &config.peer_tls.port].map(super::PortTls::is_self_signed);
     for (setting, value) in raw.iter().filter(is_changed) {
@@ -92,7 +94,7 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             {
                 "discovery-token is not set"
             }
-            "audit-log-max-bytes" | "audit-log-max-files" if config.audit_log.is_none() => {
+            "audit-log-max-bytes" | "audit-log-max-files" if config.log.audit.is_none() => {
                 "audit-log is not set"
             }
             "dns-domain" | "dns-datacenter" | "dns-address-limit" | "dns-max-stale"
@@ -109,7 +111,7 @@ pub(super) fn report_unused(config: &Config, raw: &RawSettings, notices: &mut Ve
             "ca-file" if is_set("trusted-ca-file") => "trusted-ca-file is set",
             "peer-ca-file" if is_set("peer-trusted-ca-file") => "peer-trusted-ca-file is set",
             "debug" if is_set("log-level") => "log-level is set",
-            "auth-token-ttl" if config.auth_token != AuthToken::Simple => {
+            "auth-token-ttl" if config.auth.token != AuthToken::Simple => {
                 "auth-token has its own ttl"
             }
             _ => continue,

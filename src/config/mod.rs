@@ -51,7 +51,6 @@ pub const ETCD_VERSION: &str = "3.6.0";
 /// A `Config` is valid, except for the options that only a member without data uses.
 /// [`verify_bootstrap`] checks those.
 #[derive(Clone, Debug, PartialEq)]
-#[expect(clippy::struct_excessive_bools, reason = "one field per boolean option")]
 pub struct Config {
     /// The name of this member.
     pub name: String,
@@ -59,20 +58,62 @@ pub struct Config {
     pub data_dir: PathBuf,
     /// A separate directory for the WAL. `None` means inside the data directory.
     pub wal_dir: Option<PathBuf>,
+    /// The URLs that the member listens on and advertises.
+    pub urls: MemberUrls,
+    /// How the member founds or joins a cluster.
+    pub bootstrap: BootstrapSettings,
+    /// The rules for membership changes.
+    pub membership: MembershipSettings,
+    /// Raft's timing and elections.
+    pub raft: RaftSettings,
+    /// Snapshots, the WAL, and the checks of their integrity.
+    pub storage: StorageSettings,
+    /// The quota and the retention of history.
+    pub keyspace: KeyspaceSettings,
+    /// Which APIs are served, and how.
+    pub serving: ServingSettings,
+    /// Limits on connections and concurrent requests.
+    pub limits: ClientLimits,
+    /// Continuous backup, if enabled.
+    pub backup: Option<BackupSettings>,
+    /// The prefix of the keys that are service instances. Ends with a slash.
+    pub services_prefix: String,
+    /// The DNS server, if enabled.
+    pub dns: Option<DnsSettings>,
+    /// TLS for the client port.
+    pub client_tls: PortTls,
+    /// TLS between members.
+    pub peer_tls: PeerTls,
+    /// How clients authenticate.
+    pub auth: AuthSettings,
+    /// What is logged, and where.
+    pub log: LogSettings,
+    /// The capacity of each actor's mailbox.
+    pub mailbox: MailboxCapacities,
+    /// Whether the process is a proxy, and its timeouts.
+    pub proxy: ProxyConfig,
+}
 
+/// The URLs that the member listens on and advertises.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MemberUrls {
     /// The URLs to listen on for client traffic.
-    pub listen_client_urls: Vec<Url>,
+    pub listen_client: Vec<Url>,
     /// The client URLs that this member advertises to the cluster.
-    pub advertise_client_urls: Vec<Url>,
+    pub advertise_client: Vec<Url>,
     /// The URLs to listen on for peer traffic.
-    pub listen_peer_urls: Vec<Url>,
+    pub listen_peer: Vec<Url>,
     /// The peer URLs that this member advertises at bootstrap.
-    pub initial_advertise_peer_urls: Vec<Url>,
+    pub initial_advertise_peer: Vec<Url>,
     /// Additional listeners that serve only `/metrics` and the health checks.
-    pub listen_metrics_urls: Vec<Url>,
+    pub listen_metrics: Vec<Url>,
     /// Separate listeners for the HTTP APIs. If empty, the client port serves them.
-    pub listen_client_http_urls: Vec<Url>,
+    pub listen_client_http: Vec<Url>,
+}
 
+/// How the member founds or joins a cluster.
+#[derive(Clone, Debug, PartialEq)]
+pub struct BootstrapSettings {
     /// The initial members, in the configured order. Used only at bootstrap.
     pub initial_cluster: Vec<InitialMember>,
     /// Whether the member starts a new cluster or joins one. Used only at bootstrap.
@@ -83,6 +124,15 @@ pub struct Config {
     pub wait_for_all_founders: bool,
     /// Start without data after reports from a quorum, whatever else is configured.
     pub unsafe_quorum_bootstrap: bool,
+    /// Start a new single-member cluster from this member's data.
+    pub force_new_cluster: bool,
+    /// How the initial members find each other. Used only at bootstrap.
+    pub discovery: Discovery,
+}
+
+/// The rules for membership changes.
+#[derive(Clone, Debug, PartialEq)]
+pub struct MembershipSettings {
     /// Reject membership changes that would cause a loss of quorum.
     pub strict_reconfig_check: bool,
     /// The maximum number of learners in the cluster.
@@ -91,18 +141,22 @@ pub struct Config {
     pub promote_learners: bool,
     /// Ask the leader for a replacement if this member's data is lost or corrupt.
     pub auto_rejoin: bool,
-    /// Start a new single-member cluster from this member's data.
-    pub force_new_cluster: bool,
-    /// How the initial members find each other. Used only at bootstrap.
-    pub discovery: Discovery,
+}
 
+/// Raft's timing and elections.
+#[derive(Clone, Debug, PartialEq)]
+pub struct RaftSettings {
     /// The length of a Raft tick, and the time between the leader's heartbeats.
     pub heartbeat_interval_ms: u64,
     /// How long a follower waits for its leader. Rounded up to whole heartbeats.
     pub election_timeout_ms: u64,
     /// Enable Raft's pre-vote phase.
     pub pre_vote: bool,
+}
 
+/// Snapshots, the WAL, and the checks of their integrity.
+#[derive(Clone, Debug, PartialEq)]
+pub struct StorageSettings {
     /// Entries after which a snapshot may be taken, if the WAL is large enough as well.
     pub snapshot_count: u64,
     /// Entries kept in memory after a snapshot, for followers that are slightly behind.
@@ -120,7 +174,15 @@ pub struct Config {
     pub wal_segment_bytes: u64,
     /// Do not sync to disk. A crash can then lose acknowledged writes.
     pub unsafe_no_fsync: bool,
+    /// The interval between scrubbing passes. Zero disables them.
+    pub scrub_interval: Duration,
+    /// The interval between corruption checks. Zero disables them.
+    pub corrupt_check_time: Duration,
+}
 
+/// The quota and the retention of history.
+#[derive(Clone, Debug, PartialEq)]
+pub struct KeyspaceSettings {
     /// The keyspace size above which writes are rejected. `None` means unlimited.
     pub quota_backend_bytes: Option<u64>,
     /// Clear this member's NOSPACE alarm when there is space again.
@@ -129,13 +191,15 @@ pub struct Config {
     pub auto_compaction: AutoCompaction,
     /// The size of old values at which history is compacted regardless of `auto_compaction`, or 0.
     pub history_bytes_max: u64,
+}
 
+/// Which APIs are served, and how.
+#[derive(Clone, Debug, PartialEq)]
+pub struct ServingSettings {
     /// The maximum request size.
     pub max_request_bytes: u64,
     /// The maximum number of operations in a transaction.
     pub max_txn_ops: u64,
-    /// Limits on connections and concurrent requests.
-    pub limits: ClientLimits,
     /// The maximum number of concurrent streams per HTTP/2 connection.
     pub max_concurrent_streams: u32,
     /// The minimum interval between client pings. Clients that ping more often are disconnected.
@@ -146,66 +210,52 @@ pub struct Config {
     pub grpc_keepalive_timeout: Duration,
     /// Serve the v3 API as JSON under `/v3/`.
     pub enable_grpc_gateway: bool,
-    /// Continuous backup, if enabled.
-    pub backup: Option<BackupSettings>,
-    /// The prefix of the keys that are service instances. Ends with a slash.
-    pub services_prefix: String,
-    /// The DNS server, if enabled.
-    pub dns: Option<DnsSettings>,
-    /// Where the dashboard is served.
-    pub ui: UiListeners,
     /// Serve the v2 API under `/v2/`.
     pub enable_v2: bool,
-    /// Restrict `/metrics` to root while authentication is enabled.
-    pub metrics_auth: bool,
+    /// Where the dashboard is served.
+    pub ui: UiListeners,
     /// The number of HTTP threads, at least 1. With 1, HTTP shares the RaftNode and Store thread.
     pub http_workers: usize,
     /// How often an idle watch with `progress_notify` gets the current revision.
     pub watch_progress_notify_interval: Duration,
-
-    /// TLS for the client port.
-    pub client_tls: PortTls,
-    /// Whether the common name of a client certificate identifies a user (`client-cert-auth`).
-    pub client_cert_auth: bool,
-    /// TLS between members.
-    pub peer_tls: PeerTls,
-
     /// The allowed browser origins. `*` allows all, `none` no foreign origin. Never empty.
     pub cors: Vec<String>,
     /// The accepted values of the `Host` header. `*` accepts all. Never empty.
     pub host_whitelist: Vec<String>,
-
-    /// The kind of authentication tokens.
-    pub auth_token: AuthToken,
-    /// How long a simple token stays valid after its last use.
-    pub auth_token_ttl: Duration,
-    /// The cost of hashing a password.
-    pub bcrypt_cost: u32,
-
     /// The level of detail of the metrics.
     pub metrics: MetricsDetail,
+}
+
+/// How clients authenticate.
+#[derive(Clone, Debug, PartialEq)]
+pub struct AuthSettings {
+    /// The kind of authentication tokens.
+    pub token: AuthToken,
+    /// How long a simple token stays valid after its last use.
+    pub token_ttl: Duration,
+    /// The cost of hashing a password.
+    pub bcrypt_cost: u32,
+    /// Whether the common name of a client certificate identifies a user (`client-cert-auth`).
+    pub client_cert_auth: bool,
+    /// Restrict `/metrics` to root while authentication is enabled.
+    pub metrics_auth: bool,
+}
+
+/// What is logged, and where.
+#[derive(Clone, Debug, PartialEq)]
+pub struct LogSettings {
+    /// The log level, as a name that [`crate::telemetry`] accepts.
+    pub level: String,
+    /// The log format.
+    pub format: LogFormat,
+    /// Where the log is written. Never empty.
+    pub outputs: Vec<LogOutput>,
     /// The threshold for logging a slow apply.
     pub warning_apply_duration: Duration,
-    /// The interval between scrubbing passes. Zero disables them.
-    pub scrub_interval: Duration,
-    /// The interval between corruption checks. Zero disables them.
-    pub corrupt_check_time: Duration,
     /// The threshold for logging a slow request.
     pub warning_unary_request_duration: Duration,
-    /// The log level, as a name that [`crate::telemetry`] accepts.
-    pub log_level: String,
-    /// The log format.
-    pub log_format: LogFormat,
-    /// Where the log is written. Never empty.
-    pub log_outputs: Vec<LogOutput>,
     /// The audit log of changes and rejected requests, if enabled.
-    pub audit_log: Option<AuditFile>,
-
-    /// The capacity of each actor's mailbox.
-    pub mailbox: MailboxCapacities,
-
-    /// Whether the process is a proxy, and its timeouts.
-    pub proxy: ProxyConfig,
+    pub audit: Option<AuditFile>,
 }
 
 /// The `backup-*` options.

@@ -205,7 +205,7 @@ pub(super) fn check_no_plain_listener(
         || file(raw, "peer-ca-file").is_some()
         || !tls.allowed_cn.is_empty()
         || !tls.allowed_hostname.is_empty();
-    if requires_certificates && config.listen_peer_urls.iter().any(|url| !url.scheme().is_tls()) {
+    if requires_certificates && config.urls.listen_peer.iter().any(|url| !url.scheme().is_tls()) {
         let expected = "only https URLs, because members must present a certificate";
         return Err(raw.expected("listen-peer-urls", expected));
     }

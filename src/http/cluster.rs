@@ -83,7 +83,7 @@ pub fn handle(api: &Arc<ApiContext>, request: &Request) -> RouteOutcome {
 }
 
 async fn respond(api: &ApiContext) -> ApiResponse {
-    let mut last = api.cluster_state.lock().await;
+    let mut last = api.monitoring.cluster_state.lock().await;
     if last.as_ref().is_none_or(|(time, _)| time.elapsed() > FRESH) {
         let mut state = probe_cluster(api).await;
         if let Some((_, earlier)) = last.as_ref().filter(|(time, _)| time.elapsed() < RECENT) {

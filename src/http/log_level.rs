@@ -48,7 +48,7 @@ fn change(api: &ApiContext, bytes: &[u8]) -> ApiResponse {
     let Ok(LevelRequest { level }) = serde_json::from_slice(bytes) else {
         return bad_request("expected a JSON body such as {\"Level\":\"DEBUG\"}");
     };
-    let Some(telemetry) = &api.telemetry else { return response::not_found() };
+    let Some(telemetry) = &api.monitoring.telemetry else { return response::not_found() };
     match telemetry.set_level(&level.to_ascii_lowercase()) {
         Ok(()) => {
             tracing::warn!(level, "changed the log level");

@@ -96,14 +96,14 @@ impl PollPermit<'_> {
     /// Fails if there are too many held requests.
     pub fn acquire(api: &ApiContext) -> Result<PollPermit<'_>, RpcError> {
         let permit = api.limits.acquire_scoped(RequestClass::Held)?;
-        api.metrics.watchers.inc();
+        api.monitoring.metrics.watchers.inc();
         Ok(PollPermit { api, _permit: permit })
     }
 }
 
 impl Drop for PollPermit<'_> {
     fn drop(&mut self) {
-        self.api.metrics.watchers.dec();
+        self.api.monitoring.metrics.watchers.dec();
     }
 }
 

@@ -78,8 +78,8 @@ pub fn health(api: &Arc<ApiContext>, query: &str) -> RouteOutcome {
 
 fn health_response(api: &ApiContext, reason: Option<&str>) -> ApiResponse {
     let counter = match reason {
-        None => &api.metrics.health_success,
-        Some(_) => &api.metrics.health_failures,
+        None => &api.monitoring.metrics.health_success,
+        Some(_) => &api.monitoring.metrics.health_failures,
     };
     counter.inc();
     let mut body = Vec::with_capacity(64);

@@ -35,21 +35,21 @@ pub const CONTENT_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
 
 /// Renders all metrics in the Prometheus text format.
 pub fn text(api: &ApiContext) -> String {
-    let mut page = PrometheusText(api.metrics.text());
+    let mut page = PrometheusText(api.monitoring.metrics.text());
     server(&mut page, api);
     peers::write(&mut page, &api.published);
     peers::write_port(&mut page, &api.published.peer_port);
     page.0.push_str(&history_conflicts(&api.published.history_conflicts()));
     store::write(&mut page, api);
     services::write(&mut page, api);
-    mailboxes(&mut page, &api.metrics.mailboxes());
+    mailboxes(&mut page, &api.monitoring.metrics.mailboxes());
     certificates(&mut page, api);
     limits(&mut page, api);
     audit_log(&mut page, api);
     process(&mut page);
     scrapes(&mut page, api);
     always_zero::write(&mut page);
-    api.grpc.write(&mut page.0);
+    api.monitoring.grpc.write(&mut page.0);
     page.0
 }
 
@@ -174,7 +174,7 @@ fn apply_durations(page: &mut PrometheusText, api: &ApiContext) {
     let name = "etcd_server_apply_duration_seconds";
     let labels = "version=\"all\",op=\"batch\",success=\"all\"";
     page.head(name, "Time to apply one batch of committed entries of any kind.", "histogram");
-    for family in api.metrics.apply_seconds.collect() {
+    for family in api.monitoring.metrics.apply_seconds.collect() {
         for metric in family.get_metric() {
             let times = metric.get_histogram();
             let (sum, count) = (times.get_sample_sum(), times.get_sample_count());
@@ -198,7 +198,7 @@ fn certificates(page: &mut PrometheusText, api: &ApiContext) {
     type Read = fn(&CertificateMetrics) -> u64;
     let is_used =
         |(_, metrics): &&(_, Arc<CertificateMetrics>)| metrics.is_used.load(Ordering::Relaxed);
-    if !api.certificates.iter().any(|one| is_used(&one)) {
+    if !api.monitoring.certificates.iter().any(|one| is_used(&one)) {
         return;
     }
     let families: [(&str, &str, &str, Read); 3] = [
@@ -220,7 +220,7 @@ fn certificates(page: &mut PrometheusText, api: &ApiContext) {
     ];
     for (name, help, kind, read) in families {
         page.head(name, help, kind);
-        for (port, metrics) in api.certificates.iter().filter(is_used) {
+        for (port, metrics) in api.monitoring.certificates.iter().filter(is_used) {
             page.labelled(name, "of", port, read(metrics));
         }
     }
@@ -306,7 +306,7 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
 }
 
 fn audit_log(page: &mut PrometheusText, api: &ApiContext) {
-    let Some(log) = &api.audit else { return };
+    let Some(log) = &api.monitoring.audit else { return };
     let metrics = log.metrics();
     for (name, help, value) in [
         ("callboard_audit_lines_total", "Lines written to the audit log.", &metrics.written),
@@ -340,6 +340,6 @@ fn scrapes(page: &mut PrometheusText, api: &ApiContext) {
     );
     let name = "promhttp_metric_handler_requests_total";
     page.head(name, "Total number of scrapes by HTTP status code.", "counter");
-    page.labelled(name, "code", "200", api.metrics.scrapes.get());
-    api.metrics.scrapes.inc();
+    page.labelled(name, "code", "200", api.monitoring.metrics.scrapes.get());
+    api.monitoring.metrics.scrapes.inc();
 }

@@ -186,8 +186,10 @@ pub fn open(
     for warning in data_dir.warnings() {
         tracing::warn!("{warning}");
     }
-    let options =
-        WalOptions { segment_bytes: config.wal_segment_bytes, fsync: !config.unsafe_no_fsync };
+    let options = WalOptions {
+        segment_bytes: config.storage.wal_segment_bytes,
+        fsync: !config.storage.unsafe_no_fsync,
+    };
     if !Wal::exists(&**disk, data_dir.wal())? {
         let InitialMembership { cluster, own, founders } =
             initial.ok_or_else(|| BootError::NoMember(config.data_dir.clone()))?;
@@ -227,7 +229,7 @@ pub fn open(
         tracing::warn!(%error, "ignoring the roster; adopting that of the first peer");
     }
     known_peers.identify(own, DirectoryId(rand::random()))?;
-    if config.force_new_cluster {
+    if config.bootstrap.force_new_cluster {
         force_new_cluster::force(&mut recovered, &mut wal, own)?;
         // The disk may be full, and only a lone founder needs the record.
         if recovered.meta.voters == [own] {
@@ -289,15 +291,16 @@ pub fn store_driver(
     metrics: &Arc<Metrics>,
 ) -> StoreDriver {
     let state = State::clone(&published.state.load());
-    let compactor = Compactor::with_limit(retention(config.auto_compaction), history_limit(config));
+    let compactor =
+        Compactor::with_limit(retention(config.keyspace.auto_compaction), history_limit(config));
     metrics
         .memory
         .compacts_automatically
-        .set((config.auto_compaction != AutoCompaction::Off).into());
+        .set((config.keyspace.auto_compaction != AutoCompaction::Off).into());
     let member = published.identity.member_id;
     let engine = StoreEngine::new(member, state, compactor, wall_clock());
     let timer =
-        ApplyTimer { metrics: Arc::clone(metrics), warn_after: config.warning_apply_duration };
+        ApplyTimer { metrics: Arc::clone(metrics), warn_after: config.log.warning_apply_duration };
     let (published, stats) = (Arc::clone(published), Arc::clone(stats));
     StoreDriver::new(engine, StoreDriverConfig { published, stats, timer })
 }
@@ -324,7 +327,7 @@ pub fn raft_driver(
 }
 
 fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> RaftStartState {
-    let catch_up_entries = config.snapshot_catchup_entries;
+    let catch_up_entries = config.storage.snapshot_catchup_entries;
     let has_peers = recovered.state.members().len() > 1;
     let recent = recovered.recent.last(if has_peers { catch_up_entries as usize } else { 0 });
     let hard = recovered.hard_state;
@@ -334,14 +337,15 @@ fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> Raft
         commit: hard.commit.0,
         ..eraftpb::HardState::default()
     };
-    let election_ticks = config.election_timeout_ms.div_ceil(config.heartbeat_interval_ms.max(1));
+    let election_ticks =
+        config.raft.election_timeout_ms.div_ceil(config.raft.heartbeat_interval_ms.max(1));
     RaftStartState {
         id,
         election_ticks: election_ticks as usize,
-        pre_vote: config.pre_vote,
-        promote_learners: config.promote_learners,
+        pre_vote: config.raft.pre_vote,
+        promote_learners: config.membership.promote_learners,
         proposal_ticks: proposal_ticks(config),
-        uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX.max(4 * config.max_request_bytes),
+        uncommitted_bytes_max: UNCOMMITTED_BYTES_MAX.max(4 * config.serving.max_request_bytes),
         catch_up_entries,
         keeps_log: config.backup.is_some(),
         seed: rand::random(),
@@ -356,26 +360,26 @@ fn raft_start_state(config: &Config, id: MemberId, recovered: Recovered) -> Raft
 /// Returns the timeout of proposals and reads. As in etcd, it allows 5 seconds for a slow disk plus
 /// two elections.
 pub fn request_timeout(config: &Config) -> Duration {
-    Duration::from_millis(5000 + 2 * config.election_timeout_ms)
+    Duration::from_millis(5000 + 2 * config.raft.election_timeout_ms)
 }
 
 fn proposal_ticks(config: &Config) -> u64 {
-    (request_timeout(config).as_millis() as u64).div_ceil(config.heartbeat_interval_ms.max(1))
+    (request_timeout(config).as_millis() as u64).div_ceil(config.raft.heartbeat_interval_ms.max(1))
 }
 
 /// Creates the checker that compares the members' states every `--corrupt-check-time`.
 fn corruption_checker(config: &Config) -> CorruptionChecker {
     /// The time allowed for hashing a large state in the background.
     const HASH_TIMEOUT: Duration = Duration::from_secs(60);
-    let ticks = |time: Duration| time.as_millis() as u64 / config.heartbeat_interval_ms.max(1);
-    CorruptionChecker::new(ticks(config.corrupt_check_time), ticks(HASH_TIMEOUT))
+    let ticks = |time: Duration| time.as_millis() as u64 / config.raft.heartbeat_interval_ms.max(1);
+    CorruptionChecker::new(ticks(config.storage.corrupt_check_time), ticks(HASH_TIMEOUT))
 }
 
 /// Returns the maximum size of an encoded proposal: the largest request plus overhead for the path
 /// and the command's other fields.
 pub fn proposal_bytes_max(config: &Config) -> usize {
     const OVERHEAD: u64 = 512 << 10; // as in etcd's gRPC limit
-    (config.max_request_bytes + OVERHEAD) as usize
+    (config.serving.max_request_bytes + OVERHEAD) as usize
 }
 
 /// Returns a slog logger for the `raft` crate that forwards to our log.
@@ -421,7 +425,7 @@ impl ProgressLog {
 
 /// Returns the size at which history is compacted regardless of its retention.
 pub(super) fn history_limit(config: &Config) -> HistoryLimit {
-    HistoryLimit { bytes_max: config.history_bytes_max, quota: config.history_quota() }
+    HistoryLimit { bytes_max: config.keyspace.history_bytes_max, quota: config.history_quota() }
 }
 
 /// Converts `--auto-compaction-mode` and `--auto-compaction-retention` for Store.

@@ -71,7 +71,7 @@ impl BoundDns {
             );
         }
         let limiter = MailboxLimiter::new("dns", config.mailbox.dns);
-        api.metrics.register_mailbox(Arc::clone(&limiter));
+        api.monitoring.metrics.register_mailbox(Arc::clone(&limiter));
         let options = ZoneOptions {
             domain: settings.domain,
             datacenter: settings.datacenter,

@@ -4,15 +4,15 @@ use crate::config::{Config, UiListeners, Url};
 
 /// Returns where the member can be reached, and a command to try.
 pub(super) fn text(config: &Config) -> String {
-    let Some(client) = config.advertise_client_urls.first() else { return String::new() };
+    let Some(client) = config.urls.advertise_client.first() else { return String::new() };
     let mut lines = vec![format!("Client URL:  {}", client.as_str())];
-    let http = match config.ui {
+    let http = match config.serving.ui {
         UiListeners::Off => None,
-        UiListeners::Metrics => browsable(&config.listen_metrics_urls),
-        _ if !config.listen_client_http_urls.is_empty() => {
-            browsable(&config.listen_client_http_urls)
+        UiListeners::Metrics => browsable(&config.urls.listen_metrics),
+        _ if !config.urls.listen_client_http.is_empty() => {
+            browsable(&config.urls.listen_client_http)
         }
-        UiListeners::Clients | UiListeners::Http => browsable(&config.advertise_client_urls),
+        UiListeners::Clients | UiListeners::Http => browsable(&config.urls.advertise_client),
     };
     lines.extend(http.map(|url| format!("Dashboard:   {url}/ui/")));
     let endpoints = match client.as_str() {
@@ -51,10 +51,13 @@ mod tests {
              Dashboard:   http://localhost:2379/ui/\n  \
              Try:         callboard put /greeting hello\n\n"
         );
-        let listen_metrics_urls = urls("http://0.0.0.0:2381");
-        let metrics = Config { ui: UiListeners::Metrics, listen_metrics_urls, ..default.clone() };
+        let mut metrics = default.clone();
+        metrics.serving.ui = UiListeners::Metrics;
+        metrics.urls.listen_metrics = urls("http://0.0.0.0:2381");
         assert!(text(&metrics).contains("Dashboard:   http://localhost:2381/ui/"));
-        let local = text(&Config { advertise_client_urls: urls("unix:///run/c.sock"), ..default });
+        let mut local = default;
+        local.urls.advertise_client = urls("unix:///run/c.sock");
+        let local = text(&local);
         assert!(local.contains("--endpoints unix:///run/c.sock put") && !local.contains("/ui/"));
     }
 }

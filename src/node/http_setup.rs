@@ -28,9 +28,9 @@ const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
 /// Creates the authenticator. Reads the key files of `--auth-token`.
 pub(super) fn authenticator(config: &Config) -> Result<Authenticator, RunError> {
-    let tokens = match &config.auth_token {
-        AuthToken::Simple if config.auth_token_ttl.is_zero() => Tokens::Simple { ttl: TTL_DEFAULT },
-        AuthToken::Simple => Tokens::Simple { ttl: config.auth_token_ttl },
+    let tokens = match &config.auth.token {
+        AuthToken::Simple if config.auth.token_ttl.is_zero() => Tokens::Simple { ttl: TTL_DEFAULT },
+        AuthToken::Simple => Tokens::Simple { ttl: config.auth.token_ttl },
         AuthToken::Jwt { sign_method, pub_key, priv_key, ttl } => {
             let read = |option, path: &Option<PathBuf>| {
                 path.as_deref().map(|path| read_key(option, path)).transpose()
@@ -49,12 +49,12 @@ pub(super) fn authenticator(config: &Config) -> Result<Authenticator, RunError> 
             Tokens::Jwt(Box::new(jwt))
         }
     };
-    Ok(Authenticator::new(tokens, config.bcrypt_cost))
+    Ok(Authenticator::new(tokens, config.auth.bcrypt_cost))
 }
 
 /// Opens the audit log. `None` if `--audit-log` is not set.
 pub(super) fn open_audit_log(config: &Config) -> Result<Option<AuditLog>, RunError> {
-    let Some(AuditFile { path, max_bytes, max_files }) = config.audit_log.clone() else {
+    let Some(AuditFile { path, max_bytes, max_files }) = config.log.audit.clone() else {
         return Ok(None);
     };
     let url = path.display().to_string();
@@ -98,34 +98,34 @@ pub(super) fn server_config(config: &Config, workers: usize) -> HttpServerConfig
 /// Returns the options of the API handlers.
 pub(super) fn api_config(config: &Config) -> ApiConfig {
     ApiConfig {
-        max_request_bytes: config.max_request_bytes as usize,
-        watch_progress_interval: config.watch_progress_notify_interval,
-        cors: config.cors.clone(),
-        enable_v2: config.enable_v2,
-        enable_gateway: config.enable_grpc_gateway,
-        client_cert_auth: config.client_cert_auth,
-        metrics_auth: config.metrics_auth,
-        dashboard: match config.ui {
+        max_request_bytes: config.serving.max_request_bytes as usize,
+        watch_progress_interval: config.serving.watch_progress_notify_interval,
+        cors: config.serving.cors.clone(),
+        enable_v2: config.serving.enable_v2,
+        enable_gateway: config.serving.enable_grpc_gateway,
+        client_cert_auth: config.auth.client_cert_auth,
+        metrics_auth: config.auth.metrics_auth,
+        dashboard: match config.serving.ui {
             UiListeners::Off => Dashboard::Off,
             UiListeners::Clients => Dashboard::Clients,
             UiListeners::Http => Dashboard::Http,
             UiListeners::Metrics => Dashboard::Metrics,
         },
-        max_txn_ops: config.max_txn_ops as usize,
-        quota_backend_bytes: config.quota_backend_bytes,
+        max_txn_ops: config.serving.max_txn_ops as usize,
+        quota_backend_bytes: config.keyspace.quota_backend_bytes,
         http2: Http2Config {
-            max_concurrent_streams: config.max_concurrent_streams,
-            keepalive_min_time: config.grpc_keepalive_min_time,
-            keepalive_interval: config.grpc_keepalive_interval,
-            keepalive_timeout: config.grpc_keepalive_timeout,
+            max_concurrent_streams: config.serving.max_concurrent_streams,
+            keepalive_min_time: config.serving.grpc_keepalive_min_time,
+            keepalive_interval: config.serving.grpc_keepalive_interval,
+            keepalive_timeout: config.serving.grpc_keepalive_timeout,
         },
-        host_whitelist: config.host_whitelist.clone(),
+        host_whitelist: config.serving.host_whitelist.clone(),
         // As in etcd: 5 seconds for a slow disk plus two elections.
         request_timeout: boot::request_timeout(config),
-        election_timeout: Duration::from_millis(config.election_timeout_ms),
-        slow_request: config.warning_unary_request_duration,
-        strict_reconfig_check: config.strict_reconfig_check,
-        max_learners: config.max_learners as usize,
+        election_timeout: Duration::from_millis(config.raft.election_timeout_ms),
+        slow_request: config.log.warning_unary_request_duration,
+        strict_reconfig_check: config.membership.strict_reconfig_check,
+        max_learners: config.membership.max_learners as usize,
         stalled_timeout: config.limits.stalled_timeout,
         start_time: wall_clock(),
     }

@@ -164,6 +164,6 @@ impl Startup<'_> {
     }
 
     fn is_rejoin_enabled(&self) -> bool {
-        self.config.auto_rejoin && !self.config.force_new_cluster
+        self.config.membership.auto_rejoin && !self.config.bootstrap.force_new_cluster
     }
 }

@@ -95,7 +95,7 @@ impl PeerRuntime {
         };
         let arbiter = Arbiter::new();
         PeerRuntime {
-            streams_arbiter: if config.http_workers == 1 {
+            streams_arbiter: if config.serving.http_workers == 1 {
                 raft_arbiter.handle()
             } else {
                 arbiter.handle()
@@ -108,7 +108,7 @@ impl PeerRuntime {
             outbox: limiter("peer", config.mailbox.peer),
             inbox: limiter("peer-inbox", config.mailbox.peer_inbox),
             timeouts: SessionTimeouts::for_heartbeat(Duration::from_millis(
-                config.heartbeat_interval_ms,
+                config.raft.heartbeat_interval_ms,
             )),
             payload_max: wire::payload_max(boot::proposal_bytes_max(config)),
             raft_node: Arc::default(),

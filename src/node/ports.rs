@@ -45,16 +45,16 @@ impl Ports {
         certificates.watch(dialer, hangup);
         let (local, files) = certificates.listen_local(config)?;
         let start = server::Start {
-            clients: certificates.listen("listen-client-urls", &config.listen_client_urls)?,
+            clients: certificates.listen("listen-client-urls", &config.urls.listen_client)?,
             http: certificates
-                .listen("listen-client-http-urls", &config.listen_client_http_urls)?,
-            probes: certificates.listen("listen-metrics-urls", &config.listen_metrics_urls)?,
+                .listen("listen-client-http-urls", &config.urls.listen_client_http)?,
+            probes: certificates.listen("listen-metrics-urls", &config.urls.listen_metrics)?,
             local,
         };
         let (process, reason) = (rand::random(), STARTING.to_owned());
         let status = Rc::new(RefCell::new(StartupStatus { process, reason, ..Default::default() }));
         // Without data, there are no users to authenticate.
-        let metrics = (!config.metrics_auth).then(|| Arc::clone(metrics));
+        let metrics = (!config.auth.metrics_auth).then(|| Arc::clone(metrics));
         let local = |is_probes| {
             let local = start.local.iter();
             local.filter(move |it| (it.0 == ListenerKind::Probes) == is_probes).map(|it| &it.1)

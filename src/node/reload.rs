@@ -40,7 +40,7 @@ pub(super) async fn on_hangup(
 async fn apply(reloaded: &Reloaded, api: &ApiContext, server: &Addr<HttpServer>) {
     let Reloaded { config, changes, needs_restart, notices } = reloaded;
     let has_changed = |options: [&str; 2]| changes.iter().any(|it| options.contains(&it.option));
-    for mailbox in api.metrics.mailboxes() {
+    for mailbox in api.monitoring.metrics.mailboxes() {
         if let Some(capacity) = config.mailbox.by_name(mailbox.name()) {
             mailbox.resize(capacity);
         }
@@ -52,9 +52,9 @@ async fn apply(reloaded: &Reloaded, api: &ApiContext, server: &Addr<HttpServer>)
     }
     // A level that was set over HTTP stays unless the file's level has changed.
     let set_level = || {
-        if let Some(telemetry) = &api.telemetry
+        if let Some(telemetry) = &api.monitoring.telemetry
             && has_changed(["log-level", "debug"])
-            && let Err(error) = telemetry.set_level(&config.log_level)
+            && let Err(error) = telemetry.set_level(&config.log.level)
         {
             error!(%error, "failed to change the log level");
         }

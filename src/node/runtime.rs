@@ -41,7 +41,9 @@ use crate::{
     http::grpc::methods::Method,
     metrics::Metrics,
     published::{PublishedState, SharedCatalog},
-    service::{self, ApiContext, rpc_metrics::GrpcMetrics},
+    service::{
+        self, ApiContext, Monitoring, RaftNodeHandle, StoreHandle, rpc_metrics::GrpcMetrics,
+    },
     storage::{v2_tree::stats::V2Stats, wal::WalReader},
     telemetry::Telemetry,
     tls::{CertificateMetrics, Dialer},
@@ -197,14 +199,14 @@ impl MemberRuntime {
         let deps = SnapshotterDeps {
             disk: TimedDisk::for_snapshots(disk, metrics),
             dir: snapshots,
-            keep: config.max_snapshots as usize,
+            keep: config.storage.max_snapshots as usize,
             policy: Policy {
-                ratio_percent: config.snapshot_wal_ratio_percent,
-                bytes_min: config.snapshot_wal_bytes_min,
-                entries: config.snapshot_count,
+                ratio_percent: config.storage.snapshot_wal_ratio_percent,
+                bytes_min: config.storage.snapshot_wal_bytes_min,
+                entries: config.storage.snapshot_count,
             },
             scrub: snapshotter::engine::scrub::ScrubConfig {
-                interval: config.scrub_interval,
+                interval: config.storage.scrub_interval,
                 wal_dir: data_dir.wal().to_owned(),
             },
             published: Arc::clone(&published),
@@ -216,7 +218,7 @@ impl MemberRuntime {
         let snapshot_thread = snapshotter::actor::spawn(deps, commands)
             .map_err(system("starting the snapshotter"))?;
         let clocks = clocks::Clocks::start(
-            Duration::from_millis(config.heartbeat_interval_ms),
+            Duration::from_millis(config.raft.heartbeat_interval_ms),
             Arc::clone(&published),
             raft_node.clone(),
             store.clone(),
@@ -258,57 +260,63 @@ impl MemberRuntime {
         let limits = service::limits::Limits::new(http_setup::limits(config));
         self.metrics.register_mailbox(Arc::clone(&limits.large_reads.mailbox));
         ApiContext {
-            propose: Mailbox::<Propose>::new(
-                raft_node.clone().recipient(),
-                Arc::clone(&self.raft_limiter),
-            ),
-            read_index: Mailbox::<ReadIndex>::new(
-                raft_node.clone().recipient(),
-                Arc::clone(&self.raft_limiter),
-            ),
-            transfer: raft_node.recipient(),
+            raft_node: RaftNodeHandle {
+                propose: Mailbox::<Propose>::new(
+                    raft_node.clone().recipient(),
+                    Arc::clone(&self.raft_limiter),
+                ),
+                read_index: Mailbox::<ReadIndex>::new(
+                    raft_node.clone().recipient(),
+                    Arc::clone(&self.raft_limiter),
+                ),
+                transfer: raft_node.recipient(),
+            },
             limits,
             page_cache: Arc::default(),
-            relocate_keys: self.store.clone().recipient(),
-            defragmenting: tokio::sync::Mutex::default(),
             quota: service::quota::Quota::new(
-                config.quota_auto_disarm,
+                config.keyspace.quota_auto_disarm,
                 boot::history_limit(config),
             ),
-            subscribe: Mailbox::<Subscribe>::new(
-                self.store.clone().recipient(),
-                Arc::clone(&self.store_limiter),
-            ),
-            subscribe_range: Mailbox::<SubscribeRange>::new(
-                self.store.clone().recipient(),
-                Arc::clone(&self.store_limiter),
-            ),
-            request_progress: self.store.clone().recipient::<RequestProgress>(),
-            cancel: self.store.clone().recipient::<Cancel>(),
+            store: StoreHandle {
+                subscribe: Mailbox::<Subscribe>::new(
+                    self.store.clone().recipient(),
+                    Arc::clone(&self.store_limiter),
+                ),
+                subscribe_range: Mailbox::<SubscribeRange>::new(
+                    self.store.clone().recipient(),
+                    Arc::clone(&self.store_limiter),
+                ),
+                request_progress: self.store.clone().recipient::<RequestProgress>(),
+                cancel: self.store.clone().recipient::<Cancel>(),
+                lease_expiries: Mailbox::new(
+                    self.store.clone().recipient(),
+                    Arc::clone(&self.store_limiter),
+                ),
+                relocate_keys: self.store.clone().recipient(),
+                defragmenting: tokio::sync::Mutex::default(),
+            },
             leases: Mailbox::new(self.leases.clone().recipient(), Arc::clone(&self.store_limiter)),
-            lease_expiries: Mailbox::new(
-                self.store.clone().recipient(),
-                Arc::clone(&self.store_limiter),
-            ),
             published: Arc::clone(&self.published),
             catalog: SharedCatalog::new(&config.services_prefix),
-            dns: None,
-            stats: Arc::clone(&self.stats),
-            metrics: Arc::clone(&self.metrics),
-            telemetry: Some(telemetry),
-            certificates,
+            monitoring: Monitoring {
+                metrics: Arc::clone(&self.metrics),
+                grpc: Arc::new(GrpcMetrics::new(
+                    &Method::labels(),
+                    config.serving.metrics == MetricsDetail::Extensive,
+                )),
+                v2_stats: Arc::clone(&self.stats),
+                certificates,
+                dns: None,
+                activity: service::activity::Activity::default(),
+                audit,
+                telemetry: Some(telemetry),
+                cluster_state: tokio::sync::Mutex::default(),
+            },
             drain: service::drain::DrainSignal::default(),
             authenticator,
-            audit,
-            grpc: Arc::new(GrpcMetrics::new(
-                &Method::labels(),
-                config.metrics == MetricsDetail::Extensive,
-            )),
             settings: http_setup::api_config(config),
-            activity: service::activity::Activity::default(),
             backup: None,
             peer_dialer,
-            cluster_state: tokio::sync::Mutex::default(),
         }
     }
 

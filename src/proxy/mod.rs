@@ -70,8 +70,8 @@ impl Proxy {
         let peers_tls = config.peer_tls.dialer()?;
         Ok(Arc::new(Proxy {
             settings,
-            body_bytes_max: usize::try_from(config.max_request_bytes).unwrap_or(usize::MAX),
-            cors: Cors::new(&config.cors),
+            body_bytes_max: usize::try_from(config.serving.max_request_bytes).unwrap_or(usize::MAX),
+            cors: Cors::new(&config.serving.cors),
             director: director::Director::new(settings.failure_wait),
             endpoints_tls: match config.client_tls.outgoing() {
                 Some(tls) => Dialer::new(tls, None)?,

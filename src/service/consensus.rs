@@ -41,7 +41,7 @@ impl ApiContext {
             let outcome = timeout_at(started + self.settings.request_timeout, response).await;
             let took = started.elapsed();
             Stage::Consensus.add(took);
-            let durations = &self.metrics.request_seconds;
+            let durations = &self.monitoring.metrics.request_seconds;
             match class {
                 Some(RequestClass::Writes) => Some(&durations.writes),
                 Some(RequestClass::Leases) => Some(&durations.leases),
@@ -63,9 +63,9 @@ impl ApiContext {
         let permit = class.map(|class| self.limits.acquire_scoped(class)).transpose()?;
         // Admin changes and lease revocations get through even if writes have filled the mailbox.
         let response = if class == Some(RequestClass::Writes) {
-            self.propose.send(Propose(command))?
+            self.raft_node.propose.send(Propose(command))?
         } else {
-            self.propose.send_urgent(Propose(command))?
+            self.raft_node.propose.send_urgent(Propose(command))?
         };
         Ok((response, permit))
     }
@@ -74,11 +74,11 @@ impl ApiContext {
     pub async fn read_index(&self) -> Result<(), RequestError> {
         let _permit = self.limits.acquire_scoped(RequestClass::Reads)?;
         let started = Instant::now();
-        let response = self.read_index.send(ReadIndex)?;
+        let response = self.raft_node.read_index.send(ReadIndex)?;
         let outcome = timeout_at(started + self.settings.request_timeout, response).await;
         let took = started.elapsed();
         Stage::ReadIndex.add(took);
-        self.metrics.observe_read_index(took);
+        self.monitoring.metrics.observe_read_index(took);
         match outcome {
             Ok(outcome) => match outcome? {
                 Ok(_) => Ok(()),

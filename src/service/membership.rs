@@ -56,7 +56,7 @@ pub async fn change<E: Display>(
     if let Err(why) = &outcome {
         tracing::warn!(%why, ?change, "membership change failed");
         if matches!(change, MemberChange::Promote { .. }) {
-            api.metrics.promotions_rejected.with_label_values(&[&why.to_string()]).inc();
+            api.monitoring.metrics.promotions_rejected.with_label_values(&[&why.to_string()]).inc();
         }
     }
     outcome

@@ -113,7 +113,7 @@ pub async fn guard(api: Arc<ApiContext>) {
             if is_fragmented || api.published.disk.has_oversized_files(size) {
                 let api = Arc::clone(&api);
                 actix::spawn(async move {
-                    if api.defragmenting.try_lock().is_ok() {
+                    if api.store.defragmenting.try_lock().is_ok() {
                         _ = defragment(&api).await; // the next deletion starts another attempt
                     }
                 });
@@ -133,7 +133,7 @@ async fn return_freed_pages(api: Arc<ApiContext>) {
         sleep(5 * CHECK_INTERVAL).await;
         let allocated = KeyRecord::allocated_bytes();
         highest = allocated.max(highest);
-        let count = api.metrics.memory.defragment_seconds.get_sample_count();
+        let count = api.monitoring.metrics.memory.defragment_seconds.get_sample_count();
         if highest - allocated > FREED_MIN || count > defragmented {
             (highest, defragmented, rounds) = (allocated, count, ROUNDS);
         }
@@ -160,8 +160,8 @@ fn warn_if_quota_does_not_fit(quota: Option<u64>) {
 /// Returns the memory and the disk space of compacted data. Works in small steps, between which
 /// requests are served.
 pub async fn defragment(api: &ApiContext) -> Result<(), RequestError> {
-    let _only_one = api.defragmenting.lock().await;
-    let (metrics, started) = (&api.metrics.memory, Instant::now());
+    let _only_one = api.store.defragmenting.lock().await;
+    let (metrics, started) = (&api.monitoring.metrics.memory, Instant::now());
     metrics.defragmenting.set(1);
     let result = async {
         relocate_keys(api).await?;
@@ -184,7 +184,7 @@ async fn relocate_keys(api: &ApiContext) -> Result<(), RequestError> {
         while has_too_many_versions(api) {
             sleep(POLL_INTERVAL).await;
         }
-        let step = api.relocate_keys.send(RelocateKeys(after)).await;
+        let step = api.store.relocate_keys.send(RelocateKeys(after)).await;
         after = step.map_err(|_| RequestError::Stopped)?;
         if after.is_none() {
             return Ok(());

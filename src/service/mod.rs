@@ -53,12 +53,48 @@ pub mod v2_access;
 
 /// The context for request handlers, shared by all workers.
 pub struct ApiContext {
+    /// Sends requests to RaftNode.
+    pub raft_node: RaftNodeHandle,
+    /// Sends requests to the Store.
+    pub store: StoreHandle,
+    /// Sends lease requests to the leader, which alone knows the remaining TTLs.
+    pub leases: Mailbox<LeaderLeaseRequest>,
+    /// The applied state and status of this member.
+    pub published: Arc<PublishedState>,
+    /// The instances under `--services-prefix`.
+    pub catalog: Arc<SharedCatalog>,
+    /// What the handlers record and report about the member.
+    pub monitoring: Monitoring,
+    /// Checks passwords and tokens.
+    pub authenticator: auth::Authenticator,
+    /// The state of the storage quota.
+    pub quota: quota::Quota,
+    /// Limits concurrent requests.
+    pub limits: limits::Limits,
+    /// The keys at the revisions that paged lists are reading.
+    pub page_cache: Arc<page_cache::PageCache>,
+    /// The API configuration.
+    pub settings: ApiConfig,
+    /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
+    pub drain: drain::DrainSignal,
+    /// Requests full backups from `BackupWriter`, if backups are configured.
+    pub backup: Option<Sender<TakeFullBackup>>,
+    /// Connects to other members.
+    pub peer_dialer: Arc<Dialer>,
+}
+
+/// Sends requests to RaftNode.
+pub struct RaftNodeHandle {
     /// Proposes writes.
     pub propose: Mailbox<Propose>,
     /// Requests a read index for linearizable reads.
     pub read_index: Mailbox<ReadIndex>,
     /// Transfers leadership.
     pub transfer: Recipient<TransferLeadership>,
+}
+
+/// Sends requests to the Store.
+pub struct StoreHandle {
     /// Subscribes to v2 paths.
     pub subscribe: Mailbox<Subscribe>,
     /// Subscribes to v3 key ranges.
@@ -67,50 +103,32 @@ pub struct ApiContext {
     pub request_progress: Recipient<RequestProgress>,
     /// Cancels v2 and v3 subscriptions.
     pub cancel: Recipient<Cancel>,
-    /// Sends lease requests to the leader, which alone knows the remaining TTLs.
-    pub leases: Mailbox<LeaderLeaseRequest>,
     /// Lists leases by expiry, according to this member's clock.
     pub lease_expiries: Mailbox<ListLeaseExpiries>,
-    /// The applied state and status of this member.
-    pub published: Arc<PublishedState>,
-    /// The instances under `--services-prefix`.
-    pub catalog: Arc<SharedCatalog>,
-    /// The state of the DNS server, if it is enabled.
-    pub dns: Option<Arc<DnsStatus>>,
-    /// The statistics for `/v2/stats/store`.
-    pub stats: Arc<V2Stats>,
-    /// The counters for `/metrics`.
-    pub metrics: Arc<Metrics>,
-    /// Checks passwords and tokens.
-    pub authenticator: auth::Authenticator,
-    /// The audit log, if it is enabled.
-    pub audit: Option<AuditLog>,
-    /// The state of the storage quota.
-    pub quota: quota::Quota,
-    /// Limits concurrent requests.
-    pub limits: limits::Limits,
-    /// The keys at the revisions that paged lists are reading.
-    pub page_cache: Arc<page_cache::PageCache>,
     /// Performs a step of defragmentation.
     pub relocate_keys: Recipient<RelocateKeys>,
     /// Held while the member defragments.
     pub defragmenting: tokio::sync::Mutex<()>,
-    /// The clients and their watchers.
-    pub activity: activity::Activity,
+}
+
+/// What the handlers record and report about the member.
+pub struct Monitoring {
+    /// The counters for `/metrics`.
+    pub metrics: Arc<Metrics>,
     /// Counts RPCs.
     pub grpc: Arc<rpc_metrics::GrpcMetrics>,
-    /// The API configuration.
-    pub settings: ApiConfig,
-    /// Changes the log level. `None` if logging is not set up.
-    pub telemetry: Option<Telemetry>,
+    /// The statistics for `/v2/stats/store`.
+    pub v2_stats: Arc<V2Stats>,
     /// Certificate metrics by use: one entry per port and one for outgoing connections.
     pub certificates: Vec<(&'static str, Arc<CertificateMetrics>)>,
-    /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
-    pub drain: drain::DrainSignal,
-    /// Requests full backups from `BackupWriter`, if backups are configured.
-    pub backup: Option<Sender<TakeFullBackup>>,
-    /// Connects to other members.
-    pub peer_dialer: Arc<Dialer>,
+    /// The state of the DNS server, if it is enabled.
+    pub dns: Option<Arc<DnsStatus>>,
+    /// The clients and their watchers.
+    pub activity: activity::Activity,
+    /// The audit log, if it is enabled.
+    pub audit: Option<AuditLog>,
+    /// Changes the log level. `None` if logging is not set up.
+    pub telemetry: Option<Telemetry>,
     /// The most recent `/cluster` response and when it was computed.
     pub cluster_state: tokio::sync::Mutex<Option<(Instant, ClusterState)>>,
 }

@@ -45,14 +45,14 @@ impl RejectionLog {
 
 /// Logs rejections until the member stops.
 pub async fn log_rejections(api: Arc<ApiContext>) {
-    let fsyncs = &api.metrics.wal_fsync_seconds;
+    let fsyncs = &api.monitoring.metrics.wal_fsync_seconds;
     let (mut log, mut earlier) = (RejectionLog::default(), (0.0, 0));
     let mut checks = interval(CHECK_INTERVAL);
     checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
     loop {
         checks.tick().await;
         let now = (fsyncs.get_sample_sum(), fsyncs.get_sample_count());
-        let mailboxes = api.metrics.mailboxes();
+        let mailboxes = api.monitoring.metrics.mailboxes();
         let wal = mailboxes.iter().find(|mailbox| mailbox.name() == "wal-writer");
         let disk = DiskLoad {
             is_queue_full: wal.is_some_and(|wal| wal.depth() >= wal.capacity()),
@@ -61,7 +61,7 @@ pub async fn log_rejections(api: Arc<ApiContext>) {
         };
         earlier = now;
         for (option, rejected) in log.check(totals(&api)) {
-            let busiest = api.activity.clients.busiest(ClientOrder::of_option(&option));
+            let busiest = api.monitoring.activity.clients.busiest(ClientOrder::of_option(&option));
             let busiest_client =
                 busiest.map(|load| load.client.to_string().escape_debug().to_string());
             tracing::warn!(
@@ -87,7 +87,7 @@ fn totals(api: &ApiContext) -> BTreeMap<String, u64> {
     for (option, rejected) in classes.into_iter().chain(others) {
         *totals.entry(option.to_owned()).or_default() += rejected;
     }
-    for mailbox in api.metrics.mailboxes() {
+    for mailbox in api.monitoring.metrics.mailboxes() {
         totals.insert(format!("mailbox-{}", mailbox.name()), mailbox.rejected());
     }
     totals

@@ -189,7 +189,8 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
     };
     if is_first {
         let state = api.published.state.load_full();
-        let (used_bytes, largest) = (state.size_bytes(), api.activity.largest_prefix(state));
+        let (used_bytes, largest) =
+            (state.size_bytes(), api.monitoring.activity.largest_prefix(state));
         let warning = actix::spawn(async move {
             let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
             tracing::warn!(
@@ -203,7 +204,7 @@ async fn reject(api: &ApiContext, bytes: u64, limit: u64) {
         });
         let member = api.published.identity.member_id;
         let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: true };
-        match api.propose.send_urgent(Propose(command)) {
+        match api.raft_node.propose.send_urgent(Propose(command)) {
             // If the proposal fails, the next rejected write tries again.
             Ok(response) => {
                 let alarm = Arc::clone(alarm);
@@ -277,7 +278,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         };
         let action = monitor.check(used, rejected.unwrap_or(0), limit);
         if let Some(percent) = action.warn {
-            let largest = api.activity.largest_prefix(api.published.state.load_full());
+            let largest = api.monitoring.activity.largest_prefix(api.published.state.load_full());
             let (largest_prefix, largest_prefix_bytes) = largest.await.unzip();
             tracing::warn!(
                 used_bytes = used,
@@ -295,7 +296,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         } else if api.quota.auto_disarm && rejected.is_some() {
             let member = api.published.identity.member_id;
             let command = Command::Alarm { member, kind: AlarmKind::NoSpace, raised: false };
-            if let Ok(response) = api.propose.send(Propose(command))
+            if let Ok(response) = api.raft_node.propose.send(Propose(command))
                 && matches!(response.await, Ok(Ok(_)))
             {
                 tracing::info!(

@@ -12,19 +12,19 @@ fn defaults_are_those_of_etcd_except_for_the_documented_ones() {
     assert_eq!(loaded(&[], &[]).notices, Vec::<String>::new());
     assert_eq!(config.name, "default");
     assert_eq!(config.data_dir, Path::new("default.etcd"));
-    assert_eq!(config.listen_client_urls[0].as_str(), "http://localhost:2379");
-    assert_eq!(config.initial_cluster[0].name, "default");
-    assert_eq!(config.initial_cluster[0].peer_urls[0].as_str(), "http://localhost:2380");
-    assert_eq!((config.heartbeat_interval_ms, config.election_timeout_ms), (100, 1000));
-    assert_eq!(config.quota_backend_bytes, Some(2 << 30));
-    assert_eq!(config.watch_progress_notify_interval, Duration::from_secs(600));
-    assert_eq!(config.grpc_keepalive_interval, Duration::from_secs(7200));
-    assert!(config.http_workers >= 1);
-    assert_eq!(config.cors, ["*"]);
+    assert_eq!(config.urls.listen_client[0].as_str(), "http://localhost:2379");
+    assert_eq!(config.bootstrap.initial_cluster[0].name, "default");
+    assert_eq!(config.bootstrap.initial_cluster[0].peer_urls[0].as_str(), "http://localhost:2380");
+    assert_eq!((config.raft.heartbeat_interval_ms, config.raft.election_timeout_ms), (100, 1000));
+    assert_eq!(config.keyspace.quota_backend_bytes, Some(2 << 30));
+    assert_eq!(config.serving.watch_progress_notify_interval, Duration::from_secs(600));
+    assert_eq!(config.serving.grpc_keepalive_interval, Duration::from_secs(7200));
+    assert!(config.serving.http_workers >= 1);
+    assert_eq!(config.serving.cors, ["*"]);
     // Different from etcd:
-    assert_eq!(config.max_snapshots, 2);
-    assert!(config.enable_v2);
-    assert_eq!(config.auto_compaction, AutoCompaction::Default);
+    assert_eq!(config.storage.max_snapshots, 2);
+    assert!(config.serving.enable_v2);
+    assert_eq!(config.keyspace.auto_compaction, AutoCompaction::Default);
     assert_eq!(config.mailbox.raft_node, 4096);
     assert_eq!(verify_bootstrap(&config), Ok(()));
 }

@@ -165,24 +165,29 @@ pub async fn encode(
     api: &ApiContext,
     report: impl serde::Serialize + Send + 'static,
 ) -> Result<Vec<u8>, PartError> {
-    let body = api.activity.scan(move || serde_json::to_vec(&report)).await;
+    let body = api.monitoring.activity.scan(move || serde_json::to_vec(&report)).await;
     body.ok_or(PartError::Stopped)?.map_err(failed)
 }
 
 /// Returns this member's clients.
 pub async fn own_clients(api: &ApiContext) -> Result<Vec<ClientLoad>, PartError> {
-    let table = Arc::clone(&api.activity.clients);
-    api.activity.scan(move || table.loads(Instant::now())).await.ok_or(PartError::Stopped)
+    let table = Arc::clone(&api.monitoring.activity.clients);
+    api.monitoring
+        .activity
+        .scan(move || table.loads(Instant::now()))
+        .await
+        .ok_or(PartError::Stopped)
 }
 
 /// Returns this member's watchers.
 pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWatchers, PartError> {
     wait_for_revision(api, query.revision).await;
-    let (table, published) = (Arc::clone(&api.activity.watchers), Arc::clone(&api.published));
+    let (table, published) =
+        (Arc::clone(&api.monitoring.activity.watchers), Arc::clone(&api.published));
     let report = move || {
         lag::report(&table, || published.state.load_full(), published.identity.member_id.0, &query)
     };
-    Ok(api.activity.scan(report).await.ok_or(PartError::Stopped)??)
+    Ok(api.monitoring.activity.scan(report).await.ok_or(PartError::Stopped)??)
 }
 
 /// Waits briefly until this member has applied `revision`.

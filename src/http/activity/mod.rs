@@ -100,7 +100,7 @@ async fn respond(
     report: Report,
     query: &str,
 ) -> Result<ApiResponse, ReportError> {
-    let _permit = api.activity.requests.acquire().await.map_err(|_| STOPPED)?;
+    let _permit = api.monitoring.activity.requests.acquire().await.map_err(|_| STOPPED)?;
     let mut body = match report {
         Report::Clients => clients(api, query).await?,
         Report::Usage => prefixes(api, query).await?,
@@ -126,7 +126,7 @@ fn track_response(api: &ApiContext, body: Bytes) -> Result<Bytes, LimitExceeded>
 async fn clients(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError> {
     let query = query::clients(query)?;
     let parts = members::collect(api, members::CLIENTS_PATH, members::own_clients(api)).await;
-    let report = api.activity.scan(move || combine::clients(parts, &query)).await;
+    let report = api.monitoring.activity.scan(move || combine::clients(parts, &query)).await;
     Ok(members::encode(api, report.ok_or(STOPPED)?).await?)
 }
 
@@ -136,7 +136,8 @@ async fn prefixes(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     if api.is_corrupt(&state) {
         return Err(CORRUPT.into());
     }
-    let report = api.activity.scan(move || usage::report(&state, &query, wall_clock())).await;
+    let report =
+        api.monitoring.activity.scan(move || usage::report(&state, &query, wall_clock())).await;
     Ok(members::encode(api, report.ok_or(STOPPED)?).await?)
 }
 
@@ -146,14 +147,15 @@ async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     let state = api.published.state.load_full();
     let (current, keys, limit) = (state.revision, query.keys.clone(), query.limit);
     let wanted = requested.unwrap_or(current);
-    let last_change = api.activity.scan(move || lag::last_change(&state, &keys, wanted)).await;
+    let last_change =
+        api.monitoring.activity.scan(move || lag::last_change(&state, &keys, wanted)).await;
     query.revision = last_change.ok_or(STOPPED)?;
     if requested.is_none() {
         tokio::time::sleep(SEND_TIME).await;
     }
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
     let parts = members::collect(api, &target, members::own_watchers(api, query)).await;
-    let report = api.activity.scan(move || combine::watchers(parts, limit)).await;
+    let report = api.monitoring.activity.scan(move || combine::watchers(parts, limit)).await;
     let mut report = report.ok_or(STOPPED)?;
     report.revision = wanted.min(current).0;
     Ok(members::encode(api, report).await?)

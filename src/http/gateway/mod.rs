@@ -107,7 +107,7 @@ async fn run(
     payload: Payload,
     declared: Option<u64>,
 ) -> ApiResponse {
-    let mut metrics = CallMetricsGuard::begin(&api.grpc, Method::from(rpc).index());
+    let mut metrics = CallMetricsGuard::begin(&api.monitoring.grpc, Method::from(rpc).index());
     let result = match rpc {
         Rpc::Unary(rpc) => {
             let unary_call = run_unary(api, rpc, &caller, payload, declared, &metrics);

@@ -97,7 +97,7 @@ async fn start(
         Box::pin(stream::iter([request]))
     };
     let services = Services::new(Arc::clone(api));
-    let grpc_metrics = Arc::clone(&api.grpc);
+    let grpc_metrics = Arc::clone(&api.monitoring.grpc);
     let (method, path) = (Method::Streaming(*rpc), rpc.grpc_path());
     let requests = requests.map(move |json| {
         let request = to_protobuf(path, &json?)?;

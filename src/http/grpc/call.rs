@@ -65,7 +65,7 @@ pub fn start(
         _ = responder.send_error(&unknown_method(path));
         return;
     };
-    responder.count(&context.api.grpc, method);
+    responder.count(&context.api.monitoring.grpc, method);
     client_version.metrics.count(method.kind() == "unary");
     let mut incoming = GrpcRequestStream::new(context, method, body, metadata.encoding);
     let text = |name: HeaderName| head.headers.get(name).map_or(&[][..], HeaderValue::as_bytes);

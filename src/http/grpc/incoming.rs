@@ -66,7 +66,11 @@ impl GrpcRequestStream {
             }
             match self.decoder.take() {
                 Ok(Some(message)) => {
-                    self.context.api.grpc.received(self.method.index(), message.bytes.len());
+                    self.context
+                        .api
+                        .monitoring
+                        .grpc
+                        .received(self.method.index(), message.bytes.len());
                     trace::count_request(message.bytes.len());
                     return Poll::Ready(Some(self.decompressed(message)));
                 }

@@ -87,12 +87,12 @@ impl GrpcContext {
 
     /// The table of the member's clients.
     pub fn clients(&self) -> &Arc<ClientTable> {
-        &self.api.activity.clients
+        &self.api.monitoring.activity.clients
     }
 
     /// The audit log, if it is enabled.
     pub fn audit(&self) -> Option<&AuditLog> {
-        self.api.audit.as_ref()
+        self.api.monitoring.audit.as_ref()
     }
 
     /// Returns a timer for a response that `client` stops reading.

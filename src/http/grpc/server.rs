@@ -141,7 +141,8 @@ async fn accept_requests<S>(
             let Some(Ok((request, respond))) = ready!(accepted) else { return Poll::Ready(()) };
             let (open_call, headers) = (OpenCall::new(&activity), request.headers());
             if context.apis.has_grpc() && (metadata::is_grpc(headers) || !context.apis.has_http()) {
-                let version = ClientVersion::of(headers, &mut client_version, &context.api.grpc);
+                let version =
+                    ClientVersion::of(headers, &mut client_version, &context.api.monitoring.grpc);
                 call::start(open_call, &context, (&from, &tracked), version, request, respond);
             } else {
                 let (context, from) = (Rc::clone(&context), (from.clone(), Rc::clone(&tracked)));

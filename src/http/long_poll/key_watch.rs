@@ -97,7 +97,7 @@ impl<'a> KeyWatch<'a> {
     ) -> Result<KeyWatch<'a>, RpcError> {
         api.authorize_read(caller, &keys)?;
         let (user, permit) = (api.stream_user(caller), PollPermit::acquire(api)?);
-        let gauge = GaugeGuard::new(&api.metrics.watch_streams);
+        let gauge = GaugeGuard::new(&api.monitoring.metrics.watch_streams);
         Ok(KeyWatch { api, user, keys, after, subscription: None, _permit: permit, _gauge: gauge })
     }
 
@@ -177,8 +177,9 @@ impl<'a> KeyWatch<'a> {
         let Some(subscription) = subscription.filter(|_| is_behind) else { return after };
         // Store publishes a revision before it notifies subscribers, but it handles this request
         // only after all of their notifications.
-        let (channel, mut receiver) = WatchChannel::new(1, api.metrics.pending_events.clone());
-        api.request_progress.do_send(RequestProgress(channel));
+        let (channel, mut receiver) =
+            WatchChannel::new(1, api.monitoring.metrics.pending_events.clone());
+        api.store.request_progress.do_send(RequestProgress(channel));
         match timeout(PROGRESS_TIMEOUT, receiver.next()).await {
             Ok(WatchMessage::Progress(revision)) if subscription.now_or_never().is_none() => {
                 revision
@@ -199,11 +200,13 @@ pub async fn next_record(
     after: Revision,
 ) -> Result<Option<Arc<RevisionRecord>>, RpcError> {
     let record = async {
-        let (channel, mut receiver) = WatchChannel::new(1, api.metrics.pending_events.clone());
+        let (channel, mut receiver) =
+            WatchChannel::new(1, api.monitoring.metrics.pending_events.clone());
         let mut subscriptions = Vec::with_capacity(ranges.len());
         for (keys, tag) in ranges.iter().cloned().zip(0..) {
             let request = SubscribeRange { keys, after, tag, channel: Arc::clone(&channel) };
-            match Subscription::start(&api.subscribe_range, request, &api.cancel).await {
+            match Subscription::start(&api.store.subscribe_range, request, &api.store.cancel).await
+            {
                 Ok(Ok(subscription)) => subscriptions.push(subscription),
                 Ok(Err(SubscribeRangeError::Behind)) => return Ok(None),
                 Ok(Err(SubscribeRangeError::Corrupt)) => return Err(CORRUPT),

@@ -108,8 +108,8 @@ impl RejoinHandler {
     ) -> RejoinResponse {
         let mut state = self.state.lock().await;
         let log = RejoinLog {
-            metrics: &self.api.metrics,
-            audit: self.api.audit.as_ref(),
+            metrics: &self.api.monitoring.metrics,
+            audit: self.api.monitoring.audit.as_ref(),
             name: &request.name,
             member: request.member,
             successor: request.successor,

@@ -198,7 +198,7 @@ pub fn handle(
                 Ok(response) => (response, kind),
                 Err(error) => (challenge.add_to(error.to_response()), V2RequestKind::Rejected),
             };
-        metrics.metrics.count_kv_request(kind, response.status().as_u16());
+        metrics.monitoring.metrics.count_kv_request(kind, response.status().as_u16());
         response
     })
 }

@@ -67,7 +67,7 @@ impl RestRequest {
         let (ranges, selection) = (smallvec![self.key_range()], Selection::ALL);
         let interest = Interest { api: "kv", is_long_poll: true, ranges, selection };
         let after = self.params.since.map(|since| Revision(since as u64));
-        let listing = self.api.activity.watchers.register(interest, after, start);
+        let listing = self.api.monitoring.activity.watchers.register(interest, after, start);
         listing.set_live(true);
         listing
     }

@@ -24,7 +24,7 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "Registered instances of the largest service.",
         catalog.largest_service_size() as u64,
     );
-    let Some(dns) = &api.dns else { return };
+    let Some(dns) = &api.monitoring.dns else { return };
     page.gauge(
         "callboard_dns_address_limit",
         "The value of dns-address-limit; 0 if responses have all addresses.",

@@ -45,7 +45,7 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
     page.counter(
         "etcd_debugging_mvcc_range_total",
         "Total number of ranges seen by this member.",
-        api.metrics.mvcc_ranges.get(),
+        api.monitoring.metrics.mvcc_ranges.get(),
     );
     page.gauge("etcd_debugging_mvcc_keys_total", "Total number of keys.", state.key_count() as u64);
     page.gauge(
@@ -58,16 +58,16 @@ pub fn write(page: &mut PrometheusText, api: &ApiContext) {
         "The revision of the last compaction in store.",
         state.compacted.0,
     );
-    let stats = &api.stats;
+    let stats = &api.monitoring.v2_stats;
     let load = |cell: &std::sync::atomic::AtomicU64| cell.load(Ordering::Relaxed);
     let watchers = load(&stats.watchers);
-    let of_v3 = u64::try_from(api.metrics.watchers.get()).unwrap_or(0);
+    let of_v3 = u64::try_from(api.monitoring.metrics.watchers.get()).unwrap_or(0);
     page.gauge("etcd_debugging_mvcc_watcher_total", "Total number of watchers.", watchers + of_v3);
     page.gauge("etcd_debugging_store_watchers", "Count of currently active watchers.", watchers);
     page.counter(
         "etcd_debugging_store_watch_requests_total",
         "Total number of incoming watch requests (new or reestablished).",
-        api.metrics.v2_watches(),
+        api.monitoring.metrics.v2_watches(),
     );
     page.counter(
         "etcd_debugging_store_expires_total",

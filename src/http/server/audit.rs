@@ -44,7 +44,7 @@ impl HttpAuditGuard {
         query: &str,
         request: &Request,
     ) -> Option<HttpAuditGuard> {
-        api.audit.as_ref()?;
+        api.monitoring.audit.as_ref()?;
         if gateway::is_gateway(path) {
             return None;
         }
@@ -96,7 +96,7 @@ impl HttpAuditGuard {
     }
 
     fn record(&self, result: &str, revision: Option<u64>) {
-        let Some(log) = &self.api.audit else { return };
+        let Some(log) = &self.api.monitoring.audit else { return };
         let event = self.caller.audit_event(&self.operation);
         log.record(&AuditEvent { user: &self.user_name(), result, revision, ..event });
     }

@@ -332,7 +332,7 @@ fn connections<C: Connection>(
     let drain_api = Arc::clone(api);
     let ListenerConfig { apis, idle_timeout, tls, limiter } = config.clone();
     let is_user = api.settings.client_cert_auth;
-    let needs_name = is_user || api.audit.is_some();
+    let needs_name = is_user || api.monitoring.audit.is_some();
     let http = HttpService::build()
         .on_connect_ext(move |io: &ClientStream<PeekedStream<MaybeTlsStream>>, data| {
             data.insert(Rc::clone(io.state()));

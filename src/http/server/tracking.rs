@@ -131,7 +131,7 @@ impl TrackedRequest {
             }
             _ => return,
         };
-        api.activity.slow_log.log(&SlowRequest {
+        api.monitoring.activity.slow_log.log(&SlowRequest {
             method: &format!("{method} {route}"),
             took,
             key: &key,

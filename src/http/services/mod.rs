@@ -170,7 +170,7 @@ impl ServicesRequest {
         }
         let (ranges, selection) = (feed.ranges().into(), Selection::ALL);
         let interest = Interest { api: "services", is_long_poll: true, ranges, selection };
-        let listing = self.api.activity.watchers.register(interest, None, Revision(0));
+        let listing = self.api.monitoring.activity.watchers.register(interest, None, Revision(0));
         listing.set_live(true);
         listing
     }

@@ -341,7 +341,7 @@ fn read_response(
     body: Result<EncodedResponse, V2StoreError>,
     turn: Option<ReadTurn>,
 ) -> ApiResponse {
-    api.stats.gets.count(body.is_ok());
+    api.monitoring.v2_stats.gets.count(body.is_ok());
     match body.map(|body| body.track(&api.limits, turn)) {
         Ok(body) => {
             let mut response =
@@ -358,7 +358,7 @@ fn error_response(api: &ApiContext, error: &V2Error) -> ApiResponse {
 }
 
 fn count(api: &ApiContext, kind: V2RequestKind, response: ApiResponse) -> ApiResponse {
-    api.metrics.count_request(kind, response.status().as_u16());
+    api.monitoring.metrics.count_request(kind, response.status().as_u16());
     response
 }
 

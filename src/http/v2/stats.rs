@@ -90,7 +90,7 @@ fn followers_json(leader: MemberId, mut followers: Vec<(String, RoundTrips, u64)
 
 /// `/v2/stats/store`.
 pub fn store(api: &ApiContext) -> ApiResponse {
-    response::json(StatusCode::OK, counters(&api.stats))
+    response::json(StatusCode::OK, counters(&api.monitoring.v2_stats))
 }
 
 fn counters(stats: &V2Stats) -> Vec<u8> {

@@ -83,7 +83,11 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
     let since = request.wait_index.checked_sub(1).map(Revision);
     let history = HistoryReader {
         api: Arc::clone(api),
-        listing: api.activity.watchers.register(interest(&pattern, !request.stream), since, index),
+        listing: api.monitoring.activity.watchers.register(
+            interest(&pattern, !request.stream),
+            since,
+            index,
+        ),
         pattern,
         next,
         position: 0,
@@ -266,7 +270,7 @@ impl HistoryReader {
         let HistoryReader { api, pattern, next, .. } = self;
         let after = Revision(next.0 - 1);
         let subscribe = Subscribe { pattern: pattern.clone(), after, sink };
-        match Subscription::start(&api.subscribe, subscribe, &api.cancel).await? {
+        match Subscription::start(&api.store.subscribe, subscribe, &api.store.cancel).await? {
             Ok(subscription) => {
                 self.listing.set_live(true);
                 Ok(subscription)

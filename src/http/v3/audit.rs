@@ -66,7 +66,7 @@ impl Services {
         caller: &'a RequestContext,
         request: &R,
     ) -> Option<Box<RpcAuditGuard<'a>>> {
-        self.api.audit.as_ref()?;
+        self.api.monitoring.audit.as_ref()?;
         Some(self.start_audit(caller, Box::new(request.clone())))
     }
 
@@ -91,7 +91,7 @@ impl Services {
         called: &Result<A, RpcError>,
         operation: impl FnOnce() -> AuditedOperation,
     ) -> Option<Box<StreamAudit>> {
-        self.api.audit.as_ref()?;
+        self.api.monitoring.audit.as_ref()?;
         if let Err(error) = called {
             self.audit_rejection(caller, error, operation);
             return None;
@@ -130,7 +130,7 @@ impl Services {
         error: &RpcError,
         operation: impl FnOnce() -> AuditedOperation,
     ) {
-        if self.api.audit.is_some() && caller.api != "kv" {
+        if self.api.monitoring.audit.is_some() && caller.api != "kv" {
             self.audit_rejection(caller, error, operation);
         }
     }
@@ -144,7 +144,7 @@ impl Services {
         revision: Option<u64>,
         succeeded: Option<bool>,
     ) {
-        if let Some(log) = &self.api.audit {
+        if let Some(log) = &self.api.monitoring.audit {
             let event = caller.audit_event(operation);
             log.record(&AuditEvent { user, succeeded, result, revision, ..event });
         }

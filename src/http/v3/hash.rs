@@ -41,7 +41,7 @@ impl Services {
     ) -> Result<HashKvResponse, RpcError> {
         self.api.authorize_root(caller)?;
         let requested_revision = request.revision;
-        let seconds = self.api.metrics.hash_kv_seconds.clone();
+        let seconds = self.api.monitoring.metrics.hash_kv_seconds.clone();
         let (revision, compacted, hash_result) = self
             .run_in_background(move |state| {
                 let hash_result =
@@ -63,7 +63,7 @@ impl Services {
         _request: HashRequest,
     ) -> Result<HashResponse, RpcError> {
         self.api.authorize_root(caller)?;
-        let seconds = self.api.metrics.hash_seconds.clone();
+        let seconds = self.api.monitoring.metrics.hash_seconds.clone();
         let hash = move |state: &State| {
             (state.revision, seconds.observe_closure_duration(|| codec::digest(state)))
         };

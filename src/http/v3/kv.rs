@@ -37,7 +37,7 @@ impl Services {
         request: RangeRequest,
     ) -> Result<WithPermit<RangeResponse>, RpcError> {
         check::range(&request)?;
-        self.api.metrics.mvcc_ranges.inc();
+        self.api.monitoring.metrics.mvcc_ranges.inc();
         let serializable = request.serializable;
         let query = convert::range(request);
         let authorize = |query: &V3Range| Ok(self.api.authorize_read(caller, &query.keys)?);
@@ -121,7 +121,7 @@ impl Services {
         request: TxnRequest,
     ) -> Result<WithPermit<TxnResponse>, RpcError> {
         check::txn(&request, self.api.settings.max_txn_ops)?;
-        self.api.metrics.mvcc_txns.inc();
+        self.api.monitoring.metrics.mvcc_txns.inc();
         let size = request.encoded_len();
         let serializable = is_serializable(&request);
         let txn = convert::txn(request)?;

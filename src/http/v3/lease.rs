@@ -130,7 +130,7 @@ impl Services {
         self.api.read_index().await?;
         self.api.authorize_lease_list(caller)?; // permissions may have changed
         let revision = self.api.published.state.load().revision;
-        let mut expiries = self.api.lease_expiries.send(ListLeaseExpiries)?.await?;
+        let mut expiries = self.api.store.lease_expiries.send(ListLeaseExpiries)?.await?;
         let sorted = run_blocking(move || {
             expiries.sort_unstable();
             expiries.into_iter().map(|(_, LeaseId(id))| LeaseStatus { id }).collect()

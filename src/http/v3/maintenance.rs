@@ -131,7 +131,7 @@ impl Services {
             return Err(error::BAD_LEADER_TRANSFEREE);
         }
         if target != published.identity.member_id {
-            self.api.transfer.do_send(TransferLeadership(Some(target)));
+            self.api.raft_node.transfer.do_send(TransferLeadership(Some(target)));
         }
         let transferred = async {
             while published.raft.leader() != Some(target) {
@@ -178,7 +178,7 @@ impl Services {
         // An estimate: the database is roughly the size of the in-memory state.
         let expected = state.size_bytes();
         let (parts, receiver) = mpsc::channel(QUEUED_PARTS_MAX);
-        let timer = self.api.metrics.client_snapshot_seconds.start_timer();
+        let timer = self.api.monitoring.metrics.client_snapshot_seconds.start_timer();
         tokio::task::spawn_blocking(move || {
             let _timer = timer;
             export(&meta, &state, &parts);

@@ -189,7 +189,7 @@ impl Unary {
         let started = Instant::now();
         let outcome = handler.await;
         if let Some((number, name)) = self.request_type(only_reads) {
-            let durations = &services.api.metrics.rpc_durations;
+            let durations = &services.api.monitoring.metrics.rpc_durations;
             durations.observe(number, name, outcome.is_ok(), started.elapsed());
         }
         let encoded = match outcome {

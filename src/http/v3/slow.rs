@@ -40,7 +40,7 @@ pub fn log(
         Ok(EncodedResponse::Chunked(chunks)) => chunks.message_len,
         Err(_) => 0,
     };
-    api.activity.slow_log.log(&SlowRequest {
+    api.monitoring.activity.slow_log.log(&SlowRequest {
         method,
         took,
         key: &key,

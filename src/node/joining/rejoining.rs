@@ -94,10 +94,10 @@ impl Startup<'_> {
         let fail = |cause, advice: &str| {
             Err(BootError::Unusable { cause: Box::new(cause), advice: advice.to_owned() }.into())
         };
-        if self.config.force_new_cluster {
+        if self.config.bootstrap.force_new_cluster {
             return Err(cause.into());
         }
-        if !self.config.auto_rejoin {
+        if !self.config.membership.auto_rejoin {
             return fail(
                 cause,
                 "with --auto-rejoin, a cluster of three or more replaces it itself",
@@ -148,7 +148,7 @@ impl Startup<'_> {
         let (cluster, mut locked) = (Some(opened.identity.cluster_id), opened.locked);
         drop((opened.recovered, opened.wal));
         let mut initial = None;
-        if self.config.auto_rejoin {
+        if self.config.membership.auto_rejoin {
             let peers = vec![Member { id, peer_urls, ..Member::default() }];
             let files = OldFiles { locked, cluster, peers, corrupt_at: None };
             match self.replace_files(files, "it has founded a second cluster").await? {
@@ -338,8 +338,8 @@ pub(in crate::node) async fn report_promotion(api: Arc<ApiContext>) {
     }
     if let Some(member) = replaced {
         let log = RejoinLog {
-            metrics: &api.metrics,
-            audit: api.audit.as_ref(),
+            metrics: &api.monitoring.metrics,
+            audit: api.monitoring.audit.as_ref(),
             name: &identity.name,
             member,
             successor: Some(identity.member_id),

@@ -15,9 +15,9 @@ impl ApiContext {
             return self.read_index().await;
         }
         let started = Instant::now();
-        let response = self.read_index.send_urgent(ReadIndex)?;
+        let response = self.raft_node.read_index.send_urgent(ReadIndex)?;
         let outcome = timeout_at(started + self.settings.request_timeout, response).await;
-        self.metrics.observe_read_index(started.elapsed());
+        self.monitoring.metrics.observe_read_index(started.elapsed());
         match outcome.map_err(|_| self.timed_out(started))??.map_err(RequestError::from) {
             Err(RequestError::TimedOut(_)) => Err(self.timed_out(started)),
             outcome => outcome.map(drop),

@@ -260,7 +260,7 @@ async fn a_full_mailbox_gives_an_error_at_once() {
     member.hold.store(true, Ordering::Release);
     let mut waiting = Client::connect(member.clients).await;
     waiting.send_request("PUT", "/v2/keys/k", "value=1").await;
-    while member.api.propose.limiter().depth() == 0 {
+    while member.api.raft_node.propose.limiter().depth() == 0 {
         tokio::task::yield_now().await;
     }
     let mut rejected = Client::connect(member.clients).await;

@@ -36,8 +36,8 @@ use callboard::{
     metrics::Metrics,
     published::{MemberIdentity, PublishedState},
     service::{
-        ApiConfig, ApiContext, Http2Config, drain::DrainSignal, quota::Quota,
-        rpc_metrics::GrpcMetrics,
+        ApiConfig, ApiContext, Http2Config, Monitoring, RaftNodeHandle, StoreHandle,
+        drain::DrainSignal, quota::Quota, rpc_metrics::GrpcMetrics,
     },
     storage::{
         mvcc::{Member as ClusterMember, State},
@@ -183,25 +183,39 @@ impl Member {
         )
         .start();
         let api = Arc::new(ApiContext {
-            propose: Mailbox::new(log.clone().recipient(), Arc::clone(&raft_limiter)),
-            read_index: Mailbox::new(log.clone().recipient(), raft_limiter),
-            transfer: log.recipient(),
+            raft_node: RaftNodeHandle {
+                propose: Mailbox::new(log.clone().recipient(), Arc::clone(&raft_limiter)),
+                read_index: Mailbox::new(log.clone().recipient(), raft_limiter),
+                transfer: log.recipient(),
+            },
             quota: Quota::new(true, HistoryLimit::default()),
             page_cache: Arc::default(),
-            relocate_keys: store.clone().recipient(),
-            defragmenting: tokio::sync::Mutex::default(),
-            subscribe: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
-            subscribe_range: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
-            request_progress: store.clone().recipient(),
-            cancel: store.clone().recipient(),
+            store: StoreHandle {
+                subscribe: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
+                subscribe_range: Mailbox::new(
+                    store.clone().recipient(),
+                    Arc::clone(&store_limiter),
+                ),
+                request_progress: store.clone().recipient(),
+                cancel: store.clone().recipient(),
+                lease_expiries: Mailbox::new(store.recipient(), Arc::clone(&store_limiter)),
+                relocate_keys: store.clone().recipient(),
+                defragmenting: tokio::sync::Mutex::default(),
+            },
             leases: Mailbox::new(keeper.recipient(), Arc::clone(&store_limiter)),
-            lease_expiries: Mailbox::new(store.recipient(), Arc::clone(&store_limiter)),
             published,
             catalog: callboard::published::SharedCatalog::new("/services/"),
-            dns: None,
-            stats,
-            metrics,
-            audit: None,
+            monitoring: Monitoring {
+                metrics,
+                grpc: Arc::new(GrpcMetrics::new(&Method::labels(), false)),
+                v2_stats: stats,
+                certificates: Vec::new(),
+                dns: None,
+                activity: callboard::service::activity::Activity::default(),
+                audit: None,
+                telemetry: None,
+                cluster_state: tokio::sync::Mutex::default(),
+            },
             limits: callboard::service::limits::Limits::new(
                 callboard::service::limits::LimitsConfig {
                     watch_events: limits.watch_capacity,
@@ -230,14 +244,9 @@ impl Member {
                 stalled_timeout: Duration::from_secs(60),
                 start_time: NOW,
             },
-            telemetry: None,
-            certificates: Vec::new(),
-            grpc: Arc::new(GrpcMetrics::new(&Method::labels(), false)),
             drain: DrainSignal::default(),
-            activity: callboard::service::activity::Activity::default(),
             backup: None,
             peer_dialer: callboard::tls::Dialer::with_system_roots(),
-            cluster_state: tokio::sync::Mutex::default(),
         });
         let settings = HttpServerConfig { workers: 2, ..HttpServerConfig::default() };
         let http = HttpServer::new(Arc::clone(&api), settings).start();

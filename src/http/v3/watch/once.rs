@@ -22,7 +22,7 @@ impl Services {
     ) -> Result<(), RpcError> {
         let api = &self.api;
         let (channel, mut receiver) =
-            WatchChannel::new(keys.len(), api.metrics.pending_events.clone());
+            WatchChannel::new(keys.len(), api.monitoring.metrics.pending_events.clone());
         let mut subscriptions = Vec::with_capacity(keys.len());
         for (&key, tag) in keys.iter().zip(0..) {
             let (keys, channel) = (KeyRange::one(key.clone()), Arc::clone(&channel));

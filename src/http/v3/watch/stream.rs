@@ -126,7 +126,7 @@ impl WatchStream {
     /// Creates a stream without watches.
     pub fn new(services: Services, caller: RequestContext, sender: ResponseSender) -> WatchStream {
         let api = &services.api;
-        let pending = api.metrics.pending_events.clone();
+        let pending = api.monitoring.metrics.pending_events.clone();
         let (channel, receiver) = WatchChannel::new(api.limits.watch_capacity(), pending);
         WatchStream {
             services,
@@ -152,7 +152,7 @@ impl WatchStream {
     /// Runs until an error ends the stream, and returns that error. The future is dropped when the
     /// client disconnects.
     pub async fn run(mut self, requests: RequestStream<WatchRequest>) -> RpcError {
-        let _gauge = GaugeGuard::new(&self.services.api.metrics.watch_streams);
+        let _gauge = GaugeGuard::new(&self.services.api.monitoring.metrics.watch_streams);
         let mut external = ExternalEvents::new(&self.services.api, requests);
         let Err(error) = self.serve(&mut external).await;
         error
@@ -172,18 +172,19 @@ impl WatchStream {
             match next {
                 Next::Message(WatchMessage::Record { tags, record }) => {
                     self.record(&tags, &record).await?;
-                    let (durations, seconds) = (&self.api().metrics.rpc_durations, seconds());
+                    let (durations, seconds) =
+                        (&self.api().monitoring.metrics.rpc_durations, seconds());
                     durations.watch_events.observe(seconds);
                     durations.watch_event.observe(seconds / tags.len().max(1) as f64);
                 }
                 Next::Message(WatchMessage::Progress(revision)) => {
                     self.progress_confirmed(revision).await?;
-                    self.api().metrics.rpc_durations.watch_progress.observe(seconds());
+                    self.api().monitoring.metrics.rpc_durations.watch_progress.observe(seconds());
                 }
                 Next::Message(WatchMessage::Recheck) => self.restart_overflowed(),
                 Next::External(ExternalEvent::Request(request)) => {
                     self.request(request?).await?;
-                    self.api().metrics.rpc_durations.watch_control.observe(seconds());
+                    self.api().monitoring.metrics.rpc_durations.watch_control.observe(seconds());
                 }
                 Next::External(ExternalEvent::Tick) => self.progress.is_due = true,
                 Next::External(ExternalEvent::Interrupted(error)) => return Err(error.into()),
@@ -291,7 +292,7 @@ impl WatchStream {
             initial = Some(InitialKeys::new(&state, &keys, start)?);
             next = start.next();
         }
-        let metrics = &self.api().metrics;
+        let metrics = &self.api().monitoring.metrics;
         let filter = EventFilter::from_request(request);
         let interest = Interest {
             api: self.caller.api,
@@ -303,7 +304,7 @@ impl WatchStream {
         let watch = Watch {
             watch_id,
             filter,
-            listing: self.api().activity.watchers.register(interest, None, after),
+            listing: self.api().monitoring.activity.watchers.register(interest, None, after),
             fragment: request.fragment,
             progress_notify: request.progress_notify,
             is_idle: true,
@@ -388,7 +389,8 @@ impl WatchStream {
                 subscription.ended();
             }
             watch.listing.set_live(false);
-            watch.slow_gauge = Some(GaugeGuard::new(&self.services.api.metrics.slow_watchers));
+            watch.slow_gauge =
+                Some(GaugeGuard::new(&self.services.api.monitoring.metrics.slow_watchers));
             self.catching_up.push_back(tag);
         }
     }
@@ -440,7 +442,11 @@ impl WatchStream {
         let is_needed = *is_due || (*is_requested && self.catching_up.is_empty());
         if is_needed && requested_at.is_none() && self.receiver.has_room() {
             *requested_at = Some(*subscriptions);
-            self.services.api.request_progress.do_send(RequestProgress(Arc::clone(&self.channel)));
+            self.services
+                .api
+                .store
+                .request_progress
+                .do_send(RequestProgress(Arc::clone(&self.channel)));
         }
     }
 

@@ -28,7 +28,7 @@ impl Services {
         subscribe: SubscribeRange,
     ) -> Result<Option<Subscription>, RpcError> {
         let api = &self.api;
-        match Subscription::start(&api.subscribe_range, subscribe, &api.cancel).await {
+        match Subscription::start(&api.store.subscribe_range, subscribe, &api.store.cancel).await {
             Ok(Ok(subscription)) => Ok(Some(subscription)),
             Ok(Err(SubscribeRangeError::Behind)) => Ok(None),
             Ok(Err(SubscribeRangeError::Corrupt)) => Err(CORRUPT),
