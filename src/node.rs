@@ -16,7 +16,6 @@ mod force_new_cluster;
 mod greeting;
 mod http_setup;
 mod joining;
-mod leases;
 mod listening;
 mod peering;
 mod ports;
@@ -26,6 +25,7 @@ mod runtime;
 mod signals;
 mod stop;
 mod timed_disk;
+mod wiring;
 
 use std::{sync::Arc, time::Duration};
 
@@ -204,8 +204,9 @@ async fn serve(
         Some(dns) => Some(dns.start(config, &api).await?),
         None => None,
     };
-    let raft_node = runtime.raft_node.clone();
-    let publishing = publish::publish(config, &runtime.published, raft_node, &runtime.raft_limiter);
+    let raft_node = runtime.actors.raft_node.clone();
+    let publishing =
+        publish::publish(config, &runtime.published, raft_node, &runtime.actors.raft_limiter);
     tokio::pin!(publishing);
     // Without a quorum, the member still serves requests that do not need one, but does not report
     // readiness.

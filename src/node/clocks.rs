@@ -9,18 +9,13 @@ use std::{
 };
 
 use actix::{Addr, Handler, Message, dev::ToEnvelope};
-use crossbeam_channel::Sender;
 use tokio::{task::JoinHandle, time::MissedTickBehavior};
 
 use crate::{
     actors::{
-        mailbox::MailboxLimiter,
-        raft_node::actor::{self as raft_node, RaftNode},
-        snapshotter::{QueuedCommand, SnapshotterCommand},
-        store::{
-            TICKS_PER_SECOND,
-            actor::{self as store, Store},
-        },
+        raft_node::{self, actor::RaftNode},
+        snapshotter::{SnapshotterCommand, SnapshotterHandle},
+        store::{self, TICKS_PER_SECOND, actor::Store},
     },
     published::PublishedState,
 };
@@ -35,8 +30,7 @@ impl Clocks {
         published: Arc<PublishedState>,
         raft_node: Addr<RaftNode>,
         store: Addr<Store>,
-        snapshotter: Sender<QueuedCommand>,
-        limiter: Arc<MailboxLimiter>,
+        snapshotter: SnapshotterHandle,
     ) -> Clocks {
         let store_interval = Duration::from_millis(1000 / TICKS_PER_SECOND);
         let check_snapshots = async move {
@@ -44,13 +38,8 @@ impl Clocks {
             loop {
                 interval.tick().await;
                 // If the snapshotter is busy, try again on a later tick.
-                if limiter.depth() == 0
-                    && let Ok(permit) = limiter.try_acquire()
-                    && snapshotter
-                        .try_send(QueuedCommand { command: SnapshotterCommand::CheckDue, permit })
-                        .is_err()
-                {
-                    return; // it has stopped
+                if snapshotter.is_idle() {
+                    snapshotter.try_send(SnapshotterCommand::CheckDue);
                 }
             }
         };

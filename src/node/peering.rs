@@ -24,10 +24,9 @@ use crate::{
             peers::{Peers, PeersDeps},
             snapshot_sender::{self, SnapshotSender},
         },
-        raft_node::ReadIndex,
-        raft_node::actor::{
-            LinkChanged, PeerVersion, RaftNode, SnapshotArrived, SnapshotSent,
-            UnknownPeerConnected, Unreachable,
+        raft_node::{
+            LinkChanged, PeerVersion, ReadIndex, SnapshotSent, UnknownPeerConnected, Unreachable,
+            actor::RaftNode,
         },
         snapshotter::{
             receiver::{self, SnapshotReceiverHandle},
@@ -184,6 +183,11 @@ impl PeerRuntime {
         })
     }
 
+    /// Lets the network report to RaftNode.
+    pub(super) fn connect_raft_node(&self, raft_node: Addr<RaftNode>) {
+        _ = self.raft_node.set(raft_node);
+    }
+
     /// Opens the peer port and connects it to RaftNode and LeaseKeeper. Returns the thread that
     /// receives snapshots. Must be called once.
     pub(super) fn open(
@@ -212,9 +216,8 @@ impl PeerRuntime {
             PeerRegistry { known, read_index, advertised: Box::new(advertised), superseded };
         let inbox = raft_node.clone().recipient();
         let links = raft_node.clone();
-        let (to_raft, raft_node_for_snapshots) = (raft_node.clone(), raft_node.clone());
-        _ = self.raft_node.set(raft_node);
-        let (snapshot, thread) = self.receiver(raft_node_for_snapshots)?;
+        let to_raft = raft_node.clone();
+        let (snapshot, thread) = self.receiver(raft_node)?;
         let api = Arc::new(PeerApiContext {
             published: Arc::clone(&self.published),
             inbox,
@@ -281,10 +284,8 @@ impl PeerRuntime {
         receiver::spawn(receiver::SnapshotReceiverDeps {
             uploads: SnapshotUpload::new(self.snapshots.clone(), cluster)
                 .sharing(Arc::clone(&published)),
-            applied: Box::new(move || published.state.load().applied_index),
-            arrived: Box::new(move |message, state| {
-                raft_node.do_send(SnapshotArrived { message, state });
-            }),
+            published,
+            raft_node: raft_node.recipient(),
         })
     }
 

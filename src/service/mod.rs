@@ -19,16 +19,14 @@ use crate::{
         mailbox::Mailbox,
         raft_node::{Propose, ReadIndex, TransferLeadership},
         store::{
-            Cancel, ListLeaseExpiries, RelocateKeys, Subscribe,
-            watch_channel::{RequestProgress, SubscribeRange},
+            Cancel, ListLeaseExpiries, RelocateKeys, RequestProgress, Subscribe, SubscribeRange,
         },
     },
     audit_log::AuditLog,
     command::AlarmKind,
     metrics::Metrics,
     published::{PublishedState, SharedCatalog},
-    storage::mvcc::State,
-    storage::v2_tree::stats::V2Stats,
+    storage::{mvcc::State, v2_tree::stats::V2Stats},
     telemetry::Telemetry,
     tls::{CertificateMetrics, Dialer},
 };

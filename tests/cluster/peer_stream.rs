@@ -58,6 +58,7 @@ use tokio::{
 };
 
 use self::doubles::{Leases, Recorder, registry};
+use crate::snapshot_transfer::Arrivals;
 
 const TIMEOUT: Duration = Duration::from_secs(10);
 const CLUSTER: ClusterId = ClusterId(0xc1);
@@ -125,7 +126,7 @@ fn start_member(
         mailbox_limiter: MailboxLimiter::new("peer-inbox", capacity),
         payload_max: 4 << 20,
         idle_timeout: Duration::from_secs(5),
-        snapshot: receiver(),
+        snapshot: receiver(&published),
         contact: Box::new(|_, _| {}),
         link_changed: Box::new(|_, _| {}),
         source_check: SourceCheck::Any,
@@ -498,12 +499,12 @@ async fn the_peer_port_serves_its_http_routes() {
 }
 
 /// Creates the receiver for snapshots, which these tests do not use.
-fn receiver() -> SnapshotReceiverHandle {
+fn receiver(published: &Arc<PublishedState>) -> SnapshotReceiverHandle {
     let disk: Arc<dyn Disk> = Arc::new(SimDisk::new());
     let wiring = receiver::SnapshotReceiverDeps {
         uploads: SnapshotUpload::new(SnapshotDir::new(disk, Path::new("/snap")), CLUSTER),
-        applied: Box::new(|| Index(0)),
-        arrived: Box::new(|_, _| {}),
+        published: Arc::clone(published),
+        raft_node: Arrivals(tokio::sync::mpsc::unbounded_channel().0).start().recipient(),
     };
     receiver::spawn(wiring).unwrap().0
 }

@@ -6,10 +6,11 @@ use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use actix::Actor;
 use callboard::actors::peer::UploadOutcome;
 use callboard::actors::peer::snapshot_sender::{SnapshotSender, SnapshotSenderDeps, UploadConfig};
 use callboard::actors::snapshotter::driver::metadata_of;
-use callboard::actors::snapshotter::{receiver, upload::SnapshotUpload};
+use callboard::actors::snapshotter::{SnapshotArrived, receiver, upload::SnapshotUpload};
 use callboard::command::{Command, Proposal, ProposalId, V2Command, V2Op, V2Write};
 use callboard::http::peer::snapshot::handle;
 use callboard::published::{MemberIdentity, PublishedState};
@@ -88,17 +89,31 @@ fn upload_config() -> UploadConfig {
     }
 }
 
+/// Stands in for RaftNode, and passes on the snapshots that arrive.
+pub struct Arrivals(pub mpsc::UnboundedSender<(Message, State)>);
+
+impl Actor for Arrivals {
+    type Context = actix::Context<Self>;
+}
+
+impl actix::Handler<SnapshotArrived> for Arrivals {
+    type Result = ();
+
+    fn handle(&mut self, arrived: SnapshotArrived, _: &mut Self::Context) {
+        self.0.send((arrived.message, arrived.state)).unwrap();
+    }
+}
+
 /// Starts both. Must be called within a `LocalSet`.
 fn start_upload_test(config: UploadConfig) -> TestUpload {
     let dir = tempfile::tempdir().unwrap();
     let identity = MemberIdentity { cluster_id: CLUSTER, member_id: TO, name: String::new() };
     let published = PublishedState::new(identity, state(0));
     let (arrived_sender, arrived) = mpsc::unbounded_channel();
-    let applied = Arc::clone(&published);
     let (receiver, _thread) = receiver::spawn(receiver::SnapshotReceiverDeps {
         uploads: SnapshotUpload::new(folder(&dir, "to"), CLUSTER),
-        applied: Box::new(move || applied.state.load().applied_index),
-        arrived: Box::new(move |message, state| arrived_sender.send((message, state)).unwrap()),
+        published: Arc::clone(&published),
+        raft_node: Arrivals(arrived_sender).start().recipient(),
     })
     .unwrap();
     // Each disconnect loses the data in the socket buffers. With large buffers, a slow receiver

@@ -269,6 +269,20 @@ fn check_no_actors(file: &File) -> Vec<Violation> {
     named.map(|(line, path)| file.violation(line, format!("uses an actor: {path}"))).collect()
 }
 
+/// An actor's `mod.rs` declares all messages that other modules can send or receive.
+fn check_messages(file: &File) -> Vec<Violation> {
+    if top_module(&file.path).is_none() || file.path.ends_with("/mod.rs") {
+        return Vec::new();
+    }
+    let declares = |&((_, code), (_, next)): &((usize, &str), (usize, &str))| {
+        (code.starts_with("#[rtype") && next.starts_with("pub "))
+            || code.starts_with("impl ActorRequest for")
+            || code.starts_with("impl actix::Message for")
+    };
+    let found = file.code().zip(file.code().skip(1)).filter(declares);
+    found.map(|((line, _), _)| file.violation(line, "messages are declared in mod.rs")).collect()
+}
+
 /// Engines and storage are pure.
 fn check_purity(file: &File) -> Vec<Violation> {
     if !is_pure(&file.path) {
@@ -406,10 +420,11 @@ fn read(path: &str, files: &mut Vec<File>) {
 
 #[test]
 fn all_files_follow_the_conventions() {
-    let rules: [Rule; 9] = [
+    let rules: [Rule; 10] = [
         check_imports,
         check_crate_imports,
         check_no_actors,
+        check_messages,
         check_purity,
         check_heads,
         check_unfinished,
@@ -464,7 +479,7 @@ fn the_test_command_is_the_same_everywhere() {
 /// Each rule detects an example violation.
 #[test]
 fn each_rule_finds_violations() {
-    let cases: [(Rule, &str, &str, usize); 20] = [
+    let cases: [(Rule, &str, &str, usize); 21] = [
         (check_crate_imports, "src/service/mod.rs", "use callboard_ctl::cluster::Scope;", 1),
         (check_crate_imports, "src/config/x.rs", "fn f() {\n    callboard_ctl::command();\n}", 2),
         (check_crate_imports, "crates/common/src/x.rs", "use callboard_ctl as ctl;", 1),
@@ -495,6 +510,7 @@ fn each_rule_finds_violations() {
             1,
         ),
         (check_purity, "src/actors/store/engine.rs", "use tokio::sync::mpsc;", 1),
+        (check_messages, "src/actors/x/actor.rs", "#[rtype(result = \"()\")]\npub struct A;", 1),
         (check_heads, "src/x.rs", "use std::io;", 1),
         (check_unfinished, "src/x.rs", concat!("fn f() {\n    todo", "!()\n}"), 2),
         (check_lengths, "src/x.rs", &"\n".repeat(LINES_MAX + 1), LINES_MAX + 1),

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::Path;
-use std::sync::{Arc, atomic::Ordering, mpsc};
+use std::sync::{Arc, atomic::Ordering};
 use std::time::Duration;
 
 use callboard::actors::corruption_check::engine::CorruptionChecker;
@@ -19,7 +19,7 @@ use callboard::actors::store::apply_timer::ApplyTimer;
 use callboard::actors::store::compactor::{Compactor, Retention};
 use callboard::actors::store::driver::{StoreDriver, StoreDriverConfig};
 use callboard::actors::store::engine::StoreEngine;
-use callboard::actors::wal_writer::driver::{WalWriterCallbacks, WalWriterDriver};
+use callboard::actors::wal_writer::driver::{WalWriterDeps, WalWriterDriver};
 use callboard::actors::wal_writer::{WalStatus, engine::WalWriterEngine};
 use callboard::command::{Command, ProposalId};
 use callboard::published::{MemberIdentity, PublishedState};
@@ -264,17 +264,11 @@ impl World {
         let waker = Arc::default();
         let (to_wal, batches) = thread_waker::channel(&waker, settings.wal_slots);
         let (wal_commands, commands) = thread_waker::channel(&waker, 1000);
-        let (tell_persisted, persisted) = mpsc::channel();
-        let callbacks = WalWriterCallbacks {
-            persisted: Box::new(move |number| _ = tell_persisted.send(number)),
-            failed: Box::new(|_| {}),
-            status: Arc::clone(&wal_status),
-            metrics: Arc::clone(&self.metrics),
-        };
+        let deps =
+            WalWriterDeps { status: Arc::clone(&wal_status), metrics: Arc::clone(&self.metrics) };
         let wal = WalWriterEngine::new(wal, snapshot);
-        let wal = WalWriterDriver::new(wal, batches, commands, callbacks);
+        let wal = WalWriterDriver::new(wal, batches, commands, deps);
 
-        let (tell_taken, taken) = mpsc::channel();
         let uploads = SnapshotUpload::new(snapshots.clone(), cluster_id);
         let deps = SnapshotterDeps {
             disk,
@@ -292,11 +286,12 @@ impl World {
             published: Arc::clone(&published),
             wal: wal_status,
             wal_writer: wal_commands,
-            taken: Box::new(move |snapshot| _ = tell_taken.send(snapshot)),
             metrics: Arc::clone(&self.metrics),
         };
         let clock = Arc::clone(&self.clock);
         let clock = move || Duration::from_micros(clock.load(Ordering::Relaxed));
+        let (snapshotter, mut taken) = (SnapshotterDriver::new(deps, clock, |_| ()), Vec::new());
+        snapshotter.start(&mut taken);
         let run = Running {
             raft,
             store,
@@ -304,9 +299,9 @@ impl World {
             lease_callers: BTreeMap::new(),
             next_lease_request: 0,
             wal,
-            persisted,
+            persisted: Vec::new(),
             wal_turns: 0,
-            snapshotter: SnapshotterDriver::new(deps, clock, |_| ()),
+            snapshotter,
             taken,
             uploads,
             published,

@@ -2,7 +2,7 @@
 
 use callboard::actors::raft_node::engine::RaftInput;
 use callboard::actors::raft_node::wal_entry::to_raft;
-use callboard::actors::snapshotter::SnapshotterCommand;
+use callboard::actors::snapshotter::{SnapshotTaken, SnapshotterCommand};
 use callboard::storage::wal::{EntryRange, WalError};
 use callboard::types::MemberId;
 
@@ -35,7 +35,7 @@ impl World {
                 self.plan_torn_write(m);
             }
         }
-        self.use_wal(m, |run| run.wal.handle_messages().map(drop));
+        self.use_wal(m, |run| run.wal.handle_messages(&mut run.persisted).map(drop));
     }
 
     /// Stops the disk after the write that follows, before its sync, if the plan says so.
@@ -54,7 +54,7 @@ impl World {
     pub fn wal_quiet(&mut self, m: usize, turns: u64) {
         let run = self.members[m].run.as_ref();
         if run.is_some_and(|run| run.wal_turns == turns && run.wal.is_idle()) {
-            self.use_wal(m, |run| run.wal.do_idle_work());
+            self.use_wal(m, |run| run.wal.do_idle_work(&mut run.persisted));
         }
     }
 
@@ -67,9 +67,8 @@ impl World {
         }
         let (turns, idle_delay) = (run.wal_turns, run.wal.idle_work_delay().as_micros() as u64);
         let is_idle = run.wal.is_idle();
-        let persisted: Vec<u64> = run.persisted.try_iter().collect();
-        for number in persisted {
-            self.tell_persisted(m, number);
+        for batch in std::mem::take(&mut run.persisted) {
+            self.tell_persisted(m, batch.number);
         }
         if is_idle {
             self.after(idle_delay, Event::WalQuiet { m, life, turns });
@@ -115,12 +114,12 @@ impl World {
 
     pub fn snapshotter(&mut self, m: usize, command: SnapshotterCommand) {
         let Some(run) = &mut self.members[m].run else { return };
-        run.snapshotter.handle(command);
-        let taken: Vec<_> = run.taken.try_iter().collect();
+        run.snapshotter.handle(command, &mut run.taken);
+        let taken = std::mem::take(&mut run.taken);
         if !run.wal.is_idle() {
             self.wal_soon(m);
         }
-        for snapshot in taken {
+        for SnapshotTaken(snapshot) in taken {
             self.stats.snapshots += 1;
             self.tell_raft_input(m, RaftInput::SnapshotTaken(snapshot));
         }

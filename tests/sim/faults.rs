@@ -148,7 +148,7 @@ impl World {
         let Some(run) = &mut self.members[m].run else { return };
         // It prepares space first, and then marks the log as synced.
         let is_busy = !run.wal.is_idle() || run.wal.engine().is_waiting();
-        if is_busy || (0..2).any(|_| run.wal.do_idle_work().is_err()) {
+        if is_busy || (0..2).any(|_| run.wal.do_idle_work(&mut run.persisted).is_err()) {
             return;
         }
         self.crash(m, Stop::Lose, down);

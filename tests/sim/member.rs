@@ -3,17 +3,17 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::mem;
-use std::sync::{Arc, atomic::Ordering, mpsc};
+use std::sync::{Arc, atomic::Ordering};
 
 use callboard::actors::lease_keeper::LeaseRequestError;
 use callboard::actors::lease_keeper::engine::{LeaseKeeperEngine, RequestId};
 use callboard::actors::mailbox::{ReplySender, thread_waker::WakingSender};
 use callboard::actors::raft_node::driver::RaftDriver;
 use callboard::actors::raft_node::engine::RaftInput;
-use callboard::actors::snapshotter::driver::SnapshotterDriver;
 use callboard::actors::snapshotter::upload::SnapshotUpload;
+use callboard::actors::snapshotter::{SnapshotTaken, driver::SnapshotterDriver};
 use callboard::actors::store::driver::StoreDriver;
-use callboard::actors::wal_writer::{Append, driver::WalWriterDriver};
+use callboard::actors::wal_writer::{Append, Persisted, driver::WalWriterDriver};
 use callboard::admission::{Admission, Applicant};
 use callboard::published::PublishedState;
 use callboard::storage::data_dir::DataDir;
@@ -23,7 +23,6 @@ use callboard::storage::sim_disk::SimDisk;
 use callboard::storage::wal::WalReader;
 use callboard::types::{Index, MemberId, UnixNanos};
 use callboard::wire::LeaseState;
-use raft::eraftpb::SnapshotMetadata;
 
 use super::bootstrap::Admitted;
 use super::invariants::durability::LogRecord;
@@ -62,12 +61,12 @@ pub struct Running {
     pub next_lease_request: u64,
     pub wal: WalWriterDriver,
     /// Batches that WalWriter reports as persisted.
-    pub persisted: mpsc::Receiver<u64>,
+    pub persisted: Vec<Persisted>,
     /// How often WalWriter ran.
     pub wal_turns: u64,
     pub snapshotter: SnapshotterDriver,
     /// Snapshots that Snapshotter offers to peers.
-    pub taken: mpsc::Receiver<SnapshotMetadata>,
+    pub taken: Vec<SnapshotTaken>,
     pub uploads: SnapshotUpload,
     pub published: Arc<PublishedState>,
     pub known_peers: KnownPeers,

@@ -7,8 +7,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use callboard::actors::mailbox::{ReplyReceiver, ReplySender};
 use callboard::actors::store::SubscriptionId;
-use callboard::actors::store::watch_channel::{
-    SubscribeRange, SubscribeRangeError, WatchChannel, WatchMessage, WatchReceiver,
+use callboard::actors::store::{
+    SubscribeRange, SubscribeRangeError,
+    watch_channel::{WatchChannel, WatchMessage, WatchReceiver},
 };
 use callboard::command::KeyRange;
 use callboard::storage::mvcc::record::RevisionRecord;

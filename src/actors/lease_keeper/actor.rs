@@ -16,7 +16,7 @@ use crate::{
         ascending_map::AscendingMap,
         mailbox::{Envelope, Mailbox, MailboxError, ReplyReceiver, ReplySender},
         peer::OutboundMessage,
-        raft_node::{Propose, ReadIndex, actor::SendToPeer},
+        raft_node::{Propose, ReadIndex, SendToPeer},
         store::LocalLeaseRequest,
     },
     published::PublishedState,

@@ -1,17 +1,13 @@
 //! The RaftNode actor: wraps the driver and owns the mailbox and the handles to WalWriter, the
 //! Store and the peers.
 
-mod messages;
+mod handlers;
 
 use std::collections::BTreeMap;
 
 use actix::{Actor, ActorFutureExt as _, Addr, AsyncContext, Context, Handler, Message};
 
-use messages::HandOver;
-pub use messages::{
-    LinkChanged, PeerVersion, Persisted, SendToPeer, SnapshotArrived, SnapshotSent, SnapshotTaken,
-    StateHashed, Stop, StopAccepting, Tick, UnknownPeerConnected, Unreachable,
-};
+use handlers::HandOver;
 
 use super::{
     driver::{RaftDriver, RaftOutput},
@@ -24,9 +20,9 @@ use crate::{
         mailbox::{ReplySender, thread_waker::WakingSender},
         peer::{Network, OutboundMessage},
         proposal::{ProposeError, ProposeReply},
+        snapshotter::{SnapshotterCommand, SnapshotterHandle},
         store::{
-            actor::{ApplyBatch, CheckpointLeases, FailWaiting, Install, Store},
-            engine::Committed,
+            ApplyBatch, CheckpointLeases, FailWaiting, Install, actor::Store, engine::Committed,
         },
         wal_writer::Append,
     },
@@ -50,10 +46,8 @@ pub struct RaftNodeDeps {
     pub wal_writer: WakingSender<Append>,
     /// Sends messages to the peers.
     pub network: Box<dyn Network>,
-    /// Requests a snapshot at or after this index; [`SnapshotTaken`] follows. Must not block.
-    pub request_snapshot: Box<dyn Fn(Index) + Send>,
-    /// Requests verification of the snapshot at this index. Must not block.
-    pub verify_snapshot: Box<dyn Fn(Index) + Send>,
+    /// Takes and verifies snapshots for peers.
+    pub snapshotter: SnapshotterHandle,
     /// Reads entries back from the WAL.
     pub wal_reader: WalReader,
     /// Stops the process, because this member was removed from the cluster.
@@ -140,11 +134,11 @@ impl RaftOutput for ActorOutput<'_> {
     }
 
     fn request_snapshot(&mut self, index: Index) {
-        (self.deps.request_snapshot)(index);
+        self.deps.snapshotter.try_send(SnapshotterCommand::TakeForPeer(index));
     }
 
     fn verify_snapshot(&mut self, index: Index) {
-        (self.deps.verify_snapshot)(index);
+        self.deps.snapshotter.try_send(SnapshotterCommand::Verify(index));
     }
 
     fn read_wal(&mut self, peer: MemberId, range: EntryRange) {

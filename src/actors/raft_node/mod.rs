@@ -22,10 +22,14 @@ mod reads;
 pub mod wal_entry;
 
 use crate::{
-    actors::{mailbox::ActorRequest, proposal::ProposeError},
+    actors::{
+        mailbox::{ActorRequest, MailboxPermit, ReplySender},
+        peer::{InboundMessage, LinkEvent, OutboundMessage, UploadOutcome},
+        proposal::ProposeError,
+    },
     command::Command,
     storage::apply::Applied,
-    types::{Index, MemberId},
+    types::{Index, MemberId, Version},
 };
 
 /// Commits a command, and responds when it is applied or has failed.
@@ -79,7 +83,83 @@ pub struct PeerMessageReceived {
     /// The peer.
     pub from: MemberId,
     /// The message.
-    pub message: crate::actors::peer::InboundMessage,
+    pub message: InboundMessage,
     /// Its mailbox permit.
-    pub permit: crate::actors::mailbox::MailboxPermit,
+    pub permit: MailboxPermit,
 }
+
+/// A heartbeat interval has elapsed. Sent externally, because a flood of messages would starve the
+/// actor's own timer.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct Tick;
+
+/// Rejects further proposals and reads. Completes when all accepted proposals have been applied or
+/// have failed.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct StopAccepting(pub ReplySender<()>);
+
+/// Stops the actor; later messages are lost. Completes once no more batches will be sent to
+/// WalWriter, which may then stop too.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct Stop(pub ReplySender<()>);
+
+/// A peer could not be reached, or messages to it were dropped. Sent at most once for each such
+/// event.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct Unreachable(pub MemberId);
+
+/// A connection with a peer has opened, closed or been refused.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct LinkChanged(pub MemberId, pub LinkEvent);
+
+/// A snapshot upload has finished. Sent once for each [`OutboundMessage::Snapshot`].
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct SnapshotSent {
+    /// The peer.
+    pub to: MemberId,
+    /// Whether the peer has the snapshot.
+    pub outcome: UploadOutcome,
+}
+
+/// Sends a LeaseKeeper message to a peer through RaftNode, which owns the network. The message may
+/// be lost.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct SendToPeer {
+    /// The peer.
+    pub to: MemberId,
+    /// The message.
+    pub message: OutboundMessage,
+}
+
+/// This member's state hash at `index` is ready. The leader compares it; other members send it to
+/// the leader.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct StateHashed {
+    /// The last entry that the state includes.
+    pub index: Index,
+    /// The hash.
+    pub hash: u64,
+}
+
+/// An unknown member has connected; see [`crate::actors::peer::Network::contact`].
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct UnknownPeerConnected {
+    /// The member.
+    pub id: MemberId,
+    /// Its peer URLs.
+    pub urls: Vec<String>,
+}
+
+/// A peer has advertised its version, now or before this member started.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct PeerVersion(pub MemberId, pub Version);

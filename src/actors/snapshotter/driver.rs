@@ -13,7 +13,7 @@ use std::{
 use raft::eraftpb::{ConfState, SnapshotMetadata};
 
 use super::{
-    SnapshotterCommand,
+    SnapshotTaken, SnapshotterCommand,
     engine::{
         Growth, Policy,
         scrub::{ScrubConfig, ScrubEffect, ScrubInput, ScrubbedFile, Scrubber},
@@ -38,6 +38,19 @@ use crate::{
 /// How long automatic snapshots are suspended after a failure.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
+/// Delivers the driver's replies. It must not block.
+pub trait SnapshotterOutput {
+    /// Offers a snapshot to RaftNode.
+    fn taken(&mut self, snapshot: SnapshotTaken);
+}
+
+/// Collects the replies, for the simulator and for tests.
+impl SnapshotterOutput for Vec<SnapshotTaken> {
+    fn taken(&mut self, snapshot: SnapshotTaken) {
+        self.push(snapshot);
+    }
+}
+
 /// The driver's dependencies.
 pub struct SnapshotterDeps {
     /// The disk.
@@ -56,9 +69,6 @@ pub struct SnapshotterDeps {
     pub wal: Arc<WalStatus>,
     /// Notifies WalWriter of each snapshot.
     pub wal_writer: WakingSender<Control>,
-    /// Tells RaftNode which snapshot can be sent to peers: the newest at startup, then each new
-    /// one.
-    pub taken: Box<dyn Fn(SnapshotMetadata) + Send>,
     /// Snapshot metrics.
     pub metrics: Arc<Metrics>,
 }
@@ -80,7 +90,7 @@ pub struct SnapshotterDriver {
 }
 
 impl SnapshotterDriver {
-    /// Creates a driver, and offers the newest snapshot to RaftNode.
+    /// Creates a driver. [`Self::start`] must be called next.
     pub fn new(
         deps: SnapshotterDeps,
         clock: impl Fn() -> Duration + Send + 'static,
@@ -94,7 +104,7 @@ impl SnapshotterDriver {
         let names = deps.dir.list().unwrap_or_default().into_iter().take(deps.keep).rev();
         let peak_sizes =
             names.filter_map(|name| deps.dir.open_file(name).ok()?.len().ok()).collect();
-        let driver = SnapshotterDriver {
+        SnapshotterDriver {
             deps,
             clock,
             on_record,
@@ -103,36 +113,42 @@ impl SnapshotterDriver {
             peak_sizes,
             scrubber,
             clean_scrubs,
-        };
-        driver.offer_newest(Index(0));
+        }
+    }
 
-        driver
+    /// Offers the newest snapshot to RaftNode.
+    pub fn start(&self, output: &mut impl SnapshotterOutput) {
+        self.offer_newest(Index(0), output);
     }
 
     /// Handles a command. Returns false for [`SnapshotterCommand::Stop`].
-    pub fn handle(&mut self, command: SnapshotterCommand) -> bool {
+    pub fn handle(
+        &mut self,
+        command: SnapshotterCommand,
+        output: &mut impl SnapshotterOutput,
+    ) -> bool {
         self.adopt_installed();
         match command {
             SnapshotterCommand::Stop => return false,
             SnapshotterCommand::Take => {
                 if self.has_new_entries() {
-                    self.take_or_log();
+                    self.take_or_log(output);
                 }
             }
             SnapshotterCommand::TakeForPeer(index) => {
                 // Without new entries this rewrites the newest snapshot, whose file is unusable.
                 let is_applied = index <= self.deps.published.state.load().applied_index;
-                if !self.offer_newest(index) && is_applied && !self.has_just_failed() {
-                    self.take_or_log();
+                if !self.offer_newest(index, output) && is_applied && !self.has_just_failed() {
+                    self.take_or_log(output);
                 }
             }
-            SnapshotterCommand::Verify(index) => self.verify(index),
+            SnapshotterCommand::Verify(index) => self.verify(index, output),
             SnapshotterCommand::CheckDue => {
                 self.record_size(self.deps.published.state.load().size_bytes());
                 if self.is_due() && !self.has_just_failed() {
-                    self.take_or_log();
+                    self.take_or_log(output);
                 }
-                self.scrub();
+                self.scrub(output);
             }
         }
         true
@@ -144,7 +160,7 @@ impl SnapshotterDriver {
     }
 
     /// Performs the next step of scrubbing, if one is due.
-    fn scrub(&mut self) {
+    fn scrub(&mut self, output: &mut impl SnapshotterOutput) {
         let input = ScrubInput {
             now: (self.clock)(),
             snapshot: self.last,
@@ -164,7 +180,7 @@ impl SnapshotterDriver {
                 }
             }
             ScrubEffect::ReplaceSnapshot(name) => {
-                if self.replace(name) {
+                if self.replace(name, output) {
                     self.scrubber.snapshot_replaced();
                     metrics.repair_pending.set(0);
                     tracing::warn!("repaired the snapshot; check this member's disk");
@@ -174,7 +190,7 @@ impl SnapshotterDriver {
             ScrubEffect::DiscardWal(sequence) => {
                 _ = self.deps.wal_writer.try_send(Control::Discard(sequence));
             }
-            ScrubEffect::TakeSnapshot => _ = self.replace(None),
+            ScrubEffect::TakeSnapshot => _ = self.replace(None, output),
             ScrubEffect::WalRepaired(sequence) => {
                 _ = self.deps.wal_writer.try_send(Control::Discard(sequence));
                 metrics.repair_pending.set(0);
@@ -194,8 +210,8 @@ impl SnapshotterDriver {
     }
 
     /// Takes a snapshot. Returns whether that succeeded.
-    fn take_or_log(&mut self) -> bool {
-        let result = self.take();
+    fn take_or_log(&mut self, output: &mut impl SnapshotterOutput) -> bool {
+        let result = self.take(output);
         self.failed_at = result.is_err().then(&self.clock);
         if let Err(error) = &result {
             tracing::error!(%error, "snapshot failed; the log is kept until one succeeds");
@@ -204,18 +220,22 @@ impl SnapshotterDriver {
     }
 
     /// Replaces the snapshot at `index` with the state in memory if its file is corrupt.
-    fn verify(&mut self, index: Index) {
+    fn verify(&mut self, index: Index, output: &mut impl SnapshotterOutput) {
         let SnapshotterDeps { disk, dir, .. } = &self.deps;
         let names = dir.list().unwrap_or_default();
         let Some(name) = names.into_iter().find(|name| name.index == index) else { return };
         let Err(error) = SnapshotReader::verify(&**disk, &name.path(dir.path())) else { return };
         tracing::error!(%error, "a snapshot file is corrupt; taking a new snapshot");
-        self.replace(Some(name));
+        self.replace(Some(name), output);
     }
 
     /// Takes a snapshot, and sets the `corrupt` one aside. Returns whether a snapshot was taken.
-    fn replace(&mut self, corrupt: Option<SnapshotName>) -> bool {
-        if self.has_just_failed() || !self.take_or_log() {
+    fn replace(
+        &mut self,
+        corrupt: Option<SnapshotName>,
+        output: &mut impl SnapshotterOutput,
+    ) -> bool {
+        if self.has_just_failed() || !self.take_or_log(output) {
             return false;
         }
         // The new snapshot may have overwritten the file, or retention may have removed it.
@@ -272,7 +292,7 @@ impl SnapshotterDriver {
     }
 
     /// Offers the newest snapshot to RaftNode. Returns false if there is none at or after `index`.
-    fn offer_newest(&self, index: Index) -> bool {
+    fn offer_newest(&self, index: Index, output: &mut impl SnapshotterOutput) -> bool {
         // Ignore a peer's snapshot that is not installed: this member lacks the entries that follow
         // it.
         let applied = self.deps.published.state.load().applied_index;
@@ -281,7 +301,7 @@ impl SnapshotterDriver {
         let Some(name) = newest.filter(|name| name.index >= index) else { return false };
         match self.deps.dir.open(name) {
             Ok(reader) => {
-                (self.deps.taken)(metadata_of(reader.meta()));
+                output.taken(SnapshotTaken(metadata_of(reader.meta())));
                 true
             }
             Err(error) => {
@@ -321,7 +341,7 @@ impl SnapshotterDriver {
     }
 
     /// Saves the published state.
-    fn take(&mut self) -> Result<(), SnapshotError> {
+    fn take(&mut self, output: &mut impl SnapshotterOutput) -> Result<(), SnapshotError> {
         let SnapshotterDeps { published, disk, dir, metrics, .. } = &self.deps;
         let state = published.state.load_full();
         let started = (self.clock)();
@@ -336,7 +356,7 @@ impl SnapshotterDriver {
             SnapshotMark { index: meta.index, term: meta.term, installed: false },
             state.size_bytes(),
         );
-        (self.deps.taken)(metadata_of(&meta));
+        output.taken(SnapshotTaken(metadata_of(&meta)));
         Ok(())
     }
 }

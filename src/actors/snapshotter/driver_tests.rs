@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use crossbeam_channel::{Receiver, unbounded};
+use crossbeam_channel::Receiver;
 
 use super::*;
 use crate::{
@@ -20,7 +20,6 @@ struct Fixture {
     sim: SimDisk,
     driver: SnapshotterDriver,
     wal_commands: Receiver<Control>,
-    offers: Receiver<u64>,
 }
 
 impl Fixture {
@@ -34,7 +33,6 @@ impl Fixture {
             name: String::new(),
         };
         let (wal_writer, wal_commands) = thread_waker::channel(&Arc::default(), 16);
-        let (offer, offers) = unbounded();
         let deps = SnapshotterDeps {
             dir: SnapshotDir::new(Arc::clone(&disk), Path::new("/snap")),
             disk,
@@ -44,11 +42,10 @@ impl Fixture {
             published: PublishedState::new(identity, State::new(Vec::new())),
             wal: Arc::new(WalStatus::default()),
             wal_writer,
-            taken: Box::new(move |snapshot| _ = offer.send(snapshot.index)),
             metrics: Metrics::new(),
         };
         let driver = SnapshotterDriver::new(deps, || Duration::ZERO, |_| ());
-        Fixture { sim, driver, wal_commands, offers }
+        Fixture { sim, driver, wal_commands }
     }
 
     fn apply_up_to(&self, index: u64) {
@@ -61,8 +58,9 @@ impl Fixture {
 
     /// Handles a command, and returns the indexes of the snapshots that were offered.
     fn handle(&mut self, command: SnapshotterCommand) -> Vec<u64> {
-        self.driver.handle(command);
-        self.offers.try_iter().collect()
+        let mut offers = Vec::new();
+        self.driver.handle(command, &mut offers);
+        offers.iter().map(|offer| offer.0.index).collect()
     }
 }
 
@@ -82,7 +80,7 @@ fn wal_writer_learns_of_each_snapshot_whatever_fails_afterwards() {
                 fixture.sim.fail_at(fixture.sim.steps() + step, InjectedFault::Eio);
             }
             let before = fixture.driver.last;
-            failed += usize::from(fixture.driver.take().is_err());
+            failed += usize::from(fixture.driver.take(&mut Vec::new()).is_err());
             fixture.sim.heal();
             let learned = fixture.wal_commands.try_recv().is_ok();
             assert_eq!(fixture.driver.last != before, learned, "{index}, fault at {step}");

@@ -7,6 +7,8 @@
 //!
 //! It runs on a dedicated thread. A second thread ([`receiver`]) receives snapshots from peers, so
 //! that neither blocks the other. They share only the directory.
+//!
+//! [`engine`] makes the decisions, [`driver`] executes them, and [`actor`] owns the thread.
 
 pub mod actor;
 pub mod driver;
@@ -16,10 +18,12 @@ pub mod upload;
 
 use std::sync::Arc;
 
-use crossbeam_channel::Sender;
+use crossbeam_channel::{Receiver, Sender};
+use raft::eraftpb::{self, SnapshotMetadata};
 
 use crate::{
     actors::mailbox::{MailboxLimiter, MailboxPermit},
+    storage::mvcc::State,
     types::Index,
 };
 
@@ -50,17 +54,45 @@ pub struct QueuedCommand {
     pub permit: MailboxPermit,
 }
 
-/// Returns a function that sends `command`. It never blocks, and does nothing if the mailbox is
-/// full.
-pub fn sender_of(
-    command: fn(Index) -> SnapshotterCommand,
+/// Sends commands to Snapshotter.
+#[derive(Clone)]
+pub struct SnapshotterHandle {
     commands: Sender<QueuedCommand>,
     limiter: Arc<MailboxLimiter>,
-) -> Box<dyn Fn(Index) + Send> {
-    Box::new(move |index| {
-        if let Ok(permit) = limiter.try_acquire() {
-            let command = command(index);
-            _ = commands.try_send(QueuedCommand { command, permit }); // the member may be stopping
-        }
-    })
+}
+
+impl SnapshotterHandle {
+    /// Creates a handle and the mailbox that it sends to, which `limiter` bounds.
+    pub fn channel(limiter: Arc<MailboxLimiter>) -> (SnapshotterHandle, Receiver<QueuedCommand>) {
+        let (commands, inbox) = crossbeam_channel::unbounded();
+        (SnapshotterHandle { commands, limiter }, inbox)
+    }
+
+    /// Sends a command without blocking. Returns false if the mailbox is full. After Snapshotter
+    /// has stopped, commands are ignored.
+    pub fn try_send(&self, command: SnapshotterCommand) -> bool {
+        let Ok(permit) = self.limiter.try_acquire() else { return false };
+        _ = self.commands.try_send(QueuedCommand { command, permit });
+        true
+    }
+
+    /// Returns whether no command is queued.
+    pub fn is_idle(&self) -> bool {
+        self.limiter.depth() == 0
+    }
+}
+
+/// Tells RaftNode which snapshot can be sent to peers: the newest at startup, then each new one.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct SnapshotTaken(pub SnapshotMetadata);
+
+/// Tells RaftNode that a snapshot from the leader has been persisted and loaded.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct SnapshotArrived {
+    /// The leader's message, which contains only metadata.
+    pub message: eraftpb::Message,
+    /// The state in the file. Its index and term are those of the metadata.
+    pub state: State,
 }

@@ -4,21 +4,23 @@
 //! is therefore in memory, and a slow disk applies backpressure to the sender.
 
 use std::{
+    sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
+use actix::Recipient;
 use bytes::Bytes;
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender};
 use raft::eraftpb::Message;
 
-use super::upload::{
-    ABANDONED, SnapshotFileId, SnapshotUpload, UploadError, UploadId, UploadProgress,
+use super::{
+    SnapshotArrived,
+    upload::{ABANDONED, SnapshotFileId, SnapshotUpload, UploadError, UploadId, UploadProgress},
 };
 use crate::{
     actors::mailbox::{ReplyReceiver, ReplySender},
-    storage::mvcc::State,
-    types::Index,
+    published::PublishedState,
 };
 
 /// The maximum number of queued requests. Each handler has one.
@@ -39,10 +41,10 @@ enum Request {
 pub struct SnapshotReceiverDeps {
     /// Receives the files.
     pub uploads: SnapshotUpload,
-    /// Returns the last applied index.
-    pub applied: Box<dyn Fn() -> Index + Send>,
-    /// Passes the leader's message and the snapshot's state to RaftNode once the file is durable.
-    pub arrived: Box<dyn Fn(Message, State) + Send>,
+    /// Has the last applied index.
+    pub published: Arc<PublishedState>,
+    /// Receives each snapshot once its file is durable.
+    pub raft_node: Recipient<SnapshotArrived>,
 }
 
 /// Sends requests to the thread.
@@ -62,7 +64,8 @@ pub fn spawn(
 
 #[allow(clippy::disallowed_methods, reason = "the thread keeps the time; the engine is given it")]
 fn run(deps: SnapshotReceiverDeps, inbox: &Receiver<Request>) {
-    let SnapshotReceiverDeps { mut uploads, applied, arrived } = deps;
+    let SnapshotReceiverDeps { mut uploads, published, raft_node } = deps;
+    let applied = || published.state.load().applied_index;
     let started = Instant::now();
     loop {
         let request = match inbox.recv_timeout(CHECK_INTERVAL) {
@@ -89,7 +92,7 @@ fn run(deps: SnapshotReceiverDeps, inbox: &Receiver<Request>) {
                     if let Some(state) = state {
                         let index = state.applied_index;
                         tracing::info!(%index, from = message.from, "received snapshot");
-                        arrived(*message, state);
+                        raft_node.do_send(SnapshotArrived { message: *message, state });
                     }
                 }));
             }

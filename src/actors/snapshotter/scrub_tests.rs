@@ -66,7 +66,6 @@ impl Fixture {
             published: PublishedState::new(identity, State::new(Vec::new())),
             wal: Arc::new(WalStatus::default()),
             wal_writer,
-            taken: Box::new(drop),
             metrics: Metrics::new(),
         };
         let millis = Arc::new(AtomicU64::new(0));
@@ -76,7 +75,7 @@ impl Fixture {
         let wal = WalWriterEngine::new(wal, Index(0));
         let mut fixture = Fixture { sim, driver, wal, commands, millis };
         fixture.apply_up_to(5);
-        fixture.driver.handle(SnapshotterCommand::Take);
+        fixture.driver.handle(SnapshotterCommand::Take, &mut Vec::new());
         fixture.apply_up_to(applied);
         fixture.run(1).unwrap();
         fixture.wal.mark_synced().unwrap();
@@ -94,7 +93,7 @@ impl Fixture {
         for _ in 0..ticks {
             self.millis.fetch_add(100, Ordering::Relaxed);
             *self.driver.deps.wal.synced.lock().unwrap() = self.wal.wal().synced_position();
-            self.driver.handle(SnapshotterCommand::CheckDue);
+            self.driver.handle(SnapshotterCommand::CheckDue, &mut Vec::new());
             for command in self.commands.try_iter() {
                 match command {
                     Control::Snapshotted { mark, release } => {

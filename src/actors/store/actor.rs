@@ -1,37 +1,19 @@
 //! The Store actor: wraps the driver and owns the mailbox and the handles to RaftNode.
 
-use actix::{Actor, Context, Handler, Message, Recipient};
+use actix::{Actor, Context, Handler};
 
 use super::{
-    Cancel, ListLeaseExpiries, LocalLeaseRequest, RemainingTtls, Subscribe,
+    AppliedUpTo, ApplyBatch, Cancel, CheckpointLeases, ConnectRaftNode, FailWaiting, Install,
+    ListLeaseExpiries, LocalLeaseRequest, ProposeInternal, RelocateKeys, RequestProgress,
+    Subscribe, SubscribeRange, Tick,
     driver::{StoreDriver, StoreOutput},
-    engine::Committed,
-    watch_channel::{RequestProgress, SubscribeRange},
 };
 use crate::{
-    actors::{
-        ascending_map::AscendingMap,
-        corruption_check::hasher::StateHasher,
-        mailbox::Envelope,
-        proposal::{ProposeError, ProposeReply},
-        store::{AppliedUpTo, ProposeInternal},
-    },
-    command::{Command, ProposalId, UnsupportedCommand},
+    actors::mailbox::Envelope,
+    command::{Command, UnsupportedCommand},
     storage::mvcc::State,
-    types::{Index, Term},
+    types::Index,
 };
-
-/// Connects the Store to RaftNode, whose address is known only after both actors have started.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct ConnectRaftNode {
-    /// Is notified of applied entries.
-    pub applied: Recipient<AppliedUpTo>,
-    /// Commits the Store's own commands.
-    pub propose: Recipient<ProposeInternal>,
-    /// Hashes states for the comparison between members.
-    pub digester: StateHasher,
-}
 
 /// Before RaftNode is connected, nothing is applied.
 impl StoreOutput for Option<ConnectRaftNode> {
@@ -84,32 +66,12 @@ impl Handler<ConnectRaftNode> for Store {
     }
 }
 
-/// Committed entries from RaftNode.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct ApplyBatch {
-    /// The entries in order.
-    pub entries: Vec<Committed>,
-    /// Callers whose proposals are in this batch or a later one.
-    pub waiting: AscendingMap<ProposalId, ProposeReply>,
-}
-
 impl Handler<ApplyBatch> for Store {
     type Result = ();
 
     fn handle(&mut self, batch: ApplyBatch, _ctx: &mut Self::Context) {
         self.driver.apply(batch.entries, batch.waiting, &mut self.raft_node);
     }
-}
-
-/// RaftNode has abandoned a proposal whose caller the Store holds.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct FailWaiting {
-    /// The proposal.
-    pub id: ProposalId,
-    /// The error for its caller.
-    pub error: ProposeError,
 }
 
 impl Handler<FailWaiting> for Store {
@@ -120,28 +82,12 @@ impl Handler<FailWaiting> for Store {
     }
 }
 
-/// The state of a peer's snapshot, which replaces this member's.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct Install(pub State);
-
 impl Handler<Install> for Store {
     type Result = ();
 
     fn handle(&mut self, Install(state): Install, _ctx: &mut Self::Context) {
         self.driver.install(state, &mut self.raft_node);
     }
-}
-
-/// RaftNode is about to transfer leadership, and needs the remaining TTLs.
-#[derive(Message)]
-#[rtype(result = "()")]
-pub struct CheckpointLeases {
-    /// The term in which this member is the leader.
-    pub term: Term,
-    /// Sends the result to RaftNode. A reply future could be overtaken by the checkpoint of a later
-    /// renewal.
-    pub done: Box<dyn FnOnce(RemainingTtls) + Send>,
 }
 
 impl Handler<CheckpointLeases> for Store {
@@ -178,10 +124,10 @@ impl Handler<RequestProgress> for Store {
     }
 }
 
-impl Handler<super::RelocateKeys> for Store {
+impl Handler<RelocateKeys> for Store {
     type Result = Option<bytes::Bytes>;
 
-    fn handle(&mut self, step: super::RelocateKeys, _ctx: &mut Self::Context) -> Self::Result {
+    fn handle(&mut self, step: RelocateKeys, _ctx: &mut Self::Context) -> Self::Result {
         self.driver.relocate_keys(step.0)
     }
 }
@@ -211,12 +157,6 @@ impl Handler<Envelope<ListLeaseExpiries>> for Store {
         _ = caller.send(self.driver.lease_expiries()); // the receiver may be dropped
     }
 }
-
-/// 100 ms have elapsed. Sent externally, because a flood of messages would starve the actor's own
-/// timer.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Tick;
 
 impl Handler<Tick> for Store {
     type Result = ();

@@ -6,21 +6,7 @@ use std::{
 };
 
 use super::*;
-use crate::{
-    actors::{
-        ascending_map::AscendingMap,
-        mailbox::ReplySender,
-        store::{
-            apply_timer::ApplyTimer,
-            compactor::{Compactor, Retention},
-            driver::StoreDriverConfig,
-            engine::StoreEngine,
-        },
-    },
-    metrics::Metrics,
-    published::{MemberIdentity, PublishedState},
-    types::{ClusterId, MemberId, UnixNanos},
-};
+use crate::{actors::{ascending_map::AscendingMap, mailbox::ReplySender, store::{apply_timer::ApplyTimer, compactor::{Compactor, Retention}, driver::StoreDriverConfig, engine::StoreEngine}, proposal::ProposeError}, metrics::Metrics, published::{MemberIdentity, PublishedState}, types::{ClusterId, MemberId, UnixNanos}, command::ProposalId};
 
 /// Why RaftNode abandons a proposal.
 const REASONS: [ProposeError; 4] = [

@@ -12,13 +12,14 @@ use bytes::Bytes;
 use tokio::sync::mpsc::error::TrySendError;
 
 use super::{
-    EventSink, LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscriptionId,
+    EventSink, LocalLeaseRequest, RemainingTtls, Subscribe, SubscribeError, SubscribeRange,
+    SubscribeRangeError, SubscriptionId,
     apply_timer::ApplyTimer,
     engine::{
         Committed, LeaseEvent, LocalLeaseResponse, StatEvent, StoreEffect, StoreEngine, StoreInput,
     },
     range_subscribers::{RangeSubscriber, RangeSubscribers},
-    watch_channel::{SubscribeRange, SubscribeRangeError, SubscriptionIdAllocator, WatchChannel},
+    watch_channel::{SubscriptionIdAllocator, WatchChannel},
 };
 use crate::{
     actors::{

@@ -11,12 +11,11 @@ use bytes::Bytes;
 use smallvec::SmallVec;
 
 use super::{
-    SubscribeError, SubscriptionId, TICKS_PER_SECOND,
+    SubscribeError, SubscribeRangeError, SubscriptionId, TICKS_PER_SECOND,
     compactor::{Compactor, HistorySize},
     lessor::Lessor,
     range_hub::RangeHub,
     v3_lessor::V3Lessor,
-    watch_channel::SubscribeRangeError,
     watch_hub::{EVENTS_MAX, WatchHub},
 };
 use crate::{

@@ -20,11 +20,22 @@ pub mod watch_hub;
 
 use std::sync::Arc;
 
+use actix::Recipient;
 use tokio::sync::{mpsc, oneshot};
 
+use self::{engine::Committed, watch_channel::WatchChannel};
 use crate::{
-    actors::mailbox::ActorRequest,
-    storage::mvcc::watch::{SharedEvent, WatchPattern},
+    actors::{
+        ascending_map::AscendingMap,
+        corruption_check::hasher::StateHasher,
+        mailbox::ActorRequest,
+        proposal::{ProposeError, ProposeReply},
+    },
+    command::{Command, KeyRange, ProposalId},
+    storage::mvcc::{
+        State,
+        watch::{SharedEvent, WatchPattern},
+    },
     types::{Index, LeaseId, Revision, Term},
     wire::LeaseRequest,
 };
@@ -111,18 +122,15 @@ pub enum SubscribeError {
 }
 
 /// Cancels a subscription of either kind. Its owner sends this at most once, so it needs no permit.
-#[derive(Debug)]
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
 pub struct Cancel(pub SubscriptionId);
-
-impl actix::Message for Cancel {
-    type Result = ();
-}
 
 /// Asks RaftNode to propose a command from Store's timers: an expiry or a compaction. There are at
 /// most a few per tick, so they need no permit.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
-pub struct ProposeInternal(pub crate::command::Command);
+pub struct ProposeInternal(pub Command);
 
 /// Tells RaftNode that all entries up to this one are applied and published.
 #[derive(Debug, actix::Message)]
@@ -134,3 +142,92 @@ pub struct AppliedUpTo(pub Index);
 #[derive(Debug, actix::Message)]
 #[rtype(result = "Option<bytes::Bytes>")]
 pub struct RelocateKeys(pub Option<bytes::Bytes>);
+
+/// Subscribes to every revision after `after` that changes one of `keys`. Past revisions are
+/// replayed first, unless there are too many.
+#[derive(Debug)]
+pub struct SubscribeRange {
+    /// The keys.
+    pub keys: KeyRange,
+    /// Only later revisions are sent. May be a future revision.
+    pub after: Revision,
+    /// The subscriber's tag for the watch.
+    pub tag: u64,
+    /// The channel to the subscriber.
+    pub channel: Arc<WatchChannel>,
+}
+
+impl ActorRequest for SubscribeRange {
+    type Response = Result<SubscriptionId, SubscribeRangeError>;
+}
+
+/// Why subscribing failed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum SubscribeRangeError {
+    /// There are too many revisions to replay. The subscriber must read them from history first.
+    #[error("too far behind")]
+    Behind,
+    /// This member's data has diverged from the other members' and is not served.
+    #[error("corrupt cluster")]
+    Corrupt,
+}
+
+/// Requests a [`watch_channel::WatchMessage::Progress`]. There is at most one request per
+/// channel, so it needs no permit.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct RequestProgress(pub Arc<WatchChannel>);
+
+/// Connects the Store to RaftNode, whose address is known only after both actors have started.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+pub struct ConnectRaftNode {
+    /// Is notified of applied entries.
+    pub applied: Recipient<AppliedUpTo>,
+    /// Commits the Store's own commands.
+    pub propose: Recipient<ProposeInternal>,
+    /// Hashes states for the comparison between members.
+    pub digester: StateHasher,
+}
+
+/// Committed entries from RaftNode.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+pub struct ApplyBatch {
+    /// The entries in order.
+    pub entries: Vec<Committed>,
+    /// Callers whose proposals are in this batch or a later one.
+    pub waiting: AscendingMap<ProposalId, ProposeReply>,
+}
+
+/// RaftNode has abandoned a proposal whose caller the Store holds.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+pub struct FailWaiting {
+    /// The proposal.
+    pub id: ProposalId,
+    /// The error for its caller.
+    pub error: ProposeError,
+}
+
+/// The state of a peer's snapshot, which replaces this member's.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+pub struct Install(pub State);
+
+/// RaftNode is about to transfer leadership, and needs the remaining TTLs.
+#[derive(actix::Message)]
+#[rtype(result = "()")]
+pub struct CheckpointLeases {
+    /// The term in which this member is the leader.
+    pub term: Term,
+    /// Sends the result to RaftNode. A reply future could be overtaken by the checkpoint of a later
+    /// renewal.
+    pub done: Box<dyn FnOnce(RemainingTtls) + Send>,
+}
+
+/// 100 ms have elapsed. Sent externally, because a flood of messages would starve the actor's own
+/// timer.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct Tick;

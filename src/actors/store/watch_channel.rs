@@ -20,48 +20,7 @@ use std::{
 use prometheus::IntGauge;
 
 use super::SubscriptionId;
-use crate::{
-    actors::mailbox::ActorRequest, command::KeyRange, storage::mvcc::watch::SharedRecord,
-    types::Revision,
-};
-
-/// Subscribes to every revision after `after` that changes one of `keys`. Past revisions are
-/// replayed first, unless there are too many.
-#[derive(Debug)]
-pub struct SubscribeRange {
-    /// The keys.
-    pub keys: KeyRange,
-    /// Only later revisions are sent. May be a future revision.
-    pub after: Revision,
-    /// The subscriber's tag for the watch.
-    pub tag: u64,
-    /// The channel to the subscriber.
-    pub channel: Arc<WatchChannel>,
-}
-
-impl ActorRequest for SubscribeRange {
-    type Response = Result<SubscriptionId, SubscribeRangeError>;
-}
-
-/// Why subscribing failed.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-pub enum SubscribeRangeError {
-    /// There are too many revisions to replay. The subscriber must read them from history first.
-    #[error("too far behind")]
-    Behind,
-    /// This member's data has diverged from the other members' and is not served.
-    #[error("corrupt cluster")]
-    Corrupt,
-}
-
-/// Requests a [`WatchMessage::Progress`]. There is at most one request per channel, so it needs no
-/// permit.
-#[derive(Debug)]
-pub struct RequestProgress(pub Arc<WatchChannel>);
-
-impl actix::Message for RequestProgress {
-    type Result = ();
-}
+use crate::{storage::mvcc::watch::SharedRecord, types::Revision};
 
 /// A message to the receiver.
 #[derive(Debug)]

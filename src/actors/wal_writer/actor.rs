@@ -1,16 +1,18 @@
-//! The WalWriter thread, which does the blocking disk I/O.
+//! The WalWriter actor: wraps the driver and owns the thread, which does the blocking disk I/O.
 
 use std::{
+    io,
     sync::Arc,
     thread,
     time::{Duration, Instant},
 };
 
+use actix::Recipient;
 use crossbeam_channel::Receiver;
 
 use super::{
-    Append, Control,
-    driver::{WalWriterCallbacks, WalWriterDriver},
+    Append, Control, Persisted,
+    driver::{WalWriterDeps, WalWriterDriver, WalWriterOutput},
     engine::WalWriterEngine,
 };
 use crate::{
@@ -35,42 +37,64 @@ pub fn channels() -> (WakingSender<Append>, WakingSender<Control>, WalWriterInbo
     (append_sender, control_sender, WalWriterInbox { append, control, waker })
 }
 
-/// Starts the thread. It ends after a stop command, or when all senders are dropped.
-pub fn spawn(
-    engine: WalWriterEngine,
-    inbox: WalWriterInbox,
-    callbacks: WalWriterCallbacks,
-) -> std::io::Result<thread::JoinHandle<()>> {
-    thread::Builder::new().name("wal-writer".to_owned()).spawn(move || {
+/// Owns the write-ahead log; see [`super`].
+pub struct WalWriter {
+    driver: WalWriterDriver,
+    waker: Arc<ThreadWaker>,
+    raft_node: Recipient<Persisted>,
+}
+
+impl WalWriterOutput for Recipient<Persisted> {
+    fn persisted(&mut self, batch: Persisted) {
+        self.do_send(batch);
+    }
+}
+
+impl WalWriter {
+    /// Creates the actor without starting it.
+    pub fn new(
+        engine: WalWriterEngine,
+        inbox: WalWriterInbox,
+        deps: WalWriterDeps,
+        raft_node: Recipient<Persisted>,
+    ) -> WalWriter {
         let WalWriterInbox { append, control, waker } = inbox;
-        let mut driver = WalWriterDriver::new(engine, append, control, callbacks);
-        if let Err(error) = run(&mut driver, &waker) {
-            driver.fail(&error);
-        }
-    })
-}
-
-fn run(driver: &mut WalWriterDriver, waker: &ThreadWaker) -> Result<(), WalError> {
-    while driver.handle_messages()? {
-        if !wait_for_message(driver, waker, driver.idle_work_delay()) {
-            driver.do_idle_work()?;
-        }
+        WalWriter { driver: WalWriterDriver::new(engine, append, control, deps), waker, raft_node }
     }
-    Ok(())
-}
 
-/// Waits for a message. Returns false on timeout.
-#[allow(clippy::disallowed_methods, reason = "the thread keeps the time; the driver sees no clock")]
-fn wait_for_message(driver: &WalWriterDriver, waker: &ThreadWaker, timeout: Duration) -> bool {
-    if !driver.is_idle() {
-        return true;
+    /// Starts the thread. It ends after a stop command, or when all senders are dropped. If a write
+    /// fails, it ends the process.
+    pub fn start(mut self) -> io::Result<thread::JoinHandle<()>> {
+        thread::Builder::new().name("wal-writer".to_owned()).spawn(move || {
+            if let Err(error) = self.run() {
+                tracing::error!(%error, "WAL write failed; exiting");
+                std::process::exit(1);
+            }
+        })
     }
-    let started = Instant::now();
-    while let Some(rest) = timeout.checked_sub(started.elapsed()) {
-        waker.wait(rest, || driver.is_idle());
-        if !driver.is_idle() {
+
+    fn run(&mut self) -> Result<(), WalError> {
+        while self.driver.handle_messages(&mut self.raft_node)? {
+            if !self.wait_for_message(self.driver.idle_work_delay()) {
+                self.driver.do_idle_work(&mut self.raft_node)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Returns false on timeout.
+    #[allow(clippy::disallowed_methods, reason = "the thread keeps the time for the driver")]
+    fn wait_for_message(&self, timeout: Duration) -> bool {
+        if !self.driver.is_idle() {
             return true;
         }
+        let started = Instant::now();
+        while let Some(rest) = timeout.checked_sub(started.elapsed()) {
+            self.waker.wait(rest, || self.driver.is_idle());
+            if !self.driver.is_idle() {
+                return true;
+            }
+        }
+        false
     }
-    false
 }

@@ -11,7 +11,7 @@ use std::{
 use crossbeam_channel::{Receiver, TryRecvError};
 
 use super::{
-    Append, Control, WalStatus,
+    Append, Control, Persisted, WalStatus,
     engine::{WalWriterEngine, Written},
 };
 use crate::{metrics::Metrics, storage::wal::WalError, types::Index};
@@ -25,12 +25,21 @@ const FULL_RETRY: Duration = Duration::from_millis(200);
 /// The maximum number of batches per group.
 const GROUP_BATCHES_MAX: usize = 256;
 
-/// The callbacks through which the driver reports.
-pub struct WalWriterCallbacks {
-    /// Called after each group with the number of the last batch that is on disk.
-    pub persisted: Box<dyn Fn(u64) + Send>,
-    /// Called once, when the WAL has failed. The process must stop.
-    pub failed: Box<dyn Fn(&WalError) + Send>,
+/// Delivers the driver's replies. It must not block.
+pub trait WalWriterOutput {
+    /// Reports the last batch of a group that is on disk.
+    fn persisted(&mut self, batch: Persisted);
+}
+
+/// Collects the replies, for the simulator and for tests.
+impl WalWriterOutput for Vec<Persisted> {
+    fn persisted(&mut self, batch: Persisted) {
+        self.push(batch);
+    }
+}
+
+/// The driver's dependencies.
+pub struct WalWriterDeps {
     /// The current size of the log.
     pub status: Arc<WalStatus>,
     /// Measures each write.
@@ -42,7 +51,7 @@ pub struct WalWriterDriver {
     engine: WalWriterEngine,
     batches: Receiver<Append>,
     commands: Receiver<Control>,
-    callbacks: WalWriterCallbacks,
+    deps: WalWriterDeps,
     /// The newest batches are marked as synced.
     is_marked: bool,
 }
@@ -53,9 +62,9 @@ impl WalWriterDriver {
         engine: WalWriterEngine,
         batches: Receiver<Append>,
         commands: Receiver<Control>,
-        callbacks: WalWriterCallbacks,
+        deps: WalWriterDeps,
     ) -> WalWriterDriver {
-        let driver = WalWriterDriver { engine, batches, commands, callbacks, is_marked: false };
+        let driver = WalWriterDriver { engine, batches, commands, deps, is_marked: false };
         driver.publish();
         driver
     }
@@ -67,11 +76,11 @@ impl WalWriterDriver {
 
     /// Writes the queued batches as one group and handles one command. Returns false after a stop
     /// command or when the senders are dropped, by which point everything has been written.
-    pub fn handle_messages(&mut self) -> Result<bool, WalError> {
+    pub fn handle_messages(&mut self, output: &mut impl WalWriterOutput) -> Result<bool, WalError> {
         match self.batches.try_recv() {
-            Ok(first) => self.write_group(first)?,
+            Ok(first) => self.write_group(first, output)?,
             Err(TryRecvError::Empty) => {}
-            Err(TryRecvError::Disconnected) => return self.stop(),
+            Err(TryRecvError::Disconnected) => return self.stop(output),
         }
         self.update_retention()?;
         match self.commands.try_recv() {
@@ -85,14 +94,14 @@ impl WalWriterDriver {
                 self.publish();
             }
             Err(TryRecvError::Empty) => {}
-            Ok(Control::Stop) | Err(TryRecvError::Disconnected) => return self.stop(),
+            Ok(Control::Stop) | Err(TryRecvError::Disconnected) => return self.stop(output),
         }
         Ok(true)
     }
 
     /// Applies RaftNode's retention for followers, unless new entries need the space.
     fn update_retention(&mut self) -> Result<(), WalError> {
-        let first = self.callbacks.status.retained_from.load(Ordering::Acquire);
+        let first = self.deps.status.retained_from.load(Ordering::Acquire);
         self.engine.retain_from((first != 0 && !self.engine.is_waiting()).then_some(Index(first)))
     }
 
@@ -114,10 +123,10 @@ impl WalWriterDriver {
 
     /// Retries a write to a full disk, prefills space for later batches, or marks the log as
     /// synced.
-    pub fn do_idle_work(&mut self) -> Result<(), WalError> {
+    pub fn do_idle_work(&mut self, output: &mut impl WalWriterOutput) -> Result<(), WalError> {
         self.update_retention()?;
         if self.engine.is_waiting() {
-            self.write()?;
+            self.write(output)?;
         } else if self.engine.has_unfilled_space() {
             while self.is_idle() && self.engine.has_unfilled_space() {
                 self.engine.prefill_segment()?;
@@ -131,12 +140,16 @@ impl WalWriterDriver {
     }
 
     /// Writes `first` and the batches queued behind it.
-    fn write_group(&mut self, first: Append) -> Result<(), WalError> {
+    fn write_group(
+        &mut self,
+        first: Append,
+        output: &mut impl WalWriterOutput,
+    ) -> Result<(), WalError> {
         let waiting = self.batches.try_iter().take(GROUP_BATCHES_MAX - 1);
         for batch in std::iter::once(first).chain(waiting) {
             self.engine.add(batch);
         }
-        self.write()?;
+        self.write(output)?;
         // Under constant load there is no idle time for this. RaftNode has already been notified
         // and is busy handling that.
         if self.engine.wal().is_fill_due() {
@@ -146,12 +159,12 @@ impl WalWriterDriver {
     }
 
     #[allow(clippy::disallowed_methods, reason = "measures the disk; no decision depends on it")]
-    fn write(&mut self) -> Result<(), WalError> {
+    fn write(&mut self, output: &mut impl WalWriterOutput) -> Result<(), WalError> {
         self.is_marked = false;
         let started = Instant::now();
         let Written { persisted, entries, synced, no_space } = self.engine.write()?;
         let took = started.elapsed();
-        let WalWriterCallbacks { metrics, status, .. } = &self.callbacks;
+        let WalWriterDeps { metrics, status, .. } = &self.deps;
         metrics.observe_wal_group(took, entries, synced);
         if took > Duration::from_secs(1) {
             tracing::warn!(?took, entries, "slow fdatasync");
@@ -166,35 +179,30 @@ impl WalWriterDriver {
         self.publish();
         if let Some(number) = persisted {
             status.persisted.store(number, Ordering::Release);
-            (self.callbacks.persisted)(number);
+            output.persisted(Persisted { number });
         }
         Ok(())
     }
 
-    fn stop(&mut self) -> Result<bool, WalError> {
+    fn stop(&mut self, output: &mut impl WalWriterOutput) -> Result<bool, WalError> {
         while let Ok(batch) = self.batches.try_recv() {
-            self.write_group(batch)?;
+            self.write_group(batch, output)?;
         }
         self.engine.mark_synced()?;
         Ok(false)
     }
 
     fn publish(&self) {
-        let (status, stats) = (&self.callbacks.status, self.engine.wal().stats());
+        let (status, stats) = (&self.deps.status, self.engine.wal().stats());
         let since = self.engine.bytes_since_snapshot();
         status.bytes_since_snapshot.store(since, Ordering::Release);
         status.snapshot_index.store(self.engine.snapshot().0, Ordering::Release);
         let before = status.bytes_appended.swap(stats.bytes_appended, Ordering::Relaxed);
-        self.callbacks.metrics.wal_write_bytes.inc_by(stats.bytes_appended - before);
+        self.deps.metrics.wal_write_bytes.inc_by(stats.bytes_appended - before);
         *status.synced.lock().unwrap_or_else(PoisonError::into_inner) =
             self.engine.wal().synced_position();
         status.syncs.store(stats.syncs, Ordering::Relaxed);
         status.segments.store(stats.segments, Ordering::Relaxed);
         status.segment_bytes.store(stats.segment_bytes, Ordering::Relaxed);
-    }
-
-    /// Reports a failure. Nothing can be written after it.
-    pub(super) fn fail(&self, error: &WalError) {
-        (self.callbacks.failed)(error);
     }
 }

@@ -6,7 +6,7 @@ use super::*;
 use crate::{
     actors::{
         mailbox::MailboxLimiter,
-        wal_writer::driver::{WalWriterCallbacks, WalWriterDriver},
+        wal_writer::driver::{WalWriterDeps, WalWriterDriver},
     },
     metrics::Metrics,
     storage::{
@@ -74,16 +74,11 @@ fn the_driver_fills_space_without_a_pause_between_batches() {
     let engine = engine_with_segments(&SimDisk::new(), 2 << 20);
     let (batches, batch_inbox) = crossbeam_channel::bounded(1);
     let (_commands, command_inbox) = crossbeam_channel::bounded(1);
-    let callbacks = WalWriterCallbacks {
-        persisted: Box::new(|_| {}),
-        failed: Box::new(|_| {}),
-        status: Arc::default(),
-        metrics: Metrics::new(),
-    };
-    let mut driver = WalWriterDriver::new(engine, batch_inbox, command_inbox, callbacks);
+    let deps = WalWriterDeps { status: Arc::default(), metrics: Metrics::new() };
+    let mut driver = WalWriterDriver::new(engine, batch_inbox, command_inbox, deps);
     for (number, bytes, has_unfilled_space) in [(1, 1 << 20, true), (2, 1000, false)] {
         batches.send(append(number, bytes, true)).unwrap();
-        assert!(driver.handle_messages().unwrap());
+        assert!(driver.handle_messages(&mut Vec::new()).unwrap());
         assert_eq!(driver.engine().has_unfilled_space(), has_unfilled_space, "{bytes} bytes");
     }
 }

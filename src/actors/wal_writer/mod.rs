@@ -5,6 +5,8 @@
 //!
 //! It runs on a dedicated thread behind a bounded channel. All batches that are queued when the
 //! disk becomes free share one write and one fdatasync (group commit).
+//!
+//! [`engine`] makes the decisions, [`driver`] executes them, and [`actor`] owns the thread.
 
 pub mod actor;
 pub mod driver;
@@ -21,8 +23,7 @@ use crate::{
     types::Index,
 };
 
-/// A batch from RaftNode. [`WalWriterCallbacks::persisted`](driver::WalWriterCallbacks) reports
-/// when it is on disk.
+/// A batch from RaftNode. [`Persisted`] reports when it is on disk.
 #[derive(Debug)]
 pub struct Append {
     /// Identifies the batch in the report. Ascending.
@@ -37,6 +38,14 @@ pub struct Append {
     pub must_sync: bool,
     /// Its mailbox permit.
     pub permit: MailboxPermit,
+}
+
+/// Tells RaftNode that this batch and all earlier ones are on disk.
+#[derive(Debug, actix::Message)]
+#[rtype(result = "()")]
+pub struct Persisted {
+    /// The batch's number.
+    pub number: u64,
 }
 
 /// A command to the thread.

@@ -25,8 +25,9 @@ use super::{
 use crate::{
     actors::{
         mailbox::MailboxError,
-        store::watch_channel::{
-            RequestProgress, SubscribeRange, SubscribeRangeError, WatchChannel, WatchMessage,
+        store::{
+            RequestProgress, SubscribeRange, SubscribeRangeError,
+            watch_channel::{WatchChannel, WatchMessage},
         },
     },
     command::KeyRange,

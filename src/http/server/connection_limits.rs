@@ -3,22 +3,12 @@
 
 use std::sync::Arc;
 
-use actix::Message;
 use tracing::warn;
 
+use super::SetConnectionLimits;
 use crate::service::limits::connections::{
     ConnectionLimiter, ConnectionMetrics, PROBES_MAX, PROBES_PER_ADDRESS,
 };
-
-/// Changes the connection limits of all listeners. Open connections stay open.
-#[derive(Clone, Copy, Debug, Message)]
-#[rtype(result = "()")]
-pub struct SetConnectionLimits {
-    /// Maximum connections per listener.
-    pub max: usize,
-    /// Maximum connections per listener from one address. `None` means no per-address limit.
-    pub per_address: Option<usize>,
-}
 
 /// The connection limiters of all listeners.
 #[derive(Debug, Default)]

@@ -28,7 +28,6 @@ use tracing::{debug, info, warn};
 
 pub use self::accept::{Security, Tls};
 use self::connection_limits::ListenerLimiters;
-pub use self::connection_limits::SetConnectionLimits;
 use super::grpc::{self, GrpcContext};
 use crate::{
     http::{
@@ -191,6 +190,16 @@ impl BoundListener {
 #[derive(Clone, Copy, Debug, Message)]
 #[rtype(result = "()")]
 pub struct Drain;
+
+/// Changes the connection limits of all listeners. Open connections stay open.
+#[derive(Clone, Copy, Debug, Message)]
+#[rtype(result = "()")]
+pub struct SetConnectionLimits {
+    /// Maximum connections per listener.
+    pub max: usize,
+    /// Maximum connections per listener from one address. `None` means no per-address limit.
+    pub per_address: Option<usize>,
+}
 
 impl Handler<Start> for HttpServer {
     type Result = io::Result<()>;

@@ -19,9 +19,10 @@ use callboard::{
             engine::LeaseKeeperEngine,
         },
         mailbox::{Envelope, Mailbox, MailboxLimiter},
-        raft_node::{Propose, ReadIndex, TransferLeadership, actor::SendToPeer},
+        raft_node::{Propose, ReadIndex, SendToPeer, TransferLeadership},
         store::{
-            actor::{ApplyBatch, Store},
+            ApplyBatch,
+            actor::Store,
             apply_timer::ApplyTimer,
             compactor::{Compactor, HistoryLimit, Retention},
             driver::{StoreDriver, StoreDriverConfig},
@@ -198,8 +199,8 @@ impl Member {
                 ),
                 request_progress: store.clone().recipient(),
                 cancel: store.clone().recipient(),
-                lease_expiries: Mailbox::new(store.recipient(), Arc::clone(&store_limiter)),
-                relocate_keys: store.clone().recipient(),
+                lease_expiries: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
+                relocate_keys: store.recipient(),
                 defragmenting: tokio::sync::Mutex::default(),
             },
             leases: Mailbox::new(keeper.recipient(), Arc::clone(&store_limiter)),
@@ -265,7 +266,7 @@ impl Member {
 
     /// Commits a command directly, without HTTP.
     pub async fn propose(&self, command: Command) {
-        let reply = self.api.propose.send(Propose(command)).expect("a free permit");
+        let reply = self.api.raft_node.propose.send(Propose(command)).expect("a free permit");
         reply.await.expect("a reply").expect("the command is applied");
     }
 
@@ -276,11 +277,11 @@ impl Member {
     /// Waits until there are `count` watchers.
     pub async fn wait_for_watchers(&self, count: u64) {
         let reached = async {
-            while self.api.stats.watchers.load(Ordering::Relaxed) != count {
+            while self.api.monitoring.v2_stats.watchers.load(Ordering::Relaxed) != count {
                 tokio::task::yield_now().await;
             }
         };
-        let current = || self.api.stats.watchers.load(Ordering::Relaxed);
+        let current = || self.api.monitoring.v2_stats.watchers.load(Ordering::Relaxed);
         let result = tokio::time::timeout(Duration::from_secs(1), reached).await;
         assert!(result.is_ok(), "{} watchers instead of {count}", current());
     }

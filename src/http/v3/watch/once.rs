@@ -6,7 +6,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 
 use crate::{
-    actors::store::watch_channel::{SubscribeRange, WatchChannel},
+    actors::store::{SubscribeRange, watch_channel::WatchChannel},
     command::KeyRange,
     http::v3::{Services, error::RpcError},
     types::Revision,

@@ -28,7 +28,10 @@ use super::{
     watcher::{EventFilter, Watch, requested_keys},
 };
 use crate::{
-    actors::store::watch_channel::{RequestProgress, WatchChannel, WatchMessage, WatchReceiver},
+    actors::store::{
+        RequestProgress,
+        watch_channel::{WatchChannel, WatchMessage, WatchReceiver},
+    },
     audit_log::AuditedOperation,
     http::v3::{
         RequestStream, Services,

@@ -7,7 +7,7 @@ use tokio::time::sleep;
 use crate::{
     actors::{
         mailbox::MailboxError,
-        store::watch_channel::{SubscribeRange, SubscribeRangeError},
+        store::{SubscribeRange, SubscribeRangeError},
     },
     http::v3::{
         Services,

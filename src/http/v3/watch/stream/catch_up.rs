@@ -15,7 +15,7 @@ use super::{
     WatchStream,
 };
 use crate::{
-    actors::store::watch_channel::SubscribeRange,
+    actors::store::SubscribeRange,
     http::v3::error::{CORRUPT, RpcError},
     types::Revision,
 };

@@ -1,27 +1,24 @@
-//! The messages that RaftNode handles, in addition to the API requests in
-//! [`crate::actors::raft_node`].
+//! Passes RaftNode's messages to its driver.
 
 use actix::{ActorContext as _, Context, Handler, Message};
-use raft::eraftpb::{self, SnapshotMetadata};
 
 use super::{
     super::{
-        PeerMessageReceived, Propose, ReadIndex, TransferLeadership,
+        LinkChanged, PeerMessageReceived, PeerVersion, Propose, ReadIndex, SendToPeer,
+        SnapshotSent, StateHashed, Stop, StopAccepting, Tick, TransferLeadership,
+        UnknownPeerConnected, Unreachable,
         driver::RaftOutput as _,
         engine::{RaftInput, Transfer},
         wal_entry::to_wal,
     },
     RaftNode,
 };
-use crate::{
-    actors::{
-        backup_writer::ReadLog,
-        mailbox::{Envelope, ReplySender},
-        peer::{LinkEvent, OutboundMessage, UploadOutcome},
-        store::{AppliedUpTo, ProposeInternal, RemainingTtls},
-    },
-    storage::mvcc::State,
-    types::{Index, MemberId, Version},
+use crate::actors::{
+    backup_writer::ReadLog,
+    mailbox::Envelope,
+    snapshotter::{SnapshotArrived, SnapshotTaken},
+    store::{AppliedUpTo, ProposeInternal, RemainingTtls},
+    wal_writer::Persisted,
 };
 
 impl RaftNode {
@@ -60,12 +57,6 @@ impl Handler<ProposeInternal> for RaftNode {
     }
 }
 
-/// A heartbeat interval has elapsed. Sent externally, because a flood of messages would starve the
-/// actor's own timer.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Tick;
-
 impl Handler<Tick> for RaftNode {
     type Result = ();
 
@@ -73,14 +64,6 @@ impl Handler<Tick> for RaftNode {
         let (driver, mut output) = self.parts(ctx);
         driver.tick(&mut output);
     }
-}
-
-/// WalWriter has persisted this batch and all earlier ones.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Persisted {
-    /// The batch's number.
-    pub number: u64,
 }
 
 impl Handler<Persisted> for RaftNode {
@@ -113,12 +96,6 @@ impl Handler<AppliedUpTo> for RaftNode {
     }
 }
 
-/// Rejects further proposals and reads. Completes when all accepted proposals have been applied or
-/// have failed.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct StopAccepting(pub ReplySender<()>);
-
 impl Handler<StopAccepting> for RaftNode {
     type Result = ();
 
@@ -127,12 +104,6 @@ impl Handler<StopAccepting> for RaftNode {
         driver.stop_accepting(caller, &mut output);
     }
 }
-
-/// Stops the actor; later messages are lost. Completes once no more batches will be sent to
-/// WalWriter, which may then stop too.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Stop(pub ReplySender<()>);
 
 impl Handler<Stop> for RaftNode {
     type Result = ();
@@ -154,12 +125,6 @@ impl Handler<PeerMessageReceived> for RaftNode {
     }
 }
 
-/// A peer could not be reached, or messages to it were dropped. Sent at most once for each such
-/// event.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct Unreachable(pub MemberId);
-
 impl Handler<Unreachable> for RaftNode {
     type Result = ();
 
@@ -167,11 +132,6 @@ impl Handler<Unreachable> for RaftNode {
         self.handle_input(RaftInput::Unreachable(peer), ctx);
     }
 }
-
-/// A connection with a peer has opened, closed or been refused.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct LinkChanged(pub MemberId, pub LinkEvent);
 
 impl Handler<LinkChanged> for RaftNode {
     type Result = ();
@@ -181,32 +141,12 @@ impl Handler<LinkChanged> for RaftNode {
     }
 }
 
-/// A snapshot upload has finished. Sent once for each [`OutboundMessage::Snapshot`].
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct SnapshotSent {
-    /// The peer.
-    pub to: MemberId,
-    /// Whether the peer has the snapshot.
-    pub outcome: UploadOutcome,
-}
-
 impl Handler<SnapshotSent> for RaftNode {
     type Result = ();
 
     fn handle(&mut self, SnapshotSent { to, outcome }: SnapshotSent, ctx: &mut Self::Context) {
         self.handle_input(RaftInput::SnapshotSent { to, outcome }, ctx);
     }
-}
-
-/// A snapshot from the leader has been persisted and loaded.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct SnapshotArrived {
-    /// The leader's message, which contains only metadata.
-    pub message: eraftpb::Message,
-    /// The state in the file. Its index and term are those of the metadata.
-    pub state: State,
 }
 
 impl Handler<SnapshotArrived> for RaftNode {
@@ -219,28 +159,12 @@ impl Handler<SnapshotArrived> for RaftNode {
     }
 }
 
-/// Snapshotter has a snapshot on disk that may be sent to peers.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct SnapshotTaken(pub SnapshotMetadata);
-
 impl Handler<SnapshotTaken> for RaftNode {
     type Result = ();
 
     fn handle(&mut self, SnapshotTaken(snapshot): SnapshotTaken, ctx: &mut Self::Context) {
         self.handle_input(RaftInput::SnapshotTaken(snapshot), ctx);
     }
-}
-
-/// Sends a LeaseKeeper message to a peer through RaftNode, which owns the network. The message may
-/// be lost.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct SendToPeer {
-    /// The peer.
-    pub to: MemberId,
-    /// The message.
-    pub message: OutboundMessage,
 }
 
 impl Handler<SendToPeer> for RaftNode {
@@ -276,17 +200,6 @@ impl Handler<HandOver> for RaftNode {
     }
 }
 
-/// This member's state hash at `index` is ready. The leader compares it; other members send it to
-/// the leader.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct StateHashed {
-    /// The last entry that the state includes.
-    pub index: Index,
-    /// The hash.
-    pub hash: u64,
-}
-
 impl Handler<StateHashed> for RaftNode {
     type Result = ();
 
@@ -294,16 +207,6 @@ impl Handler<StateHashed> for RaftNode {
         let (driver, mut output) = self.parts(ctx);
         driver.state_hashed(index, hash, &mut output);
     }
-}
-
-/// An unknown member has connected; see [`crate::actors::peer::Network::contact`].
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct UnknownPeerConnected {
-    /// The member.
-    pub id: MemberId,
-    /// Its peer URLs.
-    pub urls: Vec<String>,
 }
 
 impl Handler<UnknownPeerConnected> for RaftNode {
@@ -316,11 +219,6 @@ impl Handler<UnknownPeerConnected> for RaftNode {
         }
     }
 }
-
-/// A peer has advertised its version, now or before this member started.
-#[derive(Debug, Message)]
-#[rtype(result = "()")]
-pub struct PeerVersion(pub MemberId, pub Version);
 
 impl Handler<PeerVersion> for RaftNode {
     type Result = ();
