@@ -122,50 +122,14 @@ pub fn push_i64(out: &mut Vec<u8>, number: i64) {
 
 /// Appends a UTC timestamp in Go's `RFC3339Nano` format: nanoseconds without trailing zeros.
 pub fn push_time(out: &mut Vec<u8>, at: UnixNanos) {
-    const NANOS: u64 = 1_000_000_000;
-    let (seconds, mut nanos) = (at.0 / NANOS, at.0 % NANOS);
-    let (days, of_day) = (seconds / 86_400, seconds % 86_400);
-    let (year, month, day) = civil(days);
-    push_padded(out, year, 4);
-    out.push(b'-');
-    push_padded(out, month, 2);
-    out.push(b'-');
-    push_padded(out, day, 2);
-    out.push(b'T');
-    push_padded(out, of_day / 3600, 2);
-    out.push(b':');
-    push_padded(out, of_day / 60 % 60, 2);
-    out.push(b':');
-    push_padded(out, of_day % 60, 2);
-    if nanos > 0 {
-        let mut width = 9;
-        while nanos % 10 == 0 {
-            nanos /= 10;
-            width -= 1;
-        }
-        out.push(b'.');
-        push_padded(out, nanos, width);
-    }
-    out.push(b'Z');
+    let time = jiff::Timestamp::from_nanosecond(at.0.into()).unwrap_or_default();
+    _ = jiff::fmt::temporal::DateTimePrinter::new().print_timestamp(&time, out); // cannot fail
 }
 
 fn push_padded(out: &mut Vec<u8>, number: u64, width: u32) {
     for place in (0..width).rev() {
         out.push(b'0' + (number / 10u64.pow(place) % 10) as u8);
     }
-}
-
-/// Converts `days` since 1970-01-01 to year, month and day. The algorithm uses years that start in
-/// March and 400-year eras.
-fn civil(days: u64) -> (u64, u64, u64) {
-    let shifted = days + 719_468;
-    let (era, of_era) = (shifted / 146_097, shifted % 146_097);
-    let year = (of_era - of_era / 1_460 + of_era / 36_524 - of_era / 146_096) / 365;
-    let of_year = of_era - (365 * year + year / 4 - year / 100);
-    let march_month = (5 * of_year + 2) / 153;
-    let day = of_year - (153 * march_month + 2) / 5 + 1;
-    let month = if march_month < 10 { march_month + 3 } else { march_month - 9 };
-    (era * 400 + year + u64::from(month <= 2), month, day)
 }
 
 /// Appends a duration in the format of Go's `time.Duration`: `1.5s`, `2m0.25s`, `350ms`.

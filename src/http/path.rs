@@ -3,6 +3,10 @@
 
 use std::borrow::Cow;
 
+use callboard_common::percent;
+pub use callboard_common::percent::encode_path as encode;
+use percent_encoding::{AsciiSet, percent_encode};
+
 use crate::storage::mvcc::watch::DEPTH_MAX;
 
 /// Maximum number of path components. Responses for nested directories are built recursively.
@@ -14,27 +18,7 @@ pub struct BadEscape;
 
 /// Decodes `%xx` escapes. Plus signs are left unchanged.
 pub fn decode(raw: &[u8]) -> Result<Cow<'_, [u8]>, BadEscape> {
-    let Some(first) = raw.iter().position(|&b| b == b'%') else { return Ok(Cow::Borrowed(raw)) };
-    let mut out = Vec::with_capacity(raw.len());
-    out.extend_from_slice(&raw[..first]);
-    let mut rest = &raw[first..];
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = if byte == b'%' {
-            let (digits, tail) = tail.split_first_chunk::<2>().ok_or(BadEscape)?;
-            out.push(hex_pair(*digits).ok_or(BadEscape)?);
-            tail
-        } else {
-            out.push(byte);
-            tail
-        };
-    }
-    Ok(Cow::Owned(out))
-}
-
-/// Decodes two hex digits into a byte.
-pub fn hex_pair([high, low]: [u8; 2]) -> Option<u8> {
-    let digit = |b: u8| char::from(b).to_digit(16);
-    Some((digit(high)? * 16 + digit(low)?) as u8)
+    percent::decode(raw).ok_or(BadEscape)
 }
 
 /// Whether [`clean`] would leave the path unchanged.
@@ -72,22 +56,6 @@ pub fn clean(path: &[u8]) -> Vec<u8> {
     out
 }
 
-/// Escapes a path for a `Location` header, like Go's `url.URL`.
-pub fn encode(path: &[u8]) -> String {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let mut out = String::with_capacity(path.len());
-    for &byte in path {
-        if byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            out.push('%');
-            out.push(char::from(HEX[usize::from(byte >> 4)]));
-            out.push(char::from(HEX[usize::from(byte & 15)]));
-        }
-    }
-    out
-}
-
 /// Whether a path would exceed [`COMPONENTS_MAX`] with `more` components appended.
 pub fn is_too_deep(path: &[u8], more: usize) -> bool {
     let components = path.split(|&b| b == b'/').skip(1).filter(|part| !part.is_empty()).count();
@@ -118,22 +86,24 @@ pub fn escape(target: &[u8]) -> Cow<'_, [u8]> {
 
 /// Appends a target and escapes the bytes that the parser does not accept.
 pub fn push_escaped(out: &mut Vec<u8>, target: &[u8]) {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    for &byte in target {
-        if needs_escape(byte) {
-            out.push(b'%');
-            out.push(HEX[usize::from(byte >> 4)]);
-            out.push(HEX[usize::from(byte & 15)]);
-        } else {
-            out.push(byte);
-        }
-    }
+    const ESCAPED: &AsciiSet =
+        &AsciiSet::EMPTY.add(0x7f).add(b'"').add(b'<').add(b'>').add(b'`').add(b'#');
+    percent_encode(target, ESCAPED).for_each(|part| out.extend_from_slice(part.as_bytes()));
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::storage::mvcc::watch::is_tree_key;
+
+    #[test]
+    fn exactly_the_bytes_that_need_it_are_escaped() {
+        for byte in 0..=u8::MAX {
+            let mut out = Vec::new();
+            push_escaped(&mut out, &[byte]);
+            assert_eq!(out != [byte], needs_escape(byte), "{byte:#x}");
+        }
+    }
 
     #[test]
     fn decoding() {

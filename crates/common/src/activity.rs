@@ -3,9 +3,10 @@
 //! Keys and prefixes are percent-encoded, as in `/kv`. Agents and forwarded addresses are the
 //! clients' own text, so they must be escaped for display.
 
-use std::fmt::Write as _;
-
+use percent_encoding::{AsciiSet, percent_encode};
 use serde::{Deserialize, Serialize};
+
+use crate::percent::escaping_all_but;
 
 /// The agent of `callboard top`. Its watch only observes, so it is not listed as a watcher.
 pub const TOP_AGENT: &str = "callboard-top";
@@ -308,13 +309,6 @@ pub struct WatchersReport {
 
 /// Percent-encodes a key for use in a path, a query or a JSON document.
 pub fn encode_key(key: &[u8]) -> String {
-    let mut out = String::with_capacity(key.len());
-    for &byte in key {
-        if byte.is_ascii_alphanumeric() || b"-_.~/:@".contains(&byte) {
-            out.push(char::from(byte));
-        } else {
-            _ = write!(out, "%{byte:02X}");
-        }
-    }
-    out
+    const ESCAPED: &AsciiSet = &escaping_all_but(b"-_.~/:@");
+    percent_encode(key, ESCAPED).to_string()
 }

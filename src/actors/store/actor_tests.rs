@@ -6,7 +6,23 @@ use std::{
 };
 
 use super::*;
-use crate::{actors::{ascending_map::AscendingMap, mailbox::ReplySender, store::{apply_timer::ApplyTimer, compactor::{Compactor, Retention}, driver::StoreDriverConfig, engine::StoreEngine}, proposal::ProposeError}, metrics::Metrics, published::{MemberIdentity, PublishedState}, types::{ClusterId, MemberId, UnixNanos}, command::ProposalId};
+use crate::{
+    actors::{
+        ascending_map::AscendingMap,
+        mailbox::ReplySender,
+        proposal::ProposeError,
+        store::{
+            apply_timer::ApplyTimer,
+            compactor::{Compactor, Retention},
+            driver::StoreDriverConfig,
+            engine::StoreEngine,
+        },
+    },
+    command::ProposalId,
+    metrics::Metrics,
+    published::{MemberIdentity, PublishedState},
+    types::{ClusterId, MemberId, UnixNanos},
+};
 
 /// Why RaftNode abandons a proposal.
 const REASONS: [ProposeError; 4] = [

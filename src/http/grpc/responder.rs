@@ -10,6 +10,7 @@ use std::{
 use bytes::{Buf as _, Bytes};
 use h2::{Reason, SendStream, server::SendResponse};
 use http::{HeaderMap, HeaderName, HeaderValue, Response, StatusCode, header};
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
 use super::{
     framing::HEAD_BYTES,
@@ -262,17 +263,9 @@ fn put_status(headers: &mut HeaderMap, code: Code, message: &str) {
 
 /// Percent-encodes a string for `grpc-message`. Escapes `%` and everything other than visible ASCII
 /// and spaces.
-fn percent_encoded(text: &str) -> Vec<u8> {
-    const HEX: &[u8; 16] = b"0123456789ABCDEF";
-    let mut out = Vec::with_capacity(text.len());
-    for byte in text.bytes() {
-        if (b' '..=b'~').contains(&byte) && byte != b'%' {
-            out.push(byte);
-        } else {
-            out.extend([b'%', HEX[usize::from(byte >> 4)], HEX[usize::from(byte & 15)]]);
-        }
-    }
-    out
+fn percent_encoded(text: &str) -> String {
+    const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 #[cfg(test)]
@@ -287,7 +280,7 @@ mod tests {
             ("ä\n\u{7f}", "%C3%A4%0A%7F"),
             ("", ""),
         ] {
-            assert_eq!(percent_encoded(text), expected.as_bytes(), "{text}");
+            assert_eq!(percent_encoded(text), expected, "{text}");
         }
     }
 

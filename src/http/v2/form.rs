@@ -3,9 +3,11 @@
 
 use std::{borrow::Cow, fmt::Write as _};
 
+use callboard_common::percent::invalid_escape;
 use memchr::{memchr, memchr2};
+use percent_encoding::percent_decode;
 
-use crate::http::{find_byte::split_at_byte, path::hex_pair};
+use crate::http::find_byte::split_at_byte;
 
 macro_rules! fields {
     ($($name:ident = $text:literal),* $(,)?) => {
@@ -114,39 +116,16 @@ const LONGEST_NAME: usize = "noValueOnSuccess".len();
 
 /// Checks that each `%` is followed by two hex digits.
 fn check_escapes(text: &[u8]) -> Result<(), FormError> {
-    let mut rest = text;
-    while let Some(at) = memchr(b'%', rest) {
-        let escape = &rest[at..];
-        let shown = &escape[..escape.len().min(3)];
-        if shown.len() < 3 || hex_pair([shown[1], shown[2]]).is_none() {
-            return Err(FormError::Escape(shown.to_vec()));
-        }
-        rest = &escape[3..];
-    }
-    Ok(())
+    invalid_escape(text).map_or(Ok(()), |escape| Err(FormError::Escape(escape.to_vec())))
 }
 
 /// Decodes validated text: `+` is a space and `%xx` is a byte.
 fn unescape(text: &[u8]) -> Cow<'_, [u8]> {
-    let Some(first) = memchr2(b'%', b'+', text) else {
+    if memchr2(b'%', b'+', text).is_none() {
         return Cow::Borrowed(text);
-    };
-    let mut out = Vec::with_capacity(text.len());
-    out.extend_from_slice(&text[..first]);
-    let mut rest = &text[first..];
-    while let Some((&byte, tail)) = rest.split_first() {
-        rest = tail;
-        match byte {
-            b'+' => out.push(b' '),
-            b'%' => {
-                let Some((&digits, tail)) = tail.split_first_chunk::<2>() else { break };
-                out.push(hex_pair(digits).unwrap_or(b'%'));
-                rest = tail;
-            }
-            _ => out.push(byte),
-        }
     }
-    Cow::Owned(out)
+    let spaced: Vec<u8> = text.iter().map(|&byte| if byte == b'+' { b' ' } else { byte }).collect();
+    Cow::Owned(percent_decode(&spaced).collect())
 }
 
 /// Quotes like Go's `strconv.Quote`, for the few bytes shown in an error message.

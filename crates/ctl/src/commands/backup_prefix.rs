@@ -9,7 +9,7 @@ use std::{
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
-use callboard_common::http1::HttpClient;
+use callboard_common::{http1::HttpClient, percent::encode_path};
 use http::{Method, Request, StatusCode, header};
 use http_body_util::Full;
 use jiff::Timestamp;
@@ -27,7 +27,6 @@ use crate::{
         client::{address_of, is_secure_by_default},
         http_client,
     },
-    v2::url::escape_path,
 };
 
 /// The v2 API's error codes for a missing node, and for one that is in the way.
@@ -234,7 +233,7 @@ impl Directories<'_> {
         let (client, global) = (self.context.client().await?, &self.context.global);
         let address = address_of(client.current_endpoint(), is_secure_by_default(global));
         let address = address.ok_or_else(|| failed(path, "invalid endpoint"))?;
-        let uri = format!("/v2/keys{}?{query}", escape_path(path));
+        let uri = format!("/v2/keys{}?{query}", encode_path(path));
         let mut request = Request::builder().method(method).uri(uri);
         if let Some(user) = client.credentials() {
             let encoded = BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password));

@@ -9,6 +9,9 @@
 
 use std::{ffi::OsStr, os::unix::ffi::OsStrExt as _, path::PathBuf};
 
+use callboard_common::percent;
+use percent_encoding::percent_encode_byte;
+
 /// File systems limit names to 255 bytes. The temporary name of an incomplete file needs a few
 /// extra bytes.
 const NAME_BYTES_MAX: usize = 200;
@@ -51,7 +54,7 @@ fn encode(name: &[u8]) -> String {
 }
 
 fn escaped(byte: u8) -> String {
-    format!("%{byte:02X}")
+    percent_encode_byte(byte).to_owned()
 }
 
 /// Appends a file name to its directory's key. Returns `None` for names that do not map to keys:
@@ -67,15 +70,7 @@ pub fn add_name(key: &mut Vec<u8>, name: &OsStr, is_folder: bool) -> Option<()> 
             (&name[..name.iter().rposition(|&byte| byte != b'%').map_or(0, |last| last + 1)], false)
         }
     };
-    let mut bytes = name.iter().copied();
-    while let Some(byte) = bytes.next() {
-        if byte == b'%' {
-            let mut digit = || char::from(bytes.next()?).to_digit(16);
-            key.push((digit()? * 16 + digit()?) as u8);
-        } else {
-            key.push(byte);
-        }
-    }
+    key.extend_from_slice(&percent::decode(name)?);
     if is_folder && !is_continued {
         key.push(b'/');
     }

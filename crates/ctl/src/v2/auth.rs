@@ -1,5 +1,6 @@
 //! The `user`, `role` and `auth` commands.
 
+use callboard_common::percent::encode_path;
 use http::{Method, StatusCode};
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use super::{
     flags::Parsed,
     node::to_go_json,
     response::{check_status, read_json},
-    url::{canonical_path, escape_path},
+    url::canonical_path,
 };
 
 /// A request to create or modify a user.
@@ -114,7 +115,7 @@ fn role_of(args: &Parsed) -> Result<String, V2CommandError> {
 }
 
 fn path(kind: &str, name: &str) -> String {
-    format!("/v2/auth/{kind}{}", escape_path(&canonical_path(name.as_bytes())))
+    format!("/v2/auth/{kind}{}", encode_path(&canonical_path(name.as_bytes())))
 }
 
 /// Sends a request and ignores the response body.

@@ -6,6 +6,7 @@ use std::{
     os::unix::ffi::OsStrExt as _,
 };
 
+use callboard_common::percent::encode_path;
 use http::Method;
 
 use super::{
@@ -13,7 +14,7 @@ use super::{
     context::{SERVER_ERROR, V2CommandError, V2Context},
     flags::Parsed,
     node::{self, Node, Response},
-    url::{canonical_path, encode_form, escape_path},
+    url::{canonical_path, encode_form},
 };
 use crate::output::Text;
 
@@ -27,7 +28,7 @@ enum PrevExist {
 
 /// Returns the path of a key in the API.
 pub fn path_of(key: &OsStr) -> String {
-    format!("/v2/keys{}", escape_path(&canonical_path(key.as_bytes())))
+    format!("/v2/keys{}", encode_path(&canonical_path(key.as_bytes())))
 }
 
 /// Returns the first argument.

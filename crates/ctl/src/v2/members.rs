@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use callboard_common::percent::encode_path;
 use http::{Method, Request, StatusCode};
 use http_body_util::Full;
 use serde::{Deserialize, Serialize};
@@ -14,7 +15,7 @@ use super::{
     member_list::{Member, PATH, list},
     node::to_go_json,
     response::{check_status, read_json},
-    url::{canonical_path, escape_path},
+    url::canonical_path,
 };
 use crate::output::go_quoted;
 
@@ -151,7 +152,7 @@ pub async fn member_update(context: &V2Context, args: &Parsed) -> Result<(), V2C
 }
 
 fn member_path(id: &str) -> String {
-    format!("{PATH}{}", escape_path(&canonical_path(id.as_bytes())))
+    format!("{PATH}{}", encode_path(&canonical_path(id.as_bytes())))
 }
 
 /// Returns the body of a request with these peer URLs. Fails if one is invalid.

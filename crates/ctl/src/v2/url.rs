@@ -1,6 +1,7 @@
 //! Encodes request paths, queries and forms as Go does, so that `--debug` output is identical.
 
-use std::fmt::Write as _;
+use callboard_common::percent::escaping_all_but;
+use percent_encoding::{AsciiSet, percent_encode};
 
 /// Returns the path of a key: it begins with a slash, and has no empty, `.` or `..` component.
 pub fn canonical_path(path: &[u8]) -> Vec<u8> {
@@ -20,31 +21,15 @@ pub fn canonical_path(path: &[u8]) -> Vec<u8> {
     canonical
 }
 
-/// Encodes a path for a URL.
-pub fn escape_path(path: &[u8]) -> String {
-    escape(path, b"-_.~$&+,/:;=@")
-}
-
 /// Encodes query or form parameters. Go sorts them, so the caller must pass them in sorted order.
 pub fn encode_form(parameters: &[(&str, &[u8])]) -> String {
+    const ESCAPED: &AsciiSet = &escaping_all_but(b"-_.~ ");
     debug_assert!(parameters.is_sorted_by_key(|(name, _)| *name), "{parameters:?}");
     let encoded = parameters.iter().map(|(name, value)| {
-        let value = escape(value, b"-_.~ ").replace(' ', "+");
+        let value = percent_encode(value, ESCAPED).to_string().replace(' ', "+");
         format!("{name}={value}")
     });
     encoded.collect::<Vec<_>>().join("&")
-}
-
-fn escape(bytes: &[u8], unchanged: &[u8]) -> String {
-    let mut escaped = String::with_capacity(bytes.len());
-    for &byte in bytes {
-        if byte.is_ascii_alphanumeric() || unchanged.contains(&byte) {
-            escaped.push(char::from(byte));
-        } else {
-            _ = write!(escaped, "%{byte:02X}");
-        }
-    }
-    escaped
 }
 
 #[cfg(test)]
@@ -68,7 +53,10 @@ mod tests {
 
     #[test]
     fn bytes_are_encoded_as_in_go() {
-        assert_eq!(escape_path("/a b?c#d%é*+".as_bytes()), "/a%20b%3Fc%23d%25%C3%A9%2A+");
+        assert_eq!(
+            callboard_common::percent::encode_path("/a b?c#d%é*+".as_bytes()),
+            "/a%20b%3Fc%23d%25%C3%A9%2A+"
+        );
         assert_eq!(
             encode_form(&[("ttl", b"5"), ("value", b"b c&d=+\xff")]),
             "ttl=5&value=b+c%26d%3D%2B%FF"

@@ -7,6 +7,7 @@ use std::{
 };
 
 use bytes::Bytes;
+use callboard_common::percent::encode_path;
 use http::{Method, Response as HttpResponse};
 use serde::Deserialize;
 use tokio::time::{sleep, timeout};
@@ -18,7 +19,7 @@ use crate::{
     v2::{
         client::{Action, Client, ClientError, Endpoint},
         node::{self, Node, Response},
-        url::{encode_form, escape_path},
+        url::encode_form,
     },
 };
 
@@ -254,7 +255,7 @@ impl Cluster {
 }
 
 fn keys_path(path: &str) -> String {
-    format!("/v2/keys{}", escape_path(path.as_bytes()))
+    format!("/v2/keys{}", encode_path(path.as_bytes()))
 }
 
 /// Returns the seconds until a node expires, at least 1. `None` if it does not expire.
