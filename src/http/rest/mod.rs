@@ -25,7 +25,9 @@ use super::{
     response::{self, ApiResponse},
     v3::{
         Services,
-        error::{COMPACTED, NO_SPACE, REQUEST_TOO_LARGE, RpcError, TOO_MANY_REQUESTS, USER_EMPTY},
+        error::{
+            COMPACTED, Code, NO_SPACE, REQUEST_TOO_LARGE, RpcError, TOO_MANY_REQUESTS, USER_EMPTY,
+        },
     },
 };
 use crate::{
@@ -97,16 +99,13 @@ impl RestError {
 
 impl From<RpcError> for RestError {
     fn from(error: RpcError) -> RestError {
-        let status = if error == COMPACTED {
-            StatusCode::GONE
-        } else if error == REQUEST_TOO_LARGE {
-            StatusCode::PAYLOAD_TOO_LARGE
-        } else if error == NO_SPACE {
-            StatusCode::INSUFFICIENT_STORAGE
-        } else if error == USER_EMPTY {
-            StatusCode::UNAUTHORIZED // etcd's gateway returns 400 here
-        } else {
-            gateway::error::status(error.code)
+        let status = match error.code {
+            Code::OutOfRange if error == COMPACTED => StatusCode::GONE,
+            Code::InvalidArgument if error == REQUEST_TOO_LARGE => StatusCode::PAYLOAD_TOO_LARGE,
+            // etcd's gateway returns 400 here.
+            Code::InvalidArgument if error == USER_EMPTY => StatusCode::UNAUTHORIZED,
+            Code::ResourceExhausted if error == NO_SPACE => StatusCode::INSUFFICIENT_STORAGE,
+            code => gateway::error::status(code),
         };
         let is_temporary = error == TOO_MANY_REQUESTS;
         RestError { is_temporary, ..RestError::new(status, error.message) }

@@ -426,7 +426,16 @@ fn apply_error(change: &V2AuthChange, error: V3Error) -> V2AuthHttpError {
             let error = V2Error::Unauthorized; // users or roles changed before it was applied
             V2AuthHttpError::new(error.row().2, error.to_string())
         }
-        _ => V2AuthHttpError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error"),
+        V3Error::Auth(_)
+        | V3Error::KeyNotFound
+        | V3Error::LeaseNotFound
+        | V3Error::LeaseExists
+        | V3Error::Compacted
+        | V3Error::FutureRevision
+        | V3Error::NoSpace
+        | V3Error::Corrupt => {
+            V2AuthHttpError::new(StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error")
+        }
     }
 }
 

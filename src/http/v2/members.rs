@@ -189,40 +189,59 @@ async fn change(api: &ApiContext, credentials: &Credentials, change: MemberChang
             }
             _ => response::empty(StatusCode::NO_CONTENT),
         },
-        Err(MemberChangeError::Denied(error)) => unauthorized(error),
-        Err(error) => error_response(&change, &error),
+        Err(error) => error_response(&change, error),
     }
 }
 
 /// Returns the response for a failed change. The messages match etcd, which reports only "Internal
 /// Server Error" for most errors; the cause is logged.
-fn error_response(change: &MemberChange, error: &MemberChangeError<V2AccessError>) -> ApiResponse {
-    let (status, text) = match (error, change) {
-        (
-            MemberChangeError::Invalid(
+fn error_response(change: &MemberChange, error: MemberChangeError<V2AccessError>) -> ApiResponse {
+    let text = error.to_string();
+    let with_text = |status| response::message(status, text.as_bytes());
+    let internal =
+        || response::message(StatusCode::INTERNAL_SERVER_ERROR, b"Internal Server Error");
+    match error {
+        MemberChangeError::Denied(error) => unauthorized(error),
+        MemberChangeError::Invalid(error) => match (error, change) {
+            (
                 MemberError::IdExists | MemberError::PeerUrlExists | MemberError::TooManyLearners,
-            ),
-            _,
-        ) => (StatusCode::CONFLICT, error.to_string()),
-        (MemberChangeError::Invalid(MemberError::IdRemoved), MemberChange::Remove { id }) => {
-            (StatusCode::GONE, format!("Member permanently removed: {id:x}"))
-        }
-        (
-            MemberChangeError::Invalid(MemberError::IdNotFound),
-            MemberChange::Remove { id } | MemberChange::Update { id, .. },
-        ) => return no_such_member(format!("{id:x}").as_bytes()),
-        (MemberChangeError::Failed(RequestError::MailboxFull), _) => {
-            let mut response =
-                response::message(StatusCode::SERVICE_UNAVAILABLE, error.to_string().as_bytes());
-            response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
-            return response;
-        }
-        (MemberChangeError::Failed(RequestError::Stopped | RequestError::Unwritable), _) => {
-            (StatusCode::SERVICE_UNAVAILABLE, error.to_string())
-        }
-        _ => (StatusCode::INTERNAL_SERVER_ERROR, "Internal Server Error".to_owned()),
-    };
-    response::message(status, text.as_bytes())
+                _,
+            ) => with_text(StatusCode::CONFLICT),
+            (MemberError::IdRemoved, MemberChange::Remove { id }) => {
+                let text = format!("Member permanently removed: {id:x}");
+                response::message(StatusCode::GONE, text.as_bytes())
+            }
+            (
+                MemberError::IdNotFound,
+                MemberChange::Remove { id } | MemberChange::Update { id, .. },
+            ) => no_such_member(format!("{id:x}").as_bytes()),
+            (
+                MemberError::IdRemoved
+                | MemberError::IdNotFound
+                | MemberError::NotLearner
+                | MemberError::LastVoter,
+                _,
+            ) => internal(),
+        },
+        MemberChangeError::Unsafe(_) => internal(),
+        MemberChangeError::Failed(error) => match error {
+            RequestError::MailboxFull => {
+                let mut response = with_text(StatusCode::SERVICE_UNAVAILABLE);
+                response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
+                response
+            }
+            RequestError::Stopped | RequestError::Unwritable => {
+                with_text(StatusCode::SERVICE_UNAVAILABLE)
+            }
+            RequestError::LimitExceeded
+            | RequestError::NoLeader
+            | RequestError::TimedOut(_)
+            | RequestError::TooLarge
+            | RequestError::NoSpace
+            | RequestError::LearnerNotReady
+            | RequestError::Unsupported(_) => internal(),
+        },
+    }
 }
 
 fn check_content_type(value: Option<&header::HeaderValue>) -> Result<(), ApiResponse> {

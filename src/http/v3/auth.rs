@@ -25,7 +25,7 @@ use crate::{
     command::{AuthChange, KeyRange, PasswordHash, Permission, V3Op},
     service::{
         auth::{
-            self, HashError, PasswordError, Tokens,
+            self, Tokens,
             login::{self, LoginError},
         },
         caller::RequestContext,
@@ -313,25 +313,4 @@ fn permissions(auth: &AuthState, role: &str) -> Result<Vec<authpb::Permission>, 
         }
     });
     Ok(permissions.collect())
-}
-
-impl From<PasswordError> for RpcError {
-    fn from(error: PasswordError) -> RpcError {
-        match error {
-            PasswordError::Wrong => error::AUTH_FAILED,
-            PasswordError::NoPassword => error::NO_PASSWORD_USER,
-            PasswordError::TooMany => error::TOO_MANY_REQUESTS,
-            PasswordError::Stopping => error::STOPPED,
-        }
-    }
-}
-
-impl From<HashError> for RpcError {
-    fn from(error: HashError) -> RpcError {
-        match error {
-            HashError::TooLong => error::PASSWORD_TOO_LONG,
-            HashError::TooMany => error::TOO_MANY_REQUESTS,
-            HashError::Stopping => error::STOPPED,
-        }
-    }
 }

@@ -3,10 +3,7 @@
 
 use super::{
     Services,
-    error::{
-        MEMBER_BAD_URLS, MEMBER_EXISTS, MEMBER_NOT_FOUND, MEMBER_NOT_LEARNER, NOT_ENOUGH_STARTED,
-        PEER_URL_EXISTS, RpcError, TOO_MANY_LEARNERS, UNHEALTHY,
-    },
+    error::{MEMBER_BAD_URLS, RpcError},
     pb::etcdserverpb::{
         Member, MemberAddRequest, MemberAddResponse, MemberListRequest, MemberListResponse,
         MemberPromoteRequest, MemberPromoteResponse, MemberRemoveRequest, MemberRemoveResponse,
@@ -16,11 +13,10 @@ use super::{
 use crate::{
     command::MemberChange,
     service::{
-        access::AccessError,
         caller::RequestContext,
-        membership::{self, MemberChangeError},
+        membership::{self},
     },
-    storage::mvcc::{self, MemberError, reconfig::ReconfigError},
+    storage::mvcc::{self},
     types::MemberId,
 };
 
@@ -109,7 +105,7 @@ impl Services {
         change: MemberChange,
     ) -> Result<(), RpcError> {
         let authorize = async || self.api.authorize_root(caller);
-        membership::change(&self.api, change, authorize).await.map_err(rpc_error)
+        membership::change(&self.api, change, authorize).await.map_err(RpcError::from)
     }
 
     fn members(&self) -> Vec<Member> {
@@ -129,22 +125,5 @@ fn member(member: &mvcc::Member) -> Member {
         peer_ur_ls: member.peer_urls.clone(),
         client_ur_ls: member.client_urls.clone(),
         is_learner: member.learner,
-    }
-}
-
-fn rpc_error(error: MemberChangeError<AccessError>) -> RpcError {
-    match error {
-        MemberChangeError::Invalid(error) => match error {
-            MemberError::IdRemoved | MemberError::IdNotFound => MEMBER_NOT_FOUND,
-            MemberError::IdExists => MEMBER_EXISTS,
-            MemberError::PeerUrlExists => PEER_URL_EXISTS,
-            MemberError::NotLearner => MEMBER_NOT_LEARNER,
-            MemberError::TooManyLearners => TOO_MANY_LEARNERS,
-            MemberError::LastVoter => NOT_ENOUGH_STARTED,
-        },
-        MemberChangeError::Unsafe(ReconfigError::NotEnoughStarted) => NOT_ENOUGH_STARTED,
-        MemberChangeError::Unsafe(ReconfigError::Unhealthy) => UNHEALTHY,
-        MemberChangeError::Denied(error) => error.into(),
-        MemberChangeError::Failed(error) => error.into(),
     }
 }

@@ -1,5 +1,6 @@
 //! v3 API errors: a gRPC status code and etcd's message, which clients compare verbatim. Most of
 //! the messages come from `rpctypes/error.go` in the etcd source.
+#![warn(clippy::wildcard_enum_match_arm)]
 
 use std::borrow::Cow;
 
@@ -7,10 +8,15 @@ use crate::{
     actors::mailbox::MailboxError,
     service::{
         access::AccessError,
+        auth::{HashError, PasswordError},
         error::{RequestError, TimeoutCause},
         limits::LimitExceeded,
+        membership::MemberChangeError,
     },
-    storage::{mvcc::auth::AuthError, v3::V3Error},
+    storage::{
+        mvcc::{MemberError, auth::AuthError, reconfig::ReconfigError},
+        v3::V3Error,
+    },
 };
 
 /// gRPC's status codes.
@@ -229,7 +235,16 @@ impl From<AuthError> for RpcError {
             | AuthError::RoleEmpty
             | AuthError::PermissionNotGiven
             | AuthError::InvalidManagement => Code::InvalidArgument,
-            _ => Code::FailedPrecondition,
+            AuthError::RootUserNotExist
+            | AuthError::RootRoleNotExist
+            | AuthError::UserAlreadyExist
+            | AuthError::UserNotFound
+            | AuthError::RoleAlreadyExist
+            | AuthError::RoleNotFound
+            | AuthError::RoleNotGranted
+            | AuthError::PermissionNotGranted
+            | AuthError::NotEnabled
+            | AuthError::V2(_) => Code::FailedPrecondition,
         };
         RpcError::with_text(code, format!("etcdserver: {error}"))
     }
@@ -275,5 +290,45 @@ impl From<LimitExceeded> for RpcError {
 impl From<MailboxError> for RpcError {
     fn from(error: MailboxError) -> RpcError {
         RequestError::from(error).into()
+    }
+}
+
+impl From<PasswordError> for RpcError {
+    fn from(error: PasswordError) -> RpcError {
+        match error {
+            PasswordError::Wrong => AUTH_FAILED,
+            PasswordError::NoPassword => NO_PASSWORD_USER,
+            PasswordError::TooMany => TOO_MANY_REQUESTS,
+            PasswordError::Stopping => STOPPED,
+        }
+    }
+}
+
+impl From<HashError> for RpcError {
+    fn from(error: HashError) -> RpcError {
+        match error {
+            HashError::TooLong => PASSWORD_TOO_LONG,
+            HashError::TooMany => TOO_MANY_REQUESTS,
+            HashError::Stopping => STOPPED,
+        }
+    }
+}
+
+impl From<MemberChangeError<AccessError>> for RpcError {
+    fn from(error: MemberChangeError<AccessError>) -> RpcError {
+        match error {
+            MemberChangeError::Invalid(error) => match error {
+                MemberError::IdRemoved | MemberError::IdNotFound => MEMBER_NOT_FOUND,
+                MemberError::IdExists => MEMBER_EXISTS,
+                MemberError::PeerUrlExists => PEER_URL_EXISTS,
+                MemberError::NotLearner => MEMBER_NOT_LEARNER,
+                MemberError::TooManyLearners => TOO_MANY_LEARNERS,
+                MemberError::LastVoter => NOT_ENOUGH_STARTED,
+            },
+            MemberChangeError::Unsafe(ReconfigError::NotEnoughStarted) => NOT_ENOUGH_STARTED,
+            MemberChangeError::Unsafe(ReconfigError::Unhealthy) => UNHEALTHY,
+            MemberChangeError::Denied(error) => error.into(),
+            MemberChangeError::Failed(error) => error.into(),
+        }
     }
 }
