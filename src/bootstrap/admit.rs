@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_common::http1::HttpClient;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
-use super::client::Client;
 use super::remote::{self, Addresses, QueryError};
 use crate::admission::{Admission, AdmissionError, Decision};
 use crate::storage::mvcc::Member;
@@ -38,7 +38,7 @@ pub struct InitialMembership {
 
 /// Queries peers in rounds, and logs what a member is waiting for.
 pub struct PeerProbe {
-    client: Client,
+    client: HttpClient,
     addresses: Addresses,
     /// The problem that was last logged for each URL.
     problems: BTreeMap<String, String>,
@@ -54,7 +54,7 @@ impl PeerProbe {
     /// Creates a probe that connects with the peer certificates of `dialer`.
     pub fn new(dialer: Arc<Dialer>) -> PeerProbe {
         PeerProbe {
-            client: Client { dialer, ..Client::new(CONNECT_TIMEOUT, QUERY_TIMEOUT) },
+            client: HttpClient::new(dialer, CONNECT_TIMEOUT),
             addresses: Addresses::default(),
             problems: BTreeMap::new(),
             started: Instant::now(),
@@ -115,7 +115,8 @@ impl PeerProbe {
     /// Queries all peers concurrently, and records their reports.
     pub async fn query(&mut self, admission: &mut Admission) {
         let urls = admission.peer_urls();
-        let results = join_all(urls.iter().map(|url| remote::query(&self.client, url))).await;
+        let results =
+            join_all(urls.iter().map(|url| remote::query(&self.client, url, QUERY_TIMEOUT))).await;
         for (url, result) in urls.into_iter().zip(results) {
             match result {
                 Ok(report) => {

@@ -1,7 +1,8 @@
 //! Errors in determining the initial cluster for a member without data. Each message is a single
 //! line.
 
-use super::client::ClientError;
+use callboard_common::http1::FetchError;
+
 use crate::types::MemberId;
 
 /// Why a member without data cannot start.
@@ -66,7 +67,7 @@ pub enum BootstrapError {
         /// The token.
         token: String,
         /// The cause.
-        source: ClientError,
+        source: FetchError,
     },
     /// A certificate or key for discovery or peer connections is invalid.
     #[error(transparent)]

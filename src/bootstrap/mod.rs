@@ -6,7 +6,6 @@
 //! member that has lost its data asks for a new ID through [`RejoinClient`].
 
 mod admit;
-pub mod client;
 mod dns;
 mod error;
 #[doc(hidden)]
@@ -16,6 +15,7 @@ mod remote;
 mod v2_discovery;
 mod v3_discovery;
 
+use callboard_common::http1::HttpClient;
 use hickory_resolver::TokioResolver;
 
 pub use self::admit::{InitialMembership, PeerProbe};
@@ -23,7 +23,6 @@ pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
 pub use self::rejoin::RejoinClient;
 
-use self::client::Client;
 use crate::admission::{AdmissionPolicy, Applicant};
 use crate::config::{ClusterState, Config, Discovery, DiscoveryFallback, InitialMember, Url};
 use crate::identity::member_id;
@@ -95,8 +94,8 @@ pub async fn resolve_with(
         Discovery::Token { token, endpoints, tls, dial_timeout, request_timeout } => {
             let own = member_id(&own_urls, token);
             let dialer = Dialer::new(TlsConfig::clone(tls), None)?;
-            let client = Client { dialer, ..Client::new(*dial_timeout, *request_timeout) };
-            let entries = v3_discovery::Token::new(client, endpoints, token)
+            let client = HttpClient::new(dialer, *dial_timeout);
+            let entries = v3_discovery::Token::new(client, *request_timeout, endpoints, token)
                 .join(own, &entry(&config.name, &own_urls))
                 .await?;
             assign_member_ids(&entries_to_members(&entries, token)?, token)

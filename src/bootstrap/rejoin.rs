@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use callboard_common::http1::{HttpClient, Upload};
 use futures_util::future::join_all;
-use hyper::StatusCode;
+use hyper::{Method, StatusCode};
 
-use super::client::Client;
 use super::remote::QueryError;
 use crate::admission::rejoin::{Rejoin, Reply};
 use crate::tls::Dialer;
@@ -19,7 +19,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Sends rejoin requests to the peers.
 pub struct RejoinClient {
-    client: Client,
+    client: HttpClient,
     /// The problem that was last logged for each URL.
     problems: BTreeMap<String, String>,
 }
@@ -27,7 +27,7 @@ pub struct RejoinClient {
 impl RejoinClient {
     /// Creates a client that connects with the peer certificates of `dialer`.
     pub fn new(dialer: Arc<Dialer>) -> RejoinClient {
-        let client = Client { dialer, ..Client::new(CONNECT_TIMEOUT, REQUEST_TIMEOUT) };
+        let client = HttpClient::new(dialer, CONNECT_TIMEOUT);
         RejoinClient { client, problems: BTreeMap::new() }
     }
 
@@ -52,7 +52,9 @@ impl RejoinClient {
     }
 
     async fn send_to(&self, url: &str, body: Vec<u8>) -> Result<Reply, QueryError> {
-        let response = self.client.post_to_peer(url, REJOIN_PATH, body).await?;
+        let upload =
+            Upload { method: Method::POST, content_type: "application/json", body: body.into() };
+        let response = self.client.fetch(url, REJOIN_PATH, Some(upload), REQUEST_TIMEOUT).await?;
         match response.status() {
             StatusCode::OK => Ok(Reply::Response(serde_json::from_slice(response.body())?)),
             StatusCode::NOT_FOUND => Ok(Reply::Unsupported),

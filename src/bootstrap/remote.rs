@@ -1,15 +1,13 @@
 //! Queries the peer port of another member for its report.
 
 use std::collections::BTreeMap;
-use std::error::Error;
-
 use std::net::SocketAddr;
 use std::time::Duration;
 
+use callboard_common::http1::{FetchError, HttpClient};
 use hyper::StatusCode;
 use serde::Deserialize;
 
-use super::client::{Client, ClientError};
 use crate::config::Url;
 use crate::storage::mvcc::Member;
 
@@ -21,8 +19,8 @@ const LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// The reason why a peer query failed.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum QueryError {
-    #[error("{}", with_cause(.0))]
-    Client(#[from] ClientError),
+    #[error(transparent)]
+    Client(#[from] FetchError),
     #[error("unexpected status {0}")]
     Status(StatusCode),
     #[error("it is loading its data or waiting to be replaced")]
@@ -31,15 +29,6 @@ pub(super) enum QueryError {
     NoClusterId,
     #[error("invalid response: {0}")]
     Json(#[from] serde_json::Error),
-}
-
-/// Formats an error with its cause, which includes the TLS alert if one closed the connection.
-fn with_cause(error: &ClientError) -> String {
-    let cause = match error {
-        ClientError::Http(_, error) => error.source(),
-        _ => None,
-    };
-    cause.map_or_else(|| error.to_string(), |cause| format!("{error}: {cause}"))
 }
 
 /// A member in the response to `GET /members`. Unlike in other APIs, its ID is a number.
@@ -57,15 +46,19 @@ struct RemoteMember {
 }
 
 /// Requests a report. Falls back to the member list for release 0.1.0, which has no reports.
-pub(super) async fn query(client: &Client, url: &str) -> Result<PeerReport, QueryError> {
-    let response = client.get_from_peer(url, REPORT_PATH).await?;
+pub(super) async fn query(
+    client: &HttpClient,
+    url: &str,
+    limit: Duration,
+) -> Result<PeerReport, QueryError> {
+    let response = client.fetch(url, REPORT_PATH, None, limit).await?;
     match response.status() {
         StatusCode::OK => return Ok(serde_json::from_slice(response.body())?),
         StatusCode::NOT_FOUND => {}
         _ if Busy::parse(response.body()).is_some() => return Err(QueryError::Busy),
         status => return Err(QueryError::Status(status)),
     }
-    let response = client.get_from_peer(url, "/members").await?;
+    let response = client.fetch(url, "/members", None, limit).await?;
     if !response.status().is_success() {
         return Err(QueryError::Status(response.status()));
     }

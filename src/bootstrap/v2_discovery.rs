@@ -6,13 +6,13 @@
 
 use std::time::Duration;
 
+use callboard_common::http1::{FetchError, HttpClient, HttpError, Upload};
 use hyper::Method;
 use serde::Deserialize;
 use tokio::time::sleep;
 
-use super::client::{Client, ClientError};
 use super::error::BootstrapError;
-use crate::types::MemberId;
+use crate::{tls::Dialer, types::MemberId};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -25,9 +25,7 @@ pub(super) const RETRY_DELAY_MAX: Duration = Duration::from_secs(30);
 /// A discovery token on a v2 server.
 pub(super) struct Token {
     url: String,
-    client: Client,
-    /// The client for watches, with a longer timeout.
-    watch_client: Client,
+    client: HttpClient,
 }
 
 /// The body of a v2 response.
@@ -60,9 +58,9 @@ struct Registrations {
 
 impl Token {
     pub(super) fn new(url: &str, proxy: Option<String>) -> Token {
-        let client = Client { proxy, ..Client::new(CONNECT_TIMEOUT, REQUEST_TIMEOUT) };
-        let watch_client = Client { total_timeout: WATCH_TIMEOUT, ..client.clone() };
-        Token { url: url.trim_end_matches('/').to_owned(), client, watch_client }
+        let client =
+            HttpClient::new(Dialer::with_system_roots(), CONNECT_TIMEOUT).with_proxy(proxy);
+        Token { url: url.trim_end_matches('/').to_owned(), client }
     }
 
     /// Registers this member and waits until all members have registered. Returns their values in
@@ -129,11 +127,12 @@ impl Token {
         let url = format!("{}/{own:x}?prevExist=false", self.url);
         let form: String =
             form_urlencoded::Serializer::new(String::new()).append_pair("value", entry).finish();
+        let content_type = "application/x-www-form-urlencoded";
+        let upload = Upload { method: Method::PUT, content_type, body: form.into() };
         let mut delay = RETRY_DELAY_MIN;
         let mut is_first = true;
         loop {
-            let content_type = "application/x-www-form-urlencoded";
-            match self.client.send_text(Method::PUT, &url, content_type, form.clone()).await {
+            match self.client.fetch(&url, "", Some(upload.clone()), REQUEST_TIMEOUT).await {
                 Ok(response) if response.status().is_success() => return Ok(()),
                 Ok(response) if response.status().as_u16() == 412 => {
                     if is_first || !self.has_entry(own, entry).await? {
@@ -165,9 +164,9 @@ impl Token {
     async fn wait_for_change(&self, index: u64) {
         let after = index.saturating_add(1); // the server can send any number
         let url = format!("{}?recursive=true&wait=true&waitIndex={after}", self.url);
-        let result = self.watch_client.get(&url).await;
+        let result = self.client.fetch(&url, "", None, WATCH_TIMEOUT).await;
         let has_changed = matches!(&result, Ok(response) if response.status().is_success());
-        if !has_changed && !matches!(result, Err(ClientError::Timeout(_))) {
+        if !has_changed && !matches!(result, Err(FetchError { cause: HttpError::Timeout(_), .. })) {
             // The server failed, or its history no longer includes this index.
             sleep(RETRY_DELAY_MIN).await;
         }
@@ -178,7 +177,7 @@ impl Token {
     async fn get(&self, url: &str) -> Result<(u16, u64, bytes::Bytes), BootstrapError> {
         let mut delay = RETRY_DELAY_MIN;
         loop {
-            match self.client.get(url).await {
+            match self.client.fetch(url, "", None, REQUEST_TIMEOUT).await {
                 Ok(response) if !response.status().is_server_error() => {
                     let index = response.headers().get("X-Etcd-Index");
                     let index = index.and_then(|index| index.to_str().ok()?.parse().ok());
@@ -196,12 +195,12 @@ impl Token {
     }
 
     /// Returns the message of a transient error. Fails if the error is not retryable.
-    fn temporary(&self, error: ClientError) -> Result<String, BootstrapError> {
-        match error {
-            ClientError::Url(_) | ClientError::Request(_) => {
+    fn temporary(&self, error: FetchError) -> Result<String, BootstrapError> {
+        match error.cause {
+            HttpError::Url(_) => {
                 Err(BootstrapError::Client { token: self.url.clone(), source: error })
             }
-            error => Ok(error.to_string()),
+            _ => Ok(error.to_string()),
         }
     }
 

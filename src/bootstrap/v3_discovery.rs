@@ -4,12 +4,14 @@
 //! `/_etcd/registry/TOKEN/members/ID`. The first `size` members, ordered by create revision, form
 //! the cluster.
 
+use std::time::Duration;
+
 use base64::{Engine as _, engine::general_purpose::STANDARD_PAD_INDIFFERENT as BASE64};
+use callboard_common::http1::{HttpClient, Upload};
 use hyper::Method;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::client::Client;
 use super::error::BootstrapError;
 use super::v2_discovery::{RETRY_DELAY_MAX, RETRY_DELAY_MIN};
 use crate::config::Url;
@@ -17,15 +19,21 @@ use crate::types::MemberId;
 
 /// A discovery token on a v3 server.
 pub(super) struct Token {
-    client: Client,
+    client: HttpClient,
+    request_timeout: Duration,
     endpoints: Vec<String>,
     name: String,
 }
 
 impl Token {
-    pub(super) fn new(client: Client, endpoints: &[Url], token: &str) -> Token {
+    pub(super) fn new(
+        client: HttpClient,
+        request_timeout: Duration,
+        endpoints: &[Url],
+        token: &str,
+    ) -> Token {
         let endpoints = endpoints.iter().map(|url| url.as_str().to_owned()).collect();
-        Token { client, endpoints, name: token.to_owned() }
+        Token { client, request_timeout, endpoints, name: token.to_owned() }
     }
 
     fn key(&self, rest: &str) -> String {
@@ -117,10 +125,11 @@ impl Token {
         let mut delay = RETRY_DELAY_MIN;
         loop {
             for endpoint in &self.endpoints {
-                let url = format!("{endpoint}{path}");
-                let body = request.to_string();
+                let body = request.to_string().into();
+                let upload =
+                    Upload { method: Method::POST, content_type: "application/json", body };
                 let result =
-                    self.client.send_text(Method::POST, &url, "application/json", body).await;
+                    self.client.fetch(endpoint, path, Some(upload), self.request_timeout).await;
                 let trouble = match result {
                     Ok(response) if response.status().is_success() => {
                         match serde_json::from_slice(response.body()) {

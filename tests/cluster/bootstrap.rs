@@ -10,7 +10,6 @@ use crate::support::clock::poll;
 use crate::support::http::Request;
 use crate::support::server::{Server, free_addrs};
 use callboard::admission::{Admission, AdmissionError, Applicant};
-use callboard::bootstrap::client::{Client, ClientError};
 use callboard::bootstrap::{
     Bootstrap, BootstrapError, InitialMembership, PeerProbe, from_dns, resolve, resolve_with,
 };
@@ -18,6 +17,7 @@ use callboard::config::{self, Config, Url, env::Variables, flags};
 use callboard::identity::{cluster_id, member_id};
 use callboard::tls::Dialer;
 use callboard::types::{ClusterId, MemberId};
+use callboard_common::http1::{HttpClient, HttpError};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
@@ -323,15 +323,14 @@ fn discovery_works_through_an_http_proxy() {
 fn slow_and_long_discovery_responses_are_abandoned() {
     let silent = TcpListener::bind("127.0.0.1:0").unwrap();
     let url = format!("http://{}/", silent.local_addr().unwrap());
-    let client = Client::new(Duration::from_secs(1), Duration::from_millis(50));
-    assert!(matches!(run(client.get(&url)), Err(ClientError::Timeout(_))));
-    let long = start_http_server(|_, _| (200, Vec::new(), "x".repeat(1001)));
-    let client = Client {
-        body_bytes_max: 1000,
-        ..Client::new(Duration::from_secs(5), Duration::from_secs(5))
+    let client = HttpClient::new(Dialer::with_system_roots(), Duration::from_secs(30));
+    let error = |url: &str, millis| {
+        run(client.fetch(url, "", None, Duration::from_millis(millis))).unwrap_err().cause
     };
-    assert!(matches!(run(client.get(&long)), Err(ClientError::Body(..))));
-    assert!(matches!(run(client.get("ftp://127.0.0.1:1/")), Err(ClientError::Url(_))));
+    assert!(matches!(error(&url, 50), HttpError::Timeout(_)));
+    let long = start_http_server(|_, _| (200, Vec::new(), "x".repeat((4 << 20) + 1)));
+    assert!(matches!(error(&long, 30_000), HttpError::TooLarge(_)));
+    assert!(matches!(error("ftp://127.0.0.1:1/", 50), HttpError::Url(_)));
 }
 
 /// Starts a DNS server with these SRV records (owner, port, target), of several priorities and

@@ -1,21 +1,26 @@
-//! An HTTP/1.1 client that reuses connections and reads whole responses.
+//! An HTTP/1.1 client that reads whole responses.
 
-use std::{cell::RefCell, io, sync::Arc, time::Duration};
+use std::{cell::RefCell, fmt, io, sync::Arc, time::Duration};
 
 use bytes::Bytes;
-use http::{HeaderValue, Method, Request, Response, header};
-use http_body_util::{BodyExt as _, Full};
+use http::{HeaderValue, Method, Request, Response, Uri, header};
+use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::body::Incoming;
-use tokio::time::timeout;
+use tokio::{net::TcpStream, time::timeout};
 
-use super::Connection;
-use crate::tls::{Dialer, PeerAddress};
+use super::{Connection, upgraded_stream};
+use crate::tls::{Destination, Dialer, MaybeTlsStream, PeerAddress};
+
+/// The maximum size of a response body in [`HttpClient::fetch`].
+const FETCH_BYTES_MAX: usize = 4 << 20;
 
 /// A client that keeps one idle connection per server for reuse.
 pub struct HttpClient {
     dialer: Arc<Dialer>,
     /// The connect timeout, including the TLS handshake.
     connect_timeout: Duration,
+    /// `host:port` of the HTTP proxy for all requests.
+    proxy: Option<String>,
     idle: RefCell<Vec<(PeerAddress, Connection<Full<Bytes>>)>>,
 }
 
@@ -34,12 +39,112 @@ pub enum HttpError {
     /// The connection was lost, or the response is not HTTP.
     #[error("{}", std::error::Error::source(.0).map_or(.0.to_string(), ToString::to_string))]
     Exchange(hyper::Error),
+    /// The response body exceeds this many bytes.
+    #[error("the response exceeds {0} bytes")]
+    TooLarge(usize),
+}
+
+/// An error of [`HttpClient::fetch`], whose message names the server.
+#[derive(Debug, thiserror::Error)]
+pub struct FetchError {
+    server: String,
+    /// The reason.
+    pub cause: HttpError,
+}
+
+impl fmt::Display for FetchError {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let FetchError { server, cause } = self;
+        match cause {
+            HttpError::Url(_) => write!(f, "{server}: not an http:// or https:// URL"),
+            HttpError::Connect(_) => write!(f, "cannot connect to {server}: {cause}"),
+            HttpError::Timeout(_) => write!(f, "request to {server} timed out"),
+            // The source includes the TLS alert, if one closed the connection.
+            HttpError::Exchange(error) if std::error::Error::source(error).is_some() => {
+                write!(f, "request to {server} failed: {error}: {cause}")
+            }
+            HttpError::Exchange(_) => write!(f, "request to {server} failed: {cause}"),
+            HttpError::TooLarge(_) => write!(f, "cannot read the response from {server}: {cause}"),
+        }
+    }
+}
+
+/// The method and content of a request that has a body.
+#[derive(Clone, Debug)]
+pub struct Upload {
+    /// `PUT` or `POST`.
+    pub method: Method,
+    /// The media type of `body`.
+    pub content_type: &'static str,
+    /// The encoded content.
+    pub body: Bytes,
 }
 
 impl HttpClient {
     /// Creates a client that has no connections yet.
     pub fn new(dialer: Arc<Dialer>, connect_timeout: Duration) -> HttpClient {
-        HttpClient { dialer, connect_timeout, idle: RefCell::default() }
+        HttpClient { dialer, connect_timeout, proxy: None, idle: RefCell::default() }
+    }
+
+    /// Makes [`Self::fetch`] use the HTTP proxy at `host:port`.
+    #[must_use]
+    pub fn with_proxy(self, proxy: Option<String>) -> HttpClient {
+        HttpClient { proxy, ..self }
+    }
+
+    /// Requests `path` under `url`, which may be a Unix socket, on a new connection. The method is
+    /// `GET` unless there is an `upload`. `limit` covers the whole request, including connecting.
+    pub async fn fetch(
+        &self,
+        url: &str,
+        path: &str,
+        upload: Option<Upload>,
+        limit: Duration,
+    ) -> Result<Response<Bytes>, FetchError> {
+        let Some((address, host, request)) = self.request_for(url, path, upload) else {
+            let url = format!("{url}{path}");
+            return Err(FetchError { server: url.clone(), cause: HttpError::Url(url) });
+        };
+        let exchange = async {
+            let mut connection = self.connect(&address).await?;
+            let response = connection.send(request).await.map_err(HttpError::Exchange)?;
+            read_body(response, FETCH_BYTES_MAX).await
+        };
+        let result = timeout(limit, exchange).await.unwrap_or(Err(HttpError::Timeout(limit)));
+        result.map_err(|cause| {
+            let proxy = self.proxy.clone().filter(|_| matches!(cause, HttpError::Connect(_)));
+            FetchError { server: proxy.unwrap_or(host), cause }
+        })
+    }
+
+    /// Returns the server's address and name with the request, or `None` if the URL is invalid.
+    fn request_for(
+        &self,
+        url: &str,
+        path: &str,
+        upload: Option<Upload>,
+    ) -> Option<(PeerAddress, String, Request<Full<Bytes>>)> {
+        let uri = format!("{url}{path}").parse::<Uri>().unwrap_or_default();
+        let (address, host, target) = if let Some(destination) = Destination::from_uri(&uri) {
+            // An origin server gets only the path; a forwarding proxy needs the absolute URI.
+            let target = match self.proxy {
+                Some(_) if !destination.is_secure => uri.to_string(),
+                _ => uri.path_and_query().map_or("/".to_owned(), ToString::to_string),
+            };
+            (PeerAddress::Tcp(destination), uri.authority()?.to_string(), target)
+        } else {
+            let address = PeerAddress::parse(url)?;
+            let host = address.host_header();
+            (address, host, path.to_owned())
+        };
+        let request = Request::get(target).header(header::HOST, &host);
+        let request = match upload {
+            None => request.body(Full::default()),
+            Some(Upload { method, content_type, body }) => {
+                request.method(method).header(header::CONTENT_TYPE, content_type).body(body.into())
+            }
+        };
+        Some((address, host, request.ok()?))
     }
 
     /// Sends a `GET` request for `path`. The response may have any status. The caller sets the
@@ -70,10 +175,9 @@ impl HttpClient {
             None => begun.await?,
             Some(limit) => timeout(limit, begun).await.unwrap_or(Err(HttpError::Timeout(limit)))?,
         };
-        let (head, body) = response.into_parts();
-        let body = body.collect().await.map_err(HttpError::Exchange)?.to_bytes();
+        let response = read_body(response, usize::MAX).await?;
         self.idle.borrow_mut().push((server.clone(), connection));
-        Ok(Response::from_parts(head, body))
+        Ok(response)
     }
 
     /// Sends a request. Returns the response, with its body unread, and its connection.
@@ -108,11 +212,56 @@ impl HttpClient {
     }
 
     async fn connect(&self, server: &PeerAddress) -> Result<Connection<Full<Bytes>>, HttpError> {
-        let stream = timeout(self.connect_timeout, self.dialer.dial_peer(server)).await;
+        let stream = timeout(self.connect_timeout, self.dial(server)).await;
         let stream = stream.unwrap_or_else(|_| Err(io::ErrorKind::TimedOut.into()));
         let stream = stream.map_err(HttpError::Connect)?;
         Connection::open(stream).await.map_err(HttpError::Exchange)
     }
+
+    async fn dial(&self, server: &PeerAddress) -> io::Result<MaybeTlsStream> {
+        let (Some(proxy), PeerAddress::Tcp(destination)) = (&self.proxy, server) else {
+            return self.dialer.dial_peer(server).await;
+        };
+        let mut tcp = TcpStream::connect(proxy).await?;
+        tcp.set_nodelay(true)?;
+        if destination.is_secure {
+            tcp = open_tunnel(tcp, &server.host_header()).await?;
+        }
+        self.dialer.handshake(destination, tcp).await
+    }
+}
+
+async fn read_body(
+    response: Response<Incoming>,
+    bytes_max: usize,
+) -> Result<Response<Bytes>, HttpError> {
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, bytes_max).collect().await.map_err(|error| {
+        error.downcast().map_or(HttpError::TooLarge(bytes_max), |error| HttpError::Exchange(*error))
+    })?;
+    Ok(Response::from_parts(head, body.to_bytes()))
+}
+
+/// Sends `CONNECT` to a proxy and returns the resulting tunnel to `target`, a `host:port`.
+async fn open_tunnel(tcp: TcpStream, target: &str) -> io::Result<TcpStream> {
+    let request = Request::connect(target).header(header::HOST, target);
+    let request = request.body(Full::<Bytes>::default()).map_err(io::Error::other)?;
+    let mut connection = Connection::open(tcp).await.map_err(io::Error::other)?;
+    let response = connection.send(request).await.map_err(io::Error::other)?;
+    if !response.status().is_success() {
+        return Err(io::Error::other(format!(
+            "the proxy responded to CONNECT with {}",
+            response.status()
+        )));
+    }
+    let (tcp, read_ahead) = upgraded_stream(response).await?;
+    if !read_ahead.is_empty() {
+        // In TLS the client sends first, so these bytes are not from the server.
+        return Err(io::Error::other(
+            "the proxy sent unexpected data after its response to CONNECT",
+        ));
+    }
+    Ok(tcp)
 }
 
 #[cfg(test)]

@@ -6,5 +6,5 @@
 mod client;
 mod connection;
 
-pub use client::{HttpClient, HttpError};
+pub use client::{FetchError, HttpClient, HttpError, Upload};
 pub use connection::{Connection, upgraded_stream};
