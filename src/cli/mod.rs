@@ -12,6 +12,8 @@ mod gateway;
 mod help;
 mod local_data;
 mod log_entry;
+#[cfg(test)]
+mod manual_tests;
 mod proxy;
 mod restore;
 mod serve;
