@@ -14,7 +14,6 @@ use raft::eraftpb::{ConfState, Message};
 
 use super::driver::metadata_of;
 use crate::{
-    actors::raft_node::conf_change::conf_state,
     published::PublishedState,
     storage::{
         disk::DiskError,
@@ -337,7 +336,8 @@ impl SnapshotUpload {
 fn check_state(state: &State, message: &Message) -> Result<(), UploadError> {
     let metadata = message.get_snapshot().get_metadata();
     let at = (state.applied_index, state.applied_term);
-    let members = conf_state(state.membership());
+    let (voters, learners) = (state.membership().voters(), state.membership().learners());
+    let members = ConfState::from((voters.map(|id| id.0), learners.map(|id| id.0)));
     if at == (Index(metadata.index), Term(metadata.term))
         && are_same_members(metadata.get_conf_state(), &members)
     {
