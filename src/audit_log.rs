@@ -20,8 +20,8 @@ use std::{
 
 use crossbeam_channel::{Receiver, RecvTimeoutError, Sender, TrySendError};
 
-pub mod line;
-pub mod operation;
+mod line;
+mod operation;
 mod writer;
 
 pub use line::AuditEvent;

@@ -6,7 +6,7 @@
 
 pub mod actors;
 pub mod admission;
-pub mod audit_log;
+mod audit_log;
 pub mod backup_target;
 pub mod bootstrap;
 pub mod cli;
@@ -16,13 +16,13 @@ pub mod config;
 pub mod http;
 pub mod identity;
 pub mod metrics;
-pub mod net;
-pub mod node;
-pub mod proxy;
+mod net;
+mod node;
+mod proxy;
 pub mod published;
 pub mod service;
 pub mod storage;
-pub mod telemetry;
+mod telemetry;
 pub mod types;
 pub mod wire;
 

@@ -12,7 +12,7 @@
 //! one message.
 
 pub mod thread_waker;
-pub mod wake_batch;
+pub(crate) mod wake_batch;
 
 use std::{
     future::Future,

@@ -2,7 +2,7 @@
 //! that runs it.
 
 pub mod ascending_map;
-pub mod background;
+pub(crate) mod background;
 pub mod backup_writer;
 pub mod corruption_check;
 pub mod dns;

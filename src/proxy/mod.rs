@@ -10,19 +10,19 @@
 //! [`upstream`]. [`headers`] converts headers, and [`body`] is the response body sent to the
 //! client. In the background, [`refresh`] updates the endpoint list.
 
-pub mod body;
+mod body;
 pub mod cluster_file;
-pub mod director;
-pub mod forward;
+mod director;
+mod forward;
 pub mod gateway;
-pub mod headers;
-pub mod local;
-pub mod metrics;
-pub mod pool;
+mod headers;
+mod local;
+mod metrics;
+mod pool;
 pub mod refresh;
 pub mod server;
-pub mod share;
-pub mod upstream;
+mod share;
+mod upstream;
 
 use std::sync::Arc;
 

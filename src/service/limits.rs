@@ -18,7 +18,7 @@ use std::{
 use bytes::Bytes;
 use tokio::{sync::Notify, time::timeout};
 
-pub mod connections;
+pub(crate) mod connections;
 
 use crate::{
     command::{Command, V3Op},

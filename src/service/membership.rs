@@ -1,7 +1,7 @@
 //! Membership changes for the v2 and v3 APIs. Unsafe or invalid changes are rejected before they
 //! are proposed. Each API supplies its own error messages.
 
-pub mod rejoin_log;
+pub(crate) mod rejoin_log;
 
 use std::{fmt::Display, time::Duration};
 

@@ -31,23 +31,23 @@ use crate::{
     tls::{CertificateMetrics, Dialer},
 };
 
-pub mod access;
+pub(crate) mod access;
 pub mod activity;
 pub mod auth;
 pub mod caller;
 mod consensus;
 pub mod drain;
-pub mod error;
+pub(crate) mod error;
 pub mod limits;
-pub mod membership;
-pub mod memory;
-pub mod overload;
-pub mod page_cache;
+pub(crate) mod membership;
+pub(crate) mod memory;
+pub(crate) mod overload;
+mod page_cache;
 pub mod quota;
-pub mod read_queue;
+pub(crate) mod read_queue;
 pub mod rpc_metrics;
-pub mod subscription;
-pub mod v2_access;
+pub(crate) mod subscription;
+pub(crate) mod v2_access;
 
 /// The context for request handlers, shared by all workers.
 pub struct ApiContext {

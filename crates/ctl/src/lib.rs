@@ -6,20 +6,20 @@
 //! Imports go in one direction: `settings` ← `rpc` ← `error` ← `output` ← `input`, `system` ←
 //! `context` ← `keys`, `documents`, `cluster`, `v2` ← `commands`.
 
-pub mod cluster;
+mod cluster;
 pub mod commands;
-pub mod context;
-pub mod documents;
+mod context;
+mod documents;
 pub mod error;
-pub mod input;
+mod input;
 pub mod keys;
 pub mod local_data;
-pub mod output;
-pub mod progress;
-pub mod rpc;
+mod output;
+mod progress;
+mod rpc;
 mod saved_contexts;
 pub mod settings;
-pub mod system;
+mod system;
 mod v2;
 
 use std::{

@@ -10,7 +10,7 @@
 //! upload are bounded too. If the destination is unavailable for longer than these buffers cover,
 //! the archive has a gap, and a new full backup is taken after it.
 
-pub mod actor;
+pub(crate) mod actor;
 pub mod driver;
 pub mod engine;
 pub mod jobs;

@@ -8,4 +8,4 @@
 //! serving.
 
 pub mod engine;
-pub mod hasher;
+pub(crate) mod hasher;

@@ -5,14 +5,14 @@
 //! queries from UDP and TCP sockets. [`hosts`] resolves the host names of instances. They share a
 //! dedicated thread, so that a flood of queries cannot delay consensus.
 
-pub mod actor;
+pub(crate) mod actor;
 mod encode;
 pub mod engine;
 #[cfg(test)]
 mod engine_tests;
-pub mod hosts;
-pub mod transport;
-pub mod udp;
+pub(crate) mod hosts;
+pub(crate) mod transport;
+pub(crate) mod udp;
 mod zone;
 
 use std::sync::atomic::AtomicU64;

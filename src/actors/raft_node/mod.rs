@@ -8,13 +8,13 @@
 //!
 //! [`engine`] makes the decisions, [`driver`] executes them, and [`actor`] owns the mailbox.
 
-pub mod actor;
+pub(crate) mod actor;
 pub mod conf_change;
 mod contract;
 pub mod driver;
 pub mod engine;
 mod evicted;
-pub mod log;
+mod log;
 mod output;
 mod proposals;
 mod raft_core;

@@ -10,7 +10,7 @@
 //!
 //! [`engine`] makes the decisions, [`driver`] executes them, and [`actor`] owns the thread.
 
-pub mod actor;
+pub(crate) mod actor;
 pub mod driver;
 pub mod engine;
 pub mod receiver;

@@ -11,12 +11,12 @@ pub mod apply_timer;
 pub mod compactor;
 pub mod driver;
 pub mod engine;
-pub mod lessor;
-pub mod range_hub;
-pub mod range_subscribers;
-pub mod v3_lessor;
+mod lessor;
+mod range_hub;
+mod range_subscribers;
+pub(crate) mod v3_lessor;
 pub mod watch_channel;
-pub mod watch_hub;
+mod watch_hub;
 
 use std::sync::Arc;
 

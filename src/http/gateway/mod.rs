@@ -35,14 +35,14 @@ use crate::{
 };
 
 pub mod codec;
-pub mod error;
+pub(crate) mod error;
 pub mod objects;
-pub mod reader;
+mod reader;
 pub mod request;
 mod scalars;
-pub mod schema;
-pub mod streaming;
-pub mod websocket;
+mod schema;
+mod streaming;
+pub(crate) mod websocket;
 
 /// The prefixes of gateway paths. Older clients use the last two.
 const PREFIXES: [&[u8]; 3] = [b"/v3/", b"/v3beta/", b"/v3alpha/"];

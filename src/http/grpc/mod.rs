@@ -28,25 +28,25 @@ use crate::{
 
 use super::{api_set::ApiSet, cors::Cors, response::ApiResponse, v3::Services};
 
-pub mod authority;
-pub mod bridge;
-pub mod call;
+mod authority;
+mod bridge;
+mod call;
 pub mod codec;
 pub mod framing;
 pub mod health;
-pub mod incoming;
-pub mod keepalive;
+mod incoming;
+mod keepalive;
 pub mod metadata;
 pub mod methods;
-pub mod pings;
+mod pings;
 pub mod reflection;
-pub mod responder;
-pub mod response_batch;
-pub mod server;
-pub mod streaming;
-pub mod write_buffer;
+mod responder;
+mod response_batch;
+pub(crate) mod server;
+mod streaming;
+mod write_buffer;
 mod write_monitor;
-pub mod zero_copy;
+mod zero_copy;
 
 /// Allowance above `--max-request-bytes` for the fields surrounding keys and values, as in etcd.
 const OVERHEAD_BYTES: usize = 512 * 1024;

@@ -8,13 +8,13 @@
 //! frames and sends them to RaftNode. [`snapshot`] receives uploads, [`rejoin`] replaces members
 //! that have lost their data, and [`pages`] handles everything else.
 
-pub mod handshakes;
-pub mod pages;
+mod handshakes;
+mod pages;
 pub mod registry;
-pub mod rejoin;
+pub(crate) mod rejoin;
 pub mod server;
 pub mod snapshot;
-pub mod stream;
+mod stream;
 
 use std::{
     collections::BTreeMap,

@@ -54,19 +54,19 @@ use crate::{
 
 pub mod accept;
 mod audit;
-pub mod connection;
+pub(crate) mod connection;
 mod connection_limits;
 pub mod framing;
 mod head;
 mod host_names;
 mod local_worker;
 pub mod protocol;
-pub mod rejections;
+pub(crate) mod rejections;
 pub mod route;
 mod service;
 pub mod stream;
 mod tracking;
-pub mod unix;
+pub(crate) mod unix;
 
 /// How long a client may take to send the head of its first request.
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);

@@ -13,7 +13,7 @@ use crate::{
     service::caller::{ABANDONED, RequestContext},
 };
 
-pub mod operations;
+mod operations;
 
 /// A request that the audit log can describe.
 pub trait Auditable {

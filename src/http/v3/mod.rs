@@ -19,7 +19,7 @@ use crate::{
     types::Revision,
 };
 
-pub mod audit;
+mod audit;
 
 mod auth;
 mod backup;
@@ -30,12 +30,12 @@ mod contender;
 mod convert;
 mod election;
 pub mod error;
-pub mod hash;
+pub(crate) mod hash;
 #[allow(clippy::unused_async, reason = "the RPC table awaits all methods")]
 mod kv;
 mod lease;
 mod lock;
-pub mod long_response;
+pub(crate) mod long_response;
 mod maintenance;
 pub mod methods;
 mod migration;

@@ -26,14 +26,14 @@ use tokio::{
 
 use crate::{clock::wall_clock, storage::mvcc::State};
 
-pub mod clients;
-pub mod connection;
-pub mod lag;
-pub mod progress;
-pub mod slow_log;
-pub mod trace;
-pub mod usage;
-pub mod watchers;
+pub(crate) mod clients;
+pub(crate) mod connection;
+pub(crate) mod lag;
+pub(crate) mod progress;
+pub(crate) mod slow_log;
+pub(crate) mod trace;
+pub(crate) mod usage;
+pub(crate) mod watchers;
 
 /// The period over which rates are averaged.
 const RATE_WINDOW: Duration = Duration::from_secs(60);

@@ -32,7 +32,7 @@ use crate::{
 pub mod certificate;
 mod es512;
 pub mod jwt;
-pub mod login;
+pub(crate) mod login;
 mod password_cache;
 mod throttle;
 

@@ -10,7 +10,7 @@
 //! ones are still needed, and [`lineage`] decides whether a cluster may continue a backup.
 
 pub mod archive;
-pub mod catalog;
+mod catalog;
 mod directory;
 pub mod lineage;
 mod listing;

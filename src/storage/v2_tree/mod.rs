@@ -3,7 +3,7 @@
 //! `read` reads a state, `write` changes one, `node` converts records to v2's nodes and events, and
 //! `permissions` authorizes requests.
 
-pub mod error;
+mod error;
 pub(super) mod lease_id;
 pub mod node;
 pub mod permissions;

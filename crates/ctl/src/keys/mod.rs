@@ -1,16 +1,16 @@
 //! Operations on keys that several commands share: ranges, folders, history, watches and locks.
 
-pub mod changes;
-pub mod cursor;
-pub mod deletion;
-pub mod expiring;
-pub mod folders;
-pub mod history;
-pub mod lease_ids;
-pub mod lease_session;
-pub mod range;
-pub mod readable;
+pub(crate) mod changes;
+mod cursor;
+pub(crate) mod deletion;
+pub(crate) mod expiring;
+pub(crate) mod folders;
+pub(crate) mod history;
+pub(crate) mod lease_ids;
+pub(crate) mod lease_session;
+pub(crate) mod range;
+mod readable;
 pub mod revision_times;
-pub mod transactions;
-pub mod watched_ranges;
-pub mod watcher;
+pub(crate) mod transactions;
+pub(crate) mod watched_ranges;
+pub(crate) mod watcher;
