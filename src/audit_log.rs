@@ -35,7 +35,6 @@ const BYTES_MAX: usize = 16 << 20;
 /// not block shutdown.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The audit log configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuditLogConfig {
     /// `--audit-log`.
@@ -68,7 +67,6 @@ impl AuditMetrics {
     }
 }
 
-/// A command for the writer thread.
 enum AuditWriterCommand {
     Line(Vec<u8>),
     Stop,
@@ -82,7 +80,6 @@ pub struct AuditLog {
     thread: Mutex<Option<AuditWriterThread>>,
 }
 
-/// The writer thread.
 #[derive(Debug)]
 struct AuditWriterThread {
     thread: JoinHandle<()>,
@@ -112,7 +109,6 @@ impl AuditLog {
         (AuditLog { queue, metrics, thread }, commands)
     }
 
-    /// Returns the counters.
     pub fn metrics(&self) -> &AuditMetrics {
         &self.metrics
     }

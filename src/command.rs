@@ -167,7 +167,6 @@ pub enum Command {
     },
     /// Publishes a member's name and client URLs.
     PublishMember {
-        /// The member.
         id: MemberId,
         /// Its `--name`.
         name: String,
@@ -183,7 +182,6 @@ pub enum Command {
     Alarm {
         /// The member with the alarm.
         member: MemberId,
-        /// The kind of alarm.
         kind: AlarmKind,
         /// True to raise the alarm, false to clear it.
         raised: bool,
@@ -223,13 +221,9 @@ pub enum MemberChange {
         id: MemberId,
     },
     /// Removes a member. Its ID can never be reused.
-    Remove {
-        /// The member.
-        id: MemberId,
-    },
+    Remove { id: MemberId },
     /// Changes a member's peer URLs.
     Update {
-        /// The member.
         id: MemberId,
         /// The new peer URLs, sorted.
         peer_urls: Vec<String>,

@@ -14,7 +14,6 @@ use rustix::{
 /// A listening socket, and whether it accepts TLS connections, plaintext connections, or both.
 #[derive(Debug)]
 pub struct BoundSocket {
-    /// The socket.
     pub socket: TcpListener,
     /// Accept plaintext connections.
     pub plain: bool,

@@ -38,9 +38,7 @@ mod sessions;
 /// The identity of this member. Fixed while the process runs.
 #[derive(Clone, Debug)]
 pub struct MemberIdentity {
-    /// The cluster ID.
     pub cluster_id: ClusterId,
-    /// The ID of this member.
     pub member_id: MemberId,
     /// Its `--name`.
     pub name: String,
@@ -57,7 +55,6 @@ pub struct PublishedState {
     /// ([`crate::storage::mvcc::auth::AuthState::stamp`]). Wakes streams that must recheck their
     /// clients' permissions.
     pub auth_stamp: watch::Sender<u64>,
-    /// The Raft status.
     pub raft: RaftStatus,
     /// Whether this member can write to its disk.
     pub disk: DiskStatus,
@@ -67,11 +64,9 @@ pub struct PublishedState {
     pub draining: AtomicBool,
     /// The status of the other members, as this one sees them.
     pub peers: ArcSwap<BTreeMap<MemberId, Arc<PeerStatus>>>,
-    /// Counters for the peer port.
     pub peer_port: PeerPortMetrics,
     /// The users of valid tokens.
     pub sessions: Sessions,
-    /// The identity of this member.
     pub identity: MemberIdentity,
 }
 
@@ -112,7 +107,6 @@ impl PublishedState {
 /// The Raft status as of the end of `RaftNode`'s last turn.
 #[derive(Debug, Default)]
 pub struct RaftStatus {
-    /// Current term.
     pub term: AtomicU64,
     /// Highest index known to be committed.
     pub commit: AtomicU64,
@@ -146,7 +140,6 @@ pub struct RaftStatus {
     pub appends_received: AtomicU64,
 }
 
-/// Counters for the peer port.
 #[derive(Debug, Default)]
 pub struct PeerPortMetrics {
     /// Connections closed because of the connection limit.
@@ -168,9 +161,7 @@ pub struct PeerStatus {
     pub active_since: AtomicU64,
     /// The number of times it stopped responding.
     pub disconnects: AtomicU64,
-    /// Bytes sent to it.
     pub sent_bytes: AtomicU64,
-    /// Bytes received from it.
     pub received_bytes: AtomicU64,
     /// Dropped messages and failed connections.
     pub sent_failures: AtomicU64,
@@ -197,7 +188,6 @@ pub struct SnapshotProgress {
 /// Round-trip time statistics for a peer.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub struct RoundTrips {
-    /// The number of round trips.
     pub count: u64,
     /// The latest round-trip time.
     pub current: Duration,
@@ -214,7 +204,6 @@ pub struct RoundTrips {
 }
 
 impl PeerStatus {
-    /// Records a round trip.
     pub fn record_round_trip(&self, took: Duration) {
         let mut trips = self.round_trips.lock().unwrap_or_else(PoisonError::into_inner);
         trips.min = if trips.count == 0 { took } else { trips.min.min(took) };
@@ -272,7 +261,6 @@ impl PeerStatus {
 }
 
 impl RaftStatus {
-    /// Returns the current term.
     pub fn term(&self) -> Term {
         Term(self.term.load(Ordering::Acquire))
     }

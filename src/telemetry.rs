@@ -44,12 +44,7 @@ pub enum TelemetryError {
     #[error(
         "invalid value {path:?} for log-outputs: {error}; expected stderr, stdout or a writable file"
     )]
-    Open {
-        /// The file's path.
-        path: String,
-        /// The underlying error.
-        error: io::Error,
-    },
+    Open { path: String, error: io::Error },
     /// A logger is already installed, or the logger no longer exists.
     #[error("cannot configure logging: {0}")]
     Install(String),

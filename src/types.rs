@@ -58,7 +58,6 @@ number!(
 );
 
 impl Revision {
-    /// Returns the next revision.
     #[must_use]
     pub fn next(self) -> Revision {
         Revision(self.0 + 1)
@@ -66,7 +65,6 @@ impl Revision {
 }
 
 impl Index {
-    /// Returns the next index.
     #[must_use]
     pub fn next(self) -> Index {
         Index(self.0 + 1)

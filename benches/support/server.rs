@@ -41,7 +41,6 @@ impl Program {
         Some(Program { name: format!("etcd {version}"), path, is_etcd: true })
     }
 
-    /// Whether the program is etcd.
     pub fn is_etcd(&self) -> bool {
         self.is_etcd
     }

@@ -80,7 +80,6 @@ pub struct Call {
 }
 
 impl Call {
-    /// Sends a message.
     pub fn send(&mut self, message: &impl Message, is_last: bool) -> Result<(), String> {
         let len = message.encoded_len();
         let mut frame = BytesMut::with_capacity(HEAD_BYTES + len);

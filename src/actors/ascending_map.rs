@@ -35,12 +35,10 @@ impl<K: Ord + Copy, V> AscendingMap<K, V> {
         self.0.remove(at).map(|(_, value)| value)
     }
 
-    /// Returns the value of a key.
     pub fn get(&self, key: K) -> Option<&V> {
         self.position(key).ok().map(|at| &self.0[at].1)
     }
 
-    /// Returns the value of a key.
     pub fn get_mut(&mut self, key: K) -> Option<&mut V> {
         self.position(key).ok().map(|at| &mut self.0[at].1)
     }

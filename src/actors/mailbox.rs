@@ -30,9 +30,7 @@ use wake_batch::WakeQueue;
 
 use crate::metrics::MailboxMetrics;
 
-/// A request to an actor.
 pub trait ActorRequest: Send + 'static {
-    /// The type of the response.
     type Response: Send + 'static;
 }
 
@@ -98,7 +96,6 @@ impl MailboxLimiter {
         self.depth() >= self.capacity()
     }
 
-    /// Acquires a permit.
     pub fn try_acquire(self: &Arc<Self>) -> Result<MailboxPermit, MailboxError> {
         self.try_acquire_bytes(0)
     }
@@ -373,7 +370,6 @@ impl<Q: ActorRequest> Mailbox<Q> {
         receiver
     }
 
-    /// Returns the limiter.
     pub fn limiter(&self) -> &Arc<MailboxLimiter> {
         &self.limiter
     }

@@ -32,7 +32,6 @@ const PEERS_MAX: usize = 64;
 /// What a peer has replied to a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reply {
-    /// A response.
     Response(RejoinResponse),
     /// The peer runs release 0.1.0, which cannot replace members.
     Unsupported,
@@ -153,7 +152,6 @@ impl Rejoin {
         &self.request
     }
 
-    /// Returns the URLs of the peers.
     pub fn peer_urls(&self) -> &BTreeSet<String> {
         &self.peers
     }

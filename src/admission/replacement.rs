@@ -39,9 +39,7 @@ pub enum Role {
 /// What the member that has received a request knows.
 #[derive(Debug)]
 pub struct LocalView<'a> {
-    /// The ID of the cluster.
     pub cluster: ClusterId,
-    /// Its role.
     pub role: Role,
     /// Its applied state.
     pub state: &'a State,
@@ -49,7 +47,6 @@ pub struct LocalView<'a> {
     pub active: BTreeSet<MemberId>,
     /// The peers that have ever connected to it.
     pub connected: BTreeSet<MemberId>,
-    /// Its roster.
     pub roster: &'a Roster,
     /// The process without usable data that responds at the peer URLs of the requested member.
     pub at_peer_url: Option<Busy>,

@@ -21,7 +21,6 @@ pub struct AuditEvent<'a> {
     pub certificate: Option<&'a str>,
     /// The client's address.
     pub remote: Option<SocketAddr>,
-    /// The operation.
     pub operation: &'a AuditedOperation,
     /// Whether a transaction's comparisons succeeded, if known.
     pub succeeded: Option<bool>,

@@ -31,7 +31,6 @@ pub struct AuditWriter {
     config: AuditLogConfig,
     metrics: Arc<AuditMetrics>,
     file: File,
-    /// The length of the file.
     len: u64,
     /// The file does not end with a newline.
     is_torn: bool,

@@ -109,7 +109,6 @@ impl BackupKey {
         Some(BackupKey(bytes.try_into().ok()?))
     }
 
-    /// Returns the ID of the key.
     pub fn id(&self) -> KeyId {
         KeyId(self.derive(&[], b"callboard backup key id"))
     }
@@ -138,7 +137,6 @@ impl BackupKey {
 /// The keys with which files are read. The first one, if any, also encrypts new files.
 #[derive(Clone, Default)]
 pub struct Keyring {
-    /// The keys.
     pub keys: Vec<BackupKey>,
     /// Whether to read unencrypted files even if there are keys. Anyone who can write to the
     /// destination can forge such files.

@@ -34,7 +34,6 @@ pub struct UnsupportedScheme {
 /// A backup destination. Its targets access the stored bytes; see [`Keyring::wrap`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Destination {
-    /// A directory.
     Directory(PathBuf),
     /// `BUCKET` or `BUCKET/PREFIX`.
     Bucket(String),

@@ -27,9 +27,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 /// The identity with which a member without data starts.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMembership {
-    /// The ID of the cluster.
     pub cluster: ClusterId,
-    /// The ID of this member.
     pub own: MemberId,
     /// The initial members of a new cluster. Empty for a member joining a running cluster, which
     /// gets the membership from the leader's snapshot.

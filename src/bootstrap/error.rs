@@ -17,7 +17,6 @@ pub enum BootstrapError {
     /// The discovery token has no valid cluster size.
     #[error("discovery token {token}: {reason}: its _config/size must be the number of members")]
     Size {
-        /// The token.
         token: String,
         /// A description of the problem.
         reason: &'static str,
@@ -25,7 +24,6 @@ pub enum BootstrapError {
     /// The discovery token's cluster is full and does not include this member.
     #[error("discovery token {token}: cluster is full: all {} members have registered", entries.len())]
     Full {
-        /// The token.
         token: String,
         /// The members' entries, each in the form `name=url,name=url`.
         entries: Vec<String>,
@@ -35,18 +33,11 @@ pub enum BootstrapError {
         "discovery token {token}: member {id:x} is already registered; each new cluster needs a new \
          token, and a member that has lost its data needs --auto-rejoin or `callboard member replace`"
     )]
-    Duplicate {
-        /// The token.
-        token: String,
-        /// The ID of this member.
-        id: MemberId,
-    },
+    Duplicate { token: String, id: MemberId },
     /// A member's entry under the discovery token is invalid.
     #[error("discovery token {token}: entry {entry:?} {reason}")]
     Entry {
-        /// The token.
         token: String,
-        /// The entry.
         entry: String,
         /// A description of the problem.
         reason: &'static str,
@@ -54,7 +45,6 @@ pub enum BootstrapError {
     /// The discovery server rejected a request with a permanent error.
     #[error("discovery token {token}: the server responded with {status}: {body}")]
     Rejected {
-        /// The token.
         token: String,
         /// The HTTP status.
         status: u16,
@@ -63,19 +53,13 @@ pub enum BootstrapError {
     },
     /// The discovery server's URL is unusable.
     #[error("discovery token {token}: {source}")]
-    Client {
-        /// The token.
-        token: String,
-        /// The cause.
-        source: FetchError,
-    },
+    Client { token: String, source: FetchError },
     /// A certificate or key for discovery or peer connections is invalid.
     #[error(transparent)]
     Tls(#[from] crate::tls::TlsError),
     /// DNS discovery failed.
     #[error("discovery-srv {domain}: {reason}")]
     Dns {
-        /// The domain.
         domain: String,
         /// The cause, on one line.
         reason: String,

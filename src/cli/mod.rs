@@ -56,7 +56,6 @@ impl StdStreams<'_> {
         self.print_error(error);
     }
 
-    /// Prints an error.
     fn print_error(&mut self, text: impl std::fmt::Display) {
         let _ = writeln!(self.err, "callboard: {text}").and_then(|()| self.err.flush());
     }

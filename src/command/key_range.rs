@@ -49,7 +49,6 @@ impl KeyRange {
         self.range_end.as_ref() == b"\0"
     }
 
-    /// Returns whether `key` is in the range.
     pub fn contains(&self, key: &[u8]) -> bool {
         if self.is_one() {
             return key == self.key.as_ref();

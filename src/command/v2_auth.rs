@@ -12,20 +12,14 @@ pub enum V2AuthChange {
     /// Enables authentication. Requires the `root` user and grants it the `root` role. Also creates
     /// the `guest` role for v2 requests without credentials.
     Enable,
-    /// Disables authentication.
     Disable,
-    /// Creates or changes a user.
     PutUser(V2UserPut),
-    /// Deletes a user.
     DeleteUser {
-        /// The user's name.
         name: String,
     },
-    /// Creates or changes a role.
     PutRole(V2RolePut),
     /// Deletes a role and revokes it from all users.
     DeleteRole {
-        /// The role's name.
         name: String,
     },
 }
@@ -33,7 +27,6 @@ pub enum V2AuthChange {
 /// The body of `PUT /v2/auth/users/NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct V2UserPut {
-    /// The user's name.
     pub name: String,
     /// The hash of the new password. `None` keeps the current password.
     pub password_hash: Option<PasswordHash>,
@@ -48,9 +41,7 @@ pub struct V2UserPut {
 /// The body of `PUT /v2/auth/roles/NAME`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct V2RolePut {
-    /// The role's name.
     pub name: String,
-    /// The permissions of a new role.
     pub permissions: V2Permissions,
     /// Permissions to grant to an existing role.
     pub grant: V2Permissions,

@@ -41,7 +41,6 @@ pub enum V3Op {
         /// The revision as sent by the client. It may be negative or in the future.
         revision: i64,
     },
-    /// Creates a lease.
     LeaseGrant {
         /// Chosen by the client, or by the proposer if the client sent 0.
         id: LeaseId,
@@ -49,10 +48,7 @@ pub enum V3Op {
         ttl: u64,
     },
     /// Revokes a lease and deletes its keys.
-    LeaseRevoke {
-        /// The lease.
-        id: LeaseId,
-    },
+    LeaseRevoke { id: LeaseId },
     /// Removes v3 leases that have expired by the leader's clock. Ignored when applied in a later
     /// term, because the new leader has reset all leases to their full TTL.
     LeaseExpire {
@@ -89,7 +85,6 @@ pub enum V3Op {
 pub struct V3Put {
     /// The key; never empty.
     pub key: Bytes,
-    /// The value.
     pub value: Bytes,
     /// The lease, or 0 for none.
     pub lease: LeaseId,
@@ -104,7 +99,6 @@ pub struct V3Put {
 /// `etcdserverpb.DeleteRangeRequest`.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct V3DeleteRange {
-    /// The keys to delete.
     pub keys: KeyRange,
     /// Return the deleted keys and values.
     pub prev_kv: bool,
@@ -119,7 +113,6 @@ pub struct V3Range {
     pub limit: i64,
     /// The revision to read at, or 0 or less for the latest.
     pub revision: i64,
-    /// The sort order.
     pub sort_order: SortOrder,
     /// The field to sort by.
     pub sort_target: SortTarget,
@@ -143,25 +136,20 @@ pub enum SortOrder {
     /// By key; ascending if the target is another field.
     #[default]
     None,
-    /// Ascending.
     Ascend,
-    /// Descending.
     Descend,
 }
 
 /// `RangeRequest.SortTarget`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum SortTarget {
-    /// The key.
     #[default]
     Key,
-    /// The version.
     Version,
     /// The create revision.
     Create,
     /// The mod revision.
     Mod,
-    /// The value.
     Value,
 }
 
@@ -216,78 +204,56 @@ pub enum CompareResult {
 /// `Compare.CompareTarget`, with the value that the key's field is compared with.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum CompareTarget {
-    /// The version.
     Version(i64),
     /// The create revision.
     Create(i64),
     /// The mod revision.
     Mod(i64),
-    /// The value.
     Value(Bytes),
-    /// The lease.
     Lease(i64),
 }
 
 /// A change to users or roles. Passwords are hashed by the member that received the request.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub enum AuthChange {
-    /// Enables authentication.
     Enable,
-    /// Disables authentication.
     Disable,
-    /// Creates a user.
     UserAdd {
-        /// The user's name.
         name: String,
         /// `None` for a user without a password.
         password_hash: Option<PasswordHash>,
     },
-    /// Deletes a user.
     UserDelete {
-        /// The user's name.
         name: String,
     },
-    /// Changes a user's password.
     UserChangePassword {
-        /// The user's name.
         name: String,
-        /// The hash of the new password.
         password_hash: PasswordHash,
     },
-    /// Grants a role to a user.
     UserGrantRole {
         /// The user's name.
         user: String,
         /// The role's name.
         role: String,
     },
-    /// Revokes a role from a user.
     UserRevokeRole {
         /// The user's name.
         user: String,
         /// The role's name.
         role: String,
     },
-    /// Creates a role.
     RoleAdd {
-        /// The role's name.
         name: String,
     },
     /// Deletes a role and revokes it from all users.
     RoleDelete {
-        /// The role's name.
         name: String,
     },
-    /// Adds a permission to a role.
     RoleGrantPermission {
-        /// The role's name.
         name: String,
-        /// The permission.
         permission: Permission,
     },
-    /// Revokes a permission from a role.
     RoleRevokePermission {
-        /// The role's name.
         name: String,
         /// The key range, which must exactly match that of the granted permission.
         keys: KeyRange,
@@ -297,7 +263,6 @@ pub enum AuthChange {
     Login {
         /// The user's name.
         user: String,
-        /// The hash of the token.
         token: TokenHash,
         /// The auth revision at which the password was verified.
         auth_revision: u64,
@@ -309,7 +274,6 @@ pub enum AuthChange {
 /// A role's access to a range of keys.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Permission {
-    /// The keys.
     pub keys: KeyRange,
     /// Grants read access.
     pub read: bool,

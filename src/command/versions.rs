@@ -33,11 +33,9 @@ pub fn required_version(encoded: &[u8]) -> Option<Version> {
     Version::CURRENT, version_to_install(*.required)
 )]
 pub struct UnsupportedCommand {
-    /// The index of the entry.
     pub index: Index,
     /// The version that introduced the command, if the entry names it.
     pub required: Option<Version>,
-    /// The decoder's error.
     pub source: rmp_serde::decode::Error,
 }
 

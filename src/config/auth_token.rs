@@ -28,7 +28,6 @@ const NAME: &str = "auth-token";
 /// etcd's default.
 const TTL_DEFAULT: Duration = Duration::from_secs(300);
 
-/// The options of `jwt`.
 const JWT_OPTIONS: [&str; 4] = ["pub-key", "priv-key", "sign-method", "ttl"];
 
 /// Parses the token type and its options, which may be in any order and surrounded by spaces. As in

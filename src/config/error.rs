@@ -99,16 +99,9 @@ pub enum ConfigError {
     },
     /// A malformed flag, such as `---x` or `-=x`.
     #[error("bad flag syntax: {arg:?}; expected --name=value or --name value")]
-    FlagSyntax {
-        /// The argument.
-        arg: String,
-    },
-    /// An argument that is not a flag.
+    FlagSyntax { arg: String },
     #[error("{arg:?} is not a valid flag; expected --name=value or --name value")]
-    StrayArgument {
-        /// The argument.
-        arg: String,
-    },
+    StrayArgument { arg: String },
     /// An argument or a variable is not valid UTF-8.
     #[error("{what}: not valid UTF-8: {shown:?}")]
     NotUtf8 {
@@ -121,12 +114,7 @@ pub enum ConfigError {
     #[error(
         "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag --{flag} (either unset environment variable or disable flag)"
     )]
-    Conflict {
-        /// The variable.
-        variable: String,
-        /// The flag.
-        flag: String,
-    },
+    Conflict { variable: String, flag: String },
     /// An option is set under two of its names.
     #[error("{first} and {second} are the same option; set only one")]
     Twice {
@@ -138,7 +126,6 @@ pub enum ConfigError {
     /// The configuration file cannot be read.
     #[error("configuration file {}: {reason}", path.display())]
     File {
-        /// The file.
         path: PathBuf,
         /// The cause, on one line.
         reason: String,
@@ -146,7 +133,6 @@ pub enum ConfigError {
     /// A TOML file has an unknown key.
     #[error("unknown key {key} in {}{}", path.display(), did_you_mean(.suggestion.as_deref()))]
     UnknownKey {
-        /// The file.
         path: PathBuf,
         /// The key, prefixed with the names of its tables.
         key: String,
@@ -156,7 +142,6 @@ pub enum ConfigError {
 }
 
 impl ConfigError {
-    /// Returns the exit status of the process.
     pub fn exit_status(&self) -> ExitStatus {
         match self {
             ConfigError::Syntax { setting: ValueSource::Flag(_), .. }

@@ -18,7 +18,6 @@ use callboard_common::go_values::parse_bool;
 /// The result of parsing a command line.
 #[derive(Clone, Debug)]
 pub enum ParsedArgs {
-    /// Run with these flags.
     Run(Flags),
     /// Print the help and exit.
     Help,

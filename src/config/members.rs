@@ -7,7 +7,6 @@ use super::url::Url;
 /// One member of `initial-cluster`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct InitialMember {
-    /// The member's name.
     pub name: String,
     /// Its peer URLs, sorted and deduplicated. The member ID depends on their order.
     pub peer_urls: Vec<Url>,

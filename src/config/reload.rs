@@ -17,7 +17,6 @@ pub struct ConfigFile {
 /// The result of rereading a valid file.
 #[derive(Debug)]
 pub struct Reloaded {
-    /// The configuration in the file.
     pub config: Config,
     /// The reloadable options that have changed since the last reload.
     pub changes: Vec<Change>,
@@ -35,7 +34,6 @@ pub struct Change {
     pub option: &'static str,
     /// The previous value.
     pub from: String,
-    /// The new value.
     pub to: String,
 }
 

@@ -20,7 +20,6 @@ pub struct PortTls {
 /// The TLS options for connections between members.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerTls {
-    /// The peer port.
     pub port: PortTls,
     /// Connections to other members.
     pub outgoing: TlsConfig,

@@ -49,13 +49,11 @@ pub enum UrlError {
     /// The port is missing, or the host or port is invalid.
     #[error("URLs with an address of the form host:port, such as http://127.0.0.1:2379")]
     Address,
-    /// There is a user or a path.
     #[error("URLs without a user, path or trailing slash, such as http://127.0.0.1:2379")]
     Path,
 }
 
 impl Url {
-    /// Parses one URL.
     pub fn parse(text: &str) -> Result<Url, UrlError> {
         let (scheme, rest) = text.trim().split_once("://").ok_or(UrlError::Scheme)?;
         let scheme_text = scheme.to_ascii_lowercase();
@@ -135,7 +133,6 @@ impl Url {
         &self.text
     }
 
-    /// Returns the scheme.
     pub fn scheme(&self) -> Scheme {
         self.scheme
     }

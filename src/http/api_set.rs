@@ -3,7 +3,6 @@
 /// The APIs that a listener serves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ApiSet {
-    /// All APIs.
     Everything,
     /// Everything but gRPC: `--listen-client-http-urls`.
     Http,

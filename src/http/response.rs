@@ -25,7 +25,6 @@ pub const JSON: &str = "application/json";
 /// Maximum size of a body chunk passed to the connection.
 pub const CHUNK_BYTES: usize = 64 * 1024;
 
-/// The body of a response.
 pub enum ApiBody {
     /// A complete body, sent with its length.
     Whole(Bytes),
@@ -114,7 +113,6 @@ pub fn empty(status: StatusCode) -> ApiResponse {
     response
 }
 
-/// Builds a JSON response.
 pub fn json(status: StatusCode, body: impl Into<Bytes>) -> ApiResponse {
     whole(status, JSON, body)
 }

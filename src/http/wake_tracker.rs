@@ -18,7 +18,6 @@ pub struct WakeTracker {
     tracked: Arc<TrackedWaker>,
     /// The waker passed to the sources.
     waker: Waker,
-    /// The task to wake.
     task: Option<Waker>,
 }
 

@@ -11,7 +11,6 @@ pub enum V2RequestKind {
     Read,
     /// A successful write.
     Write,
-    /// A watch.
     Watch,
     /// Any rejected request.
     Rejected,

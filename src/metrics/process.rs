@@ -25,7 +25,6 @@ pub struct ProcessCollector {
 }
 
 impl ProcessCollector {
-    /// Creates the collector.
     pub fn new() -> prometheus::Result<ProcessCollector> {
         let gauge = |name, help| IntGauge::new(name, help);
         Ok(ProcessCollector {

@@ -32,7 +32,6 @@ const PEER_PROTOCOLS: &[&[u8]] = &[b"http/1.1"];
 /// The listeners for other members.
 #[derive(Debug, Default)]
 pub struct PeerListeners {
-    /// TCP listeners.
     pub tcp: Vec<BoundListener>,
     /// Unix socket listeners.
     pub local: Vec<BoundUnixListener>,

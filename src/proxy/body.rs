@@ -20,7 +20,6 @@ pub type WatchEnd = Pin<Box<dyn Future<Output = ()>>>;
 
 /// The body of a response to a client.
 pub enum ProxyBody {
-    /// A complete body.
     Complete(Bytes),
     /// A body that is forwarded as it arrives from an endpoint.
     Streamed {
@@ -33,7 +32,6 @@ pub enum ProxyBody {
     },
     /// The event of a shared watch.
     SharedEvent {
-        /// Receives the event.
         event: SharedEventReceiver,
         /// When to end the watch without an event.
         end: WatchEnd,

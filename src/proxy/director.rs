@@ -19,7 +19,6 @@ use crate::{config::Url, tls::Destination};
 /// A member that requests are forwarded to.
 #[derive(Debug)]
 pub struct Endpoint {
-    /// The endpoint's URL.
     pub url: Url,
     /// Idle connections to the endpoint.
     pub pool: Pool,

@@ -38,7 +38,6 @@ const CONNECTIONS_MAX: usize = 50_000;
 /// Delay after a failed `accept`, which is most likely due to file descriptor exhaustion.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// The gateway configuration.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GatewayConfig {
     /// The listen address, as `host:port`.
@@ -61,20 +60,10 @@ pub struct GatewayConfig {
 pub enum GatewayError {
     /// The listener could not be opened.
     #[error("cannot listen on {address:?} (--listen-addr): {error}")]
-    Listen {
-        /// The address.
-        address: String,
-        /// The cause.
-        error: io::Error,
-    },
+    Listen { address: String, error: io::Error },
     /// DNS discovery found no usable endpoint.
     #[error("no endpoints found for {domain:?} (--discovery-srv): {reason}")]
-    Discovery {
-        /// The domain.
-        domain: String,
-        /// The cause.
-        reason: String,
-    },
+    Discovery { domain: String, reason: String },
     /// The CA certificate is missing or invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),

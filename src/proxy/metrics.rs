@@ -5,7 +5,6 @@ use prometheus::{IntCounter, IntCounterVec, IntGauge, Opts, Registry, TextEncode
 
 use crate::metrics::ProcessCollector;
 
-/// All metrics of a proxy.
 #[derive(Debug)]
 pub struct ProxyMetrics {
     /// Number of requests to which an endpoint did not respond.

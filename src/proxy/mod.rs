@@ -48,13 +48,11 @@ pub struct Proxy {
     pub cors: Cors,
     /// The endpoints.
     pub director: director::Director,
-    /// The shared watches.
     pub shared_watches: share::SharedWatches,
     /// Opens TLS connections to endpoints.
     pub endpoints_tls: Arc<Dialer>,
     /// Opens TLS connections to the members' peer ports.
     pub peers_tls: Arc<Dialer>,
-    /// The metrics.
     pub metrics: metrics::ProxyMetrics,
     /// Triggered on proxy shutdown.
     pub drain: DrainSignal,

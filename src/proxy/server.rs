@@ -75,12 +75,7 @@ const CONNECTIONS_MAX: usize = 50_000;
 pub enum RunError {
     /// A listener could not be opened.
     #[error("cannot listen on {url:?} (listen-client-urls): {error}")]
-    Listen {
-        /// The URL.
-        url: String,
-        /// The cause.
-        error: io::Error,
-    },
+    Listen { url: String, error: io::Error },
     /// A certificate or key is missing or invalid.
     #[error(transparent)]
     Tls(#[from] TlsError),
@@ -89,7 +84,6 @@ pub enum RunError {
     System {
         /// The operation.
         what: &'static str,
-        /// The cause.
         error: io::Error,
     },
 }

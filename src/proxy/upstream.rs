@@ -38,13 +38,11 @@ const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A fully buffered request, which can be sent more than once.
 #[derive(Clone, Debug)]
 pub struct UpstreamRequest {
-    /// The method.
     pub method: Method,
     /// Path and query.
     pub target: Uri,
     /// The headers, excluding hop-by-hop headers.
     pub headers: HeaderMap,
-    /// The body.
     pub body: Bytes,
 }
 

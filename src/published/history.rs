@@ -51,12 +51,10 @@ impl HistoryStatus {
         result
     }
 
-    /// Returns the current roster.
     pub fn roster(&self) -> Roster {
         self.update(|it| it.roster().clone())
     }
 
-    /// Returns the size of the current roster.
     pub fn roster_size(&self) -> usize {
         self.roster_size.load(Ordering::Acquire)
     }

@@ -17,10 +17,8 @@ use crate::{command::TokenHash, types::UnixNanos};
 /// The number of tokens, at most. When it is reached, the least recently used quarter is removed.
 const SESSIONS_MAX: usize = 1 << 16;
 
-/// The user of a token.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenSession {
-    /// The user.
     pub user: String,
     /// The auth revision at which the password was checked.
     pub auth_revision: u64,

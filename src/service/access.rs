@@ -82,7 +82,6 @@ pub struct StreamAuthorization {
 pub enum Access {
     /// Read access to these keys.
     Read(KeyRange),
-    /// The `root` role.
     Root,
 }
 

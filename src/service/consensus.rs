@@ -100,7 +100,6 @@ impl ApiContext {
         if matches!(error, RequestError::TimedOut(_)) { self.timed_out(started) } else { error }
     }
 
-    /// Whether no leader is known.
     pub fn has_no_leader(&self) -> bool {
         self.published.raft.leader().is_none()
     }

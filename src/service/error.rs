@@ -16,7 +16,6 @@ pub enum RequestError {
     /// An actor's mailbox is full.
     #[error("etcdserver: too many requests")]
     MailboxFull,
-    /// No leader is known.
     #[error("etcdserver: no leader")]
     NoLeader,
     /// There was no outcome within the request timeout.

@@ -146,7 +146,6 @@ impl RequestClass {
     }
 }
 
-/// The limit was exceeded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("too many requests")]
 pub struct LimitExceeded;
@@ -174,7 +173,6 @@ impl Limiter {
         self.in_use.load(Ordering::Relaxed)
     }
 
-    /// Returns the limit.
     pub fn max(&self) -> usize {
         self.max.load(Ordering::Relaxed)
     }
@@ -268,7 +266,6 @@ impl Drop for ScopedPermit<'_> {
 #[derive(Debug)]
 pub struct Limits {
     classes: [Arc<Limiter>; 5],
-    /// The queue of large reads.
     pub large_reads: Arc<ReadQueue>,
     responses: Arc<Limiter>,
     watches: AtomicUsize,
@@ -321,7 +318,6 @@ impl Limits {
         self.watch_events.load(Ordering::Relaxed)
     }
 
-    /// Returns the limiter of a class.
     pub fn class(&self, class: RequestClass) -> &Arc<Limiter> {
         &self.classes[class as usize]
     }
@@ -331,7 +327,6 @@ impl Limits {
         &self.responses
     }
 
-    /// Acquires a permit for a request.
     pub fn acquire(&self, class: RequestClass) -> Result<Permit, LimitExceeded> {
         self.class(class).acquire(1)
     }

@@ -142,7 +142,6 @@ pub enum PeerUrlError {
     /// The port is missing.
     #[error("URL address does not have the form \"host:port\": {0}")]
     NoPort(String),
-    /// The URL has a path.
     #[error("URL must not contain a path: {0}")]
     Path(String),
 }

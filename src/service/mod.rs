@@ -71,7 +71,6 @@ pub struct ApiContext {
     pub limits: limits::Limits,
     /// The keys at the revisions that paged lists are reading.
     pub page_cache: Arc<page_cache::PageCache>,
-    /// The API configuration.
     pub settings: ApiConfig,
     /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
     pub drain: drain::DrainSignal,
@@ -87,7 +86,6 @@ pub struct RaftNodeHandle {
     pub propose: Mailbox<Propose>,
     /// Requests a read index for linearizable reads.
     pub read_index: Mailbox<ReadIndex>,
-    /// Transfers leadership.
     pub transfer: Recipient<TransferLeadership>,
 }
 
@@ -111,7 +109,6 @@ pub struct StoreHandle {
 
 /// What the handlers record and report about the member.
 pub struct Monitoring {
-    /// The counters for `/metrics`.
     pub metrics: Arc<Metrics>,
     /// Counts RPCs.
     pub grpc: Arc<rpc_metrics::GrpcMetrics>,
@@ -140,7 +137,6 @@ impl ApiContext {
     }
 }
 
-/// The API configuration.
 #[allow(clippy::struct_excessive_bools, reason = "settings are independent switches")]
 #[derive(Clone, Debug)]
 pub struct ApiConfig {
@@ -179,7 +175,6 @@ pub struct ApiConfig {
     pub metrics_auth: bool,
     /// `--host-whitelist`: the host names allowed in requests. `*` allows all.
     pub host_whitelist: Vec<String>,
-    /// The HTTP/2 configuration.
     pub http2: Http2Config,
     /// When the process started, for `/v2/stats/self` (RFC 3339).
     pub start_time: crate::types::UnixNanos,
@@ -199,7 +194,6 @@ pub enum Dashboard {
     Metrics,
 }
 
-/// The HTTP/2 configuration.
 #[derive(Clone, Copy, Debug)]
 pub struct Http2Config {
     /// `--max-concurrent-streams`: the maximum number of streams per connection.

@@ -45,7 +45,6 @@ const CLIENT_BYTES_MAX: usize = 32;
 pub struct MethodLabels {
     /// The package-qualified service name.
     pub service: &'static str,
-    /// The method's name.
     pub name: &'static str,
     /// `unary`, `server_stream` or `bidi_stream`.
     pub kind: &'static str,
@@ -68,7 +67,6 @@ pub struct GrpcMetrics {
 /// A metric's name, help text and per-method counter.
 type Family = (&'static str, &'static str, fn(&MethodMetrics) -> &AtomicU64);
 
-/// Counters of one method.
 #[derive(Debug)]
 struct MethodMetrics {
     labels: String,
@@ -139,7 +137,6 @@ pub struct ClientMetrics {
 }
 
 impl ClientMetrics {
-    /// Whether these are the counters of `version`.
     pub fn is(&self, version: &str) -> bool {
         self.version == version
     }
@@ -199,7 +196,6 @@ impl GrpcMetrics {
         }
     }
 
-    /// Returns the counters for clients of this version.
     pub fn client(&self, version: &str) -> Arc<ClientMetrics> {
         let is_invalid = |b: u8| !b.is_ascii_alphanumeric() && !b".-+_".contains(&b);
         let is_valid = version.len() <= CLIENT_BYTES_MAX && !version.bytes().any(is_invalid);

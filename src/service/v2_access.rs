@@ -37,7 +37,6 @@ pub enum V2AccessError {
     Failed(#[from] RequestError),
 }
 
-/// The credentials of a request.
 pub struct Credentials {
     /// The `Authorization` header.
     pub authorization: Authorization,
@@ -56,7 +55,6 @@ pub enum Authorization {
     Password {
         /// The user's name.
         user: String,
-        /// The password.
         password: String,
     },
     /// Any other value, which may be a token.
@@ -144,7 +142,6 @@ impl Credentials {
         exists.then_some(AuthenticatedUser { user, auth_revision, pinned: false })
     }
 
-    /// Authorizes a read.
     pub async fn authorize(
         &self,
         api: &ApiContext,
@@ -155,7 +152,6 @@ impl Credentials {
         if grant.is_still_valid(&state) { Ok(grant) } else { Err(V2AccessError::Unauthorized) }
     }
 
-    /// Authorizes a write.
     pub async fn authorize_write(
         &self,
         api: &ApiContext,

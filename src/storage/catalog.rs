@@ -38,7 +38,6 @@ pub struct Registration {
     pub key: Bytes,
     /// The name of the service.
     pub service: Box<str>,
-    /// The instance ID.
     pub id: Box<str>,
     /// The parsed value.
     pub instance: Instance,
@@ -49,7 +48,6 @@ pub struct Registration {
 pub struct SkippedKey {
     /// The complete key.
     pub key: Bytes,
-    /// The reason.
     pub error: InstanceError,
 }
 

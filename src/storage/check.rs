@@ -25,7 +25,6 @@ pub enum CheckError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
-    /// A member would fail to start from this directory.
     #[error("a member would fail to start from this directory: {0}")]
     Recovery(#[from] RecoveryError),
     /// A member would start, but not from the newest snapshot.

@@ -20,7 +20,6 @@ pub enum FrameError {
     /// The header is all zeros: nothing was written here, or it was lost.
     #[error("no frame")]
     End,
-    /// The frame is truncated.
     #[error("frame of {needed} bytes is truncated")]
     Cut {
         /// Length in bytes of the whole frame, or of the header if that is incomplete.
@@ -77,11 +76,9 @@ pub struct Header {
 /// A complete frame whose checksums have been verified.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Frame<'a> {
-    /// The kind of the payload.
     pub kind: u8,
     /// The version of the payload's encoding.
     pub version: u8,
-    /// The payload.
     pub payload: &'a [u8],
     /// Length of the whole frame in bytes.
     pub len: usize,

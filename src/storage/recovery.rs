@@ -46,7 +46,6 @@ pub enum RecoveryError {
     NoValidSnapshot {
         /// The corrupt snapshots and their errors.
         invalid: String,
-        /// The WAL error.
         error: WalError,
     },
     /// The newest snapshot and the log belong to different clusters.
@@ -55,16 +54,7 @@ pub enum RecoveryError {
          {snapshots:x}: data-dir and wal-dir do not belong together",
         .wal_dir.display(), .snapshot_dir.display()
     )]
-    OtherCluster {
-        /// The WAL directory.
-        wal_dir: PathBuf,
-        /// The cluster ID in the log.
-        log: ClusterId,
-        /// The snapshot directory.
-        snapshot_dir: PathBuf,
-        /// The cluster ID in the snapshots.
-        snapshots: ClusterId,
-    },
+    OtherCluster { wal_dir: PathBuf, log: ClusterId, snapshot_dir: PathBuf, snapshots: ClusterId },
     /// The snapshot is intact, but this version cannot read its state.
     #[error(transparent)]
     State(#[from] StateFileError),

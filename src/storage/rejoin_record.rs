@@ -33,11 +33,9 @@ pub enum RejoinStage {
 pub struct RejoinRecord {
     /// How far it has got.
     pub stage: RejoinStage,
-    /// The ID of the cluster.
     pub cluster: ClusterId,
     /// The old ID.
     pub member: MemberId,
-    /// The new ID.
     pub successor: MemberId,
     /// The peer URLs of the other members, which the configuration may not list.
     pub peers: Vec<String>,

@@ -25,7 +25,6 @@ pub enum StateFileError {
     /// The checksums match, but the records do not form a valid state.
     #[error("snapshot {name}: {error}")]
     State {
-        /// The file's name.
         name: String,
         /// The error in the records.
         error: CodecError,
@@ -35,14 +34,12 @@ pub enum StateFileError {
         "snapshot {name} has records of version {found}; this binary reads only version {STATE_VERSION}"
     )]
     Version {
-        /// The file's name.
         name: String,
         /// The version of its records.
         found: u32,
     },
 }
 
-/// Returns the metadata for a snapshot file of `state`.
 pub fn meta_of(state: &State, cluster_id: ClusterId, member_id: MemberId) -> SnapshotMeta {
     SnapshotMeta {
         cluster_id,

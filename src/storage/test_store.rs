@@ -17,7 +17,6 @@ use crate::{
 
 /// A state to which tests apply commands.
 pub struct TestStore {
-    /// The current state.
     pub state: State,
 }
 
@@ -37,7 +36,6 @@ pub fn put(key: &str, value: &str) -> V3Put {
     V3Put { key, value, ..V3Put::default() }
 }
 
-/// Returns a put with a lease.
 pub fn put_on(key: &str, lease: i64) -> V3Put {
     V3Put { lease: LeaseId(lease), ..put(key, "v") }
 }
@@ -47,7 +45,6 @@ pub fn query(text: &str) -> V3Range {
     V3Range { keys: keys(text), ..V3Range::default() }
 }
 
-/// Returns a range request at a revision.
 pub fn query_at(text: &str, revision: i64) -> V3Range {
     V3Range { revision, ..query(text) }
 }
@@ -61,12 +58,10 @@ pub fn shown<'a>(records: impl IntoIterator<Item = &'a KeyRecord>) -> String {
 }
 
 impl TestStore {
-    /// Returns an empty store.
     pub fn new() -> TestStore {
         TestStore { state: State::new(Vec::new()) }
     }
 
-    /// Applies a command.
     pub fn apply(&mut self, command: Command) -> ApplyOutcome {
         let index = self.state.applied_index.next();
         let time = UnixNanos(1_000_000_000 * index.0);
@@ -113,7 +108,6 @@ impl TestStore {
         self.v3(V3Op::LeaseGrant { id: LeaseId(id), ttl: 60 }).result
     }
 
-    /// Revokes a lease.
     pub fn revoke(&mut self, id: i64) -> Result<V3Outcome, V3Error> {
         self.v3(V3Op::LeaseRevoke { id: LeaseId(id) }).result
     }

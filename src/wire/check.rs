@@ -54,7 +54,6 @@ pub enum MessageError {
     Number {
         /// The name of the number.
         what: &'static str,
-        /// The number.
         number: u64,
     },
     /// The message refers to a term that is later than its own.
@@ -64,7 +63,6 @@ pub enum MessageError {
         what: &'static str,
         /// The later term.
         found: u64,
-        /// The term of the message.
         term: u64,
     },
     /// The number of entries is invalid for the message type.
@@ -72,26 +70,13 @@ pub enum MessageError {
     Entries(usize),
     /// An entry's index or term is inconsistent with the previous entry.
     #[error("entry ({index}, {term}) does not follow the previous one")]
-    Gap {
-        /// The index of the entry.
-        index: u64,
-        /// The term of the entry.
-        term: u64,
-    },
+    Gap { index: u64, term: u64 },
     /// A membership change uses the crate's old format or has no proposal.
     #[error("entry {index} is a membership change without a proposal")]
-    ConfChange {
-        /// The index of the entry.
-        index: u64,
-    },
+    ConfChange { index: u64 },
     /// Either the index or the term of an entry is 0, but not both.
     #[error("entry {index} cannot have term {term}")]
-    Previous {
-        /// The index.
-        index: u64,
-        /// The term.
-        term: u64,
-    },
+    Previous { index: u64, term: u64 },
     /// The context is too long, or missing.
     #[error("context of {0} bytes")]
     Context(usize),
@@ -102,7 +87,6 @@ pub enum MessageError {
     /// one, or contains data.
     #[error("unexpected or missing snapshot")]
     Snapshot,
-    /// The members in a snapshot are invalid.
     #[error("snapshot with invalid members: {0}")]
     Members(&'static str),
     /// The message requests a snapshot but is not an append rejection.
@@ -147,7 +131,6 @@ pub enum DropReason {
     /// The message would replace entries that are not on disk yet, or rely on them.
     #[error("entries are not on disk yet")]
     NotPersisted,
-    /// A snapshot is being installed.
     #[error("a snapshot is being installed")]
     Installing,
     /// The snapshot is not newer than the applied entries.

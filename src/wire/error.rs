@@ -23,29 +23,13 @@ pub enum WireError {
     },
     /// The frame is longer than the limit.
     #[error("frame of {len} bytes exceeds the limit of {max}")]
-    TooLong {
-        /// The length of the payload.
-        len: usize,
-        /// The limit.
-        max: usize,
-    },
-    /// Reserved bytes are not zero.
+    TooLong { len: usize, max: usize },
     #[error("reserved bytes of a frame header are not zero")]
     Reserved,
     /// The kind of the frame, or its version, is unknown.
     #[error("frame kind {kind} version {version} is unknown")]
-    Unknown {
-        /// The kind.
-        kind: u8,
-        /// The version.
-        version: u8,
-    },
+    Unknown { kind: u8, version: u8 },
     /// The payload is not valid for its kind.
     #[error("frame kind {kind}: {source}")]
-    Malformed {
-        /// The kind.
-        kind: u8,
-        /// The error in the payload.
-        source: MsgpackError,
-    },
+    Malformed { kind: u8, source: MsgpackError },
 }

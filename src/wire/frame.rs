@@ -7,17 +7,14 @@ use crc32c::crc32c;
 
 use super::WireError;
 
-/// The length of the header.
 pub const HEADER_LEN: usize = 16;
 
 /// A header with a valid checksum and an allowed length.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Header {
-    /// The kind of the payload.
     pub kind: u8,
     /// The version of the payload encoding, starting at 1.
     pub version: u8,
-    /// The length of the payload.
     pub len: usize,
     payload_crc: u32,
 }

@@ -8,7 +8,6 @@ use crate::types::{ClusterId, MemberId};
 pub const PROTOCOL: u32 = 1;
 /// The value of the `Upgrade` header.
 pub const UPGRADE: &str = "callboard-peer";
-/// The path of the stream.
 pub const STREAM_PATH: &str = "/raft/stream";
 
 /// The cluster id, in lower-case hex.
@@ -33,7 +32,6 @@ const TEXT_MAX: usize = 4096;
 /// The handshake that identifies a connecting member.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Hello {
-    /// The cluster.
     pub cluster: ClusterId,
     /// The connecting member.
     pub from: MemberId,
@@ -64,7 +62,6 @@ pub enum PeerStanding {
 /// Why a connection is rejected.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum HelloError {
-    /// A header is missing or malformed.
     #[error("header {name} is missing or malformed")]
     Header {
         /// The name of the header.
@@ -81,7 +78,6 @@ pub enum HelloError {
     /// The handshake is for another member.
     #[error("this is member {own:x}, not {meant:x}")]
     NotAddressed {
-        /// This member.
         own: MemberId,
         /// The receiver in the handshake.
         meant: MemberId,
@@ -98,7 +94,6 @@ pub enum HelloError {
         /// The id in the handshake.
         from: MemberId,
     },
-    /// The member was removed from the cluster.
     #[error("member {from:x} was removed from this cluster")]
     RemovedMember {
         /// The connecting member.
@@ -135,7 +130,6 @@ impl HelloError {
 }
 
 impl Hello {
-    /// Returns the request headers.
     pub fn headers(&self) -> Vec<(&'static str, String)> {
         let mut headers = vec![
             (CLUSTER_ID, format!("{:x}", self.cluster)),

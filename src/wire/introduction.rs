@@ -29,7 +29,6 @@ pub const STORE: &str = "X-Callboard-Store";
 /// What a member tells a peer about its history. Releases before 0.3.0 send none.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Introduction {
-    /// Its roster.
     pub roster: Roster,
     /// The peers that have recorded it. `None` once it has published itself.
     pub witnesses: Option<BTreeSet<MemberId>>,
@@ -112,7 +111,6 @@ impl Acquaintances {
         Acquaintances { own, roster, witnesses: BTreeSet::new() }
     }
 
-    /// Returns the current roster.
     pub fn roster(&self) -> &Roster {
         &self.roster
     }

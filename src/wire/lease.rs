@@ -9,16 +9,13 @@ use crate::types::LeaseId;
 /// The maximum number of requests per frame.
 pub const LEASE_REQUESTS_MAX: usize = 4096;
 
-/// A lease request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseRequest {
-    /// Renew the lease.
     Renew(LeaseId),
     /// Return the remaining TTL.
     TimeToLive(LeaseId),
 }
 
-/// The state of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum LeaseState {
     /// The lease never existed or has ended.
@@ -44,7 +41,6 @@ pub struct LeaseRequestBatch {
 /// The leader's responses to a batch of requests.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct LeaseResponseBatch {
-    /// The number of the batch.
     pub number: u64,
     /// One response for each request, in order. Empty if the responding member is not the leader.
     pub states: Vec<LeaseState>,

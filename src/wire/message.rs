@@ -23,7 +23,6 @@ pub const ENTRIES_MAX: usize = 1 << 17;
 /// The maximum number of members in a snapshot.
 pub const MEMBERS_MAX: usize = 1000;
 
-/// Appends a message to `out`.
 pub fn encode(message: &Message, out: &mut Vec<u8>) {
     put_array(out, MESSAGE_FIELDS);
     put_uint(out, message.get_msg_type() as u64);

@@ -46,7 +46,6 @@ pub enum MsgpackError {
         what: &'static str,
         /// The number of elements.
         found: usize,
-        /// The limit.
         max: usize,
     },
     /// A record has the wrong number of fields.
@@ -88,7 +87,6 @@ pub fn put_bool(out: &mut Vec<u8>, value: bool) {
     infallible(encode::write_bool(out, value));
 }
 
-/// Appends nil.
 #[inline]
 pub fn put_nil(out: &mut Vec<u8>) {
     infallible(encode::write_nil(out));
@@ -130,7 +128,6 @@ pub struct MsgpackReader {
 }
 
 impl MsgpackReader {
-    /// Creates a reader for `bytes`.
     pub fn new(bytes: Bytes) -> MsgpackReader {
         MsgpackReader { bytes, position: 0 }
     }
@@ -194,7 +191,6 @@ impl MsgpackReader {
         u8::try_from(self.uint(what)?).map_err(|_| MsgpackError::Range { what })
     }
 
-    /// Reads a boolean.
     pub fn boolean(&mut self, what: &'static str) -> Result<bool, MsgpackError> {
         self.read(what, |rest| decode::read_bool(rest))
     }

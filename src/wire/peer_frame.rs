@@ -175,7 +175,6 @@ pub(super) fn is_known(kind: u8, version: u8) -> bool {
     (1..=9).contains(&kind) && version == VERSION
 }
 
-/// Decodes the payload of a known kind.
 pub(super) fn decode(kind: u8, payload: Bytes) -> Result<PeerFrame, MsgpackError> {
     let mut reader = MsgpackReader::new(payload);
     let frame = match kind {

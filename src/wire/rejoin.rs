@@ -14,7 +14,6 @@ pub const REJOIN_PATH: &str = "/raft/rejoin";
 /// The body of `POST /raft/rejoin`. Repeating a request is harmless.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RejoinRequest {
-    /// The ID of the cluster.
     pub cluster: ClusterId,
     /// The ID whose data is lost.
     pub member: MemberId,
@@ -39,15 +38,11 @@ pub struct RejoinRequest {
 #[serde(tag = "outcome", rename_all = "snake_case")]
 pub enum RejoinResponse {
     /// The leader will replace the member when the request is repeated with this ID.
-    Agreed {
-        /// The new ID.
-        successor: MemberId,
-    },
+    Agreed { successor: MemberId },
     /// The old ID is removed, and the successor is a learner that has never started.
     Added,
     /// The replacement cannot proceed.
     Rejected {
-        /// The reason.
         reason: RejoinRejection,
         /// The peer URLs of the members, one of which may be the leader.
         peers: Vec<String>,

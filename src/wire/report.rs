@@ -57,7 +57,6 @@ impl fmt::Display for Busy {
 /// One member's view of the cluster, which may be stale.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ClusterView {
-    /// The ID of the cluster.
     pub cluster: ClusterId,
     /// The reporting member. `None` for release 0.1.0, which serves only the members.
     pub reporter: Option<MemberId>,

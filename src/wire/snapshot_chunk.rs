@@ -42,9 +42,7 @@ const END_BYTES_MAX: usize = 64 << 10;
 /// A frame of the body.
 #[derive(Clone, Debug, PartialEq)]
 pub enum UploadFrame {
-    /// A chunk of the file.
     Chunk {
-        /// The offset in the file.
         offset: u64,
         /// The bytes. Never empty.
         bytes: Bytes,

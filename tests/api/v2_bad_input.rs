@@ -119,7 +119,6 @@ fn describe(response: &RawResponse) -> String {
     format!("{text:?}, {}", if response.closed { "closed" } else { "open" })
 }
 
-/// Returns a GET with this request target.
 fn get(target: impl AsRef<[u8]>) -> Vec<u8> {
     [b"GET ", target.as_ref(), b" HTTP/1.1\r\nHost: x\r\n\r\n"].concat()
 }

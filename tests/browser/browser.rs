@@ -100,7 +100,6 @@ impl Browser {
         Some(SHARED.get_or_init(|| Browser::start(&binary)))
     }
 
-    /// Starts a browser process.
     pub fn start(binary: &Path) -> Browser {
         let mut command = Command::new("sh");
         command.args(["-c", LAUNCH_SCRIPT]).arg(binary).args(FLAGS);

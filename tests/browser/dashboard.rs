@@ -14,7 +14,6 @@ const WRITES_MAX: usize = 10_000;
 /// A running server.
 #[derive(Debug)]
 pub struct Dashboard {
-    /// The server process.
     pub server: Server,
     /// The root user's token, once authentication is enabled.
     token: Option<String>,
@@ -66,12 +65,10 @@ impl Dashboard {
         }
     }
 
-    /// Deletes a key.
     pub fn delete(&self, key: &str) {
         self.call("kv/deleterange", &json!({ "key": STANDARD.encode(key) }));
     }
 
-    /// Returns the value of a key.
     pub fn get(&self, key: &str) -> Option<String> {
         let response = self.call("kv/range", &json!({ "key": STANDARD.encode(key) }));
         let value = response["kvs"].get(0)?["value"].as_str().unwrap_or_default();

@@ -100,7 +100,6 @@ impl Server {
         self.folder.path()
     }
 
-    /// Sends a signal to the process.
     pub fn send(&self, signal: Signal) {
         kill_process(Pid::from_child(self.child.as_ref().expect("it runs")), signal).unwrap();
     }
@@ -169,7 +168,6 @@ impl Drop for Server {
     }
 }
 
-/// Runs a command.
 pub fn run(server: &Server, args: &[&str]) -> Output {
     output_of(&mut command(server, args), b"")
 }

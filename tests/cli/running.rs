@@ -65,7 +65,6 @@ impl Running {
         kill_process(Pid::from_child(&self.child), signal).unwrap();
     }
 
-    /// Waits for the command to exit.
     #[track_caller]
     pub fn wait(&mut self) -> ExitStatus {
         eventually(|| self.child.try_wait().unwrap().ok_or("still running"))

@@ -134,7 +134,6 @@ fn corrupt_newest_snapshot(cluster: &mut Cluster, corrupt_member: usize) {
     alter_snapshot(&snapshots, snapshot.expect("a new snapshot"));
 }
 
-/// Returns whether a snapshot contains this value.
 fn contains_value(snapshots: &SnapshotDir, name: SnapshotName, value: &str) -> bool {
     let mut reader = snapshots.open(name).unwrap();
     while let Some(record) = reader.next().unwrap() {

@@ -48,7 +48,6 @@ pub fn leader_among(members: &[Server; 3], among: &[usize]) -> usize {
     agreed_leader(among, |n, target| Some(client(&members[n]).get(target).ok()?.text()))
 }
 
-/// Returns a new client of a member.
 pub fn client(member: &Server) -> Client {
     Client::new(member.client_addr())
 }

@@ -99,7 +99,6 @@ const IMPURE: [&str; 15] = [
 /// Names that a pure file must not use, wherever they are defined.
 const IMPURE_NAMES: [&str; 4] = ["HashMap", "HashSet", "Instant", "SystemTime"];
 
-/// Returns the violations of one rule in a file.
 type Rule = fn(&File) -> Vec<Violation>;
 
 /// A file of the repository.

@@ -133,7 +133,6 @@ fn any_revision_can_be_restored_from_a_directory() {
     }
 }
 
-/// Returns the value of a series.
 fn metric(server: &Server, series: &str) -> Option<u64> {
     let metrics = Client::new(server.client_addr()).get("/metrics").unwrap().text();
     metrics.lines().find_map(|line| line.strip_prefix(series)?.strip_prefix(' ')?.parse().ok())

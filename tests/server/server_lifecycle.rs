@@ -380,7 +380,6 @@ fn a_member_is_restored_from_a_snapshot_file() {
     assert_eq!(client.put("/new", &[("value", "3")]).unwrap().status(), 201);
 }
 
-/// Returns a value of `/metrics`.
 fn metric(page: &str, name: &str) -> Option<f64> {
     page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' ')?.parse().ok())
 }

@@ -50,7 +50,6 @@ pub struct Ledger {
     pub outcomes: BTreeMap<(MemberId, ProposalId), (Index, Applied)>,
     /// Rejected proposals, which must never be applied.
     rejected: BTreeSet<(MemberId, ProposalId)>,
-    /// All revisions.
     pub history: Vec<Arc<RevisionRecord>>,
     /// All versions of each key, according to the revisions. `None` where it was deleted.
     versions: BTreeMap<Bytes, Vec<(Revision, Option<KeyRecord>)>>,
@@ -245,7 +244,6 @@ impl Ledger {
         self.outcomes.get(&(id_of(m), id))
     }
 
-    /// Returns the keys of a range as of a revision.
     pub fn keys_at(&self, keys: &KeyRange, revision: Revision) -> Vec<KeyRecord> {
         let versions = self.versions.iter().filter(|(key, _)| keys.contains(key));
         let at = versions.filter_map(|(_, versions)| {

@@ -34,7 +34,6 @@ use super::world::{Event, World, id_of};
 
 /// A message to RaftNode: what its actor does with it.
 pub type RaftMessage = Box<dyn FnOnce(&mut RaftDriver, &mut Outputs<'_>)>;
-/// A message to the Store.
 pub type StoreMessage = Box<dyn FnOnce(&mut StoreDriver, &mut Outputs<'_>)>;
 
 /// A client that waits for LeaseKeeper's response.

@@ -43,7 +43,6 @@ pub struct Model {
 pub enum What<'a> {
     /// An operation on a key, with its outcome if that is known.
     Op(&'a str, &'a Kind, Option<&'a Ended>),
-    /// A lease expires.
     Expires(LeaseId),
 }
 

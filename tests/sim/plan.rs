@@ -227,7 +227,6 @@ impl Fault {
 }
 
 impl Plan {
-    /// Draws the plan of a seed.
     pub fn draw(seed: u64, settings: &Settings) -> Plan {
         let mut random = Random::of(seed, "plan", 0);
         let r = &mut random;

@@ -166,7 +166,6 @@ impl Stats {
 }
 
 impl Summary {
-    /// Returns the summary as text.
     pub fn text(&self) -> String {
         let stats = &self.stats;
         let mut text = format!(

@@ -22,7 +22,6 @@ use super::replies::try_reply;
 use super::settings::MS;
 use super::world::{Event, World, id_of};
 
-/// A watch.
 pub struct Watch {
     pub keys: KeyRange,
     /// It has seen all earlier revisions.

@@ -25,7 +25,6 @@ impl Trace {
         self.events += 1;
     }
 
-    /// Adds a line of text.
     pub fn line(&mut self, now: u64, text: impl FnOnce() -> String) {
         if self.lines_max > 0 {
             if self.lines.len() == self.lines_max {

@@ -422,12 +422,10 @@ fn kind_of(event: &Event) -> (u64, Option<(usize, Option<u64>)>) {
     }
 }
 
-/// Returns the id of member `m`.
 pub fn id_of(m: usize) -> MemberId {
     SUCCESSOR.get().filter(|it| it.0 == m).map_or(MemberId(m as u64 + 1), |it| it.1)
 }
 
-/// Returns the number of a member.
 pub fn number_of(id: MemberId) -> usize {
     SUCCESSOR.get().filter(|it| it.1 == id).map_or(id.0 as usize - 1, |it| it.0)
 }

@@ -109,7 +109,6 @@ impl Cluster {
         n
     }
 
-    /// Returns a member's process.
     pub fn member(&mut self, n: usize) -> &mut Server {
         &mut self.members[n]
     }
@@ -142,7 +141,6 @@ impl Cluster {
         response.unwrap_or_else(|| panic!("n{n} did not respond as expected within {SETTLE:?}"))
     }
 
-    /// Returns the members that member `n` lists.
     pub fn members_at(&self, n: usize) -> Vec<ListedMember> {
         let response = self.eventually(n, |client| client.get("/v2/members").ok());
         let json = Json::parse(response.text().trim_end()).expect("JSON");

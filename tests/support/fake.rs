@@ -73,13 +73,11 @@ impl FakeEndpoint {
 pub struct ReceivedRequest {
     /// The request line and the header lines.
     pub head: Vec<String>,
-    /// The request body.
     pub body: Vec<u8>,
     stream: TcpStream,
 }
 
 impl ReceivedRequest {
-    /// Reads a request.
     pub fn read(stream: TcpStream) -> io::Result<ReceivedRequest> {
         stream.set_read_timeout(Some(TIMEOUT))?;
         let mut reader = BufReader::new(stream.try_clone()?);
@@ -107,7 +105,6 @@ impl ReceivedRequest {
         self.head[0].trim_end_matches(" HTTP/1.1")
     }
 
-    /// Returns the value of a header.
     pub fn header(&self, name: &str) -> Option<&str> {
         self.head.iter().skip(1).find_map(|line| {
             let (found, value) = line.split_once(": ")?;
@@ -120,7 +117,6 @@ impl ReceivedRequest {
         &mut self.stream
     }
 
-    /// Sends raw bytes.
     pub fn send_raw(&mut self, bytes: &str) {
         self.stream.write_all(bytes.as_bytes()).unwrap();
     }

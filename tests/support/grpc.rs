@@ -28,12 +28,10 @@ pub struct Status {
     pub code: Option<u32>,
     /// The status message, unescaped.
     pub message: String,
-    /// The HTTP status.
     pub http: u16,
 }
 
 impl Status {
-    /// Returns whether the status has this code and message.
     pub fn is(&self, code: u32, message: &str) -> bool {
         self.code == Some(code) && self.message == message
     }
@@ -85,7 +83,6 @@ impl Grpc {
         Grpc::connect_with(addr, ClientOptions::default())
     }
 
-    /// Connects with these options.
     pub fn connect_with(addr: SocketAddr, options: ClientOptions) -> Grpc {
         let (hangup, mut hung_up) = mpsc::channel::<()>(1);
         let (ready, opened) = std::sync::mpsc::channel();
@@ -223,7 +220,6 @@ pub struct Call {
 }
 
 impl Call {
-    /// Sends a message.
     pub fn send<M: Message>(&mut self, message: &M) {
         self.send_bytes(framed(message), false);
     }
@@ -238,7 +234,6 @@ impl Call {
         self.send_bytes(Bytes::new(), true);
     }
 
-    /// Cancels the call.
     pub fn cancel(mut self) {
         self.sending.send_reset(h2::Reason::CANCEL);
     }

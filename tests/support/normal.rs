@@ -36,7 +36,6 @@ pub struct Base {
 /// What the last `[given != actual]` of a compare error refers to.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
 pub enum Compared {
-    /// Values.
     #[default]
     Values,
     /// Indexes; the given one is written as in the request.

@@ -21,11 +21,9 @@ use serde::Serialize;
 pub enum Access {
     /// None: works without a user name.
     Anyone,
-    /// Any user.
     AnyUser,
     /// Read and write access to `in/`.
     Bob,
-    /// The role `root`.
     Root,
 }
 

@@ -29,7 +29,6 @@ impl Random {
         self.below(100) < percent
     }
 
-    /// Returns one of the items.
     pub fn pick<T: Copy>(&mut self, items: &[T]) -> T {
         items[self.index(items.len())]
     }

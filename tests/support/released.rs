@@ -7,7 +7,6 @@ use std::{
     process::Command,
 };
 
-/// The path of a file.
 pub fn path(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/formats/082254b").join(name)
 }

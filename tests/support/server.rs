@@ -178,12 +178,10 @@ impl Server {
         assert!(listening.is_some(), "not listening within {START_WAIT:?}");
     }
 
-    /// Returns the client address.
     pub fn client_addr(&self) -> SocketAddr {
         self.client
     }
 
-    /// Returns the peer address.
     pub fn peer_addr(&self) -> SocketAddr {
         self.peer
     }

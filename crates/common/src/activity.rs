@@ -159,7 +159,6 @@ impl ClientOrder {
 pub struct Unavailable {
     /// The member's name.
     pub member: String,
-    /// The reason.
     pub error: String,
 }
 
@@ -191,10 +190,8 @@ pub struct PrefixUsage {
     pub writes_per_second: f64,
 }
 
-/// The writes to one key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub struct KeyWrites {
-    /// The key.
     pub key: String,
     /// Its puts and deletions in the retained history.
     pub writes: u64,
@@ -270,7 +267,6 @@ pub struct WatcherStatus {
     pub client: ClientName,
     /// `grpc`, `gateway`, `kv`, `v2` or `services`.
     pub api: String,
-    /// Whether it is a long poll.
     pub long_poll: bool,
     /// The key, or the first key of the range.
     pub key: String,

@@ -49,13 +49,11 @@ pub fn lookup_ptr(
 pub struct SrvTarget {
     /// The host name, with a trailing dot.
     pub host: String,
-    /// The port.
     pub port: u16,
     /// The priority. Lower numbers are preferred.
     pub priority: u16,
 }
 
-/// Returns the targets of the SRV records in `records`.
 pub fn srv_targets(records: &[Record]) -> impl Iterator<Item = SrvTarget> {
     records.iter().filter_map(|record| match &record.data {
         RData::SRV(srv) => {

@@ -25,7 +25,6 @@ pub fn normalize_prefix(prefix: &str) -> String {
     if prefix.ends_with('/') { prefix.to_owned() } else { format!("{prefix}/") }
 }
 
-/// Returns the key of an instance.
 pub fn instance_key(prefix: &str, name: &str, id: &str) -> String {
     format!("{}{name}/{id}", normalize_prefix(prefix))
 }

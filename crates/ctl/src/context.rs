@@ -30,9 +30,7 @@ pub struct Context {
     pub global: GlobalArgs,
     /// The name the binary was invoked as.
     pub program: Program,
-    /// The output.
     pub output: Output,
-    /// The process environment.
     pub environment: HashMap<OsString, OsString>,
     /// Access to the files of a stopped member.
     pub local_data: &'static dyn LocalData,
@@ -42,7 +40,6 @@ pub struct Context {
 }
 
 impl Context {
-    /// Creates the context of a command.
     pub fn new(
         global: GlobalArgs,
         program: Program,
@@ -100,7 +97,6 @@ impl Context {
         Ok(client.call(request, self.global.command_timeout()).await?)
     }
 
-    /// Prints a result.
     pub fn print(&self, report: &dyn Report) -> Result<(), CommandError> {
         self.output.print(report)
     }

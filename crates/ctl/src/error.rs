@@ -18,7 +18,6 @@ pub enum ExitStatus {
     InvalidInput = 3,
     /// The option is not supported by this command.
     BadFeature = 4,
-    /// The command was interrupted.
     Interrupted = 5,
     /// A file could not be read or written.
     Io = 6,
@@ -31,7 +30,6 @@ pub enum ExitStatus {
 /// Why a command failed.
 #[derive(Debug)]
 pub struct CommandError {
-    /// The exit status of the process.
     pub status: ExitStatus,
     /// The message that etcdctl prints after `Error: `. If empty, nothing is printed.
     pub message: String,

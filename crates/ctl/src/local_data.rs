@@ -102,7 +102,6 @@ impl From<LocalDataError> for CommandError {
 pub struct SnapshotStatus {
     /// A checksum of the content.
     pub hash: u32,
-    /// The revision.
     pub revision: u64,
     /// The number of keys with their versions, as etcd counts them.
     pub total_keys: u64,
@@ -113,7 +112,6 @@ pub struct SnapshotStatus {
 /// A keyspace hash, equivalent to what `endpoint hashkv` reports for a running member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyspaceHash {
-    /// The hash.
     pub hash: u32,
     /// The revision up to which the keys were hashed.
     pub revision: i64,
@@ -124,7 +122,6 @@ pub struct KeyspaceHash {
 /// The password hashes of a cluster's users.
 #[derive(Default)]
 pub struct PasswordHashes {
-    /// Whether authentication is enabled.
     pub is_auth_enabled: bool,
     /// The bcrypt hash of each user, or `None` for a user that cannot log in with a password.
     pub by_user: BTreeMap<String, Option<String>>,
@@ -135,7 +132,6 @@ pub struct PasswordHashes {
 pub struct RestoreRequest {
     /// The snapshot.
     pub file: PathBuf,
-    /// The new data directory.
     pub data_dir: PathBuf,
     /// The WAL directory, if it is outside the data directory.
     pub wal_dir: Option<PathBuf>,

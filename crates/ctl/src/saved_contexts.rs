@@ -74,12 +74,10 @@ impl ContextFiles {
         Some(ContextFiles { folder: folder.join("callboard") })
     }
 
-    /// Returns the path of the file with the contexts.
     pub fn contexts_path(&self) -> PathBuf {
         self.folder.join("contexts.toml")
     }
 
-    /// Returns the path of the file with the passwords.
     pub fn passwords_path(&self) -> PathBuf {
         self.folder.join("passwords.toml")
     }

@@ -7,7 +7,6 @@ use clap::{
     Arg, ArgAction, ArgMatches, Args, Command, ValueEnum, builder::ValueParser, parser::ValueSource,
 };
 
-/// The default endpoint.
 pub const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
 /// The name the binary was invoked as.

@@ -34,7 +34,6 @@ pub type ConfigCheck = Box<dyn Fn() -> Vec<(Problem, Option<String>)> + Send>;
 
 /// Everything that BackupWriter needs to run.
 pub struct BackupWriter {
-    /// The driver.
     pub driver: BackupDriver,
     /// Runs the jobs of [`Lane::Log`].
     pub log_lane: JobRunner,
@@ -44,7 +43,6 @@ pub struct BackupWriter {
     pub raft_node: Recipient<ReadLog>,
     /// Provides this member's role and state.
     pub published: Arc<PublishedState>,
-    /// Checks the configuration.
     pub check_config: ConfigCheck,
 }
 

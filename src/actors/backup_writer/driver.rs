@@ -53,13 +53,11 @@ pub struct BackupDriver {
 }
 
 impl BackupDriver {
-    /// Creates a driver.
     pub fn new(options: BackupOptions, metrics: Arc<Metrics>) -> BackupDriver {
         let engine = BackupEngine::new(options);
         BackupDriver { engine, requests: BTreeMap::new(), next_request: 0, flush: None, metrics }
     }
 
-    /// Returns the engine.
     pub fn engine(&self) -> &BackupEngine {
         &self.engine
     }

@@ -149,7 +149,6 @@ impl BackupEngine {
         self.lag_seconds
     }
 
-    /// Returns whether the backup has this problem.
     pub fn has_problem(&self, problem: Problem) -> bool {
         self.problems.has(problem)
     }

@@ -43,7 +43,6 @@ pub type ReadBarrier = Box<dyn FnMut() -> bool + Send>;
 pub struct JobRunner {
     /// Cluster ID; prefixes backup file names.
     pub cluster: ClusterId,
-    /// This member's ID.
     pub member: MemberId,
     /// The backup destination.
     pub target: Box<dyn BackupTarget>,
@@ -64,7 +63,6 @@ pub struct JobRunner {
 }
 
 impl JobRunner {
-    /// Runs a job.
     pub fn run(&mut self, job: Job) -> JobOutcome {
         let finding = match job {
             Job::UploadLog(name, file) => {

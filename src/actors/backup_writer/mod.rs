@@ -42,6 +42,5 @@ pub struct ReadLog {
     pub from: Index,
     /// The index of the last entry.
     pub to: Index,
-    /// Receives the entries.
     pub response: Sender<Option<Vec<Entry>>>,
 }

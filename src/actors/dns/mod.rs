@@ -41,9 +41,7 @@ impl ActorRequest for DnsQuery {
 /// The transport protocol of a query.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Protocol {
-    /// UDP.
     Udp,
-    /// TCP.
     Tcp,
 }
 
@@ -52,7 +50,6 @@ pub enum Protocol {
 pub struct DnsResponse {
     /// The message, without TCP's length prefix.
     pub message: Vec<u8>,
-    /// The response code.
     pub code: ResponseCode,
     /// Whether some answers did not fit.
     pub is_truncated: bool,
@@ -89,7 +86,6 @@ pub const RESPONSE_CODES: [(ResponseCode, &str); 7] = [
 /// The state of the DNS server, for `/metrics`.
 #[derive(Debug, Default)]
 pub struct DnsStatus {
-    /// The user as which DNS reads.
     pub user: DnsUser,
     /// `dns-address-limit`.
     pub address_limit: Option<usize>,

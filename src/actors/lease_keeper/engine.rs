@@ -41,7 +41,6 @@ pub struct RequestId(pub u64);
 pub struct Leadership {
     /// `None` while no leader is known.
     pub leader: Option<MemberId>,
-    /// The current term.
     pub term: Term,
 }
 
@@ -52,40 +51,34 @@ pub enum LeaseKeeperInput {
     Request {
         /// A fresh id.
         id: RequestId,
-        /// The requests.
         requests: Vec<LeaseRequest>,
     },
     /// Requests from a peer that believes this member is the leader.
     PeerRequests {
         /// The peer.
         from: MemberId,
-        /// Its requests.
         batch: LeaseRequestBatch,
     },
     /// The leader's response to a [`LeaseKeeperEffect::Forward`].
     PeerResponses {
         /// The member that sent it.
         from: MemberId,
-        /// Its responses.
         batch: LeaseResponseBatch,
     },
     /// The outcome of a [`LeaseKeeperEffect::ReadIndex`].
     ReadIndexDone {
-        /// The batch it was for.
         batch: u64,
         /// Whether a read index was obtained.
         succeeded: bool,
     },
     /// Store's response to a [`LeaseKeeperEffect::AskStore`].
     StoreResponded {
-        /// The batch it was for.
         batch: u64,
         /// One per request; `None` if Store has not seen this member as the leader of that term.
         responses: Option<Vec<LocalLeaseResponse>>,
     },
     /// The outcome of a [`LeaseKeeperEffect::Propose`].
     Proposed {
-        /// The batch it was for.
         batch: u64,
         /// Whether the command was applied.
         succeeded: bool,
@@ -110,7 +103,6 @@ pub enum LeaseKeeperEffect {
         batch: u64,
         /// The term in which this member is the leader.
         term: Term,
-        /// The requests.
         requests: Vec<LeaseRequest>,
     },
     /// Commit a command.
@@ -124,14 +116,12 @@ pub enum LeaseKeeperEffect {
     Forward {
         /// The leader.
         to: MemberId,
-        /// The requests.
         batch: LeaseRequestBatch,
     },
     /// Send responses to a peer.
     RespondToPeer {
         /// The peer.
         to: MemberId,
-        /// The responses.
         batch: LeaseResponseBatch,
     },
     /// Respond to a local client's request.

@@ -42,11 +42,8 @@ pub enum LeaseRequestError {
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct PeerLeaseMessageReceived {
-    /// The peer.
     pub from: MemberId,
-    /// The message.
     pub message: PeerLeaseMessage,
-    /// Its permit for the peer message mailbox.
     pub permit: MailboxPermit,
 }
 

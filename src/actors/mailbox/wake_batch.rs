@@ -47,7 +47,6 @@ async fn deliver(mut receiver: UnboundedReceiver<Vec<Waker>>) {
     }
 }
 
-/// Returns the queue of this thread.
 pub(super) fn of_this_thread() -> Option<WakeQueue> {
     OWN.with_borrow(Option::clone)
 }

@@ -58,7 +58,6 @@ pub(super) enum PeerCommand {
     Moved(Vec<String>),
 }
 
-/// The task of one peer.
 pub(super) struct PeerTask {
     pub(super) id: MemberId,
     pub(super) urls: Vec<String>,

@@ -167,7 +167,6 @@ impl PeerSession {
         }
     }
 
-    /// Handles an input.
     pub fn handle(&mut self, now: Duration, input: PeerInput) -> Vec<PeerEffect> {
         match (input, self.connection) {
             (PeerInput::Connected, _) => {

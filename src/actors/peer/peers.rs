@@ -38,7 +38,6 @@ pub struct PeersDeps {
     pub published: Arc<PublishedState>,
     /// Limits the queued messages across all tasks.
     pub mailbox_limiter: Arc<MailboxLimiter>,
-    /// The timeouts of their sessions.
     pub timeouts: SessionTimeouts,
     /// Opens connections.
     pub dialer: Arc<Dialer>,

@@ -77,7 +77,6 @@ impl Default for UploadConfig {
 
 /// The dependencies of snapshot uploads.
 pub struct SnapshotSenderDeps {
-    /// The snapshot directory.
     pub dir: SnapshotDir,
     /// Opens connections.
     pub dialer: Arc<Dialer>,
@@ -167,7 +166,6 @@ impl SnapshotSender {
         SnapshotSender(Arc::new(deps))
     }
 
-    /// Returns the dependencies.
     pub fn deps(&self) -> &SnapshotSenderDeps {
         &self.0
     }

@@ -81,7 +81,6 @@ pub enum RaftInput {
     Transfer(Option<MemberId>),
     /// The result of a [`RaftEffect::CheckpointLeases`].
     HandOver {
-        /// The transfer.
         transfer: Transfer,
         /// Encoded proposals that are valid at the current end of the log.
         checkpoints: Vec<Bytes>,
@@ -192,7 +191,6 @@ pub enum RaftEffect {
     /// Report that this member cannot follow the leader, whose log conflicts with locally committed
     /// entries. Emitted once.
     Contradicts {
-        /// The leader.
         leader: MemberId,
         /// The last entry that is committed here.
         committed: Index,
@@ -212,7 +210,6 @@ pub enum Notice {
     SteppingAside {
         /// The successor.
         to: MemberId,
-        /// The reason.
         fault: DiskFault,
     },
 }
@@ -234,7 +231,6 @@ pub enum DiskFault {
 /// The engine's initial state and configuration.
 #[derive(Debug)]
 pub struct RaftStartState {
-    /// This member.
     pub id: MemberId,
     /// `--election-timeout` in ticks of `--heartbeat-interval`.
     pub election_ticks: usize,

@@ -117,7 +117,6 @@ impl RaftDriver {
         }
     }
 
-    /// Returns the engine.
     pub fn engine(&self) -> &RaftEngine {
         &self.engine
     }

@@ -253,7 +253,6 @@ impl RaftEngine {
         mem::take(&mut self.effects)
     }
 
-    /// Returns the current term.
     pub fn term(&self) -> Term {
         Term(self.node.term())
     }

@@ -117,12 +117,10 @@ impl LogStorage {
         self.entries.extend(entries.iter().cloned());
     }
 
-    /// Sets the hard state.
     pub fn set_hard_state(&mut self, hard_state: HardState) {
         self.hard_state = hard_state;
     }
 
-    /// Returns the hard state.
     pub fn hard_state(&self) -> &HardState {
         &self.hard_state
     }

@@ -56,7 +56,6 @@ impl ActorRequest for ReadIndex {
 /// Why a read index request failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ReadError {
-    /// No leader is known.
     #[error("no leader")]
     NoLeader,
     /// No quorum responded in time.
@@ -76,15 +75,11 @@ pub enum ReadError {
 #[rtype(result = "()")]
 pub struct TransferLeadership(pub Option<MemberId>);
 
-/// A message from a peer.
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct PeerMessageReceived {
-    /// The peer.
     pub from: MemberId,
-    /// The message.
     pub message: InboundMessage,
-    /// Its mailbox permit.
     pub permit: MailboxPermit,
 }
 
@@ -132,9 +127,7 @@ pub struct SnapshotSent {
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct SendToPeer {
-    /// The peer.
     pub to: MemberId,
-    /// The message.
     pub message: OutboundMessage,
 }
 
@@ -145,7 +138,6 @@ pub struct SendToPeer {
 pub struct StateHashed {
     /// The last entry that the state includes.
     pub index: Index,
-    /// The hash.
     pub hash: u64,
 }
 
@@ -153,9 +145,7 @@ pub struct StateHashed {
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct UnknownPeerConnected {
-    /// The member.
     pub id: MemberId,
-    /// Its peer URLs.
     pub urls: Vec<String>,
 }
 

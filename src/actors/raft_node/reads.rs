@@ -45,7 +45,6 @@ impl PendingReads {
         }
     }
 
-    /// Adds a read.
     pub fn add(&mut self, id: ReadId, now: u64) {
         self.waiting.push((id, now));
     }

@@ -53,9 +53,7 @@ impl SnapshotterOutput for Vec<SnapshotTaken> {
 
 /// The driver's dependencies.
 pub struct SnapshotterDeps {
-    /// The disk.
     pub disk: Arc<dyn Disk>,
-    /// The snapshot directory.
     pub dir: SnapshotDir,
     /// The number of snapshots to keep; 0 keeps all.
     pub keep: usize,

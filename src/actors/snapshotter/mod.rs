@@ -27,7 +27,6 @@ use crate::{
     types::Index,
 };
 
-/// A command to Snapshotter.
 #[derive(Debug)]
 pub enum SnapshotterCommand {
     /// Take a snapshot if one is due, and continue scrubbing. Sent with every tick; may be dropped
@@ -41,16 +40,13 @@ pub enum SnapshotterCommand {
     /// Verify the snapshot at this index, and take a new one if it is corrupt. May be dropped when
     /// the mailbox is full: the next failed upload sends it again.
     Verify(Index),
-    /// Stop the thread.
     Stop,
 }
 
 /// A command in the mailbox.
 #[derive(Debug)]
 pub struct QueuedCommand {
-    /// The command.
     pub command: SnapshotterCommand,
-    /// Its permit.
     pub permit: MailboxPermit,
 }
 

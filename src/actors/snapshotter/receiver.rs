@@ -28,7 +28,6 @@ const CAPACITY: usize = 16;
 /// How often the thread checks for an abandoned upload.
 const CHECK_INTERVAL: Duration = Duration::from_secs(ABANDONED.as_secs() / 10);
 
-/// A request to the thread.
 enum Request {
     Progress(SnapshotFileId, ReplySender<Result<UploadProgress, UploadError>>),
     Begin(SnapshotFileId, u64, ReplySender<Result<Option<UploadId>, UploadError>>),
@@ -37,7 +36,6 @@ enum Request {
     Stop,
 }
 
-/// The thread's dependencies.
 pub struct SnapshotReceiverDeps {
     /// Receives the files.
     pub uploads: SnapshotUpload,

@@ -41,7 +41,6 @@ const LARGE_BYTES: u64 = 64 << 20;
 /// same state, and an interrupted upload can resume only with the same file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SnapshotFileId {
-    /// The snapshot.
     pub name: SnapshotName,
     /// The file's length in bytes.
     pub len: u64,
@@ -65,7 +64,6 @@ pub struct UploadId(u64);
 /// Why a part of an upload is rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum UploadError {
-    /// A newer snapshot is being received.
     #[error("a newer snapshot is being received")]
     Busy,
     /// Another body has replaced this one, or the upload was abandoned.
@@ -88,7 +86,6 @@ pub enum UploadError {
     /// There are too many concurrent requests.
     #[error("the snapshot receiver is busy")]
     Full,
-    /// The member is shutting down.
     #[error("the member is shutting down")]
     Stopping,
 }

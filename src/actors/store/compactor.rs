@@ -60,10 +60,8 @@ pub struct Compactor {
     proposed: Option<(Revision, u64)>,
 }
 
-/// The size of the history.
 #[derive(Clone, Copy, Debug)]
 pub struct HistorySize {
-    /// The current revision.
     pub revision: Revision,
     /// The last compacted revision.
     pub compacted: Revision,

@@ -81,7 +81,6 @@ pub struct StoreDriver {
 }
 
 impl StoreDriver {
-    /// Creates a driver for `engine`.
     pub fn new(engine: StoreEngine, config: StoreDriverConfig) -> StoreDriver {
         let StoreDriverConfig { published, stats, timer } = config;
         StoreDriver {
@@ -98,7 +97,6 @@ impl StoreDriver {
         }
     }
 
-    /// Returns the engine.
     pub fn engine(&self) -> &StoreEngine {
         &self.engine
     }

@@ -40,9 +40,7 @@ use leases::{lessor_of, v3_lessor_of};
 /// A committed log entry.
 #[derive(Clone, Debug)]
 pub struct Committed {
-    /// Its index.
     pub index: Index,
-    /// Its term.
     pub term: Term,
     /// An encoded [`Proposal`]. Empty for a no-op entry.
     pub data: Bytes,
@@ -70,7 +68,6 @@ pub enum StoreInput {
     SubscribeRange {
         /// A fresh id.
         id: SubscriptionId,
-        /// The keys.
         keys: KeyRange,
         /// Only later revisions are sent.
         after: Revision,
@@ -81,7 +78,6 @@ pub enum StoreInput {
     Tick {
         /// Whether this member is the leader.
         is_leader: bool,
-        /// The current term.
         term: Term,
     },
 }
@@ -112,16 +108,13 @@ pub enum StoreEffect {
     HashState(State),
     /// Store a user's token.
     Login {
-        /// The user.
         user: String,
-        /// The hash of the token.
         token: TokenHash,
         /// The auth revision at which the password was checked.
         auth_revision: u64,
         /// The time of the login, by the proposer's clock.
         time: UnixNanos,
     },
-    /// Count an event for statistics.
     Count(StatEvent),
     /// Stop the process: a committed entry cannot be applied. No input may follow.
     Halt(UnsupportedCommand),
@@ -190,7 +183,6 @@ impl StoreEngine {
         self
     }
 
-    /// Returns the current state.
     pub fn state(&self) -> &State {
         &self.state
     }
@@ -215,7 +207,6 @@ impl StoreEngine {
         Some(after.unwrap_or_default()) // no key is empty
     }
 
-    /// Handles one input.
     pub fn handle(&mut self, input: StoreInput) -> Vec<StoreEffect> {
         match input {
             StoreInput::Apply(entries) => self.apply(&entries),

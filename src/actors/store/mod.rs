@@ -55,7 +55,6 @@ pub struct Subscribe {
     pub pattern: WatchPattern,
     /// Only events with a later revision are sent. May be a future revision.
     pub after: Revision,
-    /// Receives the events.
     pub sink: EventSink,
 }
 
@@ -69,9 +68,7 @@ impl ActorRequest for Subscribe {
 /// Sent by LeaseKeeper. The response is `None` if this member is not the leader of that term.
 #[derive(Debug)]
 pub struct LocalLeaseRequest {
-    /// The term.
     pub term: Term,
-    /// The requests.
     pub requests: Vec<LeaseRequest>,
 }
 
@@ -147,7 +144,6 @@ pub struct RelocateKeys(pub Option<bytes::Bytes>);
 /// replayed first, unless there are too many.
 #[derive(Debug)]
 pub struct SubscribeRange {
-    /// The keys.
     pub keys: KeyRange,
     /// Only later revisions are sent. May be a future revision.
     pub after: Revision,
@@ -204,7 +200,6 @@ pub struct ApplyBatch {
 #[derive(actix::Message)]
 #[rtype(result = "()")]
 pub struct FailWaiting {
-    /// The proposal.
     pub id: ProposalId,
     /// The error for its caller.
     pub error: ProposeError,

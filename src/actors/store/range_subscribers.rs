@@ -42,13 +42,11 @@ struct SubscriberGroup {
 }
 
 impl RangeSubscribers {
-    /// Adds a subscriber.
     pub fn insert(&mut self, id: SubscriptionId, subscriber: RangeSubscriber) {
         self.last = Default::default();
         self.subscribers.insert(id, subscriber);
     }
 
-    /// Removes a subscriber.
     pub fn remove(&mut self, id: SubscriptionId) -> Option<RangeSubscriber> {
         let removed = self.subscribers.remove(&id)?;
         self.last = Default::default(); // it would keep the channel alive

@@ -96,7 +96,6 @@ pub struct DueLeases {
     pub checkpoints: Vec<(LeaseId, u64)>,
 }
 
-/// A renewed lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Renewed {
     /// The remaining seconds, now equal to the full TTL.

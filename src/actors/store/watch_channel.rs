@@ -27,7 +27,6 @@ use crate::{storage::mvcc::watch::SharedRecord, types::Revision};
 pub enum WatchMessage {
     /// A revision for some of the watches.
     Record {
-        /// The watches.
         tags: WatchTags,
         /// The revision.
         record: Arc<SharedRecord>,

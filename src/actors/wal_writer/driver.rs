@@ -69,7 +69,6 @@ impl WalWriterDriver {
         driver
     }
 
-    /// Returns the engine.
     pub fn engine(&self) -> &WalWriterEngine {
         &self.engine
     }

@@ -36,7 +36,6 @@ pub struct Append {
     pub hard_state: Option<HardState>,
     /// Whether the batch must survive a crash.
     pub must_sync: bool,
-    /// Its mailbox permit.
     pub permit: MailboxPermit,
 }
 

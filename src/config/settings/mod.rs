@@ -51,7 +51,6 @@ pub enum SettingSupport {
 
 /// The section of an option in the help and in `config/callboard.toml`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[expect(missing_docs, reason = "`title` returns the heading of each")]
 pub enum Section {
     Member,
     Storage,

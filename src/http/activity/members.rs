@@ -179,7 +179,6 @@ pub async fn own_clients(api: &ApiContext) -> Result<Vec<ClientLoad>, PartError>
         .ok_or(PartError::Stopped)
 }
 
-/// Returns this member's watchers.
 pub async fn own_watchers(api: &ApiContext, query: LagQuery) -> Result<MemberWatchers, PartError> {
     wait_for_revision(api, query.revision).await;
     let (table, published) =

@@ -58,7 +58,6 @@ impl<'a> JsonReader<'a> {
         self.position
     }
 
-    /// Reads a value.
     pub fn value(&mut self) -> Result<Value<'a>, RpcError> {
         match self.peek() {
             Some(b'"') => self.string().map(Value::String),

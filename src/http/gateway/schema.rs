@@ -2,7 +2,6 @@
 
 include!(concat!(env!("OUT_DIR"), "/gateway.rs"));
 
-/// A message type.
 #[derive(Debug)]
 pub struct Message {
     /// The fields, in `.proto` declaration order.
@@ -16,11 +15,9 @@ pub struct Field {
     pub name: &'static str,
     /// The name in camel case: `rangeEnd`. Requests may use either.
     pub json_name: &'static str,
-    /// The field number.
     pub number: u32,
     /// The value type.
     pub kind: Kind,
-    /// Whether the field is repeated.
     pub is_repeated: bool,
     /// The index of the enclosing `oneof`.
     pub oneof: Option<i32>,
@@ -28,7 +25,6 @@ pub struct Field {
 
 /// The type of a field.
 #[derive(Clone, Copy, Debug)]
-#[allow(missing_docs, reason = "the names are Protobuf's")]
 pub enum Kind {
     Bool,
     Int32,

@@ -52,7 +52,6 @@ const PROGRESS_TIMEOUT: Duration = Duration::from_millis(200);
 
 /// A revision that changes the keys.
 pub struct Change {
-    /// The revision.
     pub record: Arc<RevisionRecord>,
     /// The response body in each format of values. Set by the first poll that sends it.
     pub bodies: [OnceCell<Bytes>; 2],

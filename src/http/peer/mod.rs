@@ -149,7 +149,6 @@ pub(super) fn add_introduction(mut response: PeerResponse, own: &Introduction) -
     response
 }
 
-/// Builds a JSON response.
 pub(super) fn json(value: &impl serde::Serialize) -> PeerResponse {
     match serde_json::to_vec(value) {
         Ok(body) => whole(StatusCode::OK, "application/json", body),

@@ -43,7 +43,6 @@ pub async fn activity(api: &PeerApiContext, head: &http::request::Parts) -> Peer
     }
 }
 
-/// The response to a method that is not allowed.
 pub fn method_not_allowed(allow: &'static str) -> Response<Full<Bytes>> {
     let mut response = text(StatusCode::METHOD_NOT_ALLOWED, "Method Not Allowed\n");
     response.headers_mut().insert(hyper::header::ALLOW, HeaderValue::from_static(allow));

@@ -16,7 +16,6 @@ const ABSENT: i64 = -2;
 /// Maximum number of tags in one header.
 const TAGS_MAX: usize = 32;
 
-/// The conditions of a request.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Conditions {
     if_match: Option<EntityTags>,
@@ -42,7 +41,6 @@ impl EntityTags {
 }
 
 impl Conditions {
-    /// Parses the headers.
     pub fn parse(headers: &HeaderMap) -> Result<Conditions, RestError> {
         Ok(Conditions {
             // Weak tags never match in `If-Match`: the client's copy was modified in transit.

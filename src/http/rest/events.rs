@@ -258,12 +258,10 @@ fn progress_request() -> WatchRequest {
     WatchRequest { request_union: Some(RequestUnion::ProgressRequest(WatchProgressRequest {})) }
 }
 
-/// Returns the revision of an event.
 fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.fields().mod_revision)
 }
 
-/// Returns the name of an event's type.
 pub(super) fn name_of(event: &Event) -> &'static str {
     if event.is_delete() { "delete" } else { "put" }
 }

@@ -31,7 +31,6 @@ pub(super) const LEASE: HeaderName = HeaderName::from_static("callboard-lease");
 pub(super) const TTL: HeaderName = HeaderName::from_static("callboard-ttl");
 
 impl RestRequest {
-    /// Returns the value.
     pub(super) async fn get(self) -> Result<ApiResponse, RestError> {
         self.params.allow_only(&["prefix", "rev", "serializable", "wait", "ttl"])?;
         self.params.shows_ttl()?;

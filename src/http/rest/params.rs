@@ -37,13 +37,11 @@ pub const PARAMETER_NAMES: [&str; 17] = [
 /// The encoding of values in JSON.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ValueFormat {
-    /// Base64 in `value`.
     Base64,
     /// UTF-8 values as strings in `value`, others as base64 in `value_base64`.
     Text,
 }
 
-/// The parameters of a request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[allow(clippy::struct_excessive_bools, reason = "each is a parameter")]
 pub struct Params {

@@ -105,7 +105,6 @@ pub fn write(page: &mut PrometheusText, published: &PublishedState) {
     }
 }
 
-/// Writes the metrics of the peer port.
 pub fn write_port(page: &mut PrometheusText, metrics: &PeerPortMetrics) {
     let name = "callboard_peer_connections_refused_total";
     let help = "Peer connections rejected because of a limit.";

@@ -36,7 +36,6 @@ pub type Tls = Arc<ReloadingConfig<ServerConfig>>;
 pub enum Security {
     /// Plaintext.
     Plain,
-    /// TLS.
     Tls(Tls),
     /// Both, distinguished by the first byte. Plaintext clients present no certificate.
     PlainOrTls(Tls),

@@ -80,7 +80,6 @@ impl HttpAuditGuard {
         self.user.clone().unwrap_or_else(by_credentials)
     }
 
-    /// Records the response.
     pub fn record_response(mut self, response: &ApiResponse) {
         self.is_recorded = true;
         let status = response.status();

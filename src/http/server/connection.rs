@@ -29,7 +29,6 @@ pub fn end_with_connection(head: &mut ResponseHead) {
     head.set_connection_type(ConnectionType::Close);
 }
 
-/// The state of one connection.
 #[derive(Default)]
 pub struct ConnectionState {
     /// Attributes the requests to clients. Unset on a proxy.
@@ -94,7 +93,6 @@ impl ConnectionState {
         self.reader.set(Some(cx.waker().clone()));
     }
 
-    /// Cancels `wake_at_response`.
     pub fn cancel_wake(&self) {
         self.reader.take();
     }

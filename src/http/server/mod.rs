@@ -75,7 +75,6 @@ const CONNECTIONS_MAX: usize = 1_000_000;
 /// How long closing a connection may take.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The server configuration.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct HttpServerConfig {
     /// Number of worker threads. If 0, connections are served on the actor's thread.
@@ -149,7 +148,6 @@ pub struct Start {
 /// A listening Unix socket.
 #[derive(Debug)]
 pub struct BoundUnixListener {
-    /// The socket.
     pub socket: UnixListener,
     /// The path of the socket file.
     pub path: PathBuf,
@@ -171,7 +169,6 @@ pub enum ListenerKind {
 /// A listening TCP socket.
 #[derive(Debug)]
 pub struct BoundListener {
-    /// The socket.
     pub socket: TcpListener,
     /// Plaintext, TLS or both.
     pub security: Security,

@@ -54,7 +54,6 @@ thread_local! {
 /// The result of a selection at one revision.
 #[derive(Clone)]
 pub struct View {
-    /// The revision.
     pub revision: Revision,
     /// [`crate::storage::catalog::Catalog::changed_at`] at that revision.
     pub changed_at: Revision,

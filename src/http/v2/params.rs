@@ -7,7 +7,6 @@ use super::{
     form::{Field, Form},
 };
 
-/// The parameters of one request.
 #[allow(clippy::struct_excessive_bools, reason = "etcd's parameters are independent flags")]
 #[derive(Debug, Default, PartialEq)]
 pub struct Params<'a> {
@@ -110,7 +109,6 @@ impl<'a> Params<'a> {
     }
 }
 
-/// Returns the error for an invalid request.
 pub fn invalid_request(code: RequestCode, cause: String) -> V2Error {
     V2Error::Request { code, cause }
 }

@@ -40,7 +40,6 @@ use crate::{
 const LOGIN_TRIES: usize = 3;
 
 impl Services {
-    /// Enables authentication.
     pub async fn auth_enable(
         &self,
         caller: &RequestContext,
@@ -49,7 +48,6 @@ impl Services {
         Ok(AuthEnableResponse { header: self.change_auth(caller, AuthChange::Enable).await? })
     }
 
-    /// Disables authentication.
     pub async fn auth_disable(
         &self,
         caller: &RequestContext,
@@ -105,7 +103,6 @@ impl Services {
         Err(error::AUTH_OLD_REVISION)
     }
 
-    /// Adds a user.
     pub async fn user_add(
         &self,
         caller: &RequestContext,
@@ -140,7 +137,6 @@ impl Services {
         })
     }
 
-    /// Lists all users.
     pub async fn user_list(
         &self,
         caller: &RequestContext,
@@ -152,7 +148,6 @@ impl Services {
         Ok(AuthUserListResponse { header: self.header_now(), users })
     }
 
-    /// Deletes a user.
     pub async fn user_delete(
         &self,
         caller: &RequestContext,
@@ -162,7 +157,6 @@ impl Services {
         Ok(AuthUserDeleteResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Changes the password of a user.
     pub async fn user_change_password(
         &self,
         caller: &RequestContext,
@@ -174,7 +168,6 @@ impl Services {
         Ok(AuthUserChangePasswordResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Grants a role to a user.
     pub async fn user_grant_role(
         &self,
         caller: &RequestContext,
@@ -184,7 +177,6 @@ impl Services {
         Ok(AuthUserGrantRoleResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Revokes a role from a user.
     pub async fn user_revoke_role(
         &self,
         caller: &RequestContext,
@@ -194,7 +186,6 @@ impl Services {
         Ok(AuthUserRevokeRoleResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Adds a role.
     pub async fn role_add(
         &self,
         caller: &RequestContext,
@@ -222,7 +213,6 @@ impl Services {
         Ok(AuthRoleGetResponse { header: self.header_now(), perm })
     }
 
-    /// Lists all roles.
     pub async fn role_list(
         &self,
         caller: &RequestContext,
@@ -244,7 +234,6 @@ impl Services {
         Ok(AuthRoleDeleteResponse { header: self.change_auth(caller, change).await? })
     }
 
-    /// Grants a permission to a role.
     pub async fn role_grant_permission(
         &self,
         caller: &RequestContext,

@@ -19,7 +19,6 @@ use super::{
     },
 };
 
-/// Checks a range request.
 pub fn range(request: &RangeRequest) -> Result<(), RpcError> {
     if request.key.is_empty() {
         return Err(EMPTY_KEY);
@@ -29,7 +28,6 @@ pub fn range(request: &RangeRequest) -> Result<(), RpcError> {
     if is_known { Ok(()) } else { Err(INVALID_SORT_OPTION) }
 }
 
-/// Checks a put request.
 pub fn put(request: &PutRequest) -> Result<(), RpcError> {
     if request.key.is_empty() {
         return Err(EMPTY_KEY);

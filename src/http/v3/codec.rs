@@ -54,9 +54,7 @@ pub fn decode<M: Message + Default>(codec: &dyn Codec, bytes: Bytes) -> Result<M
 
 /// A message that can be encoded in every format.
 pub trait Encode: Any + Send {
-    /// Returns the length of the Protobuf encoding.
     fn protobuf_len(&self) -> usize;
-    /// Appends the Protobuf encoding.
     fn write_protobuf(&self, out: &mut BytesMut);
     /// Appends the JSON encoding. Fails on an enum value that has no name.
     fn write_json(&self, out: &mut Vec<u8>) -> serde_json::Result<()>;

@@ -44,11 +44,9 @@ pub fn without_code(error: impl Into<RpcError>) -> RpcError {
     }
 }
 
-/// The key of a contender.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ContenderKey {
     pub key: Bytes,
-    /// The key's create revision.
     pub created: Revision,
 }
 
@@ -84,12 +82,10 @@ pub fn put(key: &Bytes, value: Bytes, lease: LeaseId) -> V3RequestOp {
     V3RequestOp::Put(V3Put { key: key.clone(), value, lease, ..V3Put::default() })
 }
 
-/// Reads a key.
 pub fn get(key: &Bytes) -> V3RequestOp {
     V3RequestOp::Range(V3Range { keys: KeyRange::one(key.clone()), ..V3Range::default() })
 }
 
-/// Deletes a key.
 pub fn delete(key: &Bytes) -> V3RequestOp {
     let keys = KeyRange::one(key.clone());
     V3RequestOp::DeleteRange(V3DeleteRange { keys, prev_kv: false })

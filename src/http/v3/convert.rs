@@ -116,7 +116,6 @@ fn compare(compare: pb::Compare) -> Result<V3Compare, RpcError> {
     Ok(V3Compare { keys, result, target })
 }
 
-/// Builds the response to a range.
 pub fn range_response(header: Option<ResponseHeader>, outcome: RangeOutcome) -> RangeResponse {
     let to_key_value: fn(KeyRecord) -> KeyValue =
         if outcome.keys_only { KeyValue::KeyOnly } else { KeyValue::Stored };
@@ -128,7 +127,6 @@ pub fn range_response(header: Option<ResponseHeader>, outcome: RangeOutcome) -> 
     }
 }
 
-/// Builds the response to a transaction.
 pub fn txn_response(header: Option<ResponseHeader>, outcome: TxnOutcome) -> TxnResponse {
     TxnResponse {
         header,

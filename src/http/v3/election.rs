@@ -31,7 +31,6 @@ use crate::{
 
 /// The caller is not the leader, or its lease expired during the campaign.
 const NOT_LEADER: RpcError = RpcError::new(Code::Unknown, "election: not leader");
-/// The election has no leader.
 const NO_LEADER_ELECTED: RpcError = RpcError::new(Code::Unknown, "election: no leader");
 /// The request does not specify a leader key.
 const MISSING_LEADER: RpcError = RpcError::new(Code::Unknown, "\"leader\" field must be provided");

@@ -27,7 +27,6 @@ pub enum Code {
     Cancelled = 1,
     /// An error without a more specific code.
     Unknown = 2,
-    /// The request is invalid.
     InvalidArgument = 3,
     /// The client's deadline has passed.
     DeadlineExceeded = 4,
@@ -63,7 +62,6 @@ impl Code {
     }
 }
 
-/// The error that an RPC returns.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{message}")]
 pub struct RpcError {
@@ -77,12 +75,10 @@ pub struct RpcError {
 }
 
 impl RpcError {
-    /// Creates an error with a static message.
     pub const fn new(code: Code, message: &'static str) -> RpcError {
         RpcError { code, message: Cow::Borrowed(message), is_rejection: code.is_rejection() }
     }
 
-    /// Creates a rejection with a static message.
     const fn rejection(code: Code, message: &'static str) -> RpcError {
         RpcError { code, message: Cow::Borrowed(message), is_rejection: true }
     }
@@ -102,7 +98,6 @@ macro_rules! errors {
 errors! { new:
     /// The RPC does not exist.
     UNIMPLEMENTED = Unimplemented "unknown method";
-    /// The key is empty.
     EMPTY_KEY = InvalidArgument "etcdserver: key is not provided";
     /// A key does not exist, or an operation is missing.
     KEY_NOT_FOUND = InvalidArgument "etcdserver: key not found";
@@ -118,7 +113,6 @@ errors! { new:
     INVALID_SORT_OPTION = InvalidArgument "etcdserver: invalid sort option";
     /// The request exceeds `--max-request-bytes`.
     REQUEST_TOO_LARGE = InvalidArgument "etcdserver: request is too large";
-    /// The revision was compacted.
     COMPACTED = OutOfRange "etcdserver: mvcc: required revision has been compacted";
     /// The revision does not exist yet.
     FUTURE_REVISION = OutOfRange "etcdserver: mvcc: required revision is a future revision";
@@ -154,7 +148,6 @@ errors! { new:
     UNHEALTHY = Unavailable "etcdserver: unhealthy cluster";
     /// A learner does not serve this RPC.
     NOT_SUPPORTED_FOR_LEARNER = FailedPrecondition "etcdserver: rpc not supported for learner";
-    /// A member with this ID already exists.
     MEMBER_EXISTS = FailedPrecondition "etcdserver: member ID already exist";
     /// Another member has one of the peer URLs.
     PEER_URL_EXISTS = FailedPrecondition "etcdserver: Peer URLs already exists";
@@ -164,7 +157,6 @@ errors! { new:
     MEMBER_BAD_URLS = InvalidArgument "etcdserver: given member URLs are invalid";
     /// The member does not exist, or was removed.
     MEMBER_NOT_FOUND = NotFound "etcdserver: member not found";
-    /// Only a learner can be promoted.
     MEMBER_NOT_LEARNER = FailedPrecondition "etcdserver: can only promote a learner member";
     /// The learner is too far behind the leader to be promoted.
     LEARNER_NOT_READY = FailedPrecondition "etcdserver: can only promote a learner member which is in sync with leader";
@@ -190,7 +182,6 @@ errors! { new:
     PERMISSION_DENIED = PermissionDenied "etcdserver: permission denied";
     /// The password is longer than bcrypt can process.
     PASSWORD_TOO_LONG = InvalidArgument "etcdserver: password length exceeds 72 bytes";
-    /// Authentication is not enabled.
     AUTH_NOT_ENABLED = FailedPrecondition "etcdserver: authentication is not enabled";
 }
 
@@ -207,7 +198,6 @@ errors! { rejection:
     AUTH_OLD_REVISION = InvalidArgument "etcdserver: revision of auth store is old";
     /// The user name or the password is wrong.
     AUTH_FAILED = InvalidArgument "etcdserver: authentication failed, invalid user ID or password";
-    /// The user has no password.
     NO_PASSWORD_USER = Unknown "auth: authentication failed, password was given for no password user";
 }
 

@@ -52,7 +52,6 @@ macro_rules! unary {
     ($($name:ident $grpc:literal [$($gateway:literal),*] $call:ident;)*) => {
         /// An RPC with one request and one response.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[allow(missing_docs, reason = "the names follow the Protobuf definitions")]
         pub enum Unary { $($name),* }
 
         impl Unary {
@@ -261,7 +260,6 @@ unary! {
 
 /// An RPC with a response stream, and either a single request or a request stream.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "the names follow the Protobuf definitions")]
 pub enum Streaming {
     RangeStream,
     Watch,

@@ -69,7 +69,6 @@ impl Services {
         Services { api }
     }
 
-    /// Returns a response header with this revision.
     #[allow(clippy::unnecessary_wraps, reason = "the messages have an optional header")]
     fn header(&self, revision: Revision) -> Option<ResponseHeader> {
         let identity = &self.api.published.identity;

@@ -30,7 +30,6 @@ const INLINE_BYTES_MAX: usize = 1 << 18;
 /// encoded.
 #[derive(Debug)]
 pub struct WithPermit<M> {
-    /// The response.
     pub message: M,
     pub(super) permit: Option<ReadTurn>,
 }
@@ -43,11 +42,8 @@ impl<M> From<M> for WithPermit<M> {
 
 /// The return value of an RPC handler: a message, optionally with a permit.
 pub trait HandlerOutput: Sized {
-    /// The type of the response.
     type Message;
-    /// Returns the response.
     fn message(&self) -> &Self::Message;
-    /// Converts the output for encoding.
     fn boxed(self) -> WithPermit<Box<dyn Encode>>;
 }
 

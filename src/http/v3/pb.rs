@@ -1,12 +1,7 @@
 //! The v3 API messages, with their Protobuf and JSON encodings. All except [`KeyValue`] and
 //! [`Event`] are generated at build time from the files in proto/.
 
-#![allow(
-    missing_docs,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated code; see proto/ for documentation"
-)]
+#![allow(clippy::all, clippy::pedantic, reason = "generated code; see proto/ for documentation")]
 
 mod event;
 mod json;

@@ -57,9 +57,7 @@ impl ClientKey {
 pub enum Counter {
     /// Requests, and messages on gRPC streams.
     Requests,
-    /// Request bytes.
     ReceivedBytes,
-    /// Response bytes.
     SentBytes,
     /// Rejected requests and connections.
     Rejections,
@@ -70,7 +68,6 @@ pub enum Counter {
 /// A value for each [`Counter`].
 pub type Counts = [u64; 5];
 
-/// The counters of one client.
 #[derive(Debug, Default)]
 pub struct ClientCounters {
     counts: [AtomicU64; 5],

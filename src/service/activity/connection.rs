@@ -21,7 +21,6 @@ const RECEIPTS_COMPACTED_MIN: usize = 1024;
 /// A client and its counters. A connection caches it, so that requests need no lookup.
 #[derive(Debug)]
 pub struct TrackedClient {
-    /// The client.
     pub key: Arc<ClientKey>,
     /// Its counters, which other clients share if the table is full.
     pub counters: Arc<ClientCounters>,

@@ -43,7 +43,6 @@ pub type Position = (bool, u64, u64);
 /// Selects watchers, and the changes that they should have been sent.
 #[derive(Clone, Debug)]
 pub struct LagQuery {
-    /// The keys.
     pub keys: KeyRange,
     /// Later changes are ignored.
     pub revision: Revision,
@@ -57,7 +56,6 @@ pub struct LagQuery {
     pub limit: usize,
 }
 
-/// One member's watchers.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct MemberWatchers {
     /// The first watchers after the query's position, in order.
@@ -82,7 +80,6 @@ pub struct Arrival {
     pub seconds: f64,
     /// The revision that it has been sent.
     pub sent: u64,
-    /// Whether its request is open.
     pub is_open: bool,
 }
 
@@ -97,9 +94,7 @@ pub struct Absence {
     pub seconds: f64,
     /// The revision that it has been sent.
     pub sent: u64,
-    /// Whether it is a long poll.
     pub is_long_poll: bool,
-    /// Whether it is behind.
     pub is_behind: bool,
 }
 

@@ -46,7 +46,6 @@ const REQUESTS_MAX: usize = 4;
 
 /// The clients and watchers of a member.
 pub struct Activity {
-    /// The clients.
     pub clients: Arc<clients::ClientTable>,
     /// The watches and long polls.
     pub watchers: Arc<watchers::WatcherTable>,

@@ -46,7 +46,6 @@ struct Allowance {
 }
 
 impl SlowLog {
-    /// Logs the current request.
     pub fn log(&self, request: &SlowRequest<'_>) {
         let Some(unlogged) = self.admit(request.method, Instant::now()) else { return };
         let current =

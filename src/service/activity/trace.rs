@@ -38,7 +38,6 @@ pub enum Stage {
     Password,
     /// A proposal, until it is applied.
     Consensus,
-    /// A read index.
     ReadIndex,
     /// The request's turn among the large reads.
     Queue,
@@ -76,7 +75,6 @@ impl Drop for StageTimer {
 
 /// The client, counters and timings of a request in flight.
 pub struct Figures {
-    /// The request's connection.
     pub connection: Rc<TrackedConnection>,
     /// The request's sender.
     pub client: Rc<TrackedClient>,
@@ -156,7 +154,6 @@ impl RequestTrace {
         result
     }
 
-    /// Runs `future` with this trace as the current one.
     pub fn run<F: Future>(&mut self, mut future: Pin<&mut F>) -> impl Future<Output = F::Output> {
         poll_fn(move |cx| self.enter(|| future.as_mut().poll(cx)))
     }
@@ -185,7 +182,6 @@ pub fn count_request(bytes: usize) {
     });
 }
 
-/// Adds to a counter.
 pub fn count(counter: Counter, amount: usize) {
     with(|figures| figures.counts[counter as usize] += amount as u64);
 }

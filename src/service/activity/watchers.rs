@@ -44,12 +44,7 @@ const CHUNK_ENTRIES: usize = 1024;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Selection {
     /// Puts and deletions, as far as they are set.
-    Events {
-        /// Whether it receives puts.
-        puts: bool,
-        /// Whether it receives deletions.
-        deletions: bool,
-    },
+    Events { puts: bool, deletions: bool },
     /// The changes that a v2 watch of the first range's key reports.
     V2,
 }
@@ -79,7 +74,6 @@ pub struct Watcher {
     pub id: u64,
     /// A hash of the client and the interest, which is the same on all members.
     pub fingerprint: u64,
-    /// The client.
     pub client: Arc<ClientKey>,
     /// The source address of the connection.
     pub remote: Option<SocketAddr>,
@@ -132,7 +126,6 @@ impl Watcher {
 /// A watcher in the table.
 #[derive(Clone, Debug)]
 pub struct Entry {
-    /// The watcher.
     pub watcher: Arc<Watcher>,
     /// When its request ended, if it has.
     pub ended: Option<Instant>,

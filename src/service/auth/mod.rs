@@ -105,7 +105,6 @@ pub enum HashError {
 pub struct AuthenticatedUser {
     /// The user's name.
     pub user: String,
-    /// The auth revision at which the user was authenticated.
     pub auth_revision: u64,
     /// Whether the authentication is valid only at that auth revision, as with a JWT.
     pub pinned: bool,
@@ -139,12 +138,10 @@ impl Authenticator {
         }
     }
 
-    /// Returns the token type.
     pub fn tokens(&self) -> &Tokens {
         &self.tokens
     }
 
-    /// Hashes a new password.
     pub async fn hash(&self, password: String) -> Result<PasswordHash, HashError> {
         if password.len() > PASSWORD_BYTES_MAX {
             return Err(HashError::TooLong);
@@ -352,7 +349,6 @@ pub fn bare_token(value: &[u8]) -> String {
     String::from_utf8_lossy(token.trim_ascii()).into_owned()
 }
 
-/// Signs a JWT for a user.
 pub fn sign(jwt: &jwt::Jwt, user: &str, auth_revision: u64) -> Result<String, jwt::SignError> {
     let UnixNanos(now) = wall_clock();
     jwt.sign(user, auth_revision, now / 1_000_000_000)

@@ -10,7 +10,6 @@ use sha2::{Digest as _, Sha256};
 
 /// The number of failures allowed without a delay, to tolerate typos.
 const FREE_FAILURES: u32 = 10;
-/// The maximum delay.
 const DELAY_MAX: Duration = Duration::from_secs(60);
 /// How long failures are remembered.
 const FAILURES_TTL: Duration = Duration::from_secs(300);

@@ -12,7 +12,6 @@ use crate::{
 /// The rejoin whose steps are reported, and where they go.
 #[derive(Clone, Copy)]
 pub struct RejoinLog<'a> {
-    /// The metrics.
     pub metrics: &'a Metrics,
     /// The audit log, if it is enabled.
     pub audit: Option<&'a AuditLog>,

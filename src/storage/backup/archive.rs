@@ -75,7 +75,6 @@ impl Default for LogEncoder {
 }
 
 impl LogEncoder {
-    /// Adds an entry.
     pub fn add(&mut self, entry: &Entry) {
         self.buffer.clear();
         self.buffer.extend_from_slice(&[0; 4]);
@@ -90,7 +89,6 @@ impl LogEncoder {
         self.frame.get_ref().len()
     }
 
-    /// Returns the finished file.
     pub fn finish(self) -> Vec<u8> {
         let mut file = self.frame.finish().expect("writing to memory cannot fail");
         let hash = Sha256::digest(&file);

@@ -74,7 +74,6 @@ pub enum BackupError {
     Target {
         /// The file name, or a description of the operation.
         name: String,
-        /// The underlying error.
         source: io::Error,
     },
     /// The file is corrupt, or the encryption key is wrong.
@@ -91,12 +90,7 @@ pub enum BackupError {
     OutOfRange,
     /// The log files are inconsistent.
     #[error("entry {index} of {name} does not follow the previous entry")]
-    Gap {
-        /// The file name.
-        name: String,
-        /// The index of the entry.
-        index: Index,
-    },
+    Gap { name: String, index: Index },
     /// The process that verifies a full backup failed, with this message.
     #[error("{0} failed verification: {1}")]
     Unverified(String, String),

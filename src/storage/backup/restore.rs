@@ -25,7 +25,6 @@ const BUFFER_BYTES: usize = 1 << 20;
 /// A restored state.
 #[derive(Debug)]
 pub struct Restored {
-    /// The state.
     pub state: State,
     /// The metadata of the full backup: the cluster, and the member that took it.
     pub meta: SnapshotMeta,
@@ -117,7 +116,6 @@ fn verify(
     Ok(())
 }
 
-/// Loads a full backup.
 pub(super) fn load_full(
     target: &mut dyn BackupTarget,
     name: &FileName,

@@ -32,28 +32,22 @@ pub enum AuthError {
     /// Authentication cannot be enabled while the `root` user lacks the `root` role.
     #[error("root user does not have root role")]
     RootRoleNotExist,
-    /// A user with this name already exists.
     #[error("user name already exists")]
     UserAlreadyExist,
-    /// The user's name is empty.
     #[error("user name is empty")]
     UserEmpty,
     /// The user does not exist.
     #[error("user name not found")]
     UserNotFound,
-    /// A role with this name already exists.
     #[error("role name already exists")]
     RoleAlreadyExist,
     /// The role does not exist.
     #[error("role name not found")]
     RoleNotFound,
-    /// The role's name is empty.
     #[error("role name is empty")]
     RoleEmpty,
-    /// The user does not have the role.
     #[error("role is not granted to the user")]
     RoleNotGranted,
-    /// The role does not have the permission.
     #[error("permission is not granted to the role")]
     PermissionNotGranted,
     /// The permission has no key, or its range ends before it starts.
@@ -89,7 +83,6 @@ pub struct AuthState {
     effective: BTreeMap<String, Arc<EffectivePermissions>>,
 }
 
-/// A user.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct User {
     /// `None` if the user cannot log in with a password.
@@ -100,7 +93,6 @@ pub struct User {
     pub since: u64,
 }
 
-/// A role.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Role {
     /// Sorted by key and range end, without duplicate ranges.
@@ -121,7 +113,6 @@ impl Default for AuthState {
 }
 
 impl AuthState {
-    /// Returns whether authentication is enabled.
     pub fn enabled(&self) -> bool {
         self.enabled
     }
@@ -426,7 +417,6 @@ impl EffectivePermissions {
         self.read.intersection(keys)
     }
 
-    /// Returns whether the key may be read.
     pub fn may_read_key(&self, key: &[u8]) -> bool {
         self.root || self.read.covers(key, b"")
     }

@@ -35,12 +35,10 @@ use crate::{
 /// The reason that a sequence of records is not a valid state.
 #[derive(Debug, thiserror::Error)]
 pub enum CodecError {
-    /// A record cannot be decoded.
     #[error("cannot decode record {number} of the state: {source}")]
     Malformed {
         /// The zero-based record number.
         number: u64,
-        /// The decoder's error.
         source: rmp_serde::decode::Error,
     },
     /// A record decodes, but is invalid or not allowed at its position.

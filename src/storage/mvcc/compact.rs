@@ -19,7 +19,6 @@ pub const RAISED_REVISION_MAX: u64 = 1 << 60;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("revision {revision} cannot be raised by {by}: the maximum is {RAISED_REVISION_MAX}")]
 pub struct RaiseRevisionError {
-    /// The current revision.
     pub revision: Revision,
     /// The requested increase.
     pub by: u64,
@@ -28,7 +27,6 @@ pub struct RaiseRevisionError {
 /// The reason that a compaction failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CompactError {
-    /// The revision is already compacted.
     #[error("required revision has been compacted")]
     AlreadyCompacted,
     /// The revision does not exist yet.

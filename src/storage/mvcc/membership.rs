@@ -12,7 +12,6 @@ use crate::{command::MemberChange, types::MemberId};
 /// A member of the cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Member {
-    /// The member ID.
     pub id: MemberId,
     /// The member's name. Empty until the member has started for the first time.
     pub name: String,
@@ -46,7 +45,6 @@ pub enum MemberError {
     /// Another member has one of the peer URLs.
     #[error("membership: peerURL exists")]
     PeerUrlExists,
-    /// Only a learner can be promoted.
     #[error("membership: can only promote a learner member")]
     NotLearner,
     /// The cluster already has the maximum number of learners.
@@ -74,12 +72,10 @@ impl Membership {
         &self.members
     }
 
-    /// Returns the member with this ID.
     pub fn member(&self, id: MemberId) -> Option<&Member> {
         self.members.iter().find(|member| member.id == id)
     }
 
-    /// Returns the IDs of removed members.
     pub fn removed(&self) -> &BTreeSet<MemberId> {
         &self.removed
     }

@@ -22,7 +22,6 @@ pub enum ReconfigError {
 /// Whether a member can reach a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PeerHealth {
-    /// The peer is unreachable.
     Unreachable,
     /// The peer became reachable only recently.
     RecentlyReachable,

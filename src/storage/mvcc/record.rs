@@ -109,12 +109,10 @@ impl KeyRecord {
         self.0.header.header.sub
     }
 
-    /// Returns the key.
     pub fn key(&self) -> &[u8] {
         &self.0.slice[..self.key_len()]
     }
 
-    /// Returns the value.
     pub fn value(&self) -> &[u8] {
         &self.0.slice[self.key_len()..]
     }
@@ -151,7 +149,6 @@ impl fmt::Debug for KeyRecord {
 pub struct DirRecord {
     /// The path without a trailing slash, such as `/a/b`.
     pub path: Bytes,
-    /// The revision that created the directory.
     pub create_revision: Revision,
     /// Always equal to `create_revision`: as in etcd, changing a directory's TTL does not update
     /// it.
@@ -188,9 +185,7 @@ impl LeaseRecord {
 /// A key that is attached to a v3 lease.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Attached {
-    /// The lease.
     pub lease: LeaseId,
-    /// The key.
     pub key: Bytes,
 }
 
@@ -281,7 +276,6 @@ pub struct Change {
 }
 
 impl Change {
-    /// Returns the key that changed.
     pub fn key(&self) -> &[u8] {
         self.after
             .as_ref()
@@ -294,7 +288,6 @@ impl Change {
 /// A change to a directory. v2 reports it instead of the key changes of the same revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DirChange {
-    /// The directory's path.
     pub path: Bytes,
     /// The directory after the change, if it still exists. v2 shows the new revision as its
     /// `modifiedIndex`.
@@ -308,7 +301,6 @@ pub struct DirChange {
 /// The node that occupied a directory's path before the change.
 #[derive(Clone, Debug, PartialEq)]
 pub enum DirBefore {
-    /// A directory.
     Dir(Arc<DirRecord>),
     /// A file, replaced by the directory.
     File(KeyRecord),
@@ -317,7 +309,6 @@ pub enum DirBefore {
 /// All changes of one revision.
 #[derive(Clone, Debug, PartialEq)]
 pub struct RevisionRecord {
-    /// The revision.
     pub revision: Revision,
     /// The time of the proposal, by the proposer's clock.
     pub time: UnixNanos,

@@ -21,7 +21,6 @@ use crate::{
 pub struct State {
     /// The index of the last applied entry.
     pub applied_index: Index,
-    /// The term of that entry.
     pub applied_term: Term,
     /// The current revision. 1 if nothing was ever written.
     pub revision: Revision,

@@ -34,7 +34,6 @@ pub enum EventSelector {
 /// A v2 event, shared by all watchers that receive it and encoded at most once.
 #[derive(Debug)]
 pub struct SharedEvent {
-    /// The revision of the event.
     pub record: Arc<RevisionRecord>,
     /// Selects the event in the revision.
     pub part: EventSelector,
@@ -48,12 +47,10 @@ impl SharedEvent {
         Arc::new(SharedEvent { record, part, v2_json: OnceLock::new() })
     }
 
-    /// Returns the revision of the event.
     pub fn revision(&self) -> Revision {
         self.record.revision
     }
 
-    /// Returns the path of the event.
     pub fn path(&self) -> &[u8] {
         self.record.path_of(self.part)
     }
@@ -62,7 +59,6 @@ impl SharedEvent {
 /// A revision, shared by all range watchers that receive it and encoded at most once.
 #[derive(Debug)]
 pub struct SharedRecord {
-    /// The revision.
     pub record: Arc<RevisionRecord>,
     /// The encoded v3 events, without and with the previous versions. Set by the first connection
     /// that sends them.
@@ -97,7 +93,6 @@ impl RevisionRecord {
         )
     }
 
-    /// Returns the path of one of this revision's events.
     pub fn path_of(&self, part: EventSelector) -> &[u8] {
         match (part, &self.dir) {
             (EventSelector::Dir, Some(dir)) => &dir.path,
@@ -136,7 +131,6 @@ pub enum DeliveryMode {
 }
 
 impl WatchPattern {
-    /// Returns the first event of `record` that matches.
     pub fn first_match(
         &self,
         record: &RevisionRecord,
@@ -148,7 +142,6 @@ impl WatchPattern {
         record.v2_events().find(|&part| self.matches(record, part, mode))
     }
 
-    /// Returns whether an event matches.
     pub fn matches(
         &self,
         record: &RevisionRecord,
@@ -177,7 +170,6 @@ pub fn below<'a>(dir: &[u8], path: &'a [u8]) -> Option<&'a [u8]> {
     path.strip_prefix(dir)?.strip_prefix(b"/")
 }
 
-/// Returns whether `path` is below `dir`.
 pub fn is_below(dir: &[u8], path: &[u8]) -> bool {
     below(dir, path).is_some()
 }

@@ -11,7 +11,6 @@ const BROKEN_SUFFIX: &str = ".broken";
 /// A corrupt snapshot.
 #[derive(Debug)]
 pub struct InvalidSnapshot {
-    /// The snapshot's name.
     pub name: SnapshotName,
     /// The error that makes it invalid.
     pub error: SnapshotError,
@@ -39,7 +38,6 @@ impl SnapshotDir {
         SnapshotDir { disk, dir: dir.to_owned() }
     }
 
-    /// Returns the directory's path.
     pub fn path(&self) -> &Path {
         &self.dir
     }
@@ -86,7 +84,6 @@ impl SnapshotDir {
         Ok(newest)
     }
 
-    /// Opens a snapshot.
     pub fn open(&self, name: SnapshotName) -> Result<SnapshotReader, SnapshotError> {
         SnapshotReader::open(&*self.disk, &name.path(&self.dir))
     }

@@ -14,11 +14,9 @@ pub enum SnapshotError {
     /// The file is not a complete snapshot.
     #[error("snapshot {} is damaged at byte {offset}: {kind}", .path.display())]
     Corrupt {
-        /// The snapshot file.
         path: PathBuf,
         /// Offset at which the bad frame starts.
         offset: u64,
-        /// The kind of corruption.
         kind: SnapshotCorruption,
     },
 }
@@ -31,20 +29,10 @@ pub enum SnapshotCorruption {
     Frame(#[from] FrameError),
     /// A frame is intact, but its kind or version is unknown or not expected at this position.
     #[error("frame kind {kind} version {version} is out of place or unknown")]
-    Kind {
-        /// The frame's kind.
-        kind: u8,
-        /// The frame's version.
-        version: u8,
-    },
+    Kind { kind: u8, version: u8 },
     /// The payload of a frame cannot be decoded.
     #[error("frame kind {kind}: {source}")]
-    Malformed {
-        /// The frame's kind.
-        kind: u8,
-        /// The decoder's error.
-        source: rmp_serde::decode::Error,
-    },
+    Malformed { kind: u8, source: rmp_serde::decode::Error },
     /// The lengths of a chunk's records do not add up to the chunk's length.
     #[error("the record lengths of a chunk do not match its length")]
     Records,
@@ -54,7 +42,6 @@ pub enum SnapshotCorruption {
     /// There are trailing bytes after the footer.
     #[error("{0} bytes follow the footer")]
     Trailing(u64),
-    /// The header does not match the file name.
     #[error("the header does not match the file's name")]
     Name,
 }

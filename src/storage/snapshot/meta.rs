@@ -27,7 +27,6 @@ pub struct ConfState {
 /// Describes the state in a snapshot.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SnapshotMeta {
-    /// The cluster ID.
     pub cluster_id: ClusterId,
     /// The member that took the snapshot.
     pub member_id: MemberId,
@@ -44,7 +43,6 @@ pub struct SnapshotMeta {
 }
 
 impl SnapshotMeta {
-    /// Returns the snapshot's file name.
     pub fn name(&self) -> SnapshotName {
         SnapshotName { index: self.index, term: self.term }
     }

@@ -12,7 +12,6 @@ pub(super) const TEMPORARY_SUFFIX: &str = ".snap.tmp";
 pub struct SnapshotName {
     /// The index of the last entry in the snapshot.
     pub index: Index,
-    /// The term of that entry.
     pub term: Term,
 }
 
@@ -27,12 +26,10 @@ impl SnapshotName {
         (parsed.file_name() == name).then_some(parsed)
     }
 
-    /// Returns the file name.
     pub fn file_name(self) -> String {
         format!("{:016x}-{:016x}{SUFFIX}", self.term.0, self.index.0)
     }
 
-    /// Returns the file's path in the directory `dir`.
     pub fn path(self, dir: &Path) -> PathBuf {
         dir.join(self.file_name())
     }

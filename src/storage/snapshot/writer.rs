@@ -90,7 +90,6 @@ impl SnapshotWriter {
         self.record_bytes_max = record_bytes_max;
     }
 
-    /// Appends a record.
     pub fn push(&mut self, record: &[u8]) -> Result<(), SnapshotError> {
         self.push_part(record, 0)
     }

@@ -64,7 +64,6 @@ pub trait Item: Clone {
     /// item's value alive.
     type Separator: Clone + Borrow<Self::Key>;
 
-    /// Returns the key of the item.
     fn key(&self) -> &Self::Key;
 
     /// Returns the same key, to be stored in an inner node.
@@ -100,7 +99,6 @@ pub struct Tree<T: Item> {
 }
 
 impl<T: Item> Tree<T> {
-    /// Returns an empty tree.
     pub fn new() -> Self {
         Self { root: Node::default(), len: 0 }
     }
@@ -124,12 +122,10 @@ impl<T: Item> Tree<T> {
         self.len == 0
     }
 
-    /// Returns the item with this key.
     pub fn get(&self, key: &T::Key) -> Option<&T> {
         self.root.get(key)
     }
 
-    /// Returns whether there is an item with this key.
     pub fn contains(&self, key: &T::Key) -> bool {
         self.get(key).is_some()
     }
@@ -274,7 +270,6 @@ impl<T: Item> Builder<T> {
         }
     }
 
-    /// Returns the tree with all items.
     pub fn finish(mut self) -> Tree<T> {
         self.end_leaf();
         // The nodes of one level from left to right, each with the first key in its subtree.

@@ -41,7 +41,6 @@ pub(super) struct Inner<T: Item> {
 
 /// The result of an insertion into a subtree.
 pub(super) enum Inserted<T: Item> {
-    /// The item replaced this one.
     Replaced(T),
     Added,
     /// The node was full and was split. This is its right part, whose keys start at the separator.

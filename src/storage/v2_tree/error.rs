@@ -31,7 +31,6 @@ pub enum V2Code {
 #[derive(Clone, Debug, PartialEq, thiserror::Error)]
 #[error("v2 error {}: {}", *code as u16, String::from_utf8_lossy(cause))]
 pub struct V2StoreError {
-    /// The error code.
     pub code: V2Code,
     /// The path or comparison that caused the error; may be empty. Stored as bytes because a path
     /// need not be UTF-8.

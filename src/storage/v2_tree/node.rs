@@ -56,7 +56,6 @@ pub struct V2Event {
 }
 
 impl V2Event {
-    /// Converts one event of a revision.
     pub fn from_record(record: &RevisionRecord, part: EventSelector) -> V2Event {
         let (node, prev_node) = match part {
             EventSelector::Dir => {
@@ -114,7 +113,6 @@ impl V2Event {
 }
 
 impl V2Node {
-    /// Returns the node of a file.
     pub fn file(record: &KeyRecord) -> V2Node {
         V2Node {
             key: Bytes::copy_from_slice(record.key()),

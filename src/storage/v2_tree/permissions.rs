@@ -39,7 +39,6 @@ pub fn is_authorized(
     }
 }
 
-/// The path of a request.
 #[derive(Clone, Copy, Debug)]
 pub struct RequestPath<'a> {
     /// The path without a trailing slash.

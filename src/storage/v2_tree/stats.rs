@@ -45,7 +45,6 @@ pub struct V2Stats {
 }
 
 impl V2Stats {
-    /// Counts a write.
     pub fn count_write(&self, op: &V2Op, success: bool) {
         let counter = match op {
             V2Op::Set(_) => &self.sets,

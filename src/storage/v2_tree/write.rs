@@ -47,7 +47,6 @@ impl<'a> V2WriteTxn<'a> {
         V2WriteTxn { state, time, leases: SmallVec::new(), lease_end: None }
     }
 
-    /// Applies a command.
     pub fn apply(&mut self, command: &V2Command) -> Result<Arc<RevisionRecord>, V2StoreError> {
         let path = &command.path[..];
         let is_root = path == b"/";

@@ -133,7 +133,6 @@ impl State {
 /// Iterates over the keys of a [`RangeAtRevision`] in ascending order.
 #[derive(Default)]
 pub struct RangeIter<'a> {
-    /// The next current key.
     next_current: Option<&'a KeyRecord>,
     /// The remaining current keys. `None` for a single key, because a lookup is faster than a range
     /// scan.

@@ -13,7 +13,6 @@ use crate::{
     types::{LeaseId, UnixNanos},
 };
 
-/// Creates a lease.
 pub(super) fn grant(writer: &mut V3WriteTxn<'_>, id: LeaseId, ttl: u64) -> Result<(), V3Error> {
     if writer.state().lease(id).is_some() {
         return Err(V3Error::LeaseExists);

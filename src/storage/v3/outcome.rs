@@ -32,7 +32,6 @@ pub enum V3Outcome {
     Put(Option<KeyRecord>),
     /// The number of deleted keys, and the keys themselves if requested.
     DeleteRange(u64, Vec<KeyRecord>),
-    /// The outcome of a transaction.
     Txn(TxnOutcome),
     /// The outcome of a v2 request that changed users or roles.
     V2Auth(V2AuthOutcome),

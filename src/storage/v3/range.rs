@@ -27,7 +27,6 @@ pub struct RangeOutcome {
     pub revision: Revision,
 }
 
-/// Reads a range of `state`.
 pub fn range(state: &State, query: &V3Range) -> Result<RangeOutcome, V3Error> {
     let revision = revision_of(state, query.revision)?;
     if query.keys.is_one() && revision == state.revision {

@@ -38,7 +38,6 @@ pub enum WalError {
         .dir.display()
     )]
     StartsTooLate {
-        /// The WAL's directory.
         dir: PathBuf,
         /// The first required index.
         needed: Index,
@@ -48,26 +47,19 @@ pub enum WalError {
     /// A segment is missing from the middle or the end of the log.
     #[error("{}: segment {sequence} is missing; {REMEDY}", .dir.display())]
     MissingSegment {
-        /// The WAL's directory.
         dir: PathBuf,
         /// The sequence number of the missing segment.
         sequence: u64,
     },
     /// An entry cannot be read back because it has been released or is corrupt.
     #[error("{}: entry {index} cannot be read back", .dir.display())]
-    MissingEntry {
-        /// The WAL's directory.
-        dir: PathBuf,
-        /// The index of the entry.
-        index: Index,
-    },
+    MissingEntry { dir: PathBuf, index: Index },
     /// The log is based on a newer snapshot than the one that was loaded.
     #[error(
         "{}: the log depends on the snapshot at index {index}, which could not be loaded; {REMEDY}",
         .dir.display()
     )]
     NeedsSnapshot {
-        /// The WAL's directory.
         dir: PathBuf,
         /// The index of the required snapshot.
         index: Index,
@@ -86,7 +78,6 @@ pub struct Corruption {
     pub path: PathBuf,
     /// The file position at which the bad frame starts.
     pub offset: u64,
-    /// The kind of corruption.
     pub kind: CorruptionKind,
 }
 
@@ -101,7 +92,6 @@ pub enum CorruptionKind {
         "{error}, although the frame at byte {witness} shows that it was synced up to {synced}"
     )]
     Synced {
-        /// The frame error.
         error: FrameError,
         /// The file position of the later frame.
         witness: u64,
@@ -114,7 +104,6 @@ pub enum CorruptionKind {
     /// An entry's index is out of sequence.
     #[error("entry {found} follows entry {last}")]
     OutOfOrder {
-        /// The index of the entry.
         found: Index,
         /// The index of the preceding entry.
         last: Index,

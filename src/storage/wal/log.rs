@@ -8,7 +8,6 @@ use crate::types::{Index, Term};
 pub struct RecoveredLog {
     /// The index of the snapshot's last entry; 0 without a snapshot.
     pub from: Index,
-    /// The term of that entry.
     pub from_term: Term,
     /// The entries after the snapshot, without gaps.
     pub entries: Vec<Entry>,

@@ -11,9 +11,7 @@ use crate::types::{ClusterId, Index, MemberId};
 /// The cluster and member that a WAL belongs to. Identical in all of its segments.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct WalMeta {
-    /// The cluster ID.
     pub cluster_id: ClusterId,
-    /// The member ID.
     pub member_id: MemberId,
     /// The voters before the first entry of the log.
     pub voters: Vec<MemberId>,

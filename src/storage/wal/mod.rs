@@ -44,7 +44,6 @@ pub use stats::WalStats;
 pub use verify::{DiscardProgress, WalVerifier};
 pub use writer::{Wal, WalBatch};
 
-/// A position in a WAL.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct WalPosition {
     /// The sequence number of a segment.

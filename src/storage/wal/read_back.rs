@@ -13,11 +13,8 @@ use crate::types::{Index, Term};
 /// same indexes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EntryRange {
-    /// The index of the first entry.
     pub first: Index,
-    /// The index of the last entry.
     pub last: Index,
-    /// The term of all entries.
     pub term: Term,
 }
 
@@ -40,7 +37,6 @@ pub struct WalReader {
 }
 
 impl WalReader {
-    /// Creates a reader for the WAL in `dir`.
     pub fn new(disk: Arc<dyn Disk>, dir: PathBuf) -> WalReader {
         WalReader { disk, dir, position: None }
     }

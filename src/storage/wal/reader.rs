@@ -24,7 +24,6 @@ use crate::storage::disk::Disk;
 use crate::storage::frame::FrameError;
 use crate::types::{Index, Term};
 
-/// The progress of a replay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct ReplayProgress {
     /// Segment bytes read so far.
@@ -169,7 +168,6 @@ impl WalReplay {
         &self.segments[0].metadata.meta
     }
 
-    /// Returns the progress of the replay.
     pub fn progress(&self) -> ReplayProgress {
         let bytes_total = self.segments.iter().map(|segment| segment.len).sum();
         let bytes_done = self.bytes_before + self.reader.offset;

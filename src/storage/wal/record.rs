@@ -13,7 +13,6 @@ use crate::storage::frame::{self, Salt};
 pub enum Record {
     /// An entry. Replaces any earlier entry with the same index and truncates the log after it.
     Entry(Entry),
-    /// The new hard state.
     HardState(HardState),
     /// A snapshot was taken or installed.
     SnapshotMark(SnapshotMark),
@@ -24,26 +23,13 @@ pub enum Record {
 pub enum RecordError {
     /// This binary does not support the kind, or this version of it.
     #[error("record kind {kind} version {version} is unknown: a newer version wrote it")]
-    Unknown {
-        /// The frame's kind.
-        kind: u8,
-        /// The frame's version.
-        version: u8,
-    },
+    Unknown { kind: u8, version: u8 },
     /// The payload cannot be decoded.
     #[error("record kind {kind}: {source}")]
-    Malformed {
-        /// The frame's kind.
-        kind: u8,
-        /// The decoder's error.
-        source: rmp_serde::decode::Error,
-    },
+    Malformed { kind: u8, source: rmp_serde::decode::Error },
     /// The kind is not allowed at this position.
     #[error("record kind {kind} is out of place")]
-    OutOfPlace {
-        /// The frame's kind.
-        kind: u8,
-    },
+    OutOfPlace { kind: u8 },
 }
 
 /// Appends the record as a frame to `out`. `base` is the position of `out` in the segment.

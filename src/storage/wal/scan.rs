@@ -118,7 +118,6 @@ impl SegmentReader {
         free.and_then(|window| window.try_into_mut().ok()).unwrap_or_default()
     }
 
-    /// Reads the frame at `at`.
     pub(super) fn frame(&mut self, at: u64) -> Result<Result<Frame<'_>, FrameError>, DiskError> {
         let salt = self.salt;
         let len = match Header::decode(self.bytes(at, HEADER_LEN)?, salt, at) {

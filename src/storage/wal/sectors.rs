@@ -180,7 +180,6 @@ impl SectorFile {
         self.file.sync_data()
     }
 
-    /// Returns the underlying file.
     pub(super) fn file(&mut self) -> &mut dyn DiskFile {
         &mut *self.file
     }

@@ -17,7 +17,6 @@ const TEMPORARY: &str = "next.wal.tmp";
 /// The suffix of an obsolete segment that is kept for reuse.
 const SPARE: &str = ".spare";
 
-/// The name of a segment file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct SegmentName {
     pub(super) sequence: u64,

@@ -10,7 +10,6 @@ use crate::types::{Index, Term};
 pub struct SnapshotMark {
     /// The index of the last entry in the snapshot.
     pub index: Index,
-    /// The term of that entry.
     pub term: Term,
     /// True if the snapshot came from another member and replaces the whole log, in which case the
     /// next entry has `index` + 1. False for a locally taken snapshot, which leaves the log

@@ -21,7 +21,6 @@ pub struct WalStats {
     pub segment_bytes: u64,
     /// Obsolete segments kept for reuse.
     pub spares: u64,
-    /// The last entry's index.
     pub last_index: Index,
 }
 

@@ -46,7 +46,6 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// Returns the name of a key.
 fn name(key: u8) -> String {
     char::from(b'a' + key).to_string()
 }

@@ -24,7 +24,6 @@ struct Names<'a> {
 }
 
 impl<'a> Metrics<'a> {
-    /// Parses the response of `/metrics`.
     pub fn parse(page: &'a str) -> Metrics<'a> {
         let mut metrics: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         for line in page.lines().filter(|line| !line.starts_with('#')) {

@@ -103,7 +103,6 @@ impl Fixture {
         self.dir.path().to_owned()
     }
 
-    /// Returns a member's process.
     pub fn member(&mut self, n: usize) -> &mut Server {
         &mut self.members[n].server
     }

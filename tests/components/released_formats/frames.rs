@@ -120,7 +120,6 @@ pub fn snapshot_message() -> Message {
     snapshot
 }
 
-/// All frames of a stream.
 pub fn stream_frames() -> Vec<(&'static str, PeerFrame)> {
     let forwarded = |id, members| ForwardedProposal { id, members, data: proposal() };
     let forward = Forward {

@@ -148,7 +148,6 @@ impl Compare {
 }
 
 impl Operation {
-    /// Returns the command for the current state.
     pub fn command(&self, model: &Store, state: &State, clock: &Clock) -> Command {
         let (path, op) = match self {
             Operation::Set(write) => (write.of().0, V2Op::Set(write.of().1)),
@@ -231,7 +230,6 @@ pub fn view(node: &V2Node) -> NodeView {
     }
 }
 
-/// Converts one event of a revision.
 pub fn event(record: &RevisionRecord, selector: EventSelector) -> Event {
     let event = V2Event::from_record(record, selector);
     let mut removed = Vec::new();

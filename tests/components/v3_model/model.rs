@@ -230,7 +230,6 @@ impl Model {
     }
 }
 
-/// Returns the keys in a range.
 fn keys_in(keys: &Keys, range: &KeyRange) -> Vec<Version> {
     let (first, end) = (range.key.as_ref(), range.range_end.as_ref());
     let is_in = |key: &[u8]| match end {

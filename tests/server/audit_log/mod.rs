@@ -49,7 +49,6 @@ impl Fixture {
         self.dir.path().join("audit.log")
     }
 
-    /// Waits for a line with these fields and returns it.
     fn wait_for_line(&self, fields: &[(&str, &str)]) -> Value {
         let find = || lines(&self.path()).into_iter().find(|line| has_all(line, fields));
         poll(TIMEOUT, find)

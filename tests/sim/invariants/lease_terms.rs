@@ -97,7 +97,6 @@ impl LeaseTerms {
         self.until.contains_key(&id)
     }
 
-    /// Returns the entry with which a lease expired.
     pub fn expired_by(&self, id: LeaseId) -> Option<Index> {
         self.ended.get(&id).filter(|ended| ended.1).map(|ended| ended.2)
     }

@@ -46,7 +46,6 @@ impl Votes {
         self.0.retain(|&(member, voted_in), _| member != voter.0 || voted_in <= term);
     }
 
-    /// Checks the vote in a message that is sent.
     pub fn sent(&mut self, message: &Message) -> Result<(), Violation> {
         let vote = match message.get_msg_type() {
             MessageType::MsgRequestVoteResponse if !message.reject => message.to,

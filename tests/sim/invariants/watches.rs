@@ -52,7 +52,6 @@ pub fn next<'a>(
         .next()
 }
 
-/// Checks that an event is the next one.
 pub fn is_next(
     history: &[Arc<RevisionRecord>],
     pattern: &WatchPattern,

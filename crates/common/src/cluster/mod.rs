@@ -29,7 +29,6 @@ pub struct ClusterState {
     pub members: Vec<MemberState>,
     /// User-supplied endpoints that do not map to a member of the cluster.
     pub other_endpoints: Vec<EndpointState>,
-    /// The alarms.
     pub alarms: Vec<Alarm>,
     /// The highest revision that any member reported.
     pub revision: i64,
@@ -45,7 +44,6 @@ pub struct ClusterState {
     pub skipped_services: Vec<crate::services::SkippedKey>,
 }
 
-/// The state of a member.
 #[derive(Clone, Debug, Default)]
 pub struct MemberState {
     /// The member ID, or 0 if there is no member list and the member did not report it.
@@ -54,13 +52,11 @@ pub struct MemberState {
     pub name: String,
     /// Whether the member is a non-voting learner.
     pub is_learner: bool,
-    /// The peer URLs.
     pub peer_urls: Vec<String>,
     /// The member's advertised client URLs, plus the user-supplied endpoints that reach it.
     pub endpoints: Vec<EndpointState>,
     /// The IP address of the endpoint that responded.
     pub ip: Option<IpAddr>,
-    /// The member's role.
     pub role: Role,
     /// The ID of the leader that the member follows.
     pub leader: Option<u64>,
@@ -88,7 +84,6 @@ pub struct MemberState {
     pub metrics_time: Option<Instant>,
     /// How the metrics have changed since an earlier measurement.
     pub changes: Option<MetricsDelta>,
-    /// The member's clock offset.
     pub clock: Option<ClockOffset>,
     /// The snapshot that the leader is sending to the member.
     pub snapshot: Option<SnapshotTransfer>,

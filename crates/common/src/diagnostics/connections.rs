@@ -56,7 +56,6 @@ pub fn remedy(error: &str) -> Option<&'static Remedy> {
 }
 
 impl Remedy {
-    /// Adds this remedy to a problem.
     pub fn add_to(&self, mut problem: Problem, prefix: &str) -> Problem {
         // Certificate commands need no connection.
         let is_client = !self.command.starts_with("cert ");

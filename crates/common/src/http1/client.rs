@@ -48,7 +48,6 @@ pub enum HttpError {
 #[derive(Debug, thiserror::Error)]
 pub struct FetchError {
     server: String,
-    /// The reason.
     pub cause: HttpError,
 }
 

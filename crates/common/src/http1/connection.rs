@@ -75,7 +75,6 @@ where
         self.sender.is_ready()
     }
 
-    /// Whether the connection is closed.
     pub fn is_closed(&self) -> bool {
         self.sender.is_closed()
     }

@@ -17,7 +17,6 @@ pub enum Drain {
     Instance {
         /// The name of the service.
         service: String,
-        /// The instance ID.
         id: String,
     },
     /// `PREFIX/_drained/hosts/HOST`, with the host in the form of [`super::Instance::host`].
@@ -42,7 +41,6 @@ impl Drain {
         })
     }
 
-    /// Returns the key of the drain.
     pub fn key(&self, prefix: &str) -> String {
         let prefix = normalize_prefix(prefix);
         match self {
@@ -99,7 +97,6 @@ impl Drains {
         own.into_iter().chain(self.hosts.get(host)).flatten().map(String::as_str)
     }
 
-    /// Returns the keys of all drains.
     pub fn keys(&self) -> impl Iterator<Item = &str> {
         let instances = self.instances.values().flat_map(BTreeMap::values);
         instances.chain(self.hosts.values()).flatten().map(String::as_str)

@@ -124,7 +124,6 @@ impl SelfSignedConfig {
 
 /// A listener's TLS configuration and the reloaders that keep it current.
 pub struct PortCertificates {
-    /// The current server configuration.
     pub certificates: Arc<ReloadingConfig<ServerConfig>>,
     /// Pass these to [`watch_certificates`](super::watch_certificates) in this order.
     pub reloaders: Vec<Arc<dyn CertificateReloader>>,

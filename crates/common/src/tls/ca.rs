@@ -49,7 +49,6 @@ pub enum CaError {
     /// The issuer's certificate is not a CA certificate.
     #[error("not a CA certificate: it cannot sign other certificates")]
     NotCa,
-    /// The CA's key and certificate do not match.
     #[error("the CA key does not match the CA certificate")]
     KeyMismatch,
     /// The CA key is missing, encrypted or not valid PEM.

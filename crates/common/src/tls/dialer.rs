@@ -38,7 +38,6 @@ pub struct Destination {
     pub is_secure: bool,
     /// A DNS name or an IP address, without brackets.
     pub host: String,
-    /// The port.
     pub port: u16,
 }
 

@@ -83,9 +83,7 @@ pub enum TlsError {
     File {
         /// The option that specifies the file.
         setting: &'static str,
-        /// The file path.
         path: PathBuf,
-        /// The cause.
         error: io::Error,
     },
     /// A file has invalid contents.
@@ -93,9 +91,7 @@ pub enum TlsError {
     Content {
         /// The option that specifies the file.
         setting: &'static str,
-        /// The file path.
         path: PathBuf,
-        /// The cause.
         error: ContentError,
     },
     /// An option is invalid or missing.
@@ -103,7 +99,6 @@ pub enum TlsError {
     Setting {
         /// The option name.
         setting: &'static str,
-        /// The cause.
         error: SettingError,
     },
 }
@@ -111,12 +106,10 @@ pub enum TlsError {
 /// A problem with the contents of a certificate, key or CRL file.
 #[derive(Debug, thiserror::Error)]
 pub enum ContentError {
-    /// The file exceeds the size limit.
     #[error("the file size of {bytes} bytes exceeds the limit of {bytes_max}")]
     TooLarge {
         /// The file size.
         bytes: u64,
-        /// The limit.
         bytes_max: u64,
     },
     /// The file is not valid PEM or lacks the expected block.
@@ -145,7 +138,6 @@ pub enum ContentError {
     KeyMismatch {
         /// The option that specifies the certificate file.
         cert_setting: &'static str,
-        /// The certificate file.
         cert_path: PathBuf,
     },
 }
@@ -188,20 +180,15 @@ pub enum CipherSuiteError {
         /// The IANA name.
         correct: &'static str,
     },
-    /// A name is not a known suite.
     #[error("{}; {name} is not a known cipher suite", .supported.join(", "))]
     Unknown {
         /// The configured name.
         name: String,
-        /// The supported suites.
         supported: Vec<&'static str>,
     },
     /// None of the listed suites is supported.
     #[error("at least one of {}", .supported.join(", "))]
-    NoneSupported {
-        /// The supported suites.
-        supported: Vec<&'static str>,
-    },
+    NoneSupported { supported: Vec<&'static str> },
 }
 
 /// Lets configuration errors embed the description of the valid values.

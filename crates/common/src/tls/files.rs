@@ -91,7 +91,6 @@ pub fn system_roots() -> Result<TrustStore, TlsError> {
     Ok(trusted)
 }
 
-/// Reads certificate revocation lists.
 pub fn crls(setting: &FileSetting) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     pem::revocation_lists(read(setting)?).map_err(|error| content_error(setting, error))
 }

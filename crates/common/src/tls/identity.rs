@@ -95,7 +95,6 @@ impl AllowedNames {
         }
     }
 
-    /// Checks that a certificate has an allowed name.
     pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), NameNotAllowed> {
         if self.common_names.is_empty() && self.host_names.is_empty() {
             return Ok(());

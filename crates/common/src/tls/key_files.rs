@@ -23,9 +23,7 @@ pub struct KeyPairFiles<'a> {
 #[derive(Debug, thiserror::Error)]
 #[error("cannot write {}: {error}", .path.display())]
 pub struct KeyFileError {
-    /// The file path.
     pub path: PathBuf,
-    /// The cause.
     pub error: io::Error,
 }
 

@@ -72,6 +72,5 @@ pub struct TlsConfig {
 pub struct FileSetting {
     /// The option name, such as `cert-file`.
     pub name: &'static str,
-    /// The file path.
     pub path: PathBuf,
 }

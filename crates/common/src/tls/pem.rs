@@ -9,7 +9,6 @@ use base64::{
 };
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
 
-/// An error in a PEM file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum PemError {
     /// A block's contents are not valid base64.
@@ -17,7 +16,6 @@ pub enum PemError {
     Base64 {
         /// The block's label.
         label: String,
-        /// The cause.
         error: base64::DecodeError,
     },
     /// The block with this label has no `END` line.

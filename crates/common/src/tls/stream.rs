@@ -20,7 +20,6 @@ use super::error::with_reason;
 pub enum MaybeTlsStream {
     /// TCP without TLS.
     Plain(TcpStream),
-    /// TCP with TLS.
     Tls(Box<TlsStream<TcpStream>>),
     /// A Unix socket without TLS.
     Local(Box<UnixStream>),

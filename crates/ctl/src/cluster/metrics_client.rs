@@ -47,7 +47,6 @@ struct Version {
     callboard: Option<String>,
 }
 
-/// The response to `/v2/members`.
 #[derive(Deserialize)]
 struct V2Members {
     members: Vec<V2Member>,

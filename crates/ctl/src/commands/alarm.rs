@@ -41,7 +41,6 @@ enum AlarmCommand {
     },
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: AlarmArgs) -> Result<(), CommandError> {
     let (response, is_list) = match args.command {
         AlarmCommand::List { args } => {

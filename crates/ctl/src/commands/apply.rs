@@ -57,7 +57,6 @@ pub struct ApplyArgs {
     options: SourceOptions,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: ApplyArgs) -> Result<(), CommandError> {
     apply(context, &args).await.map_err(|mut error| {
         // Exit status 2 is reserved for reporting differences.

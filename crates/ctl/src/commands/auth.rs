@@ -47,7 +47,6 @@ struct NoArgs {
     args: Vec<String>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: AuthArgs) -> Result<(), CommandError> {
     match args.command {
         AuthCommand::Enable(NoArgs { args }) => {

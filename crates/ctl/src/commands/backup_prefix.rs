@@ -54,10 +54,8 @@ pub struct PrefixContents {
 /// A key and its value at the restore point.
 #[derive(Clone, PartialEq, prost::Message)]
 pub struct RestoredKey {
-    /// The key.
     #[prost(bytes = "bytes", tag = "1")]
     pub key: Bytes,
-    /// The value.
     #[prost(bytes = "bytes", tag = "2")]
     pub value: Bytes,
 }

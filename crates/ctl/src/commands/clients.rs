@@ -36,7 +36,6 @@ pub struct ClientsArgs {
     page: PageOptions,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: ClientsArgs) -> Result<(), CommandError> {
     let target = format!("/clients?sort={}&{}", args.sort, args.page.query());
     let report: ClientsReport = ActivityClient::new(context).await?.get(&target).await?;

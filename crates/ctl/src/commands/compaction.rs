@@ -25,7 +25,6 @@ pub struct CompactionArgs {
     physical: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: CompactionArgs) -> Result<(), CommandError> {
     const HINT: &str = "`callboard status` shows the current revision";
     let [revision] = &args.revisions[..] else {

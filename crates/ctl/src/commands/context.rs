@@ -70,7 +70,6 @@ enum ContextCommand {
     },
 }
 
-/// Runs the command.
 #[expect(clippy::unused_async, reason = "all commands have the same signature")]
 pub async fn run(context: &Context, args: ContextArgs) -> Result<(), CommandError> {
     let files = ContextFiles::find(&context.environment).ok_or_else(|| {

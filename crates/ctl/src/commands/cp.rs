@@ -17,7 +17,6 @@ pub struct CpArgs {
     transfer: TransferArgs,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: CpArgs) -> Result<(), CommandError> {
     Transfer::run(context, &args.transfer, false).await
 }

@@ -39,7 +39,6 @@ pub struct DefragArgs {
     args: Vec<String>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: DefragArgs) -> Result<(), CommandError> {
     if let Some(data_dir) = &args.data_dir {
         return defragment_offline(data_dir);

@@ -47,7 +47,6 @@ pub struct DelArgs {
 }
 
 impl DelArgs {
-    /// Returns the request.
     pub fn request(&self) -> Result<DeleteRangeRequest, CommandError> {
         if !matches!(self.keys.len(), 1 | 2) {
             return Err(CommandError::arguments(
@@ -59,7 +58,6 @@ impl DelArgs {
     }
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: DelArgs) -> Result<(), CommandError> {
     let request = args.request()?;
     let is_range = !request.range_end.is_empty();

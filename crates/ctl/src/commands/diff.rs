@@ -38,7 +38,6 @@ pub struct DiffArgs {
     to: Option<RevisionOrTime>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: DiffArgs) -> Result<(), CommandError> {
     if context.output.format != Format::Simple {
         return Err(context.output.unsupported());

@@ -36,7 +36,6 @@ enum DowngradeCommand {
     },
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: DowngradeArgs) -> Result<(), CommandError> {
     let (action, name, version) = match args.command {
         DowngradeCommand::Validate { args } => {

@@ -52,7 +52,6 @@ pub struct EditArgs {
     key: OsString,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: EditArgs) -> Result<(), CommandError> {
     let key = to_bytes(&args.key);
     if key.is_empty() || key.ends_with(b"/") {
@@ -329,7 +328,6 @@ impl EditFormat {
     }
 }
 
-/// The file that the user edits.
 struct EditedFile {
     folder: Option<TempDir>,
     path: PathBuf,

@@ -40,7 +40,6 @@ pub struct ElectArgs {
     listen: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: ElectArgs) -> Result<(), CommandError> {
     let rejected = |message| Err(CommandError::arguments(message));
     let mut signals = StopSignals::new().map_err(|error| CommandError::io("signals", &error))?;

@@ -73,7 +73,6 @@ struct IgnoredArgs {
     args: Vec<String>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: EndpointArgs) -> Result<(), CommandError> {
     let (EndpointCommand::Health(ignored)
     | EndpointCommand::Status(ignored)

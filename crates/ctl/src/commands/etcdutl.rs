@@ -50,7 +50,6 @@ pub enum UtilityCommand {
     },
 }
 
-/// Runs a command.
 pub async fn run(context: &Context, command: UtilityCommand) -> Result<(), CommandError> {
     match command {
         UtilityCommand::Snapshot(args) => snapshot::run(context, args).await,

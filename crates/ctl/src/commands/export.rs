@@ -56,7 +56,6 @@ pub struct ExportArgs {
     rev: i64,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: ExportArgs) -> Result<(), CommandError> {
     let target = args.target.as_deref().filter(|target| *target != Path::new("-"));
     let format = match (target, args.format) {

@@ -92,7 +92,6 @@ pub struct GetArgs {
 }
 
 impl GetArgs {
-    /// Returns the request.
     pub fn request(&self) -> Result<RangeRequest, CommandError> {
         if self.keys.is_empty() {
             return Err(CommandError::arguments(
@@ -142,7 +141,6 @@ impl GetArgs {
     }
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
     let output = &context.output;
     if output.is_human_readable && args.keys.len() > 2 {

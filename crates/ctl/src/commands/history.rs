@@ -42,7 +42,6 @@ pub struct HistoryArgs {
     patch: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: HistoryArgs) -> Result<(), CommandError> {
     let name = to_bytes(&args.name);
     // A deleted key has a history, too.

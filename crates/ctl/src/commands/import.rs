@@ -34,7 +34,6 @@ pub struct ImportArgs {
     yes: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: ImportArgs) -> Result<(), CommandError> {
     let (path, folder) = source::order_arguments(&args.source, &args.folder);
     let folder = folder_prefix(&to_bytes(folder));

@@ -51,7 +51,6 @@ pub struct LockArgs {
     ttl: i64,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: LockArgs) -> Result<(), CommandError> {
     let Some((name, command)) = args.args.split_first() else {
         let message = "lock takes a lock name argument and an optional command to execute";

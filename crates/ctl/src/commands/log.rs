@@ -24,7 +24,6 @@ pub struct LogArgs {
     wal_dir: Option<PathBuf>,
 }
 
-/// Runs the command.
 pub fn run(context: &Context, args: &LogArgs) -> Result<(), CommandError> {
     const BUFFER_BYTES: usize = 64 << 10;
     let mut lines = Vec::new();

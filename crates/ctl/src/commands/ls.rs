@@ -53,7 +53,6 @@ pub struct LsArgs {
 /// An entry with the details of `--long`.
 #[derive(Debug)]
 pub(super) struct Row {
-    /// The entry.
     pub entry: Entry,
     /// The size of the value, or of all values in a folder.
     pub size: Option<u64>,
@@ -61,7 +60,6 @@ pub(super) struct Row {
     key_value: Option<KeyValue>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: LsArgs) -> Result<(), CommandError> {
     let name = args.folder.as_ref().map(to_bytes).unwrap_or_default();
     let is_long = args.long || args.total_size;

@@ -90,7 +90,6 @@ pub struct MakeMirrorArgs {
     yes: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: MakeMirrorArgs) -> Result<(), CommandError> {
     let [endpoint] = exactly(args.args.clone(), "make-mirror takes one destination argument")?;
     if args.no_dest_prefix && !args.dest_prefix.is_empty() {

@@ -57,7 +57,6 @@ use crate::{context::Context, error::CommandError};
 
 /// A command with its arguments.
 #[derive(clap::Subcommand, Debug)]
-#[expect(missing_docs, reason = "each command is documented on its arguments")]
 pub enum Command {
     Get(get::GetArgs),
     Put(put::PutArgs),

@@ -19,7 +19,6 @@ pub struct MoveLeaderArgs {
     args: Vec<String>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: MoveLeaderArgs) -> Result<(), CommandError> {
     let [member] = exactly(args.args, "move-leader command needs 1 argument")?;
     let target_id = members::find_id(context, &member, |error| error).await?;

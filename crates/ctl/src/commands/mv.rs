@@ -59,7 +59,6 @@ pub(super) struct TransferArgs {
     yes: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: MvArgs) -> Result<(), CommandError> {
     Transfer::run(context, &args.transfer, true).await
 }

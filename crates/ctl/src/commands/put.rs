@@ -99,7 +99,6 @@ impl PutArgs {
     }
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: PutArgs) -> Result<(), CommandError> {
     if context.output.is_human_readable && args.arguments.len() > 2 {
         let message = "put takes one key and one value\nquote a value that contains spaces";

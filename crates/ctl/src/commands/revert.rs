@@ -45,7 +45,6 @@ pub struct RevertArgs {
     yes: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: RevertArgs) -> Result<(), CommandError> {
     if context.output.format != Format::Simple {
         return Err(context.output.unsupported());

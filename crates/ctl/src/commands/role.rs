@@ -94,7 +94,6 @@ struct RangeArgs {
     from_key: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: RoleArgs) -> Result<(), CommandError> {
     match args.command {
         RoleCommand::Add { args } => {
@@ -230,7 +229,6 @@ impl RangeArgs {
 
 /// A role with its permissions.
 pub struct Role {
-    /// The name.
     pub name: String,
     /// The permissions.
     pub response: AuthRoleGetResponse,

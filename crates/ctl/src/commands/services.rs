@@ -142,7 +142,6 @@ async fn read_drains(
     Ok(parse_drains(prefix, &keys))
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: ServicesArgs) -> Result<(), CommandError> {
     let words: Vec<&str> = args.words.iter().map(String::as_str).collect();
     let is_listing = args.host.is_none() && !args.force;
@@ -215,7 +214,6 @@ async fn list(
     })
 }
 
-/// An instance in a listing.
 struct Listed<'a> {
     service: &'a str,
     id: &'a str,

@@ -107,7 +107,6 @@ struct RestoreArgs {
     _initial_memory_map_size: Option<u64>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: SnapshotArgs) -> Result<(), CommandError> {
     match args.command {
         SnapshotCommand::Save { files } => {

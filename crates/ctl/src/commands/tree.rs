@@ -30,7 +30,6 @@ pub struct TreeArgs {
     long: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: TreeArgs) -> Result<(), CommandError> {
     if context.output.format != Format::Simple {
         return Err(context.output.unsupported());

@@ -48,7 +48,6 @@ pub struct UsageArgs {
     page: PageOptions,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: UsageArgs) -> Result<(), CommandError> {
     let UsageArgs { prefix, depth, sort, page } = args;
     let prefix = prefix_parameter(&to_bytes(&prefix.unwrap_or_default()));

@@ -97,7 +97,6 @@ struct AddArgs {
     no_password: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: UserArgs) -> Result<(), CommandError> {
     match args.command {
         UserCommand::Add(args) => add(context, args).await,

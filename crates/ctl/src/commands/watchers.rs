@@ -49,7 +49,6 @@ pub struct WatchersArgs {
     page: PageOptions,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: WatchersArgs) -> Result<(), CommandError> {
     let keys = delivery::prefix_parameter(&to_bytes(&args.prefix));
     let Some(revision) = args.wait_for else {

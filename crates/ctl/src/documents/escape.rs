@@ -11,7 +11,6 @@ pub fn quoted(text: &str) -> String {
     quote(text, false)
 }
 
-/// Quotes a string for TOML.
 pub fn toml_quoted(text: &str) -> String {
     quote(text, true)
 }

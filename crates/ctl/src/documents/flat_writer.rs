@@ -41,7 +41,6 @@ impl<W: Write> FlatWriter<W> {
         writeln!(self.out, "{name}={}", env_value(value))
     }
 
-    /// Returns the underlying writer.
     pub fn finish(self) -> W {
         self.out
     }

@@ -50,7 +50,6 @@ pub enum DocumentFormat {
 }
 
 impl DocumentFormat {
-    /// Returns the format that a file name implies.
     pub fn from_file_name(path: &Path) -> Option<DocumentFormat> {
         let name = path.file_name()?.to_string_lossy().to_ascii_lowercase();
         match name.rsplit_once('.')?.1 {

@@ -19,11 +19,8 @@ const YAML_NAME_MAX: usize = 1000;
 /// The syntax of a document.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Syntax {
-    /// YAML.
     Yaml,
-    /// JSON.
     Json,
-    /// TOML.
     Toml,
 }
 
@@ -85,7 +82,6 @@ impl<W: Write> DocumentWriter<W> {
         Ok(())
     }
 
-    /// Finishes the document and returns the underlying writer.
     pub fn finish(mut self) -> io::Result<W> {
         while self.folders.pop().is_some() {
             self.close_folder()?;

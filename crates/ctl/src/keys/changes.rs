@@ -24,7 +24,6 @@ const PARALLEL_TRANSACTIONS: usize = 8;
 /// A key that is to be changed.
 #[derive(Clone, Debug, PartialEq)]
 pub struct PlannedChange {
-    /// The key.
     pub key: Bytes,
     /// The key's current state in the store.
     pub before: Option<KeyValue>,
@@ -33,7 +32,6 @@ pub struct PlannedChange {
 }
 
 impl PlannedChange {
-    /// Returns the diff for this change.
     pub fn difference(&self) -> KeyDiff<'_> {
         let before = self.before.as_ref().map(|key| &key.value[..]);
         KeyDiff { key: &self.key, before, after: self.after.as_deref() }

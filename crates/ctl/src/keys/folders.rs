@@ -20,7 +20,6 @@ const SIMILAR_ENTRIES_MAX: usize = 1000;
 /// What a name refers to.
 #[derive(Clone, Debug, PartialEq)]
 pub enum KeyOrPrefix {
-    /// A key.
     Key(KeyValue),
     /// All keys that start with a prefix.
     Folder {
@@ -215,7 +214,6 @@ impl<'a> FolderWalk<'a> {
         self.cursor.revision()
     }
 
-    /// Returns the next entry.
     pub async fn next(&mut self) -> Result<Option<Entry>, CommandError> {
         let Some(key) = self.cursor.peek().await?.map(|kv| kv.key.clone()) else {
             return Ok(None);

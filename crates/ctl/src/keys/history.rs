@@ -36,7 +36,6 @@ const PROGRESS_INTERVAL_MAX: Duration = Duration::from_millis(200);
 pub struct HistoryTarget {
     /// The key, or the prefix of the folder.
     pub name: Bytes,
-    /// Whether it is a folder.
     pub is_folder: bool,
 }
 
@@ -98,7 +97,6 @@ pub async fn explain(context: &Context, error: CommandError) -> CommandError {
 /// A key that differs between two revisions.
 #[derive(Clone, Debug, PartialEq)]
 pub struct ChangedKey {
-    /// The key.
     pub key: Bytes,
     /// The key at the first revision.
     pub before: Option<KeyValue>,
@@ -243,12 +241,10 @@ pub async fn last_changes(
     Ok(events.into())
 }
 
-/// Returns the revision of an event.
 pub fn revision_of(event: &Event) -> i64 {
     event.kv.as_ref().map_or(0, |key_value| key_value.mod_revision)
 }
 
-/// Whether an event is a deletion.
 pub fn is_deletion(event: &Event) -> bool {
     event.r#type() == EventType::Delete
 }

@@ -152,7 +152,6 @@ pub struct LeaseSession<'a> {
 
 /// The key at the head of a queue.
 pub struct QueueHead {
-    /// The key.
     pub key: Bytes,
     /// A store revision at which the key was at the head.
     pub revision: i64,
@@ -241,7 +240,6 @@ impl<'a> LeaseSession<'a> {
         Ok((!own.kvs.is_empty()).then_some(QueueHead { key, revision }))
     }
 
-    /// Reads one key.
     pub async fn get(&self, key: Bytes) -> Result<RangeResponse, RpcError> {
         self.call(RangeRequest { key, ..RangeRequest::default() }).await
     }

@@ -26,9 +26,7 @@ const REVISIONS_MAX: usize = 1000;
 /// A point in the history of the store, given as a revision or as a time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RevisionOrTime {
-    /// A revision.
     Revision(i64),
-    /// A time.
     Time(Timestamp),
 }
 

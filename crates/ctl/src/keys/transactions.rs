@@ -46,11 +46,9 @@ pub async fn read_keys(
 /// A change of one key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Write {
-    /// The key.
     pub key: Bytes,
     /// The new value, or `None` to delete the key.
     pub value: Option<Bytes>,
-    /// The lease for the new value.
     pub lease: WriteLease,
     /// Write only if the key was last modified at this revision; 0 requires that the key does not
     /// exist. `None` writes unconditionally.
@@ -80,15 +78,9 @@ impl WriteLease {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Outcome {
     /// All changes were made at this revision.
-    Written {
-        /// The revision.
-        revision: i64,
-    },
+    Written { revision: i64 },
     /// No change was made: these keys do not have the expected revisions.
-    Conflict {
-        /// The keys.
-        keys: Vec<Bytes>,
-    },
+    Conflict { keys: Vec<Bytes> },
 }
 
 /// Changes that are applied atomically.

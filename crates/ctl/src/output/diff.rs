@@ -27,7 +27,6 @@ const PLAIN: &str = "\x1b[0m";
 /// A key with its values in two states.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct KeyDiff<'a> {
-    /// The key.
     pub key: &'a [u8],
     /// The old value, or `None` if the key did not exist.
     pub before: Option<&'a [u8]>,

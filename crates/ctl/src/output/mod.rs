@@ -40,7 +40,6 @@ pub trait Report {
         None
     }
 
-    /// Returns the table.
     fn table(&self) -> Option<Table> {
         None
     }
@@ -104,9 +103,7 @@ impl Formatter for GoEscapes {
 /// A table with a heading for each column.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Table {
-    /// The headings.
     pub headings: Vec<String>,
-    /// The rows.
     pub rows: Vec<Vec<String>>,
 }
 
@@ -199,7 +196,6 @@ impl Text {
         }
     }
 
-    /// Adds a colored message.
     pub fn colored(&mut self, color: TextColor, message: &str) {
         let code = match color {
             _ if !self.has_colors => return self.label(message),
@@ -262,7 +258,6 @@ impl Text {
         self.field(name, go_quoted(value));
     }
 
-    /// Returns the text.
     pub fn into_bytes(self) -> Vec<u8> {
         self.bytes
     }
@@ -342,7 +337,6 @@ fn is_printable(c: char) -> bool {
 /// Where and how results are printed.
 #[derive(Clone, Debug)]
 pub struct Output {
-    /// The format.
     pub format: Format,
     /// Print keys and values in hexadecimal.
     pub is_hex: bool,
@@ -358,7 +352,6 @@ pub struct Output {
 }
 
 impl Output {
-    /// Creates the output of a process.
     pub fn new(format: Format, is_hex: bool, is_etcdctl: bool, no_color: bool) -> Output {
         let is_terminal = io::stdout().is_terminal();
         let is_human_readable = is_terminal && !is_etcdctl;

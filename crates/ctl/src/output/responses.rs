@@ -16,7 +16,6 @@ pub struct Confirmation<R> {
     pub message: String,
     /// The header, for commands that support the `fields` format.
     pub header: Option<ResponseHeader>,
-    /// The response.
     pub response: R,
 }
 

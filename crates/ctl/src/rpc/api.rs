@@ -3,12 +3,7 @@
 //!
 //! `serde` serializes messages the way `etcdctl --write-out=json` prints them.
 
-#![allow(
-    missing_docs,
-    clippy::all,
-    clippy::pedantic,
-    reason = "generated code; see proto/ for documentation"
-)]
+#![allow(clippy::all, clippy::pedantic, reason = "generated code; see proto/ for documentation")]
 
 use ::base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
@@ -23,7 +18,6 @@ pub trait Rpc: Message + Clone + 'static {
     const PATH: &'static str;
     /// Whether the RPC is read-only.
     const IS_READ: bool;
-    /// The response.
     type Response: Message + Default + 'static;
 }
 
@@ -33,7 +27,6 @@ pub trait StreamRpc: Message + 'static {
     const PATH: &'static str;
     /// Whether a member without a leader ends the stream.
     const NEEDS_LEADER: bool;
-    /// One response of the stream.
     type Response: Message + Default + 'static;
 }
 

@@ -68,9 +68,7 @@ pub struct Client {
 /// The name and password of a user.
 #[derive(Clone)]
 pub struct Credentials {
-    /// The name.
     pub name: String,
-    /// The password.
     pub password: String,
 }
 
@@ -500,7 +498,6 @@ impl Client {
         }
     }
 
-    /// Returns a connection that is ready for one request.
     async fn ready_connection(&self, endpoint: &str) -> Result<Connection, RpcError> {
         let mut connection = self.pool.connection(endpoint).await?;
         if let Err(error) = poll_fn(|context| connection.poll_ready(context)).await {
@@ -535,7 +532,6 @@ pub(crate) fn is_secure_by_default(settings: &GlobalArgs) -> bool {
     settings.cacert.is_some() || settings.cert.is_some() || !settings.insecure_transport
 }
 
-/// Returns the request with the user's token.
 fn with_token<T>(message: T, token: Option<MetadataValue<Ascii>>) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {

@@ -46,7 +46,6 @@ pub enum RpcError {
     /// applied.
     #[error("{cause}")]
     Interrupted {
-        /// The endpoint.
         endpoint: String,
         /// Why the connection broke.
         cause: String,
@@ -69,12 +68,7 @@ pub enum ClientConfigError {
         key.display(),
         cert.display()
     )]
-    IncompleteKeyPair {
-        /// The certificate file.
-        cert: PathBuf,
-        /// The key file.
-        key: PathBuf,
-    },
+    IncompleteKeyPair { cert: PathBuf, key: PathBuf },
     /// A certificate or key cannot be loaded.
     #[error(transparent)]
     Tls(#[from] TlsError),

@@ -27,7 +27,6 @@ pub(super) enum DialError {
 }
 
 impl DialError {
-    /// Returns the error of a request to `endpoint`.
     pub fn for_endpoint(&self, endpoint: &str) -> RpcError {
         match self {
             DialError::Invalid => RpcError::InvalidConfig(format!(

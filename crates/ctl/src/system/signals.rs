@@ -25,7 +25,6 @@ pub struct StopSignals {
 /// A signal that was received.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StopSignal {
-    /// The signal.
     pub kind: Signal,
     /// Whether the signal came from a key such as Ctrl-C. The terminal sends such a signal to the
     /// whole foreground process group.

@@ -21,18 +21,15 @@ const VARIABLE_BYTES_MAX: usize = 128 * 1024 - 1;
 
 /// What a program reads from standard input.
 pub enum Input {
-    /// Nothing.
     Nothing,
     /// The command's own standard input.
     Inherited,
-    /// These bytes.
     Bytes(Bytes),
 }
 
 /// Why a program failed, in Go's wording.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProgramError {
-    /// The program was not started.
     #[error("{0}")]
     NotStarted(String),
     /// The program exited with a nonzero status.

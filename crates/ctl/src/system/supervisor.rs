@@ -217,7 +217,6 @@ pub struct Program {
 }
 
 impl Program {
-    /// Starts a program.
     pub fn start(command: &mut Command) -> io::Result<Program> {
         let mut children = children();
         children.become_reaper()?;
@@ -281,7 +280,6 @@ impl Drop for Program {
 pub struct Probe(Pid);
 
 impl Probe {
-    /// Starts a command.
     pub fn start(mut command: Command) -> io::Result<Probe> {
         let mut children = children();
         children.become_reaper()?;

@@ -150,7 +150,6 @@ pub async fn switch(context: &V2Context, args: &Parsed, is_on: bool) -> Result<(
     print(context, &format!("Authentication {state}"))
 }
 
-/// Runs `user list`.
 pub async fn user_list(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     no_arguments(args)?;
     let action = Action::new(Method::GET, "/v2/auth/users");
@@ -160,7 +159,6 @@ pub async fn user_list(context: &V2Context, args: &Parsed) -> Result<(), V2Comma
     print_lines(context, users.users.unwrap_or_default().into_iter().map(|user| user.name))
 }
 
-/// Runs `user add`.
 pub async fn user_add(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let argument = user_of(args)?;
     let client = context.client().await?;
@@ -171,7 +169,6 @@ pub async fn user_add(context: &V2Context, args: &Parsed) -> Result<(), V2Comman
     print(context, &format!("User {user} created"))
 }
 
-/// Runs `user passwd`.
 pub async fn user_passwd(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let user = user_of(args)?;
     let client = context.client().await?;
@@ -183,7 +180,6 @@ pub async fn user_passwd(context: &V2Context, args: &Parsed) -> Result<(), V2Com
     print(context, "Password updated")
 }
 
-/// Runs `user remove`.
 pub async fn user_remove(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let user = user_of(args)?;
     let action = Action::new(Method::DELETE, path("users", &user));
@@ -216,7 +212,6 @@ pub async fn user_change(
     print(context, &format!("User {user} updated"))
 }
 
-/// Runs `user get`.
 pub async fn user_get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let action = Action::new(Method::GET, path("users", &user_of(args)?));
     let response = context.client().await?.send(&action, Some(context.deadline())).await;
@@ -240,7 +235,6 @@ async fn get_role(context: &V2Context, client: &Client, name: &str) -> Result<Ro
     read_json(&response, StatusCode::OK)
 }
 
-/// Runs `role list`.
 pub async fn role_list(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     no_arguments(args)?;
     let action = Action::new(Method::GET, "/v2/auth/roles");
@@ -250,7 +244,6 @@ pub async fn role_list(context: &V2Context, args: &Parsed) -> Result<(), V2Comma
     print_lines(context, roles.roles.unwrap_or_default().into_iter().map(|role| role.name))
 }
 
-/// Runs `role get`.
 pub async fn role_get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let name = role_of(args)?;
     let client = context.client().await?;
@@ -263,7 +256,6 @@ pub async fn role_get(context: &V2Context, args: &Parsed) -> Result<(), V2Comman
     print_lines(context, lines.chain(paths(permissions.kv.write)))
 }
 
-/// Runs `role add`.
 pub async fn role_add(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let name = role_of(args)?;
     let client = context.client().await?;
@@ -276,7 +268,6 @@ pub async fn role_add(context: &V2Context, args: &Parsed) -> Result<(), V2Comman
     print(context, &format!("Role {} created", role.name))
 }
 
-/// Runs `role remove`.
 pub async fn role_remove(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let name = role_of(args)?;
     let action = Action::new(Method::DELETE, path("roles", &name));

@@ -38,7 +38,6 @@ pub struct Client {
     endpoints: RefCell<Vec<Endpoint>>,
     /// The index of the endpoint that responded last.
     current: Cell<usize>,
-    /// The authorization header value.
     authorization: Option<HeaderValue>,
     /// How long to wait for a response to start.
     endpoint_timeout: Option<Duration>,
@@ -49,7 +48,6 @@ pub struct Client {
 /// A request without the endpoint.
 #[derive(Clone, Debug)]
 pub struct Action {
-    /// The method.
     pub method: Method,
     /// The path, like `/v2/members`, encoded.
     pub path: String,
@@ -108,7 +106,6 @@ impl Action {
         Action { method, path, query, body: None, is_watch: false, is_one_shot: false }
     }
 
-    /// Creates a request with a JSON body.
     pub fn with_json(method: Method, path: impl Into<String>, body: String) -> Action {
         let body = Some(("application/json", body));
         Action { body, ..Action::new(method, path) }
@@ -154,7 +151,6 @@ impl Client {
         self.current.set((self.current.get() + 1) % self.endpoints.borrow().len().max(1));
     }
 
-    /// Returns the URLs of the endpoints.
     pub fn endpoint_urls(&self) -> Vec<String> {
         self.endpoints.borrow().iter().map(|endpoint| endpoint.url.clone()).collect()
     }

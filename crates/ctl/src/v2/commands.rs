@@ -10,7 +10,6 @@ const VERSION: &str = "3.5.1";
 /// A command, or a group of commands.
 #[derive(Debug)]
 pub struct Command {
-    /// The name.
     pub name: &'static str,
     /// The arguments, as the help shows them.
     arguments: &'static str,

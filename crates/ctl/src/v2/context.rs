@@ -83,7 +83,6 @@ pub struct V2Context {
 }
 
 impl V2Context {
-    /// Creates the context for a command.
     pub fn new(global: Parsed, environment: HashMap<OsString, OsString>) -> V2Context {
         V2Context { global, environment, output: Output::new(Format::Simple, false, true, true) }
     }
@@ -94,7 +93,6 @@ impl V2Context {
         if format.is_empty() { "simple".to_owned() } else { format }
     }
 
-    /// Prints the text that `write` builds.
     pub fn print(&self, write: impl FnOnce(&mut Text)) -> Result<(), V2CommandError> {
         let mut text = self.output.text();
         write(&mut text);

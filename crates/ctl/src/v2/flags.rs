@@ -10,12 +10,10 @@ use std::{
 
 use callboard_common::go_values::{parse_bool, parse_i64, parse_limit};
 
-/// A flag of a command.
 #[derive(Debug)]
 pub struct Flag {
     /// The names, without dashes. Values are read under the first one.
     pub names: &'static [&'static str],
-    /// The kind of value.
     pub kind: Kind,
     /// One line for the help, with the default.
     pub help: &'static str,
@@ -100,7 +98,6 @@ pub enum FlagError {
     InvalidValue { name: String, value: String },
 }
 
-/// Parses arguments.
 pub fn parse(
     flags: &'static [Flag],
     args: impl IntoIterator<Item = OsString>,

@@ -63,7 +63,6 @@ async fn read(context: &V2Context, key: &OsStr, args: &Parsed) -> Result<Respons
     request(context, &action).await
 }
 
-/// Runs `get`.
 pub async fn get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let response = read(context, key_of(args)?, args).await?;
     if response.node.dir {
@@ -72,7 +71,6 @@ pub async fn get(context: &V2Context, args: &Parsed) -> Result<(), V2CommandErro
     node::print(context, &response)
 }
 
-/// Runs `ls`.
 pub async fn ls(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let key = args.arguments.first().map_or(OsStr::new("/"), OsString::as_os_str);
     let response = read(context, key, args).await?;
@@ -95,17 +93,14 @@ fn list(text: &mut Text, nodes: &[Node], with_slash: bool) {
     }
 }
 
-/// Runs `set`.
 pub async fn set(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     write_value(context, args, PrevExist::Any).await
 }
 
-/// Runs `update`.
 pub async fn update(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     write_value(context, args, PrevExist::Yes).await
 }
 
-/// Runs `mk`.
 pub async fn mk(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     if !args.is_on("in-order") {
         return write_value(context, args, PrevExist::No).await;
@@ -116,17 +111,14 @@ pub async fn mk(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError
     node::print(context, &request(context, &action).await?)
 }
 
-/// Runs `mkdir`.
 pub async fn mkdir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     write_directory(context, args, PrevExist::No).await
 }
 
-/// Runs `setdir`.
 pub async fn setdir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     write_directory(context, args, PrevExist::Any).await
 }
 
-/// Runs `updatedir`.
 pub async fn updatedir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     write_directory(context, args, PrevExist::Yes).await
 }
@@ -179,12 +171,10 @@ fn put(
     }
 }
 
-/// Runs `rm`.
 pub async fn rm(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     remove(context, args, args.is_on("dir")).await
 }
 
-/// Runs `rmdir`.
 pub async fn rmdir(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     remove(context, args, true).await
 }

@@ -44,7 +44,6 @@ pub async fn sync(client: &Client, deadline: Instant) -> Result<(), ClientError>
     Ok(())
 }
 
-/// Returns all members.
 pub async fn list(client: &Client, deadline: Option<Instant>) -> Result<Vec<Member>, ClientError> {
     let response = client.send(&Action::new(Method::GET, PATH), deadline).await?;
     let members: Members = read_json(&response, StatusCode::OK)?;

@@ -32,7 +32,6 @@ fn failed(error: ClientError) -> V2CommandError {
     V2CommandError::new(error.to_string())
 }
 
-/// Runs `member list`.
 pub async fn member_list(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     if !args.arguments.is_empty() {
         return Err(V2CommandError::new("No arguments accepted"));
@@ -61,7 +60,6 @@ pub async fn member_list(context: &V2Context, args: &Parsed) -> Result<(), V2Com
     })
 }
 
-/// Runs `member add`.
 pub async fn member_add(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let [name, url] = args.arguments.as_slice() else {
         return Err(V2CommandError::new("Provide a name and a single member peerURL"));
@@ -95,7 +93,6 @@ pub async fn member_add(context: &V2Context, args: &Parsed) -> Result<(), V2Comm
     })
 }
 
-/// Runs `member remove`.
 pub async fn member_remove(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let [id] = args.arguments.as_slice() else {
         return Err(V2CommandError::new("Provide a single member ID"));
@@ -131,7 +128,6 @@ pub async fn member_remove(context: &V2Context, args: &Parsed) -> Result<(), V2C
     })
 }
 
-/// Runs `member update`.
 pub async fn member_update(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let [id, urls] = args.arguments.as_slice() else {
         return Err(V2CommandError::new(
@@ -180,7 +176,6 @@ fn peer_urls(urls: &[&str]) -> Result<String, V2CommandError> {
     Ok(to_go_json(&PeerUrls { peer_urls }))
 }
 
-/// Runs `cluster-health`.
 pub async fn cluster_health(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let client = context.client_without_sync().await?;
     let members = match list(&client, None).await {

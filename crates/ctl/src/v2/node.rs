@@ -34,9 +34,7 @@ pub struct Response {
 #[derive(Debug, Default, Deserialize, Serialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Node {
-    /// The key.
     pub key: String,
-    /// Whether this is a directory.
     #[serde(skip_serializing_if = "is_default")]
     pub dir: bool,
     /// The value of a key.

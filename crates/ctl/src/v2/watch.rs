@@ -69,7 +69,6 @@ impl V2Watcher {
     }
 }
 
-/// Runs `watch`.
 pub async fn watch(context: &V2Context, args: &Parsed) -> Result<(), V2CommandError> {
     let mut watcher = V2Watcher::new(context, key_of(args)?, args).await?;
     loop {

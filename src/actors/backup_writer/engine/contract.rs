@@ -65,7 +65,6 @@ pub enum BackupInput {
     Flush,
     /// The response to [`BackupEffect::ReadLog`].
     Entries(Option<Vec<Entry>>),
-    /// A job has finished.
     Finished(JobOutcome),
     /// The result of a check of the member's configuration, with a description if it has failed.
     Checked(Problem, Option<String>),
@@ -129,7 +128,6 @@ pub enum Job {
     Probe(Vec<FileName>),
     /// Checks that a file has this member's key.
     CheckKey(FileName),
-    /// Uploads a log file.
     UploadLog(FileName, Bytes),
     /// Uploads a state as a full backup.
     UploadFull(FileName, Arc<State>),
@@ -140,7 +138,6 @@ pub enum Job {
 }
 
 impl Job {
-    /// Returns the lane that runs this job.
     pub fn lane(&self) -> Lane {
         match self {
             Job::UploadFull(..) | Job::Verify(_) | Job::Prune(_) => Lane::Full,

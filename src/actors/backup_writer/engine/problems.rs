@@ -8,7 +8,6 @@ use super::contract::Problem;
 /// How often a persistent problem is logged again, with its current cause.
 const REPEAT_INTERVAL: Duration = Duration::from_mins(10);
 
-/// The current problems.
 #[derive(Debug, Default)]
 pub(super) struct Problems {
     /// Each problem with the time when it was last logged.

@@ -51,7 +51,6 @@ pub struct Cluster {
     stalled: BTreeMap<usize, Vec<RaftEffect>>,
     /// The capacity of WalWriter's queue.
     pub wal_slots: usize,
-    /// Returns whether a message is lost.
     pub is_lost: Box<dyn Fn(&Message) -> bool>,
     /// Requested snapshots, which are not complete while this is `Some`.
     pub unfinished_snapshots: Option<Vec<(usize, SnapshotMetadata)>>,

@@ -30,7 +30,6 @@ const DISCARD_INTERVAL: Duration = Duration::from_secs(1);
 pub struct ScrubConfig {
     /// `--scrub-interval`: the time between two passes. Zero disables scrubbing.
     pub interval: Duration,
-    /// The WAL directory.
     pub wal_dir: PathBuf,
 }
 
@@ -50,7 +49,6 @@ pub struct ScrubInput {
 /// The kind of a corrupt file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum ScrubbedFile {
-    /// A snapshot.
     Snapshot,
     /// A WAL segment.
     Wal,

@@ -20,7 +20,6 @@ use crate::{
 /// The leader's response to a lease request; see [`StoreEngine::handle_lease_requests`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LocalLeaseResponse {
-    /// The state of the lease.
     pub state: LeaseState,
     /// Whether the renewal takes effect only once a [`V3Op::LeaseCheckpoint`] with the full TTL is
     /// applied in this term, because the log records, or is about to record, a shorter remaining

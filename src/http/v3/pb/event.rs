@@ -28,7 +28,6 @@ const PUT: i32 = 0;
 const DELETE: i32 = 1;
 
 impl Event {
-    /// Returns the event for one change in a revision.
     pub fn of_change(record: &RevisionRecord, index: usize, prev_kv: bool) -> Event {
         let change = &record.changes[index];
         let prev = if prev_kv { value_before(record, index) } else { None };

@@ -22,7 +22,6 @@ pub enum KeyValue {
     KeyOnly(KeyRecord),
     /// A deleted key, and the revision that deleted it.
     Deleted(KeyRecord, Revision),
-    /// A key that was decoded from a message.
     Decoded(Box<KeyValueMessage>),
 }
 
@@ -55,7 +54,6 @@ pub struct Fields<'a> {
 }
 
 impl KeyValue {
-    /// Returns the fields.
     pub fn fields(&self) -> Fields<'_> {
         let stored = |record: &'_ KeyRecord| {
             let (create, modified) =
@@ -89,12 +87,10 @@ impl KeyValue {
         }
     }
 
-    /// Returns the key.
     pub fn key(&self) -> &[u8] {
         self.fields().key
     }
 
-    /// Returns the value.
     pub fn value(&self) -> &[u8] {
         self.fields().value
     }

@@ -108,7 +108,6 @@ impl ResponseBuffer {
         self.codec.is_some()
     }
 
-    /// Adds a piece of a response.
     pub fn push_piece(&mut self, response: &WatchResponse, piece: Piece) {
         let bytes = self.codec.expect("a buffer with a codec").encode_piece(response, piece);
         self.push_alone(bytes, piece.is_first.into());

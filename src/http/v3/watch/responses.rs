@@ -21,7 +21,6 @@ pub fn created(header: Header, watch_id: i64) -> WatchResponse {
     WatchResponse { header, watch_id, created: true, ..WatchResponse::default() }
 }
 
-/// Rejects a request to create a watch.
 pub fn rejected(header: Header) -> WatchResponse {
     WatchResponse { canceled: true, ..created(header, NO_WATCH) }
 }

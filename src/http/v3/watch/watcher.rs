@@ -27,7 +27,6 @@ use crate::{
 pub struct Watch {
     /// The ID used in requests and responses.
     pub watch_id: i64,
-    /// The watched keys.
     pub keys: KeyRange,
     /// Selects the events to deliver.
     pub filter: EventFilter,
@@ -51,7 +50,6 @@ pub struct Watch {
     pub user: Option<AuthenticatedUser>,
     /// The auth revision at which it was last authorized.
     pub auth_revision: u64,
-    /// Lists the watch in `/watchers`.
     pub listing: WatcherGuard,
     /// Counts the watch.
     pub _gauge: GaugeGuard,
@@ -103,7 +101,6 @@ pub struct EventFilter {
 }
 
 impl EventFilter {
-    /// Reads the filters of a request.
     pub fn from_request(request: &WatchCreateRequest) -> EventFilter {
         let has = |filter| request.filters.contains(&i32::from(filter));
         EventFilter {

@@ -20,11 +20,9 @@ pub const GUEST: &str = "guest";
 pub enum V2AuthOutcome {
     /// The change has no further result.
     Done,
-    /// A user was created.
     UserCreated,
     /// A user was changed and now has these roles.
     UserUpdated(BTreeSet<String>),
-    /// A role was created.
     RoleCreated,
     /// A role was changed and now has these permissions.
     RoleUpdated(Role),
@@ -34,10 +32,8 @@ pub enum V2AuthOutcome {
 /// the request's list.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum V2AuthError {
-    /// Authentication is already enabled.
     #[error("already enabled")]
     AlreadyEnabled,
-    /// Authentication is already disabled.
     #[error("already disabled")]
     AlreadyDisabled,
     /// Authentication cannot be enabled without a `root` user.
@@ -52,7 +48,6 @@ pub enum V2AuthError {
     /// The user does not exist.
     #[error("no such user")]
     NoSuchUser,
-    /// The `root` user cannot be deleted while authentication is enabled.
     #[error("the root user cannot be deleted while authentication is enabled")]
     RootUser,
     /// The user already has the role.
@@ -64,7 +59,6 @@ pub enum V2AuthError {
     /// The request does not change the user.
     #[error("user not updated")]
     UserNotUpdated,
-    /// The `root` role cannot be changed.
     #[error("the root role cannot be changed")]
     RootRole,
     /// The role already exists.

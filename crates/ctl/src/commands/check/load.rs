@@ -34,7 +34,6 @@ pub struct Results {
     squares: f64,
     /// The maximum latency in seconds.
     pub slowest: f64,
-    /// The total duration.
     pub total: Duration,
     /// How many requests failed with each error.
     pub errors: BTreeMap<String, u64>,

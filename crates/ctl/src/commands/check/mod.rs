@@ -69,7 +69,6 @@ struct LoadArgs {
     auto_defrag: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: CheckArgs) -> Result<(), CommandError> {
     match args.command {
         CheckCommand::Perf { prefix, load } => perf::run(context, &prefix, &load).await,

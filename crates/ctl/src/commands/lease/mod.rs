@@ -88,7 +88,6 @@ enum LeaseCommand {
     },
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: LeaseArgs) -> Result<(), CommandError> {
     match args.command {
         LeaseCommand::Grant { args } => grant(context, args).await,

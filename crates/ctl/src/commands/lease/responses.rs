@@ -58,10 +58,8 @@ impl<D: Details> Report for LeaseResponse<D> {
     }
 }
 
-/// A new lease.
 #[derive(Serialize)]
 pub struct Granted {
-    /// The lease ID.
     #[serde(rename = "ID")]
     pub id: i64,
     /// The time to live in seconds.
@@ -83,7 +81,6 @@ impl Details for Granted {
     }
 }
 
-/// A lease that was renewed.
 #[derive(Serialize)]
 pub struct Renewed {
     #[serde(rename = "ID")]

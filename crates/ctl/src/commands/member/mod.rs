@@ -82,7 +82,6 @@ enum MemberCommand {
     Replace(replace::ReplaceArgs),
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: MemberArgs) -> Result<(), CommandError> {
     match args.command {
         MemberCommand::List { consistency, args } => {

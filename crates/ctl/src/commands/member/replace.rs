@@ -60,7 +60,6 @@ pub struct ReplaceArgs {
     yes: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: ReplaceArgs) -> Result<(), CommandError> {
     let client = context.client().await?;
     let members = list(context, client).await?;

@@ -78,7 +78,6 @@ impl<'a> Cluster<'a> {
         self.settings
     }
 
-    /// Returns the client.
     pub fn client(&self) -> &Client {
         self.next_client.get().filter(|_| self.uses_next_client.get()).unwrap_or(self.first_client)
     }
@@ -153,7 +152,6 @@ impl<'a> Cluster<'a> {
         RpcError::Timeout { attempts: vec![(endpoint, "no response".to_owned())], after }
     }
 
-    /// Returns the current revision.
     pub async fn revision(&self) -> Result<i64, RpcError> {
         let response = self.call(RangeRequest { key: POSITION_KEY, ..Default::default() }).await?;
         Ok(response.header.unwrap_or_default().revision)

@@ -53,7 +53,6 @@ pub struct UserOptions {
 enum PasswordAction {
     /// The target already has the source's password.
     Keep,
-    /// It is set to this password.
     Set(String),
     /// It is set from this hash.
     Import(String),

@@ -72,7 +72,6 @@ pub enum V2Error {
     NoResponse(String),
 }
 
-/// The body of an error response.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 struct ErrorBody {

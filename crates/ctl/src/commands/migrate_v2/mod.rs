@@ -85,7 +85,6 @@ struct Migration<'a> {
     source_v3: Option<&'a migrate::cluster::Cluster<'a>>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: MigrateV2Args) -> Result<(), CommandError> {
     let settings = GlobalArgs {
         endpoints: args.from.split(',').map(|endpoint| endpoint.trim().to_owned()).collect(),

@@ -99,7 +99,6 @@ pub struct RegisterArgs {
 }
 
 impl RegisterArgs {
-    /// Returns the instance's key and value.
     fn key_value(&self) -> Result<(String, String), CommandError> {
         check_name(&self.name)?;
         let invalid =
@@ -149,7 +148,6 @@ enum End {
     Rejected(CommandError),
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: RegisterArgs) -> Result<(), CommandError> {
     if args.ttl < 1 {
         return Err(CommandError::input("--ttl must be at least 1s"));

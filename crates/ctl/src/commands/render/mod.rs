@@ -85,7 +85,6 @@ impl RenderArgs {
     }
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError> {
     let template = Template::load(context, &args.template, &args.services_prefix)?;
     let is_stream = args.file == Path::new("-") || is_device(&args.file);

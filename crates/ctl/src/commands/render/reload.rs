@@ -48,7 +48,6 @@ impl<'a> Reload<'a> {
         written
     }
 
-    /// Runs the command if a reload is pending.
     pub async fn run_if_pending(&mut self) -> Result<(), CommandError> {
         let (Some(command), true) = (self.command, self.is_pending) else { return Ok(()) };
         if let Err(error) = subprocess::run_shell(command, self.timeout).await {

@@ -54,7 +54,6 @@ pub struct RunArgs {
     command: Vec<OsString>,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: RunArgs) -> Result<(), CommandError> {
     let name = to_bytes(&args.folder);
     let folder = folder_prefix(&name);

@@ -12,20 +12,17 @@ use crate::output::Table;
 pub struct MetricsTable {
     /// The name in JSON.
     pub name: &'static str,
-    /// The title.
     pub title: &'static str,
     /// A note on how to interpret the numbers. May be empty.
     pub note: String,
     /// The columns, at most one per digit key.
     pub columns: &'static [Column],
-    /// The rows.
     pub rows: Vec<Vec<Value>>,
 }
 
 /// A column of a table.
 #[derive(Debug)]
 pub struct Column {
-    /// The heading.
     pub heading: &'static str,
     /// The name in JSON.
     pub field: &'static str,
@@ -33,7 +30,6 @@ pub struct Column {
     pub unit: Unit,
 }
 
-/// Returns a column.
 pub const fn column(heading: &'static str, field: &'static str, unit: Unit) -> Column {
     Column { heading, field, unit }
 }
@@ -51,18 +47,15 @@ impl Column {
     }
 }
 
-/// The unit of a value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Unit {
     /// A name.
     Text,
-    /// A count.
     Count,
     /// A count per second.
     Rate,
     /// A duration in seconds.
     Seconds,
-    /// Bytes.
     Bytes,
     /// A fraction from 0 to 1.
     Share,

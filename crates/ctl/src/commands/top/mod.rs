@@ -80,7 +80,6 @@ pub struct TopArgs {
     no_folders: bool,
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: TopArgs) -> Result<(), CommandError> {
     let client = context.client().await?;
     let metrics = MetricsClient::new(&context.global, client)?;

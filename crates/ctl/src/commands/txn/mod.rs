@@ -57,7 +57,6 @@ enum Operation {
     Del(DelArgs),
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: TxnArgs) -> Result<(), CommandError> {
     if !args.arguments.is_empty() {
         let message = "txn command does not accept argument";

@@ -20,7 +20,6 @@ use crate::{
     settings::accept_values_of_etcdctl,
 };
 
-/// Runs the command.
 pub async fn run(context: &Context, variables: &Variables) -> Result<(), CommandError> {
     if context.is_interactive() {
         context.note("enter `watch KEY [OPTIONS]` for each watch; press Ctrl-D to exit");

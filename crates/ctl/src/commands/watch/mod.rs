@@ -171,7 +171,6 @@ impl Watch {
     }
 }
 
-/// Runs the command.
 pub async fn run(context: &Context, args: WatchArgs) -> Result<(), CommandError> {
     let has_programs = args.interactive || !args.program.is_empty();
     let watches = Box::pin(run_watches(context, args));

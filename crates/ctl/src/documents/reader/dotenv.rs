@@ -11,7 +11,6 @@ use crate::documents::Document;
 
 const BLANKS: [char; 2] = [' ', '\t'];
 
-/// Reads a document.
 pub fn read(text: &str, problems: &mut Problems<'_>) -> Document {
     let mut parser = Parser { text, rest: text, problems };
     let mut assignments = Assignments::default();

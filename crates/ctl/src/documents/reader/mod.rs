@@ -34,7 +34,6 @@ pub type Parsed = (Document, Vec<Problem>);
 pub enum DocumentError {
     /// The bytes are not text.
     Encoding(EncodingError),
-    /// The document has errors.
     Invalid {
         /// The errors, in the order of the document.
         errors: Vec<Problem>,

@@ -70,7 +70,6 @@ impl<'a> Problems<'a> {
         Problems { text, line_starts: OnceCell::new(), errors, warnings, is_muted: false }
     }
 
-    /// Adds an error.
     pub fn error(&mut self, offset: usize, message: impl Display) {
         if !self.is_muted && !self.errors.omit() {
             self.errors.reported.push(self.problem(offset, message));
@@ -100,7 +99,6 @@ impl<'a> Problems<'a> {
         self.errors.reported.push(Problem { position: None, message: message.to_string() });
     }
 
-    /// Adds a warning.
     pub fn warn(&mut self, offset: usize, message: impl Display) {
         if !self.is_muted && !self.warnings.omit() {
             self.warnings.reported.push(self.problem(offset, message));

@@ -8,7 +8,6 @@ use crate::documents::Document;
 
 const BLANKS: [char; 3] = [' ', '\t', '\x0c'];
 
-/// Reads a document.
 pub fn read(text: &str, problems: &mut Problems<'_>) -> Document {
     let mut assignments = Assignments::default();
     let mut end = 0;

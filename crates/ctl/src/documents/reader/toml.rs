@@ -13,7 +13,6 @@ use super::{
 };
 use crate::documents::Document;
 
-/// Reads a document.
 pub fn read(text: &str, problems: &mut Problems<'_>) -> Document {
     let (table, mut errors) = DeTable::parse_recoverable(text);
     let offset = |error: &toml::de::Error| error.span().map_or(0, |span| span.start);

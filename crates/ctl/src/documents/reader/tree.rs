@@ -18,7 +18,6 @@ const ALIASED_BYTES_MAX: usize = 64 << 20;
 
 /// A part of a document. YAML aliases share nodes.
 pub enum Node {
-    /// A null.
     Null,
     /// A string.
     Text(Bytes),
@@ -31,7 +30,6 @@ pub enum Node {
         /// The spelling in JSON, which is stored in a list.
         json: String,
     },
-    /// A list.
     List(Vec<Rc<Node>>),
     /// A map, in the order of the document.
     Map(Vec<Entry>),
@@ -44,7 +42,6 @@ pub struct Entry {
     pub name: Rc<str>,
     /// The byte offset of the name in the document.
     pub offset: usize,
-    /// The value.
     pub node: Rc<Node>,
 }
 

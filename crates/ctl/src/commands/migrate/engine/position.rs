@@ -58,7 +58,6 @@ impl Position {
         serde_json::from_slice(value).unwrap_or_default()
     }
 
-    /// Returns the operation that stores the position.
     pub fn store(&self) -> Operation {
         let value = serde_json::to_vec(self).expect("a position is plain data");
         Operation::set(POSITION_KEY, Some((value.into(), 0)))
