@@ -104,14 +104,6 @@ pub fn push_u64(out: &mut Vec<u8>, mut number: u64) {
     out.extend_from_slice(&digits[from..]);
 }
 
-/// Appends a number in lower-case hex, without leading zeros.
-pub fn push_hex(out: &mut Vec<u8>, number: u64) {
-    let digits = (64 - number.leading_zeros()).div_ceil(4).max(1);
-    for place in (0..digits).rev() {
-        out.push(HEX[(number >> (4 * place) & 15) as usize]);
-    }
-}
-
 /// Appends a signed decimal number.
 pub fn push_i64(out: &mut Vec<u8>, number: i64) {
     if number < 0 {
@@ -211,9 +203,6 @@ mod tests {
             [(0, "0"), (7, "7"), (10, "10"), (u64::MAX, "18446744073709551615")]
         {
             assert_eq!(written(|out| push_u64(out, number)), expected);
-        }
-        for (number, expected) in [(0, "0"), (0xa0, "a0"), (u64::MAX, "ffffffffffffffff")] {
-            assert_eq!(written(|out| push_hex(out, number)), expected);
         }
         assert_eq!(written(|out| push_i64(out, -12)), "-12");
         assert_eq!(written(|out| push_i64(out, i64::MIN)), "-9223372036854775808");

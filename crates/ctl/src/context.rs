@@ -164,6 +164,7 @@ impl Context {
     }
 
     /// Asks a yes/no question.
+    #[expect(clippy::unused_self, reason = "commands reach the terminal through their context")]
     pub fn ask(&self, question: &str) -> Result<bool, CommandError> {
         let failed = |error: io::Error| CommandError::io("the terminal", &error);
         let mut stderr = io::stderr();

@@ -65,11 +65,6 @@ impl Progress {
         self.bar.set_position(count);
     }
 
-    /// Sets the total number of items.
-    pub fn set_total(&self, total: u64) {
-        self.bar.set_length(total);
-    }
-
     /// Changes the text.
     pub fn set_message(&self, message: impl Into<String>) {
         self.bar.set_message(message.into());

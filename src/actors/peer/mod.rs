@@ -36,7 +36,7 @@ pub enum OutboundMessage {
     /// Responses to the peer's lease requests.
     LeaseResponses(LeaseResponseBatch),
     /// A message with snapshot metadata. The snapshot file is sent first;
-    /// [`super::raft_node::actor::SnapshotSent`] reports whether both arrived.
+    /// [`super::raft_node::SnapshotSent`] reports whether both arrived.
     Snapshot(Message),
 }
 

@@ -128,16 +128,6 @@ impl RangeHub {
         std::mem::take(&mut self.watched).into_keys().collect()
     }
 
-    /// Returns the number of watchers.
-    pub fn len(&self) -> usize {
-        self.watched.len()
-    }
-
-    /// Returns whether there are no watchers.
-    pub fn is_empty(&self) -> bool {
-        self.watched.is_empty()
-    }
-
     /// Returns the watchers of `record`, each only once regardless of how many of its keys changed.
     pub fn notify(&mut self, record: &RevisionRecord) -> Vec<SubscriptionId> {
         let mut found = Vec::new();

@@ -57,7 +57,7 @@ fn sorted_ranges_make_a_balanced_tree() {
     for number in 0..10_000 {
         hub.remove(SubscriptionId(number));
     }
-    assert!(hub.is_empty() && hub.ranges.is_none());
+    assert!(hub.watched.is_empty() && hub.ranges.is_none());
 }
 
 fn key() -> impl Strategy<Value = Bytes> {
@@ -89,7 +89,7 @@ proptest! {
             list.remove(&id);
             check(&hub.ranges);
         }
-        prop_assert_eq!(hub.len(), list.len());
+        prop_assert_eq!(hub.watched.len(), list.len());
         for (at, changed) in changes.iter().enumerate() {
             let revision = at as u64 + 2;
             let others: Vec<[u8; 2]> = (0..if many { 300_u16 } else { 0 })
@@ -106,6 +106,6 @@ proptest! {
             prop_assert_eq!(found, expected.map(|(id, _)| *id).collect::<Vec<_>>());
         }
         prop_assert_eq!(hub.clear(), list.into_keys().collect::<Vec<_>>());
-        prop_assert!(hub.is_empty());
+        prop_assert!(hub.watched.is_empty());
     }
 }

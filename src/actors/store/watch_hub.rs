@@ -68,11 +68,6 @@ impl WatchHub {
         self.paths.len()
     }
 
-    /// Returns whether there are no watchers.
-    pub fn is_empty(&self) -> bool {
-        self.paths.is_empty()
-    }
-
     /// Returns the watched events of `record`, each with its watchers. Removes one-shot watchers
     /// that fired.
     pub fn notify(&mut self, record: &RevisionRecord) -> Vec<(EventSelector, Vec<SubscriptionId>)> {
@@ -175,6 +170,6 @@ mod tests {
             assert_eq!(hub.len() as u64, if once { 0 } else { MANY });
         }
         ids().rev().for_each(|id| hub.remove(id));
-        assert!(hub.is_empty() && hub.by_path.is_empty());
+        assert!(hub.paths.is_empty() && hub.by_path.is_empty());
     }
 }

@@ -27,6 +27,7 @@ pub struct Field {
 #[derive(Clone, Copy, Debug)]
 pub enum Kind {
     Bool,
+    #[allow(dead_code, reason = "no field in proto/ has this type")]
     Int32,
     Int64,
     Uint32,

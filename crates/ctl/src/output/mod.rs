@@ -413,6 +413,7 @@ impl Output {
     }
 
     /// Writes text that is already in its final form.
+    #[expect(clippy::unused_self, reason = "commands reach standard output through `Output`")]
     pub fn write(&self, bytes: &[u8]) -> Result<(), CommandError> {
         let mut stdout = io::stdout().lock();
         let written = stdout.write_all(bytes).and_then(|()| stdout.flush());

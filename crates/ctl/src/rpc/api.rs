@@ -3,7 +3,12 @@
 //!
 //! `serde` serializes messages the way `etcdctl --write-out=json` prints them.
 
-#![allow(clippy::all, clippy::pedantic, reason = "generated code; see proto/ for documentation")]
+#![allow(
+    clippy::all,
+    clippy::pedantic,
+    dead_code,
+    reason = "generated code; see proto/ for documentation"
+)]
 
 use ::base64::{Engine as _, prelude::BASE64_STANDARD};
 use bytes::Bytes;
