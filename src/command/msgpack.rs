@@ -4,6 +4,9 @@
 //! Serde handles any layout but is several times slower. Each method returns `None` on unexpected
 //! input, and the caller then decodes from the beginning with serde. Only `literal` preserves the
 //! reader's position on failure.
+//!
+//! It saves CPU time in the restart of the `large` workload of the `vs_etcd` benchmark, which
+//! replays the WAL.
 
 /// Reads MessagePack values sequentially from a slice.
 #[derive(Clone, Copy)]

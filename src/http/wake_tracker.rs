@@ -1,5 +1,7 @@
 //! Lets a frequently woken task poll rare event sources only when one of them caused the wakeup.
 //! Polling a shutdown signal or an HTTP/2 stream costs as much as handling a small message.
+//!
+//! It saves CPU time in "Lease keep-alive, 64 clients" of the `vs_etcd` benchmark.
 
 use std::{
     sync::{

@@ -4,6 +4,8 @@
 //! channel's lock. If the receiver runs on another core, it immediately contends for that lock and
 //! blocks again. Here the sender releases the channel before waking the thread, so a single write
 //! costs one wake-up instead of two, and none if the thread is already awake.
+//!
+//! It saves CPU time in the `latency` workload of the `vs_etcd` benchmark.
 
 use std::{
     sync::{

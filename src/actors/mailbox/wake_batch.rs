@@ -3,6 +3,9 @@
 //! Waking a task on another thread costs a system call. Applying a batch completes dozens of
 //! requests on a few threads, so [`batch_wakes`] collects the wake-ups and sends one message per
 //! thread. A thread opts in by calling [`start`]; tasks on other threads are woken individually.
+//!
+//! It saves CPU time in "Put, 64 clients" of the `vs_etcd` benchmark, with more than one HTTP
+//! worker.
 
 use std::{cell::RefCell, sync::Arc, task::Waker};
 

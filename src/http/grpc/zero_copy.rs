@@ -5,6 +5,8 @@
 //! originate from a [`TrackedBytes`], whose `chunk` method h2 calls just before writing. `chunk`
 //! stores a reference-counted handle to the bytes in a thread-local, from which the writer
 //! retrieves it ([`LastChunk`]).
+//!
+//! It saves CPU time in "Range of 100 keys, 64 clients" of the `vs_etcd` benchmark.
 
 use std::cell::Cell;
 

@@ -1,6 +1,8 @@
 //! Decodes the most common snapshot records without serde, provided they use the exact encoding
 //! that Callboard writes. The functions return `None` for any other encoding, and the loader falls
 //! back to serde. The loader also validates the contents.
+//!
+//! It saves CPU time in the restart of the `large` workload of the `vs_etcd` benchmark.
 
 use super::{ChangeWire, InlineKey, KEY, KeyWire, REVISION, RevisionWire};
 use crate::{
