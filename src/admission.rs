@@ -12,6 +12,7 @@
 //! `--auto-rejoin`, a member that has lost its data obtains a new ID: see [`rejoin`] for its side
 //! and [`replacement`] for the leader's.
 
+pub mod adoption;
 pub mod rejoin;
 pub mod replacement;
 

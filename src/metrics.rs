@@ -135,6 +135,8 @@ pub struct Metrics {
     pub scrapes: IntCounter,
     /// 1 for each place that sets options, by `source` and `name`.
     pub config_sources: IntGaugeVec,
+    /// The size of etcd's files that an adoption has kept.
+    pub kept_etcd_bytes: IntGauge,
     /// The state of the backup.
     pub backup: backup::BackupMetrics,
     /// Defragmentation and automatic compaction.
@@ -228,6 +230,10 @@ impl Metrics {
                 "callboard_config_source_info",
                 "1 for the configuration file, or for each flag and variable that sets an option.",
                 &["source", "name"],
+            ),
+            kept_etcd_bytes: add.gauge(
+                "callboard_disk_kept_etcd_bytes",
+                "Size of etcd's files that were moved aside when the member adopted them.",
             ),
             backup: backup::BackupMetrics::new(&add),
             memory: memory::MemoryMetrics::new(&add),

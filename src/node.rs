@@ -7,6 +7,7 @@
 //! On shutdown, the APIs close long polls and streams, RaftNode completes the accepted proposals,
 //! and then Snapshotter and WalWriter exit. Every acknowledged write is on disk.
 
+mod adoption;
 mod backup;
 mod boot;
 mod clocks;
@@ -47,6 +48,7 @@ use crate::{
     telemetry::Telemetry,
 };
 
+pub use adoption::{AdoptionError, check as check_adoption};
 pub use boot::BootError;
 
 /// Why a member failed or could not start.
@@ -61,6 +63,18 @@ pub enum RunError {
     /// The data could not be opened.
     #[error(transparent)]
     Boot(#[from] BootError),
+    /// etcd's data could not be adopted.
+    #[error("cannot adopt etcd's data: {error}{}", match .is_fenced {
+        None => "",
+        Some(false) => ". Nothing has changed, so etcd can be started again",
+        Some(true) => ". etcd's files are intact, and the next startup resumes the adoption",
+    })]
+    Adoption {
+        /// The cause.
+        error: AdoptionError,
+        /// Whether etcd is locked out of the directory, if that is known.
+        is_fenced: Option<bool>,
+    },
     /// A listener, or a file named in the configuration, could not be opened.
     #[error("cannot use {url:?} for {setting}: {error}")]
     Listen {
@@ -162,12 +176,12 @@ async fn serve(
         metrics.config_sources.with_label_values(&[source, name.as_str()]).set(1);
     }
     // A process that was just killed releases its ports together with this lock.
-    let locked = boot::open_existing_data_dir(config)?;
+    let found = joining::FoundData::lock(config)?;
     let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
     let mut startup =
         joining::Startup { config, dialer: &dialer, metrics: &metrics, ports: &mut ports };
     let opened = tokio::select! {
-        opened = startup.open_storage(locked) => match opened? {
+        opened = startup.open_storage(found) => match opened? {
             joining::Opened::Member(opened) => *opened,
             joining::Opened::Proxy(urls) => return Ok(RunOutcome::Proxy(urls)),
         },
@@ -179,6 +193,7 @@ async fn serve(
     if opened.recovered.state.membership().removed().contains(&opened.identity.member_id) {
         return Err(RunError::Removed);
     }
+    actix::spawn(adoption::report_kept_files(config, Arc::clone(&metrics)));
     let dns = dns::BoundDns::bind(config)?;
     let peers =
         PeerTransport { listeners: ports.take_peer_port().await, dialer: Arc::clone(&dialer) };

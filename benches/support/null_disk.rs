@@ -39,6 +39,9 @@ impl Disk for NullDisk {
     fn rename(&self, _: &Path, _: &Path) -> Result<(), DiskError> {
         Ok(())
     }
+    fn link(&self, _: &Path, _: &Path) -> Result<(), DiskError> {
+        Ok(())
+    }
     fn remove(&self, _: &Path) -> Result<(), DiskError> {
         Ok(())
     }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use ::bytes::Bytes;
 use callboard::{
-    storage::{etcd_v2, sim_disk::SimDisk},
+    storage::{etcd_dir, sim_disk::SimDisk},
     types::UnixNanos,
 };
 use prost::encoding;
@@ -27,7 +27,7 @@ pub fn run(data: &[u8]) {
     if !snapshot.is_empty() {
         disk.put(Path::new("/member/snap/0000000000000001-0000000000000000.snap"), &snapshot);
     }
-    if let Ok(loaded) = etcd_v2::load(&disk, Path::new("/member"), NOW) {
+    if let Ok(loaded) = etcd_dir::load(&disk, Path::new("/member"), NOW) {
         check_round_trip(&loaded.state);
     }
 }

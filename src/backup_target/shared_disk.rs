@@ -41,6 +41,10 @@ impl Disk for SharedDisk {
         disk.open(path)
     }
 
+    fn link(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
+        self.mounted()?.link(from, to)
+    }
+
     fn list(&self, path: &Path) -> Result<Vec<String>, DiskError> {
         self.mounted()?.list(path)
     }

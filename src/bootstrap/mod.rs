@@ -6,6 +6,7 @@
 //! member that has lost its data asks for a new ID through [`RejoinClient`].
 
 mod admit;
+mod adoption;
 mod dns;
 mod error;
 #[doc(hidden)]
@@ -19,6 +20,7 @@ use callboard_common::http1::HttpClient;
 use hickory_resolver::TokioResolver;
 
 pub use self::admit::{InitialMembership, PeerProbe};
+pub use self::adoption::AdoptionProbe;
 pub use self::dns::{from_dns, system_resolver};
 pub use self::error::BootstrapError;
 pub use self::rejoin::RejoinClient;

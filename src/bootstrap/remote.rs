@@ -25,6 +25,8 @@ pub(super) enum QueryError {
     Status(StatusCode),
     #[error("it is loading its data or waiting to be replaced")]
     Busy,
+    #[error("it has no data")]
+    Empty,
     #[error("the response has no cluster ID")]
     NoClusterId,
     #[error("invalid response: {0}")]

@@ -12,7 +12,16 @@ const TASKS: [(&str, &str, &[&str]); 9] = [
     (
         "Run a cluster",
         "callboard serve --data-dir /var/lib/callboard",
-        &["serve", "proxy", "gateway", "cert", "backup", "restore", "check-data-dir"],
+        &[
+            "serve",
+            "proxy",
+            "gateway",
+            "cert",
+            "backup",
+            "restore",
+            "check-data-dir",
+            "revert-adoption",
+        ],
     ),
     (
         "Keys",

@@ -16,6 +16,7 @@ mod log_entry;
 mod manual_tests;
 mod proxy;
 mod restore;
+mod revert_adoption;
 mod serve;
 mod snapshot_input;
 mod startup;
@@ -103,6 +104,7 @@ fn run_with(
         Some("cert") => cert::run(args, &mut streams),
         Some("check-data-dir") => check_data_dir::run(args, &mut streams),
         Some("restore") => restore::run(args, &mut streams),
+        Some("revert-adoption") => revert_adoption::run(args, &mut streams),
         Some("backup") => backup::run(args, &environment, &mut streams),
         Some("version" | "--version" | "-version" | "-V") => {
             streams.print(&version());
@@ -251,6 +253,7 @@ fn server_commands() -> Vec<Command> {
         cert::command(),
         check_data_dir::command(),
         restore::command(),
+        revert_adoption::command(),
         backup::command(),
         Command::new("completion")
             .about("Print the completion script for a shell")

@@ -89,6 +89,7 @@ pub(super) fn build(
             initial_cluster_token: raw.text("initial-cluster-token"),
             wait_for_all_founders: raw.bool("wait-for-all-founders")?,
             unsafe_quorum_bootstrap: raw.bool("unsafe-quorum-bootstrap")?,
+            adopt_etcd_data: raw.bool("adopt-etcd-data")?,
             force_new_cluster: raw.bool("force-new-cluster")?,
             discovery: discovery::read(raw)?,
         },

@@ -126,6 +126,8 @@ pub struct BootstrapSettings {
     pub unsafe_quorum_bootstrap: bool,
     /// Start a new single-member cluster from this member's data.
     pub force_new_cluster: bool,
+    /// Take over the data directory if it belongs to etcd.
+    pub adopt_etcd_data: bool,
     /// How the initial members find each other. Used only at bootstrap.
     pub discovery: Discovery,
 }

@@ -76,6 +76,19 @@ pub enum BootError {
     /// The WAL disappeared during startup.
     #[error("the WAL of {} disappeared during startup", .0.display())]
     NoMember(PathBuf),
+    /// There is no data although `adopt-etcd-data` is set, and no cluster to join.
+    #[error(
+        "{} has no data to adopt, and no peer has any; check data-dir and its volume, or remove \
+         adopt-etcd-data to found an empty cluster",
+        .0.display()
+    )]
+    NothingToAdopt(PathBuf),
+    /// `force-new-cluster` is set on a member that is waiting for its first snapshot.
+    #[error(
+        "this member has never received the cluster's data, so use force-new-cluster on another \
+         one; if it was adopted from etcd, `callboard revert-adoption` brings etcd's data back"
+    )]
+    NothingToForce,
     /// The member's files are corrupt or incomplete, and it was not replaced automatically.
     #[error("{cause}; {advice}")]
     Unusable {
@@ -136,22 +149,32 @@ pub fn has_snapshot(config: &Config) -> bool {
     snapshots.list().is_ok_and(|names| !names.is_empty())
 }
 
-/// Opens and locks the data directory. Waits up to `LOCK_TIMEOUT` for the lock: a process that was
-/// just killed holds it until the kernel has freed its memory.
+/// Repeats `lock` for up to `LOCK_TIMEOUT` while another process has the lock: one that was just
+/// killed holds it until the kernel has freed its memory.
 #[expect(
     clippy::disallowed_methods,
     reason = "nothing else runs yet, and the release of the lock causes no event"
 )]
-pub fn open_data_dir(config: &Config) -> Result<LockedDir, DataDirError> {
+pub(super) fn retry_while_locked<T, E>(
+    lock: impl Fn() -> Result<T, E>,
+    is_locked: impl Fn(&E) -> bool,
+) -> Result<T, E> {
     let started = Instant::now();
-    let dir = loop {
-        let opened = DataDir::open(&RealDisk, &config.data_dir, config.wal_dir.as_deref());
-        let is_locked = matches!(opened, Err(DataDirError::Locked(_) | DataDirError::WalLocked(_)));
-        if !is_locked || started.elapsed() > LOCK_TIMEOUT {
-            break opened?;
+    loop {
+        match lock() {
+            Err(error) if is_locked(&error) && started.elapsed() <= LOCK_TIMEOUT => {}
+            result => return result,
         }
         std::thread::sleep(LOCK_RETRY_DELAY);
-    };
+    }
+}
+
+/// Opens and locks the data directory.
+pub fn open_data_dir(config: &Config) -> Result<LockedDir, DataDirError> {
+    let dir = retry_while_locked(
+        || DataDir::open(&RealDisk, &config.data_dir, config.wal_dir.as_deref()),
+        |error| matches!(error, DataDirError::Locked(_) | DataDirError::WalLocked(_)),
+    )?;
     let disk = Arc::new(PinnedDisk::new(dir.directories())?);
     if !dir.is_locked() {
         return Err(DataDirError::Detached(config.data_dir.clone()));
@@ -186,10 +209,7 @@ pub fn open(
     for warning in data_dir.warnings() {
         tracing::warn!("{warning}");
     }
-    let options = WalOptions {
-        segment_bytes: config.storage.wal_segment_bytes,
-        fsync: !config.storage.unsafe_no_fsync,
-    };
+    let options = wal_options(config);
     if !Wal::exists(&**disk, data_dir.wal())? {
         let InitialMembership { cluster, own, founders } =
             initial.ok_or_else(|| BootError::NoMember(config.data_dir.clone()))?;
@@ -220,7 +240,10 @@ pub fn open(
     let mut progress = ProgressLog::default();
     let (mut recovered, mut wal) =
         recovery::recover(disk, data_dir.wal(), &snapshots, options, initial_state, |stage| {
-            progress.update(stage);
+            match stage {
+                Stage::Snapshot(done, total) => progress.update("snapshot", done, total),
+                Stage::Log(done, total) => progress.update("log", done, total),
+            }
         })?;
     log_recovery(&recovered, data_dir.wal());
     let own = recovered.meta.member_id;
@@ -230,6 +253,9 @@ pub fn open(
     }
     known_peers.identify(own, DirectoryId(rand::random()))?;
     if config.bootstrap.force_new_cluster {
+        if recovered.state.members().is_empty() {
+            return Err(BootError::NothingToForce);
+        }
         force_new_cluster::force(&mut recovered, &mut wal, own)?;
         // The disk may be full, and only a lone founder needs the record.
         if recovered.meta.voters == [own] {
@@ -243,6 +269,11 @@ pub fn open(
     };
 
     Ok(OpenedStorage { locked, snapshots, recovered, wal, known_peers, identity })
+}
+
+pub(super) fn wal_options(config: &Config) -> WalOptions {
+    let storage = &config.storage;
+    WalOptions { segment_bytes: storage.wal_segment_bytes, fsync: !storage.unsafe_no_fsync }
 }
 
 /// Returns the state before the first log entry, for a member whose first snapshot is lost. The WAL
@@ -400,13 +431,13 @@ pub fn abort_on_panic() {
 
 /// Logs the progress of a long recovery every two seconds.
 #[derive(Default)]
-struct ProgressLog {
+pub(super) struct ProgressLog {
     last_logged: Option<Instant>,
 }
 
 impl ProgressLog {
     #[allow(clippy::disallowed_methods, reason = "limits the number of log lines")]
-    fn update(&mut self, stage: Stage) {
+    pub fn update(&mut self, what: &str, done: u64, total: u64) {
         const LOG_INTERVAL: Duration = Duration::from_secs(2);
         let now = Instant::now();
         let last_logged = *self.last_logged.get_or_insert(now);
@@ -414,10 +445,6 @@ impl ProgressLog {
             return;
         }
         self.last_logged = Some(now);
-        let (what, done, total) = match stage {
-            Stage::Snapshot(done, total) => ("snapshot", done, total),
-            Stage::Log(done, total) => ("log", done, total),
-        };
         let percent = (done * 100).checked_div(total).unwrap_or(0);
         tracing::info!(what, percent, bytes_done = done, bytes_total = total, "loading data");
     }

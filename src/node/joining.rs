@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 pub(super) use self::rejoining::report_promotion;
 use super::{
-    RunError,
+    RunError, adoption,
     boot::{self, BootError, LockedDir, OpenedStorage},
     ports::Ports,
 };
@@ -16,7 +16,7 @@ use crate::{
     bootstrap::{self, Bootstrap, InitialMembership, PeerProbe},
     config::Config,
     metrics::Metrics,
-    storage::roster::HistoryStage,
+    storage::{adoption::EtcdFiles, roster::HistoryStage},
     tls::Dialer,
     wire::rejoin::RejoinRejection,
 };
@@ -29,6 +29,23 @@ pub(super) enum Opened {
     Proxy(Vec<String>),
 }
 
+/// The locked contents of the data directory.
+pub(super) enum FoundData {
+    /// Callboard's directory, if it exists.
+    Own(Option<LockedDir>),
+    /// etcd's files, which are to be adopted.
+    Etcd(EtcdFiles),
+}
+
+impl FoundData {
+    pub(super) fn lock(config: &Config) -> Result<FoundData, RunError> {
+        Ok(match adoption::lock(config)? {
+            Some(files) => FoundData::Etcd(files),
+            None => FoundData::Own(boot::open_existing_data_dir(config)?),
+        })
+    }
+}
+
 /// The part of startup that precedes the actors.
 pub(super) struct Startup<'a> {
     pub(super) config: &'a Config,
@@ -38,12 +55,15 @@ pub(super) struct Startup<'a> {
 }
 
 impl Startup<'_> {
-    /// Opens the member's data, or waits until it may start without any. `locked` is the data
-    /// directory, if it exists.
-    pub(super) async fn open_storage(
-        &mut self,
-        mut locked: Option<LockedDir>,
-    ) -> Result<Opened, RunError> {
+    /// Opens the member's data, or waits until it may start without any.
+    pub(super) async fn open_storage(&mut self, found: FoundData) -> Result<Opened, RunError> {
+        let mut locked = match found {
+            FoundData::Own(locked) => locked,
+            FoundData::Etcd(files) => {
+                adoption::adopt(self.config, self.dialer, self.ports, files).await?;
+                boot::open_existing_data_dir(self.config)?
+            }
+        };
         loop {
             if let Some(opened) = self.try_open_storage(locked).await? {
                 return Ok(opened);
@@ -108,6 +128,9 @@ impl Startup<'_> {
         initial: Option<InitialMembership>,
     ) -> Result<Option<Opened>, RunError> {
         let Some(initial) = initial else { return Ok(None) };
+        if self.config.bootstrap.adopt_etcd_data && !initial.founders.is_empty() {
+            return Err(BootError::NothingToAdopt(self.config.data_dir.clone()).into());
+        }
         Ok(Some(Opened::Member(self.load(Some(initial)).await?)))
     }
 

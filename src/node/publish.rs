@@ -53,13 +53,15 @@ pub(super) fn publish(
 }
 
 /// Waits until there has been no leader for `duration`. While there is a leader, this member is
-/// still catching up and should not serve data older than what its clients have already seen.
+/// still catching up and should not serve data older than what its clients have already seen. A
+/// member that has not received its first snapshot would serve an empty store, so it keeps waiting.
 pub(super) async fn no_leader_for(duration: Duration, published: &PublishedState) {
     let mut elapsed = Duration::ZERO;
     while elapsed < duration {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let has_leader = published.raft.leader().is_some();
-        elapsed = if has_leader { Duration::ZERO } else { elapsed + POLL_INTERVAL };
+        let must_wait =
+            published.raft.leader().is_some() || published.state.load().members().is_empty();
+        elapsed = if must_wait { Duration::ZERO } else { elapsed + POLL_INTERVAL };
     }
 }
 

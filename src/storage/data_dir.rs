@@ -9,6 +9,7 @@
 //! <data-dir>/member/peers    a file for each peer that has connected, and the roster
 //! <data-dir>/member/founded  empty; created together with the first log
 //! <data-dir>/member/rejoin   the record of the last automatic rejoin
+//! <data-dir>/member/snap/db  the record of an adoption of etcd's data
 //! ```
 //!
 //! Other files, such as certificates, are ignored. A directory is rejected, before anything in it
@@ -23,7 +24,11 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use super::adoption_record::{
+    AdoptionRecord, AdoptionStage, DATABASE_FILE, ETCD_DIR, REVERTED_DIR,
+};
 use super::disk::{Disk, DiskError, DiskLock, LockError};
+use super::record_file::RecordError;
 use super::snapshot::{SnapshotError, SnapshotName, SnapshotReader};
 
 /// The layout version that this release reads and writes. Any later version must also be written to
@@ -33,9 +38,9 @@ const FORMAT_TEXT: &str = "callboard data directory, format ";
 const FORMAT_FILE: &str = "format";
 const FORMAT_TEMPORARY: &str = "format.tmp";
 const LOCK_FILE: &str = "lock";
-const PEERS_DIR: &str = "peers";
-const LOG_MARKER_FILE: &str = "founded";
-const REJOIN_FILE: &str = "rejoin";
+pub(super) const PEERS_DIR: &str = "peers";
+pub(super) const LOG_MARKER_FILE: &str = "founded";
+pub(super) const REJOIN_FILE: &str = "rejoin";
 const REJOIN_TEMPORARY: &str = "rejoin.tmp";
 /// The subdirectory of the WAL and snapshot directories that holds the files of a replaced member.
 pub(super) const CORRUPT_DIR: &str = "corrupt";
@@ -55,16 +60,26 @@ pub enum DataDirError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
+    /// The record of an adoption cannot be read.
+    #[error(transparent)]
+    Record(#[from] RecordError),
     /// Another process holds the lock.
     #[error("the data directory is in use: {0}; stop that process or use a different data-dir")]
     Locked(LockError),
     /// The directory contains etcd's data.
     #[error(
-        "{} is an etcd data directory, which Callboard does not modify: convert it with \
-         `callboard restore {} NEW-DIR` and start with the new directory",
+        "{} is an etcd data directory: stop etcd and start with --adopt-etcd-data to take it over in \
+         place, or copy its data with `callboard restore {} NEW-DIR`",
         .0.display(), .0.join("member/snap/db").display()
     )]
     Etcd(PathBuf),
+    /// The directory contains etcd's data, and etcd can no longer use it.
+    #[error(
+        "the adoption of etcd's data in {} has begun but not finished; start with \
+         --adopt-etcd-data to continue it",
+        .0.display()
+    )]
+    Adopting(PathBuf),
     /// Another process holds the lock on the WAL directory.
     #[error("wal-dir is in use: {0}; stop that process or use a different wal-dir")]
     WalLocked(LockError),
@@ -165,6 +180,15 @@ impl DataDir {
         wal_dir: Option<&Path>,
     ) -> Result<DataDir, DataDirError> {
         DataDir::check(disk, root, wal_dir)?;
+        DataDir::open_unchecked(disk, root, wal_dir)
+    }
+
+    /// Like [`DataDir::open`], for a caller that knows what the directories contain.
+    pub(super) fn open_unchecked(
+        disk: &dyn Disk,
+        root: &Path,
+        wal_dir: Option<&Path>,
+    ) -> Result<DataDir, DataDirError> {
         ensure_dir(disk, root)?;
         let lock = disk.lock(&root.join(LOCK_FILE)).map_err(lock_error)?;
         let mut data_dir = DataDir::new(root, wal_dir, lock);
@@ -315,10 +339,12 @@ impl DataDir {
             }),
             (self.wal.clone(), |name| {
                 has_extension(name, &["wal", "spare", "tmp"])
-                    || [LOCK_FILE, CORRUPT_DIR].contains(&name)
+                    || [LOCK_FILE, CORRUPT_DIR, ETCD_DIR, REVERTED_DIR].contains(&name)
             }),
             (self.snap.clone(), |name| {
-                has_extension(name, &["snap", "tmp", "broken"]) || name == CORRUPT_DIR
+                has_extension(name, &["snap", "tmp", "broken"])
+                    || [CORRUPT_DIR, ETCD_DIR, REVERTED_DIR].contains(&name)
+                    || name == DATABASE_FILE
             }),
         ];
         for (index, (dir, _)) in dirs.iter().enumerate() {
@@ -377,10 +403,14 @@ fn check_contents(disk: &dyn Disk, root: &Path) -> Result<(), DataDirError> {
     let has_format = check_format(disk, root)?;
     // `member/` may come from elsewhere, so the format file next to it does not vouch for it.
     check_format(disk, &root.join("member"))?;
-    if disk.exists(&root.join("member/snap/db"))?
-        && !(has_format && has_callboard_member(disk, root)?)
-    {
-        return Err(DataDirError::Etcd(root.to_owned()));
+    let database = root.join("member/snap").join(DATABASE_FILE);
+    match AdoptionRecord::find(disk, &database)? {
+        Some(record) if record.stage == AdoptionStage::Finished => {}
+        Some(_) => return Err(DataDirError::Adopting(root.to_owned())),
+        None if disk.exists(&database)? && !(has_format && has_callboard_member(disk, root)?) => {
+            return Err(DataDirError::Etcd(root.to_owned()));
+        }
+        None => {}
     }
     if has_format {
         return Ok(());

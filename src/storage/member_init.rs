@@ -16,7 +16,7 @@ use super::{
     data_dir::{self, DataDir, DataDirError},
     disk::{Disk, DiskError},
     etcd_db::{self, EtcdDbError, ImportedDatabase},
-    etcd_v2::{self, EtcdV2Error},
+    etcd_dir::{self, EtcdDirError},
     known_peers::init_roster,
     mvcc::{Member, Membership, RaiseRevisionError, State},
     rejoin_record::RejoinRecord,
@@ -47,7 +47,7 @@ pub enum MemberInitError {
     Database(EtcdDbError),
     /// The data directory to restore from cannot be read.
     #[error(transparent)]
-    EtcdV2(#[from] EtcdV2Error),
+    EtcdDir(#[from] EtcdDirError),
     /// The file to restore from is neither a snapshot nor a database.
     #[error("{0}; if this is one of Callboard's snapshot files, restore its original name")]
     Foreign(EtcdDbError),
@@ -103,7 +103,21 @@ pub fn init_member(
 ) -> Result<(), MemberInitError> {
     check_never_had_log(disk, data_dir, state.applied_index)?;
     let is_founder = !state.members().is_empty();
-    init_roster(&**disk, data_dir, if is_founder { Roster::founded() } else { Roster::default() })?;
+    let roster = if is_founder { Roster::founded() } else { Roster::default() };
+    write_first_files(disk, data_dir, meta, state, roster, options)
+}
+
+/// Writes the snapshot before the log. Startup fails on a directory with snapshots but no log, so an
+/// interrupted restore is detected.
+pub(super) fn write_first_files(
+    disk: &Arc<dyn Disk>,
+    data_dir: &DataDir,
+    meta: WalMeta,
+    state: &State,
+    roster: Roster,
+    options: WalOptions,
+) -> Result<(), MemberInitError> {
+    init_roster(&**disk, data_dir, roster)?;
     let snapshot_meta = state_file::meta_of(state, meta.cluster_id, meta.member_id);
     state_file::save(disk, data_dir.snap(), &snapshot_meta, state)?;
     Wal::create(Arc::clone(disk), data_dir.wal(), meta, options)?;
@@ -138,7 +152,6 @@ pub fn restore(
     let own_id = cluster.own_id;
     let membership = Arc::new(Membership::new(cluster.members));
     let state = State { membership, alarms: Arc::default(), ..loaded.state };
-    let meta = state_file::meta_of(&state, cluster.id, own_id);
     let data_dir = DataDir::open(&**disk, root, wal_dir)?;
     let snapshots = SnapshotDir::new(Arc::clone(disk), data_dir.snap());
     if Wal::exists(&**disk, data_dir.wal())? || !snapshots.list()?.is_empty() {
@@ -146,18 +159,14 @@ pub fn restore(
     }
     // An unfinished rejoin would otherwise resume, and move the restored files aside.
     RejoinRecord::remove(&**disk, &data_dir)?;
-    init_roster(&**disk, &data_dir, Roster::restored(&state))?;
-    let wal_meta = WalMeta {
+    let meta = WalMeta {
         cluster_id: cluster.id,
         member_id: own_id,
-        voters: meta.conf_state.voters.clone(),
+        voters: state.membership().voters().collect(),
         learners: Vec::new(),
     };
-    // Write the snapshot first. Startup fails on a directory with snapshots but no log, so an
-    // interrupted restore is detected.
-    state_file::save(disk, data_dir.snap(), &meta, &state)?;
-    Wal::create(Arc::clone(disk), data_dir.wal(), wal_meta, WalOptions::default())?;
-    data_dir.create_log_marker(&**disk)?;
+    let roster = Roster::restored(&state);
+    write_first_files(disk, &data_dir, meta, &state, roster, WalOptions::default())?;
     Ok(state)
 }
 
@@ -166,7 +175,7 @@ pub fn restore(
 pub fn has_checksum(disk: &dyn Disk, source: &Path) -> Result<bool, MemberInitError> {
     let name = source.file_name().and_then(|name| name.to_str());
     // Each file in a data directory has its own checksums.
-    if name.and_then(SnapshotName::parse).is_some() || etcd_v2::is_directory(disk, source) {
+    if name.and_then(SnapshotName::parse).is_some() || etcd_dir::is_directory(disk, source) {
         return Ok(true);
     }
     Database::has_checksum(disk, source).map_err(|error| MemberInitError::Database(error.into()))
@@ -180,11 +189,11 @@ pub fn load(
     source: &Path,
     time: UnixNanos,
 ) -> Result<ImportedDatabase, MemberInitError> {
-    if etcd_v2::is_directory(disk, source) {
+    if etcd_dir::is_directory(disk, source) {
         if data_dir::is_callboard_dir(disk, source)? {
-            return Err(EtcdV2Error::CallboardDirectory.into());
+            return Err(EtcdDirError::CallboardDirectory.into());
         }
-        return Ok(etcd_v2::load(disk, source, time)?);
+        return Ok(etcd_dir::load(disk, source, time)?);
     }
     let name = source.file_name().and_then(|name| name.to_str());
     if name.and_then(SnapshotName::parse).is_none() {

@@ -4,14 +4,16 @@
 //!   implement the two APIs on top of it, and `tree` is the underlying persistent map.
 //! - `disk` performs all file access. `frame`, `wal`, `snapshot` and `data_dir` implement a
 //!   member's files, and `recovery` reads them at startup.
-//! - `bolt` and `etcd_db` read and write etcd's database files. `etcd_v2` reads the log and
-//!   snapshots of etcd's v2 store.
+//! - `bolt` and `etcd_db` read and write etcd's database files. `etcd_dir` reads a whole data
+//!   directory of etcd, and `adoption` turns one into a member's.
 //!
 //! There are two guarantees: data survives a power failure once `sync` has succeeded, and data that
 //! cannot be read back exactly as written always produces an error. No code here uses actors, the
 //! async runtime, sockets or the clock, and only `disk` calls the operating system or spawns
 //! threads. The formats are described in `docs/on-disk-format.md`.
 
+pub mod adoption;
+mod adoption_record;
 pub mod apply;
 pub mod backup;
 pub mod bolt;
@@ -20,7 +22,7 @@ pub mod check;
 pub mod data_dir;
 pub mod disk;
 pub mod etcd_db;
-pub mod etcd_v2;
+pub mod etcd_dir;
 pub mod frame;
 pub mod known_peers;
 pub mod member_init;

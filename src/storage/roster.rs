@@ -11,7 +11,7 @@ use std::{collections::BTreeMap, fmt, str::FromStr};
 use serde::{Deserialize, Serialize};
 
 use super::{mvcc::State, record_file::RecordFile};
-use crate::types::{DirectoryId, MemberId, Revision};
+use crate::types::{DirectoryId, Index, MemberId, Revision};
 
 /// The maximum number of entries, which keeps a roster within the limit for HTTP headers. Later
 /// members are not listed.
@@ -20,6 +20,8 @@ const ENTRIES_MAX: usize = 1024;
 const ORIGIN: MemberId = MemberId(0);
 /// The origin of a cluster that began without data.
 const EMPTY_ORIGIN: DirectoryId = DirectoryId(0);
+/// The bit that marks the origin of a cluster that was adopted from etcd.
+const ADOPTED_ORIGIN: u64 = 1 << 63;
 /// The ID of every directory from before release 0.3.0. It is not random, so that a copy made before
 /// the upgrade gets the same one.
 const UPGRADED_DIRECTORY: DirectoryId = DirectoryId(1);
@@ -52,6 +54,16 @@ impl Roster {
         let numbers = [state.applied_index.0, state.applied_term.0, revision.0, keys];
         let checksum = crc32c::crc32c(&numbers.map(u64::to_le_bytes).concat());
         Roster([(ORIGIN, DirectoryId(1 << 32 | u64::from(checksum)))].into())
+    }
+
+    /// Returns the roster of the member whose etcd log, which ends at `index`, begins the history.
+    pub fn adopted(index: Index) -> Roster {
+        Roster([(ORIGIN, DirectoryId(ADOPTED_ORIGIN | index.0))].into())
+    }
+
+    /// Returns the last index of etcd's log, if the history is known to have begun with one.
+    pub fn adopted_at(&self) -> Option<Index> {
+        self.0.get(&ORIGIN)?.0.checked_sub(ADOPTED_ORIGIN).map(Index)
     }
 
     /// Returns whether the history is known to have begun without data.

@@ -312,6 +312,17 @@ impl Disk for SimDisk {
         result.map_err(|e| DiskError::new(Operation::Rename, from, e))
     }
 
+    fn link(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
+        let mut state = self.state();
+        let result = state.node(from).and_then(|node| {
+            if state.entries.contains_key(to) {
+                return Err(io::ErrorKind::AlreadyExists.into());
+            }
+            state.change_entries(EntryChange { removed: None, added: Some((to.to_owned(), node)) })
+        });
+        result.map_err(|e| DiskError::new(Operation::Link, from, e))
+    }
+
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         let mut state = self.state();
         let result = state.node(path).and_then(|_| {

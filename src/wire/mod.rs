@@ -4,6 +4,7 @@
 //! parser. After decoding they must pass [`check`], because the crate panics on messages that a
 //! correct member never sends. This module does no I/O. docs/peer-protocol.md describes the format.
 
+pub mod adoption;
 pub mod check;
 pub mod decoder;
 pub mod error;

@@ -173,6 +173,8 @@ pub const SETTINGS: &[Setting] = &[
         "Promote learners to voting members as soon as they have caught up.").not_in_etcd().cluster_wide(),
     setting(Section::Clustering, "wait-for-all-founders", Kind::Bool, "false",
         "Found a new cluster only when every initial member is running, rather than a quorum. auto-rejoin implies this.").not_in_etcd(),
+    setting(Section::Clustering, "adopt-etcd-data", Kind::Bool, "false",
+        "Take over etcd's data directory in place, once a quorum of the members has switched from etcd. A member with this option never founds an empty cluster. Ignored once the member has Callboard's data.").not_in_etcd(),
     setting(Section::Clustering, "auto-rejoin", Kind::Bool, "false",
         "If this member's data is lost or corrupt at startup, ask the leader to replace it under a new ID. Needs at least three voting members.").not_in_etcd(),
 

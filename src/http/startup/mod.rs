@@ -41,6 +41,7 @@ use crate::{
     storage::roster::Caller,
     tls::MaybeTlsStream,
     wire::{
+        adoption::{ADOPTION_PATH, AdoptionReport},
         hello::{HelloError, STREAM_PATH},
         introduction::Introduction,
         report::{Busy, PeerReport, REPORT_PATH},
@@ -62,6 +63,8 @@ pub struct StartupStatus {
     /// The report for other members without data. Without one, this member does not help to form a
     /// new cluster.
     pub report: Option<PeerReport>,
+    /// The report for other members with etcd's data, while this one has it too.
+    pub adoption: Option<AdoptionReport>,
     /// If this member's history is superseded: its introduction, and the member that has called it.
     pub conflict: Option<(Introduction, Caller)>,
     /// Why the member does not serve, for clients.
@@ -172,6 +175,11 @@ impl Responder {
 
     async fn respond_http2(&self, stream: BufReader<MaybeTlsStream>) -> Result<(), h2::Error> {
         let mut connection = h2::server::handshake(stream).await?;
+        // Other members still serve, so gRPC clients must not see an error. They retry elsewhere if a
+        // request was not accepted, and a completed handshake keeps them from backing off.
+        if self.status.borrow().adoption.is_some() && matches!(self.port, Port::Clients(..)) {
+            connection.abrupt_shutdown(h2::Reason::NO_ERROR);
+        }
         while let Some((request, mut sender)) = connection.accept().await.transpose()? {
             let content_type = request.headers().get(CONTENT_TYPE).map(HeaderValue::as_bytes);
             if content_type.is_some_and(|it| it.starts_with(b"application/grpc")) {
@@ -227,6 +235,10 @@ impl Responder {
 }
 
 fn peer_page(status: &StartupStatus, path: &str) -> PeerResponse {
+    if let (ADOPTION_PATH, Some(report)) = (path, &status.adoption) {
+        return json(report);
+    }
+    // etcd takes the statuses 403 and 410 as its own removal, so no response may have them.
     match (path, &status.report, &status.conflict) {
         (REPORT_PATH, Some(report), _) => json(report),
         (STREAM_PATH, _, Some((introduction, _))) => {

@@ -45,6 +45,7 @@ pub enum Operation {
     Create,
     Open,
     Rename,
+    Link,
     Remove,
     SyncDir,
     Lock,
@@ -64,6 +65,7 @@ impl fmt::Display for Operation {
             Operation::Create => "create",
             Operation::Open => "open",
             Operation::Rename => "rename",
+            Operation::Link => "create a hard link to",
             Operation::Remove => "remove",
             Operation::SyncDir => "sync directory",
             Operation::Lock => "lock",
@@ -138,6 +140,8 @@ pub trait Disk: Send + Sync + 'static {
     }
     /// Renames a file, replacing any existing file at `to`. Durable after [`Disk::sync_dir`].
     fn rename(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
+    /// Gives a file the second name `to`, which must not exist. Durable after [`Disk::sync_dir`].
+    fn link(&self, from: &Path, to: &Path) -> Result<(), DiskError>;
     /// Removes a file. Durable after [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> Result<(), DiskError>;
     /// Makes a directory's entries durable.
@@ -171,6 +175,11 @@ pub trait DiskFile: Send {
     fn set_len(&mut self, len: u64) -> Result<(), DiskError>;
     /// Makes all written data and the file's length durable. Must not be retried after an error.
     fn sync_data(&mut self) -> Result<(), DiskError>;
+    /// Takes the kind of lock that etcd holds on its database, until the file is closed. Returns
+    /// false if another process has it.
+    fn try_lock(&self) -> Result<bool, DiskError> {
+        Ok(true)
+    }
     /// Hints that data written after this call will not be read soon and may bypass the page cache.
     /// All further writes must be whole sectors from aligned memory.
     fn avoid_cache(&mut self) {}

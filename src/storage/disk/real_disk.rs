@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use rustix::fs::{
     Advice, AtFlags, CWD, Dir, FallocateFlags, FileType, FlockOperation, Mode, OFlags, Stat,
-    fadvise, fallocate, flock, fstat, mkdirat, openat, renameat, statat, unlinkat,
+    fadvise, fallocate, flock, fstat, linkat, mkdirat, openat, renameat, statat, unlinkat,
 };
 use rustix::io::{Errno, retry_on_intr};
 
@@ -169,6 +169,12 @@ impl<D: Resolve> Disk for D {
             .map_err(failure(Operation::Rename, from))
     }
 
+    fn link(&self, from: &Path, to: &Path) -> Result<(), DiskError> {
+        let (old, new) = (self.resolve(from), self.resolve(to));
+        linkat(old.base(), &old.path, new.base(), &new.path, AtFlags::SYMLINK_FOLLOW)
+            .map_err(failure(Operation::Link, from))
+    }
+
     fn remove(&self, path: &Path) -> Result<(), DiskError> {
         let file = self.resolve(path);
         unlinkat(file.base(), &file.path, AtFlags::empty())
@@ -248,6 +254,13 @@ impl DiskFile for RealFile {
             }
         }
         Ok(done)
+    }
+
+    fn try_lock(&self) -> Result<bool, DiskError> {
+        match flock(&self.file, FlockOperation::NonBlockingLockExclusive) {
+            Err(Errno::WOULDBLOCK) => Ok(false),
+            result => result.map(|()| true).map_err(failure(Operation::Lock, &self.path)),
+        }
     }
 
     fn unwritten_from(&self, offset: u64) -> Result<Range<u64>, DiskError> {

@@ -20,6 +20,9 @@ pub enum EtcdDbError {
     /// A required bucket is missing.
     #[error("bucket `{0}` is missing: not an etcd member's database")]
     NoBucket(&'static str),
+    /// A bucket is not one of etcd's.
+    #[error("unknown bucket {0:?}")]
+    UnknownBucket(String),
     /// An item is invalid.
     #[error("page {page}, bucket `{bucket}`: {reason}")]
     Item {
@@ -77,6 +80,15 @@ pub enum ItemError {
     /// A name or a password hash is not UTF-8.
     #[error("name or password hash is not valid UTF-8")]
     Text,
+    /// A member is invalid.
+    #[error("cannot parse member: {0}")]
+    Member(#[from] serde_json::Error),
+    /// The cluster version or storage version is not supported.
+    #[error("written by etcd {0:?}, but only releases up to 3.7 are understood")]
+    Release(String),
+    /// The caller has stopped the loading.
+    #[error("canceled")]
+    Canceled,
     /// A record in the `callboard` bucket is invalid.
     #[error(transparent)]
     Extras(#[from] CodecError),

@@ -2,19 +2,19 @@
 //! contents are untrusted: invalid data results in an error that names the page, the bucket and the
 //! reason.
 
-use std::{collections::BTreeMap, path::Path, sync::Arc};
+use std::{collections::BTreeMap, ops::ControlFlow, path::Path, sync::Arc};
 
 use prost::Message as _;
 
 use super::{
     bucket,
     error::{EtcdDbError, ItemError},
-    messages::{self, Lease, READ, READ_WRITE, WRITE},
+    messages::{self, Lease},
     name,
     replay::Replay,
 };
 use crate::{
-    command::{KeyRange, PasswordHash, Permission},
+    command::{PasswordHash, Permission},
     storage::{
         bolt::Database,
         disk::Disk,
@@ -65,17 +65,26 @@ pub fn load(
     if is_untouched && let Some(loaded) = load_exported(&database, time)? {
         return Ok(loaded);
     }
+    let state = load_state(&database, time, &mut |_, _| ControlFlow::Continue(()))?;
+    let meta = meta_of(&state, ClusterId(0), MemberId(0));
+    Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices: Vec::new() })
+}
+
+/// Loads the buckets that etcd has written. `on_row` receives the state so far and the bytes read.
+pub(super) fn load_state(
+    database: &Database,
+    time: UnixNanos,
+    on_row: &mut dyn FnMut(&State, u64) -> ControlFlow<()>,
+) -> Result<State, EtcdDbError> {
     let state = State {
-        compacted: compacted(&database)?,
-        leases: leases(&database, time)?,
-        auth: Arc::new(auth(&database)?),
+        compacted: compacted(database)?,
+        leases: leases(database, time)?,
+        auth: Arc::new(auth(database)?),
         ..State::bootstrap(Vec::new())
     };
     let mut replay = Replay::new(state, time, BTreeMap::new());
-    rows(&database, &mut replay)?;
-    let state = replay.finish();
-    let meta = meta_of(&state, ClusterId(0), MemberId(0));
-    Ok(ImportedDatabase { state, meta, is_from_etcd: true, notices: Vec::new() })
+    rows(database, &mut replay, on_row)?;
+    Ok(replay.finish())
 }
 
 /// Loads only the users and roles of a database, without reading its keys.
@@ -113,7 +122,7 @@ fn load_exported(
         return Err(EtcdDbError::Revision { found: state.compacted, expected });
     }
     let mut replay = Replay::new(state, time, extras);
-    rows(database, &mut replay)?;
+    rows(database, &mut replay, &mut |_, _| ControlFlow::Continue(()))?;
     let state = replay.finish();
     if state.revision != expected {
         return Err(EtcdDbError::Revision { found: state.revision, expected });
@@ -124,7 +133,7 @@ fn load_exported(
 
 /// Calls `visit` with the key and value of each item of a bucket. Returns false if there is no such
 /// bucket.
-fn each(
+pub(super) fn each(
     database: &Database,
     bucket: &'static str,
     mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), ItemError>,
@@ -135,8 +144,17 @@ fn each(
     })
 }
 
-fn rows(database: &Database, replay: &mut Replay) -> Result<(), EtcdDbError> {
-    let found = each(database, bucket::KEY, |key, value| replay.row(key, value))?;
+fn rows(
+    database: &Database,
+    replay: &mut Replay,
+    on_row: &mut dyn FnMut(&State, u64) -> ControlFlow<()>,
+) -> Result<(), EtcdDbError> {
+    let mut bytes = 0;
+    let found = each(database, bucket::KEY, |key, value| {
+        replay.row(key, value)?;
+        bytes += (key.len() + value.len()) as u64;
+        on_row(replay.state(), bytes).continue_value().ok_or(ItemError::Canceled)
+    })?;
     if found { Ok(()) } else { Err(EtcdDbError::NoBucket(bucket::KEY)) }
 }
 
@@ -157,8 +175,12 @@ fn compacted(database: &Database) -> Result<Revision, EtcdDbError> {
 
 /// Returns the index of the last etcd log entry applied to a database, or 0 if it is not recorded.
 pub fn consistent_index(disk: &dyn Disk, path: &Path) -> Result<Index, EtcdDbError> {
+    consistent_index_of(&Database::open(disk, path)?)
+}
+
+pub(super) fn consistent_index_of(database: &Database) -> Result<Index, EtcdDbError> {
     let mut index = Index(0);
-    each(&Database::open(disk, path)?, bucket::META, |key, value| {
+    each(database, bucket::META, |key, value| {
         if key == name::INDEX {
             let number = value.try_into().map(u64::from_be_bytes);
             index = Index(number.map_err(|_| ItemError::Number("consistent_index"))?);
@@ -197,14 +219,16 @@ fn auth(database: &Database) -> Result<AuthState, EtcdDbError> {
     let mut roles = BTreeMap::new();
     each(database, bucket::ROLES, |_, value| {
         let role = messages::Role::decode(value).map_err(ItemError::Message)?;
-        let permissions = role.permissions.into_iter().map(|permission| Permission {
-            read: matches!(permission.kind, READ | READ_WRITE),
-            write: matches!(permission.kind, WRITE | READ_WRITE),
-            keys: KeyRange { key: permission.key, range_end: permission.range_end },
-        });
-        let mut permissions: Vec<Permission> = permissions.collect();
+        let mut permissions: Vec<Permission> =
+            role.permissions.into_iter().map(Permission::from).collect();
         permissions.sort_by(|a, b| a.keys.cmp(&b.keys));
-        permissions.dedup_by(|a, b| a.keys == b.keys);
+        // etcd can list a range twice, and then grants both permissions.
+        permissions.dedup_by(|next, kept| {
+            let is_same = next.keys == kept.keys;
+            kept.read |= is_same && next.read;
+            kept.write |= is_same && next.write;
+            is_same
+        });
         roles.insert(text(role.name)?, Role { permissions });
         Ok(())
     })?;

@@ -8,7 +8,7 @@ use prost::{
     encoding::{WireType, encode_key, encode_varint},
 };
 
-use crate::{storage::v3::RevisionRow, types::Revision};
+use crate::{command, storage::v3::RevisionRow, types::Revision};
 
 /// `mvccpb.KeyValue`, for reading only.
 #[derive(Clone, PartialEq, Message)]
@@ -64,7 +64,7 @@ pub(super) struct User {
 
 /// `authpb.UserAddOptions`.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct UserOptions {
+pub struct UserOptions {
     #[prost(bool, tag = "1")]
     pub no_password: bool,
 }
@@ -80,7 +80,7 @@ pub(super) struct Role {
 
 /// `authpb.Permission`.
 #[derive(Clone, PartialEq, Message)]
-pub(super) struct Permission {
+pub struct Permission {
     /// [`READ`], [`WRITE`] or [`READ_WRITE`].
     #[prost(int32, tag = "1")]
     pub kind: i32,
@@ -88,6 +88,16 @@ pub(super) struct Permission {
     pub key: Bytes,
     #[prost(bytes = "bytes", tag = "3")]
     pub range_end: Bytes,
+}
+
+impl From<Permission> for command::Permission {
+    fn from(Permission { kind, key, range_end }: Permission) -> command::Permission {
+        command::Permission {
+            read: matches!(kind, READ | READ_WRITE),
+            write: matches!(kind, WRITE | READ_WRITE),
+            keys: command::KeyRange { key, range_end },
+        }
+    }
 }
 
 pub(super) const READ: i32 = 0;

@@ -1,5 +1,5 @@
 //! Converts a state to and from an etcd member's database. This module covers the buckets of etcd
-//! 3.4 and 3.5 and their contents; [`super::bolt`] implements the file format.
+//! 3.4 to 3.7 and their contents; [`super::bolt`] implements the file format.
 //!
 //! Data that does not fit etcd's buckets goes in a separate `callboard` bucket: v2 directories and
 //! TTLs, the v2 action of each change, and the members. That bucket is valid only until etcd writes
@@ -8,7 +8,8 @@
 mod error;
 mod export;
 mod import;
-mod messages;
+mod member;
+pub(super) mod messages;
 mod replay;
 mod status;
 #[cfg(test)]
@@ -17,6 +18,7 @@ mod tests;
 pub use error::{EtcdDbError, ItemError};
 pub use export::export;
 pub use import::{ImportedDatabase, consistent_index, load, load_auth};
+pub(super) use member::{MemberDatabase, MemberJson, alarm_kind};
 pub use messages::{push_key, push_value};
 pub use status::{DatabaseStatus, status};
 
@@ -37,6 +39,8 @@ mod bucket {
     pub const MEMBERS: &str = "members";
     pub const REMOVED: &str = "members_removed";
     pub const META: &str = "meta";
+    pub const ALL: [&str; 11] =
+        [ALARM, AUTH, ROLES, USERS, CALLBOARD, CLUSTER, KEY, LEASE, MEMBERS, REMOVED, META];
 }
 
 /// Well-known keys within the buckets.

@@ -78,6 +78,11 @@ impl Replay {
         Ok(())
     }
 
+    /// Returns the state so far.
+    pub fn state(&self) -> &State {
+        &self.state
+    }
+
     fn put(&mut self, key: &[u8], after: Option<KeyRecord>) {
         match after {
             Some(after) => self.state.put_key(after),

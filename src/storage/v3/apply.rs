@@ -20,9 +20,18 @@ pub fn apply(
     command: &V3Command,
 ) -> V3ApplyOutcome {
     let mut writer = V3WriteTxn::new(state, time);
-    let result = execute(&mut writer, term, command);
+    let result = auth::authorize(writer.state(), command)
+        .and_then(|()| check_alarms(writer.state(), &command.op))
+        .and_then(|()| execute(&mut writer, term, &command.op));
     let (records, leases) = (writer.records, writer.leases);
     V3ApplyOutcome { applied: V3Applied { revision: state.revision, result }, records, leases }
+}
+
+/// Applies an operation regardless of permissions and alarms, in the term of the last entry. An
+/// operation that fails changes nothing.
+pub fn apply_unchecked(state: &mut State, time: UnixNanos, op: &V3Op) {
+    let term = state.applied_term;
+    _ = execute(&mut V3WriteTxn::new(state, time), term, op);
 }
 
 /// Raises the revision to `revision` and compacts all history up to it. The same permissions and
@@ -42,14 +51,8 @@ pub fn raise_revision(
     V3Applied { revision: state.revision, result: allowed.map(|()| outcome) }
 }
 
-fn execute(
-    writer: &mut V3WriteTxn<'_>,
-    term: Term,
-    command: &V3Command,
-) -> Result<V3Outcome, V3Error> {
-    auth::authorize(writer.state(), command)?;
-    check_alarms(writer.state(), &command.op)?;
-    let outcome = match &command.op {
+fn execute(writer: &mut V3WriteTxn<'_>, term: Term, op: &V3Op) -> Result<V3Outcome, V3Error> {
+    let outcome = match op {
         V3Op::Put(put) => {
             check_put(writer.state(), put)?;
             V3Outcome::Put(writer.put(put))

@@ -14,6 +14,7 @@ mod revisions;
 mod txn;
 mod write_txn;
 
+pub(super) use apply::apply_unchecked;
 pub use apply::{apply, raise_revision};
 pub use auth::{
     permits, permits_lease, permits_lease_keys, permits_range, permits_read, permits_txn,
@@ -25,4 +26,5 @@ pub use lease::new_lease;
 pub use outcome::{V3Applied, V3ApplyOutcome, V3Outcome};
 pub use range::{RangeOutcome, has_filters, in_key_order, limit_of, range, range_cost};
 pub use revisions::{RevisionRow, compacted, later_rows, revisions};
+pub(super) use txn::has_put;
 pub use txn::{OpOutcome, TxnOutcome, read_txn, read_txn_cost, writes};

@@ -53,7 +53,7 @@ pub fn writes(txn: &V3Txn) -> bool {
 }
 
 /// Returns whether a transaction has a put in one of its branches.
-pub(super) fn has_put(txn: &V3Txn) -> bool {
+pub fn has_put(txn: &V3Txn) -> bool {
     txn.success.iter().chain(&txn.failure).any(|op| match op {
         V3RequestOp::Range(_) | V3RequestOp::DeleteRange(_) => false,
         V3RequestOp::Put(_) => true,

@@ -94,6 +94,7 @@ const CHECKS: &[Check] = &[
     storage::full_disk,
     storage::slow_disk,
     storage::scrubbing,
+    storage::kept_etcd_files,
     backup::check,
     overload::full_mailboxes,
     overload::rejected_requests,

@@ -169,6 +169,21 @@ pub fn detached_directory(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
+/// The files that an adoption has moved aside take up space, and hold deleted secrets.
+pub fn kept_etcd_files(state: &ClusterState) -> Vec<Problem> {
+    let problems = state.members.iter().filter_map(|member| {
+        let bytes =
+            member.metrics.value("callboard_disk_kept_etcd_bytes").filter(|it| *it > 0.0)?;
+        let message =
+            format!("{} keeps {} of etcd's files", member.label(), format_size(bytes as u64));
+        Some(Problem::new(Severity::Advice, "etcd-files", message).because(
+            "They are no longer used. Once you have a backup, delete the subdirectory `etcd` in \
+             member/snap and in the WAL directory",
+        ))
+    });
+    problems.collect()
+}
+
 /// Corruption that scrubbing has found indicates a failing disk.
 pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
     let problems = state.members.iter().filter_map(|member| {

@@ -3,7 +3,7 @@
 
 use std::path::Path;
 
-use super::error::EtcdV2Error;
+use super::error::EtcdDirError;
 use crate::{
     storage::{
         disk::Disk,
@@ -11,7 +11,7 @@ use crate::{
         mvcc::{State, record::KeyRecord},
         tree::Tree,
     },
-    types::{Index, UnixNanos},
+    types::{Index, Revision, UnixNanos},
 };
 
 /// The sub-revision assigned to v2 keys. A v3 key with the same revision always sorts first,
@@ -28,7 +28,7 @@ pub(super) fn add_v3_store(
     v3_entries: &[Index],
     time: UnixNanos,
     notices: &mut Vec<String>,
-) -> Result<State, EtcdV2Error> {
+) -> Result<State, EtcdDirError> {
     let is_v2_empty = v2.keys.is_empty() && v2.dirs.is_empty() && v2.auth.users().is_empty();
     let loaded =
         if disk.exists(database)? {
@@ -48,7 +48,7 @@ pub(super) fn add_v3_store(
         None if v3_entries.is_empty() => return Ok(v2),
         None => (State::new(Vec::new()), Index(0)),
         Some(Err(error)) if is_v2_empty => {
-            return Err(EtcdV2Error::V3Store { path: database.to_owned(), error });
+            return Err(EtcdDirError::V3Store { path: database.to_owned(), error });
         }
         Some(Err(error)) => {
             notices.push(format!("the v3 store is not restored: {path}: {error}"));
@@ -62,7 +62,7 @@ pub(super) fn add_v3_store(
     }
     if missing > 0 {
         if is_v2_empty {
-            return Err(EtcdV2Error::V3Behind { missing });
+            return Err(EtcdDirError::V3Behind { missing });
         }
         notices.push(format!(
             "the v3 store is not restored: {path} lacks {missing} changes that exist only in the \
@@ -74,7 +74,8 @@ pub(super) fn add_v3_store(
         notices.push("the v2 store is empty; only the v3 store is restored".to_owned());
         return Ok(v3);
     }
-    if let Some(key) = conflict(&v2, &v3) {
+    let conflict = conflicts(&v2, &v3).next();
+    if let Some(key) = conflict {
         notices.push(format!(
             "the v3 store is not restored: {:?} exists in both stores; restore {path} separately \
              into another directory",
@@ -93,13 +94,57 @@ pub(super) fn add_v3_store(
     Ok(merge(v2, v3))
 }
 
-/// Returns a v3 key that would replace or hide a v2 key or directory, or be hidden by one.
-fn conflict<'a>(v2: &State, v3: &'a State) -> Option<&'a [u8]> {
+/// Combines the stores of a member that is adopted. Unlike a restore, this never leaves data out.
+pub(super) fn adopt_both(
+    v2: State,
+    v3: State,
+    notices: &mut Vec<String>,
+) -> Result<State, EtcdDirError> {
+    /// The number of conflicting keys that an error names.
+    const NAMED_MAX: usize = 20;
+    let has_keys = |state: &State| !state.keys.is_empty() || !state.dirs.is_empty();
+    let has_auth = |state: &State| !state.auth.users().is_empty() || !state.auth.roles().is_empty();
+    if has_auth(&v2) && has_auth(&v3) {
+        return Err(EtcdDirError::AuthConflict(
+            "both have users or roles; delete those of one API in etcd first",
+        ));
+    }
+    if (v2.auth.enabled() && has_keys(&v3)) || (v3.auth.enabled() && has_keys(&v2)) {
+        return Err(EtcdDirError::AuthConflict(
+            "only one requires it, and the other's clients would be locked out; disable it or \
+             delete the other's keys in etcd first",
+        ));
+    }
+    let count = if has_keys(&v2) { conflicts(&v2, &v3).count() } else { 0 };
+    if count > 0 {
+        let first = conflicts(&v2, &v3).take(NAMED_MAX);
+        let first: Vec<_> =
+            first.map(|key| format!("{:?}", String::from_utf8_lossy(key))).collect();
+        return Err(EtcdDirError::KeyConflict { count, first: first.join(", ") });
+    }
+    let auth = if has_auth(&v2) { v2.auth.clone() } else { v3.auth.clone() };
+    if !has_keys(&v2) {
+        return Ok(State { auth, ..v3 });
+    }
+    if !has_keys(&v3) && v3.leases.is_empty() && v3.revision == Revision(1) {
+        return Ok(State { auth, alarms: v3.alarms, ..v2 });
+    }
+    let state = State { auth, ..merge(v2, v3) };
+    notices.push(format!(
+        "both the v2 and the v3 store are in use, and their histories cannot be combined; the \
+         revision is now {}, and watches from earlier revisions must read their keys again",
+        state.revision
+    ));
+    Ok(state)
+}
+
+/// Returns the v3 keys that would replace or hide a v2 key or directory, or be hidden by one.
+fn conflicts<'a>(v2: &'a State, v3: &'a State) -> impl Iterator<Item = &'a [u8]> {
     let is_taken = |key: &[u8]| {
         let mut parents = (1..key.len()).filter(|&at| key[at] == b'/').map(|at| &key[..at]);
         v2.key(key).is_some() || v2.dirs.contains(key) || parents.any(|path| v2.key(path).is_some())
     };
-    v3.keys.iter().map(KeyRecord::key).find(|key| is_taken(key))
+    v3.keys.iter().map(KeyRecord::key).filter(move |key| is_taken(key))
 }
 
 /// Adds the keys, directories and leases of `v2` to `v3`. The result has the higher of the two
@@ -147,7 +192,7 @@ mod tests {
             v3.grant(7).unwrap();
             v3.put_on(key, 7).unwrap();
             v3.put("last", "3");
-            assert_eq!(conflict(&v2.state, &v3.state).is_some(), is_taken, "{key}");
+            assert_eq!(conflicts(&v2.state, &v3.state).next().is_some(), is_taken, "{key}");
             if is_taken {
                 continue;
             }

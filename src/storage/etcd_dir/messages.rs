@@ -20,6 +20,26 @@ pub(super) struct Record {
 pub(super) struct Metadata {
     #[prost(uint64, tag = "1")]
     pub member: u64,
+    #[prost(uint64, tag = "2")]
+    pub cluster: u64,
+}
+
+/// `raftpb.HardState`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct HardState {
+    #[prost(uint64, tag = "1")]
+    pub term: u64,
+    #[prost(uint64, tag = "3")]
+    pub commit: u64,
+}
+
+/// `walpb.Snapshot`: records in the log that a snapshot was saved.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct SnapshotMark {
+    #[prost(uint64, tag = "1")]
+    pub index: u64,
+    #[prost(uint64, tag = "2")]
+    pub term: u64,
 }
 
 /// `raftpb.Entry`.
@@ -155,6 +175,17 @@ pub(super) struct ClusterVersion {
 pub(super) struct MemberAttributes {
     #[prost(uint64, tag = "1")]
     pub member: u64,
+    #[prost(message, optional, tag = "2")]
+    pub attributes: Option<Attributes>,
+}
+
+/// `membershippb.Attributes`.
+#[derive(Clone, PartialEq, Message)]
+pub(super) struct Attributes {
+    #[prost(string, tag = "1")]
+    pub name: String,
+    #[prost(string, repeated, tag = "2")]
+    pub client_urls: Vec<String>,
 }
 
 impl Request {

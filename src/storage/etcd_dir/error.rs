@@ -1,4 +1,4 @@
-//! Errors from reading an etcd member's v2 store.
+//! Errors from reading an etcd member's data directory.
 
 use std::path::PathBuf;
 
@@ -6,12 +6,12 @@ use prost::DecodeError;
 
 use crate::{
     storage::{disk::DiskError, etcd_db::EtcdDbError, mvcc::watch::DEPTH_MAX},
-    types::Index,
+    types::{Index, MemberId},
 };
 
-/// An error reading an etcd member's v2 store.
+/// An error reading an etcd member's data directory.
 #[derive(Debug, thiserror::Error)]
-pub enum EtcdV2Error {
+pub enum EtcdDirError {
     /// A disk operation failed.
     #[error(transparent)]
     Disk(#[from] DiskError),
@@ -24,7 +24,7 @@ pub enum EtcdV2Error {
     /// The directory has no WAL.
     #[error(
         "not an etcd data directory: {} has no .wal files; if etcd used a separate --wal-dir, \
-         copy the files there", .0.display()
+         set the same one, or for a restore copy its files there", .0.display()
     )]
     NoLog(PathBuf),
     /// A WAL segment is missing between two others.
@@ -87,6 +87,56 @@ pub enum EtcdV2Error {
         /// The number of changes missing from the v3 store.
         missing: usize,
     },
+    /// The database cannot be read.
+    #[error("{}: {error}", .path.display())]
+    Database {
+        /// The database's path.
+        path: PathBuf,
+        /// The underlying error.
+        error: EtcdDbError,
+    },
+    /// The database lacks entries that are no longer in the log.
+    #[error(
+        "{} is older than the snapshot at index {snapshot}, so changes are missing", .path.display()
+    )]
+    DatabaseBehind {
+        /// The database's path.
+        path: PathBuf,
+        /// The index of the snapshot.
+        snapshot: Index,
+    },
+    /// The log does not name its cluster and member.
+    #[error("the log in {} does not name its cluster and member", .0.display())]
+    NoIdentity(PathBuf),
+    /// The log removes its own member.
+    #[error(
+        "the log removes this member ({0:x}) from the cluster; if the others still list it, start \
+         etcd until the removal has finished"
+    )]
+    Removed(MemberId),
+    /// The members' data may differ, and that of one would replace the others'.
+    #[error(
+        "etcd has a CORRUPT alarm, so this member's data may be wrong; replace the members that \
+         differ and disarm the alarm in etcd first"
+    )]
+    CorruptAlarm,
+    /// The state is larger than [`super::ReadOptions::state_bytes_max`].
+    #[error("the data needs more than {0} bytes of memory")]
+    TooLarge(u64),
+    /// The two stores use the same paths.
+    #[error(
+        "the v2 and v3 stores become one keyspace, but {count} of the v3 keys conflict with v2 keys \
+         or directories: {first}; delete or rename them in etcd first"
+    )]
+    KeyConflict {
+        /// The number of v3 keys.
+        count: usize,
+        /// The first ones, quoted.
+        first: String,
+    },
+    /// The users of the two stores cannot be combined.
+    #[error("the v2 and v3 APIs will share their users and authentication, but {0}")]
+    AuthConflict(&'static str),
     /// A path cannot be represented in the v2 API.
     #[error("{0:?} has more than {DEPTH_MAX} segments or an invalid one; delete it in etcd first")]
     Path(String),
@@ -153,4 +203,16 @@ pub enum EntryError {
     /// The entry type is unknown.
     #[error("unknown entry type {0}")]
     Kind(i32),
+    /// The v3 request, which has this field number, is unknown.
+    #[error("unknown request type {0}")]
+    Request(u32),
+    /// A field of a v3 request has an unknown value.
+    #[error("invalid value for `{0}`")]
+    Field(&'static str),
+    /// Some releases accept the request and others reject it.
+    #[error(
+        "the outcome of this request depends on etcd's patch release; start etcd, write any key, \
+         and stop it gracefully"
+    )]
+    Ambiguous,
 }

@@ -1,6 +1,9 @@
-//! Reads the v2 store from an etcd member's data directory. Supports etcd 2, and etcd 3.0 to 3.5
-//! with `--enable-v2`. The directory is never modified. It may belong to a running member, be a
-//! copy taken while the member was writing, or be the output of `etcdctl backup`.
+//! Reads an etcd member's data directory, without ever modifying it.
+//!
+//! [`read_member`] reads all the data of a stopped member for an adoption in place. [`load()`]
+//! reads the v2 store for a restore. It supports etcd 2, and etcd 3.0 to 3.5 with `--enable-v2`,
+//! and the directory may belong to a running member, be a copy taken while the member was writing,
+//! or be the output of `etcdctl backup`.
 //!
 //! # Files
 //!
@@ -9,8 +12,9 @@
 //! | `member/snap/TERM-INDEX.snap` | the v2 store as of entry INDEX: `snapshot`, `store_json` |
 //! | `member/wal/SEQUENCE-INDEX.wal` | a log segment that starts at entry INDEX: `log` |
 //! | `member/snap/db` | the v3 store, a database that [`super::etcd_db`] reads |
+//! | `member/snap/INDEX.snap.db` | a database from the leader that has not replaced `db` yet |
 //!
-//! # The store
+//! # The v2 store
 //!
 //! The store is a single tree with a single index, which every successful change increments:
 //!
@@ -48,17 +52,21 @@ mod error;
 mod file;
 mod load;
 mod log;
+mod member;
 mod members;
 mod merge;
 mod messages;
 mod replay;
+mod requests;
 mod snapshot;
 mod store_json;
 #[cfg(test)]
 mod tests;
+mod v3_replay;
 
-pub use error::EtcdV2Error;
+pub use error::EtcdDirError;
 pub use load::{is_directory, load};
+pub use member::{EtcdLog, EtcdMember, EtcdPaths, ReadOptions, read_member};
 
 /// The amount by which the index of a backup is raised. Exceeds the number of membership changes
 /// and restarts that a cluster sees between two snapshots.

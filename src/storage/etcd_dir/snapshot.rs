@@ -1,6 +1,7 @@
 //! Reads a v2 snapshot file: a checksum, the index of its last entry, and the store as JSON.
 
 use std::{
+    collections::BTreeMap,
     ffi::OsStr,
     path::{Path, PathBuf},
 };
@@ -9,7 +10,7 @@ use bytes::Bytes;
 use prost::Message as _;
 
 use super::{
-    error::{EtcdV2Error, SnapshotCorruption},
+    error::{EtcdDirError, SnapshotCorruption},
     file::read_file,
     messages,
     store_json::{INDEX_MAX, StoredTree},
@@ -27,7 +28,7 @@ pub(super) struct Snapshot {
 }
 
 /// Returns the paths of the snapshots, newest first.
-pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, EtcdV2Error> {
+pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, EtcdDirError> {
     let names = if disk.exists(dir)? { disk.list(dir)? } else { Vec::new() };
     // Names start with the term and index, both zero-padded.
     let snapshots =
@@ -35,11 +36,30 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, EtcdV2Er
     Ok(snapshots.map(|name| dir.join(name)).collect())
 }
 
+/// Returns the index of each snapshot or received database, newest first, with the path of the
+/// snapshot if it exists.
+pub(super) fn list_with_indexes(
+    disk: &dyn Disk,
+    dir: &Path,
+) -> Result<Vec<(Index, Option<PathBuf>)>, EtcdDirError> {
+    let mut found = BTreeMap::new();
+    for name in disk.list(dir)? {
+        let index = |text: &str| u64::from_str_radix(text, 16).ok().filter(|&it| it <= INDEX_MAX);
+        if let Some(index) = name.strip_suffix(".snap.db").and_then(index) {
+            found.entry(Index(index)).or_insert(None);
+        } else if let Some((_, text)) = name.strip_suffix(".snap").and_then(|it| it.split_once('-'))
+        {
+            found.extend(index(text).map(|index| (Index(index), Some(dir.join(&name)))));
+        }
+    }
+    Ok(found.into_iter().rev().collect())
+}
+
 /// Reads a snapshot.
-pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Snapshot, EtcdV2Error> {
+pub(super) fn read(disk: &dyn Disk, path: &Path) -> Result<Snapshot, EtcdDirError> {
     let bytes = read_file(disk, path, FILE_BYTES_MAX)?;
     let snapshot = bytes.map_err(SnapshotCorruption::Size).and_then(parse);
-    snapshot.map_err(|corruption| EtcdV2Error::Snapshot { path: path.to_owned(), corruption })
+    snapshot.map_err(|corruption| EtcdDirError::Snapshot { path: path.to_owned(), corruption })
 }
 
 fn parse(bytes: Bytes) -> Result<Snapshot, SnapshotCorruption> {

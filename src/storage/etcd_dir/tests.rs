@@ -55,7 +55,7 @@ fn unzip(bytes: &[u8]) -> Vec<u8> {
 }
 
 /// Loads a member with these files.
-fn load_files(files: &[(&str, &[u8])]) -> Result<ImportedDatabase, EtcdV2Error> {
+fn load_files(files: &[(&str, &[u8])]) -> Result<ImportedDatabase, EtcdDirError> {
     let disk = SimDisk::new();
     for (name, bytes) in files {
         disk.put(&Path::new("/etcd/member").join(name), bytes);

@@ -8,7 +8,7 @@
 
 use serde::{Deserialize, de::DeserializeOwned};
 
-use super::error::EtcdV2Error;
+use super::error::EtcdDirError;
 use crate::{
     command::{KeyRange, PasswordHash, V2AuthChange, V2Permissions, V2RolePut, V2UserPut},
     storage::mvcc::{
@@ -44,7 +44,7 @@ struct Patterns {
 }
 
 /// Converts the users and roles in `store`, which holds the nodes below [`ROOT`].
-pub(super) fn convert(store: &State) -> Result<AuthState, EtcdV2Error> {
+pub(super) fn convert(store: &State) -> Result<AuthState, EtcdDirError> {
     let mut auth = AuthState::default();
     // Every user and role is new, so these changes cannot fail. etcd does not store the `root`
     // role.
@@ -76,9 +76,9 @@ pub(super) fn convert(store: &State) -> Result<AuthState, EtcdV2Error> {
     Ok(AuthState::imported(true, auth.revision(), users.collect(), roles.collect()))
 }
 
-fn parse<T: DeserializeOwned>(path: &str, json: &[u8]) -> Result<T, EtcdV2Error> {
+fn parse<T: DeserializeOwned>(path: &str, json: &[u8]) -> Result<T, EtcdDirError> {
     serde_json::from_slice(json)
-        .map_err(|reason| EtcdV2Error::Value { path: path.to_owned(), reason })
+        .map_err(|reason| EtcdDirError::Value { path: path.to_owned(), reason })
 }
 
 fn ranges(patterns: Option<Vec<String>>) -> Vec<KeyRange> {

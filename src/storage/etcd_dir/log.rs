@@ -23,13 +23,13 @@ use bytes::Bytes;
 use prost::{Message as _, encoding::decode_varint};
 
 use super::{
-    error::{EtcdV2Error, LogCorruption},
+    error::{EtcdDirError, LogCorruption},
     file::read_file,
-    messages::{Entry, Metadata, Record},
+    messages::{Entry, HardState, Metadata, Record, SnapshotMark},
 };
 use crate::{
     storage::disk::Disk,
-    types::{Index, MemberId},
+    types::{ClusterId, Index, MemberId, Term},
 };
 
 /// Record types.
@@ -49,6 +49,14 @@ const SEGMENT_BYTES_MAX: u64 = 1 << 30;
 pub(super) struct Log {
     /// The member that wrote the log.
     pub member: Option<MemberId>,
+    pub cluster: Option<ClusterId>,
+    /// The member's last term and commit index.
+    pub term: Term,
+    pub commit: Index,
+    /// Whether the log records that the snapshot was saved.
+    pub has_snapshot: bool,
+    /// The term and index of the last entry or snapshot before `entries`.
+    before: (Term, Index),
     /// The contiguous entries after the snapshot.
     pub entries: Vec<Entry>,
 }
@@ -56,26 +64,32 @@ pub(super) struct Log {
 /// A segment's name: its sequence number and the index of its first entry.
 type SegmentName = (u64, u64);
 
-/// Reads the entries after `snapshot`, the index of the last entry included in the snapshot.
-pub(super) fn read(disk: &dyn Disk, dir: &Path, snapshot: Index) -> Result<Log, EtcdV2Error> {
+/// Reads the entries after `snapshot`, the index of the last entry included in the snapshot. To
+/// save memory, entries for which `is_needed` returns false are kept without their data.
+pub(super) fn read(
+    disk: &dyn Disk,
+    dir: &Path,
+    snapshot: Index,
+    is_needed: &dyn Fn(&Entry) -> bool,
+) -> Result<Log, EtcdDirError> {
     let names = if disk.exists(dir)? { disk.list(dir)? } else { Vec::new() };
     let segments: Vec<SegmentName> = names.iter().filter_map(|name| parse_name(name)).collect();
     if segments.is_empty() {
-        return Err(EtcdV2Error::NoLog(dir.to_owned()));
+        return Err(EtcdDirError::NoLog(dir.to_owned()));
     }
     let first = segments.iter().rposition(|&(_, index)| index <= snapshot.0);
-    let first = first.ok_or(EtcdV2Error::Gap { expected: snapshot.next() })?;
+    let first = first.ok_or(EtcdDirError::Gap { expected: snapshot.next() })?;
     let mut log = Log::default();
     let mut crc = 0;
     let path = |(sequence, index)| dir.join(format!("{sequence:016x}-{index:016x}.wal"));
     for (at, &name) in segments.iter().enumerate().skip(first) {
         if at > first && name.0 != segments[at - 1].0 + 1 {
             let missing = segments[at - 1].0 + 1;
-            return Err(EtcdV2Error::MissingSegment(dir.join(format!("{missing:016x}-….wal"))));
+            return Err(EtcdDirError::MissingSegment(dir.join(format!("{missing:016x}-….wal"))));
         }
         let path = path(name);
         let bytes =
-            read_file(disk, &path, SEGMENT_BYTES_MAX)?.map_err(|size| EtcdV2Error::Log {
+            read_file(disk, &path, SEGMENT_BYTES_MAX)?.map_err(|size| EtcdDirError::Log {
                 path: path.clone(),
                 offset: 0,
                 corruption: LogCorruption::Size(size),
@@ -84,18 +98,22 @@ pub(super) fn read(disk: &dyn Disk, dir: &Path, snapshot: Index) -> Result<Log, 
         loop {
             let offset = segment.offset;
             let added = match segment.next() {
-                Ok(Some(record)) => log.add(&record, snapshot),
+                Ok(Some(record)) => log.add(&record, snapshot, is_needed),
                 Ok(None) => break,
                 Err(corruption) => Err(corruption.into()),
             };
             added.map_err(|error| match error {
-                AddError::Gap(expected) => EtcdV2Error::Gap { expected },
+                AddError::Gap(expected) => EtcdDirError::Gap { expected },
                 AddError::Corruption(corruption) => {
-                    EtcdV2Error::Log { path: path.clone(), offset, corruption }
+                    EtcdDirError::Log { path: path.clone(), offset, corruption }
                 }
             })?;
         }
         crc = segment.crc;
+    }
+    // The leader's snapshot has replaced entries of an earlier term.
+    if log.entries.first().is_some_and(|entry| Term(entry.term) < log.before.0) {
+        log.entries.clear();
     }
     Ok(log)
 }
@@ -119,26 +137,54 @@ impl From<LogCorruption> for AddError {
 }
 
 impl Log {
-    fn add(&mut self, record: &Record, snapshot: Index) -> Result<(), AddError> {
+    /// Returns the term and index of the last entry.
+    pub fn end(&self) -> (Term, Index) {
+        self.entries.last().map_or(self.before, |entry| (Term(entry.term), Index(entry.index)))
+    }
+
+    fn add(
+        &mut self,
+        record: &Record,
+        snapshot: Index,
+        is_needed: &dyn Fn(&Entry) -> bool,
+    ) -> Result<(), AddError> {
         let data = record.data.clone();
         match record.kind {
             ENTRY => {
-                let entry = Entry::decode(data).map_err(LogCorruption::Message)?;
-                if let Some(at) = entry.index.checked_sub(snapshot.0 + 1) {
-                    let count = self.entries.len() as u64;
-                    if at > count {
-                        return Err(AddError::Gap(Index(snapshot.0 + 1 + count)));
-                    }
-                    // An entry overwrites the existing entry at its index and all later ones.
-                    self.entries.truncate(at as usize);
+                let mut entry = Entry::decode(data).map_err(LogCorruption::Message)?;
+                let at = entry.index.saturating_sub(snapshot.0).saturating_sub(1);
+                let count = self.entries.len() as u64;
+                if at > count {
+                    return Err(AddError::Gap(Index(snapshot.0 + 1 + count)));
+                }
+                // An entry overwrites the existing entry at its index and all later ones.
+                self.entries.truncate(at as usize);
+                if entry.index <= snapshot.0 {
+                    self.before = (Term(entry.term), Index(entry.index));
+                } else {
+                    // A slice would keep the whole segment in memory.
+                    let data = if is_needed(&entry) { &entry.data[..] } else { &[] };
+                    entry.data = Bytes::copy_from_slice(data);
                     self.entries.push(entry);
                 }
             }
             METADATA => {
                 let metadata = Metadata::decode(data).map_err(LogCorruption::Message)?;
                 self.member = Some(MemberId(metadata.member));
+                self.cluster = Some(ClusterId(metadata.cluster));
             }
-            HARD_STATE | CRC | SNAPSHOT => {}
+            HARD_STATE => {
+                let state = HardState::decode(data).map_err(LogCorruption::Message)?;
+                (self.term, self.commit) = (Term(state.term), Index(state.commit));
+            }
+            SNAPSHOT => {
+                let mark = SnapshotMark::decode(data).map_err(LogCorruption::Message)?;
+                self.has_snapshot |= mark.index == snapshot.0;
+                if (self.before.1.0..=snapshot.0).contains(&mark.index) {
+                    self.before = (Term(mark.term), Index(mark.index));
+                }
+            }
+            CRC => {}
             kind => return Err(LogCorruption::Kind(kind).into()),
         }
         Ok(())
@@ -290,16 +336,16 @@ mod tests {
     }
 
     fn metadata() -> (i64, Vec<u8>) {
-        (METADATA, Metadata { member: 7 }.encode_to_vec())
+        (METADATA, Metadata { member: 7, cluster: 8 }.encode_to_vec())
     }
 
     /// Reads a log of these segments and returns its entries as text.
-    fn read_entries(segments: &[(&str, &[u8])], snapshot: u64) -> Result<String, EtcdV2Error> {
+    fn read_entries(segments: &[(&str, &[u8])], snapshot: u64) -> Result<String, EtcdDirError> {
         let disk = SimDisk::new();
         for (name, bytes) in segments {
             disk.put(&Path::new("/wal").join(format!("{name}.wal")), bytes);
         }
-        let log = read(&disk, Path::new("/wal"), Index(snapshot))?;
+        let log = read(&disk, Path::new("/wal"), Index(snapshot), &|_| true)?;
         let texts = log
             .entries
             .iter()
@@ -370,7 +416,7 @@ mod tests {
                         found == expected(bytes.len()) || at >= ends[2],
                         "byte {at} ^ {flip}: {found}"
                     ),
-                    Err(EtcdV2Error::Log { .. } | EtcdV2Error::Gap { .. }) => {}
+                    Err(EtcdDirError::Log { .. } | EtcdDirError::Gap { .. }) => {}
                     Err(error) => panic!("byte {at} ^ {flip}: {error}"),
                 }
             }

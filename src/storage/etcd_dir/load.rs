@@ -6,10 +6,10 @@ use prost::Message as _;
 
 use super::{
     BACKUP_INDEX_MARGIN,
-    error::{EntryError, EtcdV2Error},
+    error::{EntryError, EtcdDirError},
     log::{self, Log},
     merge,
-    messages::{AnyRequest, ConfChange},
+    messages::{AnyRequest, ConfChange, Entry},
     replay::Replay,
     snapshot::{self, Snapshot},
     store_json::StoredTree,
@@ -26,9 +26,13 @@ pub fn is_directory(disk: &dyn Disk, path: &Path) -> bool {
 
 /// Loads a member's keys, users and roles. `time` is the current time, which is assigned to changes
 /// whose time is unknown.
-pub fn load(disk: &dyn Disk, dir: &Path, time: UnixNanos) -> Result<ImportedDatabase, EtcdV2Error> {
+pub fn load(
+    disk: &dyn Disk,
+    dir: &Path,
+    time: UnixNanos,
+) -> Result<ImportedDatabase, EtcdDirError> {
     if disk.exists(&dir.join("format"))? {
-        return Err(EtcdV2Error::CallboardDirectory);
+        return Err(EtcdDirError::CallboardDirectory);
     }
     let member = dir.join("member");
     let member = if disk.exists(&member)? { &member } else { dir };
@@ -42,31 +46,31 @@ pub fn load(disk: &dyn Disk, dir: &Path, time: UnixNanos) -> Result<ImportedData
 }
 
 /// Returns the latest valid snapshot, or an empty one, and the log after it.
-fn find_snapshot(disk: &dyn Disk, member: &Path) -> Result<(Snapshot, Log), EtcdV2Error> {
+fn find_snapshot(disk: &dyn Disk, member: &Path) -> Result<(Snapshot, Log), EtcdDirError> {
     let wal = member.join("wal");
     let mut corruption = None;
     for path in snapshot::list(disk, &member.join("snap"))? {
         match snapshot::read(disk, &path) {
             Ok(snapshot) => {
-                let log = log::read(disk, &wal, snapshot.index);
+                let log = log::read(disk, &wal, snapshot.index, &|_| true);
                 return blame_corrupt_snapshot(log, corruption).map(|log| (snapshot, log));
             }
-            Err(error @ EtcdV2Error::Snapshot { .. }) => corruption = corruption.or(Some(error)),
+            Err(error @ EtcdDirError::Snapshot { .. }) => corruption = corruption.or(Some(error)),
             Err(error) => return Err(error),
         }
     }
-    let log = blame_corrupt_snapshot(log::read(disk, &wal, Index(0)), corruption)?;
+    let log = blame_corrupt_snapshot(log::read(disk, &wal, Index(0), &|_| true), corruption)?;
     Ok((Snapshot { index: Index(0), tree: StoredTree::default() }, log))
 }
 
 /// Returns the log. If the log does not continue from an older snapshot, reports the corruption of
 /// the newer snapshot as the cause.
-fn blame_corrupt_snapshot(
-    log: Result<Log, EtcdV2Error>,
-    corruption: Option<EtcdV2Error>,
-) -> Result<Log, EtcdV2Error> {
+pub(super) fn blame_corrupt_snapshot(
+    log: Result<Log, EtcdDirError>,
+    corruption: Option<EtcdDirError>,
+) -> Result<Log, EtcdDirError> {
     log.map_err(|error| match (error, corruption) {
-        (EtcdV2Error::Gap { .. }, Some(corruption)) => corruption,
+        (EtcdDirError::Gap { .. }, Some(corruption)) => corruption,
         (error, _) => error,
     })
 }
@@ -77,25 +81,15 @@ fn replay(
     log: &Log,
     time: UnixNanos,
     notices: &mut Vec<String>,
-) -> Result<(State, Vec<Index>), EtcdV2Error> {
-    let mut replay = Replay::new(snapshot.tree, time)
-        .map_err(|reason| EtcdV2Error::Value { path: "/0/members".to_owned(), reason })?;
-    let changes = decode(log)?;
-    let times = times(&changes, time);
+) -> Result<(State, Vec<Index>), EtcdDirError> {
+    let mut replay = Replay::new(snapshot.tree, time)?;
     let mut v3_entries = Vec::new();
-    for ((index, change), time) in changes.into_iter().zip(times) {
-        let applied = match change {
-            Change::Request(request) => {
-                if request.changes_v3() {
-                    v3_entries.push(index);
-                }
-                replay.apply(*request, time)
-            }
-            Change::Member(change) => replay.change_member(&change, time),
-        };
-        applied.map_err(|reason| EtcdV2Error::Entry { index, reason })?;
-    }
-    let is_backup = log.member.is_some_and(|member| !replay.has_member(member));
+    replay_log(&mut replay, log, time, |entry, change, _| {
+        if matches!(change, Change::Request(request) if request.changes_v3()) {
+            v3_entries.push(Index(entry.index));
+        }
+    })?;
+    let is_backup = log.member.is_some_and(|member| !replay.members.contains(member));
     let mut state = replay.finish()?;
     let has_nodes = !state.keys.is_empty() || !state.dirs.is_empty();
     if is_backup && has_nodes && state.raise_revision(BACKUP_INDEX_MARGIN).is_ok() {
@@ -107,14 +101,33 @@ fn replay(
     Ok((state, v3_entries))
 }
 
+/// Applies the log to the v2 store, and calls `on_applied` after each entry that is not empty.
+pub(super) fn replay_log(
+    replay: &mut Replay,
+    log: &Log,
+    now: UnixNanos,
+    mut on_applied: impl FnMut(&Entry, &Change, &Replay),
+) -> Result<(), EtcdDirError> {
+    let changes = decode(log)?;
+    for ((entry, change), time) in changes.iter().zip(times(&changes, now)) {
+        let applied = match change {
+            Change::Request(request) => replay.apply(request, time),
+            Change::Member(change) => replay.change_member(change, time),
+        };
+        applied.map_err(|reason| EtcdDirError::Entry { index: Index(entry.index), reason })?;
+        on_applied(entry, change, replay);
+    }
+    Ok(())
+}
+
 /// The change that a log entry makes.
-enum Change {
+pub(super) enum Change {
     Request(Box<AnyRequest>),
     Member(ConfChange),
 }
 
 /// Decodes all entries except the empty ones that a leader appends at the start of its term.
-fn decode(log: &Log) -> Result<Vec<(Index, Change)>, EtcdV2Error> {
+fn decode(log: &Log) -> Result<Vec<(&Entry, Change)>, EtcdDirError> {
     // Only a request can be empty.
     let entries = log.entries.iter().filter(|entry| entry.kind != 0 || !entry.data.is_empty());
     let decoded = entries.map(|entry| {
@@ -128,7 +141,7 @@ fn decode(log: &Log) -> Result<Vec<(Index, Change)>, EtcdV2Error> {
             kind => Err(EntryError::Kind(kind)),
         };
         let index = Index(entry.index);
-        change.map(|change| (index, change)).map_err(|reason| EtcdV2Error::Entry { index, reason })
+        change.map(|change| (entry, change)).map_err(|reason| EtcdDirError::Entry { index, reason })
     });
     decoded.collect()
 }
@@ -136,7 +149,7 @@ fn decode(log: &Log) -> Result<Vec<(Index, Change)>, EtcdV2Error> {
 /// Returns the time of each change. Only `SYNC` requests carry a time; the leader proposes one
 /// twice a second while any key has a TTL. Each change therefore gets the time of the next `SYNC`,
 /// and changes after the last one get `now`.
-fn times(changes: &[(Index, Change)], now: UnixNanos) -> Vec<UnixNanos> {
+fn times(changes: &[(&Entry, Change)], now: UnixNanos) -> Vec<UnixNanos> {
     let mut time = now;
     let mut times: Vec<UnixNanos> = changes
         .iter()

@@ -1,12 +1,16 @@
-//! Tracks etcd's cluster membership as far as it affects the index: etcd keeps the members in the
-//! v2 store, so every successful membership change increments the index.
+//! Tracks etcd's cluster membership. Until 3.5, etcd keeps the members in the v2 store, so every
+//! successful membership change increments the store's index.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use serde::Deserialize;
-
 use super::messages::ConfChange;
-use crate::types::MemberId;
+use crate::{
+    storage::{
+        etcd_db::MemberJson,
+        mvcc::{Member, Membership},
+    },
+    types::MemberId,
+};
 
 /// The subtree of the v2 store that holds the members and the cluster version.
 pub(super) const ROOT: &str = "/0";
@@ -17,17 +21,6 @@ const REMOVE: i32 = 1;
 const UPDATE: i32 = 2;
 const ADD_LEARNER: i32 = 3;
 
-/// A member's JSON, as it appears in the store and in configuration changes.
-#[derive(Clone, Debug, Default, Deserialize, PartialEq)]
-#[serde(default)]
-struct Member {
-    #[serde(rename = "peerURLs")]
-    peer_urls: Option<Vec<String>>,
-    /// Only in a configuration change: promotes a learner to a voter.
-    #[serde(rename = "isPromote")]
-    is_promotion: bool,
-}
-
 /// The members of the cluster.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Members {
@@ -35,17 +28,41 @@ pub(super) struct Members {
     removed: BTreeSet<MemberId>,
     /// The cluster version: the lowest etcd version among the members.
     version: String,
+    /// The number of learners beyond which etcd rejects another, if it is known.
+    pub learners_max: Option<u64>,
 }
 
 impl Members {
+    /// Starts from the members in a database.
+    pub fn new(membership: &Membership) -> Members {
+        let by_id = membership.members().iter().map(|member| (member.id, member.clone()));
+        let removed = membership.removed().clone();
+        Members { by_id: by_id.collect(), removed, ..Members::default() }
+    }
+
+    /// Returns the current members.
+    pub fn membership(&self) -> Membership {
+        Membership::restore(self.by_id.values().cloned().collect(), self.removed.clone())
+    }
+
+    /// Returns the IDs of the current voters.
+    pub fn voters(&self) -> BTreeSet<MemberId> {
+        self.by_id.values().filter(|member| !member.learner).map(|member| member.id).collect()
+    }
+
     /// Loads a file from the store whose path is below [`ROOT`].
     pub fn load(&mut self, path: &str, value: &str) -> Result<(), serde_json::Error> {
         let parts: Vec<&str> = path.split('/').skip(2).collect();
         match parts[..] {
             ["version"] => value.clone_into(&mut self.version),
-            ["members", id, "raftAttributes"] => {
-                if let Some(id) = parse_id(id) {
-                    self.by_id.insert(id, serde_json::from_str(value)?);
+            ["members", id, file @ ("raftAttributes" | "attributes")] => {
+                let Some(id) = parse_id(id) else { return Ok(()) };
+                let read = serde_json::from_str::<MemberJson>(value)?.into_member(id);
+                let member = self.by_id.entry(id).or_insert_with(|| read.clone());
+                if file == "attributes" {
+                    (member.name, member.client_urls) = (read.name, read.client_urls);
+                } else {
+                    (member.peer_urls, member.learner) = (read.peer_urls, read.learner);
                 }
             }
             ["removed_members", id] => self.removed.extend(parse_id(id)),
@@ -58,46 +75,51 @@ impl Members {
     /// change.
     pub fn change(&mut self, change: &ConfChange) -> Result<u64, serde_json::Error> {
         let id = MemberId(change.member);
-        let exists = self.by_id.contains_key(&id);
         if change.kind == REMOVE {
-            if exists {
-                self.by_id.remove(&id);
-                self.removed.insert(id);
+            if self.by_id.remove(&id).is_none() {
+                return Ok(0);
             }
             // One change deletes the member, and another records its ID as removed.
-            return Ok(if exists { 2 } else { 0 });
+            self.removed.insert(id);
+            return Ok(2);
         }
-        let member: Member = serde_json::from_slice(&change.context)?;
-        let is_new = match change.kind {
-            ADD | ADD_LEARNER => !member.is_promotion,
-            UPDATE => false,
+        let json: MemberJson = serde_json::from_slice(&change.context)?;
+        let (is_promotion, new) = (json.is_promote, json.into_member(id));
+        let mut others = self.by_id.values().filter(|other| other.id != id);
+        let has_free_urls =
+            others.all(|other| !other.peer_urls.iter().any(|url| new.peer_urls.contains(url)));
+        let learners = self.by_id.values().filter(|member| member.learner).count() as u64;
+        let has_room = !new.learner || self.learners_max.is_none_or(|max| learners < max);
+        match (change.kind, self.by_id.get_mut(&id)) {
+            _ if self.removed.contains(&id) => return Ok(0),
+            (ADD | ADD_LEARNER, Some(known)) if is_promotion && known.learner => {
+                known.learner = false;
+            }
+            (ADD | ADD_LEARNER, None) if !is_promotion && has_free_urls && has_room => {
+                self.by_id.insert(id, new);
+            }
+            (UPDATE, Some(known)) if has_free_urls => known.peer_urls = new.peer_urls,
             _ => return Ok(0),
-        };
-        let has_free_urls = self.by_id.iter().all(|(&other, known)| {
-            let urls = known.peer_urls.iter().flatten();
-            other == id
-                || !urls
-                    .into_iter()
-                    .any(|url| member.peer_urls.iter().flatten().any(|new| new == url))
-        });
-        if exists == is_new || self.removed.contains(&id) || !(has_free_urls || member.is_promotion)
-        {
-            return Ok(0);
         }
-        self.by_id.insert(id, member);
         Ok(1)
     }
 
-    /// Returns the index increment when a member publishes its name and client URLs.
-    pub fn publish(&self, id: MemberId) -> u64 {
-        u64::from(self.by_id.contains_key(&id))
+    /// Sets a member's name and client URLs. Returns the index increment.
+    pub fn publish(&mut self, id: MemberId, name: String, client_urls: Vec<String>) -> u64 {
+        let Some(member) = self.by_id.get_mut(&id) else { return 0 };
+        (member.name, member.client_urls) = (name, client_urls);
+        1
     }
 
     /// Applies a request whose path is below [`ROOT`]. Returns the index increment.
     pub fn set(&mut self, path: &str, value: &str) -> u64 {
         let parts: Vec<&str> = path.split('/').skip(2).collect();
         match parts[..] {
-            ["members", id, "attributes"] => parse_id(id).map_or(0, |id| self.publish(id)),
+            ["members", id, "attributes"] => parse_id(id).map_or(0, |id| {
+                let read = serde_json::from_str::<MemberJson>(value).unwrap_or_default();
+                let Member { name, client_urls, .. } = read.into_member(id);
+                self.publish(id, name, client_urls)
+            }),
             ["version"] => {
                 value.clone_into(&mut self.version);
                 1
@@ -146,6 +168,7 @@ mod tests {
             (UPDATE, 0xd, r#"{"peerURLs":["http://e"]}"#, 0), // no such member
             (ADD_LEARNER, 0xe, r#"{"peerURLs":["http://e"],"isLearner":true}"#, 1),
             (ADD, 0xe, r#"{"peerURLs":["http://e"],"isPromote":true}"#, 1),
+            (ADD, 0xe, r#"{"peerURLs":["http://e"],"isPromote":true}"#, 0), // not a learner
             (REMOVE, 0xc, "", 2),
             (REMOVE, 0xc, "", 0),
         ] {

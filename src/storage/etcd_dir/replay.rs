@@ -10,9 +10,9 @@ use smallvec::SmallVec;
 
 use super::{
     auth,
-    error::{EntryError, EtcdV2Error},
+    error::{EntryError, EtcdDirError},
     members::{self, Members},
-    messages::{AnyRequest, ConfChange, Request},
+    messages::{AnyRequest, Attributes, ConfChange, Request},
     store_json::{StoredNode, StoredTree},
 };
 use crate::{
@@ -43,7 +43,7 @@ pub(super) struct Replay {
     keys: State,
     /// All nodes below [`auth::ROOT`], with their full paths.
     users: State,
-    members: Members,
+    pub members: Members,
     /// The index of the last change.
     index: Revision,
     /// The leases in `keys`, ordered by expiry. Some may no longer exist.
@@ -52,7 +52,7 @@ pub(super) struct Replay {
 
 impl Replay {
     /// Starts from a snapshot's store, or from an empty one. `time` is the current time.
-    pub fn new(tree: StoredTree, time: UnixNanos) -> Result<Replay, serde_json::Error> {
+    pub fn new(tree: StoredTree, time: UnixNanos) -> Result<Replay, EtcdDirError> {
         // In Callboard, no key has a revision below 2, and an empty store has revision 1.
         let index = if tree.nodes.is_empty() { 0 } else { tree.index.max(2) };
         let index = Revision(index);
@@ -73,7 +73,10 @@ impl Replay {
                 None if below(node.path.as_bytes(), auth::ROOT).is_some() => {
                     load_node(&mut replay.users, node.path.as_bytes(), &node, time);
                 }
-                None if !node.is_dir => replay.members.load(&node.path, &node.value)?,
+                None if !node.is_dir => {
+                    let loaded = replay.members.load(&node.path, &node.value);
+                    loaded.map_err(|reason| EtcdDirError::Value { path: node.path, reason })?;
+                }
                 _ => {}
             }
         }
@@ -82,16 +85,17 @@ impl Replay {
     }
 
     /// Applies a request made at `time`. v3 requests have no effect here.
-    pub fn apply(&mut self, request: AnyRequest, time: UnixNanos) -> Result<(), EntryError> {
-        if let Some(request) = request.v2 {
-            return self.apply_v2(request, time);
+    pub fn apply(&mut self, request: &AnyRequest, time: UnixNanos) -> Result<(), EntryError> {
+        if let Some(request) = &request.v2 {
+            return self.apply_v2(request.clone(), time);
         }
-        if let Some(set) = request.cluster_version {
+        if let Some(set) = &request.cluster_version {
             let increment = self.members.set("/0/version", &set.version);
             self.skip(increment, time);
         }
-        if let Some(set) = request.member_attributes {
-            let increment = self.members.publish(MemberId(set.member));
+        if let Some(set) = &request.member_attributes {
+            let Attributes { name, client_urls } = set.attributes.clone().unwrap_or_default();
+            let increment = self.members.publish(MemberId(set.member), name, client_urls);
             self.skip(increment, time);
         }
         Ok(())
@@ -108,17 +112,12 @@ impl Replay {
         Ok(())
     }
 
-    /// Returns whether `id` is a member of the cluster.
-    pub fn has_member(&self, id: MemberId) -> bool {
-        self.members.contains(id)
-    }
-
     /// Returns the keys, users and roles after the last entry.
-    pub fn finish(self) -> Result<State, EtcdV2Error> {
+    pub fn finish(self) -> Result<State, EtcdDirError> {
         let key = self.keys.keys.iter().map(KeyRecord::key).find(|key| !is_tree_key(key));
         let dir = self.keys.dirs.iter().map(|dir| &dir.path[..]).find(|path| !is_tree_key(path));
         if let Some(path) = key.or(dir) {
-            return Err(EtcdV2Error::Path(String::from_utf8_lossy(path).into_owned()));
+            return Err(EtcdDirError::Path(String::from_utf8_lossy(path).into_owned()));
         }
         let auth = Arc::new(auth::convert(&self.users)?);
         Ok(State { auth, ..self.keys })

@@ -1,0 +1,194 @@
+//! Decides from which member's etcd log a cluster continues when it is adopted in place.
+//!
+//! The choice is an election by Raft's rules, with a single round:
+//!
+//! 1. A member whose log is at least as up to date as those of a quorum of waiting members *claims*
+//!    the cluster by pledging to itself. Until then nothing changes, so etcd can start again.
+//! 2. A member pledges to a claimant whose log is at least as up to date as its own. A pledge is
+//!    durable and locks etcd out, so etcd can commit nothing once a quorum has pledged.
+//! 3. With the pledges of a quorum, the claimant starts as a member with the state of its log, which
+//!    has every committed entry. The others start without data and receive its snapshot.
+//!
+//! A claimant that has not won gives way to a better one, and never claims again. A pledge is
+//! released only by that, so each member counts toward at most one winner.
+//!
+//! An uncommitted membership change may or may not have been committed elsewhere, so a claimant
+//! needs a quorum of the voters both before and after it.
+
+use std::{collections::BTreeSet, sync::Arc};
+
+use crate::{
+    storage::{etcd_dir::EtcdLog, mvcc::State},
+    types::{Index, MemberId},
+    wire::{adoption::AdoptionReport, report::ClusterView},
+};
+
+/// What is known about a peer. It may be out of date.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Peer {
+    /// It has etcd's data and is waiting.
+    Waiting(AdoptionReport),
+    /// It is a running Callboard member.
+    Running(ClusterView),
+}
+
+/// What a member with etcd's data does next.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Step {
+    /// Query the peers again.
+    Wait(Awaited),
+    /// Durably pledge to this member, and report the pledge.
+    Pledge(MemberId),
+    /// Start with the state of the own log.
+    Lead,
+    /// Start without data.
+    Join,
+}
+
+/// What a member is waiting for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Awaited {
+    /// More members must switch. Lists the voters that have not.
+    Quorum(BTreeSet<MemberId>),
+    /// This member must start the cluster, or give way.
+    Claimant(MemberId),
+}
+
+/// Why a member cannot join the cluster that its peers have adopted.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum JoinError {
+    /// The directory is an old copy of one that was adopted.
+    #[error(
+        "member {0:x} has already run in the adopted cluster, so this directory is an old copy; \
+         replace the member with `callboard member replace`, and start it with an empty directory"
+    )]
+    AlreadyStarted(MemberId),
+    /// The cluster does not list the member.
+    #[error(
+        "the adopted cluster has no member {0:x}; add one with `callboard member add`, and start \
+         it with an empty directory"
+    )]
+    NotAMember(MemberId),
+    /// etcd has committed entries that the cluster lacks, which takes `force-new-cluster` or a copy.
+    #[error(
+        "this member has committed etcd's log up to index {committed}, but the cluster was adopted \
+         at index {adopted}; joining it would discard writes, so decide which data to keep"
+    )]
+    Ahead {
+        /// The member's commit index.
+        committed: Index,
+        /// The last index of the adopted log.
+        adopted: Index,
+    },
+}
+
+/// Decides the next step of the member with the report `own`. With `is_forced`, it continues from
+/// its own log regardless of its peers.
+pub fn decide<'a>(
+    own: &'a AdoptionReport,
+    peers: impl IntoIterator<Item = &'a Peer>,
+    is_forced: bool,
+) -> Result<Step, JoinError> {
+    let id = own.log.member;
+    if is_forced {
+        return Ok(if own.pledge == Some(id) { Step::Lead } else { Step::Pledge(id) });
+    }
+    let (mut reports, mut running) = (vec![own], Vec::new());
+    for peer in peers {
+        match peer {
+            Peer::Waiting(report) if report.log.cluster == own.log.cluster => {
+                reports.extend((report.log.member != id).then_some(report));
+            }
+            Peer::Running(view) if view.cluster == own.log.cluster => running.push(view),
+            _ => {}
+        }
+    }
+    if let Some(member) = check_running(&own.log, &running)? {
+        // A claim must not outlast a crash during the join.
+        let must_pledge = own.pledge.is_none_or(|pledge| pledge == id);
+        return Ok(if must_pledge { Step::Pledge(member) } else { Step::Join });
+    }
+    let rank = |report: &AdoptionReport| (report.log.end, report.log.member);
+    let claimants = reports.iter().copied().filter(|it| it.pledge == Some(it.log.member));
+    let claimant = claimants.max_by_key(|it| rank(it));
+    Ok(match (own.pledge, claimant) {
+        (Some(pledge), _) if pledge != id => {
+            let report = reports.iter().find(|it| it.log.member == pledge);
+            match report.and_then(|it| it.pledge) {
+                Some(next) if next != pledge && next != id => Step::Pledge(next),
+                _ => Step::Wait(Awaited::Claimant(pledge)),
+            }
+        }
+        (Some(_), _) if has_quorum(&own.log, &reports, |it| it.pledge == Some(id)) => Step::Lead,
+        (Some(_), Some(best)) if best.log.member != id => Step::Pledge(best.log.member),
+        (None, Some(best)) if best.log.end >= own.log.end => Step::Pledge(best.log.member),
+        _ => {
+            let electable = reports.iter().filter(|it| {
+                it.pledge.is_none_or(|pledge| pledge == it.log.member)
+                    && has_quorum(&it.log, &reports, |_| true)
+            });
+            match electable.max_by_key(|it| rank(it)).map(|it| it.log.member) {
+                Some(best) if best == id && own.pledge.is_none() => Step::Pledge(id),
+                Some(best) => Step::Wait(Awaited::Claimant(best)),
+                None => {
+                    let voters = own.log.voter_sets.iter().flatten().copied();
+                    let is_missing = |id: &MemberId| reports.iter().all(|it| it.log.member != *id);
+                    Step::Wait(Awaited::Quorum(voters.filter(is_missing).collect()))
+                }
+            }
+        }
+    })
+}
+
+/// Publishes the members that have pledged to the winner `own` but never did so under etcd. They know
+/// no other peers before they have its snapshot, so no quorum could [witness](crate::wire::introduction)
+/// them, and their votes would be rejected.
+pub fn publish_supporters<'a>(
+    state: &mut State,
+    own: &'a AdoptionReport,
+    peers: impl IntoIterator<Item = &'a Peer>,
+) {
+    let waiting = peers.into_iter().filter_map(|peer| match peer {
+        Peer::Waiting(report) => Some(report),
+        Peer::Running(_) => None,
+    });
+    let membership = Arc::make_mut(&mut state.membership);
+    for report in waiting.filter(|it| it.pledge == own.pledge).chain([own]) {
+        let id = report.log.member;
+        if let Some(member) = membership.member(id).filter(|it| it.client_urls.is_empty()) {
+            membership.publish(id, &member.name.clone(), &report.client_urls);
+        }
+    }
+}
+
+/// Returns a running member of the adopted cluster, if there is one and this member may join it.
+fn check_running(own: &EtcdLog, views: &[&ClusterView]) -> Result<Option<MemberId>, JoinError> {
+    // Another cluster that was founded or restored with the same configuration has the same ID.
+    let adopted = || views.iter().filter_map(|it| Some((*it, it.roster.adopted_at()?)));
+    if adopted().any(|(view, _)| view.connected.contains(&own.member)) {
+        return Err(JoinError::AlreadyStarted(own.member));
+    }
+    let newest = adopted().filter(|it| !it.0.members.is_empty()).max_by_key(|it| it.0.applied);
+    let Some((view, adopted)) = newest else { return Ok(None) };
+    if own.committed > adopted {
+        return Err(JoinError::Ahead { committed: own.committed, adopted });
+    }
+    if !view.members.iter().any(|member| member.id == own.member) {
+        return Err(JoinError::NotAMember(own.member));
+    }
+    Ok(view.reporter)
+}
+
+/// Returns whether `candidate` is a voter, and its log is at least as up to date as those of a
+/// quorum for which `counts` is true.
+fn has_quorum(
+    candidate: &EtcdLog,
+    reports: &[&AdoptionReport],
+    counts: impl Fn(&AdoptionReport) -> bool,
+) -> bool {
+    let supporters = reports.iter().filter(|it| it.log.end <= candidate.end && counts(it));
+    let supporters: BTreeSet<MemberId> = supporters.map(|it| it.log.member).collect();
+    let sets = &candidate.voter_sets;
+    sets.last().is_some_and(|voters| voters.contains(&candidate.member))
+        && sets.iter().all(|voters| 2 * voters.intersection(&supporters).count() > voters.len())
+}

@@ -1,0 +1,142 @@
+//! Reads etcd's data and checks that a member can run with it, before anything is changed. Startup
+//! and `callboard check-data-dir` share these checks.
+
+use std::{io, path::PathBuf};
+
+use callboard_common::sizes::format_size;
+use rustix::{
+    fs::{Access, AtFlags, CWD, accessat, stat, statvfs},
+    process::geteuid,
+};
+
+use crate::{
+    admission::adoption::JoinError,
+    clock::wall_clock,
+    command::PasswordHash,
+    config::Config,
+    metrics::memory_limit,
+    storage::{
+        adoption::EtcdFilesError,
+        disk::{DiskError, RealDisk},
+        etcd_dir::{self, EtcdDirError, EtcdMember, EtcdPaths, ReadOptions},
+        member_init::MemberInitError,
+    },
+};
+
+/// The memory that a member needs in addition to its data.
+const BASE_MEMORY_BYTES: u64 = 64 << 20;
+
+/// Why etcd's data cannot be adopted.
+#[derive(Debug, thiserror::Error)]
+pub enum AdoptionError {
+    /// etcd's files cannot be locked.
+    #[error(transparent)]
+    Files(#[from] EtcdFilesError),
+    /// etcd's data is corrupt or not understood.
+    #[error(transparent)]
+    Data(#[from] EtcdDirError),
+    /// A disk operation failed.
+    #[error(transparent)]
+    Disk(#[from] DiskError),
+    /// The member's first files cannot be written.
+    #[error(transparent)]
+    Init(#[from] MemberInitError),
+    /// The other members have adopted the cluster, and this one cannot join it.
+    #[error(transparent)]
+    Join(#[from] JoinError),
+    /// A file or directory cannot be changed.
+    #[error("no write access to {}: {error}; it needs the user that runs etcd, and a writable volume", .path.display())]
+    Access {
+        /// The file or directory.
+        path: PathBuf,
+        /// The cause.
+        error: io::Error,
+    },
+    /// The data does not fit in the memory of the machine or container.
+    #[error(
+        "the data does not fit in {} of memory; add memory, or compact etcd's history first",
+        format_size(*.0)
+    )]
+    Memory(u64),
+    /// The data exceeds the quota.
+    #[error(
+        "the data needs {}, but the quota is {}; set quota-backend-bytes above {size} on all \
+         members, or compact etcd's history first",
+        format_size(*.size), format_size(*.quota)
+    )]
+    Quota {
+        /// The size of the data in bytes.
+        size: u64,
+        /// The quota in bytes.
+        quota: u64,
+    },
+    /// The disk has no room for the member's files next to etcd's.
+    #[error(
+        "{} has {} free, but {} are needed next to etcd's files",
+        .path.display(), format_size(*.free), format_size(*.needed)
+    )]
+    Space {
+        /// The directory.
+        path: PathBuf,
+        /// The available space in bytes.
+        free: u64,
+        /// The required space in bytes.
+        needed: u64,
+    },
+}
+
+/// Reads the member whose files are at `paths`, and checks permissions, memory, the quota and disk
+/// space. `on_progress` receives the bytes of the database that are read, and its size.
+pub(super) fn read(
+    config: &Config,
+    paths: &EtcdPaths,
+    on_progress: &mut dyn FnMut(u64, u64),
+) -> Result<EtcdMember, AdoptionError> {
+    let target = EtcdPaths::new(&config.data_dir, config.wal_dir.as_deref());
+    let memory = memory_limit().unwrap_or(u64::MAX);
+    let hash_password = |password: &[u8]| {
+        let hash = bcrypt::hash(password, config.auth.bcrypt_cost);
+        PasswordHash(hash.expect("the configuration has a valid cost"))
+    };
+    let options = ReadOptions {
+        time: wall_clock(),
+        ttl_min: (config.raft.election_timeout_ms * 3 / 2).div_ceil(1000),
+        learners_max: config.membership.max_learners,
+        hash_password: &hash_password,
+        // The allocator needs up to a quarter more than the state's own estimate.
+        state_bytes_max: memory.saturating_sub(BASE_MEMORY_BYTES) / 5 * 4,
+    };
+    let mut member = match etcd_dir::read_member(&RealDisk, paths, &options, on_progress) {
+        Err(EtcdDirError::TooLarge(_)) => return Err(AdoptionError::Memory(memory)),
+        member => member?,
+    };
+    let size = member.state.size_bytes();
+    if let Some(quota) = config.keyspace.quota_backend_bytes.filter(|&quota| size > quota) {
+        return Err(AdoptionError::Quota { size, quota });
+    }
+    let (root, database) = (&config.data_dir, paths.snap.join("db"));
+    for path in [root, &root.join("member"), &target.snap, &target.wal, &database] {
+        let access = accessat(CWD, path, Access::READ_OK | Access::WRITE_OK, AtFlags::EACCESS);
+        access
+            .map_err(|errno| AdoptionError::Access { path: path.clone(), error: errno.into() })?;
+    }
+    if let Some(owner) =
+        stat(&database).ok().map(|it| it.st_uid).filter(|&it| it != geteuid().as_raw())
+    {
+        member.notices.push(format!(
+            "etcd's files belong to user {owner}, but this process runs as another; files that it \
+             creates will not be accessible to that user"
+        ));
+    }
+    // The log has a segment in use and a spare one.
+    let wal_bytes = 2 * config.storage.wal_segment_bytes;
+    let device = |path: &PathBuf| stat(path).ok().map(|it| it.st_dev);
+    let shared = if device(&target.snap) == device(&target.wal) { wal_bytes } else { 0 };
+    for (path, needed) in [(target.snap, size + shared), (target.wal, wal_bytes)] {
+        let free = statvfs(&path).map_or(u64::MAX, |it| it.f_bavail.saturating_mul(it.f_frsize));
+        if free < needed {
+            return Err(AdoptionError::Space { path, free, needed });
+        }
+    }
+    Ok(member)
+}
