@@ -9,6 +9,7 @@ mod backup;
 mod config;
 mod discovery;
 mod dns;
+mod etcd_member;
 mod etcd_v2;
 mod http;
 mod peer;
@@ -35,6 +36,7 @@ pub const TARGETS: &[Target] = &[
     Target { name: "wal", run: storage::wal, seeds: storage::wal_seeds },
     Target { name: "snapshot", run: storage::snapshot, seeds: storage::snapshot_seeds },
     Target { name: "etcd_db", run: storage::etcd_db, seeds: storage::etcd_db_seeds },
+    Target { name: "etcd_member", run: etcd_member::run, seeds: etcd_member::seeds },
     Target { name: "etcd_v2", run: etcd_v2::run, seeds: etcd_v2::seeds },
     Target { name: "backup", run: backup::run, seeds: backup::seeds },
     Target { name: "entry", run: storage::entry, seeds: storage::entry_seeds },

@@ -233,6 +233,11 @@ fn database(input: &mut Input<'_>) -> Vec<u8> {
         let (key, value) = (input.chunk(), input.chunk());
         buckets.entry(name).or_default().insert(key, value);
     }
+    database_of(&buckets)
+}
+
+/// Returns a valid database file with these buckets.
+pub fn database_of(buckets: &BTreeMap<&'static str, BTreeMap<&[u8], &[u8]>>) -> Vec<u8> {
     let mut file = Vec::new();
     let written = bolt::write(
         |writer| {

@@ -1,6 +1,7 @@
 //! The server process and its related commands: configuration, startup and shutdown, logs, proxies
 //! and data files.
 
+mod adoption;
 mod audit_log;
 mod backups;
 mod config_errors;

@@ -5,9 +5,11 @@
 //! messages, and `replies` waits for their responses. Their environment consists of `network`,
 //! `connections`, `clients`, `watchers`, `streams`, `operator`, `faults`, `bootstrap` and
 //! `older_disk`. `ledger` is the reference for the `invariants`. `refounding` is a second, smaller
-//! world for clusters with two histories. See docs/simulation.md for usage.
+//! world for clusters with two histories, and `adoption` a third for a switch from etcd.
+//! See docs/simulation.md for usage.
 #![allow(missing_docs, reason = "test code: it is public only for `seeds.rs` and `simulate.rs`")]
 
+pub mod adoption;
 pub mod backup;
 mod boot;
 mod bootstrap;

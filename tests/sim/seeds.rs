@@ -4,8 +4,8 @@
 mod checker;
 
 use callboard_sim::invariants::Invariant;
-use callboard_sim::runner;
 use callboard_sim::settings::{Options, Planted};
+use callboard_sim::{adoption, runner};
 
 const THREADS: usize = 2;
 
@@ -78,4 +78,19 @@ fn planted_bugs_are_found() {
         let Some((seed, broken)) = found else { panic!("{planted:?} is not found") };
         assert!(invariants.contains(&broken.invariant), "{planted:?}, seed {seed}: {broken}");
     }
+}
+
+#[test]
+fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
+    let seeds = std::env::var("CALLBOARD_SEEDS").map_or(300, |seeds| seeds.parse().unwrap());
+    let mut stats = adoption::Stats::default();
+    for seed in 0..seeds {
+        assert_eq!(adoption::run(seed, false, &mut stats), Ok(()), "seed {seed}");
+    }
+    if seeds >= 300 {
+        assert!(stats.crash_points.iter().copied().eq(0..stats.disk_steps_max), "{stats:?}");
+        assert!(stats.rollbacks.min(stats.yielded).min(stats.pending_changes) > 5, "{stats:?}");
+    }
+    let is_found = (0..SEEDS).any(|seed| adoption::run(seed, true, &mut stats).is_err());
+    assert!(is_found, "ignoring the logs breaks no invariant");
 }

@@ -32,7 +32,7 @@ impl Etcd {
     /// not installed and the test is to be skipped.
     #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
     pub fn start(flags: &[&str]) -> Option<Etcd> {
-        let binary = require_any(&[etcd_path()])?;
+        let binary = binary()?;
         let directory = tempfile::Builder::new().prefix("callboard-etcd-").tempdir().unwrap();
         let (client_addr, peer_addr) = (free_addr(), free_addr());
         let log = File::create(directory.path().join("log")).unwrap();
@@ -80,6 +80,11 @@ impl Drop for Etcd {
             eprintln!("--- log of etcd ---\n{log}\n---");
         }
     }
+}
+
+/// Returns the server's binary.
+pub fn binary() -> Option<PathBuf> {
+    require_any(&[etcd_path()])
 }
 
 /// Returns etcd's tool for `snapshot status` and `snapshot restore`: `etcdutl`, or `etcdctl` before

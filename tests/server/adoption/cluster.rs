@@ -1,0 +1,289 @@
+//! Switches a cluster from etcd one member at a time, and back.
+
+use std::{
+    fs,
+    net::SocketAddr,
+    sync::{
+        Mutex,
+        atomic::{AtomicBool, Ordering},
+    },
+    thread,
+};
+
+use serde_json::{Value, json};
+
+use super::{
+    CALLBOARD, Member, WAIT, run,
+    workload::{Gateway, b64, number},
+};
+use crate::support::{
+    clock::{pause, poll},
+    etcd,
+    http::{Request, StreamingResponse},
+    server::free_addrs,
+};
+
+const WAITING: &str = "waiting for a quorum of the members to switch from etcd";
+
+fn initial_cluster(addrs: &[[SocketAddr; 2]]) -> String {
+    let members = addrs.iter().enumerate().map(|(at, [_, peer])| format!("n{at}=http://{peer}"));
+    format!("--initial-cluster={}", members.collect::<Vec<_>>().join(","))
+}
+
+fn start_cluster(size: usize, flags: &[&str]) -> Option<Vec<Member>> {
+    let addrs: Vec<[SocketAddr; 2]> = (0..size).map(|_| free_addrs()).collect();
+    let cluster = initial_cluster(&addrs);
+    let flags = [&[&cluster[..]], flags].concat();
+    let members = (0..size).map(|at| Member::new(&format!("n{at}"), addrs[at], &flags));
+    let mut members: Vec<Member> = members.collect::<Option<_>>()?;
+    members.iter_mut().for_each(|member| member.start_etcd(&[]));
+    members.iter_mut().for_each(Member::wait_serving);
+    Some(members)
+}
+
+/// Repeats a request until it succeeds.
+fn retry(member: &Member, path: &str, body: Value) -> Value {
+    let attempt = || Gateway::new(member.addr()).try_call(path, &body).ok();
+    let response = poll(WAIT, || attempt().filter(|response| response.get("code").is_none()));
+    response.unwrap_or_else(|| panic!("{path} {body}: {:?}", attempt()))
+}
+
+fn keys(member: &Member) -> Value {
+    retry(member, "kv/range", json!({"key": b64("\0"), "range_end": b64("\0")}))["kvs"].take()
+}
+
+fn members_of(member: &Member) -> (Value, Value) {
+    let mut list = retry(member, "cluster/member/list", json!({}));
+    (list["header"]["cluster_id"].take(), list["members"].take())
+}
+
+/// Stops the writers, also if the test fails.
+struct StopOnDrop<'a>(&'a AtomicBool);
+
+impl Drop for StopOnDrop<'_> {
+    fn drop(&mut self) {
+        self.0.store(true, Ordering::Relaxed);
+    }
+}
+
+#[test]
+fn a_cluster_switches_under_load_and_returns_to_etcd() {
+    let (Some(mut members), Some(etcdutl)) = (start_cluster(3, &[]), etcd::snapshot_tool()) else {
+        return;
+    };
+    let identity = poll(WAIT, || {
+        Some(members_of(&members[0]))
+            .filter(|it| it.1.to_string().matches("clientURLs").count() == 3)
+    });
+    // The key and revision of each acknowledged write.
+    let (acknowledged, is_stopped) = (&Mutex::new(Vec::new()), &AtomicBool::new(false));
+    let wait_for_writes = || {
+        let count = acknowledged.lock().unwrap().len();
+        let has_more = || (acknowledged.lock().unwrap().len() > count + 20).then_some(());
+        assert!(poll(WAIT, has_more).is_some(), "writes have stopped");
+    };
+    thread::scope(|scope| {
+        let _stop = StopOnDrop(is_stopped);
+        for addr in members.iter().map(Member::addr) {
+            scope.spawn(move || {
+                for count in (0..).take_while(|_| !is_stopped.load(Ordering::Relaxed)) {
+                    let key = b64(&format!("{addr}/{count}"));
+                    let response = Gateway::new(addr).try_call("kv/put", &json!({"key": key}));
+                    if let revision @ 1.. =
+                        number(&response.unwrap_or_default()["header"]["revision"])
+                    {
+                        acknowledged.lock().unwrap().push((key, revision));
+                    }
+                    pause();
+                }
+            });
+        }
+        // One member waits, changes nothing, and can be rolled back.
+        wait_for_writes();
+        members[0].server.terminate();
+        let files = members[0].files();
+        members[0].adopt();
+        members[0].server.wait_for_log(WAITING);
+        wait_for_writes();
+        assert!(members[0].server.terminate().success());
+        assert_eq!(members[0].files(), files);
+        members[0].start_etcd(&[]);
+        members[0].wait_serving();
+
+        // The second member completes a quorum. The third runs etcd meanwhile.
+        for at in 0..2 {
+            wait_for_writes();
+            members[at].server.kill();
+            members[at].adopt();
+        }
+        members[..2].iter_mut().for_each(|member| member.server.wait_ready());
+        wait_for_writes();
+        assert_eq!(members[2].server.exited(), None, "the stale etcd has exited");
+        members[2].server.kill();
+        let copy = members[2].server.data_dir().with_file_name("copy");
+        assert!(
+            run(
+                "cp",
+                &["-a", members[2].server.data_dir().to_str().unwrap(), copy.to_str().unwrap()]
+            )
+            .0
+        );
+        members[2].adopt();
+        members[2].server.wait_ready();
+        wait_for_writes();
+    });
+    assert_eq!(Some(members_of(&members[2])), identity);
+    let final_keys = keys(&members[2]);
+    for (key, revision) in acknowledged.lock().unwrap().iter() {
+        let found = final_keys.as_array().unwrap().iter().find(|it| it["key"] == **key);
+        assert_eq!(found.map(|it| number(&it["mod_revision"])), Some(*revision), "{key}");
+    }
+    assert_watch_has_no_gap(&members[0], final_keys.as_array().unwrap().len());
+
+    // etcd cannot start on an adopted directory, and an old copy cannot take the member's place.
+    members[2].server.terminate();
+    let files = members[2].files();
+    members[2].start_etcd(&[]);
+    assert!(!members[2].server.wait_exit().success());
+    assert_eq!(members[2].files(), files);
+    let data = members[2].server.data_dir();
+    fs::remove_dir_all(&data).unwrap();
+    fs::rename(data.with_file_name("copy"), &data).unwrap();
+    members[2].adopt();
+    members[2].server.wait_for_log("this directory is an old copy");
+    members[2].server.wait_exit();
+
+    let endpoint = format!("--endpoints={}", members[0].addr());
+    let mentions = |name: &str| {
+        let (_, report) = run(CALLBOARD, &[&endpoint, "doctor"]);
+        report.lines().any(|line| line.contains("of etcd's files") && line.contains(name))
+    };
+    assert!(mentions("n1"));
+    for kept in ["member/snap/etcd", "member/wal/etcd"] {
+        fs::remove_dir_all(members[1].server.data_dir().join(kept)).unwrap();
+    }
+    assert!(poll(WAIT, || (!mentions("n1") && mentions("n0")).then_some(())).is_some());
+
+    // The way back.
+    let snapshot = data.with_file_name("snapshot.db").display().to_string();
+    assert!(run(CALLBOARD, &[&endpoint, "snapshot", "save", &snapshot]).0);
+    let addrs: Vec<_> = members.iter().map(|it| [it.addr(), it.server.peer_addr()]).collect();
+    members.iter_mut().for_each(|member| member.server.kill());
+    for (at, member) in members.iter_mut().enumerate() {
+        let data = member.server.data_dir();
+        fs::rename(&data, data.with_file_name("adopted")).unwrap();
+        let (name, dir) = (format!("--name=n{at}"), format!("--data-dir={}", data.display()));
+        let url = format!("--initial-advertise-peer-urls=http://{}", member.server.peer_addr());
+        let args = ["snapshot", "restore", &snapshot, &name, &dir, &url, &initial_cluster(&addrs)];
+        let (is_restored, output) = run(&etcdutl, &args);
+        assert!(is_restored, "{output}");
+        member.start_etcd(&[]);
+    }
+    assert_eq!(keys(&members[1]), final_keys);
+}
+
+/// Asserts that a watch from the first revision sees each of `count` revisions once.
+fn assert_watch_has_no_gap(member: &Member, count: usize) {
+    let create = json!({"key": b64("\0"), "range_end": b64("\0"), "start_revision": 2});
+    let request =
+        Request::new("POST", "/v3/watch").body(json!({"create_request": create}).to_string());
+    let mut stream = StreamingResponse::open(member.addr(), &request, WAIT).unwrap();
+    let mut revisions = Vec::new();
+    while revisions.len() < count {
+        let line: Value =
+            serde_json::from_slice(&stream.next_line(WAIT).unwrap().unwrap()).unwrap();
+        let events = line["result"]["events"].as_array().into_iter().flatten();
+        revisions.extend(events.map(|event| number(&event["kv"]["mod_revision"])));
+    }
+    assert!(revisions.iter().copied().eq((2..).take(count)), "{revisions:?}");
+}
+
+#[test]
+fn a_learner_and_a_member_that_is_far_behind_do_not_decide() {
+    let Some(mut members) = start_cluster(3, &["--snapshot-count=10"]) else { return };
+    let learner = free_addrs();
+    let urls = [format!("http://{}", learner[1])];
+    retry(&members[0], "cluster/member/add", json!({"peerURLs": urls, "isLearner": true}));
+    let mut addrs: Vec<_> = members.iter().map(|it| [it.addr(), it.server.peer_addr()]).collect();
+    addrs.push(learner);
+    let flags = [&initial_cluster(&addrs)[..], "--initial-cluster-state=existing"];
+    members.push(Member::new("n3", learner, &flags).unwrap());
+    let has_learner = |member: &Member| members_of(member).1.as_array().unwrap().len() == 4;
+    assert!(poll(WAIT, || members[..3].iter().all(has_learner).then_some(())).is_some());
+    members[3].start_etcd(&[]);
+    members[3].wait_serving();
+    members[0].server.terminate();
+    for count in 0..50 {
+        retry(&members[1], "kv/put", json!({"key": b64(&count.to_string())}));
+    }
+    let expected = keys(&members[1]);
+    members.iter_mut().for_each(|member| member.server.kill());
+
+    for at in [0, 3] {
+        members[at].adopt();
+        members[at].server.wait_for_log(WAITING);
+    }
+    // The remaining voter stays down.
+    members[2].adopt();
+    for at in [2, 0] {
+        members[at].server.wait_ready();
+        assert_eq!(keys(&members[at]), expected);
+    }
+    members[3].wait_serving();
+    assert_eq!(members_of(&members[0]).1.to_string().matches("\"isLearner\":true").count(), 1);
+}
+
+#[test]
+fn a_member_without_a_quorum_continues_with_force_new_cluster() {
+    let Some(mut member) = Member::single(&[]) else { return };
+    retry(&member, "kv/put", json!({"key": b64("a")}));
+    let expected = keys(&member);
+    // The new voter never starts, so etcd has lost its quorum.
+    retry(
+        &member,
+        "cluster/member/add",
+        json!({"peerURLs": [format!("http://{}", free_addrs::<1>()[0])]}),
+    );
+    member.server.kill();
+    member.adopt();
+    member.server.wait_for_log(WAITING);
+    member.server.kill();
+    member.start_callboard(&["--adopt-etcd-data", "--force-new-cluster"]);
+    member.server.wait_ready();
+    assert_eq!(keys(&member), expected);
+}
+
+#[test]
+fn five_members_are_adopted_and_reverted_twice() {
+    let Some(mut members) = start_cluster(5, &["--wal-dir=$DATA-wal"]) else { return };
+    let revert = |member: &Member| {
+        let dir = member.server.data_dir().display().to_string();
+        run(CALLBOARD, &["revert-adoption", &dir, &format!("--wal-dir={dir}-wal")])
+    };
+    for round in ["first", "second"] {
+        retry(&members[0], "kv/put", json!({"key": b64(round)}));
+        let expected = keys(&members[0]);
+        members.iter_mut().for_each(|member| member.server.kill());
+        members[..3].iter_mut().for_each(Member::adopt);
+        members[..3].iter_mut().for_each(|member| member.server.wait_ready());
+        assert_eq!(keys(&members[1]), expected);
+        retry(&members[0], "kv/put", json!({"key": b64("discarded")}));
+
+        assert!(revert(&members[0]).1.contains("in use"));
+        members.iter_mut().for_each(|member| member.server.kill());
+        let reverted: Vec<bool> = members.iter().map(|member| revert(member).0).collect();
+        assert_eq!(reverted, [true, true, true, false, false]);
+        members.iter_mut().for_each(|member| member.start_etcd(&[]));
+        members.iter_mut().for_each(Member::wait_serving);
+        assert_eq!(keys(&members[1]), expected);
+    }
+}
+
+#[test]
+fn a_corrupt_alarm_prevents_the_adoption_of_a_cluster() {
+    let Some(mut members) = start_cluster(2, &[]) else { return };
+    let alarm = json!({"action": "ACTIVATE", "memberID": 7, "alarm": "CORRUPT"});
+    retry(&members[0], "maintenance/alarm", alarm);
+    members[0].server.kill();
+    members[0].assert_rejected(&[], "etcd has a CORRUPT alarm");
+}

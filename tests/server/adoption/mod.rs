@@ -1,0 +1,120 @@
+//! Adopts the data directories of real etcd in place.
+
+mod cluster;
+mod oracle;
+mod refusals;
+mod workload;
+
+use std::{
+    collections::BTreeMap,
+    fs,
+    net::SocketAddr,
+    path::{Path, PathBuf},
+    process::Command,
+    time::Duration,
+};
+
+use crate::support::{
+    clock::poll,
+    etcd,
+    http::Client,
+    server::{Server, free_addrs},
+};
+
+const WAIT: Duration = Duration::from_secs(60);
+const CALLBOARD: &str = env!("CARGO_BIN_EXE_callboard");
+
+/// A member's directory, ports and flags, with which either etcd or Callboard runs.
+struct Member {
+    server: Server,
+    etcd: PathBuf,
+}
+
+impl Member {
+    /// Prepares a member that is not running. `None` means that the test is to be skipped.
+    fn new(name: &str, [client, peer]: [SocketAddr; 2], flags: &[&str]) -> Option<Member> {
+        let etcd = etcd::binary()?;
+        let server = Server::of_flags(client, peer, |data_dir| {
+            let common = [
+                format!("--name={name}"),
+                format!("--data-dir={}", data_dir.display()),
+                format!("--listen-client-urls=http://{client}"),
+                format!("--advertise-client-urls=http://{client}"),
+                format!("--listen-peer-urls=http://{peer}"),
+                format!("--initial-advertise-peer-urls=http://{peer}"),
+                "--bcrypt-cost=4".to_owned(),
+            ];
+            let flags = flags.iter().map(|it| it.replace("$DATA", &data_dir.display().to_string()));
+            common.into_iter().chain(flags).collect()
+        });
+        Some(Member { server, etcd })
+    }
+
+    /// Starts etcd as the only member of a cluster, and waits until it serves.
+    fn single(flags: &[&str]) -> Option<Member> {
+        let addrs = free_addrs();
+        let cluster = format!("--initial-cluster=n1=http://{}", addrs[1]);
+        let timing = ["--heartbeat-interval=20", "--election-timeout=200", &cluster];
+        let mut member = Member::new("n1", addrs, &[&timing, flags].concat())?;
+        member.start_etcd(&[]);
+        member.wait_serving();
+        Some(member)
+    }
+
+    fn addr(&self) -> SocketAddr {
+        self.server.client_addr()
+    }
+
+    fn start_etcd(&mut self, flags: &[&str]) {
+        self.server.set_binary(&self.etcd);
+        self.server.spawn_with(flags);
+    }
+
+    /// Both programs serve clients once the member has published itself through the log.
+    fn wait_serving(&mut self) {
+        let serves = poll(WAIT, || {
+            assert_eq!(self.server.exited(), None, "the member has exited");
+            Client::new(self.addr()).get("/version").ok().filter(|it| it.status() == 200)
+        });
+        assert!(serves.is_some(), "the member does not serve");
+    }
+
+    /// Starts Callboard under the name `etcd`, as in the container image.
+    fn start_callboard(&mut self, flags: &[&str]) {
+        let link = self.server.data_dir().with_file_name("etcd");
+        if !link.exists() {
+            std::os::unix::fs::symlink(CALLBOARD, &link).unwrap();
+        }
+        self.server.set_binary(&link);
+        self.server.spawn_with(flags);
+    }
+
+    fn adopt(&mut self) {
+        self.start_callboard(&["--adopt-etcd-data"]);
+    }
+
+    /// Runs `callboard check-data-dir`. Returns whether it has succeeded, and its output.
+    fn check(&self, flags: &[&str]) -> (bool, String) {
+        let dir = self.server.data_dir().display().to_string();
+        run(CALLBOARD, &[&["check-data-dir", &dir], flags].concat())
+    }
+
+    /// Returns the checksum of every file in the data directory.
+    fn files(&self) -> BTreeMap<PathBuf, u32> {
+        let (mut files, mut dirs) = (BTreeMap::new(), vec![self.server.data_dir()]);
+        while let Some(dir) = dirs.pop() {
+            for path in fs::read_dir(dir).unwrap().map(|entry| entry.unwrap().path()) {
+                dirs.extend(path.is_dir().then(|| path.clone()));
+                files.insert(path.clone(), crc32c::crc32c(&fs::read(path).unwrap_or_default()));
+            }
+        }
+        files
+    }
+}
+
+/// Runs a command. Returns whether it has succeeded, and its output.
+fn run(program: impl AsRef<Path>, args: &[&str]) -> (bool, String) {
+    let output = Command::new(program.as_ref()).args(args).output().unwrap();
+    let text = [output.stdout, output.stderr].concat();
+    (output.status.success(), String::from_utf8_lossy(&text).into_owned())
+}

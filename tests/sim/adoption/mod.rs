@@ -1,0 +1,306 @@
+//! A small world for the adoption of an etcd cluster in place. An operator switches members and rolls
+//! them back while `etcd` keeps running. The production engine and file operations run on simulated
+//! disks that crash at any step, with reports that are late or lost.
+
+mod etcd;
+
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    path::{Path, PathBuf},
+    sync::Arc,
+};
+
+use callboard::{
+    admission::adoption::{self, Peer, Step},
+    storage::{
+        adoption::{EtcdFiles, aside, revert},
+        data_dir::{DataDir, DataDirError},
+        disk::Disk,
+        etcd_dir::EtcdPaths,
+        known_peers::KnownPeers,
+        mvcc::State,
+        recovery,
+        sim_disk::{Crash, SimDisk},
+        snapshot::SnapshotDir,
+        wal::WalOptions,
+    },
+    types::{Index, MemberId},
+    wire::{adoption::AdoptionReport, report::ClusterView},
+};
+
+use self::etcd::{CLUSTER, Etcd, IDS};
+use crate::random::Random;
+
+const ROOT: &str = "/data";
+const OPTIONS: WalOptions = WalOptions { segment_bytes: 64 << 10, fsync: true };
+/// More disk operations than one step of an adoption takes.
+const DISK_STEPS_MAX: u64 = 70;
+
+/// What has happened in a run.
+#[derive(Debug, Default)]
+pub struct Stats {
+    /// The positions, within a step of the adoption, of the disk operations at which it has crashed.
+    pub crash_points: BTreeSet<u64>,
+    /// The most disk operations that a step has taken.
+    pub disk_steps_max: u64,
+    pub rollbacks: u64,
+    /// Claimants that have given way.
+    pub yielded: u64,
+    /// Clusters that were adopted with an uncommitted membership change.
+    pub pending_changes: u64,
+}
+
+enum Process {
+    /// etcd, or nothing.
+    Other,
+    Adopting {
+        files: EtcdFiles,
+        own: AdoptionReport,
+        peers: BTreeMap<u64, Peer>,
+    },
+    Running(ClusterView),
+}
+
+struct World<'a> {
+    random: Random,
+    etcd: Etcd,
+    disks: BTreeMap<u64, SimDisk>,
+    processes: BTreeMap<u64, Process>,
+    wal_dir: Option<&'static Path>,
+    source: Option<u64>,
+    /// A planted bug: the members ignore how up to date their logs are.
+    ignores_logs: bool,
+    stats: &'a mut Stats,
+}
+
+/// Runs one seed. Returns the invariant that it breaks, if any.
+pub fn run(seed: u64, ignores_logs: bool, stats: &mut Stats) -> Result<(), String> {
+    let mut random = Random::of(seed, "adoption", 0);
+    let mut world = World {
+        etcd: Etcd::new(random.pick(&[1, 2, 3, 3, 3, 5])),
+        disks: IDS.map(|id| (id, SimDisk::new())).into(),
+        processes: IDS.map(|id| (id, Process::Other)).into(),
+        wal_dir: random.per_mille(500).then_some(Path::new("/wal")),
+        source: None,
+        random,
+        ignores_logs,
+        stats,
+    };
+    for disk in world.disks.values() {
+        for (path, contents) in etcd_files(&world.paths()) {
+            disk.put(&path, contents);
+        }
+    }
+    for _ in 0..world.random.below(100) {
+        world.etcd.step(&mut world.random);
+    }
+    let operator_rate = world.random.pick(&[30, 100, 400]);
+    for _ in 0..400 {
+        let id = world.random.pick(&IDS);
+        if world.random.per_mille(operator_rate) {
+            world.operate(id)?;
+        }
+        world.etcd.step(&mut world.random);
+        for _ in 0..3 {
+            let other = world.random.pick(&IDS);
+            world.query(id, other);
+        }
+        world.step(id, true)?;
+    }
+    world.finish()
+}
+
+/// Returns etcd's files, with contents that identify them.
+fn etcd_files(paths: &EtcdPaths) -> [(PathBuf, &'static [u8]); 4] {
+    [
+        (paths.snap.join("db"), b"database"),
+        (paths.snap.join("0000000000000001-0000000000000001.snap"), b"snapshot"),
+        (paths.wal.join("0000000000000000-0000000000000000.wal"), b"\x04\0\0\0\0\0\0\x84first"),
+        (paths.wal.join("0000000000000001-0000000000000002.wal"), b"\x04\0\0\0\0\0\0\x84second"),
+    ]
+}
+
+impl World<'_> {
+    fn paths(&self) -> EtcdPaths {
+        EtcdPaths::new(Path::new(ROOT), self.wal_dir)
+    }
+
+    fn check_files(&self, id: u64, paths: &EtcdPaths) -> Result<(), String> {
+        let is_lost =
+            |file: &(PathBuf, &[u8])| self.disks[&id].contents(&file.0).as_deref() != Some(file.1);
+        let lost = etcd_files(paths).into_iter().find(is_lost);
+        lost.map_or(Ok(()), |file| Err(format!("member {id} has lost {}", file.0.display())))
+    }
+
+    /// Stops a member's process, and starts etcd or Callboard in its place.
+    fn operate(&mut self, id: u64) -> Result<(), String> {
+        let was_adopting = matches!(self.processes[&id], Process::Adopting { .. });
+        self.crash(id);
+        // etcd starts whenever its database is in place.
+        let database = self.disks[&id].contents(&self.paths().snap.join("db"));
+        if self.random.per_mille(300) && database.as_deref() == Some(b"database") {
+            self.stats.rollbacks += u64::from(was_adopting);
+            self.etcd.nodes.get_mut(&id).unwrap().is_running = true;
+            return self.check_files(id, &self.paths());
+        }
+        self.start(id)
+    }
+
+    fn crash(&mut self, id: u64) {
+        self.etcd.nodes.get_mut(&id).unwrap().stop();
+        self.processes.insert(id, Process::Other);
+        let seed = self.random.next();
+        let crashes =
+            [Crash::Process, Crash::LoseAll, Crash::Random { seed }, Crash::Torn { seed }];
+        self.disks[&id].crash(self.random.pick(&crashes));
+    }
+
+    /// Starts Callboard with `adopt-etcd-data`.
+    fn start(&mut self, id: u64) -> Result<(), String> {
+        let disk: Arc<dyn Disk> = Arc::new(self.disks[&id].clone());
+        let failed = |error: &dyn std::error::Error| format!("member {id} cannot start: {error}");
+        let process = match DataDir::check(&*disk, Path::new(ROOT), self.wal_dir) {
+            Ok(()) => Process::Running(self.recover(id, &disk)?),
+            Err(DataDirError::Etcd(_) | DataDirError::Adopting(_)) => {
+                let files = EtcdFiles::lock(disk, Path::new(ROOT), self.wal_dir);
+                let mut files = files.map_err(|error| failed(&error))?;
+                self.check_files(id, &files.locate().map_err(|error| failed(&error))?)?;
+                let mut log = self.etcd.nodes[&id].summary(id);
+                if self.ignores_logs {
+                    log.end = <_>::default();
+                }
+                let own = AdoptionReport { log, pledge: files.pledged(), client_urls: Vec::new() };
+                Process::Adopting { files, own, peers: BTreeMap::new() }
+            }
+            Err(error) => return Err(failed(&error)),
+        };
+        self.processes.insert(id, process);
+        Ok(())
+    }
+
+    /// Opens an adopted directory as a member does, and returns the member's report.
+    fn recover(&mut self, id: u64, disk: &Arc<dyn Disk>) -> Result<ClusterView, String> {
+        self.check_files(id, &aside(&self.paths()))?;
+        let dir = DataDir::open(&**disk, Path::new(ROOT), self.wal_dir).unwrap();
+        let snapshots = SnapshotDir::new(Arc::clone(disk), dir.snap());
+        let recovered = recovery::read(
+            disk,
+            dir.wal(),
+            &snapshots,
+            OPTIONS,
+            |_| State::new(Vec::new()),
+            |_| {},
+        );
+        let state =
+            recovered.map_err(|error| format!("member {id} cannot recover: {error}"))?.state;
+        let roster = KnownPeers::open(disk, &dir).unwrap().history().roster.clone();
+        if state.applied_index > Index(0) && *self.source.get_or_insert(id) != id {
+            return Err(format!("members {id} and {:?} both start the cluster", self.source));
+        }
+        Ok(ClusterView::new(CLUSTER, MemberId(id), &state, [].into_iter(), roster, Index(0)))
+    }
+
+    /// Updates what the member `id` knows about `other`. Until then, it has an old report.
+    fn query(&mut self, id: u64, other: u64) {
+        let report = match &self.processes[&other] {
+            Process::Other => None,
+            Process::Adopting { own, .. } => Some(Peer::Waiting(own.clone())),
+            Process::Running(view) => Some(Peer::Running(view.clone())),
+        };
+        if let Process::Adopting { peers, .. } = self.processes.get_mut(&id).unwrap() {
+            _ = match report {
+                Some(report) => peers.insert(other, report),
+                None => peers.remove(&other),
+            };
+        }
+    }
+
+    /// Carries out a member's next step, as `src/node/adoption.rs` does.
+    fn step(&mut self, id: u64, may_crash: bool) -> Result<(), String> {
+        let Process::Adopting { own, peers, .. } = &self.processes[&id] else { return Ok(()) };
+        let step = adoption::decide(own, peers.values(), false);
+        let step = step.map_err(|error| format!("member {id} is rejected: {error}"))?;
+        if matches!(step, Step::Wait(_)) {
+            return Ok(());
+        }
+        let Some(Process::Adopting { mut files, mut own, peers }) =
+            self.processes.insert(id, Process::Other)
+        else {
+            unreachable!()
+        };
+        let disk = self.disks[&id].clone();
+        let (first, crash_point) = (disk.steps(), self.random.below(DISK_STEPS_MAX));
+        if may_crash && self.random.per_mille(600) {
+            disk.stop_at(first + crash_point);
+        }
+        let is_done = if let Step::Pledge(member) = step {
+            self.stats.yielded += u64::from(own.pledge == Some(own.log.member));
+            own.pledge = Some(member);
+            let is_done = files.pledge(member).is_ok();
+            self.processes.insert(id, Process::Adopting { files, own, peers });
+            is_done
+        } else {
+            let node = &self.etcd.nodes[&id];
+            let mut state = State::bootstrap(own.log.members.clone());
+            state.applied_index = Index(node.log.len() as u64);
+            self.stats.pending_changes +=
+                u64::from(step == Step::Lead && node.has_pending_change());
+            files.finish(&own.log, (step == Step::Lead).then_some(&state), OPTIONS).is_ok()
+        };
+        self.stats.disk_steps_max = self.stats.disk_steps_max.max(disk.steps() - first);
+        disk.heal();
+        if !is_done {
+            self.stats.crash_points.insert(crash_point);
+            return self.operate(id);
+        }
+        if matches!(step, Step::Pledge(_)) { Ok(()) } else { self.start(id) }
+    }
+
+    /// Switches the remaining members, and checks that all of them end up in one cluster that has
+    /// every committed entry.
+    fn finish(&mut self) -> Result<(), String> {
+        for id in IDS {
+            if matches!(self.processes[&id], Process::Other) {
+                self.crash(id);
+                self.start(id)?;
+            }
+        }
+        for id in IDS.into_iter().cycle().take(10 * IDS.len()) {
+            for other in IDS {
+                self.query(id, other);
+            }
+            self.step(id, false)?;
+        }
+        // A real member whose log removes it does not take part, and asks for etcd to be started.
+        let best = self.etcd.nodes.iter().map(|(&id, node)| node.summary(id));
+        let best =
+            best.map(|log| (log.end, log.voter_sets.last().unwrap().contains(&log.member))).max();
+        if self.source.is_none() && best.is_some_and(|(_, is_voter)| !is_voter) {
+            return Ok(());
+        }
+        if let Some(id) = IDS.iter().find(|id| !matches!(self.processes[id], Process::Running(_))) {
+            return Err(format!("member {id} waits although all members have switched"));
+        }
+        let source = self.source.ok_or("no member has started the cluster")?;
+        if !self.etcd.nodes[&source].log.starts_with(&self.etcd.committed) {
+            return Err(format!("the log of member {source} lacks committed entries"));
+        }
+        self.revert(source)
+    }
+
+    /// Returns a directory to etcd. Until that has succeeded, etcd must stay locked out.
+    fn revert(&mut self, id: u64) -> Result<(), String> {
+        let (disk, database) = (self.disks[&id].clone(), self.paths().snap.join("db"));
+        self.crash(id);
+        while disk.contents(&database).as_deref() != Some(b"database") {
+            let stop = disk.steps() + self.random.below(DISK_STEPS_MAX);
+            disk.stop_at(stop);
+            let reverted = revert(Arc::new(disk.clone()), Path::new(ROOT), self.wal_dir);
+            if let (Err(error), true) = (reverted, disk.steps() < stop) {
+                return Err(format!("member {id} cannot be reverted: {error}"));
+            }
+            self.crash(id);
+        }
+        self.check_files(id, &self.paths())
+    }
+}
