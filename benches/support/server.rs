@@ -182,7 +182,28 @@ impl Server {
         self.pid = child.id();
     }
 
-    fn wait_until_serving(&mut self) {
+    /// Stops etcd gracefully if it is running, and starts Callboard on its data.
+    pub fn replace_etcd(&mut self) {
+        if let Some(mut child) = self.child.take() {
+            self.signal(Signal::TERM);
+            child.wait().expect("the status of our child");
+        }
+        self.program = Program::callboard();
+        self.flags.push("--adopt-etcd-data".to_owned());
+        self.spawn();
+    }
+
+    /// Waits until the log contains `text`.
+    pub fn wait_for_log(&self, text: &str) {
+        let (started, path) = (now(), self.dir.path().join("log"));
+        while !std::fs::read_to_string(&path).is_ok_and(|log| log.contains(text)) {
+            assert!(started.elapsed() < START_TIMEOUT, "{text:?} is not logged");
+            pause(Duration::from_millis(20));
+        }
+    }
+
+    /// Waits until the server responds to a linearizable read.
+    pub fn wait_until_serving(&mut self) {
         let (started, log_path) = (now(), self.dir.path().join("log"));
         let child = self.child.as_mut().expect("it was started");
         while !is_serving(self.client) {
@@ -257,6 +278,11 @@ impl Server {
     /// The other members of the cluster.
     pub fn followers(&self) -> &[Server] {
         &self.followers
+    }
+
+    /// The other members of the cluster.
+    pub fn followers_mut(&mut self) -> &mut [Server] {
+        &mut self.followers
     }
 
     /// The sum of all samples of a metric, or 0 if it does not exist.

@@ -5,7 +5,7 @@
 //! - `ETCD`: the etcd binary (3.4 or 3.5 for the v2 API) to compare with, by default the one on `PATH`. Without
 //!   one, only Callboard is measured.
 //! - `BENCH_ONLY`: any of `v3`, `v2`, `latency`, `polls`, `handshakes`, `cluster`, `memory`,
-//!   `restart`, `kubernetes`, `leases`, `overhead` and `large`, separated by commas
+//!   `restart`, `kubernetes`, `leases`, `overhead`, `adoption` and `large`, separated by commas
 //! - `BENCH_SECONDS`: how long each workload runs in each round (2)
 //! - `BENCH_ROUNDS`: how many times each server is started from scratch (3)
 //! - `BENCH_KEYS`: the number of keys for `large` (10000000, which needs 6 GB of memory)
@@ -15,6 +15,7 @@
 //! - `BENCH_DIR`: the directory for the data, by default the target directory
 #![allow(clippy::print_stdout, reason = "a bench prints its results")]
 
+mod adoption;
 mod chart;
 mod cluster;
 mod grpc;
@@ -107,6 +108,12 @@ async fn run(bench: &mut Bench) {
     }
     if is_wanted("overhead") {
         overhead::features(bench).await;
+    }
+    if let Some(etcd) = Program::etcd().filter(|_| is_wanted("adoption")) {
+        for _ in 0..bench.rounds {
+            adoption::cluster(bench, &etcd).await;
+        }
+        adoption::large(bench, &etcd).await;
     }
     if is_wanted("large") {
         large::run(bench, setting("BENCH_KEYS", 10_000_000) as usize).await;

@@ -1,0 +1,74 @@
+//! Replacing etcd in place: the gap in writes for a cluster, and the time for a large member.
+
+use bytes::Bytes;
+use callboard::http::v3::pb::etcdserverpb::{
+    PutRequest, RequestOp, TxnRequest, TxnResponse, request_op::Request,
+};
+use futures_util::{StreamExt as _, stream};
+
+use crate::{
+    Bench,
+    grpc::Channel,
+    support::{
+        Random, now,
+        server::{Program, Server},
+    },
+    v3,
+};
+
+const VALUE_BYTES: usize = 3000;
+
+/// Measures the time from sending SIGTERM to the second of three members until a put succeeds. That
+/// member is etcd's leader, and the third still runs etcd.
+pub async fn cluster(bench: &mut Bench, etcd: &Program) {
+    let (program, mut leader) =
+        (Program::callboard(), Server::start_cluster(etcd, &bench.parent, 3, &[]));
+    fill(&leader, 100_000_000).await;
+    let first = &mut leader.followers_mut()[0];
+    first.replace_etcd();
+    first.wait_for_log("waiting for a quorum");
+    v3::put(&Channel::open(leader.address()).await, v3::key(0), 0).await;
+
+    let stopped = now();
+    leader.replace_etcd();
+    leader.wait_until_serving();
+    v3::put(&Channel::open(leader.address()).await, v3::key(0), 0).await;
+    let name = "Gap in writes when three members with 100 MB are adopted (s)";
+    bench.results.add_figure(name, &program, stopped.elapsed().as_secs_f64());
+}
+
+/// Measures a single member with 2 GB of values, and etcd's restart with the same files.
+pub async fn large(bench: &mut Bench, etcd: &Program) {
+    let name = "Time until a member serves 2 GB of etcd's data after `kill -9` (s)";
+    let mut server = bench.start(etcd, &["--quota-backend-bytes=4000000000".to_owned()]);
+    fill(&server, 2_000_000_000).await;
+    server.kill();
+    bench.results.add_figure(name, etcd, server.restart().as_secs_f64());
+    let memory = "Peak memory meanwhile (GB)";
+    bench.results.add_figure(memory, etcd, server.peak_resident() as f64 / 1e9);
+    server.kill();
+
+    let (program, started) = (Program::callboard(), now());
+    server.replace_etcd();
+    server.wait_until_serving();
+    bench.results.add_figure(name, &program, started.elapsed().as_secs_f64());
+    bench.results.add_figure(memory, &program, server.peak_resident() as f64 / 1e9);
+}
+
+/// Writes values that do not compress, 100 in each transaction.
+async fn fill(server: &Server, bytes: usize) {
+    const BATCH: usize = 100;
+    let channel = &Channel::open(server.address()).await;
+    let write = async |batch: usize| {
+        let mut random = Random::new(batch as u64);
+        let put = |number| {
+            let value: Bytes = (0..VALUE_BYTES).map(|_| random.below(256) as u8).collect();
+            let put = PutRequest { key: v3::key(number), value, ..PutRequest::default() };
+            RequestOp { request: Some(Request::RequestPut(put)) }
+        };
+        let success = (batch * BATCH..(batch + 1) * BATCH).map(put).collect();
+        let txn = TxnRequest { success, ..TxnRequest::default() };
+        channel.call::<TxnResponse>("/etcdserverpb.KV/Txn", &txn).await.expect("a transaction");
+    };
+    stream::iter(0..bytes / VALUE_BYTES / BATCH).for_each_concurrent(4, write).await;
+}
