@@ -59,10 +59,12 @@ pub async fn large(bench: &mut Bench, etcd: &Program) {
 async fn fill(server: &Server, bytes: usize) {
     const BATCH: usize = 100;
     let channel = &Channel::open(server.address()).await;
+    // Compression finds no repetition at this distance.
+    let mut random = Random::new(1);
+    let pool: Bytes = (0..BATCH * VALUE_BYTES).map(|_| random.below(256) as u8).collect();
     let write = async |batch: usize| {
-        let mut random = Random::new(batch as u64);
-        let put = |number| {
-            let value: Bytes = (0..VALUE_BYTES).map(|_| random.below(256) as u8).collect();
+        let put = |number: usize| {
+            let value = pool.slice(number % BATCH * VALUE_BYTES..).slice(..VALUE_BYTES);
             let put = PutRequest { key: v3::key(number), value, ..PutRequest::default() };
             RequestOp { request: Some(Request::RequestPut(put)) }
         };

@@ -88,7 +88,8 @@ fn an_adoption_survives_crashes_and_keeps_every_committed_entry() {
         assert_eq!(adoption::run(seed, false, &mut stats), Ok(()), "seed {seed}");
     }
     if seeds >= 300 {
-        assert!(stats.crash_points.iter().copied().eq(0..stats.disk_steps_max), "{stats:?}");
+        let mut points = 0..stats.disk_steps.unwrap();
+        assert!(points.all(|point| stats.crash_points.contains(&point)), "{stats:?}");
         assert!(stats.rollbacks.min(stats.yielded).min(stats.pending_changes) > 5, "{stats:?}");
     }
     let is_found = (0..SEEDS).any(|seed| adoption::run(seed, true, &mut stats).is_err());

@@ -41,8 +41,8 @@ const DISK_STEPS_MAX: u64 = 70;
 pub struct Stats {
     /// The positions, within a step of the adoption, of the disk operations at which it has crashed.
     pub crash_points: BTreeSet<u64>,
-    /// The most disk operations that a step has taken.
-    pub disk_steps_max: u64,
+    /// The disk operations of the longest step, the last, unless an earlier attempt has left files.
+    pub disk_steps: Option<u64>,
     pub rollbacks: u64,
     /// Claimants that have given way.
     pub yielded: u64,
@@ -247,7 +247,10 @@ impl World<'_> {
                 u64::from(step == Step::Lead && node.has_pending_change());
             files.finish(&own.log, (step == Step::Lead).then_some(&state), OPTIONS).is_ok()
         };
-        self.stats.disk_steps_max = self.stats.disk_steps_max.max(disk.steps() - first);
+        if is_done && step == Step::Lead {
+            let steps = disk.steps() - first;
+            self.stats.disk_steps = Some(self.stats.disk_steps.map_or(steps, |it| it.min(steps)));
+        }
         disk.heal();
         if !is_done {
             self.stats.crash_points.insert(crash_point);
