@@ -18,7 +18,9 @@ const FOREIGN: &[&str] = &[
     "etcd ",
     "etcdctl ",
     "etcdutl ",
+    "kubeadm",
     "kubectl ",
+    "patronictl ",
     "rustup ",
     "systemctl ",
     "member foo",
@@ -190,7 +192,7 @@ fn wrong_quotations_are_found() {
         ("`election-timeout`", "`election-timeouts`"),
         ("`quota-auto-disarm=false`", "`quota-disarm=false`"),
         ("`--data-dir DIR`", "`--data-folder DIR`"),
-        ("`ETCD_DATA_DIR`", "`ETCD_DATA_DIRECTORY`"),
+        ("`ETCD_DATA_DIR`", "`ETCD_DATA_FOLDER`"),
         ("`get --prefix`", "`put --prefix`"),
         (
             "```sh\ncallboard serve \\\n  --name a\n```",
