@@ -88,7 +88,7 @@ async fn respond(api: &ApiContext) -> ApiResponse {
         let mut state = probe_cluster(api).await;
         if let Some((_, earlier)) = last.as_ref().filter(|(time, _)| time.elapsed() < RECENT) {
             state.compare(earlier);
-        } else if diagnostics::overload::has_rejections(&state) {
+        } else if diagnostics::needs_second_measurement(&state) {
             tokio::time::sleep(FRESH).await;
             let earlier = std::mem::replace(&mut state, probe_cluster(api).await);
             state.compare(&earlier);

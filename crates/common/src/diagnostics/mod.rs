@@ -120,6 +120,11 @@ pub fn find(state: &ClusterState) -> Vec<Problem> {
     problems
 }
 
+/// Whether only a second measurement can tell if a problem of the past persists.
+pub fn needs_second_measurement(state: &ClusterState) -> bool {
+    overload::has_rejections(state) || state.members.iter().any(storage::has_been_very_slow)
+}
+
 impl Problem {
     fn new(severity: Severity, check: &'static str, message: impl Into<String>) -> Problem {
         let (message, explanation) = (message.into(), String::new());

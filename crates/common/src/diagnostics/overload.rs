@@ -60,9 +60,8 @@ pub fn remedy(option: &str, disk: DiskLoad) -> String {
     }
 }
 
-/// Whether any member has rejected load since it started. Only then is a second measurement needed
-/// to tell whether it still does.
-pub fn has_rejections(state: &ClusterState) -> bool {
+/// Whether any member has rejected load since it started.
+pub(super) fn has_rejections(state: &ClusterState) -> bool {
     let counters = [
         MAILBOX_REJECTIONS,
         REQUEST_REJECTIONS,

@@ -1,6 +1,7 @@
 //! Tests the checks that compare two measurements of a member.
 
 use super::{
+    needs_second_measurement,
     overload::{current, has_rejections},
     tests::{cluster, described, recorded},
 };
@@ -39,6 +40,32 @@ fn a_growing_counter_is_a_warning_with_its_remedy() {
         assert_eq!(described(&state), [expected]);
     }
     assert!(!has_rejections(&cluster(&[])));
+}
+
+#[test]
+fn only_a_disk_that_is_slow_now_is_a_problem() {
+    let name = "etcd_disk_wal_fsync_duration_seconds";
+    let slow_past = format!("{name}_bucket{{le=\"+Inf\"}} 8000");
+    for (has_slow_past, fsyncs, seconds_each, expected) in [
+        (true, 0, 0.0, "advice: the disk on n2 has been slow at times"),
+        (true, 5, 0.001, "advice: the disk on n2 has been slow at times"),
+        (true, 200, 0.001, ""),
+        (true, 1, 0.2, "warning: the disk on n2 is very slow"),
+        (false, 1, 0.2, ""),
+        (false, 4, 0.2, "warning: the disk on n2 is very slow"),
+        (false, 1, 0.6, "error: the disk on n2 is failing or overloaded"),
+        (false, 200, 0.03, "advice: the disk on n2 is slow"),
+    ] {
+        let mut state = if has_slow_past { cluster(&[&slow_past]) } else { cluster(&[]) };
+        assert_eq!(needs_second_measurement(&state), has_slow_past);
+        let metrics = Metrics::parse(&format!(
+            "{name}_count {fsyncs}\n{name}_sum {}\n{name}_bucket{{le=\"{seconds_each}\"}} {fsyncs}",
+            f64::from(fsyncs) * seconds_each
+        ));
+        state.members[1].changes = Some(MetricsDelta { metrics, seconds: 1.0 });
+        let found = described(&state).concat();
+        assert_eq!(found.trim_end_matches("; n2: iostat -x 1 3"), expected, "{fsyncs} fsyncs");
+    }
 }
 
 #[test]

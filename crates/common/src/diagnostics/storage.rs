@@ -218,21 +218,43 @@ pub fn backup(state: &ClusterState) -> Vec<Problem> {
     vec![problem.on([member], "journalctl -u callboard --grep backup -n 20")]
 }
 
-/// Every write must reach the disk before it is acknowledged.
+/// Returns the p99 latency of the WAL's fsyncs, if there were enough of them.
+fn fsync_p99(metrics: &Metrics) -> Option<f64> {
+    metrics.quantile("etcd_disk_wal_fsync_duration_seconds", None, 0.99, WRITES_MIN)
+}
+
+/// Whether a member's disk has been very slow, judging by all fsyncs since its startup.
+pub(super) fn has_been_very_slow(member: &MemberState) -> bool {
+    fsync_p99(&member.metrics).is_some_and(|time| time > VERY_SLOW_DISK)
+}
+
+/// Returns the fsync latency during the latest measurement, if that allows a conclusion.
+fn current_fsync_latency(member: &MemberState) -> Option<f64> {
+    let changes = member.changes.as_ref()?;
+    fsync_p99(&changes.metrics).or_else(|| {
+        // A slow disk completes too few fsyncs for a percentile. Their mean counts unless they
+        // could be a single hiccup of a good disk.
+        let total = changes.metrics.value("etcd_disk_wal_fsync_duration_seconds_sum")?;
+        let count = changes.metrics.value("etcd_disk_wal_fsync_duration_seconds_count")?;
+        let is_typical = total > changes.seconds / 2.0 || has_been_very_slow(member);
+        (count > 0.0 && total / count > VERY_SLOW_DISK && is_typical).then(|| total / count)
+    })
+}
+
+/// Every write must reach the disk before it is acknowledged. Only a disk that is slow now is more
+/// than advice, because a bad minute stays in the percentile since startup for hours.
 pub fn slow_disk(state: &ClusterState) -> Vec<Problem> {
-    let duration = |member: &MemberState| {
-        let quantile = |metrics: &Metrics| {
-            metrics.quantile("etcd_disk_wal_fsync_duration_seconds", None, 0.99, WRITES_MIN)
-        };
-        // Prefer the latest interval if it had enough writes.
-        member
-            .changes
-            .as_ref()
-            .and_then(|changes| quantile(&changes.metrics))
-            .or_else(|| quantile(&member.metrics))
+    let slow_members = |latency: fn(&MemberState) -> Option<f64>| -> Vec<(&MemberState, f64)> {
+        let times = state.members.iter().filter_map(|member| Some((member, latency(member)?)));
+        times.filter(|(_, time)| *time > SLOW_DISK).collect()
     };
-    let slow = state.members.iter().filter_map(|member| Some((member, duration(member)?)));
-    let slow: Vec<(&MemberState, f64)> = slow.filter(|(_, time)| *time > SLOW_DISK).collect();
+    let mut slow = slow_members(current_fsync_latency);
+    let is_current = !slow.is_empty();
+    if !is_current {
+        slow = slow_members(|member| {
+            current_fsync_latency(member).or_else(|| fsync_p99(&member.metrics))
+        });
+    }
     let Some(worst) = slow.iter().map(|(_, time)| *time).max_by(f64::total_cmp) else {
         return Vec::new();
     };
@@ -242,6 +264,9 @@ pub fn slow_disk(state: &ClusterState) -> Vec<Problem> {
     let times = times.collect::<Vec<_>>().join(", ");
     let names = names(&members);
     let (severity, message) = match worst {
+        _ if !is_current => {
+            (Severity::Advice, format!("the disk on {names} has been slow at times"))
+        }
         worst if worst > FAILING_DISK => {
             (Severity::Error, format!("the disk on {names} is failing or overloaded"))
         }
@@ -250,8 +275,9 @@ pub fn slow_disk(state: &ClusterState) -> Vec<Problem> {
         }
         _ => (Severity::Advice, format!("the disk on {names} is slow")),
     };
+    let verb = if is_current { "is" } else { "since startup is" };
     let problem = Problem::new(severity, "slow-disk", message).because(format!(
-        "The p99 WAL fsync latency should be below 10 ms, but is: {times}. \
+        "The p99 WAL fsync latency should be below 10 ms, but {verb}: {times}. \
          Check what else uses the disk, or put the WAL on a dedicated disk (wal-dir)"
     ));
     vec![problem.on(members, "iostat -x 1 3")]

@@ -365,18 +365,7 @@ fn problems_are_detected_from_metrics() {
                 "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.032\"} 8000",
                 "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000",
             ],
-            "advice: the disk on n2 is slow",
-        ),
-        (
-            &[
-                "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"0.256\"} 8000",
-                "etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000",
-            ],
-            "warning: the disk on n2 is very slow",
-        ),
-        (
-            &["etcd_disk_wal_fsync_duration_seconds_bucket{le=\"+Inf\"} 8000"],
-            "error: the disk on n2 is failing or overloaded",
+            "advice: the disk on n2 has been slow at times",
         ),
         (
             &["callboard_mailbox_depth{mailbox=\"store\"} 4000"],

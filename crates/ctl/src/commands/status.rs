@@ -56,7 +56,7 @@ pub struct StatusArgs {}
 pub async fn run(context: &Context, _args: StatusArgs) -> Result<(), CommandError> {
     let metrics = MetricsClient::new(&context.global, context.client().await?)?;
     let mut state = probe_cluster(context, &metrics, Scope::All).await?;
-    if diagnostics::overload::has_rejections(&state) {
+    if diagnostics::needs_second_measurement(&state) {
         measure_changes(&mut state, &metrics).await;
     }
     let report = Overview::new(&state);
