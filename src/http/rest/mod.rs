@@ -26,7 +26,8 @@ use super::{
     v3::{
         Services,
         error::{
-            COMPACTED, Code, NO_SPACE, REQUEST_TOO_LARGE, RpcError, TOO_MANY_REQUESTS, USER_EMPTY,
+            COMPACTED, Code, NO_SPACE, NOT_SUPPORTED_FOR_LEARNER, REQUEST_TOO_LARGE, RpcError,
+            TOO_MANY_REQUESTS, USER_EMPTY,
         },
     },
 };
@@ -105,6 +106,8 @@ impl From<RpcError> for RestError {
             // etcd's gateway returns 400 here.
             Code::InvalidArgument if error == USER_EMPTY => StatusCode::UNAUTHORIZED,
             Code::ResourceExhausted if error == NO_SPACE => StatusCode::INSUFFICIENT_STORAGE,
+            // Proxies and clients try another member only after 503.
+            _ if error == NOT_SUPPORTED_FOR_LEARNER => StatusCode::SERVICE_UNAVAILABLE,
             code => gateway::error::status(code),
         };
         let is_temporary = error == TOO_MANY_REQUESTS;

@@ -11,7 +11,7 @@ use super::{
     RequestStream, ResponseStream, Services,
     audit::{Auditable, RpcAuditGuard, StreamAudit},
     codec::{Codec, Encode, decode},
-    error::{RpcError, TOO_MANY_REQUESTS, TOO_MANY_STREAMS},
+    error::{Code, RpcError, TOO_MANY_REQUESTS, TOO_MANY_STREAMS},
     offload::{self, HandlerOutput as _, WithPermit},
     pb::{
         etcdserverpb::{RangeRequest, ResponseHeader, SnapshotRequest, WatchResponse},
@@ -315,8 +315,15 @@ impl Streaming {
         codec: &'static dyn Codec,
         requests: RequestStream<Bytes>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
-        if self != Streaming::Snapshot {
-            services.reject_learner()?;
+        if self != Streaming::Snapshot
+            && let Err(mut error) = services.reject_learner()
+        {
+            // Clients still list a rejoining voter among their endpoints, and etcd's Go client
+            // ends all its watches after any other code.
+            if services.api.published.is_replacing_voter() {
+                error.code = Code::Unavailable;
+            }
+            return Err(error);
         }
         services.api.wait_for_token(caller).await;
         let enter = |class| services.api.limits.acquire(class).map(Some);
