@@ -164,6 +164,23 @@ fn drains_need_only_the_permissions_for_their_service() {
 }
 
 #[test]
+fn a_watch_logs_in_again_if_the_token_of_the_read_has_expired() {
+    let server = Server::start(&["--bcrypt-cost=4", "--auth-token-ttl=1"]);
+    for args in [&["user", "add", "root:root"][..], &["auth", "enable"]] {
+        assert_eq!(run(&server, args).status, 0);
+    }
+    fs::write(server.folder().join("app.j2"), "value {{ key('/a', 'none') }}\n").unwrap();
+    let args = ["--user=root:root", "render", "app.j2", "out", "--reload=sleep 2; cat out"];
+    let running = Running::start(&server, &args);
+    running.wait_for("value none");
+    eventually(|| {
+        let output = run(&server, &["--user=root:root", "put", "/a", "new"]);
+        if output.status == 0 { Ok(()) } else { Err(output) }
+    });
+    running.wait_for("value new");
+}
+
+#[test]
 fn commands_read_their_keys_again_after_a_restore() {
     let mut server = start_server();
     fs::write(server.folder().join("app.j2"), "value {{ key('/app/debug') }}\n").unwrap();

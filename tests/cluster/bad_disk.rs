@@ -15,6 +15,7 @@ use crate::{
         clock::poll,
         cluster::{SETTLE, value_of},
         http::{Request, StreamingResponse, TIMEOUT},
+        process::Process,
         programs::skip,
         server::{Server, free_addrs},
     },
@@ -54,11 +55,8 @@ fn post(path: &str, body: &str) -> Request {
     Request::new("POST", path).body(body)
 }
 
-#[test]
-fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
-    if !can_mount() {
-        return;
-    }
+/// Starts three members. The first is the leader, and has a small disk.
+fn start() -> [Server; 3] {
     let addresses: [[SocketAddr; 2]; 3] = [free_addrs(), free_addrs(), free_addrs()];
     let mut members = [0, 1, 2].map(|n| {
         fixed_leader::member(n, addresses[n], addresses.map(|[_, peer]| peer), |dir| {
@@ -67,6 +65,15 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
     });
     members[0].set_binary(Path::new("unshare"));
     fixed_leader::start(&mut members);
+    members
+}
+
+#[test]
+fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
+    if !can_mount() {
+        return;
+    }
+    let mut members = start();
     let (full, healthy) = (&members[0], &members[1]);
     let watch_requests = [
         post("/v3/watch", r#"{"create_request":{"key":"L2s="}}"#),
@@ -129,4 +136,37 @@ fn a_leader_with_a_full_disk_steps_aside_and_sends_its_clients_elsewhere() {
     assert_eq!(client(&members[0]).put("/k", &[("value", "v")]).unwrap().status(), 201);
     let read = client(&members[2]).get("/v2/keys/k?quorum=true").unwrap();
     assert_eq!(value_of(&read).as_deref(), Some("v"));
+}
+
+#[test]
+fn a_lock_is_renewed_although_its_user_cannot_log_in() {
+    if !can_mount() {
+        return;
+    }
+    let (members, dir) = (start(), tempfile::tempdir().unwrap());
+    let [full, healthy] = [0, 1].map(|n| format!("--endpoints={}", members[n].client_addr()));
+    let run = |command: &str| {
+        let arguments: Vec<_> =
+            [&*healthy, "--user=root:r"].into_iter().chain(command.split(' ')).collect();
+        assert!(Process::spawn(dir.path(), &arguments).wait_exit().success(), "{command}");
+    };
+    run("user add root:r");
+    run("user grant-role root root");
+    run("user add app:a");
+    run("role add app");
+    run("role grant-permission --prefix app readwrite /");
+    run("user grant-role app app");
+    run("auth enable");
+    let job = "echo locked; until [ -e full ]; do sleep 0.1; done; sleep 7";
+    let arguments = [&full, "--user=app:a", "lock", "--ttl=6", "/l", "--", "sh", "-c", job];
+    let mut lock = Process::spawn(dir.path(), &arguments);
+    poll(SETTLE, || lock.log().contains("locked").then_some(())).expect("the lock is acquired");
+    fill_disk(&members[0]);
+    let put = Request::new("PUT", "/kv/large").header("Authorization", "Basic YXBwOmE=");
+    for _ in 0..12 {
+        client(&members[1]).send(&put.clone().body(vec![1; 256 << 10])).unwrap();
+    }
+    wait_for_metric(&members[0], "callboard_disk_unwritable 1");
+    fs::write(dir.path().join("full"), "").unwrap();
+    assert!(lock.wait_exit().success(), "{}", lock.log());
 }

@@ -192,24 +192,10 @@ fn an_isolated_leader_serves_no_linearizable_reads_and_no_writes() {
     assert_eq!(rejected.status(), 500, "{}", rejected.text());
     let local = cluster.client(leader).get("/v2/keys/k").unwrap();
     assert_eq!(value_of(&local).as_deref(), Some("before"), "a local read may be old");
+    let output = cluster.command(&[leader, next], &["put", "/other", "v"]);
+    assert!(output.status.success(), "the command did not move on: {output:?}");
     cluster.links.heal();
     assert_eq!(cluster.get(leader, "/k").as_deref(), Some("after"));
-    cluster.agree();
-}
-
-#[test]
-fn a_rolling_restart_loses_no_write() {
-    let mut cluster = Cluster::start(3, &FAST);
-    let writers = Writers::start(&cluster);
-    for n in 0..3 {
-        writers.wait_for(50);
-        let status = cluster.member(n).terminate();
-        assert_eq!(status.code(), Some(0));
-        writers.wait_for(20);
-        cluster.member(n).spawn();
-        cluster.member(n).wait_ready();
-    }
-    writers.stop_and_check(&cluster);
     cluster.agree();
 }
 

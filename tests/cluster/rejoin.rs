@@ -9,6 +9,7 @@ use std::thread;
 
 use crate::support::clock::poll;
 use crate::support::cluster::{Cluster, FAST, SETTLE};
+use crate::support::grpc::Grpc;
 use crate::support::http::{Client, Request};
 use crate::support::server::{Server, free_addrs};
 
@@ -104,6 +105,26 @@ fn each_member_is_wiped_in_turn_under_load() {
     assert!(!written.is_empty() && written.iter().all(|key| keyspace.contains(key)));
     let current = ids(&cluster, 0);
     assert!(current.len() == 3 && current.iter().all(|id| !original.contains(id)), "{current:?}");
+}
+
+#[test]
+fn rejoining_member_sends_its_clients_elsewhere() {
+    const UNAVAILABLE: u32 = 14;
+    // With these timeouts, the member stays a learner for at least three seconds.
+    let mut cluster = Cluster::start(3, &["--auto-rejoin"]);
+    let lost = (cluster.leader() + 1) % 3;
+    cluster.wipe(lost);
+    cluster.member(lost).spawn();
+    let rejection = cluster.eventually(lost, |client| {
+        client.get("/kv/a").ok().filter(|response| response.text().contains("learner"))
+    });
+    assert_eq!(rejection.status(), 503);
+    let grpc = Grpc::connect(cluster.client(lost).addr());
+    let mut watch =
+        grpc.stream_with(&[("client-api-version", "3.6.0")], "/etcdserverpb.Watch/Watch");
+    assert_eq!(watch.end().code, Some(UNAVAILABLE));
+    let output = cluster.command(&[lost, (lost + 1) % 3], &["put", "/a", "v"]);
+    assert!(output.status.success(), "{output:?}");
 }
 
 #[test]

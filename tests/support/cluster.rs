@@ -2,6 +2,7 @@
 //! replaced.
 
 use std::net::SocketAddr;
+use std::process::{Command, Output};
 use std::time::Duration;
 
 use super::clock::poll;
@@ -167,6 +168,15 @@ impl Cluster {
     /// Waits until all running members agree on the leader, and returns it.
     pub fn leader(&self) -> usize {
         self.leader_among(&self.running())
+    }
+
+    /// Runs a client command with these members as its endpoints.
+    pub fn command(&self, members: &[usize], arguments: &[&str]) -> Output {
+        let endpoints: Vec<_> =
+            members.iter().map(|&n| self.client(n).addr().to_string()).collect();
+        let mut command = Command::new(env!("CARGO_BIN_EXE_callboard"));
+        command.env_clear().args(["--endpoints", &endpoints.join(",")]).args(arguments);
+        command.output().unwrap()
     }
 
     /// Cuts the links between a member and all others, in both directions.

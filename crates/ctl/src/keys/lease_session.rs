@@ -9,7 +9,7 @@ use std::{future::Future, time::Duration};
 use bytes::Bytes;
 use futures_util::stream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::Code;
+use tonic::{Code, Streaming};
 
 use crate::{
     context::Context,
@@ -135,9 +135,18 @@ pub async fn renew(
     endpoint: &str,
     lease: i64,
 ) -> Result<LeaseKeepAliveResponse, RpcError> {
-    let request = stream::iter([LeaseKeepAliveRequest { id: lease }]);
-    let mut responses = client.stream_from(endpoint, request).await?;
-    let response = responses.message().await.map_err(|status| client.failed(endpoint, &status))?;
+    let request = || stream::iter([LeaseKeepAliveRequest { id: lease }]);
+    let receive = async |responses: Result<Streaming<LeaseKeepAliveResponse>, RpcError>| {
+        responses?.message().await.map_err(|status| client.failed(endpoint, &status))
+    };
+    // A login is a write, so it fails on full disks, where renewals still work.
+    let response = match receive(client.stream_with_last_token(endpoint, request()).await).await {
+        Err(error) if error.is_outdated_token() => {
+            client.forget_token();
+            receive(client.stream_from(endpoint, request()).await).await?
+        }
+        response => response?,
+    };
     response.ok_or_else(|| RpcError::unreachable(endpoint, "closed by the server"))
 }
 

@@ -208,6 +208,12 @@ impl<'a> Watcher<'a> {
                     let response = stream.next(self.client).await;
                     let is_exact = stream.is_progress_exact == Some(true);
                     return match response {
+                        Ok(response) if needs_login(self.client, &response) => {
+                            self.client.forget_token();
+                            let error =
+                                RpcError::unreachable(&stream.endpoint, response.cancel_reason);
+                            Err((stream.endpoint.clone(), error))
+                        }
                         Ok(response) => Ok((response, is_exact)),
                         Err(error) => Err((stream.endpoint.clone(), error)),
                     };
@@ -293,6 +299,13 @@ fn last_endpoint(client: &Client, error: &RpcError) -> String {
         }
         _ => client.current_endpoint().to_owned(),
     }
+}
+
+/// Whether the watch was canceled because of a token from an earlier request, which may have
+/// expired or be unknown to a restarted member.
+fn needs_login(client: &Client, response: &WatchResponse) -> bool {
+    let reason = ServerErrorKind::parse(&response.cancel_reason);
+    reason == Some(ServerErrorKind::OutdatedToken) && client.credentials().is_some()
 }
 
 impl WatchStream {

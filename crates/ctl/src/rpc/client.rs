@@ -53,6 +53,8 @@ pub struct Client {
     pool: ConnectionPool,
     credentials: Option<Credentials>,
     token: RefCell<Option<MetadataValue<Ascii>>>,
+    /// The most recent token, even if it was forgotten as a precaution.
+    last_token: RefCell<Option<MetadataValue<Ascii>>>,
     /// Whether to retry refused connections before the first success, as etcdctl does.
     waits_for_startup: bool,
     /// Whether every endpoint failed for a reason that retrying cannot fix.
@@ -116,6 +118,7 @@ impl Client {
             pool: ConnectionPool::new(endpoints, options, is_secure, response_timeout),
             credentials,
             token: RefCell::default(),
+            last_token: RefCell::default(),
             waits_for_startup: settings.is_etcdctl,
             is_misconfigured: Cell::new(false),
             is_etcdctl: settings.is_etcdctl,
@@ -132,6 +135,7 @@ impl Client {
             pool: self.pool.with_endpoints(endpoints),
             credentials: self.credentials.clone(),
             token: self.token.clone(),
+            last_token: self.last_token.clone(),
             is_misconfigured: Cell::new(false),
             ..*self
         }
@@ -269,10 +273,15 @@ impl Client {
         request: &EncodedRequest,
         limit: Duration,
     ) -> Result<EncodedResponse, RpcError> {
+        use ServerErrorKind::{Learner, NoLeader, Unwritable};
         let (deadline, mut attempts) = (Instant::now() + limit, Attempts::default());
         let mut failures = 0_usize;
         loop {
             let endpoint = self.select_until(deadline, limit, &mut attempts).await?;
+            // A write is sent only once, so only the last endpoint may keep it waiting for a leader.
+            let has_alternative = failures + 1 < self.endpoints().len();
+            let needs_leader = has_alternative && !request.is_read;
+            let request = &EncodedRequest { needs_leader, ..request.clone() };
             let response = tokio::select! {
                 response = self.call_until(endpoint, request, deadline, limit) => response,
                 response = self.hedge(endpoint, request, deadline, limit) => Ok(response),
@@ -284,10 +293,13 @@ impl Client {
                 {
                     message
                 }
-                // The write was not proposed, so it is safe to try each of the other endpoints.
+                // The request had no effect, so it is safe to try each of the other endpoints.
                 Err(error)
-                    if error.is(ServerErrorKind::Unwritable)
-                        && failures + 1 < self.endpoints().len() =>
+                    if has_alternative
+                        && matches!(
+                            error.server_error(),
+                            Some(Learner | NoLeader | Unwritable)
+                        ) =>
                 {
                     error.to_string()
                 }
@@ -352,7 +364,8 @@ impl Client {
     ) -> Result<EncodedResponse, RpcError> {
         let (started, mut is_sent) = (Instant::now(), false);
         let response = timeout_at(deadline.into(), async {
-            let token = self.token(endpoint).await.map_err(|error| match error {
+            let login = || self.token(endpoint, request.needs_leader);
+            let token = login().await.map_err(|error| match error {
                 // Only the login has failed, so even a write may try another endpoint.
                 RpcError::Rejected { message, .. } if !request.is_read => {
                     RpcError::unreachable(endpoint, message)
@@ -364,7 +377,7 @@ impl Client {
             match self.send(endpoint, request, token).await {
                 Err(error) if has_token && error.is_outdated_token() => {
                     self.forget_token();
-                    self.send(endpoint, request, self.token(endpoint).await?).await
+                    self.send(endpoint, request, login().await?).await
                 }
                 response => response,
             }
@@ -401,7 +414,8 @@ impl Client {
         let channel = SingleFrameChannel(self.ready_connection(endpoint).await?);
         let mut grpc = Grpc::new(channel).max_decoding_message_size(usize::MAX);
         let path = PathAndQuery::from_static(request.path);
-        match grpc.unary(with_token(request.message.clone(), token), path, BytesCodec).await {
+        let message = with_metadata(request.message.clone(), token, request.needs_leader);
+        match grpc.unary(message, path, BytesCodec).await {
             Ok(response) => {
                 let message = response.into_inner();
                 too_large("grpc: received", message.len(), self.response_bytes_max)?;
@@ -434,17 +448,36 @@ impl Client {
         endpoint: &str,
         requests: impl Stream<Item = R> + Send + 'static,
     ) -> Result<Streaming<R::Response>, RpcError> {
-        let token = self.token(endpoint).boxed_local().await?;
+        let token = self.token(endpoint, false).boxed_local().await?;
+        self.open_stream(endpoint, requests, token).await
+    }
+
+    /// Like [`stream_from`](Self::stream_from), but prefers a token that may be outdated to a login.
+    pub async fn stream_with_last_token<R: StreamRpc>(
+        &self,
+        endpoint: &str,
+        requests: impl Stream<Item = R> + Send + 'static,
+    ) -> Result<Streaming<R::Response>, RpcError> {
+        let token = self.last_token.borrow().clone();
+        match token {
+            Some(_) => self.open_stream(endpoint, requests, token).await,
+            None => self.stream_from(endpoint, requests).await,
+        }
+    }
+
+    async fn open_stream<R: StreamRpc>(
+        &self,
+        endpoint: &str,
+        requests: impl Stream<Item = R> + Send + 'static,
+        token: Option<MetadataValue<Ascii>>,
+    ) -> Result<Streaming<R::Response>, RpcError> {
         let connection = self.ready_connection(endpoint).boxed_local().await?;
         let bytes_max = Some(self.response_bytes_max).filter(|&bytes| bytes > 0);
         let mut grpc =
             Grpc::new(connection).max_decoding_message_size(bytes_max.unwrap_or(usize::MAX));
         let path = PathAndQuery::from_static(R::PATH);
         let codec = ProstCodec::<R, R::Response>::default();
-        let mut request = with_token(requests, token);
-        if R::NEEDS_LEADER {
-            request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
-        }
+        let request = with_metadata(requests, token, R::NEEDS_LEADER);
         let response = grpc.streaming(request, path, codec).await;
         response.map(tonic::Response::into_inner).map_err(|status| self.failed(endpoint, &status))
     }
@@ -467,7 +500,11 @@ impl Client {
     }
 
     /// Returns the user's token, requesting it on the first call.
-    async fn token(&self, endpoint: &str) -> Result<Option<MetadataValue<Ascii>>, RpcError> {
+    async fn token(
+        &self,
+        endpoint: &str,
+        needs_leader: bool,
+    ) -> Result<Option<MetadataValue<Ascii>>, RpcError> {
         let Some(Credentials { name, password }) = self.credentials.clone() else {
             return Ok(None);
         };
@@ -475,13 +512,14 @@ impl Client {
             return Ok(Some(token));
         }
         let request = EncodedRequest::new(AuthenticateRequest { name, password });
-        let response = self.send(endpoint, &request, None).await;
+        let response = self.send(endpoint, &EncodedRequest { needs_leader, ..request }, None).await;
         match response.and_then(EncodedResponse::decode::<AuthenticateResponse>) {
             Ok(response) => {
                 let invalid =
                     |_| RpcError::InvalidConfig("the server sent an invalid token".to_owned());
                 let token: MetadataValue<Ascii> = response.token.parse().map_err(invalid)?;
-                *self.token.borrow_mut() = Some(token.clone());
+                self.token.replace(Some(token.clone()));
+                self.last_token.replace(Some(token.clone()));
                 Ok(Some(token))
             }
             // Credentials are not required, so they can safely be ignored.
@@ -532,10 +570,18 @@ pub(crate) fn is_secure_by_default(settings: &GlobalArgs) -> bool {
     settings.cacert.is_some() || settings.cert.is_some() || !settings.insecure_transport
 }
 
-fn with_token<T>(message: T, token: Option<MetadataValue<Ascii>>) -> Request<T> {
+/// Returns the request with the user's token, and with etcd's marker if it needs a leader.
+fn with_metadata<T>(
+    message: T,
+    token: Option<MetadataValue<Ascii>>,
+    needs_leader: bool,
+) -> Request<T> {
     let mut request = Request::new(message);
     if let Some(token) = token {
         request.metadata_mut().insert("token", token);
+    }
+    if needs_leader {
+        request.metadata_mut().insert("hasleader", MetadataValue::from_static("true"));
     }
     request
 }

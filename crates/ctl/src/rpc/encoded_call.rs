@@ -10,9 +10,12 @@ use tonic::{
 use crate::rpc::{RpcError, api::Rpc};
 
 /// A request, with the constants of its [`Rpc`].
+#[derive(Clone)]
 pub(crate) struct EncodedRequest {
     pub path: &'static str,
     pub is_read: bool,
+    /// Whether a member without a leader must reject the request instead of waiting for one.
+    pub needs_leader: bool,
     pub message: Bytes,
 }
 
@@ -21,6 +24,7 @@ impl EncodedRequest {
         EncodedRequest {
             path: R::PATH,
             is_read: R::IS_READ,
+            needs_leader: false,
             message: request.encode_to_vec().into(),
         }
     }

@@ -22,6 +22,8 @@ pub enum ServerErrorKind {
     Exists,
     /// The revision does not exist yet.
     FutureRevision,
+    /// The member is a learner, and has not executed the request.
+    Learner,
     /// The learner is too far behind to be promoted.
     LearnerBehind,
     /// The lease does not exist.
@@ -38,7 +40,7 @@ pub enum ServerErrorKind {
     NotLearner,
     /// Authentication is enabled, but the request has no user.
     NoUser,
-    /// Users or roles have changed since the login.
+    /// The token has expired, or users or roles have changed since the login.
     OutdatedToken,
     /// The user lacks the required permission.
     PermissionDenied,
@@ -63,6 +65,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("watcher range is empty", ServerErrorKind::EmptyWatchRange),
     ("already exists", ServerErrorKind::Exists),
     ("required revision is a future revision", ServerErrorKind::FutureRevision),
+    ("rpc not supported for learner", ServerErrorKind::Learner),
     ("learner member which is in sync with leader", ServerErrorKind::LearnerBehind),
     ("requested lease not found", ServerErrorKind::LeaseNotFound),
     ("etcdserver: no leader", ServerErrorKind::NoLeader),
@@ -71,6 +74,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("is not granted", ServerErrorKind::NotGranted),
     ("can only promote a learner member", ServerErrorKind::NotLearner),
     ("user name is empty", ServerErrorKind::NoUser),
+    ("invalid auth token", ServerErrorKind::OutdatedToken),
     ("revision in header is old", ServerErrorKind::OutdatedToken),
     ("revision of auth store is old", ServerErrorKind::OutdatedToken),
     ("permission denied", ServerErrorKind::PermissionDenied),
