@@ -1,4 +1,4 @@
-//! A small HTTP/1.1 client on a plain socket, for tests that check exact bytes.
+//! A small HTTP/1.1 client on a blocking socket, for tests that check exact bytes.
 //!
 //! It sends exactly what it is given, valid or not, returns exactly what the server sent, and can
 //! read a response step by step, as a watch needs. No call blocks longer than its timeout.
@@ -11,7 +11,10 @@
 use std::fmt::Write as _;
 use std::io::{self, ErrorKind, Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
+use std::sync::Arc;
 use std::time::Duration;
+
+use rustls::{ClientConfig, ClientConnection};
 
 use super::clock::Deadline;
 
@@ -180,7 +183,7 @@ pub struct StreamingResponse {
 impl StreamingResponse {
     /// Sends `request` on a new connection and waits for the head of the response.
     pub fn open(addr: SocketAddr, request: &Request, wait: Duration) -> io::Result<Self> {
-        let mut connection = Connection::connect(addr)?;
+        let mut connection = Connection::connect(addr, None, TIMEOUT)?;
         connection.send(&request.to_bytes(&addr.to_string()))?;
         Self::receive(connection, request.is_head(), wait)
     }
@@ -297,13 +300,27 @@ impl StreamingResponse {
 #[derive(Debug)]
 pub struct Client {
     addr: SocketAddr,
+    tls: Option<Arc<ClientConfig>>,
+    timeout: Duration,
     connection: Option<Connection>,
 }
 
 impl Client {
     /// Creates a client for the server at `addr`. It connects on the first request.
     pub fn new(addr: SocketAddr) -> Self {
-        Self { addr, connection: None }
+        Self { addr, tls: None, timeout: TIMEOUT, connection: None }
+    }
+
+    /// Uses TLS. The server's certificate must list its IP address.
+    #[must_use]
+    pub fn tls(self, config: Arc<ClientConfig>) -> Self {
+        Self { tls: Some(config), ..self }
+    }
+
+    /// Replaces [`TIMEOUT`] for each stage of a request.
+    #[must_use]
+    pub fn timeout(self, timeout: Duration) -> Self {
+        Self { timeout, ..self }
     }
 
     /// Returns the server's address.
@@ -315,11 +332,11 @@ impl Client {
     pub fn send(&mut self, request: &Request) -> io::Result<Response> {
         let mut connection = match self.connection.take() {
             Some(connection) => connection,
-            None => Connection::connect(self.addr)?,
+            None => Connection::connect(self.addr, self.tls.clone(), self.timeout)?,
         };
         connection.send(&request.to_bytes(&self.addr.to_string()))?;
-        let mut incoming = StreamingResponse::receive(connection, request.is_head(), TIMEOUT)?;
-        let body = incoming.read_rest(TIMEOUT)?;
+        let mut incoming = StreamingResponse::receive(connection, request.is_head(), self.timeout)?;
+        let body = incoming.read_rest(self.timeout)?;
         if incoming.reusable {
             if let [first, ..] = incoming.connection.unread[..] {
                 let what = format!("byte {first:#04x} and more after the end of the body");
@@ -378,7 +395,7 @@ pub fn exchange_raw(
     half_close: bool,
     quiet: Duration,
 ) -> io::Result<RawResponse> {
-    let mut connection = Connection::connect(addr)?;
+    let mut connection = Connection::connect(addr, None, TIMEOUT)?;
     let mut sender = connection.stream.try_clone()?;
     let to_send = bytes.to_vec();
     let sending = std::thread::spawn(move || {
@@ -403,19 +420,29 @@ pub fn exchange_raw(
 #[derive(Debug)]
 struct Connection {
     stream: TcpStream,
+    tls: Option<ClientConnection>,
     unread: Vec<u8>,
 }
 
 impl Connection {
-    fn connect(addr: SocketAddr) -> io::Result<Self> {
-        let stream = TcpStream::connect_timeout(&addr, TIMEOUT)?;
+    fn connect(
+        addr: SocketAddr,
+        tls: Option<Arc<ClientConfig>>,
+        timeout: Duration,
+    ) -> io::Result<Self> {
+        let stream = TcpStream::connect_timeout(&addr, timeout)?;
         stream.set_nodelay(true)?;
-        stream.set_write_timeout(Some(TIMEOUT))?;
-        Ok(Self { stream, unread: Vec::new() })
+        stream.set_write_timeout(Some(timeout))?;
+        stream.set_read_timeout(Some(timeout))?;
+        let tls = tls.map(|config| ClientConnection::new(config, addr.ip().into()).unwrap());
+        Ok(Self { stream, tls, unread: Vec::new() })
     }
 
     fn send(&mut self, bytes: &[u8]) -> io::Result<()> {
-        self.stream.write_all(bytes)
+        let Some(tls) = &mut self.tls else { return self.stream.write_all(bytes) };
+        let mut stream = rustls::Stream::new(tls, &mut self.stream);
+        stream.write_all(bytes)?;
+        stream.flush()
     }
 
     /// Reads once from the socket. The end of the stream is `UnexpectedEof`.
@@ -424,7 +451,11 @@ impl Connection {
         let timed_out = || io::Error::new(ErrorKind::TimedOut, "nothing came in time");
         loop {
             self.stream.set_read_timeout(Some(deadline.left().ok_or_else(timed_out)?))?;
-            match self.stream.read(&mut buffer) {
+            let read = match &mut self.tls {
+                Some(tls) => rustls::Stream::new(tls, &mut self.stream).read(&mut buffer),
+                None => self.stream.read(&mut buffer),
+            };
+            match read {
                 Ok(0) => return Err(ErrorKind::UnexpectedEof.into()),
                 Ok(n) => {
                     self.unread.extend(&buffer[..n]);

@@ -24,6 +24,7 @@ pub mod permissions;
 pub mod process;
 pub mod programs;
 pub mod random;
+pub mod recipes;
 pub mod released;
 pub mod script;
 pub mod server;

@@ -11,7 +11,7 @@ use std::{
 use super::{
     dns::dig,
     metric,
-    programs::{Program, WAIT, documented},
+    programs::{Program, WAIT},
     register, register_many, start_with_dns,
 };
 use crate::support::{
@@ -19,6 +19,7 @@ use crate::support::{
     http::{Client, Request},
     process::free_addr,
     programs::require,
+    recipes::documented,
     server::Server,
 };
 
@@ -186,13 +187,6 @@ pub fn start_haproxy(dns: SocketAddr, more: &str) -> Option<(Program, SocketAddr
         Program::start("haproxy", ("haproxy.cfg", &configuration), &["-db", "-f", "haproxy.cfg"])?;
     haproxy.wait_listening(address);
     Some((haproxy, address))
-}
-
-#[test]
-fn haproxy_follows_srv_records() {
-    let (server, dns) = start_with_dns(&[]);
-    let Some((_haproxy, address)) = start_haproxy(dns, "") else { return };
-    follows_registrations(&server, || balanced_ports(address));
 }
 
 #[test]

@@ -14,7 +14,7 @@ use std::{
 
 use super::{
     consumers::{start_haproxy, start_traefik},
-    programs::{NGINX_ARGUMENTS, Program, WAIT, documented, nginx_configuration},
+    programs::{NGINX_ARGUMENTS, Program, WAIT},
     start_with_dns,
 };
 use crate::support::{
@@ -22,6 +22,7 @@ use crate::support::{
     http::Client,
     process::free_addr,
     programs::require,
+    recipes::{documented, nginx_configuration},
     server::Server,
 };
 

@@ -2,12 +2,8 @@
 
 use std::net::SocketAddr;
 
-use super::{
-    dns::dig,
-    programs::{Program, documented},
-    register, register_many, start_with_dns, try_command,
-};
-use crate::support::{process::free_addr, programs::require};
+use super::{dns::dig, programs::Program, register, register_many, start_with_dns, try_command};
+use crate::support::{process::free_addr, programs::require, recipes::documented};
 
 fn sorted_answers(server: SocketAddr, arguments: &str) -> Vec<String> {
     let mut answers: Vec<String> =

@@ -5,7 +5,6 @@ mod deploy;
 mod dns;
 mod drains;
 mod forwarders;
-mod nginx;
 mod partitions;
 pub mod programs;
 mod routes;

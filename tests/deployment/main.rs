@@ -1,0 +1,73 @@
+//! Runs the recipes of the manual together, as real processes in network namespaces, injects
+//! faults, and checks what users can observe. Requires root. See docs/simulation.md for usage.
+//!
+//! The test starts itself again in a `sandbox`, where it runs `members` and their clients:
+//! `history`, `watchers`, `locks`, `services` and `kubernetes`. Each of these modules also has the
+//! checks of its clients. `faults` carries out the `schedule`, and `timeline` reports.
+
+mod deployment;
+mod faults;
+mod history;
+mod kubernetes;
+#[allow(dead_code, reason = "shared with the simulator")]
+#[path = "../sim/linearizable.rs"]
+mod linearizable;
+mod locks;
+mod members;
+mod resources;
+mod sandbox;
+mod schedule;
+mod services;
+#[path = "../support/mod.rs"]
+mod support;
+mod timeline;
+mod watchers;
+
+use std::{panic, path::PathBuf, process};
+
+use deployment::Deployment;
+use schedule::Schedule;
+use support::programs::{path_in, previous_release, require, skip};
+
+const PROGRAMS: [&str; 9] =
+    ["curl", "dnsmasq", "etcdctl", "haproxy", "ip", "mkfs.ext4", "nginx", "setpriv", "strace"];
+
+#[test]
+fn the_deployment_survives_faults() {
+    let schedule = Schedule::from_environment();
+    if sandbox::is_inside() {
+        return run(&schedule);
+    }
+    let Some(previous) = check_requirements() else { return };
+    let binary = path_in("CALLBOARD_BINARY").unwrap_or(env!("CARGO_BIN_EXE_callboard").into());
+    let directory = tempfile::Builder::new().prefix("callboard-deployment-").tempdir().unwrap();
+    eprintln!("{schedule}\nlogs: {}", directory.path().display());
+    if !sandbox::run(directory.path(), &[("callboard", &binary), ("previous", &previous)]) {
+        panic!("failed: {schedule}\nthe timeline and logs are in {}", directory.keep().display());
+    }
+}
+
+/// Returns the binary of the previous release, or skips the test.
+fn check_requirements() -> Option<PathBuf> {
+    if let Some(reason) = sandbox::missing_requirement() {
+        return skip(reason);
+    }
+    PROGRAMS.into_iter().try_for_each(|name| require(name).map(drop))?;
+    previous_release()
+}
+
+fn run(schedule: &Schedule) {
+    // A panic in any thread ends the run, and with it everything in the sandbox.
+    panic::set_hook(Box::new(|panic| {
+        timeline::note(panic.to_string());
+        process::exit(1);
+    }));
+    let mut deployment = Deployment::start();
+    for step in schedule.steps() {
+        timeline::note(format!("FAULT {step}"));
+        faults::inject(&mut deployment, step);
+        deployment.settle();
+    }
+    deployment.finish();
+    process::exit(i32::from(timeline::has_failed()));
+}

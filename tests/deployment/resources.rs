@@ -1,0 +1,63 @@
+//! Checks the memory, file descriptors and disk space that the long-running processes use.
+
+use std::{collections::BTreeMap, fs, time::Duration};
+
+use crate::{
+    members::{MEMORY_BYTES_MAX, SEGMENT_BYTES},
+    sandbox::{Daemon, HOSTS, read},
+    timeline::{self, fail, note},
+};
+
+/// Shorter series are dominated by warm-up and by the faults that they happen to contain.
+const GROWTH_PERIOD_MIN: Duration = Duration::from_secs(30 * 60);
+
+/// Samples, each with its time, by resource and the growth in it that is only noise.
+#[derive(Default)]
+pub struct Resources(BTreeMap<(String, u64), Vec<(Duration, u64)>>);
+
+impl Resources {
+    /// Samples a process between two faults, and checks its peak memory.
+    pub fn sample(&mut self, daemon: &Daemon) {
+        let (name, pid) = (&daemon.name, daemon.pid());
+        let status = read(&format!("/proc/{pid}/status"));
+        let bytes = |field| {
+            let value = status.lines().find_map(|line| line.strip_prefix(field))?;
+            Some(value.trim_end_matches("kB").trim().parse::<u64>().unwrap() << 10)
+        };
+        let (Some(peak), Some(memory)) = (bytes("VmHWM:"), bytes("RssAnon:")) else { return };
+        let descriptors = fs::read_dir(format!("/proc/{pid}/fd")).map_or(0, Iterator::count);
+        let mut add = |resource, noise, value| {
+            self.0.entry((resource, noise)).or_default().push((timeline::elapsed(), value));
+        };
+        add(format!("memory of {name} ({pid})"), 8 << 20, memory);
+        add(format!("descriptors of {name} ({pid})"), 5, descriptors as u64);
+        if HOSTS.contains(&&**name) {
+            let volume = rustix::fs::statvfs(format!("volumes/{name}")).unwrap();
+            let used = (volume.f_blocks - volume.f_bfree) * volume.f_frsize;
+            add(format!("disk of {name}"), 4 * SEGMENT_BYTES, used);
+            if peak > MEMORY_BYTES_MAX {
+                fail("memory stays under the bound", format!("{name} has used {peak} bytes"));
+            }
+            let [peak, memory, used] = [peak, memory, used].map(|bytes| bytes >> 20);
+            note(format!(
+                "  {name}: {memory} MiB (peak {peak}), {descriptors} descriptors, {used} MiB on disk"
+            ));
+        }
+    }
+
+    /// Compares the lowest use in the last third of each long series with that in the middle third.
+    /// The first is left for warm-up.
+    pub fn check_growth(&self) {
+        for ((resource, noise), samples) in &self.0 {
+            if samples[samples.len() - 1].0.saturating_sub(samples[0].0) >= GROWTH_PERIOD_MIN {
+                let thirds = samples.chunks(samples.len().div_ceil(3));
+                let lowest: Vec<u64> =
+                    thirds.map(|third| third.iter().map(|it| it.1).min().unwrap()).collect();
+                note(format!("{resource}: {lowest:?}"));
+                if lowest[2] > lowest[1] + noise {
+                    fail(&format!("the {resource} does not grow"), format!("{lowest:?}"));
+                }
+            }
+        }
+    }
+}

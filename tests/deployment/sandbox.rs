@@ -1,0 +1,222 @@
+//! The hosts of the deployment: namespaces, a network, volumes, memory limits and processes.
+//!
+//! The run has its own PID, mount and network namespaces, so the kernel removes its processes,
+//! mounts, loop devices and interfaces however it ends. Clients run in the run's network namespace.
+//! Each host has another one, on the same bridge. Paths are relative to the run's directory.
+
+use std::{
+    env,
+    fs::{self, OpenOptions},
+    io::{BufRead as _, BufReader, Write as _},
+    os::unix::{fs::symlink, process::CommandExt as _},
+    path::{Path, PathBuf},
+    process::{Child, Command, ExitStatus, Stdio},
+    thread,
+};
+
+use rustix::{
+    fs::Access,
+    process::{Pid, Signal, kill_process, kill_process_group},
+};
+
+/// The hosts `n1` to `n3` run the members, and `n4` is a spare.
+pub const HOSTS: [&str; 4] = ["n1", "n2", "n3", "n4"];
+pub const CLIENT_IP: &str = "10.0.0.100";
+/// Names the run's memory cgroup, which contains one for each host.
+const CGROUP_VARIABLE: &str = "DEPLOYMENT_CGROUP";
+
+/// Runs its arguments in new namespaces, and then removes the cgroups, which belong to none. The
+/// inner shell is PID 1 and reaps orphans.
+const LAUNCHER: &str = r#"
+    trap 'exec 2> /dev/null; kill -KILL $!
+        for _ in {1..100}; do find "$DEPLOYMENT_CGROUP" -type d -delete && break; sleep 0.1; done' EXIT
+    mkdir "$DEPLOYMENT_CGROUP" || exit
+    unshare --net --mount --pid --mount-proc --kill-child bash -c '"$@"; exit' init "$@" &
+    wait $!"#;
+
+pub fn is_inside() -> bool {
+    env::var_os(CGROUP_VARIABLE).is_some()
+}
+
+/// Returns what this machine lacks for a sandbox, if anything.
+pub fn missing_requirement() -> Option<&'static str> {
+    let can_unshare = Command::new("unshare").args(["--net", "--mount", "true"]).output();
+    if !can_unshare.is_ok_and(|output| output.status.success()) {
+        Some("requires root, to create namespaces")
+    } else if rustix::fs::access("/dev/loop-control", Access::WRITE_OK).is_err() {
+        Some("requires loop devices")
+    } else if rustix::fs::access(memory_controller().0, Access::WRITE_OK).is_err() {
+        Some("requires a writable memory cgroup")
+    } else {
+        None
+    }
+}
+
+/// Returns the directory in which to create a memory cgroup, and the name of the limit's file.
+fn memory_controller() -> (PathBuf, &'static str) {
+    let own = fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+    match own.lines().find_map(|line| line.split_once(":memory:")) {
+        Some((_, path)) => (format!("/sys/fs/cgroup/memory{path}").into(), "memory.limit_in_bytes"),
+        // In version 2, only the root can have both processes and children with limits.
+        None => ("/sys/fs/cgroup".into(), "memory.max"),
+    }
+}
+
+/// Runs the current test again in a sandbox, with these binaries in its `PATH`. Copies its output
+/// to standard error and to the file `timeline`, and returns whether it has passed.
+pub fn run(directory: &Path, binaries: &[(&str, &Path)]) -> bool {
+    for name in ["bin", "logs"] {
+        fs::create_dir(directory.join(name)).unwrap();
+    }
+    for (name, path) in binaries {
+        symlink(path.canonicalize().unwrap(), directory.join("bin").join(name)).unwrap();
+    }
+    let path = format!("{}/bin:{}:/usr/sbin", directory.display(), env::var("PATH").unwrap());
+    let mut child = Command::new("setpriv")
+        .args(["--pdeathsig=TERM", "bash", "-c", LAUNCHER, "launcher"])
+        .arg(env::current_exe().unwrap())
+        .args(["--nocapture", "--exact", thread::current().name().unwrap()])
+        .env(CGROUP_VARIABLE, memory_controller().0.join(directory.file_name().unwrap()))
+        .env("PATH", path)
+        .current_dir(directory)
+        .stdout(Stdio::null())
+        .stderr(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut timeline = append(directory.join("timeline"));
+    for line in BufReader::new(child.stderr.take().unwrap()).lines().map(Result::unwrap) {
+        eprintln!("{line}");
+        writeln!(timeline, "{line}").unwrap();
+    }
+    child.wait().unwrap().success()
+}
+
+fn append(path: impl AsRef<Path>) -> fs::File {
+    OpenOptions::new().create(true).append(true).open(path).unwrap()
+}
+
+pub fn ip(host: usize) -> String {
+    format!("10.0.0.{}", host + 1)
+}
+
+/// Creates the hosts. Each has a volume at `volumes/NAME`, which is also mounted at `data/NAME`.
+pub fn create_hosts(memory_bytes: u64, volume_bytes: u64) {
+    sh(&format!(
+        "mount -t tmpfs tmpfs /run; ip link set lo up
+        ip link add bridge0 up type bridge; ip address add {CLIENT_IP}/24 dev bridge0"
+    ));
+    let (cgroup, limit) = (env::var(CGROUP_VARIABLE).unwrap(), memory_controller().1);
+    if limit == "memory.max" {
+        sh(&format!("echo +memory > {cgroup}/cgroup.subtree_control"));
+    }
+    for (host, name) in HOSTS.iter().enumerate() {
+        // Without barriers, fsync does not wait for the machine's disk, which others may keep busy.
+        sh(&format!(
+            "ip netns add {name}; ip link add {name} type veth peer name eth0 netns {name}
+            ip link set {name} up master bridge0; ip -n {name} address add {ip}/24 dev eth0
+            ip -n {name} link set eth0 up; ip -n {name} link set lo up
+            mkdir {cgroup}/{name}; echo {memory_bytes} > {cgroup}/{name}/{limit}
+            truncate -s {volume_bytes} image; mkfs.ext4 -q -m 0 image
+            mkdir -p volumes/{name} data/{name}
+            mount -o loop,nobarrier,noinit_itable image volumes/{name}; rm image
+            mount --bind volumes/{name} data/{name}",
+            ip = ip(host),
+        ));
+    }
+}
+
+/// Returns a script that runs a command on a host.
+pub fn on_host(host: usize, command: &str) -> String {
+    let (cgroup, name) = (env::var(CGROUP_VARIABLE).unwrap(), HOSTS[host]);
+    format!("echo 0 > {cgroup}/{name}/cgroup.procs; exec nsenter --net=/run/netns/{name} {command}")
+}
+
+/// Silently drops the packets from one host to another, by sending them to a wrong MAC address.
+/// `None` stands for the clients.
+pub fn drop_packets(from: Option<usize>, to: Option<usize>) {
+    let (namespace, device) =
+        from.map_or((String::new(), "bridge0"), |host| (format!("-n {}", HOSTS[host]), "eth0"));
+    let to = to.map_or(CLIENT_IP.to_owned(), ip);
+    sh(&format!("ip {namespace} neighbor replace {to} dev {device} lladdr 2:0:0:0:0:1"));
+}
+
+pub fn heal_network() {
+    sh("ip neighbor flush dev bridge0 nud permanent
+        ip -all netns exec ip neighbor flush dev eth0 nud permanent");
+}
+
+/// Prepares a shell in which the client commands act as `root` on all members.
+fn shell(script: &str) -> Command {
+    let mut command = Command::new("bash");
+    command.args(["-c", script]).stdin(Stdio::null()).env_clear().envs([
+        ("PATH", &*env::var("PATH").unwrap()),
+        ("ETCDCTL_ENDPOINTS", "https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.3:2379"),
+        ("ETCDCTL_CACERT", "clients/ca.crt"),
+        ("ETCDCTL_CERT", "clients/client-root.crt"),
+        ("ETCDCTL_KEY", "clients/client-root.key"),
+    ]);
+    command
+}
+
+/// Runs a script up to its first failure. Returns its output, or all that it printed as the error.
+pub fn try_sh(script: &str) -> Result<String, String> {
+    let output = shell(&format!("set -e; {script}")).output().unwrap();
+    let text = String::from_utf8_lossy(&output.stdout).into_owned();
+    if output.status.success() {
+        Ok(text)
+    } else {
+        Err(text + &String::from_utf8_lossy(&output.stderr))
+    }
+}
+
+pub fn sh(script: &str) -> String {
+    try_sh(script).unwrap_or_else(|error| panic!("{script}: {error}"))
+}
+
+/// Returns the contents of a file, which are empty if it does not exist yet.
+pub fn read(path: &str) -> String {
+    fs::read_to_string(path).unwrap_or_default()
+}
+
+/// A script that runs in the background, in its own process group, and logs to `logs/NAME`.
+pub struct Daemon {
+    pub name: String,
+    script: String,
+    child: Child,
+}
+
+impl Daemon {
+    pub fn start(name: &str, script: &str) -> Daemon {
+        let log = append(format!("logs/{name}"));
+        let mut command = shell(script);
+        let child = command.stdout(log.try_clone().unwrap()).stderr(log).process_group(0).spawn();
+        Daemon { name: name.to_owned(), script: script.to_owned(), child: child.unwrap() }
+    }
+
+    pub fn pid(&self) -> u32 {
+        self.child.id()
+    }
+
+    pub fn signal(&self, signal: Signal) {
+        _ = kill_process(Pid::from_child(&self.child), signal);
+    }
+
+    /// Kills the script and all that it has started.
+    pub fn kill(&mut self) {
+        _ = kill_process_group(Pid::from_child(&self.child), Signal::KILL);
+        self.child.wait().unwrap();
+    }
+
+    /// Starts the script again after it has ended.
+    pub fn restart(&mut self) {
+        *self = Daemon::start(&self.name, &self.script);
+    }
+
+    pub fn exit_status(&mut self) -> Option<ExitStatus> {
+        self.child.try_wait().unwrap()
+    }
+
+    pub fn last_log_line(&self) -> String {
+        read(&format!("logs/{}", self.name)).lines().last().unwrap_or_default().to_owned()
+    }
+}

@@ -1,0 +1,144 @@
+//! Chooses the faults of a run: a fixed list, or random ones from a seed.
+
+use std::{env, fmt, iter, time::Duration};
+
+use crate::{support::random::Random, timeline};
+
+#[derive(Clone, Copy, Debug, PartialEq)]
+pub enum Fault {
+    Upgrade,
+    Kill,
+    KillQuorum,
+    KillAll,
+    KillClients,
+    Wipe,
+    LateVolume,
+    FlipBit,
+    Clone,
+    RollingRestart,
+    RollingReplacement,
+    Freeze,
+    Isolate,
+    Partition,
+    PartitionAll,
+    DropOutbound,
+    DropInbound,
+    CutLink,
+    SlowDisk,
+    SlowDisks,
+    StalledDisk,
+    FullDisk,
+    FullDisks,
+    ListBurst,
+    LargeDelete,
+    RotateCertificates,
+    Reload,
+}
+
+/// One fault of a schedule.
+#[derive(Clone, Copy)]
+pub struct Step {
+    pub fault: Fault,
+    /// The affected member, counted from the leader.
+    pub target: usize,
+    /// The shortest time for which the fault lasts. For faults with data, it scales the data.
+    pub seconds: u64,
+}
+
+/// Every fault but the upgrade, with its target and length in the fixed schedule, if it is in that.
+const FAULTS: [(Fault, Option<(usize, u64)>); 26] = [
+    (Fault::Kill, None),
+    (Fault::KillQuorum, None),
+    (Fault::KillAll, Some((0, 1))),
+    (Fault::KillClients, Some((0, 0))),
+    (Fault::Wipe, None),
+    (Fault::LateVolume, Some((1, 2))),
+    (Fault::FlipBit, Some((1, 0))),
+    (Fault::Clone, Some((1, 3))),
+    (Fault::RollingRestart, None),
+    (Fault::RollingReplacement, Some((0, 0))),
+    // The following faults end no process.
+    (Fault::Freeze, Some((0, 3))),
+    (Fault::Isolate, Some((0, 12))),
+    (Fault::Partition, None),
+    (Fault::PartitionAll, Some((0, 8))),
+    (Fault::DropOutbound, Some((0, 3))),
+    (Fault::DropInbound, None),
+    (Fault::CutLink, None),
+    (Fault::SlowDisk, None),
+    (Fault::SlowDisks, Some((0, 4))),
+    (Fault::StalledDisk, None),
+    (Fault::FullDisk, Some((0, 2))),
+    (Fault::FullDisks, None),
+    (Fault::ListBurst, Some((1, 3))),
+    (Fault::LargeDelete, Some((0, 3))),
+    (Fault::RotateCertificates, Some((0, 0))),
+    (Fault::Reload, Some((0, 0))),
+];
+
+pub struct Schedule {
+    /// Without a seed, the schedule is the fixed one.
+    seed: Option<u64>,
+    minutes: u64,
+    /// The names of the faults to choose from, or `no-restarts`. Empty selects all.
+    names: String,
+}
+
+impl Schedule {
+    pub fn from_environment() -> Schedule {
+        let number = |name| env::var(name).ok().map(|text| text.parse().expect("a number"));
+        Schedule {
+            seed: number("CALLBOARD_SEED"),
+            minutes: number("CALLBOARD_MINUTES").unwrap_or(10),
+            names: env::var("CALLBOARD_FAULTS").unwrap_or_default(),
+        }
+    }
+
+    /// Returns the steps. Every run begins with the upgrade from the previous release. A random
+    /// schedule has all selected faults in some order before it repeats one.
+    pub fn steps(&self) -> impl Iterator<Item = Step> {
+        let mut selected = Vec::from(FAULTS);
+        if self.names == "no-restarts" {
+            selected.drain(..FAULTS.iter().position(|it| it.0 == Fault::Freeze).unwrap());
+        } else if !self.names.is_empty() {
+            let find = |name| FAULTS.into_iter().find(|it| format!("{:?}", it.0) == name);
+            selected = self.names.split(',').map(|name| find(name).expect("a fault")).collect();
+        }
+        let steps: Box<dyn Iterator<Item = Step>> = match self.seed {
+            None => Box::new(selected.into_iter().filter_map(|(fault, fixed)| {
+                fixed.map(|(target, seconds)| Step { fault, target, seconds })
+            })),
+            Some(seed) => {
+                let (mut random, mut left) = (Random(seed), Vec::new());
+                let end = Duration::from_secs(60 * self.minutes);
+                Box::new(iter::from_fn(move || {
+                    if left.is_empty() {
+                        left.clone_from(&selected);
+                    }
+                    let (fault, _) = left.swap_remove(random.index(left.len()));
+                    let (target, seconds) = (random.pick(&[0, 0, 1, 2]), 1 + random.below(20));
+                    (timeline::elapsed() < end).then_some(Step { fault, target, seconds })
+                }))
+            }
+        };
+        let target = self.seed.unwrap_or(0) as usize % 3;
+        iter::once(Step { fault: Fault::Upgrade, target, seconds: 0 }).chain(steps)
+    }
+}
+
+impl fmt::Display for Schedule {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self.seed {
+            Some(seed) => write!(f, "CALLBOARD_SEED={seed} CALLBOARD_MINUTES={}", self.minutes)?,
+            None => write!(f, "the fixed schedule")?,
+        }
+        if self.names.is_empty() { Ok(()) } else { write!(f, " CALLBOARD_FAULTS={}", self.names) }
+    }
+}
+
+impl fmt::Display for Step {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let target = ["the leader", "the next member", "the previous member"][self.target];
+        write!(f, "{:?}, {target}, {} s", self.fault, self.seconds)
+    }
+}
