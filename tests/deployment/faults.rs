@@ -39,17 +39,23 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
     };
     match step.fault {
         Fault::Kill | Fault::KillQuorum | Fault::KillAll | Fault::Wipe => {
-            affected.iter().for_each(|&member| daemons[member].kill());
+            for &member in affected {
+                daemons[member].kill();
+            }
             if step.fault == Fault::Wipe {
                 wipe(member);
             }
             hold(length, affected, Down);
-            affected.iter().for_each(|&member| daemons[member].restart());
+            for &member in affected {
+                daemons[member].restart();
+            }
         }
         Fault::KillClients => deployment.services.kill_instances(|| deployment.locks.kill_holder()),
         // With a quorum, the empty member would be replaced, and its old volume would be useless.
         Fault::LateVolume => {
-            affected.iter().for_each(|&member| daemons[member].kill());
+            for &member in affected {
+                daemons[member].kill();
+            }
             sh(&format!("umount --lazy data/{name}"));
             daemons[member].restart();
             hold(length, affected, Down);
@@ -272,7 +278,9 @@ fn list_concurrently(member: usize) {
     let mut clients: Vec<_> =
         (0..150).map(|_| members::client(member).timeout(Duration::from_secs(90))).collect();
     // Connecting first makes the lists arrive together.
-    clients.iter_mut().for_each(|client| _ = client.get("/version"));
+    for client in &mut clients {
+        _ = client.get("/version");
+    }
     thread::scope(|scope| {
         for client in &mut clients {
             scope.spawn(|| {

@@ -42,9 +42,13 @@ fn the_deployment_survives_faults() {
     let binary = path_in("CALLBOARD_BINARY").unwrap_or(env!("CARGO_BIN_EXE_callboard").into());
     let directory = tempfile::Builder::new().prefix("callboard-deployment-").tempdir().unwrap();
     eprintln!("{schedule}\nlogs: {}", directory.path().display());
-    if !sandbox::run(directory.path(), &[("callboard", &binary), ("previous", &previous)]) {
-        panic!("failed: {schedule}\nthe timeline and logs are in {}", directory.keep().display());
-    }
+    let has_passed =
+        sandbox::run(directory.path(), &[("callboard", &binary), ("previous", &previous)]);
+    assert!(
+        has_passed,
+        "failed: {schedule}\nthe timeline and logs are in {}",
+        directory.keep().display()
+    );
 }
 
 /// Returns the binary of the previous release, or skips the test.

@@ -116,10 +116,14 @@ impl Services {
     pub fn kill_instances(&mut self, meanwhile: impl FnOnce()) {
         let survivors = VICTIMS.map(|victim| INSTANCES[victim - 1]);
         *HEALTHY.lock().unwrap() = survivors.into();
-        VICTIMS.iter().for_each(|&victim| self.instances[victim].kill());
+        for victim in VICTIMS {
+            self.instances[victim].kill();
+        }
         meanwhile();
         expect_instances(&survivors);
-        VICTIMS.iter().for_each(|&victim| self.instances[victim].restart());
+        for victim in VICTIMS {
+            self.instances[victim].restart();
+        }
         expect_instances(&INSTANCES);
     }
 }

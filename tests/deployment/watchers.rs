@@ -165,7 +165,9 @@ pub fn expect_to_see(marker: &Change) {
 pub fn check(marker: &Change) -> Vec<Change> {
     expect_to_see(marker);
     let mut seen = SEEN.lock().unwrap().clone();
-    seen.values_mut().for_each(|it| it.retain(|change| change.revision <= marker.revision));
+    for changes in seen.values_mut() {
+        changes.retain(|change| change.revision <= marker.revision);
+    }
     let reference = &seen[NAMES[0]];
     for (name, changes) in seen.iter().filter(|(_, changes)| *changes != reference) {
         let difference = changes.iter().zip(reference).find(|(one, other)| one != other);
