@@ -119,7 +119,7 @@ fn etcd_members_are_checked_too() {
         [
             "advice: the cluster has one member; \
              callboard member add NAME --learner --peer-urls=http://ADDRESS:2380",
-            "advice: the disk on e is slow; e: iostat -x 1 3",
+            "advice: the disk on e has been slow at times; e: iostat -x 1 3",
         ]
     );
 }
