@@ -113,6 +113,7 @@ pub struct MemberUrls {
 
 /// How the member founds or joins a cluster.
 #[derive(Clone, Debug, PartialEq)]
+#[expect(clippy::struct_excessive_bools, reason = "each is an independent option")]
 pub struct BootstrapSettings {
     /// The initial members, in the configured order. Used only at bootstrap.
     pub initial_cluster: Vec<InitialMember>,

@@ -259,6 +259,7 @@ impl DeleteRange {
 
 /// The fields of `RangeRequest` that can make a transaction fail.
 #[derive(Clone, PartialEq, Message)]
+#[expect(clippy::struct_field_names, reason = "they are etcd's")]
 struct Range {
     #[prost(bytes = "bytes", tag = "1")]
     key: Bytes,

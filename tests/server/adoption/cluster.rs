@@ -36,7 +36,9 @@ fn start_cluster(size: usize, flags: &[&str]) -> Option<Vec<Member>> {
     let flags = [&[&cluster[..]], flags].concat();
     let members = (0..size).map(|at| Member::new(&format!("n{at}"), addrs[at], &flags));
     let mut members: Vec<Member> = members.collect::<Option<_>>()?;
-    members.iter_mut().for_each(|member| member.start_etcd(&[]));
+    for member in &mut members {
+        member.start_etcd(&[]);
+    }
     members.iter_mut().for_each(Member::wait_serving);
     Some(members)
 }
@@ -111,10 +113,10 @@ fn a_cluster_switches_under_load_and_returns_to_etcd() {
         members[0].wait_serving();
 
         // The second member completes a quorum. The third runs etcd meanwhile.
-        for at in 0..2 {
+        for member in &mut members[..2] {
             wait_for_writes();
-            members[at].server.kill();
-            members[at].adopt();
+            member.server.kill();
+            member.adopt();
         }
         members[..2].iter_mut().for_each(|member| member.server.wait_ready());
         wait_for_writes();
@@ -168,7 +170,9 @@ fn a_cluster_switches_under_load_and_returns_to_etcd() {
     let snapshot = data.with_file_name("snapshot.db").display().to_string();
     assert!(run(CALLBOARD, &[&endpoint, "snapshot", "save", &snapshot]).0);
     let addrs: Vec<_> = members.iter().map(|it| [it.addr(), it.server.peer_addr()]).collect();
-    members.iter_mut().for_each(|member| member.server.kill());
+    for member in &mut members {
+        member.server.kill();
+    }
     for (at, member) in members.iter_mut().enumerate() {
         let data = member.server.data_dir();
         fs::rename(&data, data.with_file_name("adopted")).unwrap();
@@ -217,7 +221,9 @@ fn a_learner_and_a_member_that_is_far_behind_do_not_decide() {
         retry(&members[1], "kv/put", json!({"key": b64(&count.to_string())}));
     }
     let expected = keys(&members[1]);
-    members.iter_mut().for_each(|member| member.server.kill());
+    for member in &mut members {
+        member.server.kill();
+    }
 
     for at in [0, 3] {
         members[at].adopt();
@@ -263,17 +269,23 @@ fn five_members_are_adopted_and_reverted_twice() {
     for round in ["first", "second"] {
         retry(&members[0], "kv/put", json!({"key": b64(round)}));
         let expected = keys(&members[0]);
-        members.iter_mut().for_each(|member| member.server.kill());
+        for member in &mut members {
+            member.server.kill();
+        }
         members[..3].iter_mut().for_each(Member::adopt);
         members[..3].iter_mut().for_each(|member| member.server.wait_ready());
         assert_eq!(keys(&members[1]), expected);
         retry(&members[0], "kv/put", json!({"key": b64("discarded")}));
 
         assert!(revert(&members[0]).1.contains("in use"));
-        members.iter_mut().for_each(|member| member.server.kill());
+        for member in &mut members {
+            member.server.kill();
+        }
         let reverted: Vec<bool> = members.iter().map(|member| revert(member).0).collect();
         assert_eq!(reverted, [true, true, true, false, false]);
-        members.iter_mut().for_each(|member| member.start_etcd(&[]));
+        for member in &mut members {
+            member.start_etcd(&[]);
+        }
         members.iter_mut().for_each(Member::wait_serving);
         assert_eq!(keys(&members[1]), expected);
     }
