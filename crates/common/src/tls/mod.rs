@@ -1,7 +1,8 @@
 //! TLS with rustls: builds server and client configurations, and rebuilds them when certificate
 //! files change.
 //!
-//! All listeners and outgoing connections use this module, so they verify certificates identically.
+//! All listeners and outgoing connections, except those to S3, use this module, so they verify
+//! certificates identically.
 
 mod auto;
 pub mod ca;

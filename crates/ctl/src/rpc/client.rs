@@ -1,7 +1,7 @@
 //! A gRPC cluster client. It sticks to one endpoint and fails over to the next on error.
 //!
 //! Reads are retried on any endpoint. A write is retried only if it provably had no effect: it was
-//! never sent, or the server rejected its token.
+//! never sent, the server rejected its token, or the member could not propose it.
 
 use std::{
     cell::{Cell, RefCell},
