@@ -19,6 +19,10 @@ impl Resources {
     /// Samples a process between two faults, and checks its peak memory.
     pub fn sample(&mut self, daemon: &Daemon) {
         let (name, pid) = (&daemon.name, daemon.pid());
+        // HAProxy is not under test, and 2.6 accumulates connections after outages.
+        if name == "haproxy" {
+            return;
+        }
         let status = read(&format!("/proc/{pid}/status"));
         let bytes = |field| {
             let value = status.lines().find_map(|line| line.strip_prefix(field))?;
