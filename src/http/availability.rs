@@ -1,6 +1,5 @@
 //! Lets `/kv` and `/services` fail quickly on a member that cannot serve a request, so that clients
-//! and proxies move to another. So do new v2 watches, which have no timeout. Other v2 and v3
-//! requests wait for their timeout instead, as in etcd.
+//! and proxies move to another. v2 and v3 requests wait for their timeout instead, as in etcd.
 
 use std::{pin::Pin, time::Duration};
 
@@ -16,11 +15,6 @@ const NO_DATA: RpcError =
 
 fn leaderless_max(api: &ApiContext) -> Duration {
     LEADERLESS_TIMEOUTS_MAX * api.settings.election_timeout
-}
-
-/// Returns whether the member is cut off.
-pub fn is_cut_off(api: &ApiContext) -> bool {
-    api.published.raft.leader_absence.duration() >= leaderless_max(api)
 }
 
 /// Completes when the member is cut off, immediately if it already is.
@@ -51,7 +45,7 @@ pub async fn write<T, E: From<RpcError>>(
     api: &ApiContext,
     write: Pin<&mut impl Future<Output = Result<T, E>>>,
 ) -> Result<T, E> {
-    if is_cut_off(api) {
+    if api.published.raft.leader_absence.duration() >= leaderless_max(api) {
         return Err(NO_LEADER.into());
     }
     tokio::select! {

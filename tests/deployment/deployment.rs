@@ -139,7 +139,7 @@ pub fn hold(length: Duration, affected: &[usize], effect: Effect) {
             let clients: Vec<&str> = others.iter().map(|&member| HOSTS[member]).collect();
             expect_progress(&[&clients[..], &CONSUMERS, &["command"]].concat());
             if length >= WATCHER_FAILOVER {
-                watchers::expect_to_see(&history::mark(others[0]));
+                watchers::expect_to_see_during_fault(&history::mark(others[0]));
             }
         }
     });

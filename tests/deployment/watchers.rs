@@ -153,8 +153,18 @@ fn output_reader(watcher: &'static str) -> impl FnMut() {
 
 /// Waits until all watchers have seen a change of the marker.
 pub fn expect_to_see(marker: &Change) {
+    expect_of(&NAMES, marker);
+}
+
+/// Like [`expect_to_see`], except for the v2 poll, which waits on a member that has no leader.
+pub fn expect_to_see_during_fault(marker: &Change) {
+    let names: Vec<&str> = NAMES.into_iter().filter(|name| *name != "v2 poll").collect();
+    expect_of(&names, marker);
+}
+
+fn expect_of(names: &[&str], marker: &Change) {
     expect("watchers catch up", || {
-        let mut behind = Vec::from(NAMES);
+        let mut behind = names.to_vec();
         behind.retain(|name| last_revision(name) < marker.revision);
         behind.extend((read("marker").trim() != marker.value.to_string()).then_some("render"));
         ensure(behind.is_empty(), format!("{behind:?} have not seen {marker:?}"))

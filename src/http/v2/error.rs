@@ -63,9 +63,6 @@ pub enum V2Error {
     /// This member's data has diverged from the other members', so it serves none of it.
     #[error("etcdserver: corrupt cluster")]
     Corrupt,
-    /// A watch would wait on a member that has long had no leader, and so gets no changes.
-    #[error("etcdserver: no leader")]
-    CutOff,
 }
 
 impl From<V2AccessError> for V2Error {
@@ -135,7 +132,6 @@ impl V2Error {
                     (RAFT, StatusCode::INTERNAL_SERVER_ERROR)
                 }
             },
-            V2Error::CutOff => (RAFT, StatusCode::SERVICE_UNAVAILABLE),
             V2Error::OverQuota | V2Error::Corrupt => (RAFT, StatusCode::INTERNAL_SERVER_ERROR),
         };
         (code, text, status)

@@ -17,10 +17,7 @@ use super::{error::V2Error, event, headers::set_indexes};
 use crate::{
     actors::store::{EventSink, Subscribe, SubscribeError},
     command::KeyRange,
-    http::{
-        availability,
-        response::{self, ApiBody, ApiResponse},
-    },
+    http::response::{self, ApiBody, ApiResponse},
     service::{
         ApiContext,
         activity::{
@@ -268,12 +265,9 @@ impl HistoryReader {
         !later.any(|part| self.pattern.matches(record, part, DeliveryMode::Replay))
     }
 
-    /// Subscribes starting at the first unread revision, unless the member is cut off.
+    /// Subscribes starting at the first unread revision.
     async fn subscribe(&self, sink: EventSink) -> Result<Subscription, V2Error> {
         let HistoryReader { api, pattern, next, .. } = self;
-        if availability::is_cut_off(api) {
-            return Err(V2Error::CutOff);
-        }
         let after = Revision(next.0 - 1);
         let subscribe = Subscribe { pattern: pattern.clone(), after, sink };
         match Subscription::start(&api.store.subscribe, subscribe, &api.store.cancel).await? {

@@ -45,11 +45,6 @@ fn a_member_without_a_leader_rejects_what_needs_one() {
     for target in ["/services/web?serializable", "/kv/beat?serializable", "/kv/beat?wait&since=1"] {
         assert_eq!(get(server, target).status(), 200, "{target}");
     }
-    let watch = |query| get(server, &format!("/v2/keys/beat?wait=true{query}")).status();
-    assert_eq!(
-        ["", "&stream=true", "&waitIndex=99", "&waitIndex=1"].map(watch),
-        [503, 503, 503, 200]
-    );
     assert_eq!(resolve(dns), (NOERROR, 1));
 
     // With this timeout, the member does not open its APIs during the test.
