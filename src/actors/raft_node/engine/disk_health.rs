@@ -106,6 +106,10 @@ impl RaftEngine {
             self.disk.quorum_latency = self.quorum_latency();
         }
         if !is_writing {
+            // Otherwise, one slow write would block a learner's promotion while the cluster is idle.
+            if !self.node.is_voter() {
+                self.disk.last_write_ticks = self.disk.last_write_ticks.saturating_sub(1);
+            }
             return self.disk.better_ticks.clear();
         }
         let successor = self.better_voter();

@@ -96,3 +96,17 @@ fn a_learner_reports_its_applied_index() {
     let responses = sent(&settle(cluster.engine(2)));
     assert_eq!(responses.iter().map(|it| it.index).collect::<Vec<_>>(), [applied.0 + 1]);
 }
+
+#[test]
+fn one_slow_write_does_not_mark_an_idle_learner_forever() {
+    let mut cluster = Cluster::of(3, true, 100);
+    let leader = cluster.leaders()[0];
+    cluster.put_without_tick(1);
+    cluster.stall(2);
+    cluster.run(30); // the deferred write of the commit index is the last one
+    cluster.resume(2);
+    cluster.run(2);
+    assert!(cluster.engine(leader).has_slow_disk(MemberId(3)));
+    cluster.run(30);
+    assert!(!cluster.engine(leader).has_slow_disk(MemberId(3)));
+}
