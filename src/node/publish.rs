@@ -53,14 +53,18 @@ pub(super) fn publish(
 }
 
 /// Waits until there has been no leader for `duration`. While there is a leader, this member is
-/// still catching up and should not serve data older than what its clients have already seen. A
-/// member that has not received its first snapshot would serve an empty store, so it keeps waiting.
-pub(super) async fn no_leader_for(duration: Duration, published: &PublishedState) {
+/// still catching up and should not serve data older than what its clients have already seen. For
+/// the same reason, a member that replaces etcd waits for its first snapshot (`needs_data`).
+pub(super) async fn no_leader_for(
+    duration: Duration,
+    needs_data: bool,
+    published: &PublishedState,
+) {
     let mut elapsed = Duration::ZERO;
     while elapsed < duration {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let must_wait =
-            published.raft.leader().is_some() || published.state.load().members().is_empty();
+        let must_wait = published.raft.leader().is_some()
+            || (needs_data && published.state.load().members().is_empty());
         elapsed = if must_wait { Duration::ZERO } else { elapsed + POLL_INTERVAL };
     }
 }
