@@ -25,7 +25,7 @@ const APIS: [Api; 4] = [Api::V2, Api::Grpc, Api::Gateway, Api::Rest];
 
 /// A watch of one key, over HTTP or gRPC.
 enum Watch {
-    Http(StreamingResponse),
+    Http(Box<StreamingResponse>),
     Grpc(Call),
 }
 
@@ -131,7 +131,7 @@ impl Clients {
         let from = revision + 1;
         let open = |request: &Request| {
             let opened = StreamingResponse::open(self.server.client_addr(), request, TIMEOUT);
-            Watch::Http(opened.expect("a response head"))
+            Watch::Http(Box::new(opened.expect("a response head")))
         };
         match api {
             Api::V2 => {
