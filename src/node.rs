@@ -70,7 +70,6 @@ pub enum RunError {
         Some(true) => ". etcd's files are intact, and the next startup resumes the adoption",
     })]
     Adoption {
-        /// The cause.
         error: AdoptionError,
         /// Whether etcd is locked out of the directory, if that is known.
         is_fenced: Option<bool>,

@@ -39,9 +39,9 @@ pub enum Step {
     Wait(Awaited),
     /// Durably pledge to this member, and report the pledge.
     Pledge(MemberId),
-    /// Start with the state of the own log.
+    /// Start with the state of this member's log.
     Lead,
-    /// Start without data.
+    /// Start without data, and receive a snapshot from the leader.
     Join,
 }
 

@@ -84,9 +84,7 @@ pub struct Config {
     pub client_tls: PortTls,
     /// TLS between members.
     pub peer_tls: PeerTls,
-    /// How clients authenticate.
     pub auth: AuthSettings,
-    /// What is logged, and where.
     pub log: LogSettings,
     /// The capacity of each actor's mailbox.
     pub mailbox: MailboxCapacities,
@@ -229,7 +227,7 @@ pub struct ServingSettings {
     pub metrics: MetricsDetail,
 }
 
-/// How clients authenticate.
+/// Settings for client authentication: tokens, passwords and certificates.
 #[derive(Clone, Debug, PartialEq)]
 pub struct AuthSettings {
     /// The kind of authentication tokens.
@@ -244,12 +242,11 @@ pub struct AuthSettings {
     pub metrics_auth: bool,
 }
 
-/// What is logged, and where.
+/// Settings for logging.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogSettings {
     /// The log level, as a name that [`crate::telemetry`] accepts.
     pub level: String,
-    /// The log format.
     pub format: LogFormat,
     /// Where the log is written. Never empty.
     pub outputs: Vec<LogOutput>,

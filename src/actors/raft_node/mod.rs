@@ -116,7 +116,7 @@ pub struct LinkChanged(pub MemberId, pub LinkEvent);
 #[derive(Debug, actix::Message)]
 #[rtype(result = "()")]
 pub struct SnapshotSent {
-    /// The peer.
+    /// The member that the snapshot was sent to.
     pub to: MemberId,
     /// Whether the peer has the snapshot.
     pub outcome: UploadOutcome,

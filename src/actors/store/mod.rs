@@ -104,7 +104,7 @@ pub enum EventSink {
     Stream(mpsc::Sender<Arc<SharedEvent>>),
 }
 
-/// Why subscribing failed.
+/// The reason why the Store rejected a [`Subscribe`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeError {
     /// History begins after the compacted revision.
@@ -157,7 +157,7 @@ impl ActorRequest for SubscribeRange {
     type Response = Result<SubscriptionId, SubscribeRangeError>;
 }
 
-/// Why subscribing failed.
+/// The reason why the Store rejected a [`SubscribeRange`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum SubscribeRangeError {
     /// There are too many revisions to replay. The subscriber must read them from history first.

@@ -49,7 +49,6 @@ pub enum AdoptionError {
     Access {
         /// The file or directory.
         path: PathBuf,
-        /// The cause.
         error: io::Error,
     },
     /// The data does not fit in the memory of the machine or container.

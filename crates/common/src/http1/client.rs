@@ -75,7 +75,6 @@ pub struct Upload {
     pub method: Method,
     /// The media type of `body`.
     pub content_type: &'static str,
-    /// The encoded content.
     pub body: Bytes,
 }
 
