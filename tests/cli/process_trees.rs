@@ -65,6 +65,10 @@ fn a_signal_stops_the_whole_tree() {
     ] {
         let mut running = Running::start(&server, &args.split(' ').collect::<Vec<_>>());
         let pids = job_pids(&server, &running);
+        if args.starts_with("register") {
+            // The program starts first. A lease whose grant is interrupted has no keys, and expires.
+            wait_for_output(&server, &["services"], "web\t1\n");
+        }
         running.send(signal);
         let status = running.wait();
         assert_eq!(status.code(), code, "{args}");
