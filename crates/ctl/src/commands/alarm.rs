@@ -95,9 +95,7 @@ impl Report for Alarms {
             let member = self.members.iter().find(|member| member.id == alarm.member_id);
             let next_step = match alarm.alarm() {
                 _ if !self.is_list => "cleared",
-                AlarmType::Nospace => {
-                    "delete keys, then run `callboard compaction` and `callboard defrag --cluster`"
-                }
+                AlarmType::Nospace => "delete keys, then run `callboard doctor` for the next steps",
                 AlarmType::Corrupt => "replace the member: `callboard member replace`",
                 AlarmType::None => "",
             };
