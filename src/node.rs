@@ -225,10 +225,9 @@ async fn serve(
     // Without a quorum, the member still serves requests that do not need one, but does not report
     // readiness.
     let no_leader_timeout = Duration::from_millis(10 * config.raft.election_timeout_ms);
-    let needs_data = config.bootstrap.adopt_etcd_data;
     let is_published = tokio::select! {
         published = &mut publishing => published.map(|()| true)?,
-        () = publish::no_leader_for(no_leader_timeout, needs_data, &runtime.published) => false,
+        () = publish::no_leader_for(no_leader_timeout, &runtime.published) => false,
         reason = runtime.wait_for_stop(&mut signals) => {
             reason.log();
             runtime.stop().await;

@@ -3,15 +3,12 @@
 
 use std::{pin::Pin, time::Duration};
 
-use super::v3::error::{Code, NO_LEADER, RpcError, TIMEOUT_CONNECTION_LOST};
-use crate::{service::ApiContext, storage::catalog::has_data};
+use super::v3::error::{NO_LEADER, RpcError, TIMEOUT_CONNECTION_LOST};
+use crate::service::ApiContext;
 
 /// A member is cut off after this many election timeouts without a leader. An ordinary failover
 /// takes less.
 const LEADERLESS_TIMEOUTS_MAX: u32 = 3;
-
-const NO_DATA: RpcError =
-    RpcError::new(Code::Unavailable, "this member has not received any data; use another member");
 
 fn leaderless_max(api: &ApiContext) -> Duration {
     LEADERLESS_TIMEOUTS_MAX * api.settings.election_timeout
@@ -20,11 +17,6 @@ fn leaderless_max(api: &ApiContext) -> Duration {
 /// Completes when the member is cut off, immediately if it already is.
 pub async fn cut_off(api: &ApiContext) {
     api.published.raft.leader_absence.exceeds(leaderless_max(api)).await;
-}
-
-/// Fails if the member's local state would deny the existence of every key.
-pub fn require_data(api: &ApiContext) -> Result<(), RpcError> {
-    if has_data(&api.published.state.load()) { Ok(()) } else { Err(NO_DATA) }
 }
 
 /// Runs a read that may need the leader. Fails if it has to wait while the member is cut off.

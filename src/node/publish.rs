@@ -53,19 +53,13 @@ pub(super) fn publish(
 }
 
 /// Waits until there has been no leader for `duration`. While there is a leader, this member is
-/// still catching up and should not serve data older than what its clients have already seen. For
-/// the same reason, a member that replaces etcd waits for its first snapshot (`needs_data`).
-pub(super) async fn no_leader_for(
-    duration: Duration,
-    needs_data: bool,
-    published: &PublishedState,
-) {
+/// still catching up and should not serve data older than what its clients have already seen.
+pub(super) async fn no_leader_for(duration: Duration, published: &PublishedState) {
     let mut elapsed = Duration::ZERO;
     while elapsed < duration {
         tokio::time::sleep(POLL_INTERVAL).await;
-        let must_wait = published.raft.leader().is_some()
-            || (needs_data && published.state.load().members().is_empty());
-        elapsed = if must_wait { Duration::ZERO } else { elapsed + POLL_INTERVAL };
+        let has_leader = published.raft.leader().is_some();
+        elapsed = if has_leader { Duration::ZERO } else { elapsed + POLL_INTERVAL };
     }
 }
 

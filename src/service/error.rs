@@ -18,6 +18,9 @@ pub enum RequestError {
     MailboxFull,
     #[error("etcdserver: no leader")]
     NoLeader,
+    /// This member has received nothing from the cluster yet.
+    #[error("this member has not received any data; use another member")]
+    NoData,
     /// There was no outcome within the request timeout.
     #[error("etcdserver: request timed out{}", .0.suffix())]
     TimedOut(TimeoutCause),

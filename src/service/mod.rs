@@ -11,6 +11,7 @@ use actix::Recipient;
 use callboard_common::cluster::ClusterState;
 use crossbeam_channel::Sender;
 
+use self::error::RequestError;
 use crate::{
     actors::{
         backup_writer::TakeFullBackup,
@@ -26,7 +27,7 @@ use crate::{
     command::AlarmKind,
     metrics::Metrics,
     published::{PublishedState, SharedCatalog},
-    storage::{mvcc::State, v2_tree::stats::V2Stats},
+    storage::{catalog::has_data, mvcc::State, v2_tree::stats::V2Stats},
     telemetry::Telemetry,
     tls::{CertificateMetrics, Dialer},
 };
@@ -129,6 +130,19 @@ pub struct Monitoring {
 }
 
 impl ApiContext {
+    /// Fails if this member would deny the existence of every key, lease and user. It serves clients
+    /// in that state only if it has not found a leader since it was started.
+    pub(crate) fn require_data(&self) -> Result<(), RequestError> {
+        if has_data(&self.published.state.load()) { Ok(()) } else { Err(RequestError::NoData) }
+    }
+
+    /// Fails if this member does not know the members, which a founder does from the start. Clients
+    /// replace their endpoints with that list.
+    pub(crate) fn require_members(&self) -> Result<(), RequestError> {
+        let is_empty = self.published.state.load().members().is_empty();
+        if is_empty { Err(RequestError::NoData) } else { Ok(()) }
+    }
+
     /// Whether this member's data has diverged from the other members'. If so, it serves no data.
     pub fn is_corrupt(&self, state: &State) -> bool {
         let alarms = state.alarms();

@@ -275,7 +275,7 @@ impl RestRequest {
             Verb::Delete if prefix => availability::write(&api, pin!(self.delete_all())).await,
             Verb::Delete => availability::write(&api, pin!(self.delete())).await,
             _ if wait || serializable || self.wants_events => {
-                availability::require_data(&api)?;
+                api.require_data().map_err(RpcError::from)?;
                 self.read().await
             }
             _ => availability::read(&api, pin!(self.read())).await,

@@ -351,6 +351,18 @@ fn dispatch(
     if is_disabled {
         return RouteOutcome::Now(response::not_found());
     }
+    let has_data = match route {
+        Route::V2Auth => api.require_data(),
+        Route::V2Members | Route::V2Machines => api.require_members(),
+        _ => Ok(()),
+    };
+    if let Err(error) = has_data {
+        let message = error.to_string();
+        return RouteOutcome::Now(response::message(
+            StatusCode::SERVICE_UNAVAILABLE,
+            message.as_bytes(),
+        ));
+    }
     let rest = |of| strip_route(path, of).unwrap_or_default();
     let get_only = |get: fn(&ApiContext) -> ApiResponse| {
         if request.method() == Method::GET {

@@ -17,7 +17,6 @@ use self::{
     query::{Format, ServicesQuery},
 };
 use super::{
-    availability,
     blocking::run_blocking,
     body,
     credentials::{self, Challenge},
@@ -109,7 +108,7 @@ impl ServicesRequest {
         let (rpcs, keys) = (Services::new(Arc::clone(api)), &self.keys[0]);
         let read = rpcs.read_part(&self.caller, keys, query.is_serializable, |_, _| 0, |_, _| ());
         self.poll.read(api, pin!(read)).await?;
-        availability::require_data(api)?;
+        api.require_data()?;
 
         let mut auth_changes = api.published.auth_stamp.subscribe();
         let mut feed = self.feed()?;

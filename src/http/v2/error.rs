@@ -125,6 +125,7 @@ impl V2Error {
                 RequestError::LimitExceeded => (RAFT, StatusCode::TOO_MANY_REQUESTS),
                 RequestError::Unsupported(_) => (RAFT, StatusCode::NOT_IMPLEMENTED),
                 RequestError::MailboxFull
+                | RequestError::NoData
                 | RequestError::LearnerNotReady
                 | RequestError::Unwritable
                 | RequestError::Stopped => (RAFT, StatusCode::SERVICE_UNAVAILABLE),

@@ -82,6 +82,9 @@ pub fn handle(
     let Some(verb) = Verb::from_method(request.method()) else {
         return RouteOutcome::Now(response::method_not_allowed(Some("HEAD,GET,PUT,POST,DELETE")));
     };
+    if let Err(error) = api.require_data() {
+        return RouteOutcome::Now(error_response(api, &error.into()));
+    }
     if api.is_corrupt(&api.published.state.load()) {
         return RouteOutcome::Now(error_response(api, &V2Error::Corrupt));
     }

@@ -230,7 +230,7 @@ fn error_response(change: &MemberChange, error: MemberChangeError<V2AccessError>
                 response.headers_mut().insert(header::RETRY_AFTER, HeaderValue::from_static("1"));
                 response
             }
-            RequestError::Stopped | RequestError::Unwritable => {
+            RequestError::NoData | RequestError::Stopped | RequestError::Unwritable => {
                 with_text(StatusCode::SERVICE_UNAVAILABLE)
             }
             RequestError::LimitExceeded

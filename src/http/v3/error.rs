@@ -245,6 +245,7 @@ impl From<RequestError> for RpcError {
         match error {
             RequestError::LimitExceeded | RequestError::MailboxFull => TOO_MANY_REQUESTS,
             RequestError::NoLeader => NO_LEADER,
+            RequestError::NoData => RpcError::with_text(Code::Unavailable, error.to_string()),
             RequestError::TimedOut(TimeoutCause::Unknown) => TIMEOUT,
             RequestError::TimedOut(TimeoutCause::LeaderLost) => TIMEOUT_LEADER_LOST,
             RequestError::TimedOut(TimeoutCause::ConnectionLost) => TIMEOUT_CONNECTION_LOST,

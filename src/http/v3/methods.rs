@@ -172,6 +172,11 @@ impl Unary {
         codec: &'static dyn Codec,
         request: Bytes,
     ) -> Result<EncodedResponse, RpcError> {
+        match self {
+            Unary::Status => {}
+            Unary::MemberList => services.api.require_members()?,
+            _ => services.api.require_data()?,
+        }
         // A learner serves only status, serializable ranges, and the login they may require.
         if !matches!(self, Unary::Range | Unary::Status | Unary::Authenticate) {
             services.reject_learner()?;
@@ -315,6 +320,7 @@ impl Streaming {
         codec: &'static dyn Codec,
         requests: RequestStream<Bytes>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
+        services.api.require_data()?;
         if self != Streaming::Snapshot
             && let Err(mut error) = services.reject_learner()
         {

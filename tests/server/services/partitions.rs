@@ -1,5 +1,7 @@
 //! A member that cannot help says so: without a leader, without data, or with corrupt data.
 
+use std::process::Command;
+
 use super::{
     dns::{NOERROR, SERVFAIL, resolve},
     get, register, send, start_with_dns,
@@ -77,7 +79,7 @@ fn dns_stops_answering_after_its_staleness_limit() {
 }
 
 #[test]
-fn a_member_that_has_never_had_data_does_not_deny_services() {
+fn a_member_that_has_never_had_data_does_not_serve_an_empty_store() {
     let mut cluster = Cluster::start(1, &FAST);
     cluster.put(0, "/services/web/a", "10.0.0.1:80");
     // The leader cannot reach the new member, because nothing listens at its advertised address.
@@ -100,9 +102,43 @@ fn a_member_that_has_never_had_data_does_not_deny_services() {
     server.wait_for_log("serving DNS");
     assert_eq!(resolve(dns), (SERVFAIL, 0));
     server.wait_for_log("no quorum");
-    for target in ["/services/web?serializable", "/kv/a?serializable", "/kv/?prefix&serializable"] {
+    for target in [
+        "/services/web?serializable",
+        "/kv/a?serializable",
+        "/kv/?prefix&serializable",
+        "/v2/keys/a",
+        "/v2/keys/a?wait=true",
+        "/v2/auth/enable",
+        "/v2/members",
+        "/v2/machines",
+    ] {
         let response = get(&server, target);
         assert!(response.status() == 503 && response.text().contains("any data"), "{target}");
+    }
+    for (rpc, body) in [
+        ("kv/range", r#"{"key":"YQ==","serializable":true}"#),
+        ("kv/txn", r#"{"success":[{"request_range":{"key":"YQ==","serializable":true}}]}"#),
+        ("watch", r#"{"create_request":{"key":"YQ=="}}"#),
+        ("lease/leases", "{}"),
+        ("auth/authenticate", r#"{"name":"root","password":"x"}"#),
+        ("cluster/member/list", "{}"),
+        ("maintenance/hashkv", "{}"),
+        ("maintenance/snapshot", "{}"),
+    ] {
+        let response = send(&server, &Request::new("POST", &format!("/v3/{rpc}")).body(body));
+        assert!(response.text().contains("any data"), "{rpc}: {}", response.text());
+    }
+    // A supervisor does not restart it, and commands use the next endpoint.
+    assert_eq!(get(&server, "/livez").status(), 200);
+    assert_eq!(send(&server, &Request::new("POST", "/v3/maintenance/status")).status(), 200);
+    let endpoints = format!("--endpoints={client},{}", cluster.member(0).client_addr());
+    for command in [["put", "a", "b"], ["get", "a", "--consistency=s"]] {
+        let output = Command::new(env!("CARGO_BIN_EXE_callboard"))
+            .arg(&endpoints)
+            .args(command)
+            .output()
+            .unwrap();
+        assert!(output.status.success() && !output.stdout.is_empty(), "{output:?}");
     }
 }
 

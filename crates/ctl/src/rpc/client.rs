@@ -273,7 +273,7 @@ impl Client {
         request: &EncodedRequest,
         limit: Duration,
     ) -> Result<EncodedResponse, RpcError> {
-        use ServerErrorKind::{Learner, NoLeader, Unwritable};
+        use ServerErrorKind::{Learner, NoData, NoLeader, Unwritable};
         let (deadline, mut attempts) = (Instant::now() + limit, Attempts::default());
         let mut failures = 0_usize;
         loop {
@@ -298,7 +298,7 @@ impl Client {
                     if has_alternative
                         && matches!(
                             error.server_error(),
-                            Some(Learner | NoLeader | Unwritable)
+                            Some(Learner | NoData | NoLeader | Unwritable)
                         ) =>
                 {
                     error.to_string()

@@ -28,6 +28,8 @@ pub enum ServerErrorKind {
     LearnerBehind,
     /// The lease does not exist.
     LeaseNotFound,
+    /// The member has no data yet, and has not executed the request.
+    NoData,
     /// The member has no leader.
     NoLeader,
     /// The user `root` lacks the role `root`.
@@ -68,6 +70,7 @@ const TEXTS: &[(&str, ServerErrorKind)] = &[
     ("rpc not supported for learner", ServerErrorKind::Learner),
     ("learner member which is in sync with leader", ServerErrorKind::LearnerBehind),
     ("requested lease not found", ServerErrorKind::LeaseNotFound),
+    ("this member has not received any data", ServerErrorKind::NoData),
     ("etcdserver: no leader", ServerErrorKind::NoLeader),
     ("root user does not have root role", ServerErrorKind::NoRootRole),
     ("root user does not exist", ServerErrorKind::NoRootUser),
