@@ -39,7 +39,7 @@ pub(super) fn load_config(
                 flags.set_proxy(is_readonly);
             }
             Variables::new(environment).and_then(|variables| {
-                sources = ConfigSources::of(&flags, &variables);
+                sources = ConfigSources::of(&flags, &variables).with_unit();
                 config::read(&flags, &variables, &mut notices)
             })
         }

@@ -9,6 +9,16 @@ use super::{env::Variables, flags::Flags};
 pub struct ConfigSources(pub Vec<(&'static str, String)>);
 
 impl ConfigSources {
+    /// Adds the place `unit` if this process runs as `etcd.service`, whose files then configure it.
+    #[must_use]
+    pub fn with_unit(mut self) -> ConfigSources {
+        let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
+        if groups.lines().any(|group| group.ends_with("/etcd.service")) {
+            self.0.push(("unit", "etcd".to_owned()));
+        }
+        self
+    }
+
     /// Lists the places that [`super::read`] uses.
     pub fn of(flags: &Flags, variables: &Variables) -> ConfigSources {
         if let Some(path) = flags.config_file.clone().or_else(|| variables.config_file()) {

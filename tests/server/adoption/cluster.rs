@@ -121,6 +121,10 @@ fn a_cluster_switches_under_load_and_returns_to_etcd() {
         members[..2].iter_mut().for_each(|member| member.server.wait_ready());
         wait_for_writes();
         assert_eq!(members[2].server.exited(), None, "the stale etcd has exited");
+        let doctor =
+            || run(CALLBOARD, &[&format!("--endpoints={}", members[0].addr()), "doctor"]).1;
+        let is_named = || doctor().contains("etcd is still running on n2").then_some(());
+        assert!(poll(WAIT, is_named).is_some(), "{}", doctor());
         members[2].server.kill();
         let copy = members[2].server.data_dir().with_file_name("copy");
         assert!(

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use super::{Problem, Severity, names, options, storage};
 use crate::cluster::{ClusterState, MemberState};
 
-const SHOW_LOG: &str = "journalctl -u callboard --grep backup -n 20";
+const LOG_FILTER: &str = "--grep backup -n 20";
 
 /// The failures that stop the backup. Each has its `reason` label, the message that precedes the
 /// names of the members, and an explanation.
@@ -79,7 +79,7 @@ fn reported(
     };
     let members: Vec<&MemberState> = state.members.iter().filter(has_problem).collect();
     let problem = Problem::new(severity, "backup", format!("{message} {}", names(&members)));
-    (!members.is_empty()).then(|| problem.because(explanation).on(members, SHOW_LOG))
+    (!members.is_empty()).then(|| problem.because(explanation).log(members, LOG_FILTER))
 }
 
 fn lag(state: &ClusterState) -> Option<Problem> {

@@ -1,7 +1,7 @@
 //! Explains why a server does not respond and how to fix it.
 
 use super::{Problem, Severity, Step};
-use crate::cluster::EndpointState;
+use crate::cluster::{EndpointState, ProbeError};
 
 /// The remedy for a connection error.
 pub struct Remedy {
@@ -76,6 +76,12 @@ pub fn no_member(endpoints: &[EndpointState]) -> Problem {
         Problem::new(Severity::Error, "majority", format!("no member is responding: {causes}"));
     match remedy(&causes) {
         Some(remedy) => remedy.add_to(problem, ""),
+        None if causes.ends_with(&ProbeError::Deadline.to_string()) => problem
+            .because(
+                "Check the network and --endpoints. A member that is starting or waiting for its \
+                 peers keeps its clients waiting too, and its log says why",
+            )
+            .on([], "journalctl -u callboard -u etcd -n 20"),
         None => problem
             .because(
                 "Check that a server is running at that address and that --endpoints is correct",

@@ -107,8 +107,6 @@ pub fn audit_log(state: &ClusterState) -> Vec<Problem> {
         |names| format!("the audit log is dropping lines on {names}"),
         |name, total| format!("the audit log on {name} has dropped {total} lines"),
     );
-    let problem = problem.map(|problem| {
-        problem.on(all_members(&events), "journalctl -u callboard --grep audit; df -h")
-    });
+    let problem = problem.map(|problem| problem.log(all_members(&events), "--grep audit; df -h"));
     problem.into_iter().collect()
 }

@@ -36,8 +36,7 @@ pub fn quorum(state: &ClusterState) -> Vec<Problem> {
             "Down: {}. If they are permanently lost, see \"Loss of quorum\" in troubleshooting.md",
             reasons(&down)
         ));
-        let command = format!("systemctl restart {}", service(&down));
-        return vec![problem.on(down, command)];
+        return vec![problem.on(down, restart_command(state))];
     }
     if state.leader().is_some() || state.members.iter().any(|member| member.role == Role::Unknown) {
         return Vec::new();
@@ -70,9 +69,15 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
         let problem = Problem::new(Severity::Error, "member-down", message);
         problems.push(match connections::remedy(&causes(&down)) {
             Some(remedy) => remedy.add_to(problem, danger),
+            None if may_wait_for_adoption(state, &down) => problem
+                .because(format!(
+                    "{danger}A member that was switched to Callboard waits until a quorum has been. \
+                     Otherwise, restart it"
+                ))
+                .on(down.iter().copied(), "journalctl -u etcd -n 20"),
             None => problem
                 .because(format!("{danger}Restart it, or replace it if its host or data is lost"))
-                .on(down.iter().copied(), format!("systemctl restart {}", service(&down)))
+                .on(down.iter().copied(), restart_command(state))
                 .client(format!("member replace {}", down[0].label())),
         });
     }
@@ -86,6 +91,18 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
         problems.push(problem.setting([member], "advertise-client-urls", example));
     }
     problems
+}
+
+/// A member that is down does not say how it is run, so this assumes that all are run alike.
+fn restart_command(state: &ClusterState) -> String {
+    format!("systemctl restart {}", service(&state.members.iter().collect::<Vec<_>>()))
+}
+
+/// Whether these members of an etcd cluster keep their clients waiting, as Callboard does until it
+/// can adopt the cluster. A frozen etcd looks the same.
+fn may_wait_for_adoption(state: &ClusterState, down: &[&MemberState]) -> bool {
+    state.members.iter().filter(|member| member.is_up()).all(|member| !member.is_callboard())
+        && causes(down) == ProbeError::Deadline.to_string()
 }
 
 /// Whether another member is connected to this one or follows it.

@@ -3,6 +3,7 @@
 //!
 //! Each check is a function of the cluster state. No two checks report the same cause.
 
+mod adoption;
 mod backup;
 mod connections;
 mod events;
@@ -73,6 +74,7 @@ type Check = fn(&ClusterState) -> Vec<Problem>;
 /// All checks. Those that explain the results of others come first.
 const CHECKS: &[Check] = &[
     history::conflict,
+    adoption::unfinished,
     members::quorum,
     members::members_down,
     members::snapshot_transfers,
@@ -94,7 +96,7 @@ const CHECKS: &[Check] = &[
     storage::full_disk,
     storage::slow_disk,
     storage::scrubbing,
-    storage::kept_etcd_files,
+    adoption::kept_etcd_files,
     backup::check,
     overload::full_mailboxes,
     overload::rejected_requests,
@@ -116,6 +118,7 @@ const CHECKS: &[Check] = &[
 pub fn find(state: &ClusterState) -> Vec<Problem> {
     let mut problems: Vec<Problem> = CHECKS.iter().flat_map(|check| check(state)).collect();
     history::withhold_other_advice(&mut problems);
+    adoption::withhold_other_advice(&mut problems);
     problems.sort_by_key(|problem| problem.severity);
     problems
 }
@@ -152,6 +155,15 @@ impl Problem {
         let on = members.into_iter().map(MemberState::label).collect();
         self.steps.push(Step { on, command: command.into(), is_client: false });
         self
+    }
+
+    /// Adds the command that shows the members' logs, with these arguments for `journalctl`.
+    fn log<'a>(
+        self,
+        members: impl IntoIterator<Item = &'a MemberState>,
+        arguments: &str,
+    ) -> Problem {
+        self.on_each(members, |member| format!("journalctl -u {} {arguments}", service(&[member])))
     }
 
     /// Adds the commands that change an option on the given members.
@@ -196,7 +208,8 @@ impl Problem {
 
 /// Returns the name of the members' systemd unit.
 fn service(members: &[&MemberState]) -> &'static str {
-    if members.iter().all(|member| member.is_callboard()) { "callboard" } else { "etcd" }
+    let is_etcd = |member: &&MemberState| !member.is_callboard() || options::has_etcd_unit(member);
+    if members.iter().any(is_etcd) { "etcd" } else { "callboard" }
 }
 
 /// Returns `n1`, `n1 and n2` or `n1, n2 and n3`.

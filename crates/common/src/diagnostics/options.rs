@@ -22,6 +22,11 @@ pub(super) fn has_sources(member: &MemberState) -> bool {
     member.metrics.value(SOURCES).is_some()
 }
 
+/// Whether the member runs as `etcd.service`, as it does after it has replaced etcd in place.
+pub(super) fn has_etcd_unit(member: &MemberState) -> bool {
+    sources(member, "unit").any(|unit| unit == "etcd")
+}
+
 fn uses_variables(member: &MemberState) -> bool {
     !has_sources(member) || sources(member, "variable").next().is_some()
 }
@@ -49,7 +54,7 @@ pub(super) fn change(
     }
     // A variable for an option that a flag sets is an error.
     if !uses_variables(member) || sources(member, "flag").any(|flag| flag == option) {
-        return format!("{service} serve --{option}={value} OTHER-FLAGS  # restart it this way");
+        return format!("callboard serve --{option}={value} OTHER-FLAGS  # restart it this way");
     }
     let name = option.to_uppercase().replace('-', "_");
     let preferred = format!("CALLBOARD_{name}"); // takes precedence if it is set
@@ -62,7 +67,9 @@ pub(super) fn change(
 pub(super) fn show(member: &MemberState, word: &str) -> String {
     match file(member) {
         Some(file) => format!("grep -i {word} {file}"),
-        None if uses_variables(member) => format!("grep -i {word} /etc/default/callboard"),
+        None if uses_variables(member) => {
+            format!("grep -i {word} /etc/default/{}", super::service(&[member]))
+        }
         None => format!("ps -o args= -C callboard | grep -i {word}"),
     }
 }

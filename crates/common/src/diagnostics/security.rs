@@ -62,7 +62,7 @@ pub fn rejected_certificates(state: &ClusterState) -> Vec<Problem> {
                 format!("{name} rejected the new certificate files and still uses the old ones");
             Problem::new(Severity::Warning, "refused-certificate", message)
                 .because("See its log for the reason")
-                .on([member], "journalctl -u callboard --grep certificate -n 5")
+                .log([member], "--grep certificate -n 5")
         })
     });
     failed.collect()

@@ -1,6 +1,6 @@
 //! Storage checks: alarms, quota, history and disks.
 
-use super::{Problem, Severity, count, names};
+use super::{Problem, Severity, count, names, service};
 use crate::{
     cluster::{ClusterState, MemberState, Metrics},
     sizes::{format_size, memory_for_quota, quota_for_memory},
@@ -151,7 +151,8 @@ pub fn full_disk(state: &ClusterState) -> Vec<Problem> {
     let message = format!("the disk on {} is full", names(&members));
     let problem = Problem::new(Severity::Error, "disk-full", message)
         .because("It rejects writes until space is freed, then recovers automatically");
-    vec![problem.on(members, "df -h /var/lib/callboard")]
+    let command = format!("df -h /var/lib/{}", service(&members));
+    vec![problem.on(members, command)]
 }
 
 /// A member whose directory is gone may have the last copy of the data in its memory.
@@ -169,21 +170,6 @@ pub fn detached_directory(state: &ClusterState) -> Vec<Problem> {
     problems.collect()
 }
 
-/// The files that an adoption has moved aside take up space, and hold deleted secrets.
-pub fn kept_etcd_files(state: &ClusterState) -> Vec<Problem> {
-    let problems = state.members.iter().filter_map(|member| {
-        let bytes =
-            member.metrics.value("callboard_disk_kept_etcd_bytes").filter(|it| *it > 0.0)?;
-        let message =
-            format!("{} keeps {} of etcd's files", member.label(), format_size(bytes as u64));
-        Some(Problem::new(Severity::Advice, "etcd-files", message).because(
-            "They are no longer used. Once you have a backup, delete the subdirectory `etcd` in \
-             member/snap and in the WAL directory",
-        ))
-    });
-    problems.collect()
-}
-
 /// Corruption that scrubbing has found indicates a failing disk.
 pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
     let problems = state.members.iter().filter_map(|member| {
@@ -196,7 +182,7 @@ pub fn scrubbing(state: &ClusterState) -> Vec<Problem> {
         let message = format!("scrubbing found {files} on {}", member.label());
         let problem = Problem::new(severity, "scrubbing", message)
             .because(format!("{status}. The disk may be failing"));
-        Some(problem.on([member], "journalctl -u callboard --grep scrubbing; dmesg | tail"))
+        Some(problem.log([member], "--grep scrubbing; dmesg | tail"))
     });
     problems.collect()
 }
@@ -215,7 +201,7 @@ pub fn backup(state: &ClusterState) -> Vec<Problem> {
     let problem = Problem::new(Severity::Warning, "backup", message).because(
         "Recent changes would be lost if all members were lost. See the leader's log for the cause",
     );
-    vec![problem.on([member], "journalctl -u callboard --grep backup -n 20")]
+    vec![problem.log([member], "--grep backup -n 20")]
 }
 
 /// Returns the p99 latency of the WAL's fsyncs, if there were enough of them.

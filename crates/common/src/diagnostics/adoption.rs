@@ -1,0 +1,101 @@
+//! Follows a cluster whose members are being switched from etcd, and what they leave behind.
+
+use super::{Problem, Severity, names};
+use crate::{
+    cluster::{ClusterState, MemberState},
+    sizes::format_size,
+};
+
+const CHECK: &str = "adoption";
+
+/// Callboard serves only once a quorum has switched, so a member that still runs etcd is left behind.
+pub fn unfinished(state: &ClusterState) -> Vec<Problem> {
+    let known = state.members.iter().filter(|member| member.version.is_some());
+    let (switched, left): (Vec<&MemberState>, Vec<&MemberState>) =
+        known.partition(|member| member.is_callboard());
+    if switched.is_empty() || left.is_empty() {
+        return Vec::new();
+    }
+    let message = format!("etcd is still running on {}", names(&left));
+    vec![Problem::new(Severity::Error, CHECK, message).because(
+        "It can no longer reach the cluster, so it serves stale reads and fails writes. Switch it to \
+         Callboard as described in \"In place\" in migration.md",
+    )]
+}
+
+/// Removes what other checks report about the symptoms of an unfinished switch.
+pub fn withhold_other_advice(problems: &mut Vec<Problem>) {
+    if problems.iter().any(|problem| problem.check == CHECK) {
+        problems.retain(|problem| {
+            !["peer-connection", "lag", "versions", "etcd-files"].contains(&problem.check)
+        });
+    }
+}
+
+/// The files that an adoption has moved aside take up space, and hold deleted secrets.
+pub fn kept_etcd_files(state: &ClusterState) -> Vec<Problem> {
+    let problems = state.members.iter().filter_map(|member| {
+        let bytes =
+            member.metrics.value("callboard_disk_kept_etcd_bytes").filter(|it| *it > 0.0)?;
+        let message =
+            format!("{} keeps {} of etcd's files", member.label(), format_size(bytes as u64));
+        Some(Problem::new(Severity::Advice, "etcd-files", message).because(
+            "They are no longer used. Once you have a backup, delete the subdirectory `etcd` in \
+             member/snap and in the WAL directory",
+        ))
+    });
+    problems.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::{
+        cluster::{ProbeError, Role},
+        diagnostics::{
+            find,
+            tests::{changed, cluster, described, disconnect, recorded, stop},
+        },
+    };
+
+    #[test]
+    fn a_member_that_still_runs_etcd_is_the_only_problem() {
+        let mut state = cluster(&[]);
+        disconnect(&mut state, 2);
+        (state.members[2].version, state.members[2].role) =
+            (Some("etcd 3.5.1".to_owned()), Role::NoLeader);
+        assert_eq!(described(&state), ["error: etcd is still running on n3"]);
+    }
+
+    #[test]
+    fn a_silent_member_of_an_etcd_cluster_may_be_waiting() {
+        let mut state = cluster(&[]);
+        for member in &mut state.members {
+            member.version = Some("etcd 3.5.1".to_owned());
+        }
+        stop(&mut state.members[2]);
+        disconnect(&mut state, 2);
+        state.members[2].endpoints[0].error = Some(ProbeError::Deadline.to_string());
+        assert!(find(&state)[0].explanation.contains("switched to Callboard"));
+        assert_eq!(
+            described(&state),
+            ["error: n3 is not responding: timed out; n3: journalctl -u etcd -n 20"]
+        );
+    }
+
+    #[test]
+    fn commands_name_the_unit_of_an_adopted_member() {
+        let mut state = cluster(&[]);
+        let unit = r#"callboard_config_source_info{name="etcd",source="unit"} 1"#;
+        stop(&mut state.members[2]);
+        let gone = format!("etcd_network_active_peers{{Remote=\"{:x}\"}} 0", state.members[2].id);
+        for index in 0..2 {
+            let page = recorded(index).replace("etcd_network_active_peers", "removed");
+            state.members[index].metrics = changed(&page, &[unit, &gone]);
+        }
+        assert_eq!(
+            described(&state),
+            ["error: n3 is not responding: Connection refused; n3: systemctl restart etcd; \
+              callboard member replace n3"]
+        );
+    }
+}
