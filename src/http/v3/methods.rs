@@ -320,7 +320,13 @@ impl Streaming {
         codec: &'static dyn Codec,
         requests: RequestStream<Bytes>,
     ) -> Result<ResponseStream<EncodedMessages>, RpcError> {
-        services.api.require_data()?;
+        if let Err(mut error) = services.api.require_data().map_err(RpcError::from) {
+            // etcd's Go client would silently retry a snapshot on this member forever.
+            if self == Streaming::Snapshot {
+                error.code = Code::FailedPrecondition;
+            }
+            return Err(error);
+        }
         if self != Streaming::Snapshot
             && let Err(mut error) = services.reject_learner()
         {

@@ -4,7 +4,7 @@ use std::process::Command;
 
 use super::{
     dns::{NOERROR, SERVFAIL, resolve},
-    get, register, send, start_with_dns,
+    get, register, send, start_with_dns, try_command,
 };
 use crate::support::{
     clock::poll,
@@ -126,11 +126,16 @@ fn a_member_that_has_never_had_data_does_not_serve_an_empty_store() {
         ("maintenance/snapshot", "{}"),
     ] {
         let response = send(&server, &Request::new("POST", &format!("/v3/{rpc}")).body(body));
-        assert!(response.text().contains("any data"), "{rpc}: {}", response.text());
+        let text = response.text();
+        // etcdctl retries a snapshot forever after UNAVAILABLE.
+        let is_unavailable = response.status() == 503;
+        assert!(text.contains("any data"), "{rpc}: {text}");
+        assert!(!(is_unavailable && rpc.ends_with("snapshot")), "{text}");
     }
     // A supervisor does not restart it, and commands use the next endpoint.
     assert_eq!(get(&server, "/livez").status(), 200);
     assert_eq!(send(&server, &Request::new("POST", "/v3/maintenance/status")).status(), 200);
+    assert!(try_command(&server, "doctor").1.contains("it has not received any data"));
     let endpoints = format!("--endpoints={client},{}", cluster.member(0).client_addr());
     for command in [["put", "a", "b"], ["get", "a", "--consistency=s"]] {
         let output = Command::new(env!("CARGO_BIN_EXE_callboard"))

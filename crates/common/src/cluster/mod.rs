@@ -200,10 +200,12 @@ impl EndpointState {
     pub const OTHER_CLUSTER: &str = "it belongs to a different cluster";
     /// The error for an endpoint that reaches a server that is not in the member list.
     pub const NOT_A_MEMBER: &str = "it is not a member of the cluster";
+    /// The error for an endpoint whose member has joined, but has not heard from a leader.
+    pub const NO_DATA: &str = "it has not received any data";
 
     /// Whether no server responded at the endpoint.
     fn is_unreachable(&self) -> bool {
-        let responses = [EndpointState::OTHER_CLUSTER, EndpointState::NOT_A_MEMBER];
+        let responses = [Self::OTHER_CLUSTER, Self::NOT_A_MEMBER, Self::NO_DATA];
         self.error.as_deref().is_some_and(|error| !responses.contains(&error))
     }
 

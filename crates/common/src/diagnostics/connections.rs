@@ -12,7 +12,12 @@ pub struct Remedy {
 }
 
 /// Any other error means that the server is down or the network is unreachable.
-const REMEDIES: [Remedy; 7] = [
+const REMEDIES: [Remedy; 8] = [
+    Remedy {
+        error: EndpointState::NO_DATA,
+        explanation: "The cluster has no leader, or the leader cannot reach this member's peer URL",
+        command: "status --endpoints ANOTHER-MEMBER",
+    },
     Remedy {
         error: " expired at ",
         explanation: "Renew the server's certificate. DIR is the CA directory",

@@ -122,7 +122,10 @@ pub(super) fn combine(
         let (cluster, id) = report.ids();
         let is_other_cluster = cluster.is_some_and(|cluster| cluster != state.id);
         let mut member = state.members.iter().position(|member| Some(member.id) == id);
-        if is_other_cluster {
+        // It knows nothing about the cluster, so it must not be taken for all of it.
+        let is_empty = list.is_none()
+            && report.status.as_ref().is_ok_and(|it| it.leader == 0 && it.raft_index == 0);
+        if is_other_cluster || is_empty {
             member = None;
         } else if member.is_none() && list.is_none() && report.error().is_none() {
             member = Some(state.members.len());
@@ -133,6 +136,7 @@ pub(super) fn combine(
         let error = match (report.error(), id) {
             (Some(error), _) => Some(error),
             (None, _) if is_other_cluster => Some(EndpointState::OTHER_CLUSTER.to_owned()),
+            (None, _) if is_empty => Some(EndpointState::NO_DATA.to_owned()),
             (None, Some(_)) if member.is_none() => Some(EndpointState::NOT_A_MEMBER.to_owned()),
             (None, _) => None,
         };
