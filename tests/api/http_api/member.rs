@@ -143,13 +143,16 @@ impl Member {
             name: "one".to_owned(),
         };
         let urls = |url: &str| vec![url.to_owned()];
-        let state = State::new(vec![ClusterMember {
+        let mut state = State::new(vec![ClusterMember {
             id: MemberId(0xa),
             name: "one".to_owned(),
             peer_urls: urls("http://127.0.0.1:2380"),
             client_urls: urls("http://127.0.0.1:2379"),
             learner: limits.learner,
         }]);
+        // The founding entry and the leader's first one.
+        let last = Index(2);
+        state.applied_index = last;
         let published = PublishedState::new(identity, state.clone());
         published.raft.leader.store(0xa, Ordering::Release);
         published.raft.leader_absence.set_has_leader(true);
@@ -166,8 +169,7 @@ impl Member {
         let store = Store::new(StoreDriver::new(engine, driver_config)).start();
         let hold = Arc::new(AtomicBool::new(false));
         let log =
-            Log { store: store.clone(), hold: Arc::clone(&hold), kept: Vec::new(), last: Index(0) }
-                .start();
+            Log { store: store.clone(), hold: Arc::clone(&hold), kept: Vec::new(), last }.start();
         let raft_limiter = MailboxLimiter::new("raft-node", limits.propose_capacity);
         let store_limiter = MailboxLimiter::new("store", 64);
         metrics.register_mailbox(Arc::clone(&raft_limiter));
