@@ -71,8 +71,8 @@ pub fn members_down(state: &ClusterState) -> Vec<Problem> {
             Some(remedy) => remedy.add_to(problem, danger),
             None if may_wait_for_adoption(state, &down) => problem
                 .because(format!(
-                    "{danger}A member that was switched to Callboard waits until a quorum has been. \
-                     Otherwise, restart it"
+                    "{danger}If it was switched to Callboard, it is waiting for the others to \
+                     switch. Otherwise, restart it"
                 ))
                 .on(down.iter().copied(), "journalctl -u etcd -n 20"),
             None => problem
