@@ -139,7 +139,7 @@ fn missing_chromium_fails_in_ci_and_is_reported_elsewhere() {
     let mut command = Command::new(env::current_exe().unwrap());
     command.args(["--exact", TEST]).env_clear();
     let log = tempfile::NamedTempFile::new().unwrap();
-    let skipped = command.env("CALLBOARD_SKIP_LOG", log.path()).output().unwrap();
+    let skipped = command.env("TEST_SKIP_LOG", log.path()).output().unwrap();
     let stderr = String::from_utf8_lossy(&skipped.stderr);
     assert!(skipped.status.success(), "{skipped:?}");
     assert!(

@@ -9,13 +9,13 @@ use std::{
 };
 
 /// Fails the current test if `CI` is set. Otherwise reports it as skipped, on standard error and in
-/// the file that `CALLBOARD_SKIP_LOG` names, and returns `None`.
+/// the file that `TEST_SKIP_LOG` names, and returns `None`.
 pub fn skip<T>(reason: &str) -> Option<T> {
     assert!(env::var_os("CI").is_none_or(|ci| ci.is_empty()), "{reason}");
     let line = format!("{}: {reason}\n", thread::current().name().unwrap_or("a test"));
     // The test harness captures `eprintln!`, but not direct writes to standard error.
     _ = io::stderr().write_all(format!("SKIPPED {line}").as_bytes());
-    if let Some(log) = path_in("CALLBOARD_SKIP_LOG") {
+    if let Some(log) = path_in("TEST_SKIP_LOG") {
         let mut log = OpenOptions::new().create(true).append(true).open(log).unwrap();
         log.write_all(line.as_bytes()).unwrap();
     }

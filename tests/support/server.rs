@@ -141,7 +141,15 @@ impl Server {
     pub fn spawn_with(&mut self, flags: &[&str]) {
         assert!(self.child.is_none(), "it runs already");
         let log = OpenOptions::new().create(true).append(true).open(self.log_path()).unwrap();
-        let child = Command::new(&self.binary)
+        let mut command = Command::new(&self.binary);
+        // The server would take the variables of the test run for options, or warn about them.
+        for (name, _) in std::env::vars_os() {
+            let text = name.to_string_lossy();
+            if text.starts_with("CALLBOARD_") || text.starts_with("ETCD_") {
+                command.env_remove(&name);
+            }
+        }
+        let child = command
             .args(&self.args)
             .args(flags)
             .envs(self.variables.iter().map(|(name, value)| (name, value)))
