@@ -133,7 +133,7 @@ pub struct Metrics {
     pub slow_read_indexes: IntCounter,
     /// Requests for `/metrics`.
     pub scrapes: IntCounter,
-    /// 1 for each place that sets options, by `source` and `name`.
+    /// 1 for each configuration source, by `source` and `name`.
     pub config_sources: IntGaugeVec,
     /// The size of etcd's files that an adoption has kept.
     pub kept_etcd_bytes: IntGauge,

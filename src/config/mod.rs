@@ -242,7 +242,7 @@ pub struct AuthSettings {
     pub metrics_auth: bool,
 }
 
-/// Settings for logging.
+/// Selects which messages a member logs, and how it writes them.
 #[derive(Clone, Debug, PartialEq)]
 pub struct LogSettings {
     /// The log level, as a name that [`crate::telemetry`] accepts.

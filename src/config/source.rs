@@ -3,13 +3,14 @@
 
 use super::{env::Variables, flags::Flags};
 
-/// The places that set options, each as its kind and its name: the `file` and its path, or else
-/// each `flag` and `variable`. A member without any has the single place `default`.
+/// The sources of the options, each as its kind and its name: the `file` and its path, or else
+/// each `flag` and `variable`. A member without any has the single source `default`.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigSources(pub Vec<(&'static str, String)>);
 
 impl ConfigSources {
-    /// Adds the place `unit` if this process runs as `etcd.service`, whose files then configure it.
+    /// Adds the source `unit` if systemd runs this process as `etcd.service`, so that `doctor` names
+    /// that unit and its environment file.
     #[must_use]
     pub fn with_unit(mut self) -> ConfigSources {
         let groups = std::fs::read_to_string("/proc/self/cgroup").unwrap_or_default();
@@ -19,7 +20,7 @@ impl ConfigSources {
         self
     }
 
-    /// Lists the places that [`super::read`] uses.
+    /// Lists the sources that [`super::read`] uses.
     pub fn of(flags: &Flags, variables: &Variables) -> ConfigSources {
         if let Some(path) = flags.config_file.clone().or_else(|| variables.config_file()) {
             let absolute = std::path::absolute(&path).map(|path| path.display().to_string());

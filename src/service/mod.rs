@@ -130,14 +130,14 @@ pub struct Monitoring {
 }
 
 impl ApiContext {
-    /// Fails if this member would deny the existence of every key, lease and user. It serves clients
-    /// in that state only if it has not found a leader since it was started.
+    /// Fails if this member has not received any data, because it would serve an empty store. Clients
+    /// reach such a member only if it has not found a leader since it was started.
     pub(crate) fn require_data(&self) -> Result<(), RequestError> {
         if has_data(&self.published.state.load()) { Ok(()) } else { Err(RequestError::NoData) }
     }
 
-    /// Fails if this member does not know the members, which a founder does from the start. Clients
-    /// replace their endpoints with that list.
+    /// Fails if the member list is empty, because clients replace their endpoints with it. A founding
+    /// member has the list before it has any data.
     pub(crate) fn require_members(&self) -> Result<(), RequestError> {
         let is_empty = self.published.state.load().members().is_empty();
         if is_empty { Err(RequestError::NoData) } else { Ok(()) }

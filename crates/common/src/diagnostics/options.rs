@@ -2,7 +2,7 @@
 
 use crate::cluster::MemberState;
 
-/// The metric that lists the places that set a member's options.
+/// The metric that lists a member's configuration sources.
 const SOURCES: &str = "callboard_config_source_info";
 
 /// How a change to a configuration file is applied.

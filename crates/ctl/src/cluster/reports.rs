@@ -122,7 +122,7 @@ pub(super) fn combine(
         let (cluster, id) = report.ids();
         let is_other_cluster = cluster.is_some_and(|cluster| cluster != state.id);
         let mut member = state.members.iter().position(|member| Some(member.id) == id);
-        // It knows nothing about the cluster, so it must not be taken for all of it.
+        // A member without data has no member list, and would look like a cluster of one.
         let is_empty = list.is_none()
             && report.status.as_ref().is_ok_and(|it| it.leader == 0 && it.raft_index == 0);
         if is_other_cluster || is_empty {
