@@ -41,10 +41,14 @@ getent passwd callboard > /dev/null ||
 %post
 # $1 is the number of installed versions: 2 during an upgrade.
 if [ "$1" -eq 1 ]; then
-    [ -e /etc/default/callboard ] ||
+    toml=/etc/callboard/callboard.toml
+    [ -e $toml ] || install -D -m 0644 /usr/share/callboard/service.toml $toml
+    if [ ! -e /etc/default/callboard ]; then
         install -D -m 0644 /usr/share/callboard/default /etc/default/callboard
-    [ -e /etc/callboard/callboard.toml ] ||
-        install -D -m 0644 /usr/share/callboard/callboard.toml /etc/callboard/callboard.toml
+        # A file that was already there must not replace the variables.
+        grep -q '^merge-with-flags *= *true' $toml ||
+            sed -i 's/^ETCD_CONFIG_FILE=/#&/' /etc/default/callboard
+    fi
 fi
 if [ -d /run/systemd/system ]; then
     systemctl daemon-reload

@@ -129,5 +129,5 @@ fn adoption_config(matches: &ArgMatches) -> Result<Config, ConfigError> {
     let flags::ParsedArgs::Run(flags) = flags::parse(args)? else {
         unreachable!("the arguments request neither help nor the version")
     };
-    Ok(config::read(&flags, &Variables::default(), &mut Vec::new())?.0)
+    Ok(config::load(&flags, &Variables::default())?.config)
 }

@@ -1,6 +1,6 @@
-//! Tells whether a data directory belongs to a member or a proxy.
+//! Tells whether a data directory belongs to a member or a proxy, and whether it holds a store.
 
-use std::path::Path;
+use std::{fs, path::Path};
 
 /// The kind of process that a data directory belongs to.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,6 +22,14 @@ impl DataOwner {
             (true, true) => DataOwner::Both,
         }
     }
+}
+
+/// Whether a data directory or a WAL directory has a snapshot or a WAL of Callboard or etcd.
+pub(super) fn holds_store(dir: &Path) -> bool {
+    let dirs = ["", "member/snap", "member/wal"].into_iter().map(|name| dir.join(name));
+    let mut files = dirs.filter_map(|dir| fs::read_dir(dir).ok()).flatten().flatten();
+    dir.join("member/snap/db").exists()
+        || files.any(|file| file.path().extension().is_some_and(|it| it == "snap" || it == "wal"))
 }
 
 #[cfg(test)]

@@ -5,9 +5,9 @@ use std::{env, ffi::OsString, io, os::unix::process::CommandExt as _, process::C
 
 use super::data_owner::DataOwner;
 use super::proxy::{self, ProxyError};
-use super::startup::{load_config, with_logging};
+use super::startup::{load_config, verify_new_member, with_logging};
 use super::{StdStreams, serve_help};
-use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode, verify_bootstrap};
+use crate::config::{Config, ConfigFile, ConfigSources, ProxyMode};
 use crate::node::{self, RunOutcome};
 use crate::telemetry::Telemetry;
 
@@ -47,14 +47,13 @@ pub(super) fn run(
             );
             loaded.config.proxy.mode = ProxyMode::Off;
         }
-        (DataOwner::None, ProxyMode::Off) => {
-            // Only a member without data uses the `initial-*` options.
-            if let Err(error) = verify_bootstrap(&loaded.config) {
-                streams.print_error_with_notices(&loaded.notices, &error);
-                return error.exit_status().code();
-            }
-        }
         (DataOwner::None | DataOwner::Proxy, _) | (DataOwner::Member, ProxyMode::Off) => {}
+    }
+    if loaded.config.proxy.mode == ProxyMode::Off
+        && let Err(error) = verify_new_member(&loaded)
+    {
+        streams.print_error_with_notices(&loaded.notices, &error);
+        return error.exit_status().code();
     }
     let (file, sources) = (loaded.file.take(), loaded.sources.clone());
     with_logging(loaded, streams, |config, telemetry| serve(config, file, &sources, telemetry))

@@ -4,11 +4,11 @@
 use std::ffi::OsString;
 use std::fmt::Display;
 
-use super::data_owner::DataOwner;
+use super::data_owner::{DataOwner, holds_store};
 use super::{StdStreams, version};
 use crate::config::env::Variables;
 use crate::config::flags::{self, ParsedArgs};
-use crate::config::{self, Config, ConfigSources, ExitStatus, LoadedConfig, ProxyMode};
+use crate::config::{self, Config, ConfigError, ExitStatus, LoadedConfig, ProxyMode};
 use crate::node;
 use crate::telemetry::Telemetry;
 
@@ -23,8 +23,8 @@ pub(super) fn load_config(
     readonly: Option<bool>,
     streams: &mut StdStreams<'_>,
 ) -> Result<LoadedConfig, u8> {
-    let (mut notices, mut is_check, mut sources) = (Vec::new(), false, ConfigSources::default());
-    let config = match flags::parse(args) {
+    let (mut notices, mut is_check) = (Vec::new(), false);
+    let loaded = match flags::parse(args) {
         Ok(ParsedArgs::Help) => {
             streams.print(&help());
             return Err(0);
@@ -38,16 +38,14 @@ pub(super) fn load_config(
             if let Some(is_readonly) = readonly {
                 flags.set_proxy(is_readonly);
             }
-            Variables::new(environment).and_then(|variables| {
-                sources = ConfigSources::of(&flags, &variables).with_unit();
-                config::read(&flags, &variables, &mut notices)
-            })
+            Variables::new(environment)
+                .and_then(|variables| config::read(&flags, &variables, &mut notices))
         }
         Err(error) => Err(error),
     };
-    match config {
-        Ok((config, _)) if is_check => Err(check(&config, &notices, streams)),
-        Ok((config, file)) => Ok(LoadedConfig { config, notices, file, sources }),
+    match loaded {
+        Ok(loaded) if is_check => Err(check(&loaded, streams)),
+        Ok(loaded) => Ok(LoadedConfig { sources: loaded.sources.with_unit(), ..loaded }),
         Err(error) => {
             streams.print_error_with_notices(&notices, &error);
             Err(error.exit_status().code())
@@ -55,12 +53,31 @@ pub(super) fn load_config(
     }
 }
 
+/// Checks the rules for a member that has no data.
+pub(super) fn verify_new_member(loaded: &LoadedConfig) -> Result<(), ConfigError> {
+    let LoadedConfig { config, ignored_directories, .. } = loaded;
+    if !holds_store(&config.data_dir)
+        && let Some(ignored) = ignored_directories.iter().find(|it| holds_store(&it.path))
+    {
+        return Err(ConfigError::IgnoredStore {
+            ignored: ignored.source.clone(),
+            existing: ignored.path.clone(),
+            data_dir: config.data_dir.clone(),
+        });
+    }
+    match DataOwner::of_dir(&config.data_dir) {
+        DataOwner::None => config::verify_bootstrap(config),
+        _ => Ok(()), // only a member without data uses the `initial-*` options
+    }
+}
+
 /// Checks what startup would check before it opens the data directory or a port, and prints the
 /// result. Returns the exit status.
-fn check(config: &Config, notices: &[String], streams: &mut StdStreams<'_>) -> u8 {
-    let is_new_member = config.proxy.mode == ProxyMode::Off
-        && DataOwner::of_dir(&config.data_dir) == DataOwner::None;
-    if is_new_member && let Err(error) = config::verify_bootstrap(config) {
+fn check(loaded: &LoadedConfig, streams: &mut StdStreams<'_>) -> u8 {
+    let LoadedConfig { config, notices, .. } = loaded;
+    if config.proxy.mode == ProxyMode::Off
+        && let Err(error) = verify_new_member(loaded)
+    {
         streams.print_error_with_notices(notices, &error);
         return error.exit_status().code();
     }

@@ -9,7 +9,7 @@ use std::ffi::OsString;
 use super::error::{ConfigError, ValueSource, did_you_mean};
 use super::flags::Flags;
 use super::raw::{RawSetting, RawSettings, path_text};
-use super::settings::{SETTINGS, by_name, nearest_name};
+use super::settings::{SETTINGS, Setting, by_name, nearest_name};
 use callboard_common::{client_options::CLIENT_OPTIONS, go_values::unquoted};
 
 /// The prefixes of variables, in order of precedence.
@@ -51,16 +51,13 @@ impl Variables {
         path.map(|path| path_text(path).to_owned())
     }
 
-    /// Returns the names of all variables except the one that names the configuration file.
-    pub(super) fn names_without_config_file(&self) -> impl Iterator<Item = String> {
-        self.0.keys().filter(|name| !name.ends_with("_CONFIG_FILE")).cloned()
-    }
-
-    /// Returns the names of the variables that set options.
-    pub(super) fn option_variables(&self) -> impl Iterator<Item = &String> {
-        self.0.keys().filter(|name| {
-            let suffix = PREFIXES.iter().find_map(|p| name.strip_prefix(p)).unwrap_or(name);
-            by_name(&suffix.to_ascii_lowercase().replace('_', "-")).is_some()
+    /// Returns the value of each variable that names an option.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&'static Setting, RawSetting)> {
+        self.0.iter().filter_map(|(name, text)| {
+            let suffix = PREFIXES.iter().find_map(|prefix| name.strip_prefix(prefix))?;
+            let setting = by_name(&suffix.to_ascii_lowercase().replace('_', "-"))?;
+            let value = RawSetting::new(text.clone(), ValueSource::Variable(name.clone()));
+            Some((setting, value.normalized(setting)))
         })
     }
 

@@ -130,6 +130,20 @@ pub enum ConfigError {
         /// The cause, on one line.
         reason: String,
     },
+    /// The member would create a store although an ignored flag or variable leads to one.
+    #[error(
+        "{ignored} is ignored, but {} holds a store and {} does not; to use that store, set merge-with-flags in the configuration file and remove any other value for this option; to start an empty store, remove {ignored}",
+        existing.display(),
+        data_dir.display()
+    )]
+    IgnoredStore {
+        /// The flag or variable.
+        ignored: ValueSource,
+        /// The directory that it selects.
+        existing: PathBuf,
+        /// The data directory in effect.
+        data_dir: PathBuf,
+    },
     /// A TOML file has an unknown key.
     #[error("unknown key {key} in {}{}", path.display(), did_you_mean(.suggestion.as_deref()))]
     UnknownKey {

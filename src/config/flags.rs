@@ -59,7 +59,7 @@ pub fn command() -> Command {
             Arg::new(CONFIG_FILE)
                 .long(CONFIG_FILE)
                 .value_name("FILE")
-                .help("Read all options from this file (TOML, or etcd's YAML or JSON), ignoring other flags and environment variables."),
+                .help("Read the options from this file (TOML, or etcd's YAML or JSON). Other flags and environment variables are ignored, unless merge-with-flags is set."),
         )
         .arg(
             Arg::new(CHECK_CONFIG)
@@ -226,6 +226,11 @@ impl Flags {
     /// Makes the process a proxy, regardless of the option `proxy`.
     pub fn set_proxy(&mut self, is_readonly: bool) {
         self.proxy = Some(if is_readonly { "readonly" } else { "on" });
+    }
+
+    /// Returns the value of each flag.
+    pub(super) fn values(&self) -> impl Iterator<Item = (&'static Setting, RawSetting)> {
+        SETTINGS.iter().filter_map(|setting| Some((setting, self.raw.get(setting.name)?.clone())))
     }
 
     /// Returns the current names of the options that the flags set.

@@ -38,7 +38,7 @@ pub use self::members::{InitialMember, InvalidMember, have_same_addresses, parse
 pub use self::reload::{Change, ConfigFile, Reloaded};
 pub use self::rules::verify_bootstrap;
 pub use self::services::DnsSettings;
-pub use self::source::ConfigSources;
+pub use self::source::{ConfigSources, IgnoredDirectory};
 pub use self::tls::{PeerTls, PortTls};
 pub use self::url::{Scheme, Url, UrlError};
 pub use callboard_common::go_values::{parse_bool, parse_duration, unquoted};
@@ -495,7 +495,7 @@ impl MailboxCapacities {
 }
 
 /// A valid configuration and the warnings that loading it produced.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub struct LoadedConfig {
     /// The configuration.
     pub config: Config,
@@ -505,51 +505,31 @@ pub struct LoadedConfig {
     pub file: Option<ConfigFile>,
     /// The places that set the options.
     pub sources: ConfigSources,
+    /// Where the member's data may be if a flag or variable is ignored by mistake.
+    pub ignored_directories: Vec<IgnoredDirectory>,
 }
 
-/// Builds the configuration from flags and variables, or from the configuration file that one of
-/// them names. Checks all rules except those of [`verify_bootstrap`].
+/// Builds the configuration from flags, variables and the configuration file that one of them
+/// names. Checks all rules except those of [`verify_bootstrap`].
 pub fn load(flags: &flags::Flags, variables: &env::Variables) -> Result<LoadedConfig, ConfigError> {
-    let mut notices = Vec::new();
-    let (config, file) = read(flags, variables, &mut notices)?;
-    Ok(LoadedConfig { config, notices, file, sources: ConfigSources::of(flags, variables) })
+    read(flags, variables, &mut Vec::new())
 }
 
-/// Like [`load`], but appends the notices to a parameter so that they survive an error, which one
-/// of them may explain.
+/// Like [`load`]. After an error, `notices` has the warnings so far, one of which may explain it.
 pub fn read(
     flags: &flags::Flags,
     variables: &env::Variables,
     notices: &mut Vec<String>,
-) -> Result<(Config, Option<ConfigFile>), ConfigError> {
-    let path = flags.config_file.clone().or_else(|| variables.config_file());
-    let (mut raw, advertise_required) = match &path {
-        None => {
-            let from_env = variables.settings(flags, notices)?;
-            let mut raw = flags.raw.clone();
-            raw.fill_from(from_env);
-            (raw, true)
-        }
-        Some(path) => {
-            let path = std::path::Path::new(path);
-            let ignored_flags = flags.raw.by_name().map(|(_, value)| value.source.to_string());
-            let ignored: Vec<String> =
-                ignored_flags.chain(variables.names_without_config_file()).collect();
-            if !ignored.is_empty() {
-                notices.push(format!(
-                    "configuration file {} is used; all other flags and variables are ignored: {}",
-                    path.display(),
-                    ignored.join(", ")
-                ));
-            }
-            file::read(path, notices)?
-        }
-    };
-    if let Some(mode) = flags.proxy {
-        raw.insert_proxy(mode);
-    }
-    let config = build::build(&raw, advertise_required, notices)?;
-    Ok((config, path.map(|path| ConfigFile::new(path.into(), raw))))
+) -> Result<LoadedConfig, ConfigError> {
+    let inputs = source::Inputs { flags: flags.clone(), variables: variables.clone() };
+    let source::Combined { values, is_advertise_required } = inputs.combine(notices)?;
+    Ok(LoadedConfig {
+        config: build::build(&values, is_advertise_required, notices)?,
+        notices: std::mem::take(notices),
+        sources: inputs.sources(&values),
+        ignored_directories: inputs.ignored_directories(&values),
+        file: inputs.config_file().map(|_| ConfigFile::new(inputs, values)),
+    })
 }
 
 /// Builds the configuration from `text`, the contents of the file `path`. For tests and fuzzing.
@@ -558,5 +538,5 @@ pub fn load_text(path: &std::path::Path, text: &str) -> Result<LoadedConfig, Con
     let mut notices = Vec::new();
     let (raw, is_toml) = file::parse(path, text, &mut notices)?;
     let config = build::build(&raw, is_toml, &mut notices)?;
-    Ok(LoadedConfig { config, notices, file: None, sources: ConfigSources::default() })
+    Ok(LoadedConfig { config, notices, ..LoadedConfig::default() })
 }

@@ -25,6 +25,18 @@ impl RawSetting {
     pub(super) fn new(text: String, source: ValueSource) -> RawSetting {
         RawSetting { text, source, quoted: None, list_items: None }
     }
+
+    /// Returns the value without the whitespace and quotes around it.
+    pub(super) fn normalized(mut self, setting: &Setting) -> RawSetting {
+        let text = match setting.kind {
+            Kind::Path => path_text(&self.text).to_owned(),
+            _ => setting.normalize(&self.text),
+        };
+        if unquoted(&self.text) != self.text.trim() && text != self.text {
+            self.quoted = Some(self.text.clone());
+        }
+        RawSetting { text, ..self }
+    }
 }
 
 /// Strips whitespace and quotes around a path, unless a file or directory has exactly this name, so
@@ -39,19 +51,8 @@ pub(super) struct RawSettings(BTreeMap<&'static str, RawSetting>);
 
 impl RawSettings {
     /// Adds the value of an option. Fails if it is already set under an alias.
-    pub(super) fn add(
-        &mut self,
-        setting: &Setting,
-        mut value: RawSetting,
-    ) -> Result<(), ConfigError> {
-        let text = match setting.kind {
-            Kind::Path => path_text(&value.text).to_owned(),
-            _ => setting.normalize(&value.text),
-        };
-        if unquoted(&value.text) != value.text.trim() && text != value.text {
-            value.quoted = Some(value.text);
-        }
-        value.text = text;
+    pub(super) fn add(&mut self, setting: &Setting, value: RawSetting) -> Result<(), ConfigError> {
+        let value = value.normalized(setting);
         if value.text.is_empty() && setting.is_default_when_empty() {
             return Ok(());
         }

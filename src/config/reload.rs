@@ -1,13 +1,17 @@
 //! Rereads the configuration file of a running member and finds the options that have changed.
 
-use std::path::PathBuf;
-
-use super::{Config, ConfigError, build, file, raw::RawSettings, settings::SETTINGS};
+use super::{
+    Config, ConfigError, build,
+    raw::RawSettings,
+    settings::SETTINGS,
+    source::{Combined, Inputs},
+};
 
 /// The configuration file of a running member.
 #[derive(Clone, Debug)]
 pub struct ConfigFile {
-    path: PathBuf,
+    /// The flags and variables, one of which names the file.
+    inputs: Inputs,
     /// The values at startup, which options that require a restart still have.
     at_startup: RawSettings,
     /// The values at the last successful reload.
@@ -38,16 +42,16 @@ pub struct Change {
 }
 
 impl ConfigFile {
-    pub(super) fn new(path: PathBuf, values: RawSettings) -> ConfigFile {
-        ConfigFile { path, at_startup: values.clone(), latest: values }
+    pub(super) fn new(inputs: Inputs, values: RawSettings) -> ConfigFile {
+        ConfigFile { inputs, at_startup: values.clone(), latest: values }
     }
 
     /// Reads and validates the file again. Blocks on file I/O. After an error, the next reload
     /// still compares the file with the last valid one.
     pub fn reload(&mut self) -> Result<Reloaded, ConfigError> {
         let mut notices = Vec::new();
-        let (values, is_toml) = file::read(&self.path, &mut notices)?;
-        let config = build::build(&values, is_toml, &mut notices)?;
+        let Combined { values, is_advertise_required } = self.inputs.combine(&mut notices)?;
+        let config = build::build(&values, is_advertise_required, &mut notices)?;
         let (mut changes, mut needs_restart) = (Vec::new(), Vec::new());
         for setting in SETTINGS {
             let (option, to) = (setting.name, values.text(setting.name));
@@ -71,7 +75,9 @@ mod tests {
     fn changes_are_relative_to_the_values_in_effect() {
         let dir = tempfile::tempdir().unwrap();
         let path = dir.path().join("callboard.toml");
-        let mut file = ConfigFile::new(path.clone(), RawSettings::default());
+        let mut inputs = Inputs::default();
+        inputs.flags.config_file = Some(path.display().to_string());
+        let mut file = ConfigFile::new(inputs, RawSettings::default());
         let mut reload = |text: &str| {
             std::fs::write(&path, text).unwrap();
             file.reload().map(|reloaded| (reloaded.changes, reloaded.needs_restart))

@@ -1,10 +1,26 @@
-//! Where the options of a member come from. `doctor` needs that to suggest changes that take
-//! effect.
+//! Combines the flags, the variables and the configuration file, and records which of them count.
+//!
+//! As in etcd, a file replaces the flags and variables. With `merge-with-flags`, it replaces only
+//! those that set the same options.
 
-use super::{env::Variables, flags::Flags};
+use std::path::{Path, PathBuf};
 
-/// The sources of the options, each as its kind and its name: the `file` and its path, or else
-/// each `flag` and `variable`. A member without any has the single source `default`.
+use callboard_common::go_values::{parse_bool, parse_limit};
+
+use super::{
+    env::Variables,
+    error::{ConfigError, ValueSource},
+    file,
+    flags::Flags,
+    raw::{RawSetting, RawSettings},
+    settings::{Kind, Setting},
+};
+
+const MERGE: &str = "merge-with-flags";
+
+/// The sources of the options, each as its kind and its name: the `file` and its path, and each
+/// `flag` and `variable` that counts. A member without any has the single source `default`.
+/// `doctor` needs them to suggest changes that take effect.
 #[derive(Clone, Debug, Default)]
 pub struct ConfigSources(pub Vec<(&'static str, String)>);
 
@@ -19,19 +35,141 @@ impl ConfigSources {
         }
         self
     }
+}
 
-    /// Lists the sources that [`super::read`] uses.
-    pub fn of(flags: &Flags, variables: &Variables) -> ConfigSources {
-        if let Some(path) = flags.config_file.clone().or_else(|| variables.config_file()) {
-            let absolute = std::path::absolute(&path).map(|path| path.display().to_string());
-            return ConfigSources(vec![("file", absolute.unwrap_or(path))]);
-        }
-        let flags = flags.raw.by_name().map(|(name, _)| ("flag", name.to_owned()));
-        let variables = variables.option_variables().map(|name| ("variable", name.clone()));
-        let mut places: Vec<_> = flags.chain(variables).collect();
-        if places.is_empty() {
-            places.push(("default", String::new()));
-        }
-        ConfigSources(places)
+/// A directory that an ignored flag or variable selects for the data or the WAL.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct IgnoredDirectory {
+    pub source: ValueSource,
+    pub path: PathBuf,
+}
+
+/// The command line and the environment of the process.
+#[derive(Clone, Debug, Default)]
+pub(super) struct Inputs {
+    pub(super) flags: Flags,
+    pub(super) variables: Variables,
+}
+
+/// The values in effect.
+pub(super) struct Combined {
+    pub(super) values: RawSettings,
+    /// Whether `listen-client-urls` requires `advertise-client-urls`.
+    pub(super) is_advertise_required: bool,
+}
+
+impl Inputs {
+    /// Returns the path of the configuration file, if there is one.
+    pub(super) fn config_file(&self) -> Option<PathBuf> {
+        self.flags.config_file.clone().or_else(|| self.variables.config_file()).map(PathBuf::from)
     }
+
+    /// Reads the configuration file, if there is one, and combines it with the flags and variables.
+    pub(super) fn combine(&self, notices: &mut Vec<String>) -> Result<Combined, ConfigError> {
+        let mut combined = match self.config_file() {
+            None => Combined { values: self.settings(notices)?, is_advertise_required: true },
+            Some(path) => self.combine_with(&path, notices)?,
+        };
+        if let Some(mode) = self.flags.proxy {
+            combined.values.insert_proxy(mode);
+        }
+        Ok(combined)
+    }
+
+    fn combine_with(
+        &self,
+        path: &Path,
+        notices: &mut Vec<String>,
+    ) -> Result<Combined, ConfigError> {
+        let (mut values, is_toml) = file::read(path, notices)?;
+        let outside = self.given().find(|(setting, _)| setting.name == MERGE).map(|it| it.1);
+        let merge = values.get(MERGE).or(outside.as_ref());
+        let is_merged = merge.is_some_and(|value| parse_bool(&value.text) == Some(true));
+        if is_merged {
+            values.fill_from(self.settings(notices)?);
+        }
+        let overridden = self.ignored(&values).filter(|(setting, _)| {
+            // Variables that override each other have their own notice.
+            !is_merged || matches!(values.effective(setting.name).source, ValueSource::Key(..))
+        });
+        let names: Vec<String> = overridden.map(|(_, value)| value.source.to_string()).collect();
+        if !names.is_empty() {
+            let (path, names) = (path.display(), names.join(", "));
+            notices.push(if is_merged {
+                format!("configuration file {path} overrides these with other values: {names}")
+            } else {
+                format!(
+                    "configuration file {path} does not set {MERGE}, so these are ignored and \
+                     other values are in effect: {names}"
+                )
+            });
+        }
+        Ok(Combined { values, is_advertise_required: is_toml })
+    }
+
+    /// Returns the options that the flags and variables set together.
+    fn settings(&self, notices: &mut Vec<String>) -> Result<RawSettings, ConfigError> {
+        let mut values = self.flags.raw.clone();
+        values.fill_from(self.variables.settings(&self.flags, notices)?);
+        Ok(values)
+    }
+
+    /// Returns the value of each flag and variable, whether or not it is valid or in effect.
+    fn given(&self) -> impl Iterator<Item = (&'static Setting, RawSetting)> {
+        self.flags.values().chain(self.variables.values())
+    }
+
+    /// Returns the flags and variables whose values differ from those in effect.
+    fn ignored(
+        &self,
+        values: &RawSettings,
+    ) -> impl Iterator<Item = (&'static Setting, RawSetting)> {
+        self.given().filter(|(setting, given)| {
+            let RawSetting { text, source, .. } = values.effective(setting.name);
+            source != given.source && !is_same_value(setting, &given.text, &text)
+        })
+    }
+
+    /// Returns the directories in which the member would look for its data if no flag or variable
+    /// were ignored.
+    pub(super) fn ignored_directories(&self, values: &RawSettings) -> Vec<IgnoredDirectory> {
+        let has_data_dir = self.given().any(|(setting, _)| setting.name == "data-dir");
+        let directory = |(setting, value): (&Setting, RawSetting)| {
+            let path = match setting.name {
+                "data-dir" | "wal-dir" if !value.text.is_empty() => value.text,
+                "name" if !has_data_dir => format!("{}.etcd", value.text),
+                _ => return None,
+            };
+            Some(IgnoredDirectory { source: value.source, path: path.into() })
+        };
+        self.ignored(values).filter_map(directory).collect()
+    }
+
+    /// Lists the sources of `values`.
+    pub(super) fn sources(&self, values: &RawSettings) -> ConfigSources {
+        let file = self
+            .config_file()
+            .map(|path| ("file", std::path::absolute(&path).unwrap_or(path).display().to_string()));
+        let others = values.by_name().filter_map(|(name, value)| match &value.source {
+            ValueSource::Flag(_) => Some(("flag", name.to_owned())),
+            ValueSource::Variable(variable) => Some(("variable", variable.clone())),
+            _ => None,
+        });
+        let mut sources: Vec<_> = file.into_iter().chain(others).collect();
+        if sources.is_empty() {
+            sources.push(("default", String::new()));
+        }
+        ConfigSources(sources)
+    }
+}
+
+/// Whether two texts are spellings of the same value of an option.
+fn is_same_value(setting: &Setting, one: &str, other: &str) -> bool {
+    one == other
+        || match setting.kind {
+            Kind::Bool => parse_bool(one) == parse_bool(other),
+            Kind::Duration => parse_limit(one) == parse_limit(other),
+            Kind::Path => Path::new(one) == Path::new(other),
+            _ => false,
+        }
 }

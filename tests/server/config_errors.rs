@@ -2,6 +2,8 @@
 
 use std::process::{Command, Output};
 
+use crate::support::server::Server;
+
 fn callboard(args: &[&str], env: &[(&str, &str)], dir: &std::path::Path) -> Output {
     Command::new(env!("CARGO_BIN_EXE_callboard"))
         .args(args)
@@ -123,4 +125,32 @@ peer-transport-security:
         ]
     );
     assert_eq!(output.status.code(), Some(1));
+}
+
+#[test]
+fn no_store_is_created_while_an_ignored_setting_leads_to_one() {
+    let mut server = Server::start(&[]);
+    server.terminate();
+    let (dir, data) = (tempfile::tempdir().unwrap(), server.data_dir().display().to_string());
+    let (flag, wal) = (format!("--data-dir={data}"), format!("{data}/member/wal"));
+    let file = "--config-file=tuned.toml";
+    std::fs::write(dir.path().join("tuned.toml"), "[mailbox]\nraft-node = 8192\n").unwrap();
+    for (args, env, ignored) in [
+        (&[file][..], &[("ETCD_DATA_DIR", &*data)][..], "ETCD_DATA_DIR"),
+        (&[file, &flag], &[], "--data-dir"),
+        (&[file], &[("ETCD_WAL_DIR", &wal)], "ETCD_WAL_DIR"),
+        (&[], &[("ETCD_DATA_DIR", &data), ("CALLBOARD_DATA_DIR", "new")], "ETCD_DATA_DIR"),
+    ] {
+        for mode in ["--check-config", "--check-config=false"] {
+            let output = callboard(&[&["serve", mode], args].concat(), env, dir.path());
+            let err = String::from_utf8(output.stderr).unwrap();
+            assert!(err.contains(&format!("{ignored} is ignored, but {data}")), "{err}");
+            assert_eq!(output.status.code(), Some(1));
+        }
+    }
+    assert_eq!(std::fs::read_dir(dir.path()).unwrap().count(), 1);
+    for (merge, data) in [("--merge-with-flags", &*data), ("--merge-with-flags=false", "unused")] {
+        let args = ["serve", "--check-config", file, merge];
+        assert!(callboard(&args, &[("ETCD_DATA_DIR", data)], dir.path()).status.success());
+    }
 }

@@ -94,6 +94,8 @@ const NO_TRACING: &str = "this version does not support distributed tracing";
 #[rustfmt::skip] // keeps the rows compact
 pub const SETTINGS: &[Setting] = &[
     // Member
+    setting(Section::Member, "merge-with-flags", Kind::Bool, "false",
+        "Keep the flags and environment variables for the options that the configuration file does not set. Otherwise, as in etcd, a file replaces all of them.").not_in_etcd(),
     setting(Section::Member, "name", Kind::Text, "default",
         "Name of this member. Must be unique in the cluster."),
     setting(Section::Member, "data-dir", Kind::Path, "",

@@ -27,7 +27,7 @@ fn a_file_replaces_flags_and_variables() {
     assert_eq!(
         notices,
         [format!(
-            "configuration file {path} is used; all other flags and variables are ignored: --name, ETCD_NAME, ETCD_PRE_VOTE"
+            "configuration file {path} does not set merge-with-flags, so these are ignored and other values are in effect: --name, ETCD_NAME, ETCD_PRE_VOTE"
         )]
     );
     let quiet = loaded(&[], &[("CALLBOARD_CONFIG_FILE", path)]);

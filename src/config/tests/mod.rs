@@ -3,6 +3,7 @@
 mod auth_token;
 mod command_line;
 mod files;
+mod merging;
 mod services;
 mod shipped;
 mod spelling;

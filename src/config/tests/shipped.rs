@@ -8,13 +8,11 @@ const HEAD: &str = "\
 #
 #   callboard serve --config-file /etc/callboard/callboard.toml
 #
-# To change an option, remove the # before its name. Only `cors` is already set. Each option is also
-# a flag (--data-dir) and an environment variable (ETCD_DATA_DIR or CALLBOARD_DATA_DIR), but both
-# are ignored when a configuration file is used. Names and meanings are etcd's, unless marked
-# \"Not in etcd\". etcd's YAML files work too. Durations are strings, such as \"100ms\" or \"1h30m\".";
-
-/// The only line of the file that overrides a default.
-const NO_FOREIGN_ORIGIN: &str = "cors = \"none\"";
+# To change an option, remove the # before its name. Only `merge-with-flags` and `cors` are already
+# set. Each option is also a flag (--data-dir) and an environment variable (ETCD_DATA_DIR or
+# CALLBOARD_DATA_DIR), over which this file takes precedence. Names and meanings are etcd's, unless
+# marked \"Not in etcd\". etcd's YAML files work too. Durations are strings, such as \"100ms\" or
+# \"1h30m\".";
 
 /// Generates `config/callboard.toml` from the option table.
 fn commented_toml() -> String {
@@ -27,7 +25,8 @@ fn commented_toml() -> String {
         }
         lines.push(describe(setting));
         lines.push(match setting.name {
-            "cors" => format!("# The default is \"*\".\n{NO_FOREIGN_ORIGIN}"),
+            "cors" => "# The default is \"*\".\ncors = \"none\"".to_owned(),
+            "merge-with-flags" => "# The default is false.\nmerge-with-flags = true".to_owned(),
             name => format!("#{name} = {}", literal(setting)),
         });
     }
@@ -142,4 +141,13 @@ fn the_single_member_example_loads_without_notices() {
     assert_eq!(config.keyspace.auto_compaction, Config::default().keyspace.auto_compaction);
     assert_eq!(config.serving.cors, ["none"]);
     assert_eq!(verify_bootstrap(&config), Ok(()));
+}
+
+#[test]
+fn the_file_of_the_service_changes_no_option() {
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("config/service.toml");
+    let variables = [("ETCD_DATA_DIR", "/var/lib/callboard"), ("ETCD_CORS", "https://a.example")];
+    let with_file = loaded(&["--name=n1", "--config-file", path.to_str().unwrap()], &variables);
+    assert_eq!(with_file.config, loaded(&["--name=n1"], &variables).config);
+    assert_eq!(with_file.notices, [""; 0]);
 }

@@ -66,6 +66,9 @@ pub(super) fn change(
 /// Returns the command that shows the options whose names contain `word`.
 pub(super) fn show(member: &MemberState, word: &str) -> String {
     match file(member) {
+        Some(file) if uses_variables(member) => {
+            format!("grep -i {word} {file} /etc/default/{}", super::service(&[member]))
+        }
         Some(file) => format!("grep -i {word} {file}"),
         None if uses_variables(member) => {
             format!("grep -i {word} /etc/default/{}", super::service(&[member]))
