@@ -115,11 +115,22 @@ fn a_wait_fails_unless_delivery_is_certain() {
     assert_ne!(run_line(&server, "put /app/a 1 --at-least=2").status, 0);
 
     lost.kill();
-    check(&server, "watchers /app/ --wait-for=3 --timeout=300ms", 1, &["no report from n3"]);
-    check(&server, "watchers /app/", 1, &["/app/*", "no report from n3"]);
-    check(&server, "clients", 1, &["callboard/", "no report from n3"]);
+    check(&server, "watchers /app/ --wait-for=3 --timeout=300ms", 1, &["report from n3"]);
+    check(&server, "watchers /app/", 1, &["/app/*", "report from n3"]);
+    check(&server, "clients", 1, &["callboard/", "report from n3"]);
     check(&server, "usage", 0, &["/app/"]);
     check(&lost, "watchers /app/ --wait-for=3 --timeout=300ms", 1, &["no endpoint"]);
+}
+
+#[test]
+fn register_is_not_a_consumer_of_its_service() {
+    let server = Server::start(&[]);
+    let _register = spawn(command(&server, &["register", "web", "10.0.0.1:80"]));
+    eventually(|| match client(&server).get("/metrics").unwrap().text() {
+        page if page.contains("\netcd_debugging_mvcc_watcher_total 1\n") => Ok(()),
+        _ => Err("it does not watch its key"),
+    });
+    check(&server, "watchers /services/ --wait-for=2 --timeout=300ms", 1, &["no watchers"]);
 }
 
 #[test]

@@ -46,3 +46,13 @@ fn loosely_formatted_input_is_accepted() {
     assert_eq!(incomplete.status, 3);
     assert!(incomplete.stderr.contains("ended in the conditions section"));
 }
+
+#[test]
+fn a_stream_is_sorted_like_pages() {
+    let server = Server::start(&[]);
+    for (key, value) in [("/s/a", "3"), ("/s/b", "1"), ("/s/c", "2")] {
+        run(&server, &["put", key, value]);
+    }
+    let get = ["get", "/s/", "--prefix", "--print-value-only", "--stream", "--sort-by=VALUE"];
+    assert_eq!(run(&server, &get).stdout, "1\n2\n3\n");
+}

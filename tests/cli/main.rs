@@ -18,6 +18,7 @@ mod members;
 mod migrate;
 mod migrate_v2;
 mod mirror;
+mod overload;
 mod process_trees;
 mod register;
 mod running;

@@ -10,6 +10,9 @@ use crate::percent::escaping_all_but;
 
 /// The agent of `callboard top`. Its watch only observes, so it is not listed as a watcher.
 pub const TOP_AGENT: &str = "callboard-top";
+/// The agent of `callboard register`. It watches its key only to restore it, so it is not listed
+/// either.
+pub const REGISTER_AGENT: &str = "callboard-register";
 
 /// The number of transferred bytes that count as much as one request when sorting by load.
 const BYTES_PER_REQUEST: f64 = 10_000.0;
@@ -299,7 +302,7 @@ pub struct WatchersReport {
     pub behind: usize,
     /// The `after` parameter of the next page, if there is one.
     pub next: Option<String>,
-    /// The members whose watchers are missing.
+    /// The members whose watchers are missing or, if a revision was requested, may be.
     pub unavailable: Vec<Unavailable>,
 }
 

@@ -6,8 +6,12 @@ use std::{
     ffi::{OsStr, OsString},
     fmt::{self, Write as _},
     io::{self, BufRead as _, IsTerminal as _, Write as _},
+    mem,
     path::PathBuf,
+    time::Duration,
 };
+
+use tokio::time::sleep;
 
 use crate::{
     error::{CommandError, ExitStatus},
@@ -15,14 +19,18 @@ use crate::{
     local_data::LocalData,
     output::{Output, Report},
     rpc::{
-        ClientConfigError,
+        ClientConfigError, RpcError,
         api::Rpc,
         client::{Client, Credentials},
         discovery,
         endpoints::split_endpoints,
+        server_error::ServerErrorKind,
     },
     settings::{self, DEFAULT_ENDPOINT, GlobalArgs, Program},
 };
+
+/// The delay before a request is repeated.
+const RETRY_DELAY: Duration = Duration::from_millis(500);
 
 /// State shared by all commands.
 pub struct Context {
@@ -91,10 +99,53 @@ impl Context {
         Ok(())
     }
 
-    /// Sends a request to the cluster.
+    /// Sends a request to the cluster. A long-running command repeats it while the cluster is
+    /// overloaded, which is safe because a rejected request has had no effect.
     pub async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, CommandError> {
-        let client = self.client().await?;
-        Ok(client.call(request, self.global.command_timeout()).await?)
+        let (client, limit) = (self.client().await?, self.global.command_timeout());
+        if !self.global.is_long_running {
+            return Ok(client.call(request, limit).await?);
+        }
+        let is_overload = |error: &RpcError| error.is(ServerErrorKind::TooManyRequests);
+        Ok(Box::pin(self.retry(client, request, limit, is_overload)).await?)
+    }
+
+    /// Sends an idempotent request until it succeeds or fails with an error that is not temporary.
+    /// `limit` applies to each attempt.
+    pub async fn call_until_served<R: Rpc>(
+        &self,
+        client: &Client,
+        request: R,
+        limit: Duration,
+    ) -> Result<R::Response, RpcError> {
+        self.retry(client, request, limit, RpcError::is_temporary).await
+    }
+
+    async fn retry<R: Rpc>(
+        &self,
+        client: &Client,
+        request: R,
+        limit: Duration,
+        is_retried: fn(&RpcError) -> bool,
+    ) -> Result<R::Response, RpcError> {
+        let mut has_failed = false;
+        loop {
+            let response = client.call(request.clone(), limit).await;
+            let endpoint = client.current_endpoint();
+            match &response {
+                Err(error) if is_retried(error) => {
+                    if !mem::replace(&mut has_failed, true) {
+                        let cause = error.cause();
+                        self.note(format_args!("request to {endpoint} failed: {cause}; retrying"));
+                    }
+                    sleep(RETRY_DELAY).await;
+                    continue;
+                }
+                Ok(_) if has_failed => self.note(format_args!("{endpoint} is responding again")),
+                _ => {}
+            }
+            return response;
+        }
     }
 
     pub fn print(&self, report: &dyn Report) -> Result<(), CommandError> {

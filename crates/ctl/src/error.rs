@@ -175,6 +175,9 @@ impl From<RpcError> for CommandError {
             RpcError::Rejected { endpoint, code, message } => {
                 Some(explain_rejection(endpoint, *code, message))
             }
+            RpcError::Login { endpoint, message } if error.is_temporary() => {
+                Some(format!("{message}\nreported by {endpoint}"))
+            }
             RpcError::Login { endpoint, message } => {
                 Some(format!("{message}\nreported by {endpoint}\ncheck --user and --password"))
             }

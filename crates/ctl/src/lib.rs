@@ -101,7 +101,10 @@ fn run_with(
     };
     global.given = given;
     global.is_etcdctl = program != Program::Callboard;
-    global.is_top = matches!(command, AnyCommand::Client(Command::Top(_)));
+    if let AnyCommand::Client(command) = &command {
+        global.observer_agent = command.observer_agent();
+        global.is_long_running = command.is_long_running() && !global.is_etcdctl;
+    }
     global.endpoints = split_endpoints(&global.endpoints);
     let uses_contexts = program == Program::Callboard
         && !matches!(command, AnyCommand::Client(Command::Context(_)));

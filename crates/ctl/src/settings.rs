@@ -2,7 +2,7 @@
 
 use std::{ffi::OsString, path::PathBuf, time::Duration};
 
-use callboard_common::{activity::TOP_AGENT, go_values};
+use callboard_common::go_values;
 use clap::{
     Arg, ArgAction, ArgMatches, Args, Command, ValueEnum, builder::ValueParser, parser::ValueSource,
 };
@@ -121,15 +121,18 @@ pub struct GlobalArgs {
     /// Whether the binary was invoked as `etcdctl` or `etcdutl`.
     #[arg(skip)]
     pub is_etcdctl: bool,
-    /// Whether the command is `top`.
+    /// The agent of a command whose watches are not listed as watchers.
     #[arg(skip)]
-    pub is_top: bool,
+    pub observer_agent: Option<&'static str>,
+    /// Whether the command runs until it is stopped, and therefore outlasts an overload.
+    #[arg(skip)]
+    pub is_long_running: bool,
 }
 
 impl GlobalArgs {
     /// Returns the `User-Agent` of requests, by which `callboard clients` lists the command.
     pub fn agent(&self) -> String {
-        let name = if self.is_top { TOP_AGENT } else { "callboard" };
+        let name = self.observer_agent.unwrap_or("callboard");
         format!("{name}/{}", env!("CARGO_PKG_VERSION"))
     }
 

@@ -114,7 +114,9 @@ fn escaped(bytes: &[u8]) -> String {
 
 /// Returns a line for each member whose part of a report is missing.
 pub fn missing_parts(unavailable: &[Unavailable]) -> Vec<String> {
-    let line = |it: &Unavailable| one_line(&format!("no report from {}: {}", it.member, it.error));
+    let line = |it: &Unavailable| {
+        one_line(&format!("no complete report from {}: {}", it.member, it.error))
+    };
     unavailable.iter().map(line).collect()
 }
 

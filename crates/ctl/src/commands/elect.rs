@@ -97,10 +97,12 @@ async fn lead(
 
 /// Prints the leader, its new values and subsequent leaders. Returns only on failure.
 async fn listen(context: &Context, name: &[u8]) -> CommandError {
+    let mut is_first = true;
     loop {
-        if let Err(error) = follow_leader(context, name).await {
+        if let Err(error) = follow_leader(context, name, is_first).await {
             return error;
         }
+        is_first = false;
     }
 }
 
@@ -114,8 +116,9 @@ fn observer_lost(error: impl Into<CommandError>) -> CommandError {
     }
 }
 
-/// Waits for a leader and prints it until it loses leadership.
-async fn follow_leader(context: &Context, name: &[u8]) -> Result<(), CommandError> {
+/// Waits for a leader and prints it until it loses leadership. Only the first request fails if the
+/// cluster is unavailable.
+async fn follow_leader(context: &Context, name: &[u8], is_first: bool) -> Result<(), CommandError> {
     let queue = Bytes::from([name, b"/"].concat());
     let range_end = prefix_end(&queue);
     let request = RangeRequest {
@@ -126,9 +129,14 @@ async fn follow_leader(context: &Context, name: &[u8]) -> Result<(), CommandErro
         limit: 1,
         ..RangeRequest::default()
     };
-    let mut response = context.call(request).await.map_err(observer_lost)?;
+    let client = context.client().await.map_err(observer_lost)?;
+    let mut response = if is_first {
+        context.call(request).await.map_err(observer_lost)?
+    } else {
+        let limit = context.global.command_timeout();
+        context.call_until_served(client, request, limit).await.map_err(observer_lost)?
+    };
     let mut header = response.header.unwrap_or_default();
-    let client = context.client().await?;
     let watch = |key, range_end, start_revision| {
         let request =
             WatchCreateRequest { key, range_end, start_revision, ..WatchCreateRequest::default() };

@@ -157,23 +157,26 @@ pub async fn run(context: &Context, args: GetArgs) -> Result<(), CommandError> {
         let message = "print-value-only is only for `--write-out=simple`";
         return Err(CommandError::arguments(message));
     }
-    if output.format == Format::Table && args.stream {
+    // `RangeStream` returns keys only in key order, and a sort target implies an order.
+    let is_streamed = args.stream
+        && (request.sort_target() == SortTarget::Key || request.sort_order() != SortOrder::None);
+    if output.format == Format::Table && is_streamed {
         return context.print(&read_stream(context, request).await?);
     } else if output.format == Format::Table {
         return print_table(context, request).await;
     }
     let mut pages = Pages::new(context, request.clone());
     let mut streamed =
-        if args.stream { Some(read_stream(context, request.clone()).await?) } else { None };
+        if is_streamed { Some(read_stream(context, request.clone()).await?) } else { None };
     let mut is_first = true;
     let (mut count, mut is_truncated) = (0, false);
-    while let Some(mut response) = if args.stream { streamed.take() } else { pages.next().await? } {
+    while let Some(mut response) = if is_streamed { streamed.take() } else { pages.next().await? } {
         if is_first {
             count = response.count;
         }
         response.count = count;
         let page =
-            Page { response: &response, is_first, is_last: args.stream || pages.is_finished() };
+            Page { response: &response, is_first, is_last: is_streamed || pages.is_finished() };
         let mut text = output.text();
         match output.format {
             Format::Simple if args.count_only => text.line(&count.to_string()),

@@ -7,7 +7,6 @@ use std::{
 use bytes::Bytes;
 use prost::Message as _;
 use tokio::time::sleep;
-use tonic::Code;
 
 use crate::{
     context::Context,
@@ -38,8 +37,6 @@ use crate::{
 
 /// How often the number of changes is printed, if standard output is not a terminal.
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
-/// The delay before resending a change to an unresponsive destination.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 /// The maximum size of a multi-key transaction.
 const TRANSACTION_BYTES: usize = 1 << 20;
 
@@ -314,26 +311,9 @@ impl Mirror<'_> {
     /// other writers.
     async fn commit(&self, transaction: TxnRequest) -> Result<(), CommandError> {
         let timeout = self.context.global.command_timeout();
-        let mut is_noted = false;
-        loop {
-            match self.destination.call(transaction.clone(), timeout).await {
-                Ok(_) => break,
-                Err(error) if is_temporary(&error) => {
-                    if !std::mem::replace(&mut is_noted, true) {
-                        let endpoint = self.destination.current_endpoint();
-                        self.context
-                            .note(format_args!("request to {endpoint} failed: {error}; retrying"));
-                    }
-                    sleep(RETRY_DELAY).await;
-                }
-                Err(error) => return Err(error.into()),
-            }
-        }
-        if is_noted {
-            let endpoint = self.destination.current_endpoint();
-            self.context.note(format_args!("{endpoint} is responding again"));
-        }
-        self.count.set(self.count.get() + transaction.success.len() as u64);
+        let changes = transaction.success.len() as u64;
+        self.context.call_until_served(&self.destination, transaction, timeout).await?;
+        self.count.set(self.count.get() + changes);
         Ok(())
     }
 
@@ -354,15 +334,4 @@ fn range_of(prefix: &Bytes) -> (Bytes, Bytes) {
 
 fn revision_of(event: &crate::rpc::api::mvccpb::Event) -> i64 {
     event.kv.as_ref().map_or(0, |kv| kv.mod_revision)
-}
-
-/// Whether the destination may accept the same changes later.
-fn is_temporary(error: &RpcError) -> bool {
-    match error {
-        RpcError::Rejected { code, .. } => *code == Code::Unavailable,
-        RpcError::Interrupted { .. } | RpcError::Unreachable { .. } | RpcError::Timeout { .. } => {
-            true
-        }
-        RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
-    }
 }

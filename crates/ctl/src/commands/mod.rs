@@ -51,6 +51,7 @@ mod user;
 mod watch;
 mod watchers;
 
+use callboard_common::activity::{REGISTER_AGENT, TOP_AGENT};
 use futures_util::future::LocalBoxFuture;
 
 use crate::{context::Context, error::CommandError};
@@ -113,6 +114,30 @@ pub enum Command {
     Watchers(watchers::WatchersArgs),
     Log(log::LogArgs),
     Context(context::ContextArgs),
+}
+
+impl Command {
+    /// Returns the agent of a command whose watches consume no changes.
+    pub fn observer_agent(&self) -> Option<&'static str> {
+        match self {
+            Command::Top(_) => Some(TOP_AGENT),
+            Command::Register(_) => Some(REGISTER_AGENT),
+            _ => None,
+        }
+    }
+
+    /// Whether the command runs until it is stopped, or runs a program that does.
+    pub fn is_long_running(&self) -> bool {
+        match self {
+            Command::Render(args) => args.is_continuous(),
+            Command::Elect(_)
+            | Command::Lock(_)
+            | Command::MakeMirror(_)
+            | Command::Run(_)
+            | Command::Watch(_) => true,
+            _ => false,
+        }
+    }
 }
 
 /// Each command's future is boxed, or they would all be inlined into one function that is slow to

@@ -12,6 +12,7 @@ use crate::{
     error::CommandError,
     keys::lease_session::renew_with_failover,
     rpc::{
+        RpcError,
         api::{
             etcdserverpb::{
                 Compare, LeaseGrantRequest, LeaseGrantResponse, LeaseRevokeRequest,
@@ -134,8 +135,10 @@ async fn grant(
 async fn put(context: &Context, request: PutRequest) -> Result<PutResponse, CommandError> {
     let id = request.lease;
     let response = context.client().await?.call(request, context.global.command_timeout()).await;
-    // After a temporary error the write may have been applied, and revoking would delete the key.
-    if response.as_ref().is_err_and(|error| !error.is_temporary()) {
+    // After other temporary errors the write may have been applied, and revoking would delete it.
+    let had_no_effect =
+        |error: &RpcError| !error.is_temporary() || error.is(ServerErrorKind::TooManyRequests);
+    if response.as_ref().is_err_and(had_no_effect) {
         _ = context.call(LeaseRevokeRequest { id }).await;
     }
     Ok(response?)

@@ -9,7 +9,7 @@ use std::{future::Future, time::Duration};
 use bytes::Bytes;
 use futures_util::stream;
 use tokio::time::{Instant, sleep, sleep_until, timeout};
-use tonic::{Code, Streaming};
+use tonic::Streaming;
 
 use crate::{
     context::Context,
@@ -249,8 +249,13 @@ impl<'a> LeaseSession<'a> {
         Ok((!own.kvs.is_empty()).then_some(QueueHead { key, revision }))
     }
 
+    /// Reads a key. Fails if that takes so long that the lease may have expired.
     pub async fn get(&self, key: Bytes) -> Result<RangeResponse, RpcError> {
-        self.call(RangeRequest { key, ..RangeRequest::default() }).await
+        let limit = self.ttl.max(self.context.global.command_timeout());
+        let response =
+            timeout(limit, self.call(RangeRequest { key, ..RangeRequest::default() })).await;
+        response
+            .unwrap_or_else(|_| Err(RpcError::no_response(self.client.current_endpoint(), limit)))
     }
 
     /// Creates a key. Returns its create revision and the store revision.
@@ -293,17 +298,9 @@ impl<'a> LeaseSession<'a> {
         }
     }
 
-    /// Sends an idempotent request, which may take as long as the lease stays alive.
+    /// Sends an idempotent request. The caller gives up when the lease is lost.
     async fn call<R: Rpc>(&self, request: R) -> Result<R::Response, RpcError> {
         let limit = self.ttl.max(self.context.global.command_timeout());
-        loop {
-            match self.client.call(request.clone(), limit).await {
-                Err(
-                    RpcError::Interrupted { .. }
-                    | RpcError::Rejected { code: Code::Unavailable, .. },
-                ) => sleep(RETRY_DELAY).await,
-                response => return response,
-            }
-        }
+        self.context.call_until_served(self.client, request, limit).await
     }
 }

@@ -208,8 +208,7 @@ impl<'a> Watcher<'a> {
                     let response = stream.next(self.client).await;
                     let is_exact = stream.is_progress_exact == Some(true);
                     return match response {
-                        Ok(response) if needs_login(self.client, &response) => {
-                            self.client.forget_token();
+                        Ok(response) if may_resume(self.client, &response) => {
                             let error =
                                 RpcError::unreachable(&stream.endpoint, response.cancel_reason);
                             Err((stream.endpoint.clone(), error))
@@ -301,11 +300,13 @@ fn last_endpoint(client: &Client, error: &RpcError) -> String {
     }
 }
 
-/// Whether the watch was canceled because of a token from an earlier request, which may have
-/// expired or be unknown to a restarted member.
-fn needs_login(client: &Client, response: &WatchResponse) -> bool {
-    let reason = ServerErrorKind::parse(&response.cancel_reason);
-    reason == Some(ServerErrorKind::OutdatedToken) && client.credentials().is_some()
+/// Whether the watch was canceled because the member is overloaded, or because of a token that has
+/// expired or is unknown to a restarted member. Reconnecting logs in again.
+fn may_resume(client: &Client, response: &WatchResponse) -> bool {
+    match ServerErrorKind::parse(&response.cancel_reason) {
+        Some(ServerErrorKind::OutdatedToken) => client.credentials().is_some(),
+        reason => reason == Some(ServerErrorKind::TooManyRequests),
+    }
 }
 
 impl WatchStream {

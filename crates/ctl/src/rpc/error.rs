@@ -101,9 +101,11 @@ impl RpcError {
     }
 
     /// Whether another endpoint, or the same one later, may accept the request. A write may already
-    /// have been applied.
+    /// have been applied. All commands that retry decide with this.
     pub fn is_temporary(&self) -> bool {
+        use ServerErrorKind::{Learner, TooManyRequests};
         match self {
+            _ if matches!(self.server_error(), Some(Learner | TooManyRequests)) => true,
             RpcError::Unreachable { .. }
             | RpcError::Interrupted { .. }
             | RpcError::Timeout { .. } => true,
@@ -112,6 +114,27 @@ impl RpcError {
                 Code::Unavailable | Code::Internal | Code::Cancelled | Code::DeadlineExceeded
             ),
             RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
+        }
+    }
+
+    /// Whether retrying is pointless unless the options, the user or the permissions are changed.
+    /// An error that is neither this nor temporary, such as an alarm, ends when an operator acts.
+    pub fn is_permanent(&self) -> bool {
+        use Code::{InvalidArgument, OutOfRange, PermissionDenied, Unauthenticated, Unimplemented};
+        match self {
+            _ if self.is_temporary() => false,
+            RpcError::Rejected { code, .. } => {
+                self.is(ServerErrorKind::NoUser)
+                    || matches!(
+                        code,
+                        InvalidArgument
+                            | OutOfRange
+                            | PermissionDenied
+                            | Unauthenticated
+                            | Unimplemented
+                    )
+            }
+            _ => true,
         }
     }
 
@@ -134,7 +157,9 @@ impl RpcError {
     /// Returns the kind of error that the server reported, if it is a known one.
     pub fn server_error(&self) -> Option<ServerErrorKind> {
         match self {
-            RpcError::Rejected { message, .. } => ServerErrorKind::parse(message),
+            RpcError::Rejected { message, .. } | RpcError::Login { message, .. } => {
+                ServerErrorKind::parse(message)
+            }
             _ => None,
         }
     }

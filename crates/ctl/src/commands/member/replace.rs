@@ -9,7 +9,6 @@ use std::{
 
 use futures_util::future::join_all;
 use tokio::time::sleep;
-use tonic::Code;
 
 use crate::{
     cluster::members,
@@ -354,11 +353,7 @@ async fn retry_later(result: Result<(), RpcError>, started: Instant) -> Result<(
 /// Whether the same request may succeed later. After an interruption, the member list shows the
 /// outcome.
 fn is_temporary(error: &RpcError) -> bool {
-    match error {
-        RpcError::Rejected { code, .. } => *code == Code::Unavailable,
-        RpcError::Interrupted { .. } | RpcError::Unreachable { .. } => true,
-        RpcError::Timeout { .. } | RpcError::Login { .. } | RpcError::InvalidConfig(_) => false,
-    }
+    error.is_temporary() && !matches!(error, RpcError::Timeout { .. })
 }
 
 /// Derives a client URL from a peer URL, assuming the same port offset as on another member.

@@ -7,7 +7,6 @@ use tokio::{
     sync::watch,
     time::{Instant, sleep, sleep_until},
 };
-use tonic::Code;
 
 use crate::{
     context::Context,
@@ -142,7 +141,7 @@ impl<'a> Registration<'a> {
                     self.context.note(format_args!("{key}: {cause}; registering again"));
                     sleep_until(earliest_retry).await; // another client may keep undoing the write
                 }
-                Err(error) if !self.has_succeeded.get() && is_permanent(&error) => {
+                Err(error) if !self.has_succeeded.get() && error.is_permanent() => {
                     return CommandError::from(error).with_hint(format!("cannot register {key}"));
                 }
                 Err(error) => {
@@ -292,7 +291,7 @@ impl<'a> Registration<'a> {
             match self.try_remove(deadline.min(Instant::now() + attempt_timeout)).await {
                 Ok(Some(state)) => break state,
                 Ok(None) => return Ok(()),
-                Err(error) if is_permanent(&error) || Instant::now() + RETRY_DELAY >= deadline => {
+                Err(error) if error.is_permanent() || Instant::now() + RETRY_DELAY >= deadline => {
                     let hint = match self.lease.get() {
                         Some(_) => format!("cannot deregister {key}; it expires with its lease"),
                         None => format!("the lease has ended, but {key} may still exist"),
@@ -352,20 +351,4 @@ impl<'a> Registration<'a> {
         let is_deleted = self.client.call(txn, limit()).await?.succeeded;
         Ok(Some(if is_deleted { KeyState::Missing } else { state }))
     }
-}
-
-/// Whether retrying is pointless unless the options, the user or the permissions are changed.
-fn is_permanent(error: &RpcError) -> bool {
-    matches!(error, RpcError::Login { .. } | RpcError::InvalidConfig(_))
-        || error.is(ServerErrorKind::NoUser)
-        || matches!(
-            error.code(),
-            Some(
-                Code::InvalidArgument
-                    | Code::OutOfRange
-                    | Code::PermissionDenied
-                    | Code::Unauthenticated
-                    | Code::Unimplemented
-            )
-        )
 }

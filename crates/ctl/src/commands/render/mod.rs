@@ -80,6 +80,16 @@ pub struct RenderArgs {
 }
 
 impl RenderArgs {
+    /// Whether the output is a stream rather than a file that can be replaced.
+    fn is_stream(&self) -> bool {
+        self.file == Path::new("-") || is_device(&self.file)
+    }
+
+    /// Whether the command keeps the file up to date.
+    pub fn is_continuous(&self) -> bool {
+        !self.once && !self.is_stream()
+    }
+
     fn exec_timeout(&self) -> Option<Duration> {
         Some(self.exec_timeout).filter(|timeout| !timeout.is_zero())
     }
@@ -87,9 +97,8 @@ impl RenderArgs {
 
 pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError> {
     let template = Template::load(context, &args.template, &args.services_prefix)?;
-    let is_stream = args.file == Path::new("-") || is_device(&args.file);
     let task = Box::pin(async {
-        if is_stream {
+        if args.is_stream() {
             print(context, &args.file, &template).await
         } else {
             keep_current(context, &args, &template).await
@@ -98,7 +107,7 @@ pub async fn run(context: &Context, args: RenderArgs) -> Result<(), CommandError
     let usual = [Signal::INT, Signal::TERM];
     match supervisor::until_signal(&usual, task).await? {
         // These signals are the regular way to end continuous rendering.
-        Some(signal) if args.once || is_stream || !usual.contains(&signal.kind) => {
+        Some(signal) if !args.is_continuous() || !usual.contains(&signal.kind) => {
             signal.terminate_process()
         }
         _ => Ok(()),

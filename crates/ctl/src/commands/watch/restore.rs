@@ -1,9 +1,5 @@
 //! Detects that a watch has reconnected to a cluster that was restored or replaced.
 
-use std::time::Duration;
-
-use tokio::time::sleep;
-
 use crate::{
     context::Context,
     error::CommandError,
@@ -13,9 +9,6 @@ use crate::{
         mvccpb::Event,
     },
 };
-
-/// The retry delay while the cluster is unavailable.
-const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Whether a response can come from the same history as an earlier one.
 pub fn continues(before: ResponseHeader, now: ResponseHeader) -> bool {
@@ -34,13 +27,10 @@ pub async fn keys_if_restored(
     // Only a linearizable read tells a restored cluster from a member that lags.
     let count = RangeRequest { count_only: true, ..range.clone() };
     let (client, limit) = (context.client().await?, context.global.command_timeout());
-    let now = loop {
-        match client.call(count.clone(), limit).await {
-            Ok(response) => break response.header.unwrap_or_default(),
-            Err(error) if error.is_temporary() => sleep(RETRY_DELAY).await,
-            Err(_) => return Ok(None), // the watch reports errors that affect it too
-        }
+    let Ok(response) = context.call_until_served(client, count, limit).await else {
+        return Ok(None); // the watch reports errors that affect it too
     };
+    let now = response.header.unwrap_or_default();
     if continues(before, now) {
         return Ok(None);
     }
