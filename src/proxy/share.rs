@@ -406,13 +406,16 @@ fn index_of(event: &[u8]) -> Option<u64> {
     #[derive(serde::Deserialize)]
     struct Event {
         node: Node,
+        /// Set for the first of several events of a revision, whose node has an earlier index.
+        revision: Option<u64>,
     }
     #[derive(serde::Deserialize)]
     #[serde(rename_all = "camelCase")]
     struct Node {
         modified_index: u64,
     }
-    serde_json::from_slice::<Event>(event).ok().map(|event| event.node.modified_index)
+    let event: Event = serde_json::from_slice(event).ok()?;
+    Some(event.revision.unwrap_or(event.node.modified_index))
 }
 
 #[cfg(test)]
@@ -461,6 +464,7 @@ mod tests {
     fn the_index_of_an_event_is_read() {
         let event = br#"{"action":"set","node":{"key":"/a","value":"{}","modifiedIndex":12,"createdIndex":12},"prevNode":{"key":"/a","modifiedIndex":3,"createdIndex":3}}"#;
         assert_eq!(index_of(event), Some(12));
+        assert_eq!(index_of(br#"{"node":{"modifiedIndex":11},"revision":12}"#), Some(12));
         assert_eq!(index_of(b"{}"), None);
         assert_eq!(index_of(b""), None);
     }

@@ -14,7 +14,7 @@ use crate::{
         mvcc::{record::Action, watch::SharedEvent},
         v2_tree::{V2Event, V2Kind, V2Node, node::ttl_left},
     },
-    types::UnixNanos,
+    types::{Revision, UnixNanos},
 };
 
 const GET_START: &[u8] = br#"{"action":"get","node":"#;
@@ -111,6 +111,21 @@ pub fn shared_event_json(event: &Arc<SharedEvent>) -> Bytes {
     event.v2_json.get_or_init(make).clone()
 }
 
+/// Returns the JSON of an event that a long poll gets although its revision has more for it. The
+/// node has the preceding revision as its `modifiedIndex`, and `revision` has the actual one.
+pub fn first_of_several_json(event: &SharedEvent) -> Bytes {
+    let make = || {
+        let revision = event.revision();
+        let mut first = V2Event::from_record(&event.record, event.part);
+        first.node.modified = Revision(revision.0 - 1);
+        let mut out = event_json(&first);
+        out.truncate(out.len() - b"}\n".len());
+        out.extend_from_slice(format!(",\"revision\":{revision}}}\n").as_bytes());
+        Bytes::from(out)
+    };
+    event.v2_first_json.get_or_init(make).clone()
+}
+
 fn size_hint(node: &V2Node) -> usize {
     /// Space for the field names and the indexes.
     const OVERHEAD_BYTES: usize = 80;
@@ -195,7 +210,7 @@ mod tests {
     use super::*;
     use crate::{
         storage::mvcc::record::{DirRecord, KeyHead, KeyRecord},
-        types::{LeaseId, Revision},
+        types::LeaseId,
     };
 
     const SECOND: u64 = 1_000_000_000;

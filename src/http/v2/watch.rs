@@ -4,6 +4,16 @@
 //! A watch first scans the published history and then subscribes to the Store actor. A stream whose
 //! channel fills up falls back to history, so it receives every event exactly once and in order.
 //! When the client disconnects, the response body is dropped, which cancels the subscription.
+//!
+//! A long poll returns one event, and its client continues after that event's `modifiedIndex`. A v3
+//! request can change several watched keys in one revision, so the client must read them again:
+//!
+//! - A poll that finds such a revision in the history gets error 401, after which clients such as
+//!   flannel do that. flannel would fail for good on an event for the directory.
+//! - A waiting poll has already been sent its status, and etcd's Go client crashes on an error in a
+//!   successful response. It gets the first event with the preceding revision as its
+//!   `modifiedIndex`, so that the next poll finds the revision in the history. confd, which ignores
+//!   error 401, reads all keys after that event.
 
 use std::{collections::VecDeque, sync::Arc};
 
@@ -32,9 +42,7 @@ use crate::{
     storage::{
         mvcc::{
             State,
-            watch::{
-                DeliveryMode, EventSelector, SharedEvent, WatchPattern, bounds_below, is_tree_key,
-            },
+            watch::{DeliveryMode, EventSelector, SharedEvent, WatchPattern, bounds_below},
         },
         v2_tree::{V2Code, V2StoreError},
     },
@@ -106,7 +114,7 @@ pub async fn watch(api: &Arc<ApiContext>, request: V2WatchRequest) -> Result<Api
             let event = watch_stream.event().await?;
             let V2WatchStream { history, grant, .. } = &watch_stream;
             let is_allowed = grant.is_still_valid(&history.api.published.state.load());
-            if is_allowed && history.is_last_of_revision(&event) {
+            if is_allowed && history.pattern.is_last_match(&event) {
                 trace::attach(history.listing.receipt(event.revision()));
             }
             is_allowed.then(|| (event::shared_event_json(&event), watch_stream))
@@ -131,15 +139,26 @@ fn interest(pattern: &WatchPattern, is_long_poll: bool) -> Interest {
 }
 
 /// Returns the body that ends a long poll.
-fn poll_body(event: &Arc<SharedEvent>, listing: &mut WatcherGuard) -> Bytes {
-    trace::attach(listing.receipt(event.revision()));
+fn poll_body(
+    event: &Arc<SharedEvent>,
+    pattern: &WatchPattern,
+    listing: &mut WatcherGuard,
+) -> Bytes {
     listing.complete();
+    if !pattern.is_last_match(event) {
+        return event::first_of_several_json(event);
+    }
+    trace::attach(listing.receipt(event.revision()));
     event::shared_event_json(event)
 }
 
 fn history_cleared(state: &State, requested: Revision) -> V2Error {
-    let cause =
-        format!("the requested history has been cleared [{}/{requested}]", state.oldest_revision());
+    let oldest = state.oldest_revision();
+    must_reread(state, format!("the requested history has been cleared [{oldest}/{requested}]"))
+}
+
+/// Returns error 401, after which a client reads the keys again.
+fn must_reread(state: &State, cause: String) -> V2Error {
     let code = V2Code::EventIndexCleared;
     V2Error::Store(V2StoreError { code, cause: cause.into_bytes(), index: state.revision })
 }
@@ -152,14 +171,21 @@ async fn long_poll(
 ) -> Result<ApiBody, V2Error> {
     history.read(1).await?;
     if let Some(event) = history.queued.pop_front() {
-        if !grant.is_still_valid(&history.api.published.state.load()) {
+        let state = history.api.published.state.load();
+        if !grant.is_still_valid(&state) {
             return Err(V2Error::Unauthorized);
         }
-        return Ok(ApiBody::Whole(poll_body(&event, &mut history.listing)));
+        if !history.pattern.is_last_match(&event) {
+            history.listing.complete();
+            let index = event.revision();
+            let cause = format!("several keys changed at index {index}; read them again");
+            return Err(must_reread(&state, cause));
+        }
+        return Ok(ApiBody::Whole(poll_body(&event, &history.pattern, &mut history.listing)));
     }
     let (sender, receiver) = oneshot::channel();
     let subscription = history.subscribe(EventSink::Once(sender)).await?;
-    let HistoryReader { api, mut listing, .. } = history;
+    let HistoryReader { api, mut listing, pattern, .. } = history;
     Ok(ApiBody::Once(Some(Box::pin(async move {
         let _permit = permit;
         tokio::select! {
@@ -168,7 +194,7 @@ async fn long_poll(
                 subscription.ended();
                 let state = api.published.state.load();
                 let event = event.ok().filter(|_| grant.is_still_valid(&state));
-                event.map(|event| poll_body(&event, &mut listing))
+                event.map(|event| poll_body(&event, &pattern, &mut listing))
             }
             () = grant.revoked(&api.published) => None,
             _ = api.watches_interrupted() => None,
@@ -254,15 +280,6 @@ impl HistoryReader {
             drop(state); // it keeps old versions alive
             tokio::task::yield_now().await;
         }
-    }
-
-    /// Whether the event's revision has no later event for this watch.
-    fn is_last_of_revision(&self, event: &SharedEvent) -> bool {
-        let (EventSelector::Change(at), record) = (event.part, &event.record) else { return true };
-        let later =
-            (at + 1..record.changes.len()).filter(|&at| is_tree_key(record.changes[at].key()));
-        let mut later = later.map(EventSelector::Change);
-        !later.any(|part| self.pattern.matches(record, part, DeliveryMode::Replay))
     }
 
     /// Subscribes starting at the first unread revision.

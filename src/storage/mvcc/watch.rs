@@ -10,7 +10,7 @@ use std::sync::{Arc, OnceLock};
 use bytes::Bytes;
 
 use super::record::{Action, RevisionRecord};
-use crate::types::Revision;
+use crate::{command::KeyRange, types::Revision};
 
 /// The path that a v2 watcher watches.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -39,12 +39,15 @@ pub struct SharedEvent {
     pub part: EventSelector,
     /// The event as v2 JSON. Set by the first connection that sends it.
     pub v2_json: OnceLock<Bytes>,
+    /// The same, for a long poll that the revision has further events for.
+    pub v2_first_json: OnceLock<Bytes>,
 }
 
 impl SharedEvent {
     /// Creates an event that has not been encoded yet.
     pub fn new(record: Arc<RevisionRecord>, part: EventSelector) -> Arc<SharedEvent> {
-        Arc::new(SharedEvent { record, part, v2_json: OnceLock::new() })
+        let (v2_json, v2_first_json) = Default::default();
+        Arc::new(SharedEvent { record, part, v2_json, v2_first_json })
     }
 
     pub fn revision(&self) -> Revision {
@@ -131,15 +134,18 @@ pub enum DeliveryMode {
 }
 
 impl WatchPattern {
-    pub fn first_match(
-        &self,
-        record: &RevisionRecord,
-        mode: DeliveryMode,
-    ) -> Option<EventSelector> {
-        if record.refresh {
-            return None;
+    /// Returns whether the event's revision has no later event for this pattern.
+    pub fn is_last_match(&self, event: &SharedEvent) -> bool {
+        let (EventSelector::Change(at), record) = (event.part, &event.record) else { return true };
+        if !self.recursive || at + 1 == record.changes.len() {
+            return true;
         }
-        record.v2_events().find(|&part| self.matches(record, part, mode))
+        let (key, range_end) = bounds_below(&self.path);
+        let below = record.positions_of(&KeyRange { key: key.into(), range_end: range_end.into() });
+        !(below.start.max(at + 1)..below.end).any(|at| {
+            is_tree_key(record.changes[at].key())
+                && self.matches(record, EventSelector::Change(at), DeliveryMode::Replay)
+        })
     }
 
     pub fn matches(
