@@ -236,7 +236,7 @@ paths:
                   next: { type: string, nullable: true }
                   unavailable: &unavailable
                     type: array
-                    description: The members whose part is missing.
+                    description: The members whose part is missing or, for watchers at a `revision`, may be incomplete.
                     items: { type: object, properties: { member: { type: string }, error: { type: string } } }
         "400": { $ref: "#/components/responses/rejected" }
         "401": { $ref: "#/components/responses/rejected" }
@@ -434,6 +434,7 @@ components:
       description: Nothing changed before the timeout.
       headers:
         Callboard-Revision: { description: "There are no changes up to this revision. Use it as `since` in the next request.", schema: { type: integer, format: int64 } }
+        Callboard-Hint: { description: "Present if the key ends with a slash and does not exist, because `prefix` is then probably missing.", schema: { type: string } }
     rejected:
       description: The reason for the error.
       content:

@@ -22,6 +22,7 @@ mod proxy;
 pub mod published;
 pub mod service;
 pub mod storage;
+mod systemd;
 mod telemetry;
 pub mod types;
 pub mod wire;

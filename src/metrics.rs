@@ -135,6 +135,8 @@ pub struct Metrics {
     pub scrapes: IntCounter,
     /// 1 for each configuration source, by `source` and `name`.
     pub config_sources: IntGaugeVec,
+    /// The rejections that an `option` had caused when a reload last changed it.
+    pub rejections_before_change: IntGaugeVec,
     /// The size of etcd's files that an adoption has kept.
     pub kept_etcd_bytes: IntGauge,
     /// The state of the backup.
@@ -230,6 +232,11 @@ impl Metrics {
                 "callboard_config_source_info",
                 "1 for the configuration file, or for each flag and variable that sets an option.",
                 &["source", "name"],
+            ),
+            rejections_before_change: add.gauges(
+                "callboard_config_rejections_before_change",
+                "Rejections that the option had caused when a reload last changed it.",
+                &["option"],
             ),
             kept_etcd_bytes: add.gauge(
                 "callboard_disk_kept_etcd_bytes",

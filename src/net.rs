@@ -113,7 +113,14 @@ fn open(address: SocketAddr) -> io::Result<OwnedFd> {
         }
         opened => opened,
     };
-    Ok(opened?)
+    opened.map_err(|errno| match io::Error::from(errno) {
+        error if errno == Errno::ACCESS && address.port() < 1024 => {
+            let hint = "a port below 1024 requires the capability CAP_NET_BIND_SERVICE; under \
+                        systemd, add it to AmbientCapabilities= and CapabilityBoundingSet=";
+            io::Error::new(error.kind(), format!("{error}: {hint}"))
+        }
+        error => error,
+    })
 }
 
 #[cfg(test)]

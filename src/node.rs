@@ -45,7 +45,9 @@ use crate::{
     http::{self, server::HttpServer},
     metrics::Metrics,
     service::{self, ApiContext},
+    systemd,
     telemetry::Telemetry,
+    types::Revision,
 };
 
 pub use adoption::{AdoptionError, check as check_adoption};
@@ -176,6 +178,7 @@ async fn serve(
     }
     // A process that was just killed releases its ports together with this lock.
     let found = joining::FoundData::lock(config)?;
+    let has_data = matches!(found, joining::FoundData::Own(Some(_)) | joining::FoundData::Etcd(_));
     let mut ports = ports::Ports::open(config, &dialer, &metrics, hangup)?;
     let mut startup =
         joining::Startup { config, dialer: &dialer, metrics: &metrics, ports: &mut ports };
@@ -251,10 +254,15 @@ async fn serve(
     runtime.arbiter.spawn(service::quota::guard(Arc::clone(&api)));
     let guarded = Arc::clone(&api); // on Store's thread, whose heap holds the keys
     runtime.arbiter.spawn_fn(|| drop(actix::spawn(service::memory::guard(guarded))));
+    // A member without data that finds changes in the store may be replacing another.
+    if has_data || api.published.state.load().revision > Revision(1) {
+        api.monitoring.activity.watchers.record_restart();
+    }
     let (start, socket_files) = ports.into_client_ports().await;
     server.send(start).await.map_err(|_| RunError::ServerEnded)?.map_err(system("serving HTTP"))?;
     actix::spawn(service::overload::log_rejections(Arc::clone(&api)));
     actix::spawn(api.monitoring.activity.maintain());
+    actix::spawn(service::auth::login::renew_tokens(Arc::clone(&api)));
     actix::spawn(reload::on_hangup(config_hangup, file, Arc::clone(&api), server.clone()));
     let ready = async {
         if !is_published {
@@ -273,7 +281,7 @@ async fn serve(
     stop_reason.log();
     let is_restart = stop_reason == StopReason::Superseded;
     if !is_restart {
-        _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+        systemd::notify(systemd::STOPPING);
     }
     if let Some(backup) = &backup {
         backup.stop().await;
@@ -291,15 +299,15 @@ async fn serve(
 
 /// Tells the log, the terminal and systemd that the member is ready.
 fn announce_readiness(config: &Config, api: &ApiContext) {
+    // The banner discards the lines before it, and scripts wait for this one on terminals too.
+    api.monitoring.telemetry.iter().for_each(|log| log.print_banner(&greeting::text(config)));
     let identity = &api.published.identity;
     tracing::info!(
         member = format!("{:x}", identity.member_id),
         cluster = format!("{:x}", identity.cluster_id),
         "ready to serve client requests"
     );
-    api.monitoring.telemetry.iter().for_each(|log| log.print_banner(&greeting::text(config)));
-    // This fails if the process does not run under systemd, which is fine.
-    _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    systemd::notify(systemd::READY);
 }
 
 fn system(what: &'static str) -> impl FnOnce(std::io::Error) -> RunError {

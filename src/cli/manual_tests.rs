@@ -14,6 +14,7 @@ use crate::config::settings::by_name;
 /// The beginnings of quotations that are not ours: commands and options of other programs, and
 /// examples of mistakes.
 const FOREIGN: &[&str] = &[
+    "all-servers",
     "cargo ",
     "etcd ",
     "etcdctl ",

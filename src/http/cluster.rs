@@ -168,8 +168,9 @@ async fn describe(api: &ApiContext, client: &HttpClient, member: &Member) -> Mem
             let peers = api.published.peers.load();
             let status = peers.get(&member.id);
             if status.is_some_and(|peer| peer.active_since.load(Ordering::Acquire) != 0) {
-                // The member runs an older version or does not expose its metrics.
-                let is_leader = described.leader == Some(member.id.0);
+                // The member does not expose its metrics, or it is frozen.
+                let is_leader = described.leader == Some(member.id.0)
+                    && matches!(error, ProbeError::NoMetricsOnPeerPort);
                 described.role = if is_leader { Role::Leader } else { Role::Unknown };
                 described.metrics_error = Some(error.to_string());
             } else if let Some(endpoint) = described.endpoints.first_mut() {

@@ -10,7 +10,7 @@ use super::http_setup;
 use crate::{
     config::{Change, ConfigFile, Reloaded},
     http::server::{HttpServer, SetConnectionLimits},
-    service::ApiContext,
+    service::{ApiContext, overload},
 };
 
 /// Reloads `file` on each SIGHUP. Certificates are reloaded separately.
@@ -68,6 +68,7 @@ async fn apply(reloaded: &Reloaded, api: &ApiContext, server: &Addr<HttpServer>)
         warn!("{notice}");
     }
     for Change { option, from, to } in changes {
+        overload::record_change(api, option);
         info!(option, from, to, "option changed");
     }
     if !needs_restart.is_empty() {

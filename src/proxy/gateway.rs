@@ -185,7 +185,7 @@ async fn serve(config: &GatewayConfig) -> Result<(), GatewayError> {
         endpoints = addresses.join(","),
         "ready to proxy client requests"
     );
-    _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    crate::systemd::notify(crate::systemd::READY);
     let signal = tokio::select! {
         () = accept(listener, &endpoints) => "none", // never returns
         () = retry_down_endpoints(&endpoints, dialer.as_deref(), config.retry_delay) => "none",

@@ -135,13 +135,13 @@ async fn serve(config: &Config, source: MemberSource) -> Result<(), RunError> {
     let refresh_task = actix::spawn(refresh::run(Arc::clone(&proxy), source));
     info!(readonly = config.proxy.mode == ProxyMode::ReadOnly, "ready to serve client requests");
     // This fails if the process does not run under systemd, which is fine.
-    _ = sd_notify::notify(&[sd_notify::NotifyState::Ready]);
+    crate::systemd::notify(crate::systemd::READY);
     let signal = tokio::select! {
         _ = terminate.recv() => "SIGTERM",
         _ = interrupt.recv() => "SIGINT",
     };
     info!(signal, "shutting down: rejecting new requests and closing watches");
-    _ = sd_notify::notify(&[sd_notify::NotifyState::Stopping]);
+    crate::systemd::notify(crate::systemd::STOPPING);
     proxy.drain.trigger();
     refresh_task.abort();
     handle.stop(true).await;

@@ -1,10 +1,11 @@
 //! The users of tokens, by the hash of the token.
 //!
-//! A token is added when its login is applied, so a token from one member is valid on all. The table is not replicated and
-//! in no snapshot: each member counts itself how long a token has not been used.
+//! A token is added when its login is applied, so a token from one member is valid on all. The table
+//! is in no snapshot. A member that sees a token in use replicates its login again, which restarts
+//! the token's time to live on the others.
 //!
-//! A token may stay here after it became invalid, because its user was deleted or has another password. Callers must compare
-//! its auth revision with the current users.
+//! A token may stay here after it became invalid, because its user was deleted or has another
+//! password. Callers must compare its auth revision with the current users.
 
 use std::{
     collections::BTreeMap,
@@ -16,6 +17,10 @@ use crate::{command::TokenHash, types::UnixNanos};
 
 /// The number of tokens, at most. When it is reached, the least recently used quarter is removed.
 const SESSIONS_MAX: usize = 1 << 16;
+/// Uses this soon after a login are not replicated, because most tokens serve one short command.
+const FIRST_USE: Duration = Duration::from_secs(1);
+/// A token in use is replicated this many times within its time to live.
+const RENEWALS_PER_TTL: u32 = 4;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct TokenSession {
@@ -33,35 +38,56 @@ pub struct Sessions {
 #[derive(Debug)]
 struct SessionEntry {
     session: TokenSession,
-    /// The time of the login, by the proposer's clock.
-    created: UnixNanos,
+    /// When the login was last replicated, by the proposer's clock.
+    replicated: UnixNanos,
     /// When it was last used here.
     used: Option<Instant>,
+    /// Whether the other members have yet to learn of that use.
+    has_unreplicated_use: bool,
 }
 
 impl SessionEntry {
+    fn age(&self, wall: UnixNanos) -> Duration {
+        Duration::from_nanos(wall.0.saturating_sub(self.replicated.0))
+    }
+
     fn is_alive(&self, now: Instant, wall: UnixNanos, ttl: Duration) -> bool {
-        let idle = match self.used {
-            Some(used) => now.saturating_duration_since(used),
-            None => Duration::from_nanos(wall.0.saturating_sub(self.created.0)),
-        };
-        idle < ttl
+        self.age(wall) < ttl
+            || self.used.is_some_and(|used| now.saturating_duration_since(used) < ttl)
     }
 }
 
 impl Sessions {
-    /// Adds a token that was created at this time.
-    pub fn add(&self, token: TokenHash, session: TokenSession, created: UnixNanos) {
+    /// Adds or renews a token whose login was proposed at this time.
+    pub fn add(&self, token: TokenHash, session: TokenSession, replicated: UnixNanos) {
+        self.insert(
+            token,
+            SessionEntry { session, replicated, used: None, has_unreplicated_use: false },
+        );
+    }
+
+    /// Adds a token whose login could not be committed.
+    pub fn add_unreplicated(&self, token: TokenHash, session: TokenSession, now: Instant) {
+        let (replicated, used) = (UnixNanos(0), Some(now));
+        self.insert(token, SessionEntry { session, replicated, used, has_unreplicated_use: true });
+    }
+
+    fn insert(&self, token: TokenHash, mut entry: SessionEntry) {
         let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
+        entry.used = entry.used.or(known.remove(&token).and_then(|earlier| earlier.used));
         if known.len() >= SESSIONS_MAX {
             let mut order: Vec<_> =
-                known.iter().map(|(token, known)| (known.used, known.created, *token)).collect();
+                known.iter().map(|(token, known)| (known.used, known.replicated, *token)).collect();
             order.sort_unstable();
             for (_, _, token) in order.drain(..SESSIONS_MAX / 4) {
                 known.remove(&token);
             }
         }
-        known.insert(token, SessionEntry { session, created, used: None });
+        known.insert(token, entry);
+    }
+
+    pub fn remove(&self, token: &TokenHash) {
+        self.entries.lock().unwrap_or_else(PoisonError::into_inner).remove(token);
     }
 
     /// Returns the user of a token, and marks it as used. `None` if it is unknown or was not used for `ttl`.
@@ -79,13 +105,24 @@ impl Sessions {
             return None;
         }
         found.used = Some(now);
+        found.has_unreplicated_use |= found.age(wall) >= FIRST_USE;
         Some(found.session.clone())
     }
 
-    /// Removes tokens that were not used for `ttl`.
-    pub fn sweep(&self, now: Instant, wall: UnixNanos, ttl: Duration) {
+    /// Removes tokens that were not used for `ttl`. Returns those whose login is due to be
+    /// replicated again.
+    pub fn sweep(
+        &self,
+        now: Instant,
+        wall: UnixNanos,
+        ttl: Duration,
+    ) -> Vec<(TokenHash, TokenSession)> {
         let mut known = self.entries.lock().unwrap_or_else(PoisonError::into_inner);
         known.retain(|_, known| known.is_alive(now, wall, ttl));
+        let is_due =
+            |it: &SessionEntry| it.has_unreplicated_use && it.age(wall) >= ttl / RENEWALS_PER_TTL;
+        let due = known.iter().filter(|(_, entry)| is_due(entry));
+        due.map(|(token, entry)| (*token, entry.session.clone())).collect()
     }
 }
 
@@ -131,6 +168,24 @@ mod tests {
         // A login that is applied again long afterwards: the token was never used here.
         sessions.add(token(1), ann(), UnixNanos(0));
         assert_eq!(touch(300), None);
+    }
+
+    #[test]
+    fn only_a_token_in_use_is_replicated_again() {
+        let (sessions, start) = (Sessions::default(), start());
+        let at = |seconds: u64| (start + Duration::from_secs(seconds), UnixNanos(seconds * SECOND));
+        let touch =
+            |number, seconds| sessions.touch(&token(number), at(seconds).0, at(seconds).1, TTL);
+        let due = |seconds| sessions.sweep(at(seconds).0, at(seconds).1, TTL);
+        (1..=3).for_each(|number| sessions.add(token(number), ann(), UnixNanos(0)));
+        touch(1, 0);
+        touch(2, 10);
+        assert!(due(74).is_empty() && due(75) == [(token(2), ann())] && due(76).len() == 1);
+        sessions.add(token(2), ann(), at(76).1);
+        assert!(due(200).is_empty());
+        // Another member has renewed a token that was last used here long ago.
+        sessions.add(token(1), ann(), at(250).1);
+        assert_eq!([1, 2, 3].map(|number| touch(number, 400).is_some()), [true, false, false]);
     }
 
     #[test]

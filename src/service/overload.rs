@@ -75,6 +75,15 @@ pub async fn log_rejections(api: Arc<ApiContext>) {
     }
 }
 
+/// Records that the rejections so far were caused by an earlier value of `option`, so that `doctor`
+/// does not advise raising it again.
+pub fn record_change(api: &ApiContext, option: &str) {
+    if let Some(&total) = totals(api).get(option) {
+        let gauges = &api.monitoring.metrics.rejections_before_change;
+        gauges.with_label_values(&[option]).set(total as i64);
+    }
+}
+
 /// Returns the rejections since startup, by the option that caused them.
 fn totals(api: &ApiContext) -> BTreeMap<String, u64> {
     let (limits, connections) = (&api.limits, &api.limits.connections);

@@ -110,7 +110,7 @@ impl Credentials {
             (Authorization::Password { user, password }, _) => {
                 match api
                     .authenticator
-                    .check_again(&api.published, self.remote, user, password)
+                    .check_password(&api.published, self.remote, user, password)
                     .await
                 {
                     Ok(user) => Ok(Some(user)),

@@ -19,6 +19,7 @@ mod load_reports;
 mod mailbox_flood;
 mod maintenance_v3;
 mod openapi;
+mod poll_loops;
 mod request_limits;
 mod rest_api;
 mod rest_poll;

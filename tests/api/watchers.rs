@@ -310,3 +310,39 @@ fn only_root_and_members_get_the_reports() {
         assert_eq!(get(peer, &format!("/activity/{route}")).status(), 403);
     }
 }
+
+#[test]
+fn a_restarted_member_cannot_confirm_a_revision() {
+    let mut server = Server::start(&[]);
+    let addr = server.client_addr();
+    assert_eq!(report(addr, "revision=1").unavailable, []);
+    server.restart();
+    assert_eq!(report(addr, "").unavailable, []);
+    assert!(report(addr, "revision=1").unavailable[0].error.contains("restarted"));
+}
+
+#[test]
+fn pollers_that_can_hide_each_other_cannot_confirm_a_revision() {
+    let cluster = Cluster::start(2, &[]);
+    let addrs = [0, 1].map(|n| cluster.client(n).addr());
+    // Two hosts behind a proxy poll different members. Then one is stuck, and the other moves there.
+    let poll_as = |prefix: &str, hosts: [&str; 2]| {
+        let request = |host: usize, seconds: u8| {
+            let target = format!("/kv{prefix}?prefix&wait&since=1&timeout={seconds}");
+            Request::new("GET", &target).header("X-Forwarded-For", hosts[host])
+        };
+        thread::scope(|scope| {
+            scope.spawn(|| send(addrs[1], &request(1, 3)));
+            send(addrs[0], &request(0, 4));
+        });
+        send(addrs[1], &request(0, 1));
+        report(addrs[0], &format!("prefix={prefix}&revision=1"))
+    };
+    let (distinct, same) = thread::scope(|scope| {
+        let same = scope.spawn(|| poll_as("/same/", ["10.0.0.9"; 2]));
+        (poll_as("/distinct/", ["10.0.0.5", "10.0.0.6"]), same.join().unwrap())
+    });
+    assert!(same.unavailable[0].error.contains("X-Forwarded-For"), "{same:#?}");
+    assert_eq!(distinct.unavailable, []);
+    assert!(distinct.watchers.iter().any(|it| it.client.forwarded_for == "10.0.0.6"));
+}

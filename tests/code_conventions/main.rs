@@ -17,7 +17,7 @@ const LINES_MAX: usize = 600;
 /// The modules that each module of the crate may import besides itself. `*` allows all. A new
 /// module needs a row. `tls` is in the package `callboard-common`.
 #[rustfmt::skip] // a table is read by its rows
-const IMPORTS: [(&str, &str); 23] = [
+const IMPORTS: [(&str, &str); 24] = [
     ("types", ""),
     ("command", "types"),
     ("clock", "types"),
@@ -25,6 +25,7 @@ const IMPORTS: [(&str, &str); 23] = [
     ("metrics", "types"),
     ("audit_log", "types clock"),
     ("net", ""),
+    ("systemd", ""),
     ("config", "tls"),
     ("telemetry", "config"),
     ("storage", "types command"),
@@ -36,8 +37,8 @@ const IMPORTS: [(&str, &str); 23] = [
     ("actors", "types command storage published wire clock identity metrics tls"),
     ("service", "types command storage published actors clock identity metrics audit_log telemetry tls"),
     ("http", "types command storage published wire admission actors service clock identity metrics audit_log telemetry tls"),
-    ("proxy", "types http service bootstrap clock metrics net tls config"),
-    ("node", "backup_target types command storage published wire actors service http admission bootstrap clock identity metrics audit_log telemetry net tls config"),
+    ("proxy", "types http service bootstrap clock metrics net systemd tls config"),
+    ("node", "backup_target types command storage published wire actors service http admission bootstrap clock identity metrics audit_log telemetry net systemd tls config"),
     ("cli", "*"),
     ("lib", "*"),
     ("main", "cli"),

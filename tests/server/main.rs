@@ -16,6 +16,7 @@ mod reload;
 mod restore_runbooks;
 mod scrubbing;
 mod server_lifecycle;
+mod service_manager;
 mod services;
 mod settings_effects;
 #[path = "../support/mod.rs"]

@@ -40,6 +40,7 @@ fn a_terminal_gets_readable_lines_and_a_command_to_try() {
     // A startup that takes several seconds shows its whole log.
     let is_slow = now() - started > Duration::from_secs(5);
     assert!(is_slow || !before.contains(" INFO "), "{output}");
+    assert!(after.contains("ready to serve client requests"), "{output}");
     assert!(after.contains(" INFO  stopped"), "{output}");
     assert!(output.contains(&format!("Dashboard:   {url}/ui/\n")), "{output}");
     assert!(output.contains(&format!("callboard --endpoints {url} put ")), "{output}");

@@ -88,7 +88,7 @@ fn names_resolve_as_in_consul() {
     use RecordType::{A, AAAA, ANY, SRV, TXT};
     use ResponseCode::{NXDomain, NoError};
     let mut fixture = Fixture::new([
-        ("web/1", r#"{"Addr":"10.0.0.1:80","weight":5,"tags":["Blue","v1.2"]}"#),
+        ("web/1", r#"{"Addr":"10.0.0.1:80","weight":5,"tags":["Blue","v1.2","udp"]}"#),
         ("web/2", "10.0.0.1:81"),
         ("web/3", "[::1]:82"),
         ("web/4", "web.example:83"),
@@ -108,6 +108,8 @@ fn names_resolve_as_in_consul() {
         ("_mail._tcp.service.", SRV, NoError, "1 1 25 0a000002.addr.cb.test."),
         ("blue.web.service.", SRV, NoError, blue),
         ("_web._blue.service.", SRV, NoError, blue),
+        ("_web._udp.service.", SRV, NoError, blue),
+        ("_mail._udp.service.", SRV, NXDomain, ""),
         ("v1.2.web.service.", SRV, NoError, blue),
         ("mail.service.eu.", A, NoError, "10.0.0.2"),
         ("mail.service.eu.dc.", A, NoError, "10.0.0.2"),

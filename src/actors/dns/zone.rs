@@ -12,7 +12,7 @@ pub enum ZoneName {
     /// A name that exists only because there are names below it. NXDOMAIN would make resolvers
     /// that minimize their queries (RFC 9156) give up on those names.
     Intermediate,
-    /// `[TAG.]NAME.service.DOMAIN` or `_NAME._PROTOCOL_OR_TAG[.service].DOMAIN`.
+    /// `[TAG.]NAME.service.DOMAIN` or `_NAME._TAG[.service].DOMAIN`.
     Service {
         /// The service name, in lowercase.
         name: String,
@@ -44,7 +44,8 @@ impl ZoneName {
             [name, tag] | [name, tag, "service"]
                 if name.starts_with('_') && tag.starts_with('_') =>
             {
-                let tag = Some(&tag[1..]).filter(|tag| !matches!(*tag, "tcp" | "udp"));
+                // As in Consul, `_tcp` selects all instances, whereas `_udp` is a tag.
+                let tag = Some(&tag[1..]).filter(|tag| *tag != "tcp");
                 ZoneName::Service { name: name[1..].to_owned(), tag: tag.map(str::to_owned) }
             }
             [ref tag @ .., name, "service"] => ZoneName::Service {

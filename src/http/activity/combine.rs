@@ -10,9 +10,15 @@ use super::{
     members::Parts,
     query::{ClientsQuery, encode_position},
 };
-use crate::service::activity::lag::{Absence, MemberWatchers};
+use crate::service::activity::{
+    lag::{Absence, MemberWatchers},
+    shared_identity::Polls,
+};
 
 const INCOMPLETE: &str = "it has had too many different long polls to remember them all";
+const SHARED_IDENTITY: &str = "long-poll clients with the same user, address, agent and keys move \
+    between members, so one can hide another; make the proxy set X-Forwarded-For, or give each \
+    program its own User-Agent";
 
 /// Adds up each client's load on all members, and returns one page.
 pub fn clients(parts: Parts<Vec<ClientLoad>>, query: &ClientsQuery) -> ClientsReport {
@@ -35,11 +41,18 @@ pub fn clients(parts: Parts<Vec<ClientLoad>>, query: &ClientsQuery) -> ClientsRe
     }
 }
 
-/// Merges the members' pages into one of at most `limit` watchers.
-pub fn watchers(parts: Parts<MemberWatchers>, limit: usize) -> WatchersReport {
+/// Merges the members' pages into one of at most `limit` watchers. With `needs_certainty`, a member
+/// counts as unavailable if a watcher of it may be missing.
+pub fn watchers(
+    parts: Parts<MemberWatchers>,
+    limit: usize,
+    needs_certainty: bool,
+) -> WatchersReport {
     let Parts { responses, unavailable } = parts;
     let mut report = WatchersReport { unavailable, ..WatchersReport::default() };
     let mut replaced = BTreeSet::new();
+    // For each fingerprint, its polls and the names of the members that have any.
+    let mut polls = BTreeMap::<u64, (Polls, Vec<&str>)>::new();
     for (member, part) in &responses {
         report.total += part.total;
         report.behind += part.behind;
@@ -51,7 +64,13 @@ pub fn watchers(parts: Parts<MemberWatchers>, limit: usize) -> WatchersReport {
             let mut arrivals = others.filter_map(|it| it.1.arrivals.get(&absence.fingerprint));
             arrivals.any(|arrival| absence.is_continued_by(arrival))
         };
+        for (fingerprint, of_member) in &part.polls {
+            let (sum, members) = polls.entry(*fingerprint).or_default();
+            sum.add(*of_member);
+            members.push(&member.name);
+        }
         for absence in part.absent.iter().filter(has_returned) {
+            polls.entry(absence.fingerprint).or_default().0.has_gap = true;
             replaced.insert((member.id.0, absence.id));
             report.total -= 1;
             report.behind -= usize::from(absence.is_behind);
@@ -60,6 +79,21 @@ pub fn watchers(parts: Parts<MemberWatchers>, limit: usize) -> WatchersReport {
             let (member, error) = (member.name.clone(), INCOMPLETE.to_owned());
             report.unavailable.push(Unavailable { member, error });
         }
+        if needs_certainty && part.restart_seconds_left > 0 {
+            let error = format!(
+                "it has restarted and forgotten the long-poll clients that have not polled since; \
+                 they count for another {}s, so wait or raise the timeout",
+                part.restart_seconds_left
+            );
+            report.unavailable.push(Unavailable { member: member.name.clone(), error });
+        }
+    }
+    let can_hide = |(sum, members): &&(Polls, Vec<&str>)| {
+        needs_certainty && members.len() > 1 && sum.has_gap && sum.are_of_several_clients()
+    };
+    if let Some((_, members)) = polls.values().find(can_hide) {
+        let (member, error) = (members[0].to_owned(), SHARED_IDENTITY.to_owned());
+        report.unavailable.push(Unavailable { member, error });
     }
     let mut all = BTreeMap::new();
     for (member, part) in responses {

@@ -155,7 +155,8 @@ async fn watchers(api: &ApiContext, query: &str) -> Result<Vec<u8>, ReportError>
     }
     let target = format!("{}?{}", members::WATCHERS_PATH, query::encode_watchers(&query));
     let parts = members::collect(api, &target, members::own_watchers(api, query)).await;
-    let report = api.monitoring.activity.scan(move || combine::watchers(parts, limit)).await;
+    let combine = move || combine::watchers(parts, limit, requested.is_some());
+    let report = api.monitoring.activity.scan(combine).await;
     let mut report = report.ok_or(STOPPED)?;
     report.revision = wanted.min(current).0;
     Ok(members::encode(api, report).await?)

@@ -21,7 +21,7 @@ use super::{
     availability,
     body::{self, BodyError},
     gateway,
-    long_poll::LongPoll,
+    long_poll::{LongPoll, REVISION},
     response::{self, ApiResponse},
     v3::{
         Services,
@@ -29,6 +29,7 @@ use super::{
             COMPACTED, Code, NO_SPACE, NOT_SUPPORTED_FOR_LEARNER, REQUEST_TOO_LARGE, RpcError,
             TOO_MANY_REQUESTS, USER_EMPTY,
         },
+        pb::etcdserverpb::RangeRequest,
     },
 };
 use crate::{
@@ -276,10 +277,47 @@ impl RestRequest {
             Verb::Delete => availability::write(&api, pin!(self.delete())).await,
             _ if wait || serializable || self.wants_events => {
                 api.require_data().map_err(RpcError::from)?;
+                if (wait || self.wants_events) && !prefix && self.key.ends_with(b"/") {
+                    return Box::pin(self.watch_folder_key()).await;
+                }
                 self.read().await
             }
             _ => availability::read(&api, pin!(self.read())).await,
         }
+    }
+
+    /// Watches a single key that ends with a slash, which is rarely what the client wants. It may be,
+    /// so the request is served, with a hint if no such key exists.
+    async fn watch_folder_key(self) -> Result<ApiResponse, RestError> {
+        const HINT: &str = "this watches only the key itself, which does not exist; add the \
+                            parameter prefix to watch the keys that start with it";
+        let request = RangeRequest {
+            key: self.key.clone().into(),
+            range_end: prefix_range_end(&self.key).into(),
+            limit: 1,
+            keys_only: true,
+            serializable: true,
+            ..RangeRequest::default()
+        };
+        let first = self.services.range(&self.caller, request).await.ok();
+        let first = first.and_then(|range| range.message.kvs.into_iter().next());
+        if first.as_ref().is_some_and(|first| first.fields().key == self.key) {
+            return self.read().await;
+        }
+        // Without a timeout or a position, it is not part of a loop, and would never show the hint.
+        let is_bare = self.params.timeout.is_none()
+            && self.params.since.is_none()
+            && !self.wants_events
+            && !self.conditions.is_only_none_match();
+        if is_bare && first.is_some() {
+            return Err(RestError::bad(format!("{HINT}, or timeout to wait for the key")));
+        }
+        let mut response = self.read().await?;
+        if response.status() != StatusCode::OK || response.headers().get(REVISION).is_none() {
+            let name = header::HeaderName::from_static("callboard-hint");
+            response.headers_mut().insert(name, HeaderValue::from_static(HINT));
+        }
+        Ok(response)
     }
 
     async fn read(self) -> Result<ApiResponse, RestError> {
@@ -345,7 +383,7 @@ pub async fn authenticate(
         return Ok(());
     }
     let remote = caller.remote.map(|remote| remote.ip());
-    match api.authenticator.check_again(published, remote, user, password).await {
+    match api.authenticator.check_password(published, remote, user, password).await {
         Ok(identity) => {
             caller.authenticated = Some(identity);
             Ok(())

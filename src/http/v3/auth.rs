@@ -82,14 +82,14 @@ impl Services {
                 return Err(error::AUTH_NOT_ENABLED);
             }
             let (user, password) = (&request.name, &request.password);
-            let auth_revision =
-                self.api.authenticator.check_password(published, remote, user, password).await?;
+            let checked = self.api.authenticator.check_password(published, remote, user, password);
+            let auth_revision = checked.await?.auth_revision;
             let token = match self.api.authenticator.tokens() {
                 Tokens::Jwt(jwt) => auth::sign(jwt, user, auth_revision).map_err(|error| {
                     RpcError::with_text(error::Code::Unknown, error.to_string())
                 })?,
-                Tokens::Simple { ttl } => {
-                    match login::issue_token(&self.api, user, auth_revision, *ttl).await {
+                Tokens::Simple { .. } => {
+                    match login::issue_token(&self.api, user, auth_revision).await {
                         Ok(token) => token,
                         // The user changed after the check, so check the password again.
                         Err(LoginError::Rejected(V3Error::AuthOldRevision)) => continue,

@@ -15,6 +15,7 @@ use tokio::time::Instant;
 
 use super::{
     key_text,
+    shared_identity::Polls,
     watchers::{Entry, Interest, RETENTION, Selection, WatcherTable},
 };
 use crate::{
@@ -71,6 +72,12 @@ pub struct MemberWatchers {
     pub arrivals: BTreeMap<u64, Arrival>,
     /// Whether watchers have been forgotten for lack of memory.
     pub is_incomplete: bool,
+    /// The time for which watchers from before the member's restart may still be missing.
+    #[serde(default)]
+    pub restart_seconds_left: u64,
+    /// The long polls, by fingerprint.
+    #[serde(default)]
+    pub polls: BTreeMap<u64, Polls>,
 }
 
 /// A watcher that may continue an [`Absence`].
@@ -140,8 +147,11 @@ pub fn report(
     let state = &*current(); // now, so that it is as new as the start of every valid watcher
     let oldest = entries.iter().map(|(_, sent, _)| *sent).chain(query.changed_after).min();
     let mut changes = Changes::new(state, query, oldest.unwrap_or(query.revision));
-    let mut report =
-        MemberWatchers { is_incomplete: table.is_incomplete(now), ..MemberWatchers::default() };
+    let mut report = MemberWatchers {
+        is_incomplete: table.is_incomplete(now),
+        restart_seconds_left: table.restart_remainder(now).as_secs_f64().ceil() as u64,
+        ..MemberWatchers::default()
+    };
     let mut listed = Vec::new();
     for (is_idle, sent, entry) in &entries {
         let Entry { watcher, ended } = entry;
@@ -158,6 +168,12 @@ pub fn report(
         report.total += 1;
         report.behind += usize::from(is_behind);
         let (id, fingerprint) = (watcher.id, watcher.fingerprint);
+        if is_long_poll {
+            let open_seconds = watcher.open_time(ended.unwrap_or(now)).seconds_at(now);
+            let has_gap = watcher.present_since > watcher.created;
+            let polls = Polls::new(open_seconds, now - watcher.created, has_gap);
+            report.polls.entry(fingerprint).or_default().add(polls);
+        }
         if let Some(ended) = ended {
             let seconds = (now - *ended).as_secs_f64();
             report.absent.push(Absence {

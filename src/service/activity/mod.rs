@@ -9,6 +9,7 @@
 //! | [`progress`] | how far a watcher has been sent its changes |
 //! | [`watchers`] | the table of watches and long polls |
 //! | [`lag`] | decides from the history which watchers are behind |
+//! | [`shared_identity`] | detects long-poll clients that can hide each other |
 //! | [`usage`] | derives the figures of prefixes from the state and the history |
 //!
 //! Requests only add to counters. Everything else is derived when a report is requested.
@@ -30,6 +31,7 @@ pub(crate) mod clients;
 pub(crate) mod connection;
 pub(crate) mod lag;
 pub(crate) mod progress;
+pub(crate) mod shared_identity;
 pub(crate) mod slow_log;
 pub(crate) mod trace;
 pub(crate) mod usage;

@@ -15,7 +15,7 @@ use std::{
     time::Duration,
 };
 
-use callboard_common::activity::TOP_AGENT;
+use callboard_common::activity::{REGISTER_AGENT, TOP_AGENT};
 use smallvec::SmallVec;
 use tokio::time::Instant;
 
@@ -23,12 +23,15 @@ use super::{
     clients::{ClientCounters, ClientKey},
     lock,
     progress::{Progress, Receipt},
+    shared_identity::OpenTime,
     trace,
 };
 use crate::{command::KeyRange, types::Revision};
 
 /// The agent of the dashboard. Its watches only observe, so they are not listed.
 pub const DASHBOARD_AGENT: &str = "callboard-dashboard";
+/// The agents whose watches consume no changes.
+const OBSERVERS: [&str; 3] = [DASHBOARD_AGENT, REGISTER_AGENT, TOP_AGENT];
 /// How long a watcher without an open request is remembered.
 pub const RETENTION: Duration = Duration::from_mins(3);
 /// The memory for watchers without an open request.
@@ -83,6 +86,10 @@ pub struct Watcher {
     pub created: Instant,
     /// Since when the client has had a request open without interruption.
     pub present_since: Instant,
+    /// The time for which its earlier polls were open.
+    pub earlier_polls: OpenTime,
+    /// When this request began.
+    pub started: Instant,
     /// The revision after which it asked for changes.
     pub start: Revision,
     progress: Arc<Progress>,
@@ -105,6 +112,11 @@ impl Watcher {
         self.is_live.load(Relaxed)
             && !self.is_blocked.load(Relaxed)
             && self.furthest(Progress::queued) <= self.sent()
+    }
+
+    /// Returns the time for which its polls were open, if the current one lasts until `end`.
+    pub fn open_time(&self, end: Instant) -> OpenTime {
+        self.earlier_polls.with(self.started, end)
     }
 
     fn furthest(&self, position: fn(&Progress) -> Revision) -> Revision {
@@ -148,6 +160,8 @@ struct Entries {
     polling: BTreeSet<(u64, Instant, u64)>,
     /// When the latest entry ended that was forgotten for lack of memory.
     forgotten: Option<Instant>,
+    /// When the process began to serve, if it or another member may have served clients before.
+    restarted: Option<Instant>,
 }
 
 impl Entries {
@@ -199,8 +213,7 @@ impl WatcherTable {
     ) -> WatcherGuard {
         let request = trace::with(|it| (it.add_watcher(), it.client.clone(), it.connection.remote));
         let Some((is_blocked, client, remote)) = request else { return WatcherGuard(None) };
-        if [TOP_AGENT, DASHBOARD_AGENT].iter().any(|it| client.key.agent.starts_with(it.as_bytes()))
-        {
+        if OBSERVERS.iter().any(|agent| client.key.agent.starts_with(agent.as_bytes())) {
             return WatcherGuard(None);
         }
         let mut hasher = DefaultHasher::new();
@@ -217,6 +230,8 @@ impl WatcherTable {
             interest,
             created: now,
             present_since: now,
+            earlier_polls: OpenTime::none(now),
+            started: now,
             start: after.unwrap_or(start),
             progress: Arc::default(),
             shared: Mutex::default(),
@@ -229,6 +244,7 @@ impl WatcherTable {
                 entries.take_previous(fingerprint, after)
             {
                 (watcher.id, watcher.created) = (previous.id, previous.created);
+                watcher.earlier_polls = previous.open_time(ended.unwrap_or(now));
                 // A client that knows a later revision has been to another member.
                 let has_stayed = after.is_none_or(|after| after <= previous.progress.queued());
                 if has_stayed && ended.is_some_and(|ended| now - ended < POLL_GAP_MAX) {
@@ -247,7 +263,6 @@ impl WatcherTable {
             table: Arc::clone(self),
             counters: Arc::clone(&client.counters),
             watcher,
-            started: now,
             is_complete: false,
         })))
     }
@@ -269,6 +284,17 @@ impl WatcherTable {
     /// Whether a watcher that should still be listed has been forgotten for lack of memory.
     pub fn is_incomplete(&self, now: Instant) -> bool {
         lock(&self.0).forgotten.is_some_and(|ended| now - ended < RETENTION)
+    }
+
+    /// Records that an earlier process may have known of watchers without an open request.
+    pub fn record_restart(&self) {
+        lock(&self.0).restarted = Some(Instant::now());
+    }
+
+    /// Returns the time for which an earlier process would still have listed such watchers.
+    pub fn restart_remainder(&self, now: Instant) -> Duration {
+        let restarted = lock(&self.0).restarted;
+        restarted.map_or(Duration::ZERO, |restarted| RETENTION.saturating_sub(now - restarted))
     }
 
     /// Removes some of the entries that have been absent for [`RETENTION`]. Returns whether there
@@ -293,7 +319,6 @@ struct Registration {
     table: Arc<WatcherTable>,
     counters: Arc<ClientCounters>,
     watcher: Arc<Watcher>,
-    started: Instant,
     is_complete: bool,
 }
 
@@ -336,17 +361,18 @@ impl WatcherGuard {
 
 impl Drop for Registration {
     fn drop(&mut self) {
-        let Registration { table, counters, watcher, started, is_complete } = self;
+        let Registration { table, counters, watcher, is_complete } = self;
+        let started = watcher.started;
         counters.watches.fetch_sub(1, Relaxed);
         let (now, was_idle, fingerprint) = (Instant::now(), watcher.is_idle(), watcher.fingerprint);
         watcher.is_live.store(false, Relaxed);
         let mut entries = lock(&table.0);
         let is_remembered = if watcher.interest.is_long_poll {
-            entries.polling.remove(&(fingerprint, *started, watcher.id));
+            entries.polling.remove(&(fingerprint, started, watcher.id));
             // A client that gives up on a poll may send the next before the member notices.
             let latest = entries.polling.range(..=(fingerprint, now, u64::MAX)).next_back();
             let has_successor = latest.is_some_and(|&(other, began, _)| {
-                other == fingerprint && began > *started && now - began < POLL_GAP_MAX
+                other == fingerprint && began > started && now - began < POLL_GAP_MAX
             });
             *is_complete || !has_successor
         } else {

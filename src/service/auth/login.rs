@@ -1,4 +1,5 @@
-//! Issues simple tokens, which reach the other members through the log.
+//! Issues simple tokens, which reach the other members through the log. The login of a token in
+//! use is replicated again from time to time, so that the token does not expire on the others.
 //!
 //! Operators need a token most when the log is unavailable: without a quorum, or on a full disk. So
 //! if the login of a user with the role `root` cannot be committed promptly, the member accepts the
@@ -8,15 +9,13 @@
 
 use std::{sync::Arc, time::Duration};
 
-use tokio::{
-    sync::Semaphore,
-    time::{sleep, timeout},
-};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use tokio::time::{sleep, timeout};
 
-use super::SimpleToken;
+use super::{SimpleToken, Tokens, now};
 use crate::{
     clock::wall_clock,
-    command::{AuthChange, Command, V3Command, V3Op},
+    command::{AuthChange, Command, TokenHash, V3Command, V3Op},
     published::TokenSession,
     service::{ApiContext, error::RequestError},
     storage::{
@@ -28,6 +27,8 @@ use crate::{
 
 /// How long an operator's login waits for the log. etcdctl gives up after two seconds.
 pub const OPERATOR_WAIT: Duration = Duration::from_secs(1);
+/// The maximum number of logins that are replicated again concurrently.
+const RENEWALS_MAX: usize = 64;
 
 /// The reason why no token was issued.
 #[derive(Debug, thiserror::Error)]
@@ -40,17 +41,15 @@ pub enum LoginError {
     Failed(#[from] RequestError),
 }
 
-/// Issues a token for a user whose password was correct at `auth_revision`. `ttl` is how long an
-/// unused token stays valid.
+/// Issues a token for a user whose password was correct at `auth_revision`.
 pub async fn issue_token(
-    api: &Arc<ApiContext>,
+    api: &ApiContext,
     user: &str,
     auth_revision: u64,
-    ttl: Duration,
 ) -> Result<String, LoginError> {
     let secret = SimpleToken::make_secret();
     let token = SimpleToken::hash_of(&secret);
-    let login = AuthChange::Login { user: user.to_owned(), token, auth_revision };
+    let session = TokenSession { user: user.to_owned(), auth_revision };
     let is_root = {
         let state = api.published.state.load();
         state
@@ -58,17 +57,14 @@ pub async fn issue_token(
             .permissions_of(user, auth_revision)
             .is_some_and(|permissions| permissions.is_root())
     };
-    api.authenticator.sweep(&api.published);
     if is_root {
-        match timeout(OPERATOR_WAIT, commit(api, login.clone())).await {
+        match timeout(OPERATOR_WAIT, commit(api, token, session.clone())).await {
             Ok(Err(LoginError::Failed(error))) if !is_log_unavailable(error) => {
                 return Err(error.into());
             }
             Ok(Err(LoginError::Failed(_))) | Err(_) => {
-                let session = TokenSession { user: user.to_owned(), auth_revision };
-                api.published.sessions.add(token, session, wall_clock());
+                api.published.sessions.add_unreplicated(token, session, now());
                 tracing::warn!(user, "login not committed; its token is valid only on this member");
-                drop(actix::spawn(commit_later(Arc::clone(api), login, ttl)));
                 // With index 0, other members reject the token without waiting for a quorum, and
                 // the client logs in there.
                 return Ok(SimpleToken::with_index(&secret, Index(0)));
@@ -76,7 +72,7 @@ pub async fn issue_token(
             Ok(committed) => committed?,
         }
     } else {
-        commit(api, login).await?;
+        commit(api, token, session).await?;
     }
     Ok(SimpleToken::with_index(&secret, api.published.state.load().applied_index))
 }
@@ -92,7 +88,13 @@ fn is_log_unavailable(error: RequestError) -> bool {
     )
 }
 
-async fn commit(api: &ApiContext, login: AuthChange) -> Result<(), LoginError> {
+async fn commit(
+    api: &ApiContext,
+    token: TokenHash,
+    session: TokenSession,
+) -> Result<(), LoginError> {
+    let TokenSession { user, auth_revision } = session;
+    let login = AuthChange::Login { user, token, auth_revision };
     let command = Command::V3(V3Command { caller: None, op: V3Op::Auth(login) });
     match api.propose(command).await? {
         Applied::V3(V3Applied { result, .. }) => Ok(result.map(drop)?),
@@ -100,21 +102,25 @@ async fn commit(api: &ApiContext, login: AuthChange) -> Result<(), LoginError> {
     }
 }
 
-/// Retries a login for up to `ttl`, so that its token becomes valid on all members when the cluster
-/// recovers. Applying a login twice is harmless.
-async fn commit_later(api: Arc<ApiContext>, login: AuthChange, ttl: Duration) {
-    /// Limits the pending logins. Further tokens remain local.
-    static PENDING: Semaphore = Semaphore::const_new(64);
-    let Ok(_permit) = PENDING.try_acquire() else { return };
-    let retry = async {
-        while api.has_no_leader()
-            || matches!(commit(&api, login.clone()).await, Err(LoginError::Failed(_)))
-        {
-            sleep(api.settings.election_timeout).await;
+/// Removes expired tokens, and replicates those that are in use here, until the member stops.
+/// Applying a login twice is harmless.
+pub async fn renew_tokens(api: Arc<ApiContext>) {
+    let &Tokens::Simple { ttl } = api.authenticator.tokens() else { return };
+    let sessions = &api.published.sessions;
+    let renew = async |(token, session)| match commit(&api, token, session).await {
+        Ok(()) => Ok(()),
+        Err(LoginError::Rejected(_)) => {
+            sessions.remove(&token); // the user or the password has changed
+            Ok(())
         }
+        Err(LoginError::Failed(error)) => Err(error),
     };
-    tokio::select! {
-        _ = timeout(ttl, retry) => {}
-        () = api.drain.triggered() => {}
+    loop {
+        sleep((ttl / 8).clamp(Duration::from_millis(100), Duration::from_secs(1))).await;
+        let due = sessions.sweep(now(), wall_clock(), ttl);
+        if !api.has_no_leader() && !api.published.disk.is_unwritable() {
+            // After a failure, the remaining tokens are still due in the next round.
+            _ = stream::iter(due).map(Ok).try_for_each_concurrent(RENEWALS_MAX, &renew).await;
+        }
     }
 }

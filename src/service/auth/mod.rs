@@ -1,16 +1,16 @@
 //! Password and token authentication for all APIs. Password hashing is deliberately slow, so it
-//! runs on the blocking pool with limited concurrency. Repeated failed attempts are throttled.
+//! runs on the blocking pool with limited concurrency. Guessing is throttled.
 //!
 //! A simple token is random. Its hash is replicated through the log, so every member recognizes it.
 //! It expires after a period of inactivity or when its user changes; after a restart, a member only
-//! accepts recently issued tokens. A JWT is self-contained and is valid as long as its signature
-//! is. Passwords and tokens never appear in logs, errors or `Debug` output.
+//! accepts recently replicated tokens. A JWT is self-contained and is valid as long as its
+//! signature is. Passwords and tokens never appear in logs, errors or `Debug` output.
 
 use std::{
     fmt,
     net::IpAddr,
     sync::{
-        Mutex, PoisonError,
+        Arc, Mutex, PoisonError,
         atomic::{AtomicUsize, Ordering},
     },
     time::{Duration, Instant},
@@ -19,7 +19,10 @@ use std::{
 use sha2::{Digest as _, Sha256};
 use tokio::sync::Semaphore;
 
-use crate::service::auth::{password_cache::PasswordCache, throttle::Throttle};
+use crate::service::auth::{
+    password_cache::{Check, PasswordCache},
+    throttle::{AttemptKey, Throttle},
+};
 use crate::{
     clock::wall_clock,
     command::{PasswordHash, TokenHash},
@@ -155,83 +158,76 @@ impl Authenticator {
         }
     }
 
-    /// Checks a password. Returns the auth revision at which it is correct.
+    /// Checks a password. Returns the user, with the auth revision at which it is correct.
     pub async fn check_password(
         &self,
         published: &PublishedState,
         remote: Option<IpAddr>,
         user: &str,
         password: &str,
-    ) -> Result<u64, PasswordError> {
-        let _stage = Stage::Password.start();
-        let attempt = throttle::AttemptKey::of(remote.map(limit_key), user);
-        let may_try = || lock(&self.throttle).may_try(attempt, now());
-        if !may_try() {
-            return Err(PasswordError::TooMany);
-        }
-        let (revision, user_entry) = {
+    ) -> Result<AuthenticatedUser, PasswordError> {
+        let (auth_revision, user_entry) = {
             let state = published.state.load();
             let auth = state.auth();
             (auth.revision(), auth.users().get(user).cloned())
         };
         let hash = match &user_entry {
             Some(user_entry) => {
-                Some(user_entry.password_hash.clone().ok_or(PasswordError::NoPassword)?)
+                Some(&*user_entry.password_hash.as_ref().ok_or(PasswordError::NoPassword)?.0)
             }
             None => None,
         };
-        let (cost, candidate) = (self.bcrypt_cost, password.to_owned());
-        // Recheck after queueing: an earlier attempt may have failed in the meantime.
-        let verification = self.run_blocking_if(may_try, move || {
-            if let Some(PasswordHash(hash)) = hash {
-                return bcrypt::verify(candidate, &hash).unwrap_or(false);
-            }
-            _ = bcrypt::hash(candidate, cost); // so timing does not reveal which users exist
-            false
-        });
-        match verification.await {
+        let address = remote.map(limit_key);
+        let (check, is_first) = self.admit(address, [user, password, hash.unwrap_or_default()])?;
+        let verify = || {
+            let (cost, candidate) = (self.bcrypt_cost, password.to_owned());
+            let hash = hash.map(str::to_owned);
+            Box::pin(self.run_blocking(move || {
+                if let Some(hash) = hash {
+                    return bcrypt::verify(candidate, &hash).unwrap_or(false);
+                }
+                _ = bcrypt::hash(candidate, cost); // so timing does not reveal which users exist
+                false
+            }))
+        };
+        let _stage = (!check.initialized()).then(|| Stage::Password.start());
+        match check.get_or_try_init(verify).await {
             Ok(true) => {
-                lock(&self.throttle).succeeded(attempt);
-                Ok(revision)
+                if is_first {
+                    lock(&self.throttle).succeeded(AttemptKey::of(address, user));
+                }
+                Ok(AuthenticatedUser { user: user.to_owned(), auth_revision, pinned: false })
             }
-            Ok(false) => {
-                lock(&self.throttle).failed(attempt, now());
-                Err(PasswordError::Wrong)
-            }
+            Ok(false) => Err(PasswordError::Wrong),
             Err(BlockingError::TooMany) => Err(PasswordError::TooMany),
             Err(BlockingError::Stopping) => Err(PasswordError::Stopping),
         }
     }
 
-    /// Checks a password that is sent with every request. A correct password is cached until the
-    /// user's password changes.
-    pub async fn check_again(
+    /// Returns the check of a password against a user's stored hash, and whether the address tries
+    /// it for the first time. Only that counts as a guess. It counts as a failure until it has
+    /// succeeded, because otherwise concurrent guesses could all be compared with the cache.
+    fn admit(
         &self,
-        published: &PublishedState,
-        remote: Option<IpAddr>,
-        user: &str,
-        password: &str,
-    ) -> Result<AuthenticatedUser, PasswordError> {
-        let (since, revision) = {
-            let state = published.state.load();
-            let auth = state.auth();
-            (auth.users().get(user).map(|user_entry| user_entry.since), auth.revision())
-        };
-        let identity = |auth_revision| AuthenticatedUser {
-            user: user.to_owned(),
-            auth_revision,
-            pinned: false,
-        };
-        if let Some(since) = since
-            && lock(&self.password_cache).contains(user, password, since)
-        {
-            return Ok(identity(revision)); // from the state the password was checked against
+        address: Option<IpAddr>,
+        [user, password, hash]: [&str; 3],
+    ) -> Result<(Check, bool), PasswordError> {
+        let source = address.map(|address| address.to_string()).unwrap_or_default();
+        let mut cache = lock(&self.password_cache);
+        let own = cache.key(&[user, password, hash, &source]);
+        if let Some(check) = cache.get(own) {
+            return Ok((check, false));
         }
-        let revision = self.check_password(published, remote, user, password).await?;
-        if let Some(since) = since {
-            lock(&self.password_cache).insert(user, password, since);
+        let (attempt, mut throttle) = (AttemptKey::of(address, user), lock(&self.throttle));
+        if !throttle.may_try(attempt, now()) {
+            return Err(PasswordError::TooMany);
         }
-        Ok(identity(revision))
+        throttle.failed(attempt, now());
+        let shared = cache.key(&[user, password, hash]);
+        let check = cache.get(shared).unwrap_or_default();
+        cache.insert(shared, Arc::clone(&check));
+        cache.insert(own, Arc::clone(&check));
+        Ok((check, true))
     }
 
     /// Returns the token's user, or `None` if the token is invalid.
@@ -259,25 +255,9 @@ impl Authenticator {
             && published.sessions.touch(&token.hash(), now(), wall_clock(), *ttl).is_none()
     }
 
-    /// Removes expired tokens.
-    pub fn sweep(&self, published: &PublishedState) {
-        if let Tokens::Simple { ttl } = &self.tokens {
-            published.sessions.sweep(now(), wall_clock(), *ttl);
-        }
-    }
-
     /// Runs `work` on the blocking pool once a slot is free.
     async fn run_blocking<R: Send + 'static>(
         &self,
-        work: impl FnOnce() -> R + Send + 'static,
-    ) -> Result<R, BlockingError> {
-        self.run_blocking_if(|| true, work).await
-    }
-
-    /// Like `run_blocking`, but fails if `is_still_wanted` returns false once a slot is free.
-    async fn run_blocking_if<R: Send + 'static>(
-        &self,
-        is_still_wanted: impl FnOnce() -> bool,
         work: impl FnOnce() -> R + Send + 'static,
     ) -> Result<R, BlockingError> {
         /// Counts a waiting request until it is dropped.
@@ -293,9 +273,6 @@ impl Authenticator {
             return Err(BlockingError::TooMany);
         }
         let _permit = self.hashing.acquire().await.map_err(|_| BlockingError::Stopping)?;
-        if !is_still_wanted() {
-            return Err(BlockingError::TooMany);
-        }
         tokio::task::spawn_blocking(work).await.map_err(|_| BlockingError::Stopping)
     }
 }
@@ -360,6 +337,8 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 
 #[cfg(test)]
 mod tests {
+    use futures_util::future::join_all;
+
     use crate::{
         command::{AuthChange, V3Command, V3Op},
         published,
@@ -393,8 +372,8 @@ mod tests {
         }
     }
 
-    #[actix::test]
-    async fn passwords_are_checked_and_guessing_is_slowed() {
+    /// Returns an authenticator and the users `ann`, with a password, and `bob`, without one.
+    async fn with_users(password: &str) -> (Authenticator, Arc<PublishedState>) {
         let authenticator = Authenticator::new(Tokens::Simple { ttl: Duration::from_secs(1) }, 4);
         let identity = published::MemberIdentity {
             cluster_id: types::ClusterId(1),
@@ -402,69 +381,66 @@ mod tests {
             name: "m".to_owned(),
         };
         let mut state = State::new(Vec::new());
-        let hash = authenticator.hash("secret".to_owned()).await.unwrap();
+        let hash = authenticator.hash(password.to_owned()).await.unwrap();
         for (name, password_hash) in [("ann", Some(hash)), ("bob", None)] {
             let change = AuthChange::UserAdd { name: name.to_owned(), password_hash };
             let command = V3Command { caller: None, op: V3Op::Auth(change) };
             v3::apply(&mut state, types::Term(1), UnixNanos(0), &command).applied.result.unwrap();
         }
-        let published = PublishedState::new(identity, state);
-        let check = |user, password| authenticator.check_password(&published, None, user, password);
-        assert_eq!(check("ann", "secret").await, Ok(3));
-        assert_eq!(check("ann", "Secret").await, Err(PasswordError::Wrong));
-        assert_eq!(check("eve", "secret").await, Err(PasswordError::Wrong));
-        assert_eq!(check("", "").await, Err(PasswordError::Wrong));
-        assert_eq!(check("bob", "").await, Err(PasswordError::NoPassword));
-        let mut results = Vec::new();
-        for _ in 0..20 {
-            results.push(check("ann", "guess").await);
-        }
-        assert_eq!(results[0], Err(PasswordError::Wrong));
-        assert_eq!(results[19], Err(PasswordError::TooMany));
-        let elsewhere = Some("192.0.2.1".parse().unwrap());
-        let right =
-            authenticator.check_again(&published, elsewhere, "ann", "secret").await.unwrap();
-        assert_eq!((right.user.as_str(), right.auth_revision), ("ann", 3));
-        let again = authenticator.check_again(&published, elsewhere, "ann", "secret").await;
-        assert_eq!(again, Ok(right));
+        (authenticator, PublishedState::new(identity, state))
+    }
+
+    #[actix::test]
+    async fn passwords_are_checked_and_guessing_is_slowed() {
+        let (authenticator, published) = with_users("secret").await;
+        let check = async |from: &str, user: &str, password: &str| {
+            let found = authenticator.check_password(&published, from.parse().ok(), user, password);
+            found.await.map(|found| found.auth_revision)
+        };
+        assert_eq!(check("", "ann", "secret").await, Ok(3));
+        assert_eq!(check("", "ann", "Secret").await, Err(PasswordError::Wrong));
+        assert_eq!(check("", "eve", "secret").await, Err(PasswordError::Wrong));
+        assert_eq!(check("", "", "").await, Err(PasswordError::Wrong));
+        assert_eq!(check("", "bob", "").await, Err(PasswordError::NoPassword));
         // A client usually controls a whole IPv6 network.
-        let from = |address: &str| Some(address.parse().unwrap());
-        for at in 0..20 {
-            let at = from(&format!("2001:db8::{at:x}"));
-            results.push(authenticator.check_password(&published, at, "ann", "guess").await);
-        }
-        assert_eq!(results.last(), Some(&Err(PasswordError::TooMany)));
-        let other = from("2001:db8:0:1::1");
-        assert_eq!(authenticator.check_password(&published, other, "ann", "secret").await, Ok(3));
+        let guess = async |at: u8| {
+            check(&format!("2001:db8::{at:x}"), "ann", &format!("guess {at}")).await.unwrap_err()
+        };
+        let results = join_all((0..20).map(guess)).await;
+        assert_eq!(results, [[PasswordError::Wrong; 10], [PasswordError::TooMany; 10]].concat());
+        // The cache does not confirm a guess either.
+        assert_eq!(check("2001:db8::1", "ann", "secret").await, Err(PasswordError::TooMany));
+        assert_eq!(check("2001:db8:0:1::1", "ann", "secret").await, Ok(3));
+        // Guesses do not lock out a password that has worked from the same address.
+        join_all((0..20).map(async |at| check("", "ann", &format!("guess {at}")).await)).await;
+        assert_eq!(check("", "ann", "secret").await, Ok(3));
+
         let long = "x".repeat(PASSWORD_BYTES_MAX + 1);
         assert_eq!(authenticator.hash(long).await, Err(HashError::TooLong));
         let shown = format!("{authenticator:?} {published:?}");
         assert!(!shown.contains("secret") && !shown.contains("$2b$"), "{shown}");
     }
 
-    /// Requests that were queued before the first failure must be delayed as well.
     #[actix::test]
-    async fn queued_guesses_are_slowed_too() {
-        let authenticator =
-            std::rc::Rc::new(Authenticator::new(Tokens::Simple { ttl: Duration::from_secs(1) }, 4));
-        let identity = published::MemberIdentity {
-            cluster_id: types::ClusterId(1),
-            member_id: types::MemberId(1),
-            name: "m".to_owned(),
-        };
-        let published = std::rc::Rc::new(PublishedState::new(identity, State::new(Vec::new())));
-        let guesses: Vec<_> = (0..WAITING_MAX / 2)
-            .map(|_| {
-                let (authenticator, published) = (authenticator.clone(), published.clone());
-                actix::spawn(async move {
-                    authenticator.check_password(&published, None, "ann", "guess").await
-                })
-            })
-            .collect();
-        let mut wrong = 0;
-        for attempt in guesses {
-            wrong += usize::from(attempt.await.unwrap() == Err(PasswordError::Wrong));
+    async fn a_stale_password_does_not_lock_out_the_new_one() {
+        let (authenticator, before) = with_users("old").await;
+        let (_, after) = with_users("new").await;
+        let check = |users, password| authenticator.check_password(users, None, "ann", password);
+        assert_eq!(check(&before, "new").await, Err(PasswordError::Wrong));
+        assert!(check(&before, "old").await.is_ok());
+        for _ in 0..100 {
+            assert_eq!(check(&after, "old").await, Err(PasswordError::Wrong));
         }
-        assert!((10..20).contains(&wrong), "{wrong} were checked");
+        assert!(check(&after, "new").await.is_ok());
+    }
+
+    #[actix::test]
+    async fn identical_credentials_share_one_check() {
+        let (authenticator, published) = with_users("secret").await;
+        let logins = (0..4 * WAITING_MAX as u32).map(|number| {
+            let address = Some(std::net::Ipv4Addr::from(number / 2).into());
+            authenticator.check_password(&published, address, "ann", "secret")
+        });
+        assert!(join_all(logins).await.iter().all(Result::is_ok));
     }
 }

@@ -1,63 +1,61 @@
-//! Caches verified passwords for clients that send one with every request, because bcrypt would
-//! cost more than the request itself. Only digests are stored, keyed with a random secret that
-//! never leaves this process.
+//! Remembers password checks, so that identical credentials cost one bcrypt check however many
+//! clients send them, and however often.
+//!
+//! Only digests are stored, keyed with a random secret that never leaves this process. A digest
+//! includes the user's stored hash, so a check applies only until the password changes.
 
-use std::{collections::BTreeMap, hint::black_box};
+use std::{collections::BTreeMap, mem, sync::Arc};
 
-use sha2::{Digest as _, Sha256};
+use aws_lc_rs::hmac;
+use tokio::sync::OnceCell;
 
-/// The maximum number of cached users. The cache is cleared when it overflows.
-const USERS_MAX: usize = 1024;
+/// The number of entries after which those that were not used meanwhile are dropped.
+const GENERATION_ENTRIES: usize = 8192;
 
-struct CachedPassword {
-    digest: [u8; 32],
-    /// The auth revision at which the password was set.
-    since: u64,
-}
+/// Whether a password is correct. The first request computes it, and the others wait for it.
+pub type Check = Arc<OnceCell<bool>>;
 
-/// Digests of correct passwords, by user.
+/// Identifies a check.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct CheckKey([u8; 32]);
+
+/// The recent checks, of correct and wrong passwords alike.
 pub struct PasswordCache {
-    key: [u8; 32],
-    users: BTreeMap<String, CachedPassword>,
+    secret: hmac::Key,
+    recent: BTreeMap<CheckKey, Check>,
+    older: BTreeMap<CheckKey, Check>,
 }
 
 impl PasswordCache {
-    /// Creates an empty cache. `key` must be random.
-    pub fn new(key: [u8; 32]) -> PasswordCache {
-        PasswordCache { key, users: BTreeMap::new() }
+    /// Creates an empty cache. `secret` must be random.
+    pub fn new(secret: [u8; 32]) -> PasswordCache {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret);
+        PasswordCache { secret, recent: BTreeMap::new(), older: BTreeMap::new() }
     }
 
-    /// Whether the password is cached for a user whose password was set at revision `since`.
-    pub fn contains(&self, user: &str, password: &str, since: u64) -> bool {
-        let Some(cached) = self.users.get(user) else { return false };
-        let is_equal = is_equal(&cached.digest, &self.digest(user, password));
-        is_equal && cached.since == since
-    }
-
-    /// Caches a correct password.
-    pub fn insert(&mut self, user: &str, password: &str, since: u64) {
-        if self.users.len() >= USERS_MAX && !self.users.contains_key(user) {
-            self.users.clear();
+    /// Returns the key for a list of texts.
+    pub fn key(&self, parts: &[&str]) -> CheckKey {
+        let mut digest = hmac::Context::with_key(&self.secret);
+        for part in parts {
+            digest.update(&part.len().to_be_bytes());
+            digest.update(part.as_bytes());
         }
-        let digest = self.digest(user, password);
-        self.users.insert(user.to_owned(), CachedPassword { digest, since });
+        CheckKey(digest.sign().as_ref().try_into().expect("the length of SHA-256"))
     }
 
-    fn digest(&self, user: &str, password: &str) -> [u8; 32] {
-        let mut inner = Sha256::new();
-        inner.update(self.key);
-        inner.update((user.len() as u64).to_be_bytes());
-        inner.update(user);
-        inner.update(password);
-        // Hash twice, because a single SHA-256 digest is open to length extension.
-        Sha256::new().chain_update(self.key).chain_update(inner.finalize()).finalize().into()
+    pub fn get(&mut self, key: CheckKey) -> Option<Check> {
+        if let Some(check) = self.older.remove(&key) {
+            self.insert(key, check);
+        }
+        self.recent.get(&key).cloned()
     }
-}
 
-/// Compares in constant time.
-fn is_equal(a: &[u8; 32], b: &[u8; 32]) -> bool {
-    let different = a.iter().zip(b).fold(0, |sum, (a, b)| black_box(sum | (a ^ b)));
-    different == 0
+    pub fn insert(&mut self, key: CheckKey, check: Check) {
+        if self.recent.len() >= GENERATION_ENTRIES {
+            self.older = mem::take(&mut self.recent);
+        }
+        self.recent.insert(key, check);
+    }
 }
 
 #[cfg(test)]
@@ -65,22 +63,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_password_is_cached_until_it_changes() {
+    fn a_flood_evicts_only_checks_that_are_not_in_use() {
         let mut cache = PasswordCache::new([7; 32]);
-        assert!(!cache.contains("ann", "a", 1));
-        cache.insert("ann", "a", 1);
-        for (user, password, since, expected) in [
-            ("ann", "a", 1, true),
-            ("ann", "b", 1, false),
-            ("ann", "a", 2, false),
-            ("an", "na", 1, false),
-            ("bob", "a", 1, false),
-        ] {
-            assert_eq!(cache.contains(user, password, since), expected, "{user} {password}");
+        let [used, unused] = [["ann", "a"], ["an", "na"]].map(|parts| cache.key(&parts));
+        cache.insert(used, Check::default());
+        cache.insert(unused, Check::default());
+        for number in 0..3 * GENERATION_ENTRIES {
+            cache.insert(cache.key(&[&number.to_string()]), Check::default());
+            assert!(number % 1000 > 0 || cache.get(used).is_some());
         }
-        for number in 0..USERS_MAX {
-            cache.insert(&number.to_string(), "a", 1);
-        }
-        assert!(cache.users.len() <= USERS_MAX);
+        assert!(cache.get(unused).is_none());
+        assert!(cache.recent.len() + cache.older.len() <= 2 * GENERATION_ENTRIES);
     }
 }

@@ -2,7 +2,7 @@
 
 use super::{
     Problem, Severity,
-    events::{all_members, describe, events, explained},
+    events::{Events, all_members, describe, events, explained},
     names,
     options::{Activation, has_sources},
 };
@@ -12,6 +12,7 @@ const MAILBOX_REJECTIONS: &str = "callboard_mailbox_rejected_total";
 const REQUEST_REJECTIONS: &str = "callboard_requests_refused_total";
 const RESPONSE_REJECTIONS: &str = "callboard_responses_refused_total";
 const CONNECTION_REJECTIONS: &str = "callboard_connections_refused_total";
+const REJECTIONS_BEFORE_CHANGE: &str = "callboard_config_rejections_before_change";
 
 /// The fraction of a mailbox at which action is needed.
 const USED_MAX: f64 = 0.8;
@@ -93,7 +94,8 @@ pub(super) fn full_mailboxes(state: &ClusterState) -> Vec<Problem> {
 
 fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
     const CHECK: &str = "full-mailbox";
-    let mut events = events(state, MAILBOX_REJECTIONS, Some(("mailbox", mailbox)));
+    let option = format!("mailbox-{mailbox}");
+    let mut events = rejections(state, &option, MAILBOX_REJECTIONS, Some(("mailbox", mailbox)));
     let is_nearly_full =
         |member: &&MemberState| usage(member, mailbox).is_some_and(|used| used > USED_MAX);
     let nearly_full: Vec<&MemberState> = state.members.iter().filter(is_nearly_full).collect();
@@ -120,7 +122,23 @@ fn full_mailbox(state: &ClusterState, mailbox: &str) -> Option<Problem> {
     };
     let capacities = members.iter().filter_map(|member| capacity(member, mailbox));
     let doubled = capacities.fold(1.0, f64::max) * 2.0;
-    Some(with_remedy(explained(problem, effect), members, &format!("mailbox-{mailbox}"), doubled))
+    Some(with_remedy(explained(problem, effect), members, &option, doubled))
+}
+
+/// Returns the rejections in `counter` that the current value of `option` has caused.
+fn rejections<'a>(
+    state: &'a ClusterState,
+    option: &str,
+    counter: &str,
+    only: Option<(&str, &str)>,
+) -> Vec<Events<'a>> {
+    let mut events = events(state, counter, only);
+    events.retain_mut(|events| {
+        let before = events.member.metrics.labelled(REJECTIONS_BEFORE_CHANGE, "option", option);
+        events.total -= before.unwrap_or_default();
+        events.total > 0.0 || events.new > 0.0
+    });
+    events
 }
 
 fn capacity(member: &MemberState, mailbox: &str) -> Option<f64> {
@@ -150,7 +168,7 @@ pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
         beyond("address", "connections from one address", "max-connections-per-address"),
     ];
     let problems = limits.into_iter().filter_map(|(metric, only, what, option)| {
-        let events = events(state, metric, only);
+        let events = rejections(state, option, metric, only);
         let problem = describe(
             state,
             "refused-requests",

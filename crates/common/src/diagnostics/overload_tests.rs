@@ -76,3 +76,16 @@ fn a_full_wal_mailbox_blames_the_disk() {
           raising mailbox-wal-writer will not help; n2: iostat -x 1 3"]
     );
 }
+
+#[test]
+fn rejections_before_an_option_was_changed_do_not_count() {
+    for (counter, option) in [
+        ("callboard_mailbox_rejected_total{mailbox=\"store\"}", "mailbox-store"),
+        ("callboard_requests_refused_total{class=\"writes\"}", "max-requests-writes"),
+    ] {
+        let change = format!("callboard_config_rejections_before_change{{option=\"{option}\"}} 9");
+        let found = |total: u8| described(&cluster(&[&format!("{counter} {total}"), &change]));
+        assert_eq!(found(9), [""; 0]);
+        assert!(found(12).concat().contains("has rejected 3 "), "{:?}", found(12));
+    }
+}

@@ -9,6 +9,9 @@ use crate::{
 /// The fraction of the quota at which action is needed.
 const QUOTA_USED_MAX: f64 = 0.8;
 
+/// The fraction of the store below which the history is not worth compacting.
+const HISTORY_SHARE_MIN: f64 = 0.01;
+
 /// The number of revisions after which history should have been compacted at least once. Callboard
 /// retains this many by default.
 const REVISIONS_MAX: f64 = 100_000.0;
@@ -35,9 +38,11 @@ pub fn alarms(state: &ClusterState) -> Vec<Problem> {
         let quota = state.members.iter().filter_map(|member| member.quota).min();
         let quota = quota.map(|quota| format!(" of {}", format_size(quota))).unwrap_or_default();
         let message = format!("writes are rejected: the storage quota{quota} is exceeded");
-        let problem = Problem::new(Severity::Error, "alarm-nospace", message).because(
-            "Compact the history. If that does not free enough space, delete keys and compact again",
-        );
+        let problem = Problem::new(Severity::Error, "alarm-nospace", message).because(if has_history(state) {
+            "Compact the history. If that does not free enough space, delete keys and compact again"
+        } else {
+            "The history is too small to matter. Delete keys and then compact, or raise the quota"
+        });
         problems.push(free_space(problem, state).client("alarm disarm"));
     }
     for name in raised_by("CORRUPT") {
@@ -108,8 +113,21 @@ pub fn shortened_history(state: &ClusterState) -> Vec<Problem> {
     )]
 }
 
-/// Adds the commands that reclaim space from history and, for etcd, from deleted data.
+/// Whether a compaction may free a noticeable share of the store. etcd does not report that.
+fn has_history(state: &ClusterState) -> bool {
+    let share = |member: &MemberState| {
+        let value = |name| member.metrics.value(name);
+        Some(value("callboard_mvcc_history_bytes")? / value("etcd_mvcc_db_total_size_in_bytes")?)
+    };
+    state.members.iter().filter_map(share).reduce(f64::max).is_none_or(|it| it >= HISTORY_SHARE_MIN)
+}
+
+/// Adds the commands that reclaim space from history and, for etcd, from deleted data, or else the
+/// one that shows which keys use it.
 fn free_space(problem: Problem, state: &ClusterState) -> Problem {
+    if !has_history(state) {
+        return problem.client("usage --sort size");
+    }
     let problem = problem.client(format!("compaction {}", state.revision));
     if state.members.iter().all(MemberState::is_callboard) {
         problem

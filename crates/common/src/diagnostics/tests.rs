@@ -331,6 +331,20 @@ fn alarms_and_quotas_are_reported_with_the_way_to_free_space() {
     );
 }
 
+#[test]
+fn a_negligible_history_is_not_worth_compacting() {
+    for (history, step) in [(1_000, "usage --sort size"), (900_000, "compaction 401")] {
+        let mut state = cluster(&[]);
+        state.alarms.push(Alarm { member: IDS[1], kind: "NOSPACE".to_owned() });
+        for member in &mut state.members {
+            member.metrics = Metrics::parse(&format!(
+                "callboard_mvcc_history_bytes {history}\netcd_mvcc_db_total_size_in_bytes 2000000"
+            ));
+        }
+        assert!(described(&state)[0].contains(&format!("exceeded; callboard {step};")), "{step}");
+    }
+}
+
 /// Overrides metrics of n2 and asserts the message of the only problem.
 fn check_metrics(lines: &[&str], expected: &str) {
     let problems = find(&cluster(lines));

@@ -1,0 +1,131 @@
+//! Poll loops miss no change: over several keys of one revision, many pages, and a failover.
+
+use std::{
+    collections::BTreeSet,
+    io::{BufRead as _, BufReader},
+    net::SocketAddr,
+    os::unix::process::CommandExt as _,
+    process::{Command, Stdio},
+    sync::mpsc,
+    thread,
+    time::Duration,
+};
+
+use base64::{Engine as _, engine::general_purpose::STANDARD};
+use rustix::process::{Pid, Signal, kill_process_group};
+use serde_json::{Value, json};
+
+use crate::{
+    rest_ttl::{enable_auth, get, json_of, put, rpc, send},
+    support::{
+        clock::{now, poll},
+        cluster::{Cluster, SETTLE},
+        http::{Request, StreamingResponse, TIMEOUT},
+        recipes::documented,
+        server::Server,
+    },
+};
+
+/// Writes keys in one revision.
+fn put_together<K: AsRef<[u8]>>(addr: SocketAddr, keys: impl IntoIterator<Item = K>) {
+    let puts = keys.into_iter().map(|key| json!({"request_put": {"key": STANDARD.encode(key)}}));
+    rpc(addr, "kv/txn", &json!({"success": puts.collect::<Vec<_>>()}));
+}
+
+#[test]
+fn a_v2_poll_is_told_to_read_again_if_several_of_its_keys_change_together() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    let target =
+        |path: &str, index| format!("/v2/keys{path}?wait=true&recursive=true&waitIndex={index}");
+    let transaction = || put_together(addr, ["/db/port", "/a/1", "/db/host", "/a/_hidden", "/a//"]);
+    let deletion = || drop(send(addr, &Request::new("DELETE", "/kv/?prefix")));
+    for (revision, write) in [(2, &transaction as &dyn Fn()), (3, &deletion)] {
+        let waiting = [("/db", revision), ("/db", 0), ("/a", revision)].map(|(path, index)| {
+            StreamingResponse::open(addr, &Request::new("GET", &target(path, index)), TIMEOUT)
+                .unwrap()
+        });
+        write();
+        let indexes = waiting.map(|mut poll| {
+            let event: Value = serde_json::from_slice(&poll.read_rest(TIMEOUT).unwrap()).unwrap();
+            (event["node"]["modifiedIndex"].as_u64().unwrap(), event["revision"].as_u64())
+        });
+        let first_of_several = (revision - 1, Some(revision));
+        assert_eq!(indexes, [first_of_several, first_of_several, (revision, None)]);
+
+        let next = get(addr, &target("/db", revision));
+        let error: Value = serde_json::from_slice(&next.body).unwrap();
+        assert_eq!((next.status(), &error["errorCode"]), (400, &json!(401)), "{error}");
+        let report = json_of(&get(addr, &format!("/watchers?key=/db/port&revision={revision}")));
+        assert_eq!((&report["total"], &report["behind"]), (&json!(2), &json!(2)), "{report}");
+        for path in ["/a", "/db/host"] {
+            let event = json_of(&get(addr, &target(path, revision)));
+            assert_eq!(event["node"]["modifiedIndex"], revision, "{path}");
+        }
+    }
+}
+
+#[test]
+fn a_poll_of_a_folder_without_prefix_gets_a_hint() {
+    let server = Server::start(&[]);
+    let addr = server.client_addr();
+    put(addr, "/kv/app/mode", "fast");
+    let bare = get(addr, "/kv/app/?wait");
+    assert!(bare.status() == 400 && bare.text().contains("prefix"), "{}", bare.text());
+    let timed = get(addr, "/kv/app/?wait&timeout=1s");
+    assert!(timed.status() == 204 && timed.header("Callboard-Hint").unwrap().contains("prefix"));
+    // A key can end with a slash.
+    put(addr, "/kv/app/", "x");
+    for (query, status) in [("since=2", 200), ("timeout=1s", 204)] {
+        let response = get(addr, &format!("/kv/app/?wait&{query}"));
+        assert_eq!((response.status(), response.header("Callboard-Hint")), (status, None));
+    }
+}
+
+#[test]
+fn the_documented_loop_prints_every_key_and_every_change_once() {
+    let server = Server::start(&["--max-txn-ops=2500"]);
+    let (addr, dir) = (server.client_addr(), tempfile::tempdir().unwrap());
+    put_together(addr, (0..2500).map(|number| format!("/app/{number}")));
+    let script = documented("page=$keys").replace("127.0.0.1:2379", &addr.to_string());
+    let mut shell = Command::new("sh");
+    shell.args(["-c", &script]).current_dir(&dir).stdout(Stdio::piped()).process_group(0);
+    let mut shell = shell.spawn().unwrap();
+    let (output, (sender, lines)) = (BufReader::new(shell.stdout.take().unwrap()), mpsc::channel());
+    thread::spawn(move || output.lines().map_while(Result::ok).try_for_each(|it| sender.send(it)));
+    let mut printed = Vec::new();
+    while printed.len() < 2502
+        && let Ok(line) = lines.recv_timeout(TIMEOUT)
+    {
+        if printed.is_empty() {
+            // These changes happen between the pages.
+            put(addr, "/kv/app/0", r#"],"next":"x"}"#);
+            put(addr, "/kv/app/new", "x");
+        }
+        let body: Value = serde_json::from_str(&line).unwrap_or_default();
+        let keys = ["keys", "events"].into_iter().filter_map(|name| body[name].as_array());
+        printed.extend(keys.flatten().map(|it| format!("{} {}", it["key"], it["mod_revision"])));
+    }
+    kill_process_group(Pid::from_child(&shell), Signal::KILL).unwrap();
+    shell.wait().unwrap();
+    assert_eq!((printed.len(), printed.iter().collect::<BTreeSet<_>>().len()), (2502, 2502));
+}
+
+#[test]
+fn a_token_in_use_stays_valid_on_all_members_and_an_unused_one_expires() {
+    const TTL: Duration = Duration::from_secs(6);
+    let cluster = Cluster::start(2, &["--auth-token-ttl=6", "--bcrypt-cost=4"]);
+    let [first, second] = [0, 1].map(|n| cluster.client(n).addr());
+    enable_auth(first, &[("ann", "READ")]);
+    let [used, unused] = [(); 2].map(|()| {
+        let login = rpc(first, "auth/authenticate", &json!({"name": "ann", "password": "pw"}));
+        Request::new("GET", "/kv/in/a").header("Authorization", login["token"].as_str().unwrap())
+    });
+    let start = now();
+    let keep_using = || {
+        assert_eq!(send(first, &used).status(), 404);
+        (now() - start > TTL + TTL / 3).then_some(())
+    };
+    poll(SETTLE, keep_using).unwrap();
+    assert_eq!([&used, &unused].map(|request| send(second, request).status()), [404, 401]);
+}
