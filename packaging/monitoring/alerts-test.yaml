@@ -53,7 +53,7 @@ tests:
         eval_time: 5m
         exp_samples: [{labels: '{alertname="CallboardMemberRestarts",severity="warning"}', value: 1}]
 
-  # n1 (id a) and n2 (id b) are running but partitioned; c was never seen; d just went down.
+  # n1 (id a) and n2 (id b) are running but partitioned; c was never seen; d just lost its target.
   - name: members are not connected
     interval: 1m
     input_series:
@@ -71,8 +71,29 @@ tests:
         exp_samples:
           - labels: 'ALERTS{alertname="CallboardMemberNeverStarted",alertstate="firing",severity="warning",job="callboard",Remote="c"}'
             value: 1
+          - labels: 'ALERTS{alertname="CallboardMemberMissing",alertstate="firing",severity="critical",job="callboard",Remote="d"}'
+            value: 1
           - labels: 'ALERTS{alertname="CallboardMembersDisconnected",alertstate="firing",severity="warning",job="callboard",instance="n1",Local="a",Remote="b"}'
             value: 1
+
+  - name: all targets of a cluster are gone, and a member of another is down but still a target
+    interval: 1m
+    input_series:
+      - {series: 'up{job="callboard-a",instance="n1"}', values: "1 stale"}
+      - {series: 'up{job="callboard-b",instance="n1"}', values: "1x10"}
+      - {series: 'up{job="callboard-b",instance="n2"}', values: "1x10"}
+      - {series: 'up{job="callboard-b",instance="n3"}', values: "1 0x10"}
+      - {series: 'etcd_server_id{job="callboard-b",instance="n3",server_id="c"}', values: "1 stale"}
+      - {series: 'etcd_network_active_peers{job="callboard-b",instance="n1",Local="a",Remote="c"}', values: "1 0x10"}
+    alert_rule_test:
+      - alertname: CallboardMemberMissing
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {severity: critical, job: callboard-a}
+            exp_annotations:
+              summary: every member of callboard-a is down and not a scrape target
+              description: "A member is down and Prometheus has dropped its target, as for a pod that is Pending."
+              command: kubectl get pods
 
   # n2 writes as fast as n1 and was only scraped earlier; n3 is stalled.
   - name: a member is behind

@@ -34,6 +34,24 @@ groups:
           summary: "{{ $labels.instance }} is unreachable"
           description: "The member is not responding. A three-member cluster tolerates only one failure."
           command: "systemctl restart callboard"
+      - alert: CallboardMemberMissing
+        # Service discovery drops the target of a pod without an address, so `up` is never 0. Either
+        # the peers of a member that was scraped earlier have lost it, or all targets are gone.
+        expr: |
+          (
+            max by (job, Remote) (etcd_network_active_peers) == 0
+              and on (job, Remote) label_replace(last_over_time(etcd_server_id[1d]), "Remote", "$1", "server_id", "(.*)")
+              unless on (job, Remote) label_replace(etcd_server_id, "Remote", "$1", "server_id", "(.*)")
+              unless on (job) up == 0
+          ) or (
+            max by (job) (last_over_time(up{job=~".*callboard.*"}[1d])) unless on (job) up
+          )
+        for: 3m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ with $labels.Remote }}member {{ . }}{{ else }}every member{{ end }} of {{ $labels.job }} is down and not a scrape target"
+          description: "A member is down and Prometheus has dropped its target, as for a pod that is Pending."
+          command: "kubectl get pods"
       - alert: CallboardTwoHistories
         expr: callboard_history_conflicts > 0
         labels: {severity: critical}

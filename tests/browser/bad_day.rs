@@ -72,6 +72,20 @@ fn local_data_is_shown_read_only_without_a_quorum() {
 }
 
 #[test]
+fn the_status_is_withdrawn_while_the_member_is_down() {
+    let Some(browser) = Browser::shared() else { return };
+    let mut dashboard = Dashboard::start();
+    let page = browser.open(&dashboard.url("#/cluster"));
+    page.allow_problem("net::ERR_");
+    page.wait_text("The cluster is healthy.");
+    dashboard.server.kill();
+    page.wait_text("Failed to load the cluster status");
+    assert!(!page.text().contains("is healthy") && !page.text().contains("1 member"));
+    dashboard.server.restart();
+    page.wait_text("The cluster is healthy.");
+}
+
+#[test]
 fn services_show_what_is_missing_or_mistyped() {
     let Some(browser) = Browser::shared() else { return };
     let dashboard = Dashboard::start();

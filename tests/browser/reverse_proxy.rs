@@ -13,7 +13,9 @@ use super::{
     locator::{button, field, link, role, text},
     page::{Page, WAIT},
     programs::Background,
-    support::{certs::write_file, clock::poll, process::free_addr, programs::require},
+    support::{
+        certs::write_file, clock::poll, process::free_addr, programs::require, recipes::documented,
+    },
 };
 
 /// `/login` sets the session cookie. The cookie `fail` makes the proxy respond by itself.
@@ -160,4 +162,25 @@ fn responses_of_the_proxy_are_not_taken_for_those_of_the_member() {
     dashboard.put("b", "after the restart");
     page.wait_text("after the restart");
     page.wait_gone(text("Retrying"));
+}
+
+#[test]
+fn the_documented_event_source_survives_a_bad_gateway() {
+    let Some(browser) = Browser::shared() else { return };
+    let mut dashboard = Dashboard::start();
+    let Some(nginx) = Nginx::start(dashboard.server.client_addr()) else { return };
+    dashboard.put_all([("/app/a", "1"), ("/app/b", "1")]);
+    let page = browser.open(&format!("http://{}/login", nginx.addr));
+    page.wait(link("Cluster"));
+    page.go(&format!("http://{}/callboard/version", nginx.addr));
+    ["status of 502", "net::ERR_", "favicon"].into_iter().for_each(|it| page.allow_problem(it));
+    let script = documented("new EventSource").replace("http://127.0.0.1:2379", "/callboard");
+    page.eval(&format!("(() => {{ {script}; window.followed = keys; }})()"));
+    page.wait_until("followed.size === 2");
+    dashboard.server.kill();
+    page.wait_problem("status of 502");
+    dashboard.server.restart();
+    dashboard.delete("/app/a");
+    dashboard.put("/app/b", "2");
+    page.wait_until("followed.size === 1 && followed.get('/app/b') === '2'");
 }

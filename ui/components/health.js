@@ -5,7 +5,7 @@ import { isReadingLocally, setQuorum } from "../api/quorum.js";
 import { h, update } from "../util/dom.js";
 import { sleep, waitUntilVisible } from "../util/wait.js";
 
-const POLL_MILLISECONDS = 10_000;
+const POLL_MILLISECONDS = 5000;
 /** Without a quorum, the member is checked more often, so that its return is noticed soon. */
 const LOCAL_POLL_MILLISECONDS = 2000;
 /** How long a check for a quorum may take. A member without one responds only at its timeout. */

@@ -1,9 +1,11 @@
 // The Cluster view: problems, members, and the load on the member that serves the dashboard.
 //
-// While the tab is visible, the view sends a request every two seconds. Most fetch this member's
-// metrics. Every fifth fetches the cluster status, for which this member queries the others.
+// While the tab is visible, the view fetches this member's metrics every two seconds. The cluster
+// status, for which this member queries the others, is fetched every ten seconds, and as soon as the
+// metrics show another leader or a lost peer.
 
 import { getJson, request } from "../../api/client.js";
+import { onConnectionChange } from "../../api/transport.js";
 import { fill, h } from "../../util/dom.js";
 import { sleep, waitUntilVisible } from "../../util/wait.js";
 import { createActivitySection } from "./activity.js";
@@ -51,9 +53,14 @@ export function show(element) {
     timeline.tip,
   );
   poll(sections, signal);
+  // The last status says nothing about a member that has stopped responding since.
+  const stopListening = onConnectionChange((problem) => {
+    if (problem) hideStatus(sections, { message: "the member is not responding" });
+  });
   return {
     update() {},
     close() {
+      stopListening();
       stop.abort();
       timeline.graphs.clear();
     },
@@ -63,18 +70,29 @@ export function show(element) {
 async function poll(sections, signal) {
   let isLoadingStatus = false;
   let hasMetrics = true;
+  let shownTopology = null;
   for (let period = 0; !signal.aborted; period++) {
     await waitUntilVisible(signal);
     const next = sleep(POLL_MILLISECONDS, signal);
-    if (period % STATUS_PERIODS === 0 && !isLoadingStatus) {
+    if (hasMetrics) hasMetrics = await loadMetrics(sections, signal);
+    const topology = lastScrape && topologyOf(lastScrape.now);
+    const isOutdated = topology !== shownTopology || (hasMetrics && sections.isStatusLost);
+    if ((isOutdated || period % STATUS_PERIODS === 0) && !isLoadingStatus) {
       isLoadingStatus = true;
+      shownTopology = topology;
       loadStatus(sections, signal).finally(() => (isLoadingStatus = false));
-    }
-    if (hasMetrics && (period % STATUS_PERIODS !== 0 || period === 0)) {
-      hasMetrics = await loadMetrics(sections, signal);
     }
     await next;
   }
+}
+
+/** Returns a text that changes when the leader does, or when a peer is lost or found. */
+function topologyOf(metrics) {
+  return [
+    metrics.value("etcd_server_has_leader"),
+    metrics.value("etcd_server_leader_changes_seen_total"),
+    metrics.value("etcd_network_active_peers"),
+  ].join();
 }
 
 async function loadStatus(sections, signal) {
@@ -85,13 +103,19 @@ async function loadStatus(sections, signal) {
     showSummary(sections.facts, state);
     showMembers(sections.members, state);
     sections.members.hidden = false;
+    sections.isStatusLost = false;
     sections.load.setMember(state.members.find((member) => member.id === state.member_id)?.name);
   } catch (error) {
-    // If the member is unreachable, the page banner reports it and the last status stays visible.
-    if (!signal.aborted && (error.status !== 0 || sections.members.hidden)) {
-      showProblems(sections.problems, null, error);
-    }
+    if (!signal.aborted) hideStatus(sections, error);
   }
+}
+
+/** Replaces the status with the reason why it is unknown. */
+function hideStatus(sections, error) {
+  showProblems(sections.problems, null, error);
+  fill(sections.facts);
+  sections.members.hidden = true;
+  sections.isStatusLost = ![401, 403].includes(error.status);
 }
 
 /**
