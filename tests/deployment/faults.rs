@@ -21,7 +21,7 @@ use crate::{
     members::{self, ALL, ROOT_TLS, get_json, send},
     sandbox::{Daemon, HOSTS, drop_packets, heal_network, sh, try_sh},
     schedule::{Fault, Step},
-    support::{certs, http::Request},
+    support::{certs, clock::Deadline, http::Request},
     timeline::{ensure, expect, fail, note, sleep},
     watchers,
 };
@@ -76,6 +76,19 @@ pub fn inject(deployment: &mut Deployment, step: Step) {
             expect_same_members(deployment);
             clone.kill();
             wipe(3);
+        }
+        // Consumers that depend on one member keep their last result for a while. Only instances that
+        // come and go show that they still get answers.
+        Fault::StopInTurn => {
+            for member in order {
+                deployment.members.terminate(member);
+                let deadline = Deadline::after(length);
+                hold(length * 2 / 3, &[member], Down);
+                deployment.services.kill_instances(|| {});
+                sleep(deadline.left().unwrap_or_default());
+                deployment.members.daemons[member].restart();
+                members::wait_ready(member);
+            }
         }
         Fault::Upgrade | Fault::RollingRestart | Fault::RollingReplacement => {
             for member in order {

@@ -29,8 +29,18 @@ use deployment::Deployment;
 use schedule::Schedule;
 use support::programs::{path_in, previous_release, require, skip};
 
-const PROGRAMS: [&str; 9] =
-    ["curl", "dnsmasq", "etcdctl", "haproxy", "ip", "mkfs.ext4", "nginx", "setpriv", "strace"];
+const PROGRAMS: [&str; 10] = [
+    "curl",
+    "dnsmasq",
+    "etcdctl",
+    "haproxy",
+    "ip",
+    "mkfs.ext4",
+    "nginx",
+    "setpriv",
+    "strace",
+    "unbound",
+];
 
 #[test]
 fn the_deployment_survives_faults() {

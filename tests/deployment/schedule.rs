@@ -15,6 +15,7 @@ pub enum Fault {
     LateVolume,
     FlipBit,
     Clone,
+    StopInTurn,
     RollingRestart,
     RollingReplacement,
     Freeze,
@@ -46,7 +47,7 @@ pub struct Step {
 }
 
 /// Every fault but the upgrade, with its target and length in the fixed schedule, if it is in that.
-const FAULTS: [(Fault, Option<(usize, u64)>); 26] = [
+const FAULTS: [(Fault, Option<(usize, u64)>); 27] = [
     (Fault::Kill, None),
     (Fault::KillQuorum, None),
     (Fault::KillAll, Some((0, 1))),
@@ -55,6 +56,7 @@ const FAULTS: [(Fault, Option<(usize, u64)>); 26] = [
     (Fault::LateVolume, Some((1, 2))),
     (Fault::FlipBit, Some((1, 0))),
     (Fault::Clone, Some((1, 3))),
+    (Fault::StopInTurn, Some((0, 60))),
     (Fault::RollingRestart, None),
     (Fault::RollingReplacement, Some((0, 0))),
     // The following faults end no process.

@@ -2,7 +2,7 @@
 //! four instances, and their consumers.
 //!
 //! Two instances use `callboard register`, and two the `curl` loop through nginx. The consumers are
-//! a long poll of `/services`, DNS through dnsmasq, `callboard render`, and HAProxy.
+//! a long poll of `/services`, DNS through dnsmasq and unbound, `callboard render`, and HAProxy.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -15,8 +15,8 @@ use std::{
 use hickory_proto::op::{Message, ResponseCode};
 
 use crate::{
-    members::{ALL, APP_AUTHORIZATION, AS_APP, json, send},
-    sandbox::{Daemon, ip, read, sh},
+    members::{APP_AUTHORIZATION, AS_APP, json, send},
+    sandbox::{Daemon, read, sh},
     support::{
         clock::now,
         http::{Client, Request},
@@ -28,7 +28,7 @@ use crate::{
 const INSTANCES: [&str; 4] = ["10.0.0.5", "10.0.0.6", "10.0.0.7", "10.0.0.8"];
 /// The instances that the test kills: one of each kind.
 const VICTIMS: [usize; 2] = [1, 3];
-pub const CONSUMERS: [&str; 4] = ["services poll", "dnsmasq", "template", "haproxy"];
+pub const CONSUMERS: [&str; 5] = ["services poll", "dnsmasq", "unbound", "template", "haproxy"];
 /// A query for the A records of `web.service.callboard`.
 const QUERY: &[u8] = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x03web\x07service\x09callboard\0\0\x01\0\x01";
 
@@ -75,9 +75,9 @@ fn start_instance(index: usize) -> Daemon {
         let replacements = [("10.0.0.5", ip), ("127.0.0.1", ip), ("./server", &*server)];
         format!("{AS_APP}; exec {}", recipe("--shutdown-delay 5s", &replacements))
     } else {
-        let key = format!("8379/kv/services/web/{name}");
+        let key = format!("services/web/{name}");
         let replacements =
-            [("10.0.0.5", ip), ("2379/kv/services/web/a", &*key), ("curl", "curl -u app:pass")];
+            [("10.0.0.5", ip), ("services/web/a", &*key), ("curl", "curl -u app:pass")];
         format!("{server} &\n{}", recipe("web/a?ttl=10", &replacements))
     };
     Daemon::start(&name, &script)
@@ -90,18 +90,17 @@ impl Services {
             proxy_ssl_certificate_key ../clients/client-anonymous.key;";
         let proxy =
             nginx("proxy", &recipe("listen 8379", &[("proxy_pass http://callboard;", tls)]));
-        let for_each_member = |text: &str| {
-            ALL.map(|n| text.replace("127.0.0.1", &ip(n)).replace("member1", &ip(n))).join("\n")
-        };
-        fs::write("dnsmasq.conf", for_each_member(&documented("server=/callboard/"))).unwrap();
-        let server = "nameserver member1 tcp@127.0.0.1:8600";
-        let haproxy = recipe("server-template", &[(server, &for_each_member(server))]);
-        fs::write("haproxy.conf", haproxy.replace("web 300", "web 8")).unwrap();
+        fs::write("dnsmasq.conf", documented("server=/callboard/")).unwrap();
+        let unbound = "server:\n interface: 127.0.0.1@5353\n username: \"\"\n chroot: \"\"\n \
+                       pidfile: \"\"\n directory: \"\"\n use-syslog: no\n";
+        fs::write("unbound.conf", documented("stub-zone") + unbound).unwrap();
+        fs::write("haproxy.conf", recipe("server-template", &[("web 300", "web 8")])).unwrap();
         fs::write("web.j2", documented("service(\"web\")")).unwrap();
         let dnsmasq = "dnsmasq --no-daemon --no-resolv --no-hosts --conf-file=dnsmasq.conf";
         let others = [
             ("proxy", &*proxy),
             ("dnsmasq", dnsmasq),
+            ("unbound", "unbound -d -c $PWD/unbound.conf"),
             ("haproxy", "haproxy -db -f haproxy.conf"),
             ("template", "callboard render web.j2 web.conf"),
         ];
@@ -178,7 +177,9 @@ fn start_consumers() {
         }
         Ok(view.clone())
     });
-    consume("dnsmasq", pause, || resolve().map_err(|error| error.to_string()));
+    for (name, port) in [("dnsmasq", 53), ("unbound", 5353)] {
+        consume(name, pause, move || resolve(port).map_err(|error| error.to_string()));
+    }
     consume("template", pause, || {
         let text = read("web.conf");
         Ok(INSTANCES.into_iter().filter(|ip| text.contains(ip)).map(str::to_owned).collect())
@@ -203,11 +204,11 @@ fn start_consumers() {
     });
 }
 
-fn resolve() -> Result<BTreeSet<String>, Box<dyn std::error::Error>> {
+fn resolve(port: u16) -> Result<BTreeSet<String>, Box<dyn std::error::Error>> {
     let (socket, mut buffer) = (UdpSocket::bind(local(0))?, [0; 512]);
     socket.set_read_timeout(Some(Duration::from_secs(1)))?;
-    // Like a resolver, this repeats the query, which makes dnsmasq try the other members.
-    let mut attempt = || socket.send_to(QUERY, local(53)).and_then(|_| socket.recv(&mut buffer));
+    // Like a resolver, this repeats the query.
+    let mut attempt = || socket.send_to(QUERY, local(port)).and_then(|_| socket.recv(&mut buffer));
     let length = attempt().or_else(|_| attempt())?;
     let response = Message::from_vec(&buffer[..length])?;
     let code = response.metadata.response_code;

@@ -19,7 +19,7 @@ use crate::support::{
     http::{Client, Request},
     process::free_addr,
     programs::require,
-    recipes::documented,
+    recipes::{documented, for_local_dns},
     server::Server,
 };
 
@@ -91,7 +91,7 @@ fn dig_follows_registrations() {
 fn prometheus_follows_registrations() {
     let (server, address) = (Server::start(&[]), free_addr());
     let configuration = documented("http_sd_configs")
-        .replace("localhost:2379", &server.client_addr().to_string())
+        .replace("localhost:8379", &server.client_addr().to_string())
         .replace("refresh_interval: 10s", "refresh_interval: 1s");
     let listen = format!("--web.listen-address={address}");
     let arguments = ["--config.file=prometheus.yml", "--storage.tsdb.path=DIR/data", &listen];
@@ -123,7 +123,7 @@ pub fn start_traefik(
     let address = free_addr();
     let command = documented("--providers.http.endpoint")
         .replace(":8000", &address.to_string())
-        .replace("localhost:2379", &server.client_addr().to_string())
+        .replace("localhost:8379", &server.client_addr().to_string())
         .replace("service=web,api", query)
         .replace(['\'', '\\'], "");
     let offline = ["--global.checkNewVersion=false", "--global.sendAnonymousUsage=false"];
@@ -179,8 +179,7 @@ fn traefik_keeps_the_router_of_a_named_service_without_instances() {
 /// Starts HAProxy with the documented configuration, followed by `more`.
 pub fn start_haproxy(dns: SocketAddr, more: &str) -> Option<(Program, SocketAddr)> {
     let address = free_addr();
-    let configuration = documented("server-template")
-        .replace("127.0.0.1:8600", &dns.to_string())
+    let configuration = for_local_dns("server-template", dns.port())
         .replace("bind :8000", &format!("bind {address}"))
         + more;
     let mut haproxy =

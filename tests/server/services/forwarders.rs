@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use super::{dns::dig, programs::Program, register, register_many, start_with_dns, try_command};
-use crate::support::{process::free_addr, programs::require, recipes::documented};
+use crate::support::{process::free_addr, programs::require, recipes::for_local_dns};
 
 fn sorted_answers(server: SocketAddr, arguments: &str) -> Vec<String> {
     let mut answers: Vec<String> =
@@ -22,7 +22,7 @@ fn large_services_and_host_names_resolve_through_forwarders() {
     let configuration = format!(
         "{}no-resolv\nno-hosts\nbind-interfaces\nlisten-address=127.0.0.1\nport={}\n\
          local=/example/\nhost-record=db1.example,10.9.0.1\nhost-record=db2.example,10.9.0.2\n",
-        documented("server=/callboard/").replace("8600", &dns.port().to_string()),
+        for_local_dns("server=/callboard/", dns.port()),
         dnsmasq.port(),
     );
     let arguments = ["--no-daemon", "--conf-file=DIR/conf"];
@@ -32,7 +32,7 @@ fn large_services_and_host_names_resolve_through_forwarders() {
     let configuration = format!(
         "{}server:\n interface: 127.0.0.1@{}\n username: \"\"\n chroot: \"\"\n pidfile: \"\"\n \
          directory: \"\"\n use-syslog: no\nforward-zone:\n name: \".\"\n forward-addr: 127.0.0.1@{}\n",
-        documented("stub-zone").replace("8600", &dns.port().to_string()),
+        for_local_dns("stub-zone", dns.port()),
         unbound.port(),
         dnsmasq.port(),
     );
