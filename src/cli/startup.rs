@@ -60,7 +60,7 @@ pub(super) fn verify_new_member(loaded: &LoadedConfig) -> Result<(), ConfigError
         && let Some(ignored) = ignored_directories.iter().find(|it| holds_store(&it.path))
     {
         return Err(ConfigError::IgnoredStore {
-            ignored: ignored.source.clone(),
+            advice: ignored.advice.clone(),
             existing: ignored.path.clone(),
             data_dir: config.data_dir.clone(),
         });

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::path::PathBuf;
 
 use super::error::{ConfigError, ValueSource, did_you_mean};
 use super::flags::Flags;
@@ -45,10 +46,13 @@ impl Variables {
         Ok(Variables(variables))
     }
 
-    /// Returns the path of the configuration file, if a variable names one.
-    pub(super) fn config_file(&self) -> Option<String> {
-        let path = PREFIXES.iter().find_map(|prefix| self.0.get(&format!("{prefix}CONFIG_FILE")));
-        path.map(|path| path_text(path).to_owned())
+    /// Returns the variable that names a configuration file, and that file.
+    pub(super) fn config_file(&self) -> Option<(String, PathBuf)> {
+        PREFIXES.iter().find_map(|prefix| {
+            let variable = format!("{prefix}CONFIG_FILE");
+            let path = path_text(self.0.get(&variable)?).into();
+            Some((variable, path))
+        })
     }
 
     /// Returns the value of each variable that names an option.

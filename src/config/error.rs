@@ -130,16 +130,12 @@ pub enum ConfigError {
         /// The cause, on one line.
         reason: String,
     },
-    /// The member would create a store although an ignored flag or variable leads to one.
-    #[error(
-        "{ignored} is ignored, but {} holds a store and {} does not; to use that store, set merge-with-flags in the configuration file and remove any other value for this option; to start an empty store, remove {ignored}",
-        existing.display(),
-        data_dir.display()
-    )]
+    /// The member would create a store although a part of the configuration leads to one.
+    #[error("{} holds a store, but the data directory {} does not: {advice}", existing.display(), data_dir.display())]
     IgnoredStore {
-        /// The flag or variable.
-        ignored: ValueSource,
-        /// The directory that it selects.
+        /// The cause and the next step.
+        advice: String,
+        /// The directory with the store.
         existing: PathBuf,
         /// The data directory in effect.
         data_dir: PathBuf,

@@ -37,11 +37,13 @@ impl ConfigSources {
     }
 }
 
-/// A directory that an ignored flag or variable selects for the data or the WAL.
+/// A directory that the configuration would select for the data or the WAL, if its sources were
+/// combined in another way.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IgnoredDirectory {
-    pub source: ValueSource,
     pub path: PathBuf,
+    /// Why it is not selected, and how to select it or to give it up.
+    pub advice: String,
 }
 
 /// The command line and the environment of the process.
@@ -61,7 +63,8 @@ pub(super) struct Combined {
 impl Inputs {
     /// Returns the path of the configuration file, if there is one.
     pub(super) fn config_file(&self) -> Option<PathBuf> {
-        self.flags.config_file.clone().or_else(|| self.variables.config_file()).map(PathBuf::from)
+        let flag = self.flags.config_file.as_ref().map(PathBuf::from);
+        flag.or_else(|| self.variables.config_file().map(|(_, path)| path))
     }
 
     /// Reads the configuration file, if there is one, and combines it with the flags and variables.
@@ -82,9 +85,10 @@ impl Inputs {
         notices: &mut Vec<String>,
     ) -> Result<Combined, ConfigError> {
         let (mut values, is_toml) = file::read(path, notices)?;
-        let outside = self.given().find(|(setting, _)| setting.name == MERGE).map(|it| it.1);
-        let merge = values.get(MERGE).or(outside.as_ref());
-        let is_merged = merge.is_some_and(|value| parse_bool(&value.text) == Some(true));
+        if let Some((variable, _)) = self.ignored_file() {
+            notices.push(format!("--config-file overrides {variable}, so that file is ignored"));
+        }
+        let is_merged = self.is_merged(&values);
         if is_merged {
             values.fill_from(self.settings(notices)?);
         }
@@ -130,19 +134,54 @@ impl Inputs {
         })
     }
 
+    /// Returns the variable that names a configuration file, and that file, if a flag overrides it.
+    fn ignored_file(&self) -> Option<(String, PathBuf)> {
+        let (variable, path) = self.variables.config_file()?;
+        (Some(&path) != self.config_file().as_ref()).then_some((variable, path))
+    }
+
     /// Returns the directories in which the member would look for its data if no flag or variable
-    /// were ignored.
+    /// were ignored, or if all were.
     pub(super) fn ignored_directories(&self, values: &RawSettings) -> Vec<IgnoredDirectory> {
         let has_data_dir = self.given().any(|(setting, _)| setting.name == "data-dir");
-        let directory = |(setting, value): (&Setting, RawSetting)| {
+        let of_option = |(setting, RawSetting { text, source, .. }): (&Setting, RawSetting)| {
             let path = match setting.name {
-                "data-dir" | "wal-dir" if !value.text.is_empty() => value.text,
-                "name" if !has_data_dir => format!("{}.etcd", value.text),
+                "data-dir" | "wal-dir" if !text.is_empty() => text,
+                "name" if !has_data_dir => format!("{text}.etcd"),
                 _ => return None,
             };
-            Some(IgnoredDirectory { source: value.source, path: path.into() })
+            let advice = format!(
+                "{source} is ignored; to use that store, set {MERGE} in the configuration file and \
+                 remove any other value for this option; to start an empty store, remove {source}"
+            );
+            Some(IgnoredDirectory { path: path.into(), advice })
         };
-        self.ignored(values).filter_map(directory).collect()
+        let of_file = |file: &Path, cause: &str| {
+            let values = file::read(file, &mut Vec::new()).ok()?.0;
+            let path = match values.effective("data-dir").text {
+                path if path.is_empty() => format!("{}.etcd", values.effective("name").text),
+                path => path,
+            };
+            let advice = format!(
+                "{cause}; to use that store, set data-dir to it; to start an empty store, move it away"
+            );
+            Some(IgnoredDirectory { path: path.into(), advice })
+        };
+        let unmerged = self
+            .config_file()
+            .filter(|_| self.is_merged(values))
+            .and_then(|file| of_file(&file, &format!("it is the data directory without {MERGE}")));
+        let overridden = self.ignored_file().and_then(|(variable, file)| {
+            of_file(&file, &format!("--config-file overrides {variable}, which selects it"))
+        });
+        self.ignored(values).filter_map(of_option).chain(unmerged).chain(overridden).collect()
+    }
+
+    /// Returns whether the file with these `values` is merged with the flags and variables.
+    fn is_merged(&self, values: &RawSettings) -> bool {
+        let outside = self.given().find(|(setting, _)| setting.name == MERGE).map(|it| it.1);
+        let merge = values.get(MERGE).or(outside.as_ref());
+        merge.is_some_and(|value| parse_bool(&value.text) == Some(true))
     }
 
     /// Lists the sources of `values`.

@@ -52,8 +52,14 @@ fn ignored_flags_and_variables_select_directories() {
     let flags = ["--name=a", "--wal-dir=/wal"];
     assert_eq!(paths(with_file("c.toml", "", &flags, &data_dir)), ["/wal", "/old"]);
     let merged = "merge-with-flags = true";
-    assert_eq!(paths(with_file("c.toml", merged, &flags, &data_dir)), [""; 0]);
+    assert_eq!(paths(with_file("c.toml", merged, &flags, &data_dir)), ["default.etcd"]);
     let moved = format!("{merged}\ndata-dir = '/new'");
-    assert_eq!(paths(with_file("c.toml", &moved, &[], &data_dir)), ["/old"]);
+    assert_eq!(paths(with_file("c.toml", &moved, &[], &data_dir)), ["/old", "/new"]);
+    let dir = tempfile::tempdir().unwrap();
+    let other = dir.path().join("etcd.yml");
+    std::fs::write(&other, "data-dir: /etcd").unwrap();
+    let overridden = with_file("c.toml", "", &[], &[("ETCD_CONFIG_FILE", other.to_str().unwrap())]);
+    assert!(overridden.notices.join("").contains("overrides ETCD_CONFIG_FILE"));
+    assert_eq!(paths(overridden), ["/etcd"]);
     assert_eq!(paths(loaded(&[], &[data_dir[0], ("CALLBOARD_DATA_DIR", "/new")])), ["/old"]);
 }
