@@ -12,7 +12,7 @@ use std::{
 };
 
 use actix_http::{ConnectionType, Request, ResponseHead};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep};
 
 use crate::service::activity::connection::TrackedConnection;
 
@@ -100,6 +100,9 @@ impl ConnectionState {
     /// Records that the client has finished sending.
     pub fn half_close(&self) {
         self.is_half_closed.set(true);
+        if let Some(connection) = self.tracked.get() {
+            connection.half_closed.get_or_init(Instant::now);
+        }
     }
 
     /// Confirms the changes that have been written, unless the client may have exited before.

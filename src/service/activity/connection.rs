@@ -5,8 +5,10 @@ use std::{
     cell::{Cell, RefCell},
     net::SocketAddr,
     rc::Rc,
-    sync::{Arc, atomic::Ordering::Relaxed},
+    sync::{Arc, OnceLock, atomic::Ordering::Relaxed},
 };
+
+use tokio::time::Instant;
 
 use super::{
     clients::{ClientCounters, ClientKey, ClientTable},
@@ -47,6 +49,8 @@ pub struct TrackedConnection {
     unwritten: RefCell<Vec<Receipt>>,
     /// The length of `unwritten` after it was last compacted.
     compacted_len: Cell<usize>,
+    /// When the client finished sending, which most do only to leave.
+    pub half_closed: Arc<OnceLock<Instant>>,
 }
 
 impl TrackedConnection {
@@ -62,6 +66,7 @@ impl TrackedConnection {
             owner: RefCell::new(client),
             unwritten: RefCell::default(),
             compacted_len: Cell::new(0),
+            half_closed: Arc::default(),
         })
     }
 
@@ -127,8 +132,6 @@ impl Drop for TrackedConnection {
 
 #[cfg(test)]
 mod tests {
-    use tokio::time::Instant;
-
     use super::*;
     use crate::{service::activity::progress::Progress, types::Revision};
 

@@ -8,8 +8,9 @@ use std::{
     collections::{BTreeMap, BTreeSet},
     hash::{DefaultHasher, Hash as _, Hasher as _},
     net::SocketAddr,
+    rc::Rc,
     sync::{
-        Arc, Mutex,
+        Arc, Mutex, OnceLock,
         atomic::{AtomicBool, Ordering::Relaxed},
     },
     time::Duration,
@@ -99,6 +100,7 @@ pub struct Watcher {
     is_live: AtomicBool,
     /// Whether its transport is waiting to send.
     is_blocked: Arc<AtomicBool>,
+    half_closed: Arc<OnceLock<Instant>>,
 }
 
 impl Watcher {
@@ -117,6 +119,15 @@ impl Watcher {
     /// Returns the time for which its polls were open, if the current one lasts until `end`.
     pub fn open_time(&self, end: Instant) -> OpenTime {
         self.earlier_polls.with(self.started, end)
+    }
+
+    /// Returns when the client gave up on this long poll. The poll stays open a moment longer, by
+    /// which time the client can be polling another member.
+    fn abandoned(&self) -> Option<Instant> {
+        self.half_closed
+            .get()
+            .filter(|_| self.interest.is_long_poll)
+            .map(|at| self.started.max(*at))
     }
 
     fn furthest(&self, position: fn(&Progress) -> Revision) -> Revision {
@@ -186,6 +197,15 @@ impl Entries {
         self.remove(id)
     }
 
+    /// Whether the client of this poll has just sent the next one. A client that gives up on a poll
+    /// may do that before the member notices.
+    fn has_successor(&self, poll: &Watcher, now: Instant) -> bool {
+        let latest = self.polling.range(..=(poll.fingerprint, now, u64::MAX)).next_back();
+        latest.is_some_and(|&(other, began, _)| {
+            other == poll.fingerprint && began > poll.started && now - began < POLL_GAP_MAX
+        })
+    }
+
     fn remember(&mut self, watcher: &Arc<Watcher>, now: Instant) {
         self.by_id.insert(watcher.id, Entry { watcher: Arc::clone(watcher), ended: Some(now) });
         self.absent.insert((now, watcher.id));
@@ -211,8 +231,9 @@ impl WatcherTable {
         after: Option<Revision>,
         start: Revision,
     ) -> WatcherGuard {
-        let request = trace::with(|it| (it.add_watcher(), it.client.clone(), it.connection.remote));
-        let Some((is_blocked, client, remote)) = request else { return WatcherGuard(None) };
+        let request =
+            trace::with(|it| (it.add_watcher(), it.client.clone(), Rc::clone(&it.connection)));
+        let Some((is_blocked, client, connection)) = request else { return WatcherGuard(None) };
         if OBSERVERS.iter().any(|agent| client.key.agent.starts_with(agent.as_bytes())) {
             return WatcherGuard(None);
         }
@@ -226,7 +247,7 @@ impl WatcherTable {
             id: entries.last_id,
             fingerprint,
             client: Arc::clone(&client.key),
-            remote,
+            remote: connection.remote,
             interest,
             created: now,
             present_since: now,
@@ -237,6 +258,7 @@ impl WatcherTable {
             shared: Mutex::default(),
             is_live: AtomicBool::new(false),
             is_blocked,
+            half_closed: Arc::clone(&connection.half_closed),
         };
         let mut position = after;
         if is_long_poll {
@@ -277,7 +299,12 @@ impl WatcherTable {
             };
             let Some(last) = chunk.last() else { return };
             next = last.watcher.id + 1;
-            chunk.into_iter().for_each(&mut visit);
+            for Entry { watcher, ended } in chunk {
+                let abandoned = watcher.abandoned().filter(|_| ended.is_none());
+                if abandoned.is_none() || !lock(&self.0).has_successor(&watcher, Instant::now()) {
+                    visit(Entry { watcher, ended: ended.or(abandoned) });
+                }
+            }
         }
     }
 
@@ -369,12 +396,7 @@ impl Drop for Registration {
         let mut entries = lock(&table.0);
         let is_remembered = if watcher.interest.is_long_poll {
             entries.polling.remove(&(fingerprint, started, watcher.id));
-            // A client that gives up on a poll may send the next before the member notices.
-            let latest = entries.polling.range(..=(fingerprint, now, u64::MAX)).next_back();
-            let has_successor = latest.is_some_and(|&(other, began, _)| {
-                other == fingerprint && began > started && now - began < POLL_GAP_MAX
-            });
-            *is_complete || !has_successor
+            *is_complete || !entries.has_successor(watcher, now)
         } else {
             // A stream can end with many watches, which must not displace the long polls.
             !*is_complete
@@ -382,7 +404,7 @@ impl Drop for Registration {
                 && entries.absent_bytes + watcher.bytes() < ABSENT_BYTES_MAX / 2
         };
         if is_remembered {
-            entries.remember(watcher, now);
+            entries.remember(watcher, watcher.abandoned().unwrap_or(now));
         } else {
             entries.remove(watcher.id);
         }
@@ -433,6 +455,20 @@ mod tests {
         assert_eq!(listed(&table), [(2, 5, false)]);
         drop(second);
         assert_eq!(listed(&table), [(2, 5, true)]);
+    }
+
+    #[test]
+    fn a_poll_ends_when_its_client_closes_the_connection() {
+        let table = Arc::new(WatcherTable::default());
+        let first = poll(&table, "/a", 5);
+        let closed = *first.watcher().unwrap().half_closed.get_or_init(Instant::now);
+        assert_eq!(listed(&table), [(1, 5, true)]);
+        let second = poll(&table, "/a", 5);
+        assert_eq!(listed(&table), [(2, 5, false)]);
+        second.watcher().unwrap().half_closed.set(closed).unwrap();
+        let started = second.watcher().unwrap().started;
+        drop((first, second));
+        table.for_each(|entry| assert_eq!(entry.ended, Some(started)));
     }
 
     #[test]
