@@ -147,13 +147,19 @@ pub fn start() {
     });
 }
 
-/// `since` is when the current disagreement began.
-fn compare_readiness(member: usize, outcome: Result<(), String>, since: &mut Option<Instant>) {
+/// `since` is when the current disagreement began, and whether the member was ready in it.
+fn compare_readiness(
+    member: usize,
+    outcome: Result<(), String>,
+    since: &mut Option<(Instant, bool)>,
+) {
     let (name, readiness) = (HOSTS[member], members::readiness(member));
     observe(&format!("{name} readiness"), now(), &readiness);
-    if readiness.is_ok() == outcome.is_ok() {
-        *since = None;
-    } else if since.get_or_insert(now()).elapsed() > DISAGREEMENT_MAX {
+    // The start and the end of one fault can each fall between the write and the probe.
+    let is_ready = readiness.is_ok();
+    let began = since.filter(|&(_, was_ready)| was_ready == is_ready).map_or(now(), |it| it.0);
+    *since = (is_ready != outcome.is_ok()).then_some((began, is_ready));
+    if since.is_some() && began.elapsed() > DISAGREEMENT_MAX {
         fail("readiness agrees with clients", format!("{name}: {readiness:?}, write: {outcome:?}"));
     }
 }
