@@ -51,6 +51,10 @@ use crate::{
     wire::{self, Hello, hello::PROTOCOL},
 };
 
+/// The size of the entries that peers may send, whatever the local `max-request-bytes` is: theirs may
+/// be higher, or have been when the entry was written. etcd accepts as much.
+const PEER_ENTRY_BYTES_MAX: usize = 512 << 20;
+
 /// The idle timeout of a peer connection. Peers ping several times a second.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -109,7 +113,9 @@ impl PeerRuntime {
             timeouts: SessionTimeouts::for_heartbeat(Duration::from_millis(
                 config.raft.heartbeat_interval_ms,
             )),
-            payload_max: wire::payload_max(boot::proposal_bytes_max(config)),
+            payload_max: wire::payload_max(
+                boot::proposal_bytes_max(config).max(PEER_ENTRY_BYTES_MAX),
+            ),
             raft_node: Arc::default(),
             api: OnceLock::new(),
             socket_files: OnceLock::new(),

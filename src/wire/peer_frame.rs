@@ -61,6 +61,9 @@ pub enum PeerFrame {
     Roster(Bytes),
 }
 
+/// The nonce of a pong that responds to no ping, and shows that the receiver is still reading.
+pub const PROGRESS_NONCE: u64 = 0;
+
 /// Returns the maximum payload size that a member sends, given that its entries and proposals are
 /// at most `entry_bytes_max` bytes.
 pub fn payload_max(entry_bytes_max: usize) -> usize {

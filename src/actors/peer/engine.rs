@@ -5,6 +5,8 @@
 
 use std::time::Duration;
 
+use crate::wire::peer_frame::PROGRESS_NONCE;
+
 /// The minimum delay between attempts right after a disconnect.
 const REDIAL_DELAY_MIN: Duration = Duration::from_millis(5);
 
@@ -182,6 +184,10 @@ impl PeerSession {
                 self.is_loss_reported = false;
                 Vec::new()
             }
+            (PeerInput::Pong { nonce: PROGRESS_NONCE }, Connection::Up { ping_at, .. }) => {
+                self.connection = Connection::Up { heard: now, ping_at };
+                Vec::new()
+            }
             (PeerInput::Pong { nonce }, Connection::Up { ping_at, .. }) => {
                 let Some((_, sent)) = self.ping.take_if(|ping| ping.0 == nonce) else {
                     return Vec::new(); // stale or unknown nonce
@@ -323,6 +329,15 @@ mod tests {
 
     fn rejected(status: u16) -> ConnectFailure {
         ConnectFailure::Rejected { status, text: "no".to_owned() }
+    }
+
+    #[test]
+    fn a_peer_that_is_still_reading_is_not_disconnected() {
+        let mut session = PeerSession::new(TIMEOUTS, 7);
+        assert_eq!(session.handle(ms(0), PeerInput::Connected), [PeerEffect::Ping { nonce: 1 }]);
+        assert_eq!(session.handle(ms(2900), PeerInput::Pong { nonce: PROGRESS_NONCE }), []);
+        assert_eq!(session.handle(ms(5800), PeerInput::Tick), []);
+        assert_eq!(session.handle(ms(5900), PeerInput::Tick), [PeerEffect::Close]);
     }
 
     #[test]

@@ -46,7 +46,7 @@ use super::{
     conf_change::conf_state,
     log::LogStorage,
     proposals::{AbandonedProposal, ForwardDedup, Proposals},
-    raft_core::RaftCore,
+    raft_core::{APPEND_BYTES_MAX, APPENDS_IN_FLIGHT_MAX, RaftCore},
     reads::PendingReads,
 };
 use crate::{
@@ -116,8 +116,8 @@ impl RaftEngine {
             election_tick: boot.election_ticks,
             heartbeat_tick: 1,
             applied: boot.applied.0,
-            max_size_per_msg: 1024 * 1024,
-            max_inflight_msgs: 256,
+            max_size_per_msg: APPEND_BYTES_MAX,
+            max_inflight_msgs: APPENDS_IN_FLIGHT_MAX,
             check_quorum: true,
             pre_vote: boot.pre_vote,
             read_only_option: ReadOnlyOption::Safe,

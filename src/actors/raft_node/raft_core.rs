@@ -15,6 +15,14 @@ use raft::{
 use super::log::LogStorage;
 use crate::wire::check::{self, Verdict};
 
+/// The size up to which an append is filled with entries.
+pub(super) const APPEND_BYTES_MAX: u64 = 1 << 20;
+/// The number of appends in flight to one peer.
+pub(super) const APPENDS_IN_FLIGHT_MAX: usize = 256;
+/// The same for appends that are at least half full. More would overflow the send buffer of a slow
+/// link, after which everything in that buffer is sent again.
+const LARGE_APPENDS_IN_FLIGHT_MAX: usize = 8;
+
 /// The position of a log's last entry. A greater value means a more up-to-date log.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct LogEnd {
@@ -254,6 +262,18 @@ impl RaftCore {
     pub fn peers(&self) -> impl Iterator<Item = (u64, &Progress)> {
         let all = self.0.raft.prs().iter().map(|(&id, progress)| (id, progress));
         all.filter(|&(id, _)| id != self.0.raft.id)
+    }
+
+    /// Limits the bytes in flight to the recipients of `messages`. The crate only counts appends.
+    pub fn limit_in_flight(&mut self, messages: &[Message]) {
+        for append in messages.iter().filter(|message| !message.entries.is_empty()) {
+            let bytes: usize = append.entries.iter().map(|entry| entry.data.len()).sum();
+            if bytes as u64 >= APPEND_BYTES_MAX / 2 {
+                self.0.raft.adjust_max_inflight_msgs(append.to, LARGE_APPENDS_IN_FLIGHT_MAX);
+            } else if self.progress(append.to).is_some_and(|it| it.next_idx > self.last_index()) {
+                self.0.raft.adjust_max_inflight_msgs(append.to, APPENDS_IN_FLIGHT_MAX);
+            }
+        }
     }
 
     /// Probes an unreachable peer, and stops counting its earlier acknowledgements.

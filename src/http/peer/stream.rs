@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use raft::eraftpb::Message;
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    time::{MissedTickBehavior, interval, sleep, timeout},
+    time::{Instant, MissedTickBehavior, interval, sleep, timeout},
 };
 use tracing::{info, warn};
 
@@ -29,7 +29,9 @@ use crate::{
     storage::roster::Roster,
     tls::MaybeTlsStream,
     types::MemberId,
-    wire::{self, CheckedForward, Decoder, PeerFrame, PeerStanding, check},
+    wire::{
+        self, CheckedForward, Decoder, PeerFrame, PeerStanding, check, peer_frame::PROGRESS_NONCE,
+    },
 };
 
 /// Number of bytes per read.
@@ -39,6 +41,9 @@ const READ_BYTES: usize = 64 * 1024;
 const PERMIT_TIMEOUT: Duration = Duration::from_secs(1);
 /// How often the limiter is polled. It does not signal when a permit becomes available.
 const PERMIT_POLL_INTERVAL: Duration = Duration::from_millis(2);
+/// On a slow link, a ping arrives long after the entries before it. The sender is told of progress
+/// when this many bytes have arrived and this much time has passed since the last response.
+const PROGRESS_STEP: (usize, Duration) = (32 * 1024, Duration::from_millis(250));
 /// How long a peer may take to read a response.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -108,9 +113,14 @@ impl PeerStreamReader<'_> {
         idle_check.tick().await; // the first tick is immediate
         let mut has_received = true;
         let mut buffer = BytesMut::with_capacity(READ_BYTES);
+        let (mut unconfirmed, mut responded) = (0, Instant::now());
         loop {
             self.handle_frames(&mut decoder).await?;
+            if unconfirmed >= PROGRESS_STEP.0 && responded.elapsed() >= PROGRESS_STEP.1 {
+                wire::encode(&PeerFrame::Pong { nonce: PROGRESS_NONCE }, &mut self.responses);
+            }
             if !self.responses.is_empty() {
+                (unconfirmed, responded) = (0, Instant::now());
                 let writing = async {
                     io.write_all(&self.responses).await?;
                     io.flush().await // TLS may still hold buffered data
@@ -140,6 +150,7 @@ impl PeerStreamReader<'_> {
                 Ok(0) => return Ok("closed by the peer"),
                 Ok(count) => {
                     has_received = true;
+                    unconfirmed += count;
                     if let Some(status) = &status {
                         status.received_bytes.fetch_add(count as u64, Ordering::Relaxed);
                     }

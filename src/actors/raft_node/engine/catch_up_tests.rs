@@ -86,3 +86,21 @@ fn lost_chunks_are_sent_again() {
     cluster.run(15);
     cluster.check_whole(before, "after the loss");
 }
+
+#[test]
+fn few_large_appends_but_many_small_ones_are_in_flight() {
+    let mut cluster = Cluster::of(3, false, 1000);
+    let leader = cluster.leaders()[0];
+    let follower = (leader as u64 + 1) % 3 + 1;
+    for (round, bytes, expected) in [(1, 600_000, 8), (2, 1, 30)] {
+        cluster.is_lost = Box::new(move |message| message.from == follower);
+        for n in 0..30 {
+            propose(cluster.engine(leader), 100 * round + n, &vec![b'x'; bytes]);
+            cluster.settle();
+        }
+        let progress = cluster.engine(leader).node().raft.prs().get(follower).unwrap();
+        assert_eq!(progress.next_idx - 1 - progress.matched, expected);
+        cluster.is_lost = Box::new(|_| false);
+        cluster.run(5);
+    }
+}
