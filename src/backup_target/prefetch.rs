@@ -14,6 +14,11 @@ use crate::storage::backup::BackupTarget;
 
 /// The number of concurrent downloads. Each holds at most one file in memory.
 const WORKERS: usize = 16;
+/// A larger file is streamed when it is needed. Its round trip does not matter.
+const FILE_BYTES_MAX: u64 = 1 << 20;
+
+/// The content of a file, or `None` if it is too large.
+type Fetched = io::Result<Option<Vec<u8>>>;
 
 /// Opens another connection to the same destination.
 pub(super) type Opener = Arc<dyn Fn() -> io::Result<Box<dyn BackupTarget>> + Send + Sync>;
@@ -23,7 +28,7 @@ pub(super) struct PrefetchingTarget {
     inner: Box<dyn BackupTarget>,
     open: Opener,
     /// The announced files in order, each with the channel of the worker that fetches it.
-    queue: VecDeque<(String, Receiver<io::Result<Vec<u8>>>)>,
+    queue: VecDeque<(String, Receiver<Fetched>)>,
 }
 
 impl PrefetchingTarget {
@@ -32,15 +37,18 @@ impl PrefetchingTarget {
     }
 
     /// Starts a thread that fetches `names` in order. If it cannot start, the channel is closed.
-    fn start_worker(&self, names: Vec<String>) -> Receiver<io::Result<Vec<u8>>> {
+    fn start_worker(&self, names: Vec<String>) -> Receiver<Fetched> {
         let (files, receiver) = crossbeam_channel::bounded(0);
         let open = Arc::clone(&self.open);
         _ = thread::Builder::new().name("backup-fetch".to_owned()).spawn(move || {
             let Ok(mut target) = open() else { return };
             for name in names {
                 let mut content = Vec::new();
-                let read = target.get(&name).and_then(|mut file| file.read_to_end(&mut content));
-                if files.send(read.map(|_| content)).is_err() {
+                let read = target
+                    .get(&name)
+                    .and_then(|file| file.take(FILE_BYTES_MAX + 1).read_to_end(&mut content));
+                let fetched = read.map(|len| (len as u64 <= FILE_BYTES_MAX).then_some(content));
+                if files.send(fetched).is_err() {
                     return; // the restore has ended
                 }
             }
@@ -59,8 +67,8 @@ impl BackupTarget for PrefetchingTarget {
 
     fn get(&mut self, name: &str) -> io::Result<Box<dyn Read + '_>> {
         let next = self.queue.pop_front_if(|(next, _)| next == name);
-        match next.and_then(|(_, worker)| worker.recv().ok()) {
-            Some(content) => Ok(Box::new(io::Cursor::new(content?))),
+        match next.and_then(|(_, worker)| worker.recv().ok()).transpose()?.flatten() {
+            Some(content) => Ok(Box::new(io::Cursor::new(content))),
             None => self.inner.get(name),
         }
     }

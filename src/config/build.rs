@@ -172,6 +172,8 @@ fn keyspace(raw: &RawSettings, notices: &mut Vec<String>) -> Result<KeyspaceSett
         quota_auto_disarm: raw.bool("quota-auto-disarm")?,
         auto_compaction: auto_compaction(raw, notices)?,
         history_bytes_max: history_bytes_max(raw)?,
+        is_history_default: raw.text("auto-compaction-retention").is_empty()
+            && raw.read("history-bytes-max", parse_i64)? < 0,
     })
 }
 

@@ -192,6 +192,8 @@ pub struct KeyspaceSettings {
     pub auto_compaction: AutoCompaction,
     /// The size of old values at which history is compacted regardless of `auto_compaction`, or 0.
     pub history_bytes_max: u64,
+    /// Whether no option asks for a certain amount of history, so that it may yield to memory.
+    pub is_history_default: bool,
 }
 
 /// Which APIs are served, and how.

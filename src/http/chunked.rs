@@ -10,8 +10,8 @@ use tokio::runtime::Handle;
 
 use super::{blocking::run_blocking, response::ApiBody};
 use crate::service::{
+    budget::Turn,
     limits::{self, Limits},
-    read_queue::ReadTurn,
 };
 
 /// Responses up to roughly this size are encoded in a single step.
@@ -56,7 +56,7 @@ impl From<Chunks> for EncodedResponse {
 impl EncodedResponse {
     /// Accounts for the response's memory until it is sent: in `turn` if it belongs to a large read.
     #[must_use]
-    pub fn track(self, limits: &Limits, turn: Option<ReadTurn>) -> EncodedResponse {
+    pub fn track(self, limits: &Limits, turn: Option<Turn>) -> EncodedResponse {
         match (self, turn) {
             (EncodedResponse::Whole(bytes), None) => {
                 limits.responses().track_response(bytes).into()

@@ -291,6 +291,8 @@ fn limits(page: &mut PrometheusText, api: &ApiContext) {
     for (class, limiter) in classes() {
         page.labelled(name, "class", class, limiter.rejected());
     }
+    let large_writes = limits.large_writes_rejected.load(Ordering::Relaxed);
+    page.labelled(name, "class", "large-writes", large_writes);
     page.labelled(name, "class", "large", 0); // counted by the `large-reads` mailbox
     let waiting = (limits.responses().used() + limits.large_reads.bytes()) as u64;
     page.gauge(

@@ -452,7 +452,12 @@ impl ProgressLog {
 
 /// Returns the size at which history is compacted regardless of its retention.
 pub(super) fn history_limit(config: &Config) -> HistoryLimit {
-    HistoryLimit { bytes_max: config.keyspace.history_bytes_max, quota: config.history_quota() }
+    let memory = crate::metrics::memory_limit().filter(|_| config.keyspace.is_history_default);
+    HistoryLimit {
+        bytes_max: config.keyspace.history_bytes_max,
+        quota: config.history_quota(),
+        memory: memory.map(callboard_common::sizes::quota_for_memory),
+    }
 }
 
 /// Converts `--auto-compaction-mode` and `--auto-compaction-retention` for Store.

@@ -142,6 +142,7 @@ impl MemberRuntime {
             raft_node: self.actors.raft_node_handle(),
             limits,
             page_cache: Arc::default(),
+            history_index: Arc::default(),
             quota: service::quota::Quota::new(
                 config.keyspace.quota_auto_disarm,
                 boot::history_limit(config),

@@ -18,7 +18,7 @@ use super::{
 };
 use crate::{
     command::{AuthInfo, KeyRange, V3Op, V3Txn},
-    service::read_queue::ReadClient,
+    service::budget::BudgetClient,
     storage::{
         mvcc::{
             State,
@@ -147,9 +147,9 @@ impl ApiContext {
     }
 
     /// Returns the client in whose turn the caller's large reads run: the user, or else the address.
-    pub fn read_client(&self, caller: &RequestContext) -> ReadClient {
-        let address = || ReadClient::Address(caller.remote.map(|remote| remote.ip()));
-        self.user_of(caller).ok().flatten().map_or_else(address, ReadClient::User)
+    pub fn budget_client(&self, caller: &RequestContext) -> BudgetClient {
+        let address = || BudgetClient::Address(caller.remote.map(|remote| remote.ip()));
+        self.user_of(caller).ok().flatten().map_or_else(address, BudgetClient::User)
     }
 
     /// Waits until the login that issued the caller's token is applied on this member.

@@ -1,6 +1,6 @@
 //! Limits concurrent requests and the memory of responses that clients have not read yet. Requests
 //! over a limit are rejected immediately and counted, which protects the remaining requests. Large
-//! reads and responses wait instead.
+//! reads, large writes and responses wait instead.
 //!
 //! Each request class has a separate limit, so a flood of reads cannot delay writes, and neither
 //! can delay leases. Raft and admin requests are not limited. A request acquires its permit when it
@@ -22,11 +22,18 @@ pub(crate) mod connections;
 
 use crate::{
     command::{Command, V3Op},
-    service::{limits::connections::ConnectionMetrics, read_queue::ReadQueue},
+    service::{activity::clients::Counter, budget::Budget, limits::connections::ConnectionMetrics},
 };
 
 /// Responses up to this size are not counted, because each stream has at most one.
 pub const SHORT_BYTES: usize = 4096;
+/// Writes up to this size do not wait for a turn.
+pub const SMALL_WRITE_BYTES: u64 = 32 << 10;
+/// The size of the larger writes that a member has in flight. The leader accepts 64 MiB of
+/// uncommitted entries from all members, and holds several copies of each.
+const LARGE_WRITE_BYTES_MAX: usize = 12 << 20;
+/// The number of large writes that may wait.
+const QUEUED_WRITES_MAX: usize = 16_384;
 
 /// The configured limits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -266,7 +273,10 @@ impl Drop for ScopedPermit<'_> {
 #[derive(Debug)]
 pub struct Limits {
     classes: [Arc<Limiter>; 5],
-    pub large_reads: Arc<ReadQueue>,
+    pub large_reads: Arc<Budget>,
+    pub large_writes: Arc<Budget>,
+    /// The large writes that did not get their turn.
+    pub large_writes_rejected: AtomicU64,
     responses: Arc<Limiter>,
     watches: AtomicUsize,
     watch_events: AtomicUsize,
@@ -283,11 +293,16 @@ impl Default for Limits {
 impl Limits {
     /// Creates the limiters with no permits in use.
     pub fn new(settings: LimitsConfig) -> Limits {
-        let large_reads = ReadQueue::new(settings.queued_reads);
+        let large_reads =
+            Budget::new("large-reads", settings.queued_reads, Some(Counter::QueuedReads));
         large_reads.set_limits(settings.large, settings.response_bytes / 2);
+        let large_writes = Budget::new("large-writes", QUEUED_WRITES_MAX, None);
+        large_writes.set_limits(usize::MAX, LARGE_WRITE_BYTES_MAX);
         Limits {
             classes: settings.classes().map(Limiter::new),
             large_reads,
+            large_writes,
+            large_writes_rejected: AtomicU64::new(0),
             responses: Limiter::new(settings.response_bytes / 2),
             watches: settings.watches.into(),
             watch_events: settings.watch_events.into(),

@@ -61,16 +61,19 @@ fn has_too_many_versions(api: &ApiContext) -> bool {
     })
 }
 
-/// Delays a write of `bytes` while there are too many versions. The delay grows with the size, so
-/// that heartbeats and locks keep working.
+/// Delays a write of `bytes` while there are too many versions, or too much history for the memory.
+/// The delay grows with the size, so that heartbeats and locks keep working.
 pub async fn throttle(api: &ApiContext, bytes: u64) {
     const DELAY_PER_BYTE: Duration = Duration::from_micros(20);
-    if !has_too_many_versions(api) {
+    let is_short = || {
+        has_too_many_versions(api) || api.quota.history_outgrows_memory(&api.published.state.load())
+    };
+    if !is_short() {
         return;
     }
     let delay = DELAY_PER_BYTE.saturating_mul(u32::try_from(bytes).unwrap_or(u32::MAX));
     let deadline = Instant::now() + delay.min(api.settings.request_timeout / 2);
-    while has_too_many_versions(api) && Instant::now() < deadline {
+    while is_short() && Instant::now() < deadline {
         Box::pin(sleep(POLL_INTERVAL)).await; // rare; boxing keeps write futures small
     }
 }
@@ -87,6 +90,7 @@ pub async fn guard(api: Arc<ApiContext>) {
         let (size, is_freeing) = {
             let state = api.published.state.load();
             api.page_cache.expire(state.compacted);
+            api.history_index.expire(state.compacted);
             (state.size_bytes(), state.has_revisions_to_free())
         };
         let limit = if has_too_many_versions(&api) {

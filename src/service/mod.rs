@@ -35,17 +35,18 @@ use crate::{
 pub(crate) mod access;
 pub mod activity;
 pub mod auth;
+pub(crate) mod budget;
 pub mod caller;
 mod consensus;
 pub mod drain;
 pub(crate) mod error;
+mod history_index;
 pub mod limits;
 pub(crate) mod membership;
 pub(crate) mod memory;
 pub(crate) mod overload;
 mod page_cache;
 pub mod quota;
-pub(crate) mod read_queue;
 pub mod rpc_metrics;
 pub(crate) mod subscription;
 pub(crate) mod v2_access;
@@ -72,6 +73,8 @@ pub struct ApiContext {
     pub limits: limits::Limits,
     /// The keys at the revisions that paged lists are reading.
     pub page_cache: Arc<page_cache::PageCache>,
+    /// The keys that parts of the history have changed, for watches that catch up.
+    pub history_index: Arc<history_index::HistoryIndex>,
     pub settings: ApiConfig,
     /// Ends long polls and streams at shutdown. Triggered by `HttpServer`.
     pub drain: drain::DrainSignal,

@@ -8,7 +8,7 @@ use std::{
 
 use callboard_common::{
     activity::ClientOrder,
-    diagnostics::overload::{DiskLoad, remedy},
+    diagnostics::overload::{DiskLoad, LARGE_WRITES, remedy},
 };
 use tokio::time::{MissedTickBehavior, interval};
 
@@ -91,6 +91,7 @@ fn totals(api: &ApiContext) -> BTreeMap<String, u64> {
     let others = [
         ("max-connections", connections.rejected_by_listener.load(Ordering::Relaxed)),
         ("max-connections-per-address", connections.rejected_by_address.load(Ordering::Relaxed)),
+        (LARGE_WRITES, limits.large_writes_rejected.load(Ordering::Relaxed)),
     ];
     let mut totals = BTreeMap::new();
     for (option, rejected) in classes.into_iter().chain(others) {

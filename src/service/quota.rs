@@ -65,6 +65,12 @@ impl Quota {
         Quota { auto_disarm, history, alarm: Arc::default() }
     }
 
+    /// Returns whether the default history grows faster than it is compacted to fit in memory.
+    pub(super) fn history_outgrows_memory(&self, state: &State) -> bool {
+        let history = state.history_bytes();
+        self.history.outgrows_memory(history, state.size_bytes() - history)
+    }
+
     /// Returns whether history is about to be freed without any client's help.
     fn is_making_room(&self, state: &State) -> bool {
         let history = state.history_bytes();
@@ -132,8 +138,8 @@ fn txn_cost(txn: &V3Txn) -> u64 {
 /// Returns whether `bytes` fit within the quota. If not, waits until the alarm is raised or the
 /// request times out.
 pub async fn has_room(api: &ApiContext, bytes: u64) -> bool {
-    let Some(limit) = api.settings.quota_backend_bytes else { return true };
     memory::throttle(api, bytes).await;
+    let Some(limit) = api.settings.quota_backend_bytes else { return true };
     // The second case is rare; boxing keeps write futures small.
     api.published.state.load().size_bytes() + bytes < limit
         || Box::pin(wait_for_room(api, bytes, limit)).await

@@ -19,7 +19,7 @@ use super::{
 use crate::{
     command::{AuthInfo, V2AuthInfo, V2Op},
     published::PublishedState,
-    service::read_queue::ReadClient,
+    service::budget::BudgetClient,
     storage::{
         mvcc::State,
         v2_tree::permissions::{self, RequestPath},
@@ -98,7 +98,20 @@ pub struct ReadGrant {
     scope: ReadScope,
 }
 
+/// Returns the client in whose turn a large request runs.
+fn budget_client(caller: &V2AuthInfo, remote: Option<IpAddr>) -> BudgetClient {
+    match caller {
+        V2AuthInfo::User(caller) => BudgetClient::User(caller.user.clone()),
+        V2AuthInfo::Guest => BudgetClient::Address(remote),
+    }
+}
+
 impl Credentials {
+    /// Returns the client in whose turn the write of `writer` runs if it is large.
+    pub fn budget_client(&self, writer: &Writer) -> BudgetClient {
+        budget_client(&writer.caller, self.remote)
+    }
+
     /// Identifies the user. Returns `None` for a guest.
     async fn user(
         &self,
@@ -224,11 +237,8 @@ impl Credentials {
 
 impl ReadGrant {
     /// Returns the client in whose turn the read runs if it is large.
-    pub fn read_client(&self) -> ReadClient {
-        match &self.caller {
-            V2AuthInfo::User(caller) => ReadClient::User(caller.user.clone()),
-            V2AuthInfo::Guest => ReadClient::Address(self.remote),
-        }
+    pub fn budget_client(&self) -> BudgetClient {
+        budget_client(&self.caller, self.remote)
     }
 
     /// Whether the read is still allowed by the users and roles of `state`.

@@ -12,6 +12,7 @@ mod fast_failover;
 mod first_start;
 mod fixed_leader;
 mod histories;
+mod large_values;
 mod lost_data;
 mod members_v3;
 mod no_quorum;

@@ -1,7 +1,8 @@
 //! Schedules automatic history compaction, based on etcd's `--auto-compaction-*` options and a size
 //! limit.
 //!
-//! The leader makes the decision; the compaction itself is a command in the log.
+//! The leader makes the decision; the compaction itself is a command in the log. A follower with
+//! less memory than the leader proposes the compactions that it needs.
 
 use std::collections::VecDeque;
 
@@ -28,6 +29,9 @@ pub struct HistoryLimit {
     pub bytes_max: u64,
     /// Set if the history must also leave room under this quota.
     pub quota: Option<u64>,
+    /// Set if the history must also fit in this member's memory: the size of the largest store that
+    /// does.
+    pub memory: Option<u64>,
 }
 
 impl HistoryLimit {
@@ -36,14 +40,29 @@ impl HistoryLimit {
         bytes > self.bytes(live_bytes)
     }
 
+    /// Returns whether a history of `bytes` is well above what fits in memory, so that waiting for
+    /// the leader's compaction is not enough.
+    pub fn outgrows_memory(self, bytes: u64, live_bytes: u64) -> bool {
+        bytes / 5 * 4 > self.memory_bytes(live_bytes)
+    }
+
     fn bytes(self, live_bytes: u64) -> u64 {
         let fixed = if self.bytes_max == 0 { u64::MAX } else { self.bytes_max };
-        // Stay below the quota's warning level if possible, and leave room for bursts in any case.
-        let room = |quota: u64| {
-            (quota / 4 * 3).saturating_sub(live_bytes).max(quota.saturating_sub(live_bytes) / 4)
-        };
-        fixed.min(self.quota.map_or(u64::MAX, room))
+        let under_quota = self.quota.map_or(u64::MAX, |quota| room(quota, live_bytes));
+        fixed.min(under_quota).min(self.memory_bytes(live_bytes))
     }
+
+    /// Keys can exceed the store that is known to fit, so some history remains in any case. Paged
+    /// lists and watches could not continue without it.
+    fn memory_bytes(self, live_bytes: u64) -> u64 {
+        self.memory.map_or(u64::MAX, |size| room(size, live_bytes).clamp(size / 8, size / 2))
+    }
+}
+
+/// Returns the room for history in a store of `size`. It stays below the quota's warning level if
+/// possible, and leaves room for bursts in any case.
+fn room(size: u64, live_bytes: u64) -> u64 {
+    (size / 4 * 3).saturating_sub(live_bytes).max(size.saturating_sub(live_bytes) / 4)
 }
 
 /// Decides when and up to which revision history is compacted.
@@ -73,6 +92,8 @@ pub struct HistorySize {
 
 /// A compaction is proposed again after this time, in case the proposal was lost.
 const RETRY_TICKS: u64 = 5 * TICKS_PER_SECOND;
+/// The number of revisions whose sizes are added up in one tick, which takes a few milliseconds.
+const MEASURED_MAX: usize = 65_536;
 /// How many times the current revision is sampled per [`Retention::Seconds`] period.
 const SAMPLES: u64 = 20;
 /// How long the history counts as shortened after a compaction for its size.
@@ -82,7 +103,7 @@ impl Compactor {
     /// Creates a compactor that keeps `retention`, and at most about `bytes_max` bytes (0: no
     /// limit).
     pub fn new(retention: Retention, bytes_max: u64) -> Self {
-        Compactor::with_limit(retention, HistoryLimit { bytes_max, quota: None })
+        Compactor::with_limit(retention, HistoryLimit { bytes_max, ..HistoryLimit::default() })
     }
 
     /// Creates a compactor that keeps `retention` within `limit`.
@@ -96,18 +117,28 @@ impl Compactor {
         self.shortened_at.is_some_and(|at| self.now - at < SHORTENED_TICKS)
     }
 
-    /// Handles a tick. Returns the revision to compact to, if compaction is due and this member is
-    /// the leader.
-    pub fn tick(&mut self, size: HistorySize, is_leader: bool) -> Option<Revision> {
+    /// Handles a tick. Returns the revision to compact to, if this member should propose that.
+    /// `oldest` yields the revisions of the history in order, each with the bytes that it holds.
+    pub fn tick(
+        &mut self,
+        size: HistorySize,
+        oldest: impl Iterator<Item = (Revision, u64)>,
+        is_leader: bool,
+    ) -> Option<Revision> {
         self.now += 1;
-        let (by_mode, by_bytes) = (self.by_mode(size), self.by_bytes(size));
+        let (by_mode, by_bytes) = (self.by_mode(size), self.by_bytes(size, oldest));
         if by_bytes > by_mode {
             self.shortened_at = Some(self.now);
         }
-        let target = by_mode.max(by_bytes).filter(|&to| to > size.compacted)?;
+        let target = if is_leader {
+            by_mode.max(by_bytes)
+        } else {
+            by_bytes.filter(|_| self.limit.outgrows_memory(size.bytes, size.live_bytes))
+        };
+        let target = target.filter(|&to| to > size.compacted)?;
         let is_proposed =
             self.proposed.is_some_and(|(to, at)| to >= target && self.now - at < RETRY_TICKS);
-        if !is_leader || is_proposed {
+        if is_proposed {
             return None;
         }
         self.proposed = Some((target, self.now));
@@ -139,15 +170,26 @@ impl Compactor {
         self.samples.front().filter(|sample| is_old(sample)).map(|&(_, revision)| revision)
     }
 
-    /// Returns the revision that reduces history to 7/8 of the limit, assuming all revisions have
-    /// the same size.
-    fn by_bytes(&self, size: HistorySize) -> Option<Revision> {
+    /// Returns the revision that reduces history to 7/8 of the limit. Beyond the first
+    /// [`MEASURED_MAX`] revisions, it assumes that all have the same size.
+    fn by_bytes(
+        &self,
+        size: HistorySize,
+        oldest: impl Iterator<Item = (Revision, u64)>,
+    ) -> Option<Revision> {
         if !self.limit.is_exceeded(size.bytes, size.live_bytes) {
             return None;
         }
-        let revisions = u128::from(size.revision.0 - size.compacted.0);
-        let keep = revisions * u128::from(self.limit.bytes(size.live_bytes) / 8 * 7)
-            / u128::from(size.bytes);
+        let goal = self.limit.bytes(size.live_bytes) / 8 * 7;
+        let (mut reached, mut remaining) = (size.compacted, size.bytes);
+        for (revision, bytes) in oldest.take(MEASURED_MAX) {
+            (reached, remaining) = (revision, remaining.saturating_sub(bytes));
+            if remaining <= goal {
+                return Some(reached);
+            }
+        }
+        let keep =
+            u128::from(size.revision.0 - reached.0) * u128::from(goal) / u128::from(remaining);
         Some(Revision(size.revision.0 - keep as u64))
     }
 }
@@ -160,6 +202,8 @@ fn by_revisions(size: HistorySize, keep: u64) -> Option<Revision> {
 
 #[cfg(test)]
 mod tests {
+    use std::iter::empty;
+
     use super::*;
 
     fn size(revision: u64, compacted: u64, bytes: u64) -> HistorySize {
@@ -181,7 +225,7 @@ mod tests {
             (115, 10, None),
             (120, 10, Some(20)),
         ] {
-            let found = compactor.tick(size(revision, compacted, 0), true);
+            let found = compactor.tick(size(revision, compacted, 0), empty(), true);
             assert_eq!(found, expected.map(Revision), "at {revision}, compacted {compacted}");
         }
     }
@@ -193,7 +237,7 @@ mod tests {
         let ticks = 60 * TICKS_PER_SECOND;
         for tick in 1..=ticks {
             let revision = 1 + tick; // one revision per tick
-            if let Some(to) = compactor.tick(size(revision, compacted, 0), true) {
+            if let Some(to) = compactor.tick(size(revision, compacted, 0), empty(), true) {
                 assert!(
                     to.0 <= revision - 10 * TICKS_PER_SECOND,
                     "{to} at {revision} is too recent"
@@ -208,9 +252,9 @@ mod tests {
     #[test]
     fn the_limit_on_bytes_overrides_the_retention() {
         let mut compactor = Compactor::new(Retention::Off, 1000);
-        assert_eq!(compactor.tick(size(1001, 1, 1000), true), None);
+        assert_eq!(compactor.tick(size(1001, 1, 1000), empty(), true), None);
         assert!(!compactor.has_shortened());
-        assert_eq!(compactor.tick(size(1001, 1, 2000), true), Some(Revision(1001 - 437)));
+        assert_eq!(compactor.tick(size(1001, 1, 2000), empty(), true), Some(Revision(1001 - 437)));
         assert!(compactor.has_shortened());
     }
 
@@ -220,7 +264,7 @@ mod tests {
             let mut compactor = Compactor::new(Retention::AtLeast(500, 10), 0);
             let mut compacted = 0;
             for revision in (1..=2000).map(|tick| tick * per_tick) {
-                let target = compactor.tick(size(revision, compacted, 0), true);
+                let target = compactor.tick(size(revision, compacted, 0), empty(), true);
                 compacted = target.map_or(compacted, |to| to.0);
                 assert!(compacted == 0 || expected.contains(&(revision - compacted)), "{revision}");
             }
@@ -230,18 +274,48 @@ mod tests {
 
     #[test]
     fn history_leaves_room_under_the_quota() {
-        let limit = HistoryLimit { bytes_max: 500, quota: Some(1000) };
+        let limit = HistoryLimit { bytes_max: 500, quota: Some(1000), memory: None };
         let limits = [0, 250, 500, 800, 1000, 2000].map(|live| limit.bytes(live));
         assert_eq!(limits, [500, 500, 250, 50, 0, 0]);
     }
 
     #[test]
+    fn history_fits_in_memory_but_does_not_vanish() {
+        let limit = HistoryLimit { bytes_max: 5000, quota: Some(10_000), memory: Some(1000) };
+        assert_eq!([0, 500, 1000, 2000].map(|live| limit.bytes(live)), [500, 250, 125, 125]);
+    }
+
+    #[test]
+    fn a_follower_compacts_only_for_its_own_memory() {
+        for (memory, bytes, expected) in
+            [(None, 9000, None), (Some(2000), 1200, None), (Some(2000), 1750, Some(51))]
+        {
+            let limit = HistoryLimit { bytes_max: 1000, quota: None, memory };
+            let mut compactor = Compactor::with_limit(Retention::Revisions(10), limit);
+            let found = compactor.tick(size(101, 1, bytes), empty(), false);
+            assert_eq!(found, expected.map(Revision), "{bytes}");
+        }
+    }
+
+    #[test]
+    fn one_compaction_is_enough_for_any_mix_of_sizes() {
+        // Ten revisions of 200 bytes precede or follow a thousand of one byte.
+        for (large, expected) in [(1..=10, 10 + 125), (1001..=1010, 1006)] {
+            let bytes = |revision| if large.contains(&revision) { 200 } else { 1 };
+            let oldest = (1..=1010).map(|revision| (Revision(revision), bytes(revision)));
+            let found =
+                Compactor::new(Retention::Off, 1000).tick(size(1010, 0, 3000), oldest, true);
+            assert_eq!(found, Some(Revision(expected)));
+        }
+    }
+
+    #[test]
     fn the_leader_proposes_again_and_followers_never() {
         let mut compactor = Compactor::new(Retention::Revisions(10), 0);
-        assert_eq!(compactor.tick(size(100, 1, 0), false), None);
-        assert_eq!(compactor.tick(size(100, 1, 0), true), Some(Revision(90)));
-        assert_eq!(compactor.tick(size(100, 1, 0), true), None, "it is proposed already");
-        let again = (0..RETRY_TICKS).find_map(|_| compactor.tick(size(100, 1, 0), true));
+        assert_eq!(compactor.tick(size(100, 1, 0), empty(), false), None);
+        assert_eq!(compactor.tick(size(100, 1, 0), empty(), true), Some(Revision(90)));
+        assert_eq!(compactor.tick(size(100, 1, 0), empty(), true), None, "it is proposed already");
+        let again = (0..RETRY_TICKS).find_map(|_| compactor.tick(size(100, 1, 0), empty(), true));
         assert_eq!(again, Some(Revision(90)));
     }
 }

@@ -410,7 +410,9 @@ impl StoreEngine {
             bytes: if self.state.has_revisions_to_free() { 0 } else { self.state.history_bytes() },
             live_bytes: self.state.size_bytes() - self.state.history_bytes(),
         };
-        if let Some(revision) = self.compactor.tick(size, is_leader) {
+        let oldest = self.state.history_from(Revision(0));
+        let oldest = oldest.map(|record| (record.revision, record.superseded_bytes() as u64));
+        if let Some(revision) = self.compactor.tick(size, oldest, is_leader) {
             effects.push(StoreEffect::Propose(Command::Compact { revision }));
         }
         if self.state.has_revisions_to_free() {

@@ -142,7 +142,7 @@ pub const SETTINGS: &[Setting] = &[
         "How much history to retain: a number of revisions, or a duration (5m, 1h30m; a bare number means hours). 0 disables automatic compaction. By default, both 100000 revisions and 10 minutes are retained. If only the periodic mode is set, the retention is 0, as in etcd.")
         .aliases(&["experimental-auto-compaction-retention"]).cluster_wide(),
     setting(Section::Storage, "history-bytes-max", Kind::Signed, "-1",
-        "Maximum size of old values, in bytes. Beyond it, history is compacted regardless of the retention. 0 sets no limit. -1 selects half the quota, or no limit if auto-compaction-retention is set.").not_in_etcd().cluster_wide(),
+        "Maximum size of old values, in bytes. Beyond it, history is compacted regardless of the retention. 0 sets no limit. -1 selects half the quota, or less if a member has little memory, or no limit if auto-compaction-retention is set.").not_in_etcd().cluster_wide(),
 
     setting(Section::Storage, "backup-to", Kind::Text, "",
         "Destination to which the leader backs up continuously: a directory, or s3://BUCKET/PREFIX with the standard AWS_* environment variables. Empty disables continuous backup.").not_in_etcd().cluster_wide(),

@@ -143,7 +143,11 @@ impl<'a> KeyWatch<'a> {
                 Some(record) if self.after.next() >= state.oldest_watchable() => Some(record),
                 _ => return Err(COMPACTED),
             };
-            let later = state.history_from(self.after.max(state.compacted).next());
+            let mut from = self.after.max(state.compacted).next();
+            if compacted.is_none() {
+                from = self.api.history_index.skip(&state, &self.keys, from);
+            }
+            let later = state.history_from(from);
             let mut records = compacted.into_iter().chain(later);
             for record in records.by_ref().take(RECORDS_MAX) {
                 if record.changes.iter().any(|change| self.keys.contains(change.key())) {

@@ -26,10 +26,10 @@ use crate::{
     metrics::V2RequestKind,
     service::{
         ApiContext,
+        budget::Turn,
         error::RequestError,
         limits::SHORT_BYTES,
         quota,
-        read_queue::ReadTurn,
         v2_access::{Credentials, ReadGrant, ReadScope},
     },
     storage::{
@@ -316,7 +316,7 @@ async fn read_on_blocking_pool(
 ) -> ApiResponse {
     /// The memory of a node in a listing, with a short name.
     const NODE_BYTES: usize = 200;
-    let (published, client) = (Arc::clone(&api), grant.read_client());
+    let (published, client) = (Arc::clone(&api), grant.budget_client());
     let keys = KeyRange::children_of(key.strip_suffix(b"/").unwrap_or(&key));
     let nodes =
         v3::range_cost(&api.published.state.load(), &V3Range { keys, ..V3Range::default() });
@@ -342,7 +342,7 @@ fn read_response(
     api: &ApiContext,
     revision: Revision,
     body: Result<EncodedResponse, V2StoreError>,
-    turn: Option<ReadTurn>,
+    turn: Option<Turn>,
 ) -> ApiResponse {
     api.monitoring.v2_stats.gets.count(body.is_ok());
     match body.map(|body| body.track(&api.limits, turn)) {
@@ -421,6 +421,8 @@ async fn write(
     for attempt in 0..ATTEMPTS {
         let request_path = RequestPath { path: &command.path, has_slash };
         let grant = credentials.authorize_write(api, request_path, &command.op).await?;
+        let client = || credentials.budget_client(&grant);
+        let _turn = api.write_turn(client, quota::v2_cost(&command).unwrap_or(0)).await?;
         if attempt == 0 {
             check_depth_and_quota(api, &command).await?;
         }

@@ -92,8 +92,10 @@ impl Services {
         caller: &RequestContext,
         op: V3Op,
     ) -> Result<(Revision, V3Outcome), RpcError> {
+        let (client, cost) = (|| self.api.budget_client(caller), quota::v3_cost(&op));
         let caller = self.api.authorize(caller, &op)?;
-        if let Some(bytes) = quota::v3_cost(&op)
+        let _turn = self.api.write_turn(client, cost.unwrap_or(0)).await?;
+        if let Some(bytes) = cost
             && !quota::has_room(&self.api, bytes).await
         {
             return Err(error::NO_SPACE);

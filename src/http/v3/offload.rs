@@ -17,7 +17,7 @@ use crate::{
         blocking::run_blocking,
         chunked::{EncodedResponse, WHOLE_BYTES_MAX},
     },
-    service::{ApiContext, caller::RequestContext, read_queue::ReadTurn},
+    service::{ApiContext, budget::Turn, caller::RequestContext},
     storage::{mvcc::State, v3::V3Error},
 };
 
@@ -31,7 +31,7 @@ const INLINE_BYTES_MAX: usize = 1 << 18;
 #[derive(Debug)]
 pub struct WithPermit<M> {
     pub message: M,
-    pub(super) permit: Option<ReadTurn>,
+    pub(super) permit: Option<Turn>,
 }
 
 impl<M> From<M> for WithPermit<M> {
@@ -77,10 +77,10 @@ impl Services {
         &self,
         caller: &RequestContext,
         keys: usize,
-    ) -> Result<ReadTurn, RpcError> {
+    ) -> Result<Turn, RpcError> {
         let bytes = keys.saturating_mul(size_of::<KeyValue>());
         let mut turn =
-            self.api.limits.large_reads.enter(self.api.read_client(caller), bytes).await?;
+            self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
         turn.finish(bytes);
         Ok(turn)
     }
@@ -108,7 +108,7 @@ impl Services {
         Box::pin(async move {
             let bytes = work.saturating_mul(size_of::<KeyValue>());
             let turn =
-                self.api.limits.large_reads.enter(self.api.read_client(caller), bytes).await?;
+                self.api.limits.large_reads.enter(self.api.budget_client(caller), bytes).await?;
             // A waiting read holds no state, which would keep compacted versions in memory.
             let (granted, state) = (authorize(&query)?, self.state()?);
             let (message, turn) = turn.run(move || read(&state, &query, &granted)).await?;
@@ -140,7 +140,7 @@ pub async fn encode(
     Box::pin(async move {
         let turn = match turn {
             Some(turn) => turn,
-            None if only_read => limits.large_reads.enter(api.read_client(caller), 0).await?,
+            None if only_read => limits.large_reads.enter(api.budget_client(caller), 0).await?,
             None => return Ok(run_blocking(encode).await.ok_or(STOPPED)?.track(limits, None)),
         };
         let (encoded, turn) = turn.run(encode).await?;

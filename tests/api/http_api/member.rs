@@ -193,6 +193,7 @@ impl Member {
             },
             quota: Quota::new(true, HistoryLimit::default()),
             page_cache: Arc::default(),
+            history_index: Arc::default(),
             store: StoreHandle {
                 subscribe: Mailbox::new(store.clone().recipient(), Arc::clone(&store_limiter)),
                 subscribe_range: Mailbox::new(

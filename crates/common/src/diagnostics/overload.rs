@@ -14,6 +14,9 @@ const RESPONSE_REJECTIONS: &str = "callboard_responses_refused_total";
 const CONNECTION_REJECTIONS: &str = "callboard_connections_refused_total";
 const REJECTIONS_BEFORE_CHANGE: &str = "callboard_config_rejections_before_change";
 
+/// Stands in for an option when large writes time out waiting for their turn, which none controls.
+pub const LARGE_WRITES: &str = "large-writes";
+
 /// The fraction of a mailbox at which action is needed.
 const USED_MAX: f64 = 0.8;
 
@@ -54,7 +57,9 @@ impl DiskLoad {
 
 /// Says what to do about load that was rejected because of `option`, as part of a sentence.
 pub fn remedy(option: &str, disk: DiskLoad) -> String {
-    if disk.limits(option) {
+    if option == LARGE_WRITES {
+        "large values arrive faster than the disks or the network take them".to_owned()
+    } else if disk.limits(option) {
         format!("the disk is the bottleneck, so raising {option} will not help")
     } else {
         format!("raise {option} or reduce the load")
@@ -161,6 +166,7 @@ pub(super) fn rejected_requests(state: &ClusterState) -> Vec<Problem> {
         class("writes", "writes", "max-requests-writes"),
         class("reads", "reads", "max-requests-reads"),
         class("large", "large reads", "max-requests-large"),
+        class(LARGE_WRITES, "large writes", LARGE_WRITES),
         class("held", "watches", "max-requests-held"),
         class("keep-alives", "keep-alive streams", "max-requests-held"),
         (RESPONSE_REJECTIONS, None, "large responses", "max-response-bytes"),
@@ -191,7 +197,7 @@ fn with_remedy(
     let slow_disk = members.iter().map(|member| DiskLoad::of(member)).find(|it| it.limits(option));
     problem.message += "; ";
     problem.message += &remedy(option, slow_disk.unwrap_or_default());
-    if slow_disk.is_some() {
+    if slow_disk.is_some() || option == LARGE_WRITES {
         return problem.on(members, "iostat -x 1 3");
     }
     if !members.iter().all(|member| has_sources(member)) {

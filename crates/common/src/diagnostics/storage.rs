@@ -109,7 +109,7 @@ pub fn shortened_history(state: &ClusterState) -> Vec<Problem> {
     let message = "history was compacted earlier than its retention because of its size";
     vec![Problem::new(Severity::Advice, "history-shortened", message).because(
         "Paged lists and resumed watches may fail. Raise history-bytes-max if it is set, and \
-         quota-backend-bytes otherwise",
+         otherwise quota-backend-bytes and the memory of the smallest member",
     )]
 }
 

@@ -60,6 +60,7 @@ impl WatchStream {
             self.catching_up.push_back(tag);
             return self.send_large(tag, &record).await;
         } else {
+            watch.next = self.services.api.history_index.skip(&state, &watch.keys, watch.next);
             let shared = self.chunk.take().filter(|chunk| chunk.covers(watch));
             let chunk = shared.unwrap_or_else(|| HistoryChunk::read(&state, watch));
             let events = chunk.events_from(watch.next);

@@ -1,0 +1,361 @@
+//! Makes large requests wait for CPU and memory, and lets clients take turns.
+//!
+//! etcd's clients do not retry a rejected request, so one is rejected only when the queue is full.
+//! A request gets its turn when a thread is free and its client holds less memory than remains
+//! free. One client can therefore take at most half of the memory, and delays another by one turn.
+//! Large responses to slow clients can still exhaust the memory for a long time, so a reserve serves
+//! the requests that need little.
+
+use std::{
+    collections::{BTreeMap, VecDeque},
+    net::IpAddr,
+    sync::{Arc, Mutex, MutexGuard, PoisonError},
+};
+
+use tokio::sync::oneshot;
+
+use super::{
+    activity::{
+        clients::Counter,
+        trace::{self, Stage},
+    },
+    error::RequestError,
+};
+use crate::actors::mailbox::{MailboxLimiter, MailboxPermit};
+
+/// The reserve is this fraction of a budget, in addition to it.
+const RESERVE_DIVISOR: usize = 8;
+/// One client may hold this fraction of the reserve.
+const RESERVE_SHARE_DIVISOR: usize = 8;
+
+/// The client whose turn a request waits for.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum BudgetClient {
+    /// An authenticated user.
+    User(String),
+    /// An address, or `None` for a Unix socket.
+    Address(Option<IpAddr>),
+}
+
+/// The queue of large requests; see the module documentation.
+#[derive(Debug)]
+pub struct Budget {
+    /// Bounds and measures the waiting requests.
+    pub mailbox: Arc<MailboxLimiter>,
+    /// Counts the requests of each client, if set.
+    counter: Option<Counter>,
+    schedule: Mutex<Schedule>,
+}
+
+#[derive(Debug, Default)]
+struct Schedule {
+    running: usize,
+    running_max: usize,
+    /// The memory of running requests and of responses that are not sent yet.
+    bytes: usize,
+    bytes_max: usize,
+    /// The part of `bytes` that was granted from the reserve.
+    reserve_bytes: usize,
+    /// The part of `bytes` that each client holds.
+    held: BTreeMap<BudgetClient, usize>,
+    /// The waiting requests of each client, by order of arrival.
+    waiting: BTreeMap<BudgetClient, BTreeMap<u64, Waiter>>,
+    /// The clients in `waiting`, in the order of their next turns.
+    order: VecDeque<BudgetClient>,
+    next_number: u64,
+}
+
+#[derive(Debug)]
+struct Waiter {
+    bytes: usize,
+    turn: oneshot::Sender<Turn>,
+    _permit: MailboxPermit,
+}
+
+/// The right to run a large request, and the memory that it holds. Both are released when dropped.
+#[derive(Debug)]
+pub struct Turn {
+    queue: Arc<Budget>,
+    client: BudgetClient,
+    bytes: usize,
+    is_from_reserve: bool,
+    is_running: bool,
+}
+
+/// Removes a request from the queue when its request is dropped.
+struct Queued<'a> {
+    queue: &'a Budget,
+    client: &'a BudgetClient,
+    number: u64,
+}
+
+impl Budget {
+    /// Creates a queue for `capacity` waiting requests. Nothing runs until [`Self::set_limits`].
+    pub fn new(name: &'static str, capacity: usize, counter: Option<Counter>) -> Arc<Budget> {
+        let mailbox = MailboxLimiter::new(name, capacity);
+        Arc::new(Budget { mailbox, counter, schedule: Mutex::default() })
+    }
+
+    /// Sets how many requests run at once, and how much memory they and their responses hold.
+    pub fn set_limits(self: &Arc<Self>, running_max: usize, bytes_max: usize) {
+        self.update(|schedule| {
+            (schedule.running_max, schedule.bytes_max) = (running_max, bytes_max);
+        });
+    }
+
+    /// Waits for the turn of a request that needs about `bytes` of memory.
+    pub async fn enter(
+        self: &Arc<Self>,
+        client: BudgetClient,
+        bytes: usize,
+    ) -> Result<Turn, RequestError> {
+        if let Some(counter) = self.counter {
+            trace::mark(counter);
+        }
+        let _stage = Stage::Queue.start();
+        let (turn, granted) = oneshot::channel();
+        let number = self.update(|schedule| {
+            let permit = match self.mailbox.try_acquire() {
+                Ok(permit) => permit,
+                Err(_) if schedule.displace_for(&client) => self.mailbox.force_acquire(),
+                Err(_) => return None,
+            };
+            Some(schedule.add(&client, Waiter { bytes, turn, _permit: permit }))
+        });
+        let number = number.ok_or(RequestError::LimitExceeded)?;
+        let _queued = Queued { queue: self, client: &client, number };
+        granted.await.map_err(|_| RequestError::LimitExceeded)
+    }
+
+    /// Returns the number of running requests.
+    pub fn running(&self) -> usize {
+        self.lock().running
+    }
+
+    /// Returns the memory of running requests and of their responses, in bytes.
+    pub fn bytes(&self) -> usize {
+        self.lock().bytes
+    }
+
+    /// Returns the number of waiting requests of each client that has any.
+    pub fn waiting(&self) -> Vec<(BudgetClient, usize)> {
+        self.lock()
+            .waiting
+            .iter()
+            .map(|(client, requests)| (client.clone(), requests.len()))
+            .collect()
+    }
+
+    /// Returns whether requests are waiting only for memory.
+    pub fn is_waiting_for_memory(&self) -> bool {
+        let schedule = self.lock();
+        !schedule.waiting.is_empty() && schedule.running == 0
+    }
+
+    fn lock(&self) -> MutexGuard<'_, Schedule> {
+        self.schedule.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Changes the schedule, and starts the requests that can run afterward.
+    fn update<T>(self: &Arc<Self>, change: impl FnOnce(&mut Schedule) -> T) -> T {
+        let mut schedule = self.lock();
+        let result = change(&mut schedule);
+        let started: Vec<_> = std::iter::from_fn(|| schedule.start_next()).collect();
+        drop(schedule); // a turn that cannot be delivered is dropped, which takes the lock
+        for (client, Waiter { bytes, turn, .. }, is_from_reserve) in started {
+            let queue = Arc::clone(self);
+            _ = turn.send(Turn { queue, client, bytes, is_from_reserve, is_running: true });
+        }
+        result
+    }
+}
+
+impl Schedule {
+    fn add(&mut self, client: &BudgetClient, waiter: Waiter) -> u64 {
+        let requests = self.waiting.entry(client.clone()).or_default();
+        if requests.is_empty() {
+            self.order.push_back(client.clone());
+        }
+        self.next_number += 1;
+        requests.insert(self.next_number, waiter);
+        self.next_number
+    }
+
+    fn remove(&mut self, client: &BudgetClient, number: u64) {
+        let Some(requests) = self.waiting.get_mut(client) else { return };
+        requests.remove(&number);
+        if requests.is_empty() {
+            self.waiting.remove(client);
+            self.order.retain(|other| other != client);
+        }
+    }
+
+    /// Rejects the newest request of the client with the most, if that client has more than its share
+    /// compared with `client`. Returns whether it did.
+    fn displace_for(&mut self, client: &BudgetClient) -> bool {
+        let own = self.waiting.get(client).map_or(0, BTreeMap::len);
+        let longest = self.waiting.values_mut().max_by_key(|requests| requests.len());
+        longest.filter(|requests| requests.len() > own + 1).and_then(BTreeMap::pop_last).is_some()
+    }
+
+    /// Returns the next request that can run, and whether it uses the reserve.
+    fn start_next(&mut self) -> Option<(BudgetClient, Waiter, bool)> {
+        if self.running >= self.running_max {
+            return None;
+        }
+        let reserve_max = self.bytes_max / RESERVE_DIVISOR;
+        let (at, is_from_reserve) = self.order.iter().enumerate().find_map(|(at, client)| {
+            let held = self.held.get(client).copied().unwrap_or(0);
+            if held + self.bytes < self.bytes_max {
+                return Some((at, false));
+            }
+            let needed = self.waiting.get(client)?.first_key_value()?.1.bytes;
+            let is_small = held.saturating_add(needed) < reserve_max / RESERVE_SHARE_DIVISOR;
+            (is_small && self.reserve_bytes < reserve_max).then_some((at, true))
+        })?;
+        let client = self.order.remove(at)?;
+        let requests = self.waiting.get_mut(&client)?;
+        let (_, waiter) = requests.pop_first()?;
+        if requests.is_empty() {
+            self.waiting.remove(&client);
+        } else {
+            self.order.push_back(client.clone());
+        }
+        self.running += 1;
+        self.replace_bytes(&client, is_from_reserve, 0, waiter.bytes);
+        Some((client, waiter, is_from_reserve))
+    }
+
+    fn replace_bytes(
+        &mut self,
+        client: &BudgetClient,
+        is_from_reserve: bool,
+        before: usize,
+        after: usize,
+    ) {
+        if is_from_reserve {
+            self.reserve_bytes = self.reserve_bytes - before + after;
+        }
+        self.bytes = self.bytes - before + after;
+        let held = self.held.remove(client).unwrap_or(0) - before + after;
+        if held > 0 {
+            self.held.insert(client.clone(), held);
+        }
+    }
+}
+
+impl Turn {
+    /// Lets the next request run. From now on, the turn stands for a response that holds `bytes`.
+    pub fn finish(&mut self, bytes: usize) {
+        let was_running = std::mem::take(&mut self.is_running);
+        let before = std::mem::replace(&mut self.bytes, bytes);
+        self.queue.update(|schedule| {
+            schedule.running -= usize::from(was_running);
+            schedule.replace_bytes(&self.client, self.is_from_reserve, before, bytes);
+        });
+    }
+
+    /// Runs `work` on the blocking pool. The turn lasts until it ends, even if the request is
+    /// dropped.
+    pub async fn run<T: Send + 'static>(
+        self,
+        work: impl FnOnce() -> T + Send + 'static,
+    ) -> Result<(T, Turn), RequestError> {
+        let _stage = Stage::Read.start();
+        let job = tokio::task::spawn_blocking(move || (work(), self));
+        job.await.map_err(|_| RequestError::Stopped)
+    }
+}
+
+impl Drop for Turn {
+    fn drop(&mut self) {
+        self.finish(0);
+    }
+}
+
+impl Drop for Queued<'_> {
+    fn drop(&mut self) {
+        self.queue.lock().remove(self.client, self.number);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use futures_util::{FutureExt as _, future::LocalBoxFuture};
+
+    use super::*;
+
+    type Read<'a> = LocalBoxFuture<'a, Result<Turn, RequestError>>;
+
+    fn queue(capacity: usize, running_max: usize, bytes_max: usize) -> Arc<Budget> {
+        let queue = Budget::new("test", capacity, None);
+        queue.set_limits(running_max, bytes_max);
+        queue
+    }
+
+    fn start(queue: &Arc<Budget>, user: &str, bytes: usize) -> Turn {
+        queue.enter(BudgetClient::User(user.into()), bytes).now_or_never().unwrap().unwrap()
+    }
+
+    fn wait<'a>(queue: &'a Arc<Budget>, user: &str) -> Read<'a> {
+        let mut read = queue.enter(BudgetClient::User(user.into()), 0).boxed_local();
+        assert!(read.as_mut().now_or_never().is_none(), "the read has to wait");
+        read
+    }
+
+    #[test]
+    fn a_flood_delays_another_client_by_one_turn() {
+        let queue = queue(100, 1, 100);
+        let first = start(&queue, "flood", 0);
+        let mut flood: Vec<_> = (0..50).map(|_| wait(&queue, "flood")).collect();
+        let other = wait(&queue, "other");
+        drop(first);
+        drop(flood.remove(0).now_or_never().unwrap());
+        let _turn = other.now_or_never().unwrap().unwrap();
+        assert_eq!(queue.waiting(), [(BudgetClient::User("flood".into()), 49)]);
+    }
+
+    #[test]
+    fn unread_responses_of_one_client_leave_memory_for_others() {
+        let queue = queue(100, 1, 100);
+        let mut unread = start(&queue, "slow", 5);
+        unread.finish(50);
+        let next = wait(&queue, "slow");
+        assert!(queue.is_waiting_for_memory());
+        start(&queue, "other", 1000).finish(10);
+        assert_eq!((queue.bytes(), queue.running()), (50, 0));
+        drop(unread);
+        assert!(next.now_or_never().unwrap().is_ok());
+        assert!(queue.bytes() == 0 && queue.lock().held.is_empty());
+    }
+
+    #[test]
+    fn small_requests_pass_large_responses_within_a_reserve() {
+        let queue = queue(100, 1, 64_000);
+        let mut download = start(&queue, "slow", 0);
+        download.finish(100_000);
+        let enter = |user: &str, bytes| queue.enter(BudgetClient::User(user.into()), bytes);
+        assert!(enter("large", 1000).now_or_never().is_none());
+        let pages = (0..20).map_while(|user| {
+            let mut page = enter(&user.to_string(), 999).now_or_never()?.unwrap();
+            page.finish(999);
+            Some(page)
+        });
+        assert_eq!(pages.collect::<Vec<_>>().len(), 9);
+        assert_eq!(queue.lock().reserve_bytes, 0);
+    }
+
+    #[test]
+    fn a_full_queue_rejects_the_client_with_the_most_reads() {
+        let queue = queue(3, 1, 100);
+        let _running = start(&queue, "flood", 0);
+        let mut flood: Vec<_> = (0..3).map(|_| wait(&queue, "flood")).collect();
+        let rejected = queue.enter(BudgetClient::User("flood".into()), 0).now_or_never().unwrap();
+        assert_eq!(rejected.unwrap_err(), RequestError::LimitExceeded);
+        let other = wait(&queue, "other");
+        assert!(flood.pop().unwrap().now_or_never().unwrap().is_err());
+        assert_eq!(queue.mailbox.depth(), 3);
+        drop((flood, other));
+        assert!(queue.mailbox.depth() == 0 && queue.lock().order.is_empty());
+    }
+}
