@@ -1,6 +1,7 @@
 //! Tests of followers that need a snapshot while writes continue.
 
 use super::{cluster::Cluster, *};
+use crate::actors::raft_node::conf_change::entry_of;
 
 /// Restarts a follower that is far behind, and commits 100 entries while the leader writes the
 /// snapshot for it. Returns the leader and the follower.
@@ -95,7 +96,8 @@ fn few_large_appends_but_many_small_ones_are_in_flight() {
     for (round, bytes, expected) in [(1, 600_000, 8), (2, 1, 30)] {
         cluster.is_lost = Box::new(move |message| message.from == follower);
         for n in 0..30 {
-            propose(cluster.engine(leader), 100 * round + n, &vec![b'x'; bytes]);
+            let data = encoded(100 * round + n, &vec![b'x'; bytes]);
+            assert!(cluster.engine(leader).node.propose(vec![entry_of(data, false)]));
             cluster.settle();
         }
         let progress = cluster.engine(leader).node().raft.prs().get(follower).unwrap();
