@@ -173,7 +173,9 @@ fn the_documented_event_source_survives_a_bad_gateway() {
     let page = browser.open(&format!("http://{}/login", nginx.addr));
     page.wait(link("Cluster"));
     page.go(&format!("http://{}/callboard/version", nginx.addr));
-    ["status of 502", "net::ERR_", "favicon"].into_iter().for_each(|it| page.allow_problem(it));
+    for problem in ["status of 502", "net::ERR_", "favicon"] {
+        page.allow_problem(problem);
+    }
     let script = documented("new EventSource").replace("http://127.0.0.1:2379", "/callboard");
     page.eval(&format!("(() => {{ {script}; window.followed = keys; }})()"));
     page.wait_until("followed.size === 2");

@@ -34,6 +34,7 @@ fn long_running_commands_retry_a_throttled_login() {
     ];
     let running = commands.map(|(line, expected)| {
         let log = server.folder().join(format!("{}.log", &line[..3]));
+        #[allow(clippy::disallowed_methods, reason = "the log of a test's own process")]
         let file = fs::File::create(&log).unwrap();
         let arguments: Vec<&str> = ["--user=root:pw"].into_iter().chain(line.split(' ')).collect();
         let mut command = command(&server, &arguments);

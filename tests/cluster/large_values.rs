@@ -9,7 +9,7 @@ use crate::{
     support::{
         clock::poll,
         cluster::SETTLE,
-        grpc::Grpc,
+        grpc::{Call, Grpc},
         programs::skip,
         server::{Server, free_addrs},
     },
@@ -34,8 +34,10 @@ fn a_burst_of_large_writes_is_not_rejected() {
     fixed_leader::start(&mut members);
     let (grpc, put) = (Grpc::connect(members[1].client_addr()), large_put());
     let mut calls: Vec<_> = (0..150).map(|_| grpc.stream(PUT)).collect();
-    calls.iter_mut().for_each(|call| call.send(&put));
-    calls.iter_mut().for_each(|call| call.half_close());
+    for call in &mut calls {
+        call.send(&put);
+    }
+    calls.iter_mut().for_each(Call::half_close);
     for mut call in calls {
         assert!(call.recv::<pb::PutResponse>().unwrap().is_some());
     }

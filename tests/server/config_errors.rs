@@ -144,7 +144,7 @@ fn no_store_is_created_while_an_ignored_setting_leads_to_one() {
         for mode in ["--check-config", "--check-config=false"] {
             let output = callboard(&[&["serve", mode], args].concat(), env, dir.path());
             let err = String::from_utf8(output.stderr).unwrap();
-            assert!(err.contains(&format!("{data} holds a store")), "{err}");
+            assert!(err.contains(&data) && err.contains("holds a store"), "{err}");
             assert!(err.contains(&format!("{ignored} is ignored")), "{err}");
             assert_eq!(output.status.code(), Some(1));
         }

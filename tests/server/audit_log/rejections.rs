@@ -130,8 +130,9 @@ fn rejections_of_every_api_are_logged_without_secrets() {
         ("user", "root"),
         ("result", "ok"),
     ]);
+    let mut guesses = (0..u32::MAX).map(|n| basic("eve", &format!("SECRET-{n}")));
     let throttled = poll(TIMEOUT, || {
-        let response = http.send(&put().header("Authorization", &basic("eve", "SECRET"))).unwrap();
+        let response = http.send(&put().header("Authorization", &guesses.next()?)).unwrap();
         (response.status() == 429).then_some(response)
     });
     assert_eq!(throttled.expect("password guessing is throttled").header("Retry-After"), Some("1"));
