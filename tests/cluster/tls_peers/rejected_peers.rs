@@ -95,6 +95,9 @@ fn peers_without_a_valid_certificate_are_rejected() {
         let value = round.to_string();
         fixture.put(leader, "/goes-on", &value);
         fixture.wait_for_value(other, "/goes-on", &value);
+        // A member calls its peers before it serves its metrics.
+        let serves = poll(SETTLE, || fixture.metric(rejected, "etcd_server_has_leader"));
+        assert_eq!(serves, Some(0), "{name}");
         let is_accepted = || {
             let has_leader = fixture.metric(rejected, "etcd_server_has_leader");
             has_leader.is_none_or(|has_leader| has_leader > 0).then_some(has_leader)
