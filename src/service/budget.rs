@@ -31,7 +31,7 @@ const RESERVE_SHARE_DIVISOR: usize = 8;
 /// The client whose turn a request waits for.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum BudgetClient {
-    /// An authenticated user.
+    /// The name of the user that has authenticated.
     User(String),
     /// An address, or `None` for a Unix socket.
     Address(Option<IpAddr>),
@@ -96,7 +96,7 @@ impl Budget {
         Arc::new(Budget { mailbox, counter, schedule: Mutex::default() })
     }
 
-    /// Sets how many requests run at once, and how much memory they and their responses hold.
+    /// Limits the number of concurrent requests, and the memory that they and their responses hold.
     pub fn set_limits(self: &Arc<Self>, running_max: usize, bytes_max: usize) {
         self.update(|schedule| {
             (schedule.running_max, schedule.bytes_max) = (running_max, bytes_max);
