@@ -55,6 +55,21 @@ pub(super) fn setting(name: &str) -> Option<String> {
     read_profile("AWS_CONFIG_FILE", ".aws/config")?.remove(name)
 }
 
+/// Returns whether uploads carry a checksum. As with other S3 clients, they do unless
+/// `AWS_REQUEST_CHECKSUM_CALCULATION` or the corresponding setting is `when_required`.
+pub(super) fn has_checksums() -> io::Result<bool> {
+    const NAME: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
+    let value = variable(NAME).or_else(|| setting("request_checksum_calculation"));
+    match value.map(|value| value.trim().to_ascii_lowercase()).as_deref() {
+        None | Some("when_supported") => Ok(true),
+        Some("when_required") => Ok(false),
+        Some(other) => Err(io::Error::new(
+            io::ErrorKind::InvalidInput,
+            format!("invalid {NAME} {other:?}: expected when_supported or when_required"),
+        )),
+    }
+}
+
 /// Returns the CA certificates in the file named by `AWS_CA_BUNDLE` or the `ca_bundle` setting.
 pub(super) fn ca_certificates() -> io::Result<Vec<Certificate>> {
     let Some(path) = variable("AWS_CA_BUNDLE").or_else(|| setting("ca_bundle")) else {

@@ -80,6 +80,16 @@ impl Bucket {
     }
 }
 
+/// Like [`AmazonS3Builder::from_env`], but without a checksum algorithm, which could not be unset.
+fn builder_from_variables() -> AmazonS3Builder {
+    let settings = env::vars_os().filter_map(|(name, value)| {
+        let name = name.to_str().filter(|name| name.starts_with("AWS_"))?;
+        let key: AmazonS3ConfigKey = name.to_ascii_lowercase().parse().ok()?;
+        (key != AmazonS3ConfigKey::Checksum).then_some((key, value.into_string().ok()?))
+    });
+    settings.fold(AmazonS3Builder::new(), |builder, (key, value)| builder.with_config(key, value))
+}
+
 fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<AmazonS3> {
     let connector = Connector {
         stall_timeout: STALL_TIMEOUT,
@@ -92,12 +102,14 @@ fn client(bucket: &str, credentials: Option<FileCredentials>) -> io::Result<Amaz
         retry_timeout: Duration::from_hours(1),
         ..RetryConfig::default()
     };
-    let mut builder = AmazonS3Builder::from_env()
+    let mut builder = builder_from_variables()
         .with_bucket_name(bucket)
-        .with_checksum_algorithm(Checksum::SHA256) // Object Lock requires a checksum
         .with_disable_bulk_delete(true) // not every service implements it
         .with_retry(retry)
         .with_http_connector(connector);
+    if aws_profile::has_checksums()? {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256); // Object Lock requires one
+    }
     if builder.get_config_value(&AmazonS3ConfigKey::Region).is_none_or(|region| region.is_empty())
         && let Some(region) = aws_profile::setting("region")
     {

@@ -216,5 +216,6 @@ fn describe(restored: &Restored) -> String {
     let state = &restored.state;
     let time = restored.last_change.map(|time| format!(" of {}", format_time(time)));
     let (time, size) = (time.unwrap_or_default(), format_size(state.live_bytes()));
-    format!("revision {}{time}: {} keys, {size}", state.revision, state.key_count())
+    let (keys, position) = (state.key_count(), restored.position);
+    format!("revision {}{time}: {keys} keys, {size} (position {position})", state.revision)
 }

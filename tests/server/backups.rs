@@ -2,6 +2,7 @@
 
 mod buckets;
 mod destinations;
+mod restore_points;
 
 use std::{
     path::Path,

@@ -25,6 +25,8 @@ pub struct Bucket {
     addr: SocketAddr,
     files: Arc<Mutex<BTreeMap<String, Vec<u8>>>>,
     is_failing: Arc<AtomicBool>,
+    /// Whether uploads with a checksum are rejected, rather than those without one.
+    rejects_checksums: Arc<AtomicBool>,
     /// The session token that requests must carry, if any.
     token: Arc<Mutex<Option<String>>>,
 }
@@ -38,6 +40,7 @@ impl Bucket {
             addr,
             files: Arc::default(),
             is_failing: Arc::default(),
+            rejects_checksums: Arc::default(),
             token: Arc::default(),
         };
         let serving = bucket.clone();
@@ -69,6 +72,11 @@ impl Bucket {
         self.is_failing.store(is_failing, Ordering::Release);
     }
 
+    /// Rejects uploads that have a checksum, instead of requiring one as Object Lock does.
+    pub fn reject_checksums(&self) {
+        self.rejects_checksums.store(true, Ordering::Release);
+    }
+
     /// Rejects all requests that do not carry this session token.
     pub fn require_token(&self, token: &str) {
         *self.token.lock().unwrap() = Some(token.to_owned());
@@ -98,8 +106,9 @@ impl Bucket {
         let name = path.trim_start_matches('/').split_once('/').map_or("", |(_, name)| name);
         let name = &*name.replace("%25", "%");
         let mut files = self.files.lock().unwrap();
+        let has_checksum = request.header("x-amz-checksum-sha256").is_some();
         match (method, query) {
-            ("PUT", _) if request.header("x-amz-checksum-sha256").is_none() => {
+            ("PUT", _) if has_checksum == self.rejects_checksums.load(Ordering::Acquire) => {
                 respond(request, "400 Bad Request", b"<Error><Code>InvalidRequest</Code></Error>");
             }
             ("PUT", _) => {

@@ -337,7 +337,7 @@ impl BackupEngine {
     }
 
     fn start_full_job(&mut self, now: &Observation) {
-        if let (Phase::Writing(session), None) = (&self.phase, self.full_job)
+        if let (Phase::Writing(session), None) = (&mut self.phase, self.full_job)
             && let Some(job) = session.next_full_job(now, !self.waiting.is_empty())
         {
             if let Job::UploadFull(..) = job {
@@ -370,6 +370,7 @@ impl BackupEngine {
                     self.finish_full_step(now, step, result);
                 }
             }
+            JobOutcome::MadeRoom => self.full_job = None,
             JobOutcome::LogUploaded(name, Ok(())) => {
                 self.log_job = None;
                 self.pending.pop_front();
@@ -381,6 +382,9 @@ impl BackupEngine {
             JobOutcome::LogUploaded(_, Err(error)) => {
                 self.log_job = None;
                 self.upload_at = now.uptime + self.retry_delay();
+                if let Phase::Writing(session) = &mut self.phase {
+                    session.log_failed(now.uptime);
+                }
                 self.fail(now, Problem::Upload, error.to_string());
             }
             JobOutcome::Inspected(result) => {

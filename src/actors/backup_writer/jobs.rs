@@ -17,7 +17,7 @@ use crate::{
     actors::background,
     storage::{
         backup::{
-            BackupError, BackupTarget, FileName, FileReader, Listing,
+            BackupError, BackupTarget, Chain, FileName, FileReader, Listing,
             archive::encode_full,
             check_key,
             lineage::{self, Lineage},
@@ -75,7 +75,15 @@ impl JobRunner {
                 let result = (self.verify)(&name).and_then(|()| self.mark(&name.verified_marker()));
                 return JobOutcome::Full(FullStep::Verify(name), result);
             }
-            Job::Prune(now) => return JobOutcome::Full(FullStep::Prune, self.prune(now)),
+            Job::Prune(now) => {
+                return JobOutcome::Full(FullStep::Prune, self.prune(now, Duration::ZERO));
+            }
+            Job::MakeRoom { now, failing_for } => {
+                if let Err(error) = self.prune(now, failing_for) {
+                    tracing::debug!(%error, "cannot delete expired backup files");
+                }
+                return JobOutcome::MadeRoom;
+            }
             Job::Survey => self
                 .list(Index(0))
                 .map(|listing| Finding::Surveyed((self.read_barrier)().then_some(listing))),
@@ -155,13 +163,20 @@ impl JobRunner {
         Ok(())
     }
 
-    fn prune(&mut self, now: UnixNanos) -> Result<(), BackupError> {
-        let Listing { catalog, markers } = self.list(Index(0))?;
+    /// Deletes expired files. `overdue` is how long the next full backup may have been delayed.
+    fn prune(&mut self, now: UnixNanos, overdue: Duration) -> Result<(), BackupError> {
+        let Listing { mut catalog, markers } = self.list(Index(0))?;
+        // Only a verified full backup can take the place of earlier files.
+        let is_verified = |chain: &Chain| markers.contains(&chain.full.verified_marker());
+        catalog
+            .chains
+            .truncate(catalog.chains.iter().rposition(is_verified).map_or(0, |at| at + 1));
         // A forward clock jump must not expire everything, so assume that at most two intervals
         // have passed since the previous full backup.
         let Some(before) = catalog.chains.iter().nth_back(1) else { return Ok(()) };
         let intervals = (self.full_interval.as_nanos() as u64).saturating_mul(2);
-        let now = now.min(UnixNanos(before.full.time.0.saturating_add(intervals)));
+        let elapsed_max = intervals.saturating_add(overdue.as_nanos() as u64);
+        let now = now.min(UnixNanos(before.full.time.0.saturating_add(elapsed_max)));
         let expired = self.retention.expired(&catalog, now);
         // This includes what is left of files that were lost. Markers go first, so that an
         // interruption does not make an expired file look lost.

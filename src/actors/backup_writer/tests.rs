@@ -13,10 +13,10 @@ use super::{
 };
 use crate::{
     storage::{
-        backup::BackupTarget as _,
+        backup::{BackupError, BackupTarget as _, LogPosition, RestorePoint},
         sim_disk::{Crash, InjectedFault},
     },
-    types::Index,
+    types::{Index, Revision, UnixNanos},
 };
 
 #[test]
@@ -176,6 +176,52 @@ fn restore_falls_back_to_an_earlier_full_backup() {
     let newest = backup.catalog().chains[1].full.to_string();
     backup.open().put(&newest, &mut &b"corrupt"[..]).unwrap();
     assert_eq!(backup.restore_points(), 3);
+}
+
+#[test]
+fn expired_files_are_deleted_while_the_destination_is_full() {
+    for suffix in [".full", ".log", ".verified"] {
+        let mut backup = Fixture::new();
+        assert!([1, 11, 21].into_iter().all(|second| backup.commit(1, second)));
+        assert_eq!(backup.ranges()[0].0, 2);
+        backup.faults().put = Some((suffix, PutFault::Reject));
+        assert!(!backup.commit(1, 1000));
+        // The monotonic clock confirms that the time has passed.
+        backup.tick(Duration::from_mins(20));
+        backup.commit(1, 2200);
+        backup.commit(1, 2200);
+        assert_eq!(backup.ranges()[0].0, 4, "{suffix}: the last verified backup remains");
+    }
+}
+
+#[test]
+fn a_revision_includes_the_changes_to_users_after_a_full_backup() {
+    let mut backup = Fixture::new();
+    assert!(backup.commit(1, 1));
+    backup.cluster.add_role(2, "later");
+    assert!(backup.commit(0, 2) && backup.commit(1, 3));
+    let restored = backup.restore(RestorePoint::Revision(Revision(2))).unwrap();
+    assert!(restored.state.auth().roles().contains_key("later"));
+    assert_eq!(restored.position.index, Index(2));
+    let earlier = LogPosition { index: Index(1), ..restored.position };
+    let restored = backup.restore(RestorePoint::Position(earlier)).unwrap();
+    assert!(restored.state.auth().roles().is_empty());
+}
+
+#[test]
+fn a_time_around_a_wrong_clock_is_ambiguous() {
+    let time = |second: u64| RestorePoint::Time(UnixNanos(second * 1_000_000_000));
+    let mut backup = Fixture::new();
+    assert!(backup.commit(1, 1) && backup.commit(1, 2));
+    backup.cluster.put(7200);
+    assert!(backup.commit(0, 4) && backup.commit(2, 5) && backup.commit(1, 8));
+    assert_eq!(backup.restore(time(1)).unwrap().state.revision, Revision(2));
+    for (second, last) in [(4, 3), (6, 5)] {
+        let Err(BackupError::AmbiguousTime(candidates)) = backup.restore(time(second)) else {
+            panic!("second {second} is not ambiguous");
+        };
+        assert_eq!(candidates.map(|position| position.index.0), [2, last]);
+    }
 }
 
 #[test]

@@ -8,7 +8,7 @@ use clap::{Arg, ArgAction, ArgMatches, Command, parser::ValueSource, value_parse
 use super::error::CommandError;
 use crate::{
     cli::restore::cluster_args,
-    storage::backup::RestorePoint,
+    storage::backup::{LogPosition, RestorePoint},
     types::{ClusterId, Revision, UnixNanos},
 };
 
@@ -48,6 +48,14 @@ pub(in crate::cli) fn command() -> Command {
             .value_parser(value_parser!(u64).range(1..))
             .conflicts_with("to")
             .help("Revision to restore"),
+        Arg::new("position")
+            .long("position")
+            .value_name("POSITION")
+            .value_parser(|text: &str| {
+                LogPosition::parse(text).ok_or("expected a position such as 4200 or 4200-1")
+            })
+            .conflicts_with_all(["time", "revision", "to"])
+            .help("Exact position in the log to restore, as `verify` and `restore` print it"),
         Arg::new("to").long("to").value_name("POINT").help("Time or revision to restore"),
         Arg::new("scratch-dir")
             .long("scratch-dir")
@@ -179,6 +187,9 @@ pub(super) fn usage_error(subcommand: &str, args: &ArgMatches) -> Option<&'stati
 
 /// Returns the restore point selected on the command line.
 pub(super) fn restore_point(args: &ArgMatches) -> Result<RestorePoint, CommandError> {
+    if let Some(position) = args.get_one::<LogPosition>("position") {
+        return Ok(RestorePoint::Position(*position));
+    }
     if let Some(revision) = args.get_one::<u64>("revision") {
         return Ok(RestorePoint::Revision(Revision(*revision)));
     }

@@ -55,13 +55,12 @@ pub(super) fn write_data_dir(
     let dir = args.get_one::<PathBuf>("data-dir");
     let dir = dir.ok_or_else(|| CommandError::InvalidFlag("data-dir", "required".into()))?;
     let disk: Arc<dyn Disk> = Arc::new(RealDisk);
-    let Restored { state, meta, .. } = restored;
+    let Restored { state, position, meta, .. } = restored;
     let mut loaded = ImportedDatabase { state, meta, is_from_etcd: false, notices: Vec::new() };
     let Some(InitialMembers { all, own }) = members else {
         return restore_state(args, &disk, loaded, dir)
             .map_err(|error| CommandError::DataDir(error.into()));
     };
-    let restored_revision = loaded.state.revision;
     if let Some(&by) = args.get_one::<u64>("bump-revision") {
         loaded.state.raise_revision(by).map_err(|error| CommandError::DataDir(error.into()))?;
     }
@@ -81,8 +80,8 @@ pub(super) fn write_data_dir(
     let id = cluster_id(&members.iter().map(|member| member.id).collect::<Vec<_>>());
     let summary = format!(
         "restored member {} ({:x}) of the new cluster {id:x}, which has {} members\n\
-         restore revision {restored_revision} on the others with their own --name, check that they \
-         print the same cluster ID, and start them all\n",
+         restore the others with --position {position} and their own --name, check that they print \
+         the same cluster ID, and start them all\n",
         members[own].name,
         members[own].id,
         members.len(),

@@ -27,6 +27,10 @@ pub(super) fn resolve(
     })?;
     let (revision, time) = (chain.end().revision, format_time(chain.end().time));
     let text = shortfall.map(|shortfall| match shortfall {
+        Shortfall::Gap(last) if last.revision == revision => format!(
+            "the changes after {time}, which affect no key but possibly users, roles or leases, \
+             cannot be restored: a file is missing, or a full backup is still in progress"
+        ),
         Shortfall::Gap(last) => format!(
             "the changes after revision {revision} of {time}, up to revision {}, cannot be \
              restored: a file is missing, or a full backup is still in progress",
@@ -48,6 +52,7 @@ pub(super) fn resolve(
 fn out_of_range(catalog: &Catalog, point: RestorePoint) -> CommandError {
     let bound = |file: &FileName| match point {
         RestorePoint::Time(_) => format_time(file.time),
+        RestorePoint::Position(_) => file.position().to_string(),
         _ => file.revision.to_string(),
     };
     let ranges = catalog.ranges();
@@ -60,6 +65,7 @@ fn describe(point: RestorePoint) -> String {
         RestorePoint::Latest => "the latest restore point".to_owned(),
         RestorePoint::Revision(revision) => format!("revision {revision}"),
         RestorePoint::Time(time) => format_time(time),
+        RestorePoint::Position(position) => format!("position {position}"),
     }
 }
 

@@ -113,9 +113,9 @@ impl Source {
     }
 
     /// Lists the restore points under the keys that they need, and the gaps between them. Fails if
-    /// keys were given that open none of them.
+    /// none of them can be read.
     pub(super) fn describe(&mut self) -> Result<String, CommandError> {
-        let (mut text, mut key_error, mut is_any_readable) = (String::new(), None, false);
+        let (mut text, mut last_error, mut is_any_readable) = (String::new(), None, false);
         for (cluster, catalog) in &self.catalogs {
             _ = writeln!(text, "cluster {cluster:x}");
             let mut heading = (Encryption::None, "");
@@ -129,18 +129,30 @@ impl Source {
                     _ = writeln!(text, "  gap: revisions {first} to {last} are missing or expired");
                 }
                 let (full, end, name) = (&chain.full, chain.end(), chain.full.to_string());
-                let encryption = Encryption::of(&mut *self.stored, &name);
-                let encryption = encryption.map_err(BackupError::of(&name))?;
-                let checked =
-                    if self.has_key { check_key(&mut *self.target, full) } else { Ok(()) };
-                is_any_readable |= checked.is_ok();
-                let note = match checked {
-                    Ok(()) => "",
-                    Err(error @ BackupError::Corrupt(..)) => {
-                        key_error = Some(error);
-                        " (cannot be read with the given keys)"
+                let inspected = Encryption::of(&mut *self.stored, &name);
+                let inspected = inspected.map_err(BackupError::of(&name)).and_then(|encryption| {
+                    match self.has_key.then(|| check_key(&mut *self.target, full)) {
+                        None | Some(Ok(())) => Ok((encryption, None)),
+                        Some(Err(error @ BackupError::Corrupt(..))) => {
+                            Ok((encryption, Some(error)))
+                        }
+                        Some(Err(error)) => Err(error),
                     }
-                    Err(error) => return Err(error.into()),
+                });
+                let (encryption, note) = match inspected {
+                    Ok((encryption, None)) => {
+                        is_any_readable = true;
+                        (encryption, "")
+                    }
+                    Ok((encryption, mismatch)) => {
+                        last_error = mismatch;
+                        (encryption, " (cannot be read with the given keys)")
+                    }
+                    Err(error) => {
+                        _ = writeln!(text, "  unreadable: {error}");
+                        last_error = Some(error);
+                        continue;
+                    }
                 };
                 if std::mem::replace(&mut heading, (encryption, note)) != heading {
                     _ = writeln!(text, " {encryption}{note}:");
@@ -159,7 +171,7 @@ impl Source {
                 Err(_) => text += "  gap: there are log files, but no full backup\n",
             }
         }
-        match key_error {
+        match last_error {
             Some(error) if !is_any_readable => Err(error.into()),
             _ => Ok(text),
         }

@@ -1,6 +1,6 @@
 //! Determines from file names alone which files are needed to reach a restore point.
 
-use super::{BackupError, FileName};
+use super::{BackupError, FileName, LogPosition};
 use crate::types::{Revision, UnixNanos};
 
 const NANOS_PER_SECOND: u64 = 1_000_000_000;
@@ -10,11 +10,13 @@ const NANOS_PER_SECOND: u64 = 1_000_000_000;
 pub enum RestorePoint {
     /// The latest state in the backup.
     Latest,
-    /// The state at a revision.
+    /// The last state with a revision, which includes any later changes to users, roles and leases.
     Revision(Revision),
     /// The state at a point in time: all changes up to then, according to the clocks of the members
     /// that proposed them.
     Time(UnixNanos),
+    /// The state after an entry.
+    Position(LogPosition),
 }
 
 /// Why the state that a backup can restore may be earlier than the requested one.
@@ -68,6 +70,9 @@ impl Chain {
             RestorePoint::Time(time) => {
                 self.full.time <= time && (is_newest || time <= self.end().time)
             }
+            RestorePoint::Position(position) => {
+                (self.full.position()..=self.end().position()).contains(&position)
+            }
         }
     }
 }
@@ -112,7 +117,11 @@ impl Catalog {
             RestorePoint::Time(time) if time > end.time => {
                 Some(gap.map_or(Shortfall::AfterEnd, Shortfall::Gap))
             }
-            RestorePoint::Time(_) | RestorePoint::Revision(_) => None,
+            // The missing entries have changed no key, but possibly users or leases.
+            RestorePoint::Revision(revision) => {
+                gap.filter(|last| last.revision == revision).map(Shortfall::Gap)
+            }
+            RestorePoint::Time(_) | RestorePoint::Position(_) => None,
         };
         Ok((chain, shortfall))
     }
@@ -215,6 +224,9 @@ mod tests {
     fn restore_points_resolve_to_a_chain_and_a_shortfall() {
         let revision = |number| RestorePoint::Revision(Revision(number));
         let seconds = |seconds: u64| RestorePoint::Time(UnixNanos(seconds * NANOS_PER_SECOND));
+        let position = |generation, index| {
+            RestorePoint::Position(LogPosition { generation, index: Index(index) })
+        };
         let (whole, holed) = ("3 4-6 6 7-9 20 21-30", "3 4-6 8-9");
         let gap = Some(Shortfall::Gap(file("8-9")));
         for (files, point, expected) in [
@@ -225,6 +237,9 @@ mod tests {
             (whole, revision(12), None),
             (whole, revision(30), Some((20, None))),
             (whole, revision(31), None),
+            (whole, position(0, 5), Some((3, None))),
+            (whole, position(0, 12), None),
+            (whole, position(1, 5), None),
             (whole, seconds(2), None),
             (whole, seconds(5), Some((3, None))),
             (whole, seconds(9), Some((6, None))),

@@ -82,7 +82,7 @@ impl BackupTarget for DirectoryTarget {
         names.retain(|name| name.starts_with(prefix) && name.as_str() > after);
         let mut files = Vec::new();
         for name in names {
-            match self.disk.open_read_only(&self.root.join(&name)).and_then(|file| file.len()) {
+            match self.disk.size(&self.root.join(&name)) {
                 Ok(bytes) => files.push((name, bytes)),
                 // It has expired since it was listed.
                 Err(error) if error.source.kind() == io::ErrorKind::NotFound => {}

@@ -17,6 +17,7 @@ mod listing;
 mod name;
 pub mod restore;
 pub mod retention;
+mod timeline;
 
 use std::io::{self, Read};
 
@@ -24,7 +25,7 @@ pub use self::{
     catalog::{Catalog, Chain, RestorePoint, Shortfall},
     directory::{DirectoryTarget, FileReader},
     listing::Listing,
-    name::FileName,
+    name::{FileName, LogPosition},
     restore::{Restored, restore},
 };
 use super::{
@@ -88,6 +89,14 @@ pub enum BackupError {
     /// The backup does not cover the restore point.
     #[error("the restore point is outside the backup's range")]
     OutOfRange,
+    /// A clock was wrong around the requested time, which may mean either position or any between.
+    #[error(
+        "the time is ambiguous, because a member's clock was wrong: it lies between positions \
+         {} and {} of the log. Compare them with `callboard backup verify --position`, and restore \
+         with --position or --revision",
+        .0[0], .0[1]
+    )]
+    AmbiguousTime([LogPosition; 2]),
     /// The log files are inconsistent.
     #[error("entry {index} of {name} does not follow the previous entry")]
     Gap { name: String, index: Index },

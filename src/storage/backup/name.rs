@@ -29,6 +29,33 @@ pub struct FileName {
     pub time: UnixNanos,
 }
 
+/// An entry in the archived log. Unlike a revision or a time, it identifies exactly one state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct LogPosition {
+    /// See [`FileName::generation`].
+    pub generation: u64,
+    /// The index of the entry.
+    pub index: Index,
+}
+
+impl LogPosition {
+    /// Parses `INDEX` or `INDEX-GENERATION`, both in decimal.
+    pub fn parse(text: &str) -> Option<LogPosition> {
+        let (index, generation) = text.trim().split_once('-').unwrap_or((text.trim(), "0"));
+        let (index, generation) = (Index(index.parse().ok()?), generation.parse().ok()?);
+        Some(LogPosition { generation, index })
+    }
+}
+
+impl std::fmt::Display for LogPosition {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self.generation {
+            0 => write!(f, "{}", self.index),
+            generation => write!(f, "{}-{generation}", self.index),
+        }
+    }
+}
+
 impl FileName {
     /// Parses a name as written by [`Display`](std::fmt::Display). Returns `None` for any other
     /// name.
@@ -65,9 +92,9 @@ impl FileName {
         self.first.is_none()
     }
 
-    /// Returns the generation and the last index, which determine the order of files.
-    pub fn position(&self) -> (u64, Index) {
-        (self.generation, self.last)
+    /// Returns the position of the last entry, which determines the order of files.
+    pub fn position(&self) -> LogPosition {
+        LogPosition { generation: self.generation, index: self.last }
     }
 
     /// Returns the name of the empty marker file that records that this full backup was verified.
@@ -115,6 +142,16 @@ impl std::fmt::Display for FileName {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn positions_round_trip() {
+        for (text, generation) in [("41", 0), ("41-2", 2)] {
+            let position = LogPosition { generation, index: Index(41) };
+            assert_eq!(LogPosition::parse(text), Some(position));
+            assert_eq!(position.to_string(), text);
+        }
+        assert_eq!(["", "-1", "41-", "x"].map(LogPosition::parse), [None; 4]);
+    }
 
     #[test]
     fn names_round_trip() {

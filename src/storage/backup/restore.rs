@@ -3,8 +3,9 @@
 use std::{io::Read as _, path::Path, sync::Arc};
 
 use super::{
-    BackupError, BackupTarget, Catalog, Chain, FileName, RestorePoint,
+    BackupError, BackupTarget, Catalog, Chain, FileName, LogPosition, RestorePoint,
     archive::{decode_full, decode_log},
+    timeline::Timeline,
 };
 use crate::{
     command::Proposal,
@@ -15,7 +16,7 @@ use crate::{
         state_file,
         wal::Entry,
     },
-    types::{Index, Revision, UnixNanos},
+    types::{Index, UnixNanos},
 };
 
 /// The number of compacted revisions to free after each replayed entry.
@@ -26,6 +27,8 @@ const BUFFER_BYTES: usize = 1 << 20;
 #[derive(Debug)]
 pub struct Restored {
     pub state: State,
+    /// The entry to which the restore point has resolved.
+    pub position: LogPosition,
     /// The metadata of the full backup: the cluster, and the member that took it.
     pub meta: SnapshotMeta,
     /// The time of the last replayed change. `None` if nothing was replayed on top of the full
@@ -33,9 +36,9 @@ pub struct Restored {
     pub last_change: Option<UnixNanos>,
 }
 
-/// Restores the state at `point`. `scratch` is an existing directory for a temporary file, which is
-/// removed afterward. If a full backup is corrupt, falls back to an earlier one whose chain also
-/// covers `point`.
+/// Resolves `point` to a position in the log, and restores the state there. `scratch` is an existing
+/// directory for a temporary file, which is removed afterward. If a full backup is corrupt or
+/// unreadable, falls back to an earlier one whose chain also covers `point`.
 pub fn restore(
     target: &mut dyn BackupTarget,
     catalog: &Catalog,
@@ -45,31 +48,37 @@ pub fn restore(
 ) -> Result<Restored, BackupError> {
     let (best, _) = catalog.resolve(point)?;
     let mut earlier = catalog.chains_to(point).skip(1).filter(|chain| chain.leads_to(&best.full));
-    let mut chain = best;
+    let (mut chain, mut first_error) = (best, None);
     let (state, meta) = loop {
         match load_full(target, &chain.full, disk, scratch) {
-            Err(error @ BackupError::Corrupt(..)) => chain = earlier.next().ok_or(error)?,
+            Err(error @ (BackupError::Corrupt(..) | BackupError::Target { .. })) => {
+                let error = first_error.unwrap_or(error);
+                let Some(next) = earlier.next() else { return Err(error) };
+                (chain, first_error) = (next, Some(error));
+            }
             loaded => break loaded?,
         }
     };
-    let mut replay = Replay { state, point, last_change: None, is_done: false };
-    replay.is_done = replay.is_after(Revision(replay.state.revision.0 + 1), None);
-    if !replay.is_done {
-        prefetch(target, chain, |log| replay.is_after(log.revision, Some(log.time)));
-    }
-    for log in &chain.logs {
-        if replay.is_done {
-            break;
+    let position = |index| LogPosition { generation: chain.full.generation, index };
+    let mut replay = Replay::new(state, point);
+    if let (RestorePoint::Time(time), Some(timeline)) = (point, &mut replay.timeline) {
+        // The clock that has named the full backup may have been behind.
+        let before = catalog
+            .files
+            .iter()
+            .rfind(|file| file.generation == chain.full.generation && file.last < chain.full.last);
+        if let Some(before) = before {
+            *timeline = Timeline::new(time, before.last);
+            timeline.observe(before.last, before.time);
         }
-        replay.apply_file(target, log)?;
+        timeline.observe(chain.full.last, chain.full.time);
     }
-    Ok(Restored { state: replay.state, meta, last_change: replay.last_change })
-}
-
-/// Announces a chain's log files up to the first one for which `is_last` is true.
-fn prefetch(target: &mut dyn BackupTarget, chain: &Chain, is_last: impl Fn(&FileName) -> bool) {
-    let count = chain.logs.iter().position(is_last).map_or(chain.logs.len(), |last| last + 1);
-    target.prefetch(chain.logs[..count].iter().map(FileName::to_string).collect());
+    replay.run(target, chain)?;
+    if let Some(candidates) = replay.timeline.and_then(|timeline| timeline.ambiguity()) {
+        return Err(BackupError::AmbiguousTime(candidates.map(position)));
+    }
+    let Replay { state, last_change, .. } = replay;
+    Ok(Restored { position: position(state.applied_index), state, meta, last_change })
 }
 
 /// Verifies a full backup by rebuilding its state from the preceding files and comparing the two.
@@ -99,15 +108,8 @@ fn verify(
     let expected_digest = codec::digest(&loaded);
     drop(loaded); // avoid holding two large states in memory
     let (state, _) = load_full(target, &chain.full, disk, scratch)?;
-    let point = RestorePoint::Latest;
-    let mut replay = Replay { state, point, last_change: None, is_done: false };
-    prefetch(target, chain, |log| log.last >= expected.last);
-    for log in &chain.logs {
-        if replay.state.applied_index == expected.last {
-            break;
-        }
-        replay.apply_until(target, log, expected.last)?;
-    }
+    let mut replay = Replay::new(state, RestorePoint::Position(expected.position()));
+    replay.run(target, chain)?;
     if replay.state.applied_index != expected.last
         || codec::digest(&replay.state) != expected_digest
     {
@@ -155,53 +157,75 @@ pub(super) fn load_full(
 struct Replay {
     state: State,
     point: RestorePoint,
+    /// The times so far, if the restore point is a time.
+    timeline: Option<Timeline>,
     last_change: Option<UnixNanos>,
-    /// Whether the next entry is past the restore point.
-    is_done: bool,
+    /// The last entry that has been read. The files of a chain may overlap.
+    read: Index,
 }
 
 impl Replay {
-    /// Returns whether a change with this revision and time is past the restore point.
-    fn is_after(&self, revision: Revision, time: Option<UnixNanos>) -> bool {
+    fn new(state: State, point: RestorePoint) -> Replay {
+        let read = state.applied_index;
+        let timeline = match point {
+            RestorePoint::Time(time) => Some(Timeline::new(time, read)),
+            _ => None,
+        };
+        Replay { state, point, timeline, last_change: None, read }
+    }
+
+    /// Reads the log files of `chain` that may have entries up to the restore point.
+    fn run(&mut self, target: &mut dyn BackupTarget, chain: &Chain) -> Result<(), BackupError> {
+        // A file is needed unless the one before it is already past the restore point.
+        let predecessor = |at: usize| at.checked_sub(1).map_or(&chain.full, |at| &chain.logs[at]);
+        let last = (0..chain.logs.len()).rfind(|&at| self.may_continue_after(predecessor(at)));
+        let logs = last.map_or(&[][..], |last| &chain.logs[..=last]);
+        target.prefetch(logs.iter().map(FileName::to_string).collect());
+        logs.iter().try_for_each(|log| self.read_file(target, log))
+    }
+
+    fn may_continue_after(&self, file: &FileName) -> bool {
         match self.point {
-            RestorePoint::Latest => false,
-            RestorePoint::Revision(wanted) => revision > wanted,
-            RestorePoint::Time(wanted) => time.is_some_and(|time| time > wanted),
+            RestorePoint::Latest => true,
+            RestorePoint::Revision(wanted) => file.revision <= wanted,
+            RestorePoint::Time(wanted) => file.time <= wanted,
+            RestorePoint::Position(wanted) => file.position() < wanted,
         }
     }
 
-    fn apply_file(
+    fn read_file(
         &mut self,
         target: &mut dyn BackupTarget,
         log: &FileName,
-    ) -> Result<(), BackupError> {
-        self.apply_until(target, log, Index(u64::MAX))
-    }
-
-    /// Applies the entries of a file up to `last`.
-    fn apply_until(
-        &mut self,
-        target: &mut dyn BackupTarget,
-        log: &FileName,
-        last: Index,
     ) -> Result<(), BackupError> {
         let name = log.to_string();
         let file = target.get(&name).map_err(BackupError::of(&name))?;
         let applied = decode_log(file, |entry| {
-            if entry.index <= self.state.applied_index || entry.index > last || self.is_done {
+            if entry.index <= self.read {
                 return Ok(());
             }
-            self.apply(&entry, &name).map_err(LogError::Backup)
+            self.read_entry(&entry, &name).map_err(LogError::Backup)
         });
         applied.map_err(|error| match error {
             LogError::Backup(error) => error,
             LogError::Io(error) => BackupError::of(&name)(error),
-        })
+        })?;
+        if let Some(timeline) = &mut self.timeline {
+            timeline.observe(log.last, log.time);
+        }
+        Ok(())
     }
 
-    fn apply(&mut self, entry: &Entry, name: &str) -> Result<(), BackupError> {
-        if entry.index != self.state.applied_index.next() {
+    /// Applies an entry, unless it or an earlier one is past the restore point.
+    fn read_entry(&mut self, entry: &Entry, name: &str) -> Result<(), BackupError> {
+        if entry.index != self.read.next() {
             return Err(BackupError::Gap { name: name.to_owned(), index: entry.index });
+        }
+        let has_stopped = self.state.applied_index < self.read
+            || matches!(self.point, RestorePoint::Position(last) if entry.index > last.index);
+        self.read = entry.index;
+        if has_stopped && self.timeline.is_none() {
+            return Ok(());
         }
         let encoded = entry.proposal();
         let proposal = if encoded.is_empty() { None } else { Some(Proposal::decode(encoded)) };
@@ -209,18 +233,23 @@ impl Replay {
         let proposal =
             proposal.map_err(|error| BackupError::Corrupt(name.to_owned(), error.to_string()))?;
         let time = proposal.as_ref().map(|proposal| proposal.time);
-        if self.is_after(Revision(0), time) {
-            self.is_done = true;
-            return Ok(());
+        if let Some(timeline) = &mut self.timeline {
+            if let Some(time) = time {
+                timeline.observe(entry.index, time);
+            }
+            if timeline.is_past() {
+                return Ok(());
+            }
         }
         // An entry can create several revisions, so overshooting is only detected after applying
         // it.
-        let before = matches!(self.point, RestorePoint::Revision(_)).then(|| self.state.clone());
+        let limit = match self.point {
+            RestorePoint::Revision(wanted) => Some((wanted, self.state.clone())),
+            _ => None,
+        };
         self.state.apply(entry.index, entry.term, proposal.as_ref());
-        if let Some(before) = before
-            && self.is_after(self.state.revision, None)
-        {
-            (self.state, self.is_done) = (before, true);
+        if let Some((_, before)) = limit.filter(|(wanted, _)| self.state.revision > *wanted) {
+            self.state = before;
             return Ok(());
         }
         self.state.free_compacted(FREE_BATCH);

@@ -126,6 +126,10 @@ pub trait Disk: Send + Sync + 'static {
     fn is_same(&self, one: &Path, other: &Path) -> Result<bool, DiskError> {
         Ok(one == other && self.exists(one)?)
     }
+    /// Returns the length of a file, which need not be readable.
+    fn size(&self, path: &Path) -> Result<u64, DiskError> {
+        self.open_read_only(path)?.len()
+    }
     /// Returns the permission bits of a file or directory.
     fn mode(&self, path: &Path) -> Result<u32, DiskError>;
     /// Creates a file with mode 0600 for reading and writing. Fails if it exists.

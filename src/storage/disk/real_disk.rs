@@ -140,6 +140,10 @@ impl<D: Resolve> Disk for D {
         Ok(self.exists(one)? && self.exists(other)? && is_same_file(&stat(one)?, &stat(other)?))
     }
 
+    fn size(&self, path: &Path) -> Result<u64, DiskError> {
+        Ok(self.resolve(path).stat().map_err(failure(Operation::Inspect, path))?.st_size as u64)
+    }
+
     fn mode(&self, path: &Path) -> Result<u32, DiskError> {
         Ok(self.resolve(path).stat().map_err(failure(Operation::Inspect, path))?.st_mode & 0o7777)
     }

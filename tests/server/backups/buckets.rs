@@ -114,6 +114,22 @@ fn bucket_prefix_may_contain_characters_that_are_escaped() {
 }
 
 #[test]
+fn checksums_can_be_switched_off() {
+    let bucket = Bucket::new();
+    bucket.reject_checksums();
+    let mut variables = bucket.variables().to_vec();
+    variables.push(("AWS_CHECKSUM_ALGORITHM", "sha256".to_owned()));
+    variables.push(("AWS_REQUEST_CHECKSUM_CALCULATION", "WHEN_REQUIRED".to_owned()));
+    let mut server = Server::prepare(&["--backup-to=s3://b"]);
+    server.spawn_with_variables(&variables);
+    server.wait_ready();
+    let output = backup(&["now", &endpoint(&server)], &[]);
+    assert!(output.status.success(), "{}", text(&output));
+    variables.push(("AWS_REQUEST_CHECKSUM_CALCULATION", "never".to_owned()));
+    assert!(text(&backup(&["list", "--from=s3://b"], &variables)).contains("or when_required"));
+}
+
+#[test]
 fn expired_files_are_deleted_one_by_one_and_foreign_objects_are_ignored() {
     let bucket = Bucket::new();
     let foreign = ["p//a", "p/./b", "p/c&#x1;", "p/d\te", "p/dir/", "p/é ü", "p2/x"];

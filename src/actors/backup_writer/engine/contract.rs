@@ -135,12 +135,21 @@ pub enum Job {
     Verify(FileName),
     /// Deletes the files that have expired at this time.
     Prune(UnixNanos),
+    /// Like [`Job::Prune`], but after a failed upload, because the destination may be full.
+    MakeRoom {
+        /// The current time.
+        now: UnixNanos,
+        /// How long uploads have been failing, by the monotonic clock.
+        failing_for: Duration,
+    },
 }
 
 impl Job {
     pub fn lane(&self) -> Lane {
         match self {
-            Job::UploadFull(..) | Job::Verify(_) | Job::Prune(_) => Lane::Full,
+            Job::UploadFull(..) | Job::Verify(_) | Job::Prune(_) | Job::MakeRoom { .. } => {
+                Lane::Full
+            }
             _ => Lane::Log,
         }
     }
@@ -153,8 +162,10 @@ pub enum JobOutcome {
     Inspected(Result<Finding, BackupError>),
     /// [`Job::UploadLog`] has finished.
     LogUploaded(FileName, Result<(), BackupError>),
-    /// A job on [`Lane::Full`] has finished.
+    /// A step of a full backup has finished.
     Full(FullStep, Result<(), BackupError>),
+    /// [`Job::MakeRoom`] has finished. Its failure is no news: that of the upload has been reported.
+    MadeRoom,
 }
 
 /// What an inspection of the destination has found.
@@ -172,7 +183,7 @@ pub enum Finding {
     KeyChecked(FileName, Option<String>),
 }
 
-/// Identifies a job on [`Lane::Full`].
+/// A step of a full backup.
 #[derive(Clone, Copy, Debug)]
 pub enum FullStep {
     /// [`Job::UploadFull`].

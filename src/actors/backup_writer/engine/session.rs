@@ -38,6 +38,18 @@ pub(super) struct Session {
     verified: Option<FileName>,
     /// The number of consecutive failures of full backups, and the time of the next attempt.
     backoff: (u32, Duration),
+    cleanup: Cleanup,
+}
+
+/// Schedules the deletion of expired files while uploads fail. It otherwise follows a full backup,
+/// for which a full destination has no room.
+#[derive(Clone, Copy, Debug, Default)]
+struct Cleanup {
+    /// The first failure since the last verified full backup.
+    failing_since: Option<Duration>,
+    is_due: bool,
+    /// When the failure of a log file makes it due again. Those are retried without a backoff.
+    repeat_at: Duration,
 }
 
 /// The work that remains after a full backup has been uploaded.
@@ -65,6 +77,7 @@ impl Session {
             full: None,
             verified: None,
             backoff: (0, Duration::ZERO),
+            cleanup: Cleanup::default(),
         }
     }
 
@@ -111,6 +124,7 @@ impl Session {
     pub(super) fn skip_to(&mut self, index: Index) {
         *self = Session {
             backoff: self.backoff,
+            cleanup: self.cleanup,
             ..Session::after(self.options, self.generation, index)
         };
     }
@@ -156,7 +170,7 @@ impl Session {
     pub(super) fn is_intact(&self, catalog: &Catalog, (full, last): (FileName, Index)) -> bool {
         let end = catalog.chains.last().map(|chain| chain.end().position());
         catalog.files.binary_search(&full).is_ok()
-            && end.is_some_and(|(generation, end)| generation == self.generation && end >= last)
+            && end.is_some_and(|end| end.generation == self.generation && end.index >= last)
     }
 
     /// Lets the next attempt at a full backup start immediately.
@@ -164,8 +178,20 @@ impl Session {
         self.backoff.1 = Duration::ZERO;
     }
 
-    /// Returns the job that is due on the lane for full backups.
-    pub(super) fn next_full_job(&self, now: &Observation, is_requested: bool) -> Option<Job> {
+    /// Records that a log file could not be uploaded.
+    pub(super) fn log_failed(&mut self, now: Duration) {
+        self.cleanup.failing_since.get_or_insert(now);
+        self.cleanup.is_due |= now >= self.cleanup.repeat_at;
+    }
+
+    /// Returns the job that is due on the lane for full backups, which the caller must start.
+    pub(super) fn next_full_job(&mut self, now: &Observation, is_requested: bool) -> Option<Job> {
+        if let Cleanup { is_due: true, failing_since: Some(since), .. } = self.cleanup {
+            let repeat_at = now.uptime + self.options.backoff_max;
+            self.cleanup = Cleanup { is_due: false, repeat_at, ..self.cleanup };
+            let failing_for = now.uptime.saturating_sub(since);
+            return Some(Job::MakeRoom { now: now.wall_clock, failing_for });
+        }
         if now.uptime < self.backoff.1 {
             return None;
         }
@@ -193,7 +219,7 @@ impl Session {
             }
             (FullStep::Verify(name), Some((full, stage))) if name == *full => {
                 (*stage, self.verified) = (Stage::Prune(Duration::ZERO), Some(name));
-                self.backoff.0 = 0;
+                (self.backoff.0, self.cleanup) = (0, Cleanup::default());
             }
             (FullStep::Prune, Some((_, stage))) => *stage = Stage::Done,
             _ => {}
@@ -214,6 +240,8 @@ impl Session {
             }
             _ => {}
         }
+        self.cleanup.failing_since.get_or_insert(now);
+        self.cleanup.is_due = true;
         let failures = self.backoff.0.saturating_add(1);
         let delay = delay.saturating_mul(2_u32.saturating_pow(failures)).min(backoff_max);
         self.backoff = (failures, now + delay);

@@ -21,12 +21,12 @@ use crate::{
         },
         mailbox::ReplySender,
     },
-    command::{Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
+    command::{AuthChange, Command, Proposal, ProposalId, V3Command, V3Op, V3Put},
     metrics::Metrics,
     storage::{
         backup::{
-            BackupTarget, Catalog, DirectoryTarget, Listing, RestorePoint, restore,
-            retention::Retention,
+            BackupError, BackupTarget, Catalog, DirectoryTarget, Listing, RestorePoint, Restored,
+            restore, retention::Retention,
         },
         disk::Disk,
         mvcc::{State, codec},
@@ -68,6 +68,11 @@ impl Cluster {
             second,
             V3Op::Put(V3Put { key, value: index.0.to_string().into(), ..V3Put::default() }),
         );
+    }
+
+    /// Commits a change that creates no revision.
+    pub fn add_role(&mut self, second: u64, name: &str) {
+        self.commit(second, V3Op::Auth(AuthChange::RoleAdd { name: name.to_owned() }));
     }
 
     /// Discards the history, as a compaction does.
@@ -305,15 +310,18 @@ impl Fixture {
         chains.iter().map(|chain| (chain.full.revision.0, chain.end().revision.0)).collect()
     }
 
+    pub fn restore(&self, point: RestorePoint) -> Result<Restored, BackupError> {
+        let mut dir = open(&self.disk.fork());
+        restore(&mut dir, &self.catalog(), point, &scratch_disk(), Path::new("/scratch"))
+    }
+
     /// Restores and checks every revision in the backup, and returns how many there are.
     pub fn restore_points(&self) -> usize {
-        let (mut dir, disk, catalog) = (open(&self.disk.fork()), scratch_disk(), self.catalog());
-        let mut restored = 0;
+        let (catalog, mut restored) = (self.catalog(), 0);
         for (revision, digest) in &self.cluster.digests {
             let point = RestorePoint::Revision(*revision);
             if catalog.resolve(point).is_ok() {
-                let found =
-                    restore(&mut dir, &catalog, point, &disk, Path::new("/scratch")).unwrap();
+                let found = self.restore(point).unwrap();
                 assert_eq!(
                     (found.state.revision, codec::digest(&found.state)),
                     (*revision, *digest)

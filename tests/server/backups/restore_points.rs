@@ -1,0 +1,51 @@
+//! Tests which state a restore point selects.
+
+use std::{fs, os::unix::fs::PermissionsExt as _, process::Command};
+
+use super::{GOLDEN, callboard, endpoint, put, succeed, text};
+use crate::support::server::Server;
+
+#[test]
+fn the_printed_position_restores_the_same_state_after_the_backup_has_grown() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = |name: &str| dir.path().join(name).display().to_string();
+    let server = Server::start(&[&format!("--backup-to={}", path("backup"))]);
+    let live = endpoint(&server);
+    let restore = |name: &str, point: &[&str]| {
+        let (from, data) = (path("backup"), path(name));
+        let cluster = "--initial-cluster=a=http://127.0.0.1:1,b=http://127.0.0.1:2";
+        let args = ["restore", "--from", &from, "--data-dir", &data, "--name=a", cluster];
+        let said = succeed(&[&args[..], point].concat());
+        let word_after = |text| said.split_once(text).unwrap().1.split(' ').next().unwrap();
+        ["--position ", "new cluster "].map(|text| word_after(text).to_owned())
+    };
+    put(&server, "a", "1");
+    succeed(&["now", &live]);
+    let first = restore("first", &["--revision=2"]);
+    assert!(callboard(&[&live, "role", "add", "later"], &[]).status.success());
+    succeed(&["now", &live]);
+    assert_ne!(restore("later", &["--revision=2"]), first);
+    assert_eq!(restore("same", &["--position", &first[0]]), first);
+}
+
+#[test]
+fn an_unreadable_full_backup_hides_no_other_restore_point() {
+    let dir = tempfile::tempdir().unwrap();
+    let copy = dir.path().join("backup");
+    let source = format!("{GOLDEN}/plain");
+    assert!(Command::new("cp").args(["-r", &source]).arg(&copy).status().unwrap().success());
+    let newest = copy.join("c3972a3cf65492e8/0000000000000007-2-4-1798252794952.full");
+    fs::set_permissions(newest, fs::Permissions::from_mode(0o000)).unwrap();
+    // In a user namespace without a mapping, not even root overrides permissions.
+    let run = |args: &[&str]| {
+        let mut command = Command::new("unshare");
+        command.args(["--user", env!("CARGO_BIN_EXE_callboard"), "backup"]).args(args);
+        let output = command.arg("--from").arg(&copy).output().unwrap();
+        assert!(output.status.success(), "{}", text(&output));
+        text(&output)
+    };
+    let listed = run(&["list"]);
+    assert!(listed.contains("revisions 1 to 5") && listed.contains("unreadable: "), "{listed}");
+    let data = format!("--data-dir={}/data", dir.path().display());
+    assert!(run(&["restore", &data]).starts_with("revision 5 "));
+}
